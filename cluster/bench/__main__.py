@@ -61,6 +61,7 @@ def _chosen_scale(quick: bool, **given: int | None) -> Scale:
 @click.option("--pipeline", "pipelines", callback=_chosen_pipelines, default="1,16,64", show_default=True)
 @click.option("--requests", type=click.IntRange(1), help=f"Of a cheap command when pipelined. [{Scale().requests}]")
 @click.option("--keyspace", type=click.IntRange(1), help=f"Random keys. [{Scale().keyspace}]")
+@click.option("--reads", type=click.IntRange(QUICK.reads), help=f"Of each trace of hit ratios. [{Scale().reads}]")
 @click.option("--repeats", type=click.IntRange(1), help=f"Pairs of runs; the medians count. [{Scale().repeats}]")
 @click.option("--quick", is_flag=True, help="One pair of short runs over fewer keys: the order of magnitude.")
 @click.option("--standalone", is_flag=True, help="Both servers without cluster mode where only one of each runs.")
@@ -86,6 +87,7 @@ def bench(
     pipelines: list[int],
     requests: int | None,
     keyspace: int | None,
+    reads: int | None,
     repeats: int | None,
     quick: bool,
     standalone: bool,
@@ -100,7 +102,7 @@ def bench(
     The figure that counts is the server's CPU time for each operation: on a machine that others use too,
     throughput and latency say more about them.
     """
-    scale = _chosen_scale(quick, requests=requests, keyspace=keyspace, repeats=repeats)
+    scale = _chosen_scale(quick, requests=requests, keyspace=keyspace, reads=reads, repeats=repeats)
     wish = Wish(workloads, pipelines, clustered=not standalone)
     node = (sys.executable, "-P", "-m", "pyredis_cluster.node")
     programs = Programs(node, (_program(redis_server),), _program(redis_benchmark), _program(redis_cli))

@@ -1,76 +1,188 @@
 """Hit ratios: how well each policy of maxmemory chooses, on the same trace in our node and in redis-server.
 
-Law: both hold about as many keys, and get the same reads in the same order; what isn't there is written, as a cache
-does.
+Law: both hold as many keys, and get the same reads at the same time, since their policies go by the clock. What isn't
+there is written, as a cache does.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import socket
+from array import array
+from collections import OrderedDict
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
 from itertools import accumulate
 from random import Random
 
+import hiredis
+from pyredis_cluster.client.resp import encode_command
+
+from ..errors import OperatorError
 from .results import Figure, Section
-from .servers import OURS, REDIS, BenchServer
+from .servers import CALL_TIMEOUT_MS, HOST, OURS, REDIS, BenchServer
 from .site import Scale, Site
 
 POLICIES = (
-    *("allkeys-lru", "allkeys-lfu", "allkeys-random"),
-    *("volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl"),
+    *("allkeys-lru", "allkeys-lfu", "allkeys-random", "allkeys-lrm"),
+    *("volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl", "volatile-lrm"),
 )
-NAMES_PER_KEY_HELD = 10
-"""The trace reads so many times more keys than there is room for."""
+SHAPES = ((0.9, 5, False), (0.9, 20, False), (1.1, 5, False), (1.1, 20, False), (1.1, 5, True))
+"""(Zipf's exponent, the percentage of the keys that there is room for, whether a scan runs through it)."""
 
-HELD_SHARE = 10
-"""There is room for this part of as many keys as there are requests in a benchmark."""
-
-READS_PER_REQUEST = 5
-VALUE = b"v" * 1000
-BATCH = 100
-TTL_MIN_S, TTL_MAX_S = 10_000, 100_000
+READS_PER_KEY = 10
+SCAN_EVERY = 5
+UPDATE_EVERY = 10
+VALUE = b"v" * 200
+BATCH = 250
+BATCHES_PER_ADJUSTMENT = 20
+RECEIVED_MAX_BYTES = 1 << 17
+TTL_MIN_S, TTL_MAX_S = 10_000, 10_600
 SEED = 1
+POINTS_BEHIND_MAX = 0.5
 NOTES = (
-    f"Reads of keys by Zipf's law (exponent 1), {NAMES_PER_KEY_HELD} times as many keys as there is room for; a key "
-    "that isn't there is written, with a random time to live. Both get the same reads, and memory for as many keys."
+    "{reads:,} reads of {keys:,} keys by Zipf's law; the second half counts. Each line names the exponent, and how many "
+    "of the keys there is room for: `maxmemory` is adjusted until each server holds so many. A key that isn't there is "
+    f"written, under the volatile policies with a time to live. With a scan, every {SCAN_EVERY}th read is of the next "
+    f"key in order. Under the lrm policies every {UPDATE_EVERY}th key that is read is also written, and the second "
+    "figure is that of an exact model."
 )
 
 
-def _trace(names: int, reads: int) -> Sequence[int]:
-    weights = accumulate(1 / rank for rank in range(1, names + 1))
-    return Random(SEED).choices(range(names), cum_weights=[*weights], k=reads)
+@dataclass(frozen=True, slots=True)
+class Trace:
+    """The numbers of the keys that are read, and how many keys there is room for."""
+
+    name: str
+    reads: Sequence[int]
+    held: int
+
+    def batches(self) -> Iterator[tuple[Sequence[int], bool]]:
+        """batches() -> (reads, whether their hits count)."""
+        for first in range(0, len(self.reads), BATCH):
+            yield self.reads[first : first + BATCH], first >= len(self.reads) // 2
+
+    def percent(self, hits: int) -> float:
+        """percent(hits) -> of the reads that count."""
+        return 100 * hits / sum(len(batch) for batch, counts in self.batches() if counts)
 
 
-def _write(name: bytes, rng: Random) -> list[bytes]:
-    return [b"SET", name, VALUE, b"EX", b"%d" % rng.randrange(TTL_MIN_S, TTL_MAX_S)]
+def _traces(keys: int, count: int) -> Iterator[Trace]:
+    for exponent, percent, scans in SHAPES:
+        weights = accumulate(rank**-exponent for rank in range(1, keys + 1))
+        reads = array("i", Random(SEED).choices(range(keys), cum_weights=[*weights], k=count))
+        if scans:
+            reads[1::SCAN_EVERY] = array("i", (number % keys for number in range(len(reads[1::SCAN_EVERY]))))
+        yield Trace(f"{exponent}, {percent} %{', scan' if scans else ''}", reads, keys * percent // 100)
 
 
-def _hit_percent(server: BenchServer, policy: str, held: int, trace: Sequence[int]) -> float:
-    """Of the trace's second half, when the server is full."""
-    rng = Random(SEED)
-    server.link.pipeline([_write(b"key:%d" % number, rng) for number in range(held)])
-    limit = server.info("memory")["used_memory"]
-    server.link.call("CONFIG", "SET", "maxmemory-policy", policy, "maxmemory", limit)
+def _written(policy: str, batch: Sequence[int], missing: list[int]) -> dict[int, None]:
+    """The keys that are written after these reads. Without updates, lrm would choose no better than at random."""
+    return dict.fromkeys([*missing, *batch[::UPDATE_EVERY]] if policy.endswith("lrm") else missing)
+
+
+class _Cache:
+    """A server that is used as one. The requests come encoded: the client is to take less time than the servers."""
+
+    def __init__(self, server: BenchServer, sock: socket.socket) -> None:
+        self._server = server
+        self._sock = sock
+        self._reader = hiredis.Reader()
+        self._unanswered = 0
+        self._limit_bytes = 0
+        self.hits = 0
+
+    def send(self, requests: list[bytes]) -> None:
+        self._sock.sendall(b"".join(requests))
+        self._unanswered += len(requests)
+
+    def replies(self) -> list[object]:
+        """All that are due. OperatorError where one is an error."""
+        found: list[object] = []
+        while len(found) < self._unanswered:
+            if not (data := self._sock.recv(RECEIVED_MAX_BYTES)):
+                raise OperatorError(f"{self._server.name} closed the connection")
+            self._reader.feed(data)
+            found += iter(self._reader.gets, False)
+        if hiredis.ReplyError in set(map(type, found)):
+            raise OperatorError(f"{self._server.name} refused a request of the trace")
+        self._unanswered = 0
+        return found
+
+    def hold(self, keys: int) -> None:
+        """Move maxmemory towards what so many keys take."""
+        lacking = keys - int(self._server.link.call("DBSIZE"))
+        if lacking < 0 or self._limit_bytes:
+            self._limit_bytes = self._limit_bytes or int(self._server.info("memory")["used_memory"])
+            self._limit_bytes += lacking * len(VALUE) // 2
+            self._server.link.call("CONFIG", "SET", "maxmemory", self._limit_bytes)
+
+
+def _served(site: Site, names: Sequence[str], policy: str, trace: Trace, requests: _Requests) -> list[float]:
+    """The percentage of hits in each of these servers."""
+    writes = requests.expiring if policy.startswith("volatile") else requests.lasting
+    with ExitStack() as stack:
+        caches = []
+        for name in names:
+            server = stack.enter_context(site.server(name, settings={"maxmemory-policy": policy}, anywhere=True))
+            sock = stack.enter_context(socket.create_connection((HOST, server.port), CALL_TIMEOUT_MS / 1000))
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            caches.append(_Cache(server, sock))
+        for number, (batch, counts) in enumerate(trace.batches()):
+            reads = [requests.reads[key] for key in batch]
+            for cache in caches:
+                cache.send(reads)
+            for cache in caches:
+                values = cache.replies()[-len(batch) :]
+                missing = [key for key, value in zip(batch, values, strict=True) if value is None]
+                cache.hits += counts * (len(batch) - len(missing))
+                if number % BATCHES_PER_ADJUSTMENT == 0:
+                    cache.hold(trace.held)
+                cache.send([writes[key] for key in _written(policy, batch, missing)])
+        return [trace.percent(cache.hits) for cache in caches]
+
+
+def modelled_lrm(trace: Trace) -> float:
+    """modelled_lrm(trace) -> the percentage of hits where exactly the least recently written key goes."""
+    held: OrderedDict[int, None] = OrderedDict()
     hits = 0
-    for first in range(0, len(trace), BATCH):
-        names = [b"key:%d" % rank for rank in trace[first : first + BATCH]]
-        found = server.link.pipeline([[b"GET", name] for name in names])
-        missing = dict.fromkeys(name for name, value in zip(names, found, strict=True) if value is None)
-        server.link.pipeline([_write(name, rng) for name in missing])
-        if first >= len(trace) // 2:
-            hits += sum(value is not None for value in found)
-    return 100 * hits / (len(trace) - len(trace) // 2)
+    for batch, counts in trace.batches():
+        missing = [key for key in batch if key not in held]
+        hits += counts * (len(batch) - len(missing))
+        for key in _written("lrm", batch, missing):
+            held[key] = None
+            held.move_to_end(key)
+        while len(held) > trace.held:
+            held.popitem(last=False)
+    return trace.percent(hits)
+
+
+class _Requests:
+    """For each key its GET, and its SET without and with a time to live."""
+
+    def __init__(self, keys: int) -> None:
+        names, rng = [b"key:%07d" % number for number in range(keys)], Random(SEED)
+        self.reads = [encode_command([b"GET", name]) for name in names]
+        self.lasting = [encode_command([b"SET", name, VALUE]) for name in names]
+        self.expiring = [
+            encode_command([b"SET", name, VALUE, b"EX", b"%d" % rng.randrange(TTL_MIN_S, TTL_MAX_S)]) for name in names
+        ]
 
 
 def measure_eviction(site: Site, scale: Scale) -> Section:
     """measure_eviction(site, scale) -> Section. OperatorError."""
-    section = Section("eviction", "Hit ratios", NOTES)
-    held = scale.requests // HELD_SHARE
-    trace = _trace(held * NAMES_PER_KEY_HELD, scale.requests * READS_PER_REQUEST)
-    for policy in POLICIES:
-        site.tell(f"eviction, {policy}")
-        figure = Figure(policy, "% hits", less_is_better=False, ratio_max=1.03)
-        for name, found in ((OURS, figure.ours), (REDIS, figure.redis)):
-            with site.server(name) as server:
-                found.append(_hit_percent(server, policy, held, trace))
-        section.figures.append(figure)
+    keys = scale.reads // READS_PER_KEY
+    section = Section("eviction", "Hit ratios", NOTES.format(reads=scale.reads, keys=keys))
+    requests = _Requests(keys)
+    for trace in _traces(keys, scale.reads):
+        modelled = modelled_lrm(trace)
+        for policy in POLICIES:
+            what = f"{policy}, {trace.name}"
+            site.tell(f"eviction, {what}")
+            if policy.endswith("lrm"):
+                ours, other = _served(site, [OURS], policy, trace, requests)[0], modelled
+            else:
+                ours, other = _served(site, [OURS, REDIS], policy, trace, requests)
+            ratio_max = round(other / (other - POINTS_BEHIND_MAX), 4)
+            section.figures.append(Figure(what, "% hits", [ours], [other], less_is_better=False, ratio_max=ratio_max))
     return section

@@ -30,6 +30,7 @@ class Scale:
     collection_elements: int = 10_000
     large_collections: int = 50
     strings: int = 200_000
+    reads: int = 500_000
 
 
 QUICK = Scale(
@@ -41,6 +42,7 @@ QUICK = Scale(
     collections=50_000,
     large_collections=20,
     strings=40_000,
+    reads=200_000,
 )
 """The order of magnitude, in a few minutes."""
 

@@ -1,6 +1,7 @@
 """The registry of redis.conf directives: name, kind, default, range and flags, in one place, by subject.
 
-Laws: names and defaults are Redis 7.2's, apart from OURS and cluster-node-timeout (2 s, not 15).
+Laws: names and defaults are Redis 7.2's, apart from OURS, cluster-node-timeout (2 s, not 15), activedefrag (on) and
+active-defrag-ignore-bytes (4 MB, not 100).
 Each directive is carried out, or says here that it isn't: IGNORED or REFUSED (see `Flags`). Who teaches the node
 what a directive asks for deletes the word. `tests/style/test_directives.py` looks for the code that reads each.
 """
@@ -164,12 +165,12 @@ MEMORY: tuple[Directive, ...] = (
     Bool("lazyfree-lazy-eviction", False),
     *(Bool(f"lazyfree-lazy-{name}", False) for name in ("expire", "server-del", "user-del", "user-flush")),
     Bool("jemalloc-bg-thread", True),
-    Bool("activedefrag", False, REFUSED),
-    Memory("active-defrag-ignore-bytes", 100 << 20, 1, LONG_MAX, IGNORED),
-    Int("active-defrag-threshold-lower", 10, 0, 1000, IGNORED),
-    Int("active-defrag-threshold-upper", 100, 0, 1000, IGNORED),
-    Int("active-defrag-cycle-min", 1, 1, 99, IGNORED),
-    Int("active-defrag-cycle-max", 25, 1, 99, IGNORED),
+    Bool("activedefrag", True),
+    Memory("active-defrag-ignore-bytes", 4 << 20, 1, LONG_MAX),
+    Int("active-defrag-threshold-lower", 10, 0, 1000),
+    Int("active-defrag-threshold-upper", 100, 0, 1000),
+    Int("active-defrag-cycle-min", 1, 1, 99),
+    Int("active-defrag-cycle-max", 25, 1, 99),
     Int("active-defrag-max-scan-fields", 1000, 1, LONG_MAX, IGNORED),
 )
 PERSISTENCE: tuple[Directive, ...] = (

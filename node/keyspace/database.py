@@ -303,6 +303,8 @@ class Database(PackedValues):
             self.large_slots = {}
             self.expires, self.subexpires, self.unpacked = ExpiryIndex(), FewTimes(), Unpacked()
             self.size = 0
+            for hook in self.keyspace.on_flush:
+                hook()
         self.keyspace.dirty += removed
         for observer in self.keyspace.observers:
             observer.emptied(self)

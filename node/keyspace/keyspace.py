@@ -33,6 +33,7 @@ class Keyspace:
         "misses",
         "observers",
         "on_expired",
+        "on_flush",
         "on_miss",
         "ready",
         "rng",
@@ -54,6 +55,8 @@ class Keyspace:
         """(database index, key) of keys whose time to live was set under the policy LOCAL."""
         self.on_expired: Callable[[Database, bytes, list[bytes]], None] = lambda database, key, fields: None
         """Called when a primary deleted an expired key, or these fields of its hash: propagates the deletion."""
+        self.on_flush: list[Callable[[], None]] = []
+        """Called when a database that had keys was emptied."""
         self.on_miss: Callable[[Database, bytes], None] | None = None
         """Called with each key that a reader didn't find; None while nobody wants to know."""
         self.free_later: Callable[[object, int], None] | None = None

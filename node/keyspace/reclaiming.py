@@ -1,5 +1,6 @@
 """Background reclaiming, in short slices: keys and fields of hashes whose time has come, keys that are evicted while
-nobody writes, what was freed lazily, collections to be packed, idempotent IDs that are too old, pages of free memory.
+nobody writes, what was freed lazily, collections to be packed, idempotent IDs that are too old, pages of free memory,
+and the room in sparse slabs.
 
 Laws: a slice ends after SLICE_NS, so that no request waits much longer for it; between slices the node serves. Only a
 primary that is neither paused, loading nor importing slots expires keys and fields, which it propagates as DEL and
@@ -15,6 +16,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from ..values.stream_producers import expire_some
+from .defrag import Defragmenter
 from .expiry_rule import ExpiryPolicy
 from .field_expiry import expire_due
 from .lazy_free import LazyFree
@@ -35,6 +37,9 @@ COLLECTIONS_PER_CHECK = 16
 STREAMS_PER_SLICE = 64
 """So many streams with idempotent IDs are looked at in a slice."""
 
+DEFRAG_INTERVAL_SECONDS = 0.5
+"""So often the fragmentation is looked at while no pass runs."""
+
 CPU_PERCENT = 25
 CPU_PERCENT_PER_EFFORT = 2
 """The share of time spent on it while work remains, by active-expire-effort (Redis: expire.c)."""
@@ -48,6 +53,11 @@ def seconds_to_tick(interval_seconds: float) -> float:
     return interval_seconds - trio.current_time() % interval_seconds
 
 
+async def _rest(took_ns: int, percent: int) -> None:
+    """Wait so long that what took this time had that share of it."""
+    await trio.sleep(took_ns / 1e9 * (100 - percent) / percent)
+
+
 class Reclaimer:
     """`slice()` does one slice; `run()` repeats it, at once while work remains and `hz` times a second else."""
 
@@ -59,7 +69,8 @@ class Reclaimer:
         """False while DEBUG SET-ACTIVE-EXPIRE 0 holds."""
         self.lazy_free = LazyFree()
         server.keyspace.free_later = self.lazy_free.add
-        server.tasks.append(self.run)
+        self.defragmenter = Defragmenter(server)
+        server.tasks += [self.run, self._defragment]
 
     def slice(self) -> bool:
         """slice() -> whether work remains. Takes SLICE_NS, or a little longer, at most."""
@@ -129,17 +140,23 @@ class Reclaimer:
         while True:
             await trio.sleep(seconds_to_tick(1 / max(1, self._server.config.hz)))
             with self._server.reactor.without_lingering():
-                while took_ns := self._timed_slice():
-                    percent = self._percent()
-                    await trio.sleep(took_ns / 1e9 * (100 - percent) / percent)
+                while took_ns := self._timed("expire-cycle", self.slice):
+                    await _rest(took_ns, self._percent())
 
-    def _timed_slice(self) -> int:
+    async def _defragment(self) -> None:
+        """As `run`, with a share of time of its own: expiry doesn't wait for the long rests of a slow pass."""
+        while True:
+            await trio.sleep(seconds_to_tick(DEFRAG_INTERVAL_SECONDS))
+            while took_ns := self._timed("active-defrag-cycle", lambda: self.defragmenter.step(SLICE_NS)):
+                await _rest(took_ns, self.defragmenter.cpu_percent)
+
+    def _timed(self, event: str, work: Callable[[], bool]) -> int:
         """How many nanoseconds a slice took, if work remains; else 0."""
         self._server.clock.update()
         began_ns = self._counter_ns()
-        more = self.slice()
+        more = work()
         took_ns = self._counter_ns() - began_ns
-        self._server.observation.latency.add("expire-cycle", took_ns)
+        self._server.observation.latency.add(event, took_ns)
         return took_ns if more else 0
 
     def _percent(self) -> int:

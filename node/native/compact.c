@@ -9,13 +9,13 @@
    which the set's index refers, too. None of them refers to a CompactDict, so the garbage collector need not look into
    it. */
 
-#include "native.h"
+#include "memory.h"
 
 #define TAG_SHIFT 48
 #define ADDRESS_MASK (((uint64_t)1 << TAG_SHIFT) - 1)
 #define HASH_SHIFT 32 /* Tables and the other tables of keys go by a hash's other bits */
 #define STEP_BYTES 16 /* what the allocator gives is a multiple of this */
-#define SMALL_MAX_BYTES 512 /* larger blocks come from malloc, and as large as was asked for */
+#define SMALL_MAX_BYTES 512 /* larger blocks have coarser size classes */
 #define INLINE_MAX_BYTES 256 /* longer strings are objects: to copy them takes longer than their header is worth */
 #define ROOM_STEP 2
 #define ROOM_MORE 8 /* one more cell for so many, so that few insertions have to move them all */
@@ -63,6 +63,11 @@ static Entry read_block(const void *block) {
 
 static size_t key_bytes(const Entry *entry) {
     return entry->key_object != NULL ? sizeof entry->key_object : (size_t)entry->key.size;
+}
+
+/* Where the key, or its address, stands in the block that the entry was read from. */
+static char *key_place(const Entry *entry) {
+    return (char *)entry->text.data - key_bytes(entry);
 }
 
 /* How large a block for the entry is. */
@@ -366,7 +371,9 @@ void native_compact_split(CompactDict *dict, Py_hash_t bit, CompactDict *const h
         if (at + FETCHED_AHEAD < dict->size) {
             __builtin_prefetch(block_of(dict->cells[at + FETCHED_AHEAD]));
         }
-        CompactDict *to = half[(native_hash(read_block(block_of(dict->cells[at])).key) & bit) != 0];
+        Entry entry = native_compact_at(dict, at);
+        Py_hash_t hash = entry.key_object != NULL ? PyObject_Hash(entry.key_object) : native_hash(entry.key);
+        CompactDict *to = half[(hash & bit) != 0];
         to->cells[to->size++] = dict->cells[at];
     }
     dict->size = 0;
@@ -384,6 +391,33 @@ void native_compact_join(CompactDict *one, CompactDict *other, CompactDict *join
     one->size = other->size = 0;
     fit(one);
     fit(other);
+}
+
+/* -- defragmentation */
+
+size_t native_defragment_compact(PyObject *self, size_t first, size_t count, Visit *visit, PyObject *pending) {
+    CompactDict *dict = (CompactDict *)self;
+    dict->cells = native_defragmented(dict->cells);
+    for (size_t at = first; at < dict->size && at < first + count; at++) {
+        void *block = native_defragmented(block_of(dict->cells[at]));
+        dict->cells[at] = (dict->cells[at] & ~ADDRESS_MASK) | (uintptr_t)block;
+        Entry entry = read_block(block);
+        if (entry.key_object != NULL) {
+            visit(&entry.key_object, pending);
+            memcpy(key_place(&entry), &entry.key_object, sizeof entry.key_object);
+        }
+        if (entry.kind == HELD_OBJECT) {
+            visit(&entry.object, pending);
+            memcpy((char *)entry.text.data, &entry.object, sizeof entry.object);
+        }
+    }
+    return first + count < dict->size ? first + count : 0;
+}
+
+void *native_compact_key_place(const CompactDict *dict, PyObject *key) {
+    Entry entry;
+    bool is_there = native_compact_find(dict, text_of(key), PyObject_Hash(key), &entry);
+    return is_there && entry.key_object == key ? key_place(&entry) : NULL;
 }
 
 /* -- what Python sees of it */

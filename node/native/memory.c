@@ -1,211 +1,258 @@
-/* How many bytes CPython's allocators have given out (node/process/allocated.py).
+/* The allocator behind PyObject_Malloc and PyMem_Malloc in a node's process (node/process/allocated.py).
 
-   Objects of more than 512 bytes come from malloc, through the raw domain: each is counted as it comes and goes. Smaller
-   ones come from pools of one size each, in arenas of 1 MB. Nothing is done when they come and go: the pools say how many
-   are in use, and `allocated` looks at some arenas, each in its turn. Written for CPython 3.11 to 3.14: Objects/obmalloc.c. */
+   CPython's own can't tell how much is in use without a walk, gives memory back only by whole megabytes, shares none with
+   malloc, and doesn't tell which blocks are worth moving. Here a block of up to SLAB_BLOCK_MAX_BYTES lies in a slab with others of
+   its size class, and a larger one is a span. Huge blocks, and those from before `install_allocator`, are the former
+   allocator's; what it takes from malloc is counted, too. */
 
-#include "native.h"
+#include "memory.h"
 #include <malloc.h>
-#include <stdint.h>
-#include <stdio.h>
-#include <stdlib.h>
 
-#define POOL_BYTES 16384
-#define ARENA_POOLS 64
-#define ARENA_BYTES ((size_t)ARENA_POOLS * POOL_BYTES)
-#define HEADER_BYTES 48
-#define CLASSES 32
-#define CLASS_STEP_BYTES 16
-#define CHUNK_HEADER_BYTES 8 /* malloc's own */
-#define ROUNDS_MAX 8 /* after so many looks all arenas have been seen */
-#define ARENA_INDEX_MAX 4096 /* more a process doesn't have when it starts */
+#define STEP_BYTES 16
+#define SLAB_BLOCK_MAX_BYTES (64 << 10)
+#define CLASSES 144 /* up to that size */
+#define SLAB_MIN_BYTES (16 << 10)
+#define SLAB_WASTE_SHARE 64 /* no more than this part of a slab is behind its last block */
+#define SPARSE_SHARE 16     /* a slab of which this part is free is emptied by defragmentation */
+#define HUGE_BYTES (32 << 20) /* malloc maps such a block by itself, and so resizes it without a copy */
+#define CHUNK_HEADER_BYTES 8  /* malloc's own */
 
-/* Where a pool begins. */
-typedef struct pool {
-    union {
-        void *padding;
-        unsigned count; /* of blocks in use */
-    } in_use;
-    void *free_block, *next, *previous;
-    unsigned arena_index, size_class, next_offset, last_offset;
-} Pool;
-
+/* Objects have other slabs than plain memory, which most data are: an object that can't move keeps none of those. */
 typedef struct {
-    uintptr_t first; /* its first pool */
-    long long used_bytes;
-} Arena;
+    Span *bins[CLASSES]; /* the slabs that have room; blocks come from the first */
+    PyMemAllocatorEx former;
+} Domain;
 
-static Arena *arenas;
-static size_t arena_count, arena_room, next_arena;
-static long long small_bytes, large_bytes;
+static Domain objects, plain;
 static PyMemAllocatorEx raw;
-static PyObjectArenaAllocator arena_allocator;
+static size_t allocated_bytes, hits, misses, moved_bytes;
+static long long raw_bytes;
 
-/* The raw domain may be used without the GIL. */
-static void count_large(void *block, int sign) {
+/* -- slabs */
+
+static size_t class_bytes(size_t size) {
+    size_t steps = (size - 1) / STEP_BYTES;
+    return ((steps >> class_shift(steps)) + 1) * STEP_BYTES << class_shift(steps);
+}
+
+static __attribute__((noinline)) bool add_slab(Span **bin, size_t size) {
+    size_t block_bytes = class_bytes(size), count = pages_for(SLAB_MIN_BYTES);
+    while (bytes_of(count) % block_bytes > bytes_of(count) / SLAB_WASTE_SHARE) {
+        count++;
+    }
+    Span *slab = native_take_span(count, false);
+    if (slab == NULL) {
+        return false;
+    }
+    for (size_t page = 0; page < count; page++) {
+        native_pages.spans[slab->first + page] = slab;
+    }
+    slab->bin = bin;
+    slab->block_bytes = (uint32_t)block_bytes;
+    slab->blocks = (uint16_t)(bytes_of(count) / block_bytes);
+    slab->used = 0;
+    slab->free_block = NULL;
+    link_span(bin, slab);
+    return true;
+}
+
+/* A block of the bin's first slab. Where none was freed, those in use are the slab's first. */
+static inline void *take_block(Span **bin) {
+    Span *slab = *bin;
+    void *block = slab->free_block;
     if (block != NULL) {
-        __atomic_fetch_add(&large_bytes, sign * (long long)(malloc_usable_size(block) + CHUNK_HEADER_BYTES), __ATOMIC_RELAXED);
+        slab->free_block = *(void **)block;
+    } else {
+        block = start_of(slab) + (size_t)slab->used * slab->block_bytes;
+    }
+    if (++slab->used == slab->blocks) {
+        unlink_span(bin, slab);
+    }
+    allocated_bytes += slab->block_bytes;
+    return block;
+}
+
+static inline void free_block(Span *span, void *block) {
+    allocated_bytes -= span->block_bytes;
+    if (span->bin == NULL) {
+        native_free_span(span);
+        return;
+    }
+    *(void **)block = span->free_block;
+    span->free_block = block;
+    if (span->used-- == span->blocks) {
+        link_span(span->bin, span);
+    }
+    /* The last small slab of a class stays: each command would make and free it. */
+    if (span->used == 0 && (span->next != NULL || span->previous != NULL || span->count > pages_for(SLAB_MIN_BYTES))) {
+        unlink_span(span->bin, span);
+        native_free_span(span);
     }
 }
 
-static void *raw_malloc(void *context, size_t size) {
-    void *block = raw.malloc(context, size);
-    count_large(block, 1);
-    return block;
+bool native_is_sparse(const void *inside) {
+    const Span *slab = span_of(inside);
+    bool is_sparse = slab != NULL && slab->bin != NULL && slab != *slab->bin
+        && (slab->blocks - slab->used) * SPARSE_SHARE >= slab->blocks;
+    misses += !is_sparse;
+    return is_sparse;
 }
 
-static void *raw_calloc(void *context, size_t count, size_t size) {
-    void *block = raw.calloc(context, count, size);
-    count_large(block, 1);
-    return block;
+void *native_move(void *inside) {
+    Span *slab = span_of(inside);
+    size_t offset = (size_t)((char *)inside - start_of(slab)) % slab->block_bytes;
+    char *block = (char *)inside - offset, *moved = memcpy(take_block(slab->bin), block, slab->block_bytes);
+    hits++;
+    moved_bytes += slab->block_bytes;
+    free_block(slab, block);
+    return moved + offset;
 }
 
-static void *raw_realloc(void *context, void *block, size_t size) {
-    long long before = block == NULL ? 0 : (long long)(malloc_usable_size(block) + CHUNK_HEADER_BYTES);
-    void *moved = raw.realloc(context, block, size);
+/* -- what CPython calls */
+
+static __attribute__((noinline)) void *take_large(Domain *domain, size_t size, bool zeroed) {
+    if (size >= HUGE_BYTES) {
+        native_purge_for(size);
+        return zeroed ? domain->former.calloc(domain->former.ctx, 1, size) : domain->former.malloc(domain->former.ctx, size);
+    }
+    Span *span = native_take_span(pages_for(size), zeroed);
+    if (span == NULL) {
+        return NULL;
+    }
+    span->bin = NULL;
+    allocated_bytes += span->block_bytes = (uint32_t)bytes_of(span->count);
+    return start_of(span);
+}
+
+static void *own_malloc(void *domain, size_t size) {
+    if (size > SLAB_BLOCK_MAX_BYTES) {
+        return take_large(domain, size, false);
+    }
+    size += size == 0;
+    Span **bin = &((Domain *)domain)->bins[class_of((size - 1) / STEP_BYTES)];
+    return *bin != NULL || add_slab(bin, size) ? take_block(bin) : NULL;
+}
+
+/* CPython has seen to it that the product doesn't overflow. */
+static void *own_calloc(void *domain, size_t count, size_t size) {
+    if (count * size > SLAB_BLOCK_MAX_BYTES) {
+        return take_large(domain, count * size, true);
+    }
+    void *block = own_malloc(domain, count * size);
+    return block == NULL ? NULL : memset(block, 0, count * size);
+}
+
+static void own_free(void *context, void *block) {
+    Domain *domain = context;
+    Span *span = span_of(block);
+    if (span != NULL) {
+        free_block(span, block);
+    } else {
+        domain->former.free(domain->former.ctx, block);
+    }
+}
+
+/* Whether the block has room for that size now, and not much more, where it is. */
+static bool resize(Span *span, size_t size) {
+    if (span->bin != NULL) {
+        return size <= span->block_bytes && span->block_bytes - size < STEP_BYTES + size / 8;
+    }
+    if (size <= SLAB_BLOCK_MAX_BYTES || size >= HUGE_BYTES || !native_resize_span(span, pages_for(size))) {
+        return false;
+    }
+    allocated_bytes -= span->block_bytes;
+    allocated_bytes += span->block_bytes = (uint32_t)bytes_of(span->count);
+    return true;
+}
+
+static void *own_realloc(void *context, void *block, size_t size) {
+    Domain *domain = context;
+    Span *span = span_of(block);
+    if (span == NULL) {
+        return block == NULL ? own_malloc(domain, size) : domain->former.realloc(domain->former.ctx, block, size);
+    }
+    if (resize(span, size)) {
+        return block;
+    }
+    void *moved = own_malloc(domain, size);
     if (moved != NULL) {
-        count_large(moved, 1);
-        __atomic_fetch_add(&large_bytes, -before, __ATOMIC_RELAXED);
+        memcpy(moved, block, size < span->block_bytes ? size : span->block_bytes);
+        free_block(span, block);
     }
     return moved;
 }
 
+/* -- the raw domain stays malloc's, for it may be used without the GIL */
+
+static long long chunk_bytes(void *block) {
+    return block == NULL ? 0 : (long long)malloc_usable_size(block) + CHUNK_HEADER_BYTES;
+}
+
+/* The block has come in the place of so many bytes. */
+static void *counted(void *block, long long before_bytes) {
+    __atomic_fetch_add(&raw_bytes, chunk_bytes(block) - before_bytes, __ATOMIC_RELAXED);
+    return block;
+}
+
+static void *raw_malloc(void *context, size_t size) {
+    return counted(raw.malloc(context, size), 0);
+}
+
+static void *raw_calloc(void *context, size_t count, size_t size) {
+    return counted(raw.calloc(context, count, size), 0);
+}
+
+static void *raw_realloc(void *context, void *block, size_t size) {
+    long long before_bytes = chunk_bytes(block);
+    void *moved = raw.realloc(context, block, size);
+    return moved == NULL ? NULL : counted(moved, before_bytes);
+}
+
 static void raw_free(void *context, void *block) {
-    count_large(block, -1);
+    counted(NULL, chunk_bytes(block));
     raw.free(context, block);
 }
 
-static uintptr_t first_pool(uintptr_t address) {
-    return (address + POOL_BYTES - 1) / POOL_BYTES * POOL_BYTES;
+/* -- what Python sees of it */
+
+static void take_over(PyMemAllocatorDomain name, Domain *domain) {
+    PyMem_GetAllocator(name, &domain->former);
+    PyMem_SetAllocator(name, &(PyMemAllocatorEx){domain, own_malloc, own_calloc, own_realloc, own_free});
 }
 
-static bool add_arena(uintptr_t first) {
-    if (arena_count == arena_room) {
-        size_t room = arena_room == 0 ? 256 : 2 * arena_room;
-        Arena *moved = realloc(arenas, room * sizeof *arenas);
-        if (moved == NULL) {
-            return false;
-        }
-        arenas = moved;
-        arena_room = room;
-    }
-    arenas[arena_count++] = (Arena){first, 0};
-    return true;
-}
-
-/* The stacks of Python's frames come from this allocator, too, in smaller pieces: they have no pools. */
-static void *arena_alloc(void *context, size_t size) {
-    void *arena = arena_allocator.alloc(context, size);
-    if (arena != NULL && size == ARENA_BYTES && !add_arena(first_pool((uintptr_t)arena))) {
-        arena_allocator.free(context, arena, size);
-        return NULL;
-    }
-    return arena;
-}
-
-static void arena_free(void *context, void *arena, size_t size) {
-    uintptr_t first = first_pool((uintptr_t)arena);
-    for (size_t at = 0; size == ARENA_BYTES && at < arena_count; at++) {
-        if (arenas[at].first == first) {
-            small_bytes -= arenas[at].used_bytes;
-            arenas[at] = arenas[--arena_count];
-            break;
-        }
-    }
-    arena_allocator.free(context, arena, size);
-}
-
-/* Pools are taken in the order of their addresses; behind the last one there are zeros. If the arena doesn't begin where a
-   pool may, the last of the 64 isn't one; its header would still be in the arena, and is zeros. */
-static void look_at(Arena *arena) {
-    long long used_bytes = 0;
-    for (int at = 0; at < ARENA_POOLS; at++) {
-        const Pool *pool = (const Pool *)(arena->first + (uintptr_t)at * POOL_BYTES);
-        if (pool->next_offset == 0) {
-            break;
-        }
-        used_bytes += (long long)pool->in_use.count * (pool->size_class + 1) * CLASS_STEP_BYTES;
-    }
-    small_bytes += used_bytes - arena->used_bytes;
-    arena->used_bytes = used_bytes;
-}
-
-static bool is_pool(const Pool *pool) {
-    unsigned size = (pool->size_class + 1) * CLASS_STEP_BYTES;
-    uintptr_t free_block = (uintptr_t)pool->free_block, start = (uintptr_t)pool;
-    return pool->arena_index < ARENA_INDEX_MAX && pool->size_class < CLASSES && pool->last_offset == POOL_BYTES - size
-        && pool->next_offset >= HEADER_BYTES + size && pool->next_offset <= POOL_BYTES
-        && (pool->next_offset - HEADER_BYTES) % size == 0 && pool->in_use.count * size <= pool->next_offset - HEADER_BYTES
-        && (free_block == 0 || (free_block > start && free_block < start + POOL_BYTES));
-}
-
-/* The arenas that there are already: what looks like their pools, in the memory that is nobody else's. */
-static bool find_arenas(void) {
-    static uintptr_t first_of[ARENA_INDEX_MAX];
-    FILE *maps = fopen("/proc/self/maps", "r");
-    char line[512];
-    while (maps != NULL && fgets(line, sizeof line, maps) != NULL) {
-        unsigned long start, end, inode;
-        char rights[5];
-        int named = 0;
-        if (sscanf(line, "%lx-%lx %4s %*s %*s %lu %n", &start, &end, rights, &inode, &named) != 4
-            || strcmp(rights, "rw-p") != 0 || inode != 0 || line[named] != '\0') {
-            continue;
-        }
-        for (uintptr_t at = first_pool(start); at + POOL_BYTES <= end; at += POOL_BYTES) {
-            const Pool *pool = (const Pool *)at;
-            if (is_pool(pool) && first_of[pool->arena_index] == 0) {
-                first_of[pool->arena_index] = at;
-                if (!add_arena(at)) {
-                    fclose(maps);
-                    return false;
-                }
-            }
-        }
-    }
-    if (maps != NULL) {
-        fclose(maps);
-    }
-    return arena_count > 0;
-}
-
-static PyObject *count_allocated(PyObject *module, PyObject *ignored) {
-#if defined(Py_GIL_DISABLED) || PY_VERSION_HEX >= 0x030F0000 || defined(__SANITIZE_ADDRESS__)
-    Py_RETURN_FALSE; /* AddressSanitizer has an allocator of its own, and memory that nobody may read */
-#else
-    if (arena_count == 0) {
-        if (!find_arenas()) {
-            Py_RETURN_FALSE;
-        }
-        PyObject_GetArenaAllocator(&arena_allocator);
-        PyObject_SetArenaAllocator(&(PyObjectArenaAllocator){arena_allocator.ctx, arena_alloc, arena_free});
+static PyObject *install_allocator(PyObject *module, PyObject *ignored) {
+    if (native_pages.base == NULL && native_reserve_pages()) {
         PyMem_GetAllocator(PYMEM_DOMAIN_RAW, &raw);
         PyMem_SetAllocator(PYMEM_DOMAIN_RAW, &(PyMemAllocatorEx){raw.ctx, raw_malloc, raw_calloc, raw_realloc, raw_free});
+        take_over(PYMEM_DOMAIN_OBJ, &objects);
+        take_over(PYMEM_DOMAIN_MEM, &plain);
     }
-    Py_RETURN_TRUE;
-#endif
+    return PyBool_FromLong(native_pages.base != NULL);
 }
 
-static PyObject *allocated(PyObject *module, PyObject *arenas_max) {
-    size_t count = PyLong_AsSize_t(arenas_max);
+static PyObject *allocated(PyObject *module, PyObject *ignored) {
+    return PyLong_FromLongLong((long long)allocated_bytes + __atomic_load_n(&raw_bytes, __ATOMIC_RELAXED));
+}
+
+static PyObject *allocator_stats(PyObject *module, PyObject *ignored) {
+    return Py_BuildValue("nnnnn", (Py_ssize_t)(native_pages.active_bytes - allocated_bytes), (Py_ssize_t)native_pages.dirty_bytes,
+                         (Py_ssize_t)hits, (Py_ssize_t)misses, (Py_ssize_t)moved_bytes);
+}
+
+static PyObject *purge(PyObject *module, PyObject *size_bytes) {
+    size_t size = PyLong_AsSize_t(size_bytes);
     if (PyErr_Occurred()) {
         return NULL;
     }
-    if (count > 0 && count < arena_count / ROUNDS_MAX) {
-        count = arena_count / ROUNDS_MAX;
-    }
-    for (count = count < arena_count ? count : arena_count; count > 0; count--) {
-        next_arena = next_arena + 1 < arena_count ? next_arena + 1 : 0;
-        look_at(&arenas[next_arena]);
-    }
-    return PyLong_FromLongLong(small_bytes + __atomic_load_n(&large_bytes, __ATOMIC_RELAXED));
+    native_purge(size);
+    Py_RETURN_NONE;
 }
 
 PyMethodDef native_memory_functions[] = {
-    {"count_allocated", count_allocated, METH_NOARGS,
-     "count_allocated() -> whether `allocated` can tell from now on; for the rest of the process's life."},
-    {"allocated", allocated, METH_O,
-     "allocated(arenas) -> the bytes in use, less a constant: after a look at so many arenas, those that waited longest; "
-     "at an eighth of all if that is more, at none for 0."},
+    {"install_allocator", install_allocator, METH_NOARGS,
+     "install_allocator() -> whether Python's memory comes from here, for the rest of the process's life."},
+    {"allocated", allocated, METH_NOARGS, "allocated() -> the bytes that have come into use since then."},
+    {"allocator_stats", allocator_stats, METH_NOARGS, "allocator_stats() -> the fields of allocated.AllocatorStats."},
+    {"purge", purge, METH_O, "purge(size_bytes): so much of the dirty pages goes back to the system."},
     {NULL},
 };

@@ -292,6 +292,7 @@ PyMODINIT_FUNC PyInit__native(void) {
             || PyModule_AddFunctions(module, native_keyspace_functions) < 0
             || PyModule_AddFunctions(module, native_lua_functions) < 0
             || PyModule_AddFunctions(module, native_memory_functions) < 0
+            || PyModule_AddFunctions(module, native_defrag_functions) < 0
             || PyModule_AddFunctions(module, native_packed_functions) < 0
             || PyModule_AddFunctions(module, native_parse_functions) < 0
             || PyModule_AddFunctions(module, native_slot_functions) < 0

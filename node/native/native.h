@@ -2,8 +2,8 @@
 
    The law of this directory: a C function stands in for a Python method and does its plainest case alone.
    Whatever is unusual goes to the Python method that it stands in for, before anything has been changed.
-   No command's logic lives here, and no state but what `bind` found, caches of pure functions, what is prefetched next, and
-   which script runs. */
+   No command's logic lives here, and no state but what `bind` found, caches of pure functions, what is prefetched next,
+   which script runs, and the allocator's (memory.h). */
 
 #ifndef PYREDIS_NATIVE_H
 #define PYREDIS_NATIVE_H
@@ -501,6 +501,7 @@ PyObject *native_integer(long long value);
 extern PyMethodDef native_bits_functions[];
 extern PyMethodDef native_compact_functions[];
 extern PyMethodDef native_crash_functions[];
+extern PyMethodDef native_defrag_functions[];
 extern PyMethodDef native_encode_functions[];
 extern PyMethodDef native_geo_functions[];
 extern PyMethodDef native_hyperloglog_functions[];

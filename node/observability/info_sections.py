@@ -1,8 +1,7 @@
 """The fields of INFO's sections that no other part of the node owns.
 
-Law: as in info: Redis's names, true values. Fields that describe an allocator, tracking or
-pub/sub are zero where there is none. The allocator is Python's and keeps no statistics: what it has from the system
-stands in its place.
+Law: as in info: Redis's names, true values. Fields that describe tracking or pub/sub are zero where there is none.
+Python's own allocator doesn't tell its fragmentation: that shows in `rss_overhead_bytes` then.
 """
 
 from __future__ import annotations
@@ -14,7 +13,8 @@ import sys
 from typing import TYPE_CHECKING
 
 from ..native.binding import SENDS_BY, data_plane, why_python
-from ..process.memory import human_bytes, resident_bytes, system_memory_bytes
+from ..process.allocated import allocator_stats
+from ..process.memory import container_limit_bytes, human_bytes, resident_bytes, system_memory_bytes
 from ..version import REDIS_VERSION, VERSION
 from .client_info import client_type, memory_bytes, query_bytes
 
@@ -150,6 +150,9 @@ def memory_fields(server: Server) -> Fields:
     resident = resident_bytes()
     overhead = memory_overhead(server)
     dataset = max(0, used - overhead["overhead.total"])
+    stats = allocator_stats()
+    active = used + stats.fragmented_bytes
+    held = active + stats.dirty_bytes
     return {
         "used_memory": used,
         "used_memory_human": human_bytes(used),
@@ -163,20 +166,21 @@ def memory_fields(server: Server) -> Fields:
         "used_memory_dataset": dataset,
         "used_memory_dataset_perc": f"{dataset * 100 / used:.2f}%",
         "allocator_allocated": used,
-        "allocator_active": used,
-        "allocator_resident": used,
+        "allocator_active": active,
+        "allocator_resident": held,
         "total_system_memory": system_memory_bytes(),
         "total_system_memory_human": human_bytes(system_memory_bytes()),
+        "container_memory_limit": container_limit_bytes(),
         **_script_fields(server),
         "maxmemory": config.maxmemory,
         "maxmemory_human": human_bytes(config.maxmemory),
         "maxmemory_policy": config.maxmemory_policy,
-        "allocator_frag_ratio": "1.00",
-        "allocator_frag_bytes": 0,
-        "allocator_rss_ratio": "1.00",
-        "allocator_rss_bytes": 0,
-        "rss_overhead_ratio": f"{resident / used:.2f}",
-        "rss_overhead_bytes": resident - used,
+        "allocator_frag_ratio": f"{active / used:.2f}",
+        "allocator_frag_bytes": active - used,
+        "allocator_rss_ratio": f"{held / active:.2f}",
+        "allocator_rss_bytes": held - active,
+        "rss_overhead_ratio": f"{resident / held:.2f}",
+        "rss_overhead_bytes": resident - held,
         "mem_fragmentation_ratio": f"{resident / used:.2f}",
         "mem_fragmentation_bytes": resident - used,
         "mem_not_counted_for_evict": server.eviction.not_counted_bytes(),
@@ -186,24 +190,14 @@ def memory_fields(server: Server) -> Fields:
         "mem_clients_normal": overhead["clients.normal"],
         "mem_cluster_links": 0,
         "mem_aof_buffer": 0,
-        "mem_allocator": "python",
-        "active_defrag_running": 0,
+        "mem_allocator": "pyredis" if server.allocated.is_current else "python",
         "lazyfree_pending_objects": server.reclaimer.lazy_free.pending,
         "lazyfreed_objects": server.reclaimer.lazy_free.freed,
     }
 
 
 _ZERO_STATS_BEFORE = ("sync_full", "sync_partial_ok", "sync_partial_err")
-_ZERO_STATS_AFTER = (
-    *("slave_expires_tracked_keys", "active_defrag_hits", "active_defrag_misses"),
-    *(
-        "active_defrag_key_hits",
-        "active_defrag_key_misses",
-        "total_active_defrag_time",
-        "current_active_defrag_time",
-    ),
-    "unexpected_error_replies",
-)
+_ZERO_STATS_AFTER = ("slave_expires_tracked_keys", "unexpected_error_replies")
 
 
 def stats_fields(server: Server) -> Fields:

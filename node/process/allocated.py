@@ -1,27 +1,27 @@
 """How much memory the data takes: what Python's allocators have given out since the node is ready.
 
-Law: counted, not estimated, and the less memory there is, the more current. Blocks of more than 512 bytes are counted
-as they come and go. Smaller ones lie in arenas, which say how many are in use: a look goes over ARENAS_MIN of them,
-or an eighth of all, so that a few looks have seen every change. The interpreter and the program, some 30 MB, don't
-count, nor does what the allocators keep for later: `used_memory_rss` has all that.
+Law: counted, not estimated. The compiled data plane brings an allocator that counts each block as it comes and goes
+(native/memory.c). The interpreter and the program, some 40 MB, don't count, nor does what the allocator keeps for
+later: `used_memory_rss` has all that.
 
-Where the data plane isn't compiled the C library's and Python's own statistics are read, all at each look. Where there
-are none (another C library, PYTHONMALLOC), the private resident memory stands in, which doesn't fall when data goes.
+Without that allocator the C library's and Python's own statistics are read, all at each look. Where there are none
+(another C library, PYTHONMALLOC), the private resident memory stands in, which doesn't fall when data goes.
 """
 
 from __future__ import annotations
 
 import ctypes
+import os
 import re
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
+from typing import NamedTuple
 
 from ..native.binding import native
 from .memory import used_bytes
 
-ARENAS_MIN = 256
-ALL_ARENAS = 1 << 40
 USED_MIN_BYTES = 1 << 10
 """A node without data has more in use; so with a limit of a byte nothing fits, as in Redis."""
 
@@ -71,38 +71,55 @@ def _given_out() -> int:
     return int(found[1].replace(b",", b"")) + int(large.uordblks) + int(large.hblkhd)
 
 
+class AllocatorStats(NamedTuple):
+    """What the compiled data plane's allocator holds beside the blocks in use, and what defragmentation did."""
+
+    fragmented_bytes: int = 0
+    """Free room in slabs."""
+    dirty_bytes: int = 0
+    """Free pages that are still resident."""
+    hits: int = 0
+    """Blocks that were moved."""
+    misses: int = 0
+    """Blocks that were well where they were."""
+    moved_bytes: int = 0
+
+
+def allocator_stats() -> AllocatorStats:
+    """allocator_stats() -> AllocatorStats; all 0 without that allocator. O(1)."""
+    return AllocatorStats() if native is None else AllocatorStats(*native.allocator_stats())
+
+
+def _is_allocator_chosen() -> bool:
+    """Whether Python was started with an allocator for debugging, which is to see every block."""
+    return bool(sys.flags.dev_mode or os.environ.get("PYTHONMALLOC") or os.environ.get("PYTHONTRACEMALLOC"))
+
+
 class Allocated:
-    """`look()` -> the bytes in use. `latest()` is cheap: large blocks as of now, small ones as of the last look."""
+    """`look()` -> the bytes in use. `latest()` is always cheap."""
 
     def __init__(self) -> None:
         self._read: Callable[[], int] = used_bytes
-        self._latest: Callable[[], int] | None = None
+        self.is_current = False
+        """Whether the compiled data plane's allocator serves, so that `latest` is as of now."""
         self._before_bytes = 0
         """What was in use when the node was ready."""
         self._last_bytes = 0
 
     def switch_on(self) -> None:
         """switch_on(): what is in use now doesn't count from now on; for a process that is a node's."""
-        if native is not None and native.count_allocated():
-            allocated = native.allocated
-            self._read = lambda: allocated(ARENAS_MIN)
-            self._latest = lambda: allocated(0)
-            self._before_bytes = allocated(ALL_ARENAS)
+        if native is not None and not _is_allocator_chosen() and native.install_allocator():
+            self._read, self.is_current = native.allocated, True
             return
         with suppress(AttributeError):
             self._before_bytes = _given_out()
             self._read = _given_out
 
-    @property
-    def is_current(self) -> bool:
-        """Whether `latest` knows of each large block; without the compiled data plane it doesn't."""
-        return self._latest is not None
-
     def look(self) -> int:
-        """look() -> the bytes in use, at least USED_MIN_BYTES. 0.3 ms for 200 MB, 20 ms a second for 10 GB."""
+        """look() -> the bytes in use, at least USED_MIN_BYTES. O(1) if `is_current`, else O(memory)."""
         self._last_bytes = max(USED_MIN_BYTES, self._read() - self._before_bytes)
         return self._last_bytes
 
     def latest(self) -> int:
-        """latest() -> the bytes in use, less or more by what small blocks came and went since the last look."""
-        return self._last_bytes if self._latest is None else self._latest() - self._before_bytes
+        """latest() -> the bytes in use: as of now if `is_current`, else as of the last look."""
+        return self._read() if self.is_current else self._last_bytes

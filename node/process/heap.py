@@ -1,8 +1,11 @@
-"""The C library's heap: pages of memory that was freed go back to the system, block after block.
+"""Pages of memory that was freed go back to the system, block after block.
 
-Law: no step takes longer than a block does, 0.1 ms. `free` would give back all that is free at the heap's end at once,
-and malloc_trim what is free anywhere, and every thread that needs memory would wait: 20 to 50 ms for 250 MB. So the
-first is switched off, and the second is for MEMORY PURGE.
+Law: no step takes longer than a block does, 0.1 ms.
+
+The compiled data plane's allocator knows its free pages. The C library's heap, which has Lua's and TLS's memory and in
+plain Python the data, doesn't tell. Its `free` would give back all that is free at the heap's end at once, and
+malloc_trim what is free anywhere, and every thread that needs memory would wait: 20 to 50 ms for 250 MB. So the first
+is switched off, and the second is for MEMORY PURGE.
 
 A free block is found by asking for one: what malloc gives without moving the heap's end was free before. Its pages are
 dropped. It is freed again when no other is left, so that malloc gives each block once.
@@ -16,6 +19,9 @@ from collections.abc import Callable, Iterator
 from time import perf_counter_ns
 from typing import TYPE_CHECKING
 
+from ..native.binding import native
+from .allocated import allocator_stats
+
 if TYPE_CHECKING:
     from ..server import Server
 
@@ -24,6 +30,9 @@ BLOCKS_BYTES = (1 << 20, 1 << 16, 1 << 14)
 
 FREE_MIN_BYTES = 16 << 20
 """Less free memory than that is left to the next who needs some."""
+
+PURGED_BYTES = 1 << 18
+"""So much of the allocator's dirty pages goes back in a step."""
 
 INTERVAL_MS = 1000
 """Between two looks. Only what is free at two of them in a row is given back: much is taken again at once."""
@@ -55,6 +64,9 @@ class Heap:
         self._was_free = False
         self._seen: object = None
         """What the node had done at the last look that left nothing to do."""
+        self._next_purge_ms = 0
+        self._idle_bytes = self._due_bytes = 0
+        """The least that was dirty in this interval; and in the last one, less what has gone back since."""
 
     def switch_on(self) -> None:
         """switch_on(): from now on, where the C library is glibc; for a process that is a node's."""
@@ -76,6 +88,25 @@ class Heap:
 
     def step(self, has_time: Callable[[], bool]) -> bool:
         """step(has_time) -> whether there is more to do now. Stops soon after `has_time()` says no."""
+        if not self._server.config.jemalloc_bg_thread:
+            return False
+        return self._purge_dirty(has_time) or self._trim(has_time)
+
+    def _purge_dirty(self, has_time: Callable[[], bool]) -> bool:
+        """A step for the allocator's pages."""
+        now_ms, dirty_bytes = self._server.clock.now_ms, allocator_stats().dirty_bytes
+        self._idle_bytes = min(self._idle_bytes, dirty_bytes)
+        if now_ms >= self._next_purge_ms:
+            self._due_bytes, self._idle_bytes, self._next_purge_ms = self._idle_bytes, dirty_bytes, now_ms + INTERVAL_MS
+        while native is not None and self._due_bytes >= PURGED_BYTES:
+            native.purge(PURGED_BYTES)
+            self._due_bytes -= PURGED_BYTES
+            if not has_time():
+                return True
+        return False
+
+    def _trim(self, has_time: Callable[[], bool]) -> bool:
+        """A step for the C library's heap."""
         if self._look is None and not self._begin():
             return False
         assert self._look is not None
@@ -92,13 +123,15 @@ class Heap:
     def purge(self) -> None:
         """purge(): all that is free goes back now, while the node stands still (MEMORY PURGE)."""
         self._look = None
+        if native is not None:
+            native.purge(allocator_stats().dirty_bytes)
         if self._library is not None:
             self._library.malloc_trim(0)
 
     def _begin(self) -> bool:
         """Begin a look if it's time for one, and the node has done anything since the last."""
         server = self._server
-        if self._library is None or server.clock.now_ms < self._next_look_ms or not server.config.jemalloc_bg_thread:
+        if self._library is None or server.clock.now_ms < self._next_look_ms:
             return False
         done = (server.dispatcher.commands_processed, server.keyspace.dirty)
         if done == self._seen:

@@ -1,0 +1,213 @@
+/* Runs of pages, cut from one range of addresses, and given back to the system.
+
+   Laws: free neighbours of the same state are one span. Dirty pages are taken before clean ones. Resident memory grows only
+   while no more than DIRTY_KEPT_BYTES are dirty. */
+
+#include "memory.h"
+#include <sys/mman.h>
+#include <sys/sysinfo.h>
+#include <unistd.h>
+
+#define RESERVED_FACTOR 4 /* times the machine's memory: addresses cost nothing, and gaps take some */
+#define GROWTH_BYTES (16 << 20)
+#define DIRTY_KEPT_BYTES (8 << 20)
+#define BINS 256
+#define WORD_BITS 64
+
+struct pages native_pages;
+
+static size_t page_count;      /* those that may be written to */
+static Span *records, *spare;  /* there is room for one for each page */
+static size_t record_count;
+
+/* The free spans by state and size, and a bit for each list that has any. */
+static Span *bins[2][BINS];
+static uint64_t filled[2][BINS / WORD_BITS];
+
+bool native_reserve_pages(void) {
+    struct sysinfo machine;
+    if (sizeof(void *) < 8 || sysinfo(&machine) < 0) {
+        return false;
+    }
+    native_pages.shift = (unsigned)__builtin_ctzl((unsigned long)sysconf(_SC_PAGESIZE));
+    size_t count = RESERVED_FACTOR * pages_for((machine.totalram + machine.totalswap) * machine.mem_unit);
+    count = count < UINT32_MAX ? count : UINT32_MAX;
+    size_t size = bytes_of(count), map_bytes = bytes_of(pages_for(count * sizeof(Span *)));
+    char *base = mmap(NULL, size + map_bytes + count * sizeof(Span), PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
+    if (base == MAP_FAILED) {
+        return false;
+    }
+    native_pages.base = base;
+    native_pages.reserved_bytes = size;
+    native_pages.spans = (Span **)(base + size);
+    records = (Span *)(base + size + map_bytes);
+    return true;
+}
+
+/* -- spans */
+
+static Span *place(Span *span, size_t first, size_t count) {
+    span->first = (uint32_t)first;
+    span->count = (uint32_t)count;
+    return native_pages.spans[first] = native_pages.spans[first + count - 1] = span;
+}
+
+static Span *new_span(size_t first, size_t count) {
+    Span *span = spare != NULL ? spare : &records[record_count++];
+    spare = span->next;
+    *span = (Span){.state = SPAN_USED};
+    return place(span, first, count);
+}
+
+/* The span keeps so many pages; the result has the others. */
+static Span *split(Span *span, size_t count) {
+    Span *rest = new_span(span->first + count, span->count - count);
+    place(span, span->first, count);
+    return rest;
+}
+
+static Span *join(Span *span, Span *behind) {
+    behind->next = spare;
+    spare = behind;
+    return place(span, span->first, span->count + behind->count);
+}
+
+static Span *span_behind(const Span *span) {
+    return span->first + span->count < page_count ? native_pages.spans[span->first + span->count] : NULL;
+}
+
+/* -- those that are free */
+
+static size_t bin_of(size_t count) {
+    return class_of(count) < BINS ? class_of(count) : BINS - 1;
+}
+
+static Span *leave_bin(Span *span) {
+    size_t bin = bin_of(span->count);
+    unlink_span(&bins[span->state][bin], span);
+    if (bins[span->state][bin] == NULL) {
+        filled[span->state][bin / WORD_BITS] &= ~((uint64_t)1 << bin % WORD_BITS);
+    }
+    native_pages.dirty_bytes -= span->state == SPAN_DIRTY ? bytes_of(span->count) : 0;
+    span->state = SPAN_USED;
+    return span;
+}
+
+/* The span is free from now on: the one that it is a part of then. */
+static Span *enter_bin(Span *span, SpanState state) {
+    Span *before = span->first > 0 ? native_pages.spans[span->first - 1] : NULL, *behind = span_behind(span);
+    if (before != NULL && before->state == state) {
+        span = join(leave_bin(before), span);
+    }
+    if (behind != NULL && behind->state == state) {
+        span = join(span, leave_bin(behind));
+    }
+    size_t bin = bin_of(span->count);
+    span->state = state;
+    link_span(&bins[state][bin], span);
+    filled[state][bin / WORD_BITS] |= (uint64_t)1 << bin % WORD_BITS;
+    native_pages.dirty_bytes += state == SPAN_DIRTY ? bytes_of(span->count) : 0;
+    return span;
+}
+
+/* One of the smallest that have so many pages, or NULL. */
+static Span *best_fit(SpanState state, size_t count) {
+    size_t bin = bin_of(count);
+    if (bins[state][bin] != NULL && bins[state][bin]->count >= count) {
+        return bins[state][bin];
+    }
+    for (bin++; bin < BINS; bin = (bin / WORD_BITS + 1) * WORD_BITS) {
+        uint64_t larger = filled[state][bin / WORD_BITS] >> bin % WORD_BITS;
+        if (larger != 0) {
+            return bins[state][bin + (size_t)__builtin_ctzll(larger)];
+        }
+    }
+    return NULL;
+}
+
+/* The first pages of a free span, so many at most. */
+static Span *cut(Span *span, size_t count) {
+    SpanState state = span->state;
+    if (leave_bin(span)->count > count) {
+        enter_bin(split(span, count), state);
+    }
+    return span;
+}
+
+/* -- the system */
+
+static bool allow(void *start, size_t size) {
+    return mprotect(start, size, PROT_READ | PROT_WRITE) == 0;
+}
+
+/* A clean span of at least so many pages, or NULL. */
+static Span *grow(size_t count) {
+    size_t first = page_count, all = first + count + pages_for(GROWTH_BYTES);
+    if (bytes_of(all) > native_pages.reserved_bytes || !allow(native_pages.base, bytes_of(all))
+        || !allow(native_pages.spans, all * sizeof(Span *)) || !allow(records, all * sizeof(Span))) {
+        return NULL;
+    }
+    page_count = all;
+    return enter_bin(new_span(first, all - first), SPAN_CLEAN);
+}
+
+void native_purge(size_t size) {
+    for (size_t left = pages_for(size); left > 0 && native_pages.dirty_bytes > 0;) {
+        Span *span = cut(best_fit(SPAN_DIRTY, 1), left);
+        left -= span->count;
+        if (madvise(start_of(span), bytes_of(span->count), MADV_DONTNEED) < 0) {
+            memset(start_of(span), 0, bytes_of(span->count)); /* locked pages stay, and clean ones have to be zeros */
+        }
+        enter_bin(span, SPAN_CLEAN);
+    }
+}
+
+void native_purge_for(size_t size) {
+    size_t surplus = native_pages.dirty_bytes > DIRTY_KEPT_BYTES ? native_pages.dirty_bytes - DIRTY_KEPT_BYTES : 0;
+    native_purge(size < surplus ? size : surplus);
+}
+
+/* -- those in use */
+
+static Span *use(Span *span, size_t count) {
+    bool is_clean = span->state == SPAN_CLEAN;
+    cut(span, count);
+    native_pages.active_bytes += bytes_of(count);
+    if (is_clean) {
+        native_purge_for(bytes_of(count));
+    }
+    return span;
+}
+
+Span *native_take_span(size_t count, bool zeroed) {
+    Span *span = best_fit(SPAN_DIRTY, count);
+    if (span != NULL && zeroed) {
+        memset(start_of(span), 0, bytes_of(count));
+    }
+    span = span != NULL ? span : best_fit(SPAN_CLEAN, count);
+    span = span != NULL ? span : grow(count);
+    return span != NULL ? use(span, count) : NULL;
+}
+
+void native_free_span(Span *span) {
+    native_pages.active_bytes -= bytes_of(span->count);
+    enter_bin(span, SPAN_DIRTY);
+}
+
+bool native_resize_span(Span *span, size_t count) {
+    if (count < span->count) {
+        native_free_span(split(span, count));
+    }
+    size_t room = span->count;
+    for (Span *behind = span_behind(span); room < count; behind = span_behind(behind)) {
+        if (behind == NULL || behind->state == SPAN_USED) {
+            return false;
+        }
+        room += behind->count;
+    }
+    while (span->count < count) {
+        Span *behind = span_behind(span);
+        join(span, use(behind, behind->count < count - span->count ? behind->count : count - span->count));
+    }
+    return true;
+}
