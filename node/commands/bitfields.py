@@ -153,7 +153,7 @@ def bitfield(client: Client, args: list[bytes]) -> bytes:
             continue
         replies.append(integer(before if operation.name == b"set" else number))
         if longer or number != before:
-            value = writable(value, size)
+            value = writable(client, value, size)
             operation.write(value, number)
             changes += 1
     if changes:

@@ -42,13 +42,15 @@ def parse_offset(client: Client, text: bytes, width: int = 1) -> int:
     raise CommandError(BAD_OFFSET)
 
 
-def writable(value: bytes | bytearray | None, size: int) -> bytearray:
-    """writable(value, 3) -> the string of a key (None: there is none) as a bytearray of at least 3 bytes.
+def writable(client: Client, value: bytes | bytearray | None, size: int) -> bytearray:
+    """writable(client, value, 3) -> the string of a key (None: there is none) as a bytearray of at least 3 bytes.
 
-    The value itself if it is one already: then it has grown in place. Amortized O(bytes added).
+    The value itself if it is one already: then it has grown in place. CommandError (OOM). Amortized O(bytes added).
     """
+    if (more := size - len(value or b"")) > 0:
+        client.server.eviction.admit(client, size, more)
     if type(value) is not bytearray:
-        value = bytearray(size) if value is None else bytearray(value)
+        value = bytearray(value) if value else bytearray(size)
     if len(value) < size:
         value += bytes(size - len(value))
     return value
@@ -92,7 +94,7 @@ def setbit(client: Client, args: list[bytes]) -> bytes:
         before = ONE if found[at] & mask else ZERO
         if on is (before is ONE):
             return before
-    value = found if type(found) is bytearray and at < len(found) else writable(found, at + 1)
+    value = found if type(found) is bytearray and at < len(found) else writable(client, found, at + 1)
     if on:
         value[at] |= mask
     else:

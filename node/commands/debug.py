@@ -119,10 +119,10 @@ def _object(client: Client, args: list[bytes]) -> bytes:
     length = len(dump_value(value)) - FOOTER_AND_TYPE_BYTES
     uses = client.server.eviction.uses()
     if uses.noted is Noted.FREQUENCY:
-        used = f"lfu_freq:{uses.frequency(args[2])}"
+        used = f"lfu_freq:{uses.frequency(client.db, args[2])}"
     else:
-        last_s = uses.last_ms(args[2]) // 1000
-        used = f"lru:{last_s & LRU_CLOCK_MASK} lru_seconds_idle:{uses.idle_ms(args[2]) // 1000}"
+        last_s = uses.last_ms(client.db, args[2]) // 1000
+        used = f"lru:{last_s & LRU_CLOCK_MASK} lru_seconds_idle:{uses.idle_ms(client.db, args[2]) // 1000}"
     return simple(f"Value at:{id(value):#x} refcount:1 encoding:{name} serializedlength:{length} {used}".encode())
 
 

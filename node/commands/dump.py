@@ -72,9 +72,9 @@ def _note_uses(client: Client, name: bytes, options: _RestoreOptions) -> None:
         return
     uses = client.server.eviction.uses()
     if uses.noted is Noted.FREQUENCY and options.frequency is not None:
-        uses.set_frequency(name, options.frequency)
+        uses.set_frequency(client.db, name, options.frequency)
     elif uses.noted is not Noted.FREQUENCY and options.idle_seconds is not None:
-        uses.set_idle(name, options.idle_seconds * 1000)
+        uses.set_idle(client.db, name, options.idle_seconds * 1000)
 
 
 def _restore(client: Client, args: list[bytes]) -> bytes:

@@ -23,9 +23,6 @@ SAMPLE_ALL_FACTOR = 3
 DRAWS_MAX = 64
 """Of a large hash of which so many fields have expired at once that this doesn't do, fewer are given for a moment."""
 
-REPLY_MAX_ELEMENTS = 16 * 1024 * 1024
-"""A negative count may ask for any number; more than this is refused instead of exhausting memory."""
-
 
 def _drawn(value: Hash, count: int, rng: Random) -> list[bytes]:
     """|count| fields, as `_chosen` takes them, of those that haven't expired."""
@@ -52,8 +49,6 @@ def _chosen(fields: Mapping[bytes], count: int, rng: Random) -> list[bytes]:
     """|count| fields: distinct ones if positive (all, if there are fewer), with repetition if negative."""
     size = len(fields)
     if count < 0:
-        if -count > REPLY_MAX_ELEMENTS:
-            raise CommandError("value is out of range")
         if -count * SAMPLE_ALL_FACTOR > size:
             return rng.choices([*fields], k=-count)
         return [random_key(fields, rng) for _ in range(-count)]
@@ -99,6 +94,7 @@ def hrandfield(client: Client, args: list[bytes]) -> bytes:
     value = read_hash(client, args[1])
     if value is None or count == 0:
         return EMPTY_ARRAY
+    client.server.output_limits.admit_repeats(client, -count)
     names = _drawn(value, count, client.server.keyspace.rng)
     if not with_values:
         return bulk_array(names)

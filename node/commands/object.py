@@ -99,7 +99,7 @@ def object_idletime(client: Client, args: list[bytes]) -> bytes:
             "An LFU maxmemory policy is selected, idle time not tracked. Please note that when switching between "
             "policies at runtime LRU and LFU data will take some time to adjust."
         )
-    return integer(uses.idle_ms(args[2]) // 1000)
+    return integer(uses.idle_ms(client.db, args[2]) // 1000)
 
 
 @command(
@@ -122,7 +122,7 @@ def object_freq(client: Client, args: list[bytes]) -> bytes:
         return client.resp.null
     accesses = client.server.eviction.accesses
     if accesses is not None and accesses.noted is Noted.FREQUENCY:
-        return integer(accesses.frequency(args[2]))
+        return integer(accesses.frequency(client.db, args[2]))
     raise CommandError(
         "An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching "
         "between policies at runtime LRU and LFU data will take some time to adjust."

@@ -19,9 +19,6 @@ from ..values.set import Set
 POP_BATCH_MEMBERS = 1024
 """SPOP with a count is propagated as SREMs of no more members than this."""
 
-RANDOM_COUNT_MAX = 10_000_000
-"""SRANDMEMBER with a negative count repeats members; more than this would be a reply without bound."""
-
 
 def find_set(client: Client, name: bytes) -> Set | None:
     """find_set(client, key) -> the set for a writing command, or None; WrongTypeError for another type."""
@@ -302,8 +299,7 @@ def srandmember(client: Client, args: list[bytes]) -> bytes:
         return bulk_array([*value])
     if count > 0:
         return bulk_array(value.sample(count, rng))
-    if -count > RANDOM_COUNT_MAX:
-        raise CommandError("value is out of range")
+    client.server.output_limits.admit_repeats(client, -count)
     return bulk_array(value.choices(-count, rng))
 
 

@@ -5,8 +5,9 @@ Law: what is shared by the four sorted-set modules (lookup, replies of members w
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from math import isnan
+from operator import ne
 
 from ..arguments.numbers import (
     INT64_MAX,
@@ -29,10 +30,6 @@ from ..values.sorted_set import LISTPACK, SKIPLIST, SortedSet
 NAN_RESULT = "resulting score is not a number (NaN)"
 SAMPLE_ALL_FACTOR = 3
 """ZRANDMEMBER for more than one in so many members draws from a list of them all (Redis: case 3)."""
-
-RANDOM_MEMBER_MIN_BYTES = 6
-RANDOM_REPLY_MAX_BYTES = 512 << 20
-"""ZRANDMEMBER with a negative count is refused where the reply might become longer (proto-max-bulk-len)."""
 
 
 def find_sorted_set(client: Client, name: bytes) -> SortedSet | None:
@@ -175,7 +172,14 @@ def _add(client: Client, args: list[bytes], first: int, options: _AddOptions) ->
     zset = SortedSet() if found is None else found
     added = updated = 0
     result: float | None = None
-    for member, score in zip(members, scores, strict=True):
+    pairs: Iterable[tuple[bytes, float]] = zip(members, scores, strict=True)
+    if first == 2 and len(members) > entries_max:  # no option and no encoding has to be minded for each
+        zset.encoding = SKIPLIST
+        before = [*map(zset.put, members, scores)]
+        added = before.count(None)
+        updated = sum(map(ne, before, scores)) - added
+        pairs = []
+    for member, score in pairs:
         current = zset.scores.get(member)
         if current is None:
             if options.xx:
@@ -450,8 +454,7 @@ def zrandmember(client: Client, args: list[bytes]) -> bytes:
         return client.resp.null if len(args) == 2 else EMPTY_ARRAY
     if len(args) == 2:
         return bulk(zset.random_member(client.server.keyspace.rng))
-    if -count * RANDOM_MEMBER_MIN_BYTES > RANDOM_REPLY_MAX_BYTES:
-        raise CommandError("value is out of range")
+    client.server.output_limits.admit_repeats(client, -count)
     members = _sample(client, zset, count)
     if with_scores:
         return pairs_reply(client, members, [zset.scores[member] for member in members])

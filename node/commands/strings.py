@@ -13,6 +13,7 @@ from ..dispatch.command import command, key, keys
 from ..errors import CommandError, WrongTypeError
 from ..networking.client import GUARD_PRIMARY, Client
 from ..resp.reply import EMPTY_BULK, ONE, ZERO, bulk, integer
+from .bitmaps import writable
 from .expire import expiry_ms
 
 
@@ -268,15 +269,13 @@ def setrange(client: Client, args: list[bytes]) -> bytes:
         return integer(len(value)) if value is not None else ZERO
     end = offset + len(part)
     _check_length(client, end)
-    if type(value) is not bytearray:
-        value = bytearray(value or b"")
-        db.put(name, value)
-    else:
+    changed = value if type(value) is bytearray and end <= len(value) else writable(client, value, end)
+    changed[offset:end] = part
+    if changed is value:
         db.modified(name)
-    if len(value) < offset:
-        value += bytes(offset - len(value))
-    value[offset:end] = part
-    return integer(len(value))
+    else:
+        db.put(name, changed)
+    return integer(len(changed))
 
 
 @command("getrange", arity=4, flags="readonly", keys=key("RO access"), since="2.4.0", group="string")

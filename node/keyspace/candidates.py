@@ -1,26 +1,30 @@
 """Which keys go next when memory is short: the policies of maxmemory-policy.
 
 Law: a candidate is the best of a few that have gathered from random samples (Redis: evict.c, the eviction pool), so
-each costs the same however many keys there are. volatile-ttl alone is exact: the keys are in order of their times
-anyway.
+each costs the same however many keys there are.
 """
 
 from __future__ import annotations
 
-from heapq import nsmallest
+from collections.abc import Callable
+from functools import partial
+from itertools import repeat
 from operator import itemgetter
 from random import Random
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from .accesses import Accesses, Noted
 from .database import Database
 from .keyspace import Keyspace
 from .slots import some_keys
 
-POOL_KEYS = 32
+POOL_KEYS = 64
 """So many of the best that were seen are kept; when half of them have gone, others are looked at."""
 
-NEVER_MS = 1 << 60
+SAMPLES_MAX = 64
+"""A higher maxmemory-samples counts as this, the most that Redis 8 takes."""
+
+_RANK = itemgetter(0)
 
 
 class Policy(NamedTuple):
@@ -49,6 +53,13 @@ POLICIES = {
 }
 
 
+def _ranking(policy: Policy, accesses: Accesses | None, database: Database) -> Callable[[bytes], Any] | None:
+    """What gives a key's rank: the lower, the sooner it goes. None where all are alike."""
+    if policy.by_time:
+        return database.expiry_ms
+    return partial(accesses.rank, database) if accesses is not None and policy.noted is not None else None
+
+
 class Candidates:
     """`next()` -> (database, key), time after time; None if no key may go."""
 
@@ -56,60 +67,54 @@ class Candidates:
         self._keyspace = keyspace
         self._rng: Random = keyspace.rng
         self._policy = policy
-        self._accesses = accesses if policy.noted is not None else None
-        self._samples = samples
+        self._samples = min(samples, SAMPLES_MAX)
+        self._ranks = [_ranking(policy, accesses, database) for database in keyspace.databases]
         self._pool: list[tuple[int, int, bytes]] = []
         """(rank, database's index, key); the next one is the last."""
 
     def has_any(self) -> bool:
         """has_any() -> whether any key may go."""
+        return any(self._sizes())
+
+    def _sizes(self) -> list[int]:
+        """How many keys may go, of each database."""
         is_volatile = self._policy.is_volatile
-        return any(len(each.expires) if is_volatile else len(each) for each in self._keyspace.databases)
+        return [each.expires.count if is_volatile else each.size for each in self._keyspace.databases]
 
     def next(self) -> tuple[Database, bytes] | None:
         """next() -> a key that is there; the caller deletes it."""
         databases = self._keyspace.databases
-        while self._pool or self._gather():
+        while len(self._pool) > POOL_KEYS // 2 or self._gather():
             rank, index, key = self._pool.pop()
-            database = databases[index]
+            database, rank_of = databases[index], self._ranks[index]
             if (
                 database.peek(key) is not None
-                and (not self._policy.is_volatile or key in database.expires)
-                and (self._accesses is None or self._accesses.rank(key) == rank)
+                and (not self._policy.is_volatile or database.expires.get(key) is not None)
+                and (rank_of is None or rank_of(key) == rank)
             ):
-                if len(self._pool) < POOL_KEYS // 2:
-                    self._gather()
                 return database, key
         return None
 
     def _gather(self) -> bool:
         """Look at more keys of one database, each as likely as it has keys -> whether there is any in the pool."""
-        is_volatile = self._policy.is_volatile
-        sizes = [len(each.expires) if is_volatile else len(each) for each in self._keyspace.databases]
+        sizes = self._sizes()
         if not any(sizes):
             return False
         (database,) = self._rng.choices(self._keyspace.databases, sizes)
-        if self._accesses is None:
-            self._pool = [(0, database.index, key) for key in self._unranked(database)]
-            return bool(self._pool)
-        rank = self._accesses.rank
-        drawn = self._drawn(database, self._samples * POOL_KEYS // 2)
-        seen = dict.fromkeys([*self._pool[::-1], *((rank(key), database.index, key) for key in drawn)])
-        self._pool = nsmallest(POOL_KEYS, seen, key=itemgetter(0))[::-1]
+        rank_of = self._ranks[database.index]
+        if rank_of is None:
+            self._pool += zip(repeat(0), repeat(database.index), self._drawn(database, POOL_KEYS // 2))
+        else:
+            drawn = self._drawn(database, self._samples * POOL_KEYS // 2)
+            seen = sorted([*self._pool[::-1], *zip(map(rank_of, drawn), repeat(database.index), drawn)], key=_RANK)
+            self._pool = [*dict.fromkeys(seen[:POOL_KEYS])][::-1]
         return bool(self._pool)
 
-    def _unranked(self, database: Database) -> list[bytes]:
-        if not self._policy.by_time:
-            return self._drawn(database, POOL_KEYS // 2)
-        while not (keys := database.expires.due(NEVER_MS, POOL_KEYS)):  # their times had been put off
-            pass
-        return keys
-
     def _drawn(self, database: Database, count: int) -> list[bytes]:
-        """About so many random keys in a random order, since many have the same rank; none only if there are none."""
+        """About so many random keys, any of them first, since many have the same rank; none only if there are none."""
         if self._policy.is_volatile:
             drawn = database.expires.some(count, self._rng)
         else:
             drawn = some_keys(database.slots, database.large_slots, len(database), count, self._rng)
-        self._rng.shuffle(drawn)
-        return drawn
+        first = self._rng.randrange(len(drawn))
+        return drawn[first:] + drawn[:first]

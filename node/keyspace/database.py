@@ -53,13 +53,15 @@ _NO_KEYS: Mapping[Value] = CompactDict()
 class Database(PackedValues):
     """One numbered database. Keys are bytes; a value's type is its class; strings are bytes or bytearray."""
 
-    __slots__ = ("accesses", "blocked", "expires", "home", "index", "keyspace", "large_slots", "listener", "served",
-                 "size", "slots", "subexpires", "unpacked", "watched")  # fmt: skip
+    __slots__ = ("accesses", "blocked", "expires", "home", "index", "keyspace", "large_slots", "listener", "notes",
+                 "served", "size", "slots", "subexpires", "unpacked", "watched")  # fmt: skip
 
     def __init__(self, keyspace: Keyspace, index: int) -> None:
         self.keyspace = keyspace
         self.index = index
         self.accesses: Accesses | None = None
+        self.notes: Table[int] = Table()
+        """What `accesses` knows of each key, in plain Python."""
         self.home: int | None = None
         """The hash slot of all its keys, in a cluster that keeps this database whole; None: each key has its own."""
         self.served: bytearray | None = None
@@ -91,7 +93,7 @@ class Database(PackedValues):
         if value is not None and not (self.expires.count and self._expire_if_due(key)):
             self.keyspace.hits += 1
             if self.accesses is not None:
-                self.accesses.read(key)
+                self.accesses.read(self, key)
             return value
         self.keyspace.misses += 1
         if self.keyspace.on_miss is not None:
@@ -118,7 +120,7 @@ class Database(PackedValues):
                 self.expire(key)
             return None
         if self.accesses is not None:
-            self.accesses.read(key)
+            self.accesses.read(self, key)
         return value
 
     def exists(self, key: bytes) -> bool:
@@ -144,7 +146,7 @@ class Database(PackedValues):
         """modified(key): the key's value was changed in place (or inserted). O(1)."""
         self.keyspace.dirty += 1
         if self.accesses is not None:
-            self.accesses.written(key)
+            self.accesses.written(self, key)
         if self.listener is not None:
             self.listener(key, False, event)
 
@@ -183,8 +185,8 @@ class Database(PackedValues):
 
     def set(self, key: bytes, value: Value) -> None:
         """set(key, value) stores a value, whatever was there, and drops its time to live. O(1)."""
-        if self.accesses is not None and self.peek(key) is not None:
-            self.accesses.read(key)
+        if self.accesses is not None:
+            self.accesses.read(self, key)
         if self.expires.count:
             if self.listener is not None:
                 self.find(key)  # if it has expired, that is told before
@@ -217,7 +219,7 @@ class Database(PackedValues):
                 self.keyspace.free_later(before, 0)
         self.keyspace.dirty += 1
         if self.accesses is not None:
-            self.accesses.written(key)
+            self.accesses.written(self, key)
         if self.listener is not None:
             self.listener(key, before is None, event)
 
@@ -259,6 +261,8 @@ class Database(PackedValues):
             self.expires.discard(key)
         if self.subexpires:
             self.subexpires.discard(key)
+        if self.notes:
+            self.notes.pop(key)
         self.modified(key, event)
         return value
 
@@ -297,10 +301,10 @@ class Database(PackedValues):
                 watch.replaced(self, key, None)
         if lazily and removed and self.keyspace.free_later is not None:
             self.keyspace.free_later([*filter(None, self.slots)], removed if counted else 0)
-            self.keyspace.free_later([self.expires, self.subexpires], 0)
+            self.keyspace.free_later([self.expires, self.subexpires, self.notes], 0)
         if removed:
             self.slots = [_NO_KEYS] * SLOT_COUNT
-            self.large_slots = {}
+            self.large_slots, self.notes = {}, Table()
             self.expires, self.subexpires, self.unpacked = ExpiryIndex(), FewTimes(), Unpacked()
             self.size = 0
             for hook in self.keyspace.on_flush:
@@ -328,6 +332,7 @@ class Database(PackedValues):
         self.expires, other.expires = other.expires, self.expires
         self.subexpires, other.subexpires = other.subexpires, self.subexpires
         self.unpacked, other.unpacked = other.unpacked, self.unpacked
+        self.notes, other.notes = other.notes, self.notes
         self.size, other.size = other.size, self.size
         self.keyspace.dirty += 1
         for database in (self, other):
@@ -450,7 +455,7 @@ class Database(PackedValues):
         """Assert the laws; tests call this after each operation."""
         assert self.size == sum(map(len, self.slots))
         assert not _NO_KEYS
-        for key in self.expires:
+        for key in (*self.expires, *self.notes):
             assert self.peek(key) is not None
         for slot, keys in enumerate(self.slots):
             for key, value in keys.items() if keys else ():

@@ -6,7 +6,8 @@ the node looks whether it may be over, and evicts in bounded steps; so commands 
 waits for more than one such step. Only where that isn't enough a gate closes, and each command that may need memory
 evicts for itself first, or gets the error.
 
-How much is in use is counted. How much a key frees is estimated, by MEMORY USAGE's rule; the next look corrects it.
+The compiled data plane's allocator tells how much a key has freed. Plain Python estimates that, by MEMORY USAGE's
+rule; the next look corrects it.
 """
 
 from __future__ import annotations
@@ -36,6 +37,13 @@ TENACITY_GROWTH = 1.15
 long as it has to (Redis: evictionTimeLimitUs)."""
 LINEAR_TENACITY, ENDLESS_TENACITY = 10, 100
 STEP_MAX_NS = 4_000_000
+
+PRESSING_BYTES = 4 << 20
+PRESSING_FACTOR = 3
+"""With more than so much to be freed, a step takes so many times as long."""
+
+LARGE_BYTES = 1 << 20
+"""A command that is to make a string so long asks first."""
 
 SLACK_SHARE = 2048
 """Eviction ends this part of the limit below it: some hundred writes later memory is looked at again."""
@@ -72,7 +80,7 @@ class Eviction:
         for name in ("maxmemory", "maxmemory-policy", "maxmemory-samples", "lfu-log-factor", "lfu-decay-time"):
             server.config.on_change(name, self.configure)
         server.after_loading.append(self.review)
-        server.cron.append(self._fit)
+        server.cron.append(self._mind_children)
         server.info.contribute("stats", self._info)
         server.info.on_reset.append(self._reset)
         self.configure()
@@ -114,10 +122,7 @@ class Eviction:
     def _note(self, noted: Noted | None) -> None:
         """Have the keyspace note that of each key from now on."""
         server = self._server
-        self.accesses = None
-        if noted is not None:
-            keys = sum(map(len, server.keyspace.databases))
-            self.accesses = Accesses(noted, server.clock, server.rng, server.started_ms, keys)
+        self.accesses = None if noted is None else Accesses(noted, server.clock, server.rng, server.started_ms)
         server.keyspace.note(self.accesses)
 
     def uses(self) -> Accesses:
@@ -132,13 +137,9 @@ class Eviction:
         """Whether keys may be seen to share an object: not where one is to know the uses of each."""
         return not self._server.config.maxmemory or self._policy.noted is None
 
-    def _fit(self) -> None:
-        """The table of uses grows with the keys, but not over the limit."""
+    def _mind_children(self) -> None:
         if self.accesses is not None:
-            server = self._server
-            limit_bytes = server.config.maxmemory
-            if not limit_bytes or server.allocated.latest() + len(self.accesses.table) < limit_bytes:
-                self.accesses.fit(sum(map(len, server.keyspace.databases)))
+            self.accesses.notes_reads = not self._server.persistence.child_active
 
     # -- how much is too much
 
@@ -149,10 +150,19 @@ class Eviction:
         replicas_bytes = sum(getsizeof(each.out) for each in primary.links)
         if primary.backlog is not None:
             replicas_bytes += primary.backlog.behind_bytes
-        limit_bytes = server.config.maxmemory
-        parsers = [each.connection.parser for each in server.clients.values() if each.connection is not None]
-        hopeless_bytes = sum(each.pending_bytes for each in parsers if limit_bytes and each.wanted_bytes > limit_bytes)
-        return replicas_bytes + hopeless_bytes
+        return replicas_bytes
+
+    def _passing_bytes(self) -> int:
+        """What is about to go anyway: this round's replies, and requests that could never fit."""
+        limit_bytes, passing_bytes = self._server.config.maxmemory, 0
+        for client in self._server.clients.values():
+            if (connection := client.connection) is None:
+                continue
+            if client.out and not connection.writing and client.replica is None:
+                passing_bytes += getsizeof(client.out)
+            if connection.parser.pending_bytes and connection.parser.expected_bytes >= limit_bytes:
+                passing_bytes += connection.parser.held_max_bytes
+        return passing_bytes
 
     def _look(self) -> None:
         """See how much is in use."""
@@ -160,7 +170,7 @@ class Eviction:
         limit_bytes = server.config.maxmemory
         self._input_bytes = server.stats.net_input_bytes
         over_bytes = server.allocated.look() - limit_bytes if limit_bytes else 0
-        self._left_out_bytes = self.not_counted_bytes() if over_bytes > 0 else 0
+        self._left_out_bytes = self.not_counted_bytes() + self._passing_bytes() if over_bytes > 0 else 0
         over_bytes -= self._left_out_bytes
         self._excess_bytes = over_bytes + limit_bytes // SLACK_SHARE if over_bytes > 0 else 0
         now_ms = server.clock.now_ms
@@ -196,17 +206,38 @@ class Eviction:
         if limit_bytes and self._server.allocated.latest() > limit_bytes:
             self.review()
 
+    def admit(self, client: Client, size_bytes: int, more_bytes: int) -> None:
+        """admit(client, size, more): a string is to grow to that size by so much, which its request doesn't show.
+
+        CommandError (OOM) if it could never fit; or if it doesn't now, no key may go, and no script or EXEC runs.
+        """
+        limit_bytes = self._server.config.maxmemory
+        if not limit_bytes or size_bytes < LARGE_BYTES or client.guard & GUARD_TRUSTED or not self._applies():
+            return
+        over_bytes = self._server.allocated.latest() + more_bytes - limit_bytes
+        is_full = over_bytes > 0 and over_bytes > self.not_counted_bytes()
+        if size_bytes >= limit_bytes or (is_full and self._may_evict() and not self._has_candidates()):
+            raise CommandError(OOM.message, OOM.code)
+        if is_full:
+            self._set_gate(True)
+
     # -- making room
+
+    def _has_candidates(self) -> bool:
+        return self._candidates is not None and self._candidates.has_any()
 
     def relieve(self) -> None:
         """relieve(): after a round of commands. Evicts for one step at most."""
         allocated = self._server.allocated
         if self._excess_bytes <= 0:
-            written_bytes = max(0, self._server.stats.net_input_bytes - self._input_bytes)
-            may_be_bytes = allocated.latest() - self._left_out_bytes + GROWTH_PER_INPUT_BYTE * written_bytes
+            may_be_bytes = allocated.latest()
+            if not allocated.is_current:
+                written_bytes = max(0, self._server.stats.net_input_bytes - self._input_bytes)
+                may_be_bytes += GROWTH_PER_INPUT_BYTE * written_bytes - self._left_out_bytes
             if may_be_bytes <= self._server.config.maxmemory and not self._is_closed:
                 return
         if self._may_look():
+            self._server.client_eviction.review()  # clients that are over their limit go before any key does
             self._look()
         self._set_gate(self._excess_bytes > 0 and self._may_evict() and not self._make_room(self._step_ns()))
 
@@ -216,14 +247,20 @@ class Eviction:
             return False
         self._look()
         self._make_room(duration_ns)
-        return self._excess_bytes > 0 and self._candidates is not None and self._candidates.has_any()
+        return self._excess_bytes > 0 and self._has_candidates()
 
     def _step_ns(self) -> int:
         tenacity = self._server.config.maxmemory_eviction_tenacity
         if tenacity >= ENDLESS_TENACITY:
             return 1 << 62
         growth = TENACITY_GROWTH ** max(0, tenacity - LINEAR_TENACITY)
+        growth *= PRESSING_FACTOR if self.is_pressing else 1
         return min(STEP_MAX_NS, int(STEP_NS_PER_TENACITY * min(tenacity, LINEAR_TENACITY) * growth))
+
+    @property
+    def is_pressing(self) -> bool:
+        """Whether eviction has fallen behind the writes."""
+        return self._candidates is not None and self._excess_bytes > PRESSING_BYTES
 
     def _make_room(self, duration_ns: int) -> bool:
         """Free what is to be freed, for so long at most -> whether that is done."""
@@ -252,11 +289,11 @@ class Eviction:
         database, key = found
         server = self._server
         is_lazy = server.config.lazyfree_lazy_eviction
-        self._excess_bytes -= key_bytes(database, key, SAMPLES)
+        allocated = server.allocated
+        before_bytes = allocated.latest() + (0 if allocated.is_current else key_bytes(database, key, SAMPLES))
         database.drop(key, int(is_lazy), b"evicted")
         database.give_back(key)
-        if self.accesses is not None:
-            self.accesses.forget(key)
+        self._excess_bytes -= before_bytes - allocated.latest()
         server.keyspace.dirty -= 1  # it is propagated by itself
         server.journal.append(database.index, [b"UNLINK" if is_lazy else b"DEL", key])
         self.evicted_keys += 1
@@ -283,7 +320,7 @@ class Eviction:
             self._look()
         if self._excess_bytes <= 0 or (self._may_evict() and self._make_room(self._step_ns())):
             return None
-        return None if self._candidates is not None and self._candidates.has_any() else OOM
+        return None if self._has_candidates() else OOM
 
     # -- statistics
 

@@ -45,7 +45,7 @@ CPU_PERCENT_PER_EFFORT = 2
 """The share of time spent on it while work remains, by active-expire-effort (Redis: expire.c)."""
 
 PRESSING_CPU_PERCENT = 60
-"""The share while collections come faster than they are packed: what waits takes three times its memory."""
+"""The share while writes come faster than keys are evicted, or collections are packed."""
 
 
 def seconds_to_tick(interval_seconds: float) -> float:
@@ -161,7 +161,8 @@ class Reclaimer:
 
     def _percent(self) -> int:
         """The share of time for what remains."""
-        if any(each.unpacked.is_pressing(len(each)) for each in self._server.keyspace.databases):
+        databases = self._server.keyspace.databases
+        if self._server.eviction.is_pressing or any(each.unpacked.is_pressing(len(each)) for each in databases):
             return PRESSING_CPU_PERCENT
         effort: int = self._server.config.active_expire_effort
         return CPU_PERCENT + CPU_PERCENT_PER_EFFORT * (effort - 1)

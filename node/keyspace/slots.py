@@ -6,7 +6,7 @@ Law: nothing here changes a slot.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from itertools import chain
+from itertools import chain, repeat
 from random import Random
 from typing import TypeVar
 
@@ -88,17 +88,14 @@ def some_keys(
     """
     if size <= FEW_FACTOR * count:
         return spread(_all_keys(slots), count, rng)
-    random = rng.random
     weights = [len(slots[slot]) for slot in large] if len(large) <= LARGE_SLOTS_MAX else []
-    if random() * size < sum(weights):
+    if rng.random() * size < sum(weights):
         return spread(slots[rng.choices([*large], weights)[0]], count, rng)
     found: list[bytes] = []
-    for _ in range(DRAWS_MAX):
-        keys = slots[int(random() * SLOT_COUNT)]
-        if keys:
-            found += keys if len(keys) <= count else spread(keys, count, rng)
-            if len(found) >= count:
-                return found
+    for keys in filter(None, map(slots.__getitem__, map(rng.getrandbits, repeat(_SLOT_BITS, DRAWS_MAX)))):
+        found += keys if len(keys) <= count else spread(keys, count, rng)
+        if len(found) >= count:
+            return found
     return found or spread(_all_keys(slots), count, rng)
 
 

@@ -1,9 +1,10 @@
-/* Accesses.read and Accesses.written (node/keyspace/accesses.py), for the lookups and writes that C does, and Accesses.rank. */
+/* Accesses (node/keyspace/accesses.py), with each note in its key's block: `read` and `written` for the lookups and writes
+   that C does, `_get` and `_put` for all others, and `rank`. */
 
 #include "native.h"
 #include <stdint.h>
 
-enum { USED, MODIFIED, FREQUENCY }; /* accesses.Noted */
+enum { USED = 1, MODIFIED, FREQUENCY }; /* accesses.Noted */
 
 /* Whether it is the one among so many (xorshift). */
 static bool is_drawn(uint32_t among) {
@@ -12,24 +13,6 @@ static bool is_drawn(uint32_t among) {
     state ^= state >> 17;
     state ^= state << 5;
     return among <= 1 || state % among == 0;
-}
-
-/* The key's cell, or the one that becomes it: an empty one, or whose note matters least. */
-static uint32_t *find(uint32_t *bucket, uint32_t mark, uint32_t tick, bool counts) {
-    uint32_t *least = bucket, least_worth = UINT32_MAX;
-    for (uint32_t *cell = bucket; cell < bucket + constants.BUCKET_CELLS; cell++) {
-        if (*cell >> constants.NOTE_BITS == mark) {
-            return cell;
-        }
-        uint32_t worth = *cell == 0 ? 0
-            : counts ? 1 + (*cell & (uint32_t)constants.FREQUENCY_MAX)
-            : 1 + (uint32_t)constants.NOTE_MAX - ((tick - *cell) & (uint32_t)constants.NOTE_MAX);
-        if (worth < least_worth) {
-            least = cell;
-            least_worth = worth;
-        }
-    }
-    return least;
 }
 
 /* How often the key of that note is used now. */
@@ -50,60 +33,79 @@ static uint32_t counted(PyObject *accesses, long frequency, uint32_t minute) {
     return minute << constants.FREQUENCY_BITS | (uint32_t)frequency;
 }
 
-/* Where a key's note is or may be, and what time it is there. */
+/* A key's note, and what time it is. */
 typedef struct {
-    long kind;
-    uint32_t *cell, mark, tick, minute, note;
-    long long now_ms;
+    CompactDict *keys;
+    size_t at;
+    uint32_t kind, minute, note;
+    long long tick;
     bool is_known;
 } Place;
 
-static bool locate(PyObject *accesses, PyObject *key, Place *place) {
-    PyObject *table = IS(accesses, accesses) ? FIELD(accesses, accesses, table) : NULL;
-    if (table == NULL || !PyByteArray_CheckExact(table)) {
+/* Whether the key is there. */
+static bool locate(PyObject *accesses, PyObject *database, PyObject *key, Place *place) {
+    uint32_t note;
+    bool is_plain = IS(accesses, accesses) && IS(database, database) && PyBytes_CheckExact(key);
+    place->keys = is_plain ? native_compact_of(native_slot_item(database, key), key) : NULL;
+    if (place->keys == NULL || !native_compact_note(place->keys, key, &place->at, &note)) {
         return false;
     }
-    uint64_t hash = (uint64_t)PyObject_Hash(key);
-    size_t buckets = (size_t)PyByteArray_GET_SIZE(table) / sizeof(uint32_t) / (size_t)constants.BUCKET_CELLS;
-    uint32_t *bucket = (uint32_t *)PyByteArray_AS_STRING(table) + (hash & (buckets - 1)) * (size_t)constants.BUCKET_CELLS;
     long long now_ms = PyLong_AsLongLong(FIELD(FIELD(accesses, accesses, clock), clock, now_ms));
-    place->now_ms = now_ms;
-    place->kind = PyLong_AsLong(FIELD(accesses, accesses, kind));
-    place->tick = (uint32_t)(now_ms >> constants.TICK_SHIFT) & (uint32_t)constants.NOTE_MAX;
-    place->minute = (uint32_t)(now_ms / constants.MINUTE_MS) & (uint32_t)constants.MINUTE_MAX;
-    place->mark = (hash >> constants.MARK_SHIFT & 255) != 0 ? (uint32_t)(hash >> constants.MARK_SHIFT & 255) : 1;
-    place->cell = find(bucket, place->mark, place->tick, place->kind == FREQUENCY);
-    place->is_known = *place->cell >> constants.NOTE_BITS == place->mark;
-    place->note = *place->cell & (uint32_t)constants.NOTE_MAX;
+    place->kind = (uint32_t)PyLong_AsLong(FIELD(accesses, accesses, kind));
+    place->tick = now_ms >> constants.TICK_SHIFT;
+    place->minute = place->kind == FREQUENCY ? (uint32_t)(now_ms / constants.MINUTE_MS) : 0;
+    place->is_known = note >> constants.NOTE_BITS == place->kind;
+    place->note = note & (uint32_t)constants.NOTE_MAX;
     return true;
 }
 
-void native_note_access(PyObject *accesses, PyObject *key, bool written) {
-    Place place;
-    if (!locate(accesses, key, &place) || (place.kind == MODIFIED && !written)) {
-        return;
-    }
-    uint32_t note = place.tick;
-    if (place.kind == FREQUENCY && written) {
-        if (place.is_known) {
-            return; /* it was counted when it was looked up */
-        }
-        note = place.minute << constants.FREQUENCY_BITS | (uint32_t)constants.FREQUENCY_INITIAL;
-    } else if (place.kind == FREQUENCY) {
-        long frequency = place.is_known ? frequency_of(accesses, place.note, place.minute) : constants.FREQUENCY_INITIAL;
-        note = counted(accesses, frequency, place.minute);
-    }
-    *place.cell = place.mark << constants.NOTE_BITS | note;
+static void put(const Place *place, uint32_t note) {
+    native_compact_set_note(place->keys, place->at, place->kind << constants.NOTE_BITS | (note & (uint32_t)constants.NOTE_MAX));
 }
 
-PyObject *accesses_rank(PyObject *self, PyObject *key) {
+void native_note_access(PyObject *database, PyObject *key, bool written) {
+    PyObject *accesses = FIELD(database, database, accesses);
     Place place;
-    if (!locate(self, key, &place) || !place.is_known) {
-        return native_apply(ORIGINAL(accesses_rank), self, key, NULL);
+    if (!locate(accesses, database, key, &place)
+        || (!written && (place.kind == MODIFIED || FIELD(accesses, accesses, notes_reads) != Py_True))) {
+        return;
+    }
+    if (place.kind != FREQUENCY) {
+        put(&place, (uint32_t)place.tick);
+    } else if (!written) {
+        long frequency = place.is_known ? frequency_of(accesses, place.note, place.minute) : constants.FREQUENCY_INITIAL;
+        put(&place, counted(accesses, frequency, place.minute));
+    } else if (!place.is_known) { /* else it was counted when it was looked up */
+        put(&place, place.minute << constants.FREQUENCY_BITS | (uint32_t)constants.FREQUENCY_INITIAL);
+    }
+}
+
+PyObject *accesses__get(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+    Place place;
+    if (count != 2) {
+        return PyErr_Format(PyExc_TypeError, "_get(database, key)");
+    }
+    return PyLong_FromLong(locate(self, args[0], args[1], &place) && place.is_known ? (long)place.note : -1);
+}
+
+PyObject *accesses__put(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+    Place place;
+    if (count != 3 || !PyLong_CheckExact(args[2])) {
+        return PyErr_Format(PyExc_TypeError, "_put(database, key, note)");
+    }
+    if (locate(self, args[0], args[1], &place)) {
+        put(&place, (uint32_t)PyLong_AsUnsignedLongMask(args[2]));
+    }
+    Py_RETURN_NONE;
+}
+
+PyObject *accesses_rank(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+    Place place;
+    if (count != 2 || !locate(self, args[0], args[1], &place) || !place.is_known) {
+        return native_apply_all(ORIGINAL(accesses_rank), self, args, count);
     }
     if (place.kind == FREQUENCY) {
         return PyLong_FromLong(frequency_of(self, place.note, place.minute));
     }
-    long long idle = (place.tick - place.note) & (uint32_t)constants.NOTE_MAX;
-    return PyLong_FromLongLong(((place.now_ms >> constants.TICK_SHIFT) - idle) << constants.TICK_SHIFT);
+    return PyLong_FromLongLong((place.tick - ((place.tick - place.note) & constants.NOTE_MAX)) * (1 << constants.TICK_SHIFT));
 }

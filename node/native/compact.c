@@ -26,6 +26,7 @@ typedef struct {
 } Header; /* a size that is too large for it follows in 8 bytes */
 
 #define KEY_IS_OBJECT 0x80 /* in `kind`: in the key's place stands its address */
+#define HAS_NOTE 0x40      /* in `kind`: the note stands right behind the header */
 #define KEY_LONG UINT8_MAX
 #define VALUE_LONG UINT16_MAX
 
@@ -33,6 +34,10 @@ typedef struct {
 
 static void *block_of(uint64_t cell) {
     return (void *)(uintptr_t)(cell & ADDRESS_MASK);
+}
+
+static void point(CompactDict *dict, size_t at, void *block) {
+    dict->cells[at] = (dict->cells[at] & ~ADDRESS_MASK) | (uintptr_t)block;
 }
 
 static size_t take_size(const char **at, size_t size, size_t is_long) {
@@ -48,8 +53,13 @@ static Entry read_block(const void *block) {
     const char *at = block;
     memcpy(&header, at, sizeof header);
     at += sizeof header;
+    uint32_t note = 0;
+    if (header.kind & HAS_NOTE) {
+        memcpy(&note, at, sizeof note);
+        at += sizeof note;
+    }
     size_t key_size = take_size(&at, header.key_size, KEY_LONG), size = take_size(&at, header.value_size, VALUE_LONG);
-    Entry entry = {.kind = header.kind & ~KEY_IS_OBJECT, .key = {at, (Py_ssize_t)key_size}};
+    Entry entry = {.kind = header.kind & ~(KEY_IS_OBJECT | HAS_NOTE), .note = note, .key = {at, (Py_ssize_t)key_size}};
     entry.text = (Text){at + key_size, (Py_ssize_t)size};
     if (header.kind & KEY_IS_OBJECT) {
         memcpy(&entry.key_object, at, sizeof entry.key_object);
@@ -65,6 +75,10 @@ static size_t key_bytes(const Entry *entry) {
     return entry->key_object != NULL ? sizeof entry->key_object : (size_t)entry->key.size;
 }
 
+static size_t note_bytes(const Entry *entry) {
+    return entry->note != 0 ? sizeof entry->note : 0;
+}
+
 /* Where the key, or its address, stands in the block that the entry was read from. */
 static char *key_place(const Entry *entry) {
     return (char *)entry->text.data - key_bytes(entry);
@@ -73,7 +87,8 @@ static char *key_place(const Entry *entry) {
 /* How large a block for the entry is. */
 static size_t room_for(const Entry *entry) {
     size_t key = key_bytes(entry), value = (size_t)entry->text.size;
-    size_t size = sizeof(Header) + (key < KEY_LONG ? key : key + sizeof key) + (value < VALUE_LONG ? value : value + sizeof value);
+    size_t size = sizeof(Header) + note_bytes(entry) + (key < KEY_LONG ? key : key + sizeof key)
+        + (value < VALUE_LONG ? value : value + sizeof value);
     return size > SMALL_MAX_BYTES ? size : (size + STEP_BYTES - 1) / STEP_BYTES * STEP_BYTES;
 }
 
@@ -90,10 +105,24 @@ static void write_block(void *block, const Entry *entry) {
     size_t key = key_bytes(entry), value = (size_t)entry->text.size;
     Header header = {(unsigned char)(entry->kind | (entry->key_object != NULL ? KEY_IS_OBJECT : 0)),
                      (unsigned char)(key < KEY_LONG ? key : KEY_LONG), (uint16_t)(value < VALUE_LONG ? value : VALUE_LONG)};
+    if (entry->note != 0) {
+        header.kind |= HAS_NOTE;
+        memcpy((char *)block + sizeof header, &entry->note, sizeof entry->note);
+    }
     memcpy(block, &header, sizeof header);
-    char *at = put_size(put_size((char *)block + sizeof header, key, KEY_LONG), value, VALUE_LONG);
+    char *at = put_size(put_size((char *)block + sizeof header + note_bytes(entry), key, KEY_LONG), value, VALUE_LONG);
     memmove(at, entry->key_object != NULL ? (const char *)&entry->key_object : entry->key.data, key);
     memcpy(at + key, entry->text.data == NULL ? (const char *)&entry->number : entry->text.data, value);
+}
+
+/* Room for the entry, at an address that a cell can hold; or NULL. */
+static void *new_block(const Entry *entry) {
+    void *block = PyMem_Malloc(room_for(entry));
+    if ((uintptr_t)block > ADDRESS_MASK) {
+        PyMem_Free(block);
+        return NULL;
+    }
+    return block;
 }
 
 static void free_block(void *block) {
@@ -251,8 +280,8 @@ static void fit(CompactDict *dict) {
 }
 
 static int insert(CompactDict *dict, size_t at, uint64_t tag, const Entry *entry) {
-    void *block = PyMem_Malloc(room_for(entry));
-    if (block == NULL || (uintptr_t)block > ADDRESS_MASK || !reserve(dict, (size_t)dict->size + 1)) {
+    void *block = new_block(entry);
+    if (block == NULL || !reserve(dict, (size_t)dict->size + 1)) {
         PyMem_Free(block);
         PyErr_NoMemory();
         return PUT_FAILED;
@@ -268,16 +297,16 @@ static int insert(CompactDict *dict, size_t at, uint64_t tag, const Entry *entry
     return PUT_ADDED;
 }
 
-/* The value of the entry at that place, which is `before`, is another one from now on; the key stays what it is. */
+/* The value of the entry at that place, which is `before`, is another one from now on; the key and its note stay. */
 static int replace(CompactDict *dict, size_t at, const Entry *value, const Entry *before) {
     void *block = block_of(dict->cells[at]), *moved = NULL;
     Entry entry = *value;
     entry.key = before->key;
+    entry.note = before->note;
     entry.key_object = before->key_object;
     if (room_for(&entry) != room_for(before)) {
-        moved = PyMem_Malloc(room_for(&entry));
-        if (moved == NULL || (uintptr_t)moved > ADDRESS_MASK) {
-            PyMem_Free(moved);
+        moved = new_block(&entry);
+        if (moved == NULL) {
             PyErr_NoMemory();
             return PUT_FAILED;
         }
@@ -288,7 +317,7 @@ static int replace(CompactDict *dict, size_t at, const Entry *value, const Entry
     }
     write_block(moved != NULL ? moved : block, &entry);
     if (moved != NULL) {
-        dict->cells[at] = (dict->cells[at] & ~ADDRESS_MASK) | (uintptr_t)moved;
+        point(dict, at, moved);
         PyMem_Free(block);
     }
     Py_XDECREF(old);
@@ -310,6 +339,30 @@ int native_compact_store(CompactDict *dict, Py_hash_t hash, const Entry *entry, 
         return PUT_FAILED;
     }
     return replace(dict, at, entry, &old);
+}
+
+bool native_compact_note(const CompactDict *dict, PyObject *key, size_t *at, uint32_t *note) {
+    Entry entry;
+    bool is_there;
+    *at = find(dict, text_of(key), tag_of(PyObject_Hash(key)), &entry, &is_there);
+    *note = is_there ? entry.note : 0;
+    return is_there;
+}
+
+void native_compact_set_note(CompactDict *dict, size_t at, uint32_t note) {
+    Header *block = block_of(dict->cells[at]);
+    if (block->kind & HAS_NOTE) {
+        memcpy(block + 1, &note, sizeof note);
+        return;
+    }
+    Entry entry = read_block(block);
+    entry.note = note;
+    void *moved = new_block(&entry);
+    if (moved != NULL) {
+        write_block(moved, &entry);
+        point(dict, at, moved);
+        PyMem_Free(block);
+    }
 }
 
 Entry native_entry_of(PyObject *key, PyObject *value) {
@@ -400,7 +453,7 @@ size_t native_defragment_compact(PyObject *self, size_t first, size_t count, Vis
     dict->cells = native_defragmented(dict->cells);
     for (size_t at = first; at < dict->size && at < first + count; at++) {
         void *block = native_defragmented(block_of(dict->cells[at]));
-        dict->cells[at] = (dict->cells[at] & ~ADDRESS_MASK) | (uintptr_t)block;
+        point(dict, at, block);
         Entry entry = read_block(block);
         if (entry.key_object != NULL) {
             visit(&entry.key_object, pending);

@@ -132,6 +132,13 @@ bool native_look_up(PyObject *database, PyObject *key, Entry *entry, bool *plain
     return is_there;
 }
 
+/* The entry's value, whose use is noted. */
+static PyObject *used(PyObject *database, PyObject *key, const Entry *entry) {
+    PyObject *value = native_value_of(entry);
+    native_note(database, key, false);
+    return value;
+}
+
 static PyObject *read_key(PyObject *self, PyObject *key, PyObject *original, bool is_use) {
     bool plain;
     Entry entry;
@@ -149,10 +156,7 @@ static PyObject *read_key(PyObject *self, PyObject *key, PyObject *original, boo
     if (native_add(&FIELD(keyspace, keyspace, hits), 1) < 0) {
         return NULL;
     }
-    if (is_use) {
-        native_note(FIELD(self, database, accesses), key, false);
-    }
-    return native_value_of(&entry);
+    return is_use ? used(self, key, &entry) : native_value_of(&entry);
 }
 
 PyObject *database_read(PyObject *self, PyObject *key) {
@@ -173,8 +177,7 @@ PyObject *database_find(PyObject *self, PyObject *key) {
     if (!is_there) {
         Py_RETURN_NONE;
     }
-    native_note(FIELD(self, database, accesses), key, false);
-    return native_value_of(&entry);
+    return used(self, key, &entry);
 }
 
 static bool has_keyspace(PyObject *database) {
@@ -190,7 +193,7 @@ static int changed(PyObject *database, PyObject *key, bool created, PyObject *ev
     if (native_add(&FIELD(FIELD(database, database, keyspace), keyspace, dirty), 1) < 0) {
         return -1;
     }
-    native_note(FIELD(database, database, accesses), key, true);
+    native_note(database, key, true);
     if (nobody_listens(database)) {
         return 0;
     }
@@ -272,13 +275,6 @@ PyObject *database_put(PyObject *self, PyObject *const *args, Py_ssize_t count) 
     return put(self, args[0], args[1], count == 3 ? args[2] : NULL);
 }
 
-/* Whether there is a value under the key, expired or not. */
-static bool has_value(PyObject *database, PyObject *key) {
-    Entry entry;
-    const CompactDict *keys = native_compact_of(native_slot_item(database, key), key);
-    return keys != NULL && native_compact_find(keys, text_of(key), PyObject_Hash(key), &entry);
-}
-
 PyObject *database_set(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count != 2) {
         PyErr_SetString(PyExc_TypeError, "set(key, value)");
@@ -292,9 +288,7 @@ PyObject *database_set(PyObject *self, PyObject *const *args, Py_ssize_t count) 
     if (!none_expires && native_discard_time(expires, args[0]) < 0) {
         return NULL;
     }
-    if (FIELD(self, database, accesses) != Py_None && has_value(self, args[0])) {
-        native_note(FIELD(self, database, accesses), args[0], false);
-    }
+    native_note(self, args[0], false);
     return put(self, args[0], args[1], NULL);
 }
 

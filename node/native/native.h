@@ -103,12 +103,12 @@ PyObject *native_call(PyObject *self, PyObject *name, PyObject *first, PyObject 
 /* The hash slot of a key (bytes). */
 unsigned native_key_slot(PyObject *key);
 
-/* What `Database.accesses` notes, if it isn't None. */
-void native_note_access(PyObject *accesses, PyObject *key, bool written);
+/* What `Database.accesses` notes, if it isn't None. The key's entry may move by that. */
+void native_note_access(PyObject *database, PyObject *key, bool written);
 
-static inline void native_note(PyObject *accesses, PyObject *key, bool written) {
-    if (accesses != Py_None) {
-        native_note_access(accesses, key, written);
+static inline void native_note(PyObject *database, PyObject *key, bool written) {
+    if (FIELD(database, database, accesses) != Py_None) {
+        native_note_access(database, key, written);
     }
 }
 
@@ -143,6 +143,7 @@ typedef struct {
     Text key;
     PyObject *key_object; /* the key, where it is held as one; or NULL */
     Held kind;
+    uint32_t note; /* of the key's uses (accesses.c); 0: it has none, which takes no room */
     Text text; /* a string or a packed collection */
     union {
         double score;
@@ -182,6 +183,12 @@ Entry native_entry_of(PyObject *key, PyObject *value);
    reference to the value that was replaced. */
 enum { PUT_FAILED = -1, PUT_REPLACED, PUT_ADDED, PUT_SPARED };
 int native_compact_store(CompactDict *dict, Py_hash_t hash, const Entry *entry, bool spares, PyObject **before);
+
+/* Whether the key is there; then `at` is its place, and `note` its note. */
+bool native_compact_note(const CompactDict *dict, PyObject *key, size_t *at, uint32_t *note);
+
+/* The entry at that place has this note, which isn't 0, from now on; if there is memory for it. */
+void native_compact_set_note(CompactDict *dict, size_t at, uint32_t note);
 
 /* Whether it was there. */
 bool native_compact_remove(CompactDict *dict, PyObject *key);

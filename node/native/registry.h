@@ -56,7 +56,7 @@
     X("values.score_index", array, array, NO_SLOTS) \
     X("values.list", deque, deque, NO_SLOTS)
 
-#define ACCESSES_SLOTS(X) X(clock) X(decay_minutes) X(kind) X(log_factor) X(table)
+#define ACCESSES_SLOTS(X) X(clock) X(decay_minutes) X(kind) X(log_factor) X(notes_reads)
 #define BACKLOG_SLOTS(X) X(_block_bytes) X(_on_data) X(_starts) X(_tail) X(quiet)
 #define CLIENT_SLOTS(X) \
     X(command) X(connection) X(db) X(guard) X(last_command) X(last_interaction_ms) X(out) X(parked) X(propagated) X(pushed) \
@@ -121,7 +121,9 @@
 
 /* X(class's name here, method, how it is called): the function `database_read` stands in for Database.read. */
 #define EACH_STAND_IN(X) \
-    X(accesses, rank, O) \
+    X(accesses, _get, FASTCALL) \
+    X(accesses, _put, FASTCALL) \
+    X(accesses, rank, FASTCALL) \
     X(connection, flush, NOARGS) \
     X(connection, on_readable, NOARGS) \
     X(database, _tell, FASTCALL) \
@@ -234,11 +236,9 @@
     X("dispatch.command", GATE_KEYS) \
     X("gateway.node_link", QUEUE_MAX_BYTES) \
     X("gateway.plain", REQUESTS_MAX) \
-    X("keyspace.accesses", BUCKET_CELLS) \
     X("keyspace.accesses", FREQUENCY_BITS) \
     X("keyspace.accesses", FREQUENCY_INITIAL) \
     X("keyspace.accesses", FREQUENCY_MAX) \
-    X("keyspace.accesses", MARK_SHIFT) \
     X("keyspace.accesses", MINUTE_MAX) \
     X("keyspace.accesses", MINUTE_MS) \
     X("keyspace.accesses", NOTE_BITS) \

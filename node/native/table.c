@@ -111,6 +111,7 @@ static bool next_of(Entries *entries, Entry *entry) {
     }
     bool is_bytes = PyBytes_CheckExact(key);
     entry->key_object = is_bytes ? key : NULL;
+    entry->note = 0;
     entry->key = (Text){is_bytes ? PyBytes_AS_STRING(key) : NULL, is_bytes ? PyBytes_GET_SIZE(key) : 0};
     native_describe(value, entry);
     return true;
@@ -256,8 +257,27 @@ static int fill(const Opened *table, PyObject *entries, Pair *pairs, Py_ssize_t 
     return 0;
 }
 
+/* The same for a slot's entries, which keep their notes. */
+static PyObject *fill_from_slot(const Opened *table, const CompactDict *slot) {
+    for (size_t at = 0; at < slot->size; at++) {
+        Entry entry = native_compact_at(slot, at);
+        Py_hash_t hash = native_hash(entry.key);
+        CompactDict *partition = partition_at(table, hash & table->mask);
+        if (partition == NULL) {
+            return PyErr_Format(PyExc_TypeError, "a Table's partitions are CompactDicts");
+        }
+        if (native_compact_store(partition, hash, &entry, false, NULL) == PUT_FAILED) {
+            return NULL;
+        }
+    }
+    Py_RETURN_NONE;
+}
+
 PyObject *table__fill(PyObject *self, PyObject *entries) {
     Opened table;
+    if (is_compact(entries) && open_table(self, &table)) {
+        return fill_from_slot(&table, (CompactDict *)entries);
+    }
     bool plain = PyDict_CheckExact(entries) && open_table(self, &table);
     Pair *pairs = plain ? PyMem_New(Pair, PyDict_GET_SIZE(entries) + 1) : NULL;
     Py_ssize_t *ends = plain ? PyMem_Calloc((size_t)table.mask + 1, sizeof *ends) : NULL;

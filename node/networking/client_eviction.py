@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from sys import getsizeof
 from time import perf_counter_ns
 from typing import TYPE_CHECKING
 
@@ -33,7 +34,7 @@ REST_FACTOR = 4
 def _held_bytes(client: Client) -> int:
     """What a client takes, without a reply that may go out at once."""
     goes_out = client.connection is not None and not client.connection.writing
-    return memory_bytes(client) - (len(client.out) if goes_out else 0)
+    return memory_bytes(client) - (getsizeof(client.out) if goes_out else 0)
 
 
 class ClientEviction:

@@ -10,13 +10,18 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
-from .client import GUARD_MONITOR, GUARD_REPLICA
+from ..errors import CommandError
+from ..resp.reply import EMPTY_BULK
+from .client import GUARD_MONITOR, GUARD_REPLICA, Client
 
 if TYPE_CHECKING:
     from ..server import Server
     from .connection import Connection
 
 log = logging.getLogger("pyredis")
+
+REPEATS_MAX = 16 << 20
+"""HRANDFIELD, SRANDMEMBER and ZRANDMEMBER may be asked for any number; more than this would exhaust the memory."""
 
 
 class OutputLimits:
@@ -49,8 +54,18 @@ class OutputLimits:
             self._next_bytes = allocated.latest() + hard_bytes
         self._next_bytes = min(self._next_bytes, allocated.latest() + hard_bytes)
 
-    def check(self, connection: Connection) -> None:
-        """check(connection) closes a client whose pending output is over its class's limits.
+    def admit_repeats(self, client: Client, count: int) -> None:
+        """admit_repeats(client, count): CommandError if a reply of so many elements is too long to be made.
+
+        A client that it would bring over its hard limit is disconnected, as by Redis in the middle of that reply.
+        """
+        if count > REPEATS_MAX:
+            if client.connection is not None:
+                self.check(client.connection, count * len(EMPTY_BULK))
+            raise CommandError("value is out of range")
+
+    def check(self, connection: Connection, coming_bytes: int = 0) -> None:
+        """check(connection) closes a client whose pending output, with what is coming, is over its class's limits.
 
         Over the hard limit at once, over the soft one for longer than its seconds.
         """
@@ -59,7 +74,7 @@ class OutputLimits:
         limit = limits[connection.kind]
         if connection.client.guard & GUARD_MONITOR and not (limit.hard_bytes or limit.soft_bytes):
             limit = limits["pubsub"]  # nobody asked for what it is sent: it is never without a bound
-        size = connection.unsent_bytes
+        size = connection.unsent_bytes + coming_bytes
         hard_bytes, soft_bytes = limit.hard_bytes, limit.soft_bytes
         if connection.client.guard & GUARD_REPLICA:
             size = server.replication.primary.unsent_bytes(connection.client)

@@ -107,7 +107,7 @@ def memory_bytes(client: Client) -> int:
         objects += [client.connection, client.connection.parser, client.connection.queued]
         # The room for an argument is made when its length is known.
         input_bytes = max(query_bytes(client), client.connection.parser.wanted_bytes)
-        buffered_bytes = client.connection.unsent_bytes + input_bytes
+        buffered_bytes = sys.getsizeof(client.out) + client.connection.messages_bytes + input_bytes
     for names in client.subscriptions.values():
         objects += [names, *names]
     if client.tracking is not None:

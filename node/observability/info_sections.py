@@ -100,21 +100,22 @@ def clients_fields(server: Server) -> Fields:
 def memory_overhead(server: Server) -> dict[str, int]:
     """memory_overhead(server) -> bytes in use that aren't data, by what they are for, and the total.
 
-    What the backlog has beyond its size is there for replicas that are behind, and counts as theirs.
+    What the backlog has beyond its size is there for replicas that are behind, and counts as theirs. Of the rest,
+    what the AOF has yet to write counts as its buffer.
     """
     clients = [*server.clients.values()]
     primary = server.replication.primary
     backlog_bytes = 0 if primary.backlog is None else primary.backlog.allocated_bytes
     behind_bytes = 0 if primary.backlog is None or not primary.links else primary.backlog.behind_bytes
-    accesses = server.eviction.accesses
+    aof_bytes = min(server.append_only.unwritten_bytes, backlog_bytes - behind_bytes)
     sizes = {
-        "replication.backlog": backlog_bytes - behind_bytes,
+        "replication.backlog": backlog_bytes - behind_bytes - aof_bytes,
         "clients.slaves": sum(memory_bytes(each) for each in clients if client_type(each) == "replica")
         + behind_bytes,
         "clients.normal": sum(memory_bytes(each) for each in clients if client_type(each) in ("normal", "pubsub")),
+        "aof.buffer": aof_bytes,
         "lua.caches": server.scripting.scripts.memory_bytes,
         "functions.caches": sum(map(len, server.scripting.functions.codes)),
-        "keys.uses": len(accesses.table) if accesses is not None else 0,
     }
     return {**sizes, "overhead.total": sum(sizes.values())}
 
@@ -189,7 +190,7 @@ def memory_fields(server: Server) -> Fields:
         "mem_clients_slaves": overhead["clients.slaves"],
         "mem_clients_normal": overhead["clients.normal"],
         "mem_cluster_links": 0,
-        "mem_aof_buffer": 0,
+        "mem_aof_buffer": overhead["aof.buffer"],
         "mem_allocator": "pyredis" if server.allocated.is_current else "python",
         "lazyfree_pending_objects": server.reclaimer.lazy_free.pending,
         "lazyfreed_objects": server.reclaimer.lazy_free.freed,

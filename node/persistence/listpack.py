@@ -87,9 +87,10 @@ def encode(items: Iterable[bytes]) -> bytes:
     return joined(b"".join(parts), len(parts))
 
 
-def joined(entries: bytes | bytearray, count: int) -> bytes:
-    """joined(entries, 2) -> the listpack of entries that are encoded already. O(n)."""
-    return b"%b%b\xff" % (_HEADER.pack(HEADER_BYTES + len(entries) + 1, min(count, COUNT_UNKNOWN)), entries)
+def joined(entries: bytes | bytearray, count: int, first: bytes = b"") -> bytes:
+    """joined(entries, 2) -> the listpack of entries that are encoded already, behind those of `first`. O(n)."""
+    header = _HEADER.pack(HEADER_BYTES + len(first) + len(entries) + 1, min(count, COUNT_UNKNOWN))
+    return b"".join((header, first, entries, b"\xff"))
 
 
 def first_integer(blob: bytes) -> int:

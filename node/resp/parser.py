@@ -22,6 +22,7 @@ from .quoting import split_args
 INLINE_MAX_BYTES = 64 * 1024
 MULTIBULK_MAX_ARGUMENTS = (1 << 31) - 1
 LONE_COMMAND_MAX_BYTES = 512
+ARGUMENT_OVERHEAD_BYTES = 56
 UNAUTHENTICATED_MAX_ARGUMENTS = 10
 UNAUTHENTICATED_MAX_BULK_BYTES = 16384
 
@@ -92,6 +93,16 @@ class RequestParser:
     def wanted_bytes(self) -> int:
         """How many bytes the arguments of the incomplete command have, as far as that is known."""
         return self._args_bytes + max(0, self._bulk_bytes)
+
+    @property
+    def expected_bytes(self) -> int:
+        """The same with those that have yet to come, if they are like the others."""
+        return max(self.wanted_bytes, self._args_bytes + self._remaining * self._args_bytes // max(1, len(self._args)))
+
+    @property
+    def held_max_bytes(self) -> int:
+        """How much memory the incomplete command takes, at most: buffers and blocks have up to an eighth to spare."""
+        return (self.pending_bytes + len(self._large or b"") + ARGUMENT_OVERHEAD_BYTES * len(self._args)) * 9 // 8
 
     def feed(self, data: bytes) -> list[list[bytes]]:
         """feed(data) -> complete commands, each a non-empty list of bytes. O(len(data))."""

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from itertools import chain, islice
 from random import Random
 
-from ..values.table import CompactDict, Mapping, Table, grown, scan_step, spread
+from ..values.table import CompactDict, Mapping, Table, grown, scan_step
 
 BUCKET_SHIFT = 8
 """Keys that die within the same 256 ms share a bucket."""
@@ -155,13 +155,15 @@ class ExpiryIndex:
         return [*islice((key for key in keys if self._when[hash(key) & (SHARDS - 1)][key] <= entry_max), limit)]
 
     def some(self, count: int, rng: Random) -> list[bytes]:
-        """some(40, rng) -> up to so many random keys; none only if the index is empty. O(count + n / SHARDS)."""
+        """some(40, rng) -> about so many random keys; none only if the index is empty. O(count + n / SHARDS).
+
+        Each shard gives the same share of its keys. With the same number, those of a small one would go sooner.
+        """
         found: list[bytes] = []
-        first = rng.randrange(SHARDS)
-        for shard in (*self._when[first:], *self._when[:first]):
-            if shard:
-                found += spread(shard, count - len(found), rng)
-            if len(found) >= count // 2:
+        first, step = rng.randrange(SHARDS), 1 + self.count // (SHARDS * count)
+        for shard in filter(None, self._when[first:] + self._when[:first]):
+            found += islice(shard, rng.randrange(step), None, step)
+            if len(found) >= count * 3 // 4:
                 break
         return found
 

@@ -25,6 +25,9 @@ _ID_BYTES: Final = 44
 Choice = Callable[[list[int], int], list[int]]
 """choose(ids, count) -> which of these entries may be deleted: a new list, in order, of `count` at most."""
 
+LARGE_ENTRY_BYTES = 1 << 16
+"""To pack an entry of that size saves nothing, and takes two copies of it."""
+
 
 def _block_bytes(block: bytes | OpenBlock) -> int:
     if isinstance(block, OpenBlock):
@@ -437,10 +440,10 @@ class Stream:
             yield start, block.packed() if isinstance(block, OpenBlock) else block
 
     def rest(self) -> None:
-        """rest(): all blocks stand packed from now on, until the next change. O(what is open)."""
+        """rest(): all blocks but that of one large entry stand packed, until the next change. O(what is open)."""
         for place in {0, len(self._blocks) - 1} if self._blocks else ():
             block = self._blocks[place]
-            if isinstance(block, OpenBlock):
+            if isinstance(block, OpenBlock) and (len(block) > 1 or _block_bytes(block) < LARGE_ENTRY_BYTES):
                 self._blocks[place] = block.packed()
 
     def copy(self) -> Stream:

@@ -234,7 +234,7 @@ class OpenBlock:
         if self._encoded != len(self.ids):
             self._encode()
         elements = self._elements + len(self.fields) + 4
-        return listpack.joined(self._head()[listpack.HEADER_BYTES : -1] + self._body, elements)
+        return listpack.joined(self._body, elements, self._head()[listpack.HEADER_BYTES : -1])
 
     def _check(self) -> None:
         """Assert the laws; tests call this after each operation."""
