@@ -13,6 +13,7 @@ from rich.text import Text
 
 from .check import check_cluster
 from .errors import OperatorError
+from .hot_keys import find_hot_keys
 from .invocation import own_command
 from .options import Operator, Target, with_named_target
 from .render import render_findings, render_status
@@ -24,15 +25,16 @@ WATCH_INTERVAL_S = 1.0
 @click.command()
 @click.option("--watch", is_flag=True, help="Refresh every second until interrupted.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@click.option("--hot-keys/--no-hot-keys", default=True, help="Have busy nodes follow their keys for 0.1 s. [on]")
 @with_named_target
-def status(operator: Operator, target: Target, watch: bool, as_json: bool) -> None:
+def status(operator: Operator, target: Target, watch: bool, as_json: bool, hot_keys: bool) -> None:
     """Show shards, slots, offsets, lag, memory, keys and the slot map. The exit code is 1 if slots aren't served."""
     if watch and as_json:
         raise click.UsageError("--watch and --json don't go together")
     if watch:
-        _watch(operator, target)
+        _watch(operator, target, hot_keys)
         return
-    current = _read_status(target)
+    current = _read_status(target, hot_keys)
     if as_json:
         click.echo(json.dumps(current.to_json(), indent=2))
     else:
@@ -43,27 +45,27 @@ def status(operator: Operator, target: Target, watch: bool, as_json: bool) -> No
         sys.exit(1)
 
 
-def _read_status(target: Target) -> ClusterStatus:
+def _read_status(target: Target, hot_keys: bool) -> ClusterStatus:
     with target.read() as topology:
-        return gather_status(topology)
+        return gather_status(topology, find_hot_keys(topology.members.values()) if hot_keys else ())
 
 
-def _watch(operator: Operator, target: Target) -> None:
+def _watch(operator: Operator, target: Target, hot_keys: bool) -> None:
     console = operator.console
     if not console.is_terminal:
         while True:
-            console.print(_watched(target))
+            console.print(_watched(target, hot_keys))
             time.sleep(WATCH_INTERVAL_S)
     with Live(console=console, screen=True, auto_refresh=False) as live:
         while True:
-            live.update(_watched(target), refresh=True)
+            live.update(_watched(target, hot_keys), refresh=True)
             time.sleep(WATCH_INTERVAL_S)
 
 
-def _watched(target: Target) -> RenderableType:
+def _watched(target: Target, hot_keys: bool) -> RenderableType:
     """The status, or why there is none: a cluster that is being killed is worth watching too."""
     try:
-        return render_status(_read_status(target))
+        return render_status(_read_status(target, hot_keys))
     except OperatorError as error:
         return Text(str(error), "bold red")
 

@@ -15,8 +15,10 @@ from .errors import OperatorError, PlanError
 from .fix import fix_slots
 from .options import Operator, Target, confirm, with_named_target
 from .plan import REBALANCE_THRESHOLD_PERCENT, Move, rebalance_plan, reshard_plan
+from .render import format_bytes
 from .reshard import Goal, Progress, Resharder, goals_of
 from .resume import ReshardRequest, forget_request, load_request, request_path, save_request
+from .slot_memory import overfull, slots_bytes
 from .topology import Topology
 
 
@@ -52,7 +54,8 @@ def reshard(
         path = request_path(target.directory, wish.target)
         unfinished = None if afresh else load_request(path)
         if unfinished is None:
-            request = wish.planned(tuple(goals_of(_plan_moves(topology, wish), topology)))
+            moves = _plan_moves(topology, wish)
+            request = wish.planned(tuple(goals_of(moves, topology)))
         elif unfinished.same_wish(wish):
             operator.console.print("going on with the reshard that was interrupted")
             request = unfinished
@@ -62,6 +65,8 @@ def reshard(
                 "with the same command as then, or give --afresh to forget it"
             )
         _show_goals(operator, topology, request.goals)
+        if unfinished is None:
+            _show_memory(operator, topology, moves)
     confirm(f"Move {slot_count} slots?", yes or unfinished is not None)
     _keep_request(operator, path, request)
     _run(operator, target, request.goals)
@@ -97,6 +102,14 @@ def _show_goals(operator: Operator, topology: Topology, goals: Iterable[Goal]) -
             giver = topology.members.get(source)
             where = "already there" if source in goal.shard_ids else f"from {giver.address if giver else 'nobody'}"
             operator.console.print(f"  {len(slots):>6} slots {where}: {format_slots(slots)}")
+
+
+def _show_memory(operator: Operator, topology: Topology, moves: Sequence[Move]) -> None:
+    moved = [(move, slots_bytes(topology.members[move.source], move.slots)) for move in moves]
+    if total_bytes := sum(size_bytes for _, size_bytes in moved):
+        operator.console.print(f"  their keys take about {format_bytes(total_bytes)}")
+    for warning in overfull(topology, moved):
+        operator.console.print(f"  {warning}", style="yellow")
 
 
 def _keep_request(operator: Operator, path: Path, request: ReshardRequest) -> None:
@@ -194,6 +207,7 @@ def rebalance(
             operator.console.print(f"nothing to move: all within {threshold_percent:g} % of their share")
             return
         _show_moves(operator, topology, moves)
+        _show_memory(operator, topology, moves)
         goals = goals_of(moves, topology)
     if dry_run:
         return

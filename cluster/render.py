@@ -24,6 +24,7 @@ _STATE_STYLES = {"ok": "green", "degraded": "yellow", "fail": "bold red"}
 _OWNED, _MIXED, _OPEN, _UNCOVERED = "█", "▒", "◆", "·"
 _SHORT_ID_LENGTH = 8
 RANGES_SHOWN_MAX = 4
+NEAR_LIMIT_PERCENT = 80
 
 
 def shard_color(index: int) -> str:
@@ -44,11 +45,23 @@ def render_status(status: ClusterStatus) -> RenderableType:
     )
     table, slot_map = _status_table(status.shards), render_slot_map(status.shards)
     bus = [_bus_text(status.bus)] if status.bus is not None else []
-    return Group(headline, table, slot_map, *bus, *_load_lines(status))
+    return Group(headline, table, slot_map, *bus, *_memory_lines(status), *_load_lines(status))
+
+
+def _memory_lines(status: ClusterStatus) -> Iterator[Text]:
+    """How near each node is to its limit, if it has one."""
+    for node in (node for shard in status.shards for node in (shard.primary, *shard.replicas)):
+        if (use := node.memory_use) is not None:
+            percent = 100 * use.used_bytes // use.limit_bytes
+            text = f"memory   {node.address} is at {percent} % of its {use.limit} of {format_bytes(use.limit_bytes)}"
+            yield Text(text, "yellow" if percent >= NEAR_LIMIT_PERCENT else "")
 
 
 def _load_lines(status: ClusterStatus) -> Iterator[Text]:
-    """Where the time goes: the hottest slots, and the nodes whose slow log has entries."""
+    """Where the time goes: the hottest keys and slots, and the nodes whose slow log has entries."""
+    if status.hot_keys:
+        keys = ", ".join(f"{hot.key} on {hot.address} ({hot.cpu_us_per_s / 1000:,.2f} ms/s)" for hot in status.hot_keys)
+        yield Text(f"hottest keys   {keys}")
     if status.hot_slots:
         slots = ", ".join(f"{hot.slot} on {hot.address} ({hot.cpu_us / 1000:,.1f} ms)" for hot in status.hot_slots)
         yield Text(f"hottest slots   {slots}")

@@ -9,8 +9,9 @@ from typing import Any
 from pyredis_cluster.gossip.slots import SLOT_COUNT
 
 from .bus_status import BusStatus, gather_bus
+from .hot_keys import HotKey
 from .terminal import counted
-from .topology import Absentee, Member, Topology
+from .topology import Absentee, Member, MemoryUse, Topology
 
 HOT_SLOTS_SHOWN = 5
 
@@ -33,6 +34,7 @@ class NodeStatus:
     memory_bytes: int | None
     ops_per_s: int | None
     clients: int | None
+    memory_use: MemoryUse | None = None
 
     @property
     def answers(self) -> bool:
@@ -78,13 +80,14 @@ class ClusterStatus:
     reasons: tuple[str, ...] = ()
     hot_slots: tuple[HotSlot, ...] = ()
     slow_commands: dict[str, int] = field(default_factory=dict)
+    hot_keys: tuple[HotKey, ...] = ()
 
     def to_json(self) -> dict[str, Any]:
         """to_json() -> the same as dicts and lists."""
         return asdict(self)
 
 
-def gather_status(topology: Topology) -> ClusterStatus:
+def gather_status(topology: Topology, hot_keys: tuple[HotKey, ...] = ()) -> ClusterStatus:
     """gather_status(topology) -> ClusterStatus."""
     shards = [_member_shard(topology, primary) for primary in topology.primaries]
     known = set(topology.members)
@@ -117,6 +120,7 @@ def gather_status(topology: Topology) -> ClusterStatus:
         reasons,
         tuple(sorted(_hot_slots(topology), key=lambda found: -found.cpu_us)[:HOT_SLOTS_SHOWN]),
         {address: entries for address, entries in slow.items() if entries},
+        hot_keys,
     )
 
 
@@ -190,10 +194,11 @@ def _member_status(member: Member, primary_offset: int | None) -> NodeStatus:
         replication_offset=offset,
         # The primary was asked a moment earlier or later than the replica: a negative lag is none.
         lag_bytes=None if primary_offset is None else max(0, primary_offset - offset),
-        keys=_key_count(info),
+        keys=member.key_count,
         memory_bytes=_number(info, "used_memory"),
         ops_per_s=_number(info, "instantaneous_ops_per_sec"),
         clients=_number(info, "connected_clients"),
+        memory_use=member.memory_use,
     )
 
 
@@ -217,9 +222,3 @@ def _absent_status(absentee: Absentee) -> NodeStatus:
 def _number(info: Any, name: str) -> int | None:
     value = info.get(name)
     return int(value) if value is not None and value.isdecimal() else None
-
-
-def _key_count(info: Any) -> int:
-    """The keys of database 0, the only one of a cluster; INFO leaves an empty one out."""
-    fields = dict(part.partition("=")[::2] for part in info.get("db0", "").split(",") if part)
-    return int(fields.get("keys", 0))

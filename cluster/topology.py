@@ -5,6 +5,7 @@ Nothing is believed of a node but what it says of itself, unless it can't be rea
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -110,6 +111,15 @@ def parse_info(text: str) -> dict[str, str]:
     return dict(line.split(":", 1) for line in text.splitlines() if ":" in line and not line.startswith("#"))
 
 
+@dataclass(frozen=True, slots=True)
+class MemoryUse:
+    """How near a node is to a `limit`: its data to "maxmemory", or its process to the "container limit"."""
+
+    limit: str
+    limit_bytes: int
+    used_bytes: int
+
+
 @dataclass(frozen=True)
 class Member:
     """A node that answered: what it says of itself, of the others, and its INFO."""
@@ -126,6 +136,26 @@ class Member:
     @property
     def node_id(self) -> str:
         return self.myself.node_id
+
+    @property
+    def key_count(self) -> int:
+        """Of all databases."""
+        found = (re.match(r"keys=(\d+)", value) for name, value in self.info.items() if name.startswith("db"))
+        return sum(int(match[1]) for match in found if match)
+
+    @property
+    def memory_use(self) -> MemoryUse | None:
+        """Of the limit that leaves it less room; None where it has none."""
+        limits = (
+            ("maxmemory", "maxmemory", "used_memory"),
+            ("container limit", "container_memory_limit", "used_memory_rss"),
+        )
+        uses = [
+            MemoryUse(name, int(self.info[limit]), int(self.info[used]))
+            for name, limit, used in limits
+            if int(self.info.get(limit, 0))
+        ]
+        return min(uses, key=lambda use: use.limit_bytes - use.used_bytes, default=None)
 
     @property
     def address(self) -> Address:

@@ -150,3 +150,11 @@ def test_the_hottest_slots_and_nodes_with_slow_commands_are_named() -> None:
     text = printed(render_status(status), width=200)
     assert "hottest slots   866 on 127.0.0.1:7000 (2,000.0 ms), 12 on 127.0.0.1:7000 (7.0 ms)" in text
     assert "slow commands   127.0.0.1:7001 (2): SLOWLOG GET names them" in text
+
+
+def test_status_says_how_near_a_node_is_to_the_limit_that_leaves_it_less_room() -> None:
+    info = {"container_memory_limit": "1000", "used_memory_rss": "900", "maxmemory": "0", "used_memory": "450"}
+    for maxmemory, told in (("0", "90 % of its container limit of 1000B"), ("500", "90 % of its maxmemory of 500B")):
+        text = printed(render_status(gather_status(_cluster(info | {"maxmemory": maxmemory}))))
+        assert f"127.0.0.1:7001 is at {told}" in text
+        assert "7000 is at" not in text
