@@ -41,9 +41,10 @@ TTL_MIN_S, TTL_MAX_S = 10_000, 10_600
 SEED = 1
 POINTS_BEHIND_MAX = 0.5
 NOTES = (
-    "{reads:,} reads of {keys:,} keys by Zipf's law; the second half counts. Each line names the exponent, and how many "
-    "of the keys there is room for: `maxmemory` is adjusted until each server holds so many. A key that isn't there is "
-    f"written, under the volatile policies with a time to live. With a scan, every {SCAN_EVERY}th read is of the next "
+    "{reads:,} reads of {keys:,} keys by Zipf's law; the second half counts. Each line names the exponent, and how "
+    "many of the keys there is room for: `maxmemory` is adjusted until each server holds so many. A key that isn't "
+    "there is written, under the volatile policies with a time to live. "
+    f"With a scan, every {SCAN_EVERY}th read is of the next "
     f"key in order. Under the lrm policies every {UPDATE_EVERY}th key that is read is also written, and the second "
     "figure is that of an exact model."
 )

@@ -60,13 +60,6 @@ REASONS = (
     Reason("cluster", "", "CPU", SHARED + "; the command's function is Python"),
     Reason("lone", "", "p50", "it is the CPU time of one request, which nothing hides from a lone client"),
     Reason("", "", "p99", "on a machine that others use too a p99 is theirs as much: see how far the samples spread"),
-    Reason(
-        "memory",
-        "",
-        "",
-        "every key and value is an object with a header of 33 bytes, and each of 16,384 slots has a table: with few "
-        "keys the tables show",
-    ),
 )
 
 

@@ -18,6 +18,7 @@ from .measure import Load, Repeats, load, measure_loads
 from .memory import measure_memory
 from .messages import measure_messages
 from .operations import measure_operations
+from .reclaiming import measure_reclaiming
 from .results import Row, Section
 from .scripts import measure_scripts
 from .site import Scale, Site
@@ -166,6 +167,7 @@ SECTIONS: dict[str, Part] = {
     "gateway": Part(lambda site, scale, repeats, wish: measure_gateway(site, scale, repeats), 1),
     "memory": Part(lambda site, scale, repeats, wish: measure_memory(site, scale, wish.clustered), 1),
     "eviction": Part(lambda site, scale, repeats, wish: measure_eviction(site, scale), 1),
+    "reclaiming": Part(lambda site, scale, repeats, wish: measure_reclaiming(site, scale), 0.5),
     "operations": Part(lambda site, scale, repeats, wish: measure_operations(site, scale), 1),
     "stalls": Part(lambda site, scale, repeats, wish: measure_stalls(site, scale, repeats), 4),
 }

@@ -5,10 +5,11 @@ from __future__ import annotations
 import shutil
 import sys
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from pyredis_cluster.bench import memory, operations, stalls
+from pyredis_cluster.bench import eviction, memory, operations, reclaiming, stalls
 from pyredis_cluster.bench.cluster import PRIMARIES, reshard, running_cluster
 from pyredis_cluster.bench.measure import Load, Repeats, measure
 from pyredis_cluster.bench.results import Section
@@ -28,6 +29,7 @@ TINY = Scale(
     collection_elements=600,
     large_collections=1,
     strings=2_000,
+    reads=20_000,
 )
 ONCE = Repeats(1, 0.0)
 
@@ -51,11 +53,25 @@ def assert_measured(section: Section) -> None:
 
 @pytest.mark.long
 def test_memory_is_measured_for_each_type(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(memory, "AT_REST_S", 0.0)
     monkeypatch.setattr(memory, "KINDS", memory.KINDS[:1])
     section = memory.measure_memory(site, TINY, clustered=True)
     assert [figure.what.split()[0] for figure in section.figures] == ["an", "string,", "string", "hash", "hash"]
     assert all(len(figure.ours) == len(figure.redis) == 1 for figure in section.figures)
+
+
+def test_hit_ratios_are_measured_against_redis_and_a_model(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(eviction, "SHAPES", ((0.9, 20, True),))
+    monkeypatch.setattr(eviction, "POLICIES", ("volatile-lfu", "allkeys-lrm"))
+    monkeypatch.setattr(eviction, "BATCHES_PER_ADJUSTMENT", 1)
+    section = eviction.measure_eviction(site, TINY)
+    assert_measured(section)
+    assert all(25 < percent < 80 for figure in section.figures for percent in figure.ours + figure.redis)
+
+
+@pytest.mark.long
+def test_reclaiming_is_measured(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reclaiming, "AT_REST_S", 0.0)
+    assert_measured(reclaiming.measure_reclaiming(site, replace(TINY, keys=50_000)))
 
 
 def test_scripts_are_measured(site: Site) -> None:
