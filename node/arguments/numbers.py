@@ -53,8 +53,8 @@ def integer_or_none(text: bytes | bytearray) -> int | None:
 
 
 def plain_float(text: bytes) -> float | None:
-    """plain_float(b"007") -> 7.0 for digits that a double holds exactly, else None: then ask `float_or_none`."""
-    return float(text) if text.isdigit() and len(text) <= EXACT_DIGITS_MAX else None
+    """plain_float(b"07.5") -> 7.5 for a short unsigned decimal, else None: then ask `float_or_none`."""
+    return float(text) if len(text) <= EXACT_DIGITS_MAX and text.replace(b".", b"", 1).isdigit() else None
 
 
 if native is not None:

@@ -10,6 +10,7 @@ from ..dispatch.command import command, key
 from ..errors import CommandError
 from ..keyspace.accesses import Noted
 from ..keyspace.expiry_rule import ExpiryPolicy
+from ..keyspace.sizes import value_bytes
 from ..networking.client import Client
 from ..persistence.encode import PayloadFooterError, dump_value, load_value
 from ..persistence.errors import RdbFormatError
@@ -21,6 +22,8 @@ from ..values.packed import packed
 log = logging.getLogger("pyredis")
 
 _FREQUENCY_MAX = 255
+SAMPLES = 256
+"""A restored collection's size is taken from so many of its elements."""
 
 
 @command(
@@ -95,6 +98,9 @@ def _restore(client: Client, args: list[bytes]) -> bytes:
         encoding = ENCODING_NAMES.get(args[3][0], "Value")
         log.log(VERBOSE, "RESTORE: %s integrity check failed: %s", encoding, error)
         raise CommandError("Bad data format") from None
+    if server.config.maxmemory:  # the payload is compressed
+        size_bytes = value_bytes(name, value, SAMPLES)
+        server.eviction.admit(client, size_bytes, 0)
     if not ttl_ms:
         database.replace(name, packed(value))
         _note_uses(client, name, options)

@@ -13,7 +13,7 @@ from ..keyspace.sizes import key_bytes
 from ..networking.client import Client
 from ..observability.info_sections import memory_overhead
 from ..observability.memory_report import doctors_report
-from ..process.allocated import described
+from ..process.allocated import allocator_stats, described
 from ..process.memory import resident_bytes
 from ..resp.reply import OK, bulk, integer
 
@@ -107,9 +107,13 @@ def memory_purge(client: Client, args: list[bytes]) -> bytes:
 def memory_malloc_stats(client: Client, args: list[bytes]) -> bytes:
     """MEMORY MALLOC-STATS -> text
 
-    Returns what Python's allocator tells of its arenas and pools.
+    Returns what the allocator tells of itself.
     Complexity: O(N) where N is the memory in use
     """
+    allocated = client.server.allocated
+    if allocated.is_current:
+        fields = {"allocated_bytes": allocated.look(), **allocator_stats()._asdict()}
+        return client.resp.verbatim("".join(f"{name}: {value}\n" for name, value in fields.items()).encode())
     with suppress(AttributeError):
         return client.resp.verbatim(described())
     return client.resp.verbatim(b"Stats not supported for the current allocator")

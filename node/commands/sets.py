@@ -10,7 +10,7 @@ from itertools import repeat
 from ..arguments.numbers import INT64_MAX, parse_cursor, parse_integer_between, parse_non_negative
 from ..arguments.scan_options import ScanOptions, scan_reply
 from ..dispatch.command import command, key
-from ..errors import CommandError, SyntaxError_, WrongTypeError
+from ..errors import SyntaxError_, WrongTypeError
 from ..networking.client import Client
 from ..resp.reply import EMPTY_ARRAY, ONE, ZERO, array, bulk, bulk_array, integer
 from ..values.packed import Packed, find_in, kind_of

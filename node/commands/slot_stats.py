@@ -21,7 +21,7 @@ from .cluster import slot_number
 Measure = Callable[[int], int]
 _UNUSED = SlotCost()
 
-SAMPLES_ALL = 8192
+SAMPLES_ALL = 1024
 SAMPLES_MAX = 64
 """What a slot takes is estimated from up to so many of its keys, fewer where many slots are asked about."""
 
@@ -89,14 +89,15 @@ def slot_stats(client: Client, args: list[bytes]) -> bytes:
     """
     owned = _shards_slots(client)
     client.server.observation.slot_stats.keep(owned)
-    measures = _measures(client, len(owned))
     word = args[2].upper()
     if word == b"SLOTSRANGE" and len(args) == 5:
         first, last = slot_number(args[3]), slot_number(args[4])
         if first > last:
             raise CommandError(f"Start slot number {first} is greater than end slot number {last}")
         chosen = [slot for slot in owned if first <= slot <= last]
+        measures = _measures(client, len(chosen))
     elif word == b"ORDERBY":
+        measures = _measures(client, len(owned))
         measure = measures.get(args[3].lower())
         if measure is None:
             raise CommandError("Unrecognized sort metric for ORDERBY.")

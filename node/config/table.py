@@ -1,7 +1,7 @@
 """The registry of redis.conf directives: name, kind, default, range and flags, in one place, by subject.
 
-Laws: names and defaults are Redis 7.2's, apart from OURS, cluster-node-timeout (2 s, not 15), activedefrag (on) and
-active-defrag-ignore-bytes (4 MB, not 100).
+Laws: names and defaults are Redis 7.2's, apart from OURS, cluster-node-timeout (2 s, not 15), activedefrag (on
+with the compiled data plane) and active-defrag-ignore-bytes (4 MB, not 100).
 Each directive is carried out, or says here that it isn't: IGNORED or REFUSED (see `Flags`). Who teaches the node
 what a directive asks for deletes the word. `tests/style/test_directives.py` looks for the code that reads each.
 """
@@ -12,6 +12,7 @@ import re
 from collections.abc import Callable
 
 from ..arguments.numbers import INT_MAX
+from ..native.binding import native
 from .kinds import (
     LONG_MAX,
     ULONG_MAX,
@@ -165,7 +166,7 @@ MEMORY: tuple[Directive, ...] = (
     Bool("lazyfree-lazy-eviction", False),
     *(Bool(f"lazyfree-lazy-{name}", False) for name in ("expire", "server-del", "user-del", "user-flush")),
     Bool("jemalloc-bg-thread", True),
-    Bool("activedefrag", True),
+    Bool("activedefrag", native is not None),
     Memory("active-defrag-ignore-bytes", 4 << 20, 1, LONG_MAX),
     Int("active-defrag-threshold-lower", 10, 0, 1000),
     Int("active-defrag-threshold-upper", 100, 0, 1000),

@@ -8,15 +8,16 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable
-from sys import getsizeof
+
+from ..process.allocated import buffer_bytes
 
 BLOCK_MIN_BYTES = 16 * 1024
 BLOCK_MAX_BYTES = 64 * 1024
 BLOCKS_MIN = 16
 """The oldest bytes are dropped a block at a time: a sixteenth of the backlog, within these sizes."""
 
-BLOCK_OVERHEAD_BYTES = 68
-"""What the allocator and the two lists take for each block."""
+BLOCK_OVERHEAD_BYTES = 124
+"""What the bytearray, its offset and the two lists take for each block."""
 
 SIZE_MIN_BYTES = 16 * 1024
 """A smaller repl-backlog-size counts as this (Redis: CONFIG_REPL_BACKLOG_MIN_SIZE)."""
@@ -58,7 +59,7 @@ class Backlog:
     @property
     def allocated_bytes(self) -> int:
         """What it takes in memory. O(blocks)."""
-        return sum(map(getsizeof, self._blocks)) + BLOCK_OVERHEAD_BYTES * len(self._blocks)
+        return sum(map(buffer_bytes, self._blocks)) + BLOCK_OVERHEAD_BYTES * len(self._blocks)
 
     @property
     def behind_bytes(self) -> int:

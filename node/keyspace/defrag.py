@@ -6,6 +6,7 @@ could not mend starts no other one. The compiled data plane does the moving (nat
 
 from __future__ import annotations
 
+import logging
 from typing import TYPE_CHECKING
 
 from ..config.kinds import ConfigError
@@ -14,6 +15,10 @@ from ..process.allocated import allocator_stats
 
 if TYPE_CHECKING:
     from ..server import Server
+
+log = logging.getLogger("pyredis")
+
+IMPOSSIBLE = "Active defragmentation cannot be enabled: it requires the compiled data plane and its allocator"
 
 ELEMENTS_PER_CHECK = 64
 """So many elements are moved between two looks at the clock: 4 MB at most."""
@@ -35,6 +40,7 @@ class Defragmenter:
         self._at_start = self._at_reset = allocator_stats()
         self._started_ms = self._took_ms = 0
         server.config.on_change("activedefrag", self._configure)
+        server.before_serving.append(self._warn)
         server.keyspace.on_flush.append(self._end)  # the pass would keep the data in memory
         server.info.contribute("memory", lambda: {"active_defrag_running": self.cpu_percent})
         server.info.contribute("stats", self._info)
@@ -47,7 +53,11 @@ class Defragmenter:
 
     def _configure(self) -> None:
         if self._server.config.activedefrag and not self.is_possible:
-            raise ConfigError("Active defragmentation cannot be enabled: it requires the compiled data plane")
+            raise ConfigError(IMPOSSIBLE)
+
+    def _warn(self) -> None:
+        if self._server.config.activedefrag and not self.is_possible:
+            log.warning(IMPOSSIBLE)
 
     def step(self, duration_ns: int) -> bool:
         """step(duration_ns) -> whether there is more to do now. It begins a pass if one is due."""

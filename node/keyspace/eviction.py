@@ -14,13 +14,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from sys import getsizeof
 from time import perf_counter_ns
 from typing import TYPE_CHECKING
 
 from ..dispatch.command import GATE_DENYOOM, Command
 from ..errors import CommandError
 from ..networking.client import GUARD_TRUSTED, Client
+from ..process.allocated import buffer_bytes
 from .accesses import Accesses, Noted
 from .candidates import POLICIES, Candidates
 from .sizes import key_bytes
@@ -43,7 +43,7 @@ PRESSING_FACTOR = 3
 """With more than so much to be freed, a step takes so many times as long."""
 
 LARGE_BYTES = 1 << 20
-"""A command that is to make a string so long asks first."""
+"""A command that is to make a value so large asks first."""
 
 SLACK_SHARE = 2048
 """Eviction ends this part of the limit below it: some hundred writes later memory is looked at again."""
@@ -147,7 +147,7 @@ class Eviction:
         """not_counted_bytes() -> what is in use and no reason to evict (Redis: freeMemoryGetNotCountedMemory)."""
         server = self._server
         primary = server.replication.primary
-        replicas_bytes = sum(getsizeof(each.out) for each in primary.links)
+        replicas_bytes = sum(buffer_bytes(each.out) for each in primary.links)
         if primary.backlog is not None:
             replicas_bytes += primary.backlog.behind_bytes
         return replicas_bytes
@@ -159,9 +159,11 @@ class Eviction:
             if (connection := client.connection) is None:
                 continue
             if client.out and not connection.writing and client.replica is None:
-                passing_bytes += getsizeof(client.out)
+                passing_bytes += buffer_bytes(client.out)
             if connection.parser.pending_bytes and connection.parser.expected_bytes >= limit_bytes:
                 passing_bytes += connection.parser.held_max_bytes
+        if not self._server.allocated.is_current:  # then Lua's memory is counted, with its garbage
+            passing_bytes += self._server.scripting.evals.memory_bytes + self._server.scripting.calls.memory_bytes
         return passing_bytes
 
     def _look(self) -> None:
@@ -207,7 +209,7 @@ class Eviction:
             self.review()
 
     def admit(self, client: Client, size_bytes: int, more_bytes: int) -> None:
-        """admit(client, size, more): a string is to grow to that size by so much, which its request doesn't show.
+        """admit(client, size, more): a value is to grow to that size by so much, which its request doesn't show.
 
         CommandError (OOM) if it could never fit; or if it doesn't now, no key may go, and no script or EXEC runs.
         """
@@ -289,11 +291,12 @@ class Eviction:
         database, key = found
         server = self._server
         is_lazy = server.config.lazyfree_lazy_eviction
-        allocated = server.allocated
-        before_bytes = allocated.latest() + (0 if allocated.is_current else key_bytes(database, key, SAMPLES))
+        # What observers make of it, such as invalidations, would hide what the key frees.
+        is_measured = server.allocated.is_current and not server.keyspace.observers
+        before_bytes = server.allocated.latest() if is_measured else key_bytes(database, key, SAMPLES)
         database.drop(key, int(is_lazy), b"evicted")
         database.give_back(key)
-        self._excess_bytes -= before_bytes - allocated.latest()
+        self._excess_bytes -= before_bytes - (server.allocated.latest() if is_measured else 0)
         server.keyspace.dirty -= 1  # it is propagated by itself
         server.journal.append(database.index, [b"UNLINK" if is_lazy else b"DEL", key])
         self.evicted_keys += 1

@@ -17,6 +17,8 @@ FREED_AT_ONCE_MAX_ELEMENTS = 64
 POPPED_PER_CHECK = 256
 """So many elements go between two looks at the clock."""
 
+_FLAT = frozenset((bytes, bytearray, str, int, float, type(None)))
+
 
 class LazyFree:
     """`add` what is to be freed; `step` takes it apart. `pending` and `freed` count objects."""
@@ -44,8 +46,10 @@ class LazyFree:
         """step(has_time) -> whether there is more to free. Stops soon after `has_time()` says no."""
         parts = self._parts
         while parts:
-            part = parts.pop()
-            parts.extend(filter(_is_large, _take_apart(part, parts)))
+            taken = _take_apart(parts.pop(), parts)
+            if not _FLAT.issuperset(map(type, taken)):
+                parts.extend(filter(_is_large, taken))
+            del taken  # it is freed before the clock is read
             if not has_time():
                 break
         if not parts:
@@ -57,7 +61,7 @@ class LazyFree:
 def _is_large(value: Any) -> bool:
     """Whether to take it apart: structure always (it may hold large values), a value of the keyspace by size."""
     kind = type(value)
-    if kind is int or value is None or kind is bytes or kind is str:
+    if kind in _FLAT:
         return False
     if kind is dict or kind is CompactDict or kind is list or kind is deque or kind is set:
         return bool(value)

@@ -30,6 +30,9 @@ DICT_ENTRY_BYTES = 42
 RANK_BYTES = 22
 """A member's share of a sorted set's index: a reference to it, and its score."""
 
+INDEX_BYTES = 650
+"""The lists and the array of an index of one block."""
+
 STEP_BYTES = 16
 """What the allocator gives is a multiple of this."""
 
@@ -59,7 +62,12 @@ def key_bytes(database: Database, key: bytes, samples: int) -> int:
     """
     value = database.peek(key)
     time_bytes = _time_bytes(key) if key in database.expires else 0
-    return _entry_bytes(key, value) + time_bytes + _content_bytes(value, samples)
+    return value_bytes(key, value, samples) + time_bytes
+
+
+def value_bytes(key: bytes, value: Any, samples: int) -> int:
+    """value_bytes(b"k", value, 5) -> the same without a time to live, for a value that need not be stored."""
+    return _entry_bytes(key, value) + _content_bytes(value, samples)
 
 
 def _content_bytes(value: Any, samples: int) -> int:
@@ -77,7 +85,7 @@ def _content_bytes(value: Any, samples: int) -> int:
         return _mapping(fields.entries, samples) + _mean(map(_time_bytes, fields.times), len(fields.times), samples)
     if type(value) is not SortedSet:
         return 0
-    rank_bytes = 0 if value.encoding == b"listpack" else RANK_BYTES * len(value)
+    rank_bytes = INDEX_BYTES + RANK_BYTES * len(value) if value.is_indexed else 0
     return rank_bytes + _mapping(value.scores, samples)
 
 
@@ -97,7 +105,8 @@ def slot_bytes(database: Database, slot: int, samples: int) -> int:
 
 def _mapping(entries: Any, samples: int) -> int:
     entry_bytes = _entry_bytes if type(entries) is Table else _dict_entry_bytes
-    return _mean((entry_bytes(*entry) for entry in entries.items()), len(entries), samples)
+    spare_bytes = 0 if type(entries) is Table else _size(entries) - DICT_ENTRY_BYTES * len(entries)
+    return spare_bytes + _mean((entry_bytes(*entry) for entry in entries.items()), len(entries), samples)
 
 
 def _mean(sizes: Iterable[int], count: int, samples: int) -> int:

@@ -394,6 +394,15 @@ PyObject *dispatcher_call(PyObject *self, PyObject *const *args, Py_ssize_t coun
     return reply;
 }
 
+/* Whether the arguments are so much that maxmemory has a say (Eviction.admit). */
+static bool is_large(PyObject *args) {
+    Py_ssize_t size = 0;
+    for (Py_ssize_t at = 0; at < PyList_GET_SIZE(args); at++) {
+        size += PyBytes_GET_SIZE(PyList_GET_ITEM(args, at));
+    }
+    return size >= constants.LARGE_BYTES;
+}
+
 /* The command that a script may call with these arguments, borrowed, where nothing forbids it; else NULL. */
 static PyObject *called(PyObject *runner, PyObject *args) {
     PyObject *dispatcher = FIELD(runner, runner, _dispatcher);
@@ -406,7 +415,7 @@ static PyObject *called(PyObject *runner, PyObject *args) {
     const char *served = served_to(client);
     PyObject *command = commands != NULL ? PyDict_GetItemWithError(commands, PyList_GET_ITEM(args, 0)) : NULL;
     if (!IS(command, command) || FIELD(command, command, scriptable) != Py_True
-        || !native_takes(command, PyList_GET_SIZE(args)) || !may_use_keys(user, command, args)) {
+        || !native_takes(command, PyList_GET_SIZE(args)) || !may_use_keys(user, command, args) || is_large(args)) {
         PyErr_Clear();
         return NULL;
     }

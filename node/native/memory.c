@@ -239,6 +239,14 @@ static PyObject *allocator_stats(PyObject *module, PyObject *ignored) {
                          (Py_ssize_t)hits, (Py_ssize_t)misses, (Py_ssize_t)moved_bytes);
 }
 
+static PyObject *block_bytes(PyObject *module, PyObject *size_bytes) {
+    size_t size = PyLong_AsSize_t(size_bytes);
+    if (PyErr_Occurred()) {
+        return NULL;
+    }
+    return PyLong_FromSize_t(size > SLAB_BLOCK_MAX_BYTES ? bytes_of(pages_for(size)) : class_bytes(size + (size == 0)));
+}
+
 static PyObject *purge(PyObject *module, PyObject *size_bytes) {
     size_t size = PyLong_AsSize_t(size_bytes);
     if (PyErr_Occurred()) {
@@ -253,6 +261,7 @@ PyMethodDef native_memory_functions[] = {
      "install_allocator() -> whether Python's memory comes from here, for the rest of the process's life."},
     {"allocated", allocated, METH_NOARGS, "allocated() -> the bytes that have come into use since then."},
     {"allocator_stats", allocator_stats, METH_NOARGS, "allocator_stats() -> the fields of allocated.AllocatorStats."},
+    {"block_bytes", block_bytes, METH_O, "block_bytes(size_bytes) -> what a block of that size takes."},
     {"purge", purge, METH_O, "purge(size_bytes): so much of the dirty pages goes back to the system."},
     {NULL},
 };

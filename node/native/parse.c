@@ -174,18 +174,23 @@ static PyObject *plain_float(PyObject *module, PyObject *text) {
     if (!PyBytes_CheckExact(text) || PyBytes_GET_SIZE(text) == 0 || PyBytes_GET_SIZE(text) > EXACT_DIGITS_MAX) {
         Py_RETURN_NONE;
     }
-    long long number = 0;
+    long long number = 0, scale = 0; /* 0 before the point */
     for (const char *p = PyBytes_AS_STRING(text), *end = p + PyBytes_GET_SIZE(text); p < end; p++) {
-        if (*p < '0' || *p > '9') {
+        if (*p >= '0' && *p <= '9') {
+            number = number * 10 + (*p - '0');
+            scale *= 10;
+        } else if (*p == '.' && scale == 0 && PyBytes_GET_SIZE(text) > 1) {
+            scale = 1;
+        } else {
             Py_RETURN_NONE;
         }
-        number = number * 10 + (*p - '0');
     }
-    return PyFloat_FromDouble((double)number);
+    /* Both are exact as doubles, so the quotient is rounded once, as strtod's result is. */
+    return PyFloat_FromDouble(scale == 0 ? (double)number : (double)number / (double)scale);
 }
 
 PyMethodDef native_parse_functions[] = {
     {"int64", int64, METH_O, "int64(text) -> the canonical 64-bit integer that `text` is, or None."},
-    {"plain_float", plain_float, METH_O, "plain_float(text) -> the number that up to 15 digits are, or None."},
+    {"plain_float", plain_float, METH_O, "plain_float(text) -> the number that a short unsigned decimal is, or None."},
     {NULL},
 };

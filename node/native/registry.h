@@ -244,6 +244,7 @@
     X("keyspace.accesses", NOTE_BITS) \
     X("keyspace.accesses", NOTE_MAX) \
     X("keyspace.accesses", TICK_SHIFT) \
+    X("keyspace.eviction", LARGE_BYTES) \
     X("keyspace.database", SLOT_COUNT) \
     X("keyspace.database", SLOT_DICT_MAX_ENTRIES) \
     X("values.expiry_index", BUCKET_SHIFT) \

@@ -9,11 +9,10 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from sys import getsizeof
 from time import perf_counter_ns
 from typing import TYPE_CHECKING
 
-from ..observability.client_info import client_type, info_line, memory_bytes
+from ..observability.client_info import client_type, info_line, memory_bytes, output_bytes
 from ..observability.traffic import request_bytes
 
 if TYPE_CHECKING:
@@ -34,7 +33,7 @@ REST_FACTOR = 4
 def _held_bytes(client: Client) -> int:
     """What a client takes, without a reply that may go out at once."""
     goes_out = client.connection is not None and not client.connection.writing
-    return memory_bytes(client) - (getsizeof(client.out) if goes_out else 0)
+    return memory_bytes(client) - (output_bytes(client) if goes_out else 0)
 
 
 class ClientEviction:

@@ -22,6 +22,7 @@ from ..networking.client import (
     GUARD_REPLICA,
     Client,
 )
+from ..process.allocated import buffer_bytes
 from .traffic import request_bytes
 
 CLIENT_TYPES = {
@@ -99,15 +100,20 @@ def queued_bytes(client: Client) -> int:
     return sum(len(arg) for _, args in queue for arg in args)
 
 
+def output_bytes(client: Client) -> int:
+    """output_bytes(client) -> what its unsent replies take: up to twice their length while they go out in parts."""
+    return buffer_bytes(client.out) if client.out else 0
+
+
 def memory_bytes(client: Client) -> int:
     """memory_bytes(client) -> what it occupies: objects, buffers, MULTI's queue, subscriptions, watches. O(these)."""
     objects: list[object] = [client, client.flags, client.peer]
-    buffered_bytes = len(client.out)
+    buffered_bytes = output_bytes(client)
     if client.connection is not None:
         objects += [client.connection, client.connection.parser, client.connection.queued]
         # The room for an argument is made when its length is known.
         input_bytes = max(query_bytes(client), client.connection.parser.wanted_bytes)
-        buffered_bytes = sys.getsizeof(client.out) + client.connection.messages_bytes + input_bytes
+        buffered_bytes += client.connection.messages_bytes + input_bytes
     for names in client.subscriptions.values():
         objects += [names, *names]
     if client.tracking is not None:

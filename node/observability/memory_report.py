@@ -44,7 +44,9 @@ def _findings(server: Server, used: int) -> list[str]:
         findings.append(f"Peak: there was much more data once, {peak}. MEMORY PURGE gives back what is free.")
     if resident - PROGRAM_BYTES > FRAGMENTATION_FACTOR * used:
         free = human_bytes(resident - used)
-        findings.append(f"Fragmentation: {free} more than the data takes are resident. New data will use that first.")
+        is_off = server.reclaimer.defragmenter.is_possible and not server.config.activedefrag
+        advice = "`activedefrag yes` gives it back" if is_off else "New data will use that first"
+        findings.append(f"Fragmentation: {free} more than the data takes are resident. {advice}.")
     if overhead["clients.normal"] > CLIENT_BYTES * clients:
         findings.append("Clients: they take much memory, on average. Some may not read their replies: see CLIENT LIST.")
     if overhead["clients.slaves"] > CLIENT_BYTES * clients:

@@ -90,6 +90,11 @@ def allocator_stats() -> AllocatorStats:
     return AllocatorStats() if native is None else AllocatorStats(*native.allocator_stats())
 
 
+def buffer_bytes(buffer: bytearray) -> int:
+    """buffer_bytes(buffer) -> what its content takes, with the room to grow and as the allocator rounds it."""
+    return buffer.__alloc__() if native is None else native.block_bytes(buffer.__alloc__())
+
+
 def _is_allocator_chosen() -> bool:
     """Whether Python was started with an allocator for debugging, which is to see every block."""
     return bool(sys.flags.dev_mode or os.environ.get("PYTHONMALLOC") or os.environ.get("PYTHONTRACEMALLOC"))

@@ -17,9 +17,10 @@ import hiredis
 from pyredis_cluster.gossip.slots import key_slot
 
 from ..arguments.numbers import parse_integer
-from ..dispatch.command import GATE_ANY, GATE_KEYS, Command
+from ..dispatch.command import GATE_ANY, GATE_DENYOOM, GATE_KEYS, Command
 from ..dispatch.dispatcher import may_use_key
 from ..errors import CommandError, RedirectError
+from ..keyspace.eviction import LARGE_BYTES
 from ..networking.client import (
     GUARD_ASKING,
     GUARD_READONLY,
@@ -240,6 +241,7 @@ class Runner:
             or not command.args_min <= len(args) <= command.args_max
             or command.gates & dispatcher.gates
             or not (command.scriptable and self._plain)
+            or (command.gates & GATE_DENYOOM and sum(map(len, args)) >= LARGE_BYTES)
             or (
                 served is not None
                 and command.gates & GATE_KEYS
@@ -314,6 +316,8 @@ class Runner:
             raise refusal
         if dispatcher.router is not None and command.gates & GATE_KEYS:
             self._check_slots(command, args)
+        if command.gates & GATE_DENYOOM:
+            self._server.eviction.admit(self._client, sum(map(len, args)), 0)
         return command
 
     def _check_slots(self, command: Command, args: list[bytes]) -> None:

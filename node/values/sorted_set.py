@@ -72,6 +72,11 @@ class SortedSet:
             self._index = index = ScoreIndex(self.scores.items())
         return index
 
+    @property
+    def is_indexed(self) -> bool:
+        """Whether `index` is built."""
+        return self._index is not None
+
     # -- changing
 
     def put(self, member: bytes, score: float) -> float | None:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 import pytest
-from pyredis_cluster.node.keyspace.accesses import Accesses, Noted
+from pyredis_cluster.node.keyspace.database import SLOT_DICT_MAX_ENTRIES
 
 if TYPE_CHECKING:
     from tests.node.conftest import Node
@@ -17,6 +17,8 @@ KEYS = 10
 
 class FakeMemory:
     """In use is what `measure` says."""
+
+    is_current = False
 
     def __init__(self, measure: Callable[[], int]) -> None:
         self.look = self.latest = measure
@@ -91,16 +93,46 @@ def test_a_value_larger_than_the_limit_empties_no_cache(full: Node) -> None:
     assert full.ask("DBSIZE") == KEYS
 
 
-def test_a_note_survives_the_table_s_growth_and_idle_times_are_told(node: Node) -> None:
-    clock, rng = node.server.clock, node.server.rng
-    accesses = Accesses(Noted.USED, clock, rng, clock.now_ms)
-    accesses.read(b"a")
-    accesses.set_idle(b"b", 1_000_000)
-    node.advance(60_000)
-    accesses.fit(100_000)
-    assert 59_000 <= accesses.idle_ms(b"a") <= 61_000
-    assert 1_059_000 <= accesses.idle_ms(b"b") <= 1_061_000
-    assert accesses.rank(b"b") < accesses.rank(b"a")
+def test_a_note_survives_new_values_and_its_slot_s_growth(node: Node) -> None:
+    node.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lfu", "lfu-log-factor", 0)
+    for size in (1, 100, 1000, 2):
+        node.ask("SET", "{a}", "v" * size)
+    others = [f"{{a}}{number}" for number in range(3 * SLOT_DICT_MAX_ENTRIES)]
+    node.ask("MSET", *(word for name in others for word in (name, "v")))
+    assert node.ask("OBJECT", "FREQ", "{a}") == 8
+    node.ask("DEL", *others)
+    assert node.ask("OBJECT", "FREQ", "{a}") == 8
+    assert node.ask("GET", "{a}") == b"vv"
+
+
+@pytest.mark.parametrize("ending", [("DEL", "k"), ("FLUSHALL",), ("SELECT", 1), ("SWAPDB", 0, 1)])
+def test_another_key_of_the_same_name_inherits_no_frequency(node: Node, ending: tuple[str, ...]) -> None:
+    node.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lfu", "lfu-log-factor", 0)
+    for _ in range(10):
+        node.ask("SET", "k", "v")
+    node.ask(*ending)
+    node.ask("SET", "k", "v")
+    assert node.ask("OBJECT", "FREQ", "k") == 5
+
+
+def test_a_frequency_decays_and_is_not_taken_for_a_time(node: Node) -> None:
+    node.server.started_ms = node.server.clock.now_ms
+    node.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lfu")
+    node.ask("SET", "k", "v")
+    node.advance(180_000)
+    assert node.ask("OBJECT", "FREQ", "k") == 2
+    node.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+    assert node.ask("OBJECT", "IDLETIME", "k") == 180
+
+
+@pytest.mark.parametrize(
+    "write",
+    [("SETRANGE", "key:1", 5 << 20, "x"), ("SETBIT", "k", 40 << 20, 1), ("BITFIELD", "k", "SET", "u8", 40 << 20, 1)],
+)
+def test_a_string_does_not_grow_past_the_limit_by_an_offset(full: Node, write: tuple[str, ...]) -> None:
+    full.ask("CONFIG", "SET", "maxmemory", "4mb")
+    assert full.error(*write).startswith("OOM")
+    assert (full.ask("DBSIZE"), full.ask("STRLEN", "key:1"), full.propagated()) == (KEYS, 900, [])
 
 
 def test_a_script_s_first_write_is_refused_and_what_it_began_it_ends(full: Node) -> None:

@@ -85,7 +85,14 @@ def test_integral_doubles_are_written_alike(value: float) -> None:
 @given(st.from_regex(rb"[0-9]{1,17}", fullmatch=True) | st.binary(max_size=4))
 def test_plain_floats_are_read_alike(text: bytes) -> None:
     assert native is not None
-    assert native.plain_float(text) == (float(text) if text.isdigit() and len(text) <= 15 else None)
+    is_plain = text.replace(b".", b"", 1).isdigit() and len(text) <= 15
+    assert native.plain_float(text) == (float(text) if is_plain else None)
+
+
+@given(st.from_regex(rb"[0-9]{0,7}\.[0-9]{1,7}", fullmatch=True))
+def test_a_plain_decimal_is_rounded_as_python_rounds_it(text: bytes) -> None:
+    assert native is not None
+    assert native.plain_float(text) == float(text)
 
 
 @given(

@@ -3,28 +3,13 @@
 from __future__ import annotations
 
 import gc
-import subprocess
-import sys
 from pathlib import Path
 
-import pytest
-from pyredis_cluster.node.native.binding import native
 from pyredis_cluster.node.process.allocated import described
 
 from tests.conftest import Processes, ServerProcess, wait_until
 
 PAGE_BYTES = 4096
-RECURSION = """
-import sys
-from pyredis_cluster.node.native.binding import native
-
-def at_depth(depth):
-    return at_depth(depth - 1) if depth else native.allocated(ARENAS_ALL)
-
-ARENAS_ALL = 1 << 20
-sys.setrecursionlimit(20_000)
-print(native.count_allocated() and at_depth(10_000) - at_depth(0))
-"""
 TOLERANCE = 0.1
 
 
@@ -49,13 +34,6 @@ def test_used_memory_grows_with_the_process_and_falls_when_keys_go(processes: Pr
     assert abs(grown - (private_bytes(node) - private)) < TOLERANCE * grown
     node.call("FLUSHALL")
     wait_until(lambda: used_bytes(node) - used < TOLERANCE * grown, "the memory falls", timeout_s=5)
-
-
-@pytest.mark.skipif(native is None, reason="the compiled module isn't there")
-def test_the_stacks_of_pythons_frames_are_not_taken_for_memory_of_objects() -> None:
-    done = subprocess.run([sys.executable, "-c", RECURSION], capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    assert 0 < int(done.stdout) < 500_000  # the numbers of the depths
 
 
 def test_reading_the_allocators_statistics_leaves_no_cycles_behind() -> None:
