@@ -36,7 +36,7 @@ Examples:
 def _settle(server: Server, supervision: Supervision) -> None:
     """What makes this process a node's, as the configuration says."""
     config = server.config
-    server.allocated.switch_on()
+    server.allocated.switch_on(lambda: server.scripting.evals.memory_bytes + server.scripting.calls.memory_bytes)
     server.eviction.review()
     server.garbage.switch_off()
     server.heap.switch_on()

@@ -399,7 +399,7 @@ def zrevrank(client: Client, args: list[bytes]) -> bytes:
     return _rank(client, args, reverse=True)
 
 
-# -- random members and ZSCAN
+# -- ZSCAN
 
 
 class _ScoreScanOptions(ScanOptions):

@@ -5,10 +5,7 @@ Law: every member is as likely as any other; the randomness is the keyspace's.
 
 from __future__ import annotations
 
-from ..arguments.numbers import (
-    INT64_MAX,
-    parse_integer_between,
-)
+from ..arguments.numbers import INT64_MAX, parse_integer_between
 from ..dispatch.command import command, key
 from ..errors import CommandError, SyntaxError_
 from ..networking.client import Client

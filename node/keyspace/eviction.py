@@ -162,8 +162,6 @@ class Eviction:
                 passing_bytes += buffer_bytes(client.out)
             if connection.parser.pending_bytes and connection.parser.expected_bytes >= limit_bytes:
                 passing_bytes += connection.parser.held_max_bytes
-        if not self._server.allocated.is_current:  # then Lua's memory is counted, with its garbage
-            passing_bytes += self._server.scripting.evals.memory_bytes + self._server.scripting.calls.memory_bytes
         return passing_bytes
 
     def _look(self) -> None:

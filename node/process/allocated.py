@@ -111,14 +111,14 @@ class Allocated:
         """What was in use when the node was ready."""
         self._last_bytes = 0
 
-    def switch_on(self) -> None:
-        """switch_on(): what is in use now doesn't count from now on; for a process that is a node's."""
+    def switch_on(self, lua_bytes: Callable[[], int]) -> None:
+        """switch_on(lua_bytes): what is in use now doesn't count, nor does Lua's; for a process that is a node's."""
         if native is not None and not _is_allocator_chosen() and native.install_allocator():
             self._read, self.is_current = native.allocated, True
             return
         with suppress(AttributeError):
-            self._before_bytes = _given_out()
-            self._read = _given_out
+            self._before_bytes = _given_out() - lua_bytes()
+            self._read = lambda: _given_out() - lua_bytes()
 
     def look(self) -> int:
         """look() -> the bytes in use, at least USED_MIN_BYTES. O(1) if `is_current`, else O(memory)."""

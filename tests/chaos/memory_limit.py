@@ -7,6 +7,7 @@ ends wait for a processor, which isn't the node's doing: that time is told apart
 from __future__ import annotations
 
 import argparse
+import math
 import random
 import time
 from collections import Counter
@@ -84,7 +85,8 @@ def ping(node: LocalNode, seconds: float) -> bool:
     longest_ms = longest_own_ms = 0.0
     late = pings = 0
     report_at = 0.0
-    while (now := time.monotonic()) < ends:
+    while report_at <= ends:
+        now = time.monotonic()
         waited_ms = _waited_ms(str(node.pid)) + _waited_ms("self")
         began = time.perf_counter()
         client.ping()
@@ -95,9 +97,9 @@ def ping(node: LocalNode, seconds: float) -> bool:
         longest_ms, longest_own_ms = max(longest_ms, took_ms), max(longest_own_ms, own_ms)
         if now >= report_at:
             info = client.info()
-            report_at = now + REPORT_EVERY_S
+            report_at = min(now + REPORT_EVERY_S, ends) if now < ends else math.inf
             print(
-                f"{ends - now:5.0f} s left: peak {memory_bytes(node.pid, 'VmHWM') / 1e6:.0f} MB, "
+                f"{max(0, ends - now):5.0f} s left: peak {memory_bytes(node.pid, 'VmHWM') / 1e6:.0f} MB, "
                 f"now {memory_bytes(node.pid, 'VmRSS') / 1e6:.0f} MB, used {info['used_memory'] / 1e6:.0f} MB, "
                 f"{info['evicted_keys']} keys evicted, {info['total_net_input_bytes'] / 1e9:.1f} GB written; "
                 f"{pings} PINGs, the longest {longest_ms:.0f} ms, {longest_own_ms:.0f} ms without the wait for a "
