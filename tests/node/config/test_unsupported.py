@@ -10,9 +10,9 @@ from pyredis_cluster.node.config.kinds import Flags
 from pyredis_cluster.node.config.table import DIRECTIVES, REFUSED_LINES
 from pyredis_cluster.node.errors import CommandError
 
-REFUSED = next(each.name for each in DIRECTIVES if Flags.REFUSED in each.flags and each.default is False)
+REFUSED, HARMLESS = next((each.name, str(each.default)) for each in DIRECTIVES if Flags.REFUSED in each.flags)
 IGNORED = next(each.name for each in DIRECTIVES if Flags.IGNORED in each.flags and each.default is True)
-"""An example of each, `yes` or `no`; which ones there are changes as the node learns."""
+"""An example of each, a number and a `yes`; which ones there are changes as the node learns."""
 
 
 def load(tmp_path: Path, text: str, *args: str) -> Config:
@@ -23,7 +23,7 @@ def load(tmp_path: Path, text: str, *args: str) -> Config:
     return config
 
 
-@pytest.mark.parametrize("line", [f"{REFUSED} yes", *(f"{name} something" for name in REFUSED_LINES)])
+@pytest.mark.parametrize("line", [f"{REFUSED} 7", *(f"{name} something" for name in REFUSED_LINES)])
 def test_a_start_that_relies_on_it_is_refused_by_name_and_line(tmp_path: Path, line: str) -> None:
     with pytest.raises(ConfigFileError) as caught:
         load(tmp_path, f"port 7000\n{line}\ntimeout 1\n")
@@ -33,13 +33,13 @@ def test_a_start_that_relies_on_it_is_refused_by_name_and_line(tmp_path: Path, l
 
 
 def test_the_harmless_value_is_taken_also_as_the_last_word(tmp_path: Path) -> None:
-    assert getattr(load(tmp_path, f"{REFUSED} no\n"), REFUSED.replace("-", "_")) is False
-    load(tmp_path, f"{REFUSED} yes\n", f"--{REFUSED}", "no")
+    assert load(tmp_path, f"{REFUSED} {HARMLESS}\n").text(REFUSED) == HARMLESS
+    load(tmp_path, f"{REFUSED} 7\n", f"--{REFUSED}", HARMLESS)
 
 
 def test_who_says_so_starts_without_it(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     line = REFUSED_LINES[0]
-    config = load(tmp_path, f"{REFUSED} yes\n{line} x\n", "--ignore-warnings", f"{REFUSED} {line}")
+    config = load(tmp_path, f"{REFUSED} 7\n{line} x\n", "--ignore-warnings", f"{REFUSED} {line}")
     config.warn_of_ignored()
     assert REFUSED in caplog.text
 
@@ -47,12 +47,12 @@ def test_who_says_so_starts_without_it(tmp_path: Path, caplog: pytest.LogCapture
 def test_config_set_refuses_it_too_and_changes_nothing() -> None:
     config = Config()
     with pytest.raises(CommandError, match=f"possibly related to argument '{REFUSED}'"):
-        config.set({"timeout": "5", REFUSED: "yes"})
+        config.set({"timeout": "5", REFUSED: "7"})
     assert config.timeout == 0
-    assert config.text(REFUSED) == "no"
-    config.set({REFUSED: "no"})
-    config.set({"ignore-warnings": REFUSED, REFUSED: "yes"})
-    assert config.text(REFUSED) == "yes"
+    assert config.text(REFUSED) == HARMLESS
+    config.set({REFUSED: HARMLESS})
+    config.set({"ignore-warnings": REFUSED, REFUSED: "7"})
+    assert config.text(REFUSED) == "7"
 
 
 def test_the_log_names_once_what_has_no_effect(caplog: pytest.LogCaptureFixture) -> None:
