@@ -50,7 +50,7 @@ def client_list(client: Client, args: list[bytes]) -> bytes:
     Lists connections, one line each. Each filter but SKIPME, MAXAGE and IDLE has an opposite: NOT-TYPE, NOT-ID ...
     Complexity: O(N) where N is the number of connections
     """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
-    client.server.client_eviction.review()  # who has come over maxmemory-clients in this round isn't listed
+    client.server.client_eviction.measure()  # who has come over maxmemory-clients in this round isn't listed
     chosen = ClientFilters.parse(args, 2).chosen(client)
     lines = [info_line(other, args if other is client else None) + b"\n" for other in chosen]
     return client.resp.verbatim(b"".join(lines))

@@ -160,9 +160,11 @@ def _add(client: Client, args: list[bytes], first: int, options: _AddOptions) ->
     db = client.db
     config = client.server.config
     entries_max, value_max = config.zset_max_listpack_entries, config.zset_max_listpack_value
+    found = db.find(args[1])
     if first == 2 and (new := db.put_scores(args[1], members, scores, entries_max, value_max)) is not None:
         return integer(new)  # without options
-    found = find_sorted_set(client, args[1])
+    if found is not None and type(found) is not SortedSet:
+        found = db.opened(args[1], found, SortedSet)
     if found is None and options.xx:
         return client.resp.null if options.incr else ZERO
     zset = SortedSet() if found is None else found

@@ -109,7 +109,7 @@ def set_expiring(client: Client, name: bytes, value: bytes, when_ms: int, word: 
     Propagated as SET with PXAT, written as in `word`.
     """
     db = client.db
-    if db.listener is not None:
+    if db.listener is not None or db.accesses is not None:
         db.find(name)  # as in `Database.set`
     db.put(name, value)
     db.set_expiry(name, when_ms)

@@ -32,6 +32,15 @@ FREQUENCY_BITS: Final = 8
 MINUTE_MS: Final = 60_000
 MINUTE_MAX: Final = NOTE_MAX >> FREQUENCY_BITS
 
+AHEAD_SHARE: Final = 256
+"""A note that is ahead by less than this part of its range counts as made now: the clock was set back."""
+
+
+def _past(now: int, then: int, most: int) -> int:
+    """The time since then, on a clock that begins anew after `most`."""
+    past = now - then & most
+    return past if past < most - most // AHEAD_SHARE else 0
+
 
 class Noted(Enum):
     """What is known of the keys. The values are C's, too."""
@@ -60,7 +69,7 @@ class Accesses:
         self._since_ms = since_ms
         """A key of which nothing is noted counts as last used then."""
         self.notes_reads = True
-        """False while a forked child shares the memory: each read would copy a page (Redis: lookupKey)."""
+        """False under CLIENT NO-TOUCH; and beside a forked child, where a read would copy a page (Redis: lookupKey)."""
         self.log_factor = 10
         self.decay_minutes = 1
 
@@ -95,15 +104,16 @@ class Accesses:
 
     def written(self, database: Database, key: bytes) -> None:
         """written(database, key): its value changed, or the key came."""
-        if self.noted is not Noted.FREQUENCY:
+        if self.noted is Noted.FREQUENCY:
+            if self._get(database, key) < 0:
+                self.set_frequency(database, key, FREQUENCY_INITIAL)
+        elif self.notes_reads or self.noted is Noted.MODIFIED or self._get(database, key) < 0:
             self._put(database, key, self._tick())
-        elif self._get(database, key) < 0:
-            self.set_frequency(database, key, FREQUENCY_INITIAL)
 
     def last_ms(self, database: Database, key: bytes) -> int:
         """last_ms(database, key) -> Unix time when it was last used or, with the lrm policies, modified."""
         note = self._get(database, key)
-        return self._since_ms if note < 0 else self._tick() - (self._tick() - note & NOTE_MAX) << TICK_SHIFT
+        return self._since_ms if note < 0 else self._tick() - _past(self._tick(), note, NOTE_MAX) << TICK_SHIFT
 
     def idle_ms(self, database: Database, key: bytes) -> int:
         """idle_ms(database, key) -> how long ago that was."""
@@ -118,7 +128,7 @@ class Accesses:
         note = self._get(database, key)
         if note < 0:
             return FREQUENCY_INITIAL
-        past = self._minute() - (note >> FREQUENCY_BITS) & MINUTE_MAX
+        past = _past(self._minute(), note >> FREQUENCY_BITS, MINUTE_MAX)
         return max(0, (note & FREQUENCY_MAX) - (past // self.decay_minutes if self.decay_minutes else 0))
 
     def set_frequency(self, database: Database, key: bytes, frequency: int) -> None:

@@ -7,6 +7,7 @@ could not mend starts no other one. The compiled data plane does the moving (nat
 from __future__ import annotations
 
 import logging
+from sys import getrefcount
 from typing import TYPE_CHECKING
 
 from ..config.kinds import ConfigError
@@ -26,6 +27,9 @@ ELEMENTS_PER_CHECK = 64
 FUTILE_SHARE = 16
 """A pass that moved less than this part of the fragmented bytes has found nothing to mend."""
 
+_OWN_REFERENCES = 2
+"""The pass's, and getrefcount's argument."""
+
 
 class Defragmenter:
     """The reclaimer calls `step`. `cpu_percent` is the share of time that the running pass may have; 0: none runs."""
@@ -41,7 +45,7 @@ class Defragmenter:
         self._started_ms = self._took_ms = 0
         server.config.on_change("activedefrag", self._configure)
         server.before_serving.append(self._warn)
-        server.keyspace.on_flush.append(self._end)  # the pass would keep the data in memory
+        server.keyspace.on_flush.append(self.release)
         server.info.contribute("memory", lambda: {"active_defrag_running": self.cpu_percent})
         server.info.contribute("stats", self._info)
         server.info.on_reset.append(self._reset)
@@ -65,6 +69,7 @@ class Defragmenter:
         if not (server.config.activedefrag and self.is_possible):
             self._end()
             return False
+        self.release()
         if server.persistence.child_active or server.loading:
             return False
         self.cpu_percent = max(self.cpu_percent, self._wanted_percent())
@@ -81,6 +86,17 @@ class Defragmenter:
             self._lasting_bytes = min(before.fragmented_bytes, now.fragmented_bytes)
         self._end()
         return False
+
+    def release(self) -> None:
+        """release(): the pass keeps nothing in memory that was deleted. O(depth of the data)."""
+        pending, at = self._pending, 0
+        while at < len(pending):  # a container stands before its elements, which go with it
+            if getrefcount(pending[at][0]) > _OWN_REFERENCES:
+                at += 1
+            else:
+                del pending[at]
+        if not pending:
+            self._end()
 
     def _wanted_percent(self) -> int:
         """0 below the thresholds; between them it rises from cycle-min to cycle-max (Redis: computeDefragCycles)."""

@@ -88,11 +88,14 @@ class Eviction:
     @contextmanager
     def unnoted(self) -> Iterator[None]:
         """`with unnoted():` what is done to keys counts as no use of them (CLIENT NO-TOUCH)."""
-        self._server.keyspace.note(None)
+        if (accesses := self.accesses) is None:
+            yield
+            return
+        before, accesses.notes_reads = accesses.notes_reads, False
         try:
             yield
         finally:
-            self._server.keyspace.note(self.accesses)
+            accesses.notes_reads = before
 
     # -- configuration
 
@@ -169,6 +172,7 @@ class Eviction:
         server, began_ns = self._server, self._counter_ns()
         limit_bytes = server.config.maxmemory
         self._input_bytes = server.stats.net_input_bytes
+        server.reclaimer.defragmenter.release()
         over_bytes = server.allocated.look() - limit_bytes if limit_bytes else 0
         self._left_out_bytes = self.not_counted_bytes() + self._passing_bytes() if over_bytes > 0 else 0
         over_bytes -= self._left_out_bytes

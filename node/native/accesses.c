@@ -15,10 +15,16 @@ static bool is_drawn(uint32_t among) {
     return among <= 1 || state % among == 0;
 }
 
+/* accesses._past */
+static long past_of(long long now, uint32_t then, Py_ssize_t most) {
+    long long past = (now - then) & most;
+    return (most - past) * constants.AHEAD_SHARE > most ? (long)past : 0;
+}
+
 /* How often the key of that note is used now. */
 static long frequency_of(PyObject *accesses, uint32_t note, uint32_t minute) {
     long decay_minutes = PyLong_AsLong(FIELD(accesses, accesses, decay_minutes));
-    long past = (long)((minute - (note >> constants.FREQUENCY_BITS)) & (uint32_t)constants.MINUTE_MAX);
+    long past = past_of(minute, note >> constants.FREQUENCY_BITS, constants.MINUTE_MAX);
     long frequency = (long)(note & (uint32_t)constants.FREQUENCY_MAX) - (decay_minutes > 0 ? past / decay_minutes : 0);
     return frequency > 0 ? frequency : 0;
 }
@@ -66,8 +72,11 @@ static void put(const Place *place, uint32_t note) {
 void native_note_access(PyObject *database, PyObject *key, bool written) {
     PyObject *accesses = FIELD(database, database, accesses);
     Place place;
-    if (!locate(accesses, database, key, &place)
-        || (!written && (place.kind == MODIFIED || FIELD(accesses, accesses, notes_reads) != Py_True))) {
+    if (!locate(accesses, database, key, &place)) {
+        return;
+    }
+    bool is_use = place.kind == MODIFIED ? written : FIELD(accesses, accesses, notes_reads) == Py_True;
+    if (!is_use && (place.is_known || !written)) {
         return;
     }
     if (place.kind != FREQUENCY) {
@@ -107,5 +116,5 @@ PyObject *accesses_rank(PyObject *self, PyObject *const *args, Py_ssize_t count)
     if (place.kind == FREQUENCY) {
         return PyLong_FromLong(frequency_of(self, place.note, place.minute));
     }
-    return PyLong_FromLongLong((place.tick - ((place.tick - place.note) & constants.NOTE_MAX)) * (1 << constants.TICK_SHIFT));
+    return PyLong_FromLongLong((place.tick - past_of(place.tick, place.note, constants.NOTE_MAX)) * (1 << constants.TICK_SHIFT));
 }

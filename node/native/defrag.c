@@ -20,6 +20,7 @@ static bool is_record(const PyTypeObject *type) {
 static bool is_container(PyObject *object) {
     const PyTypeObject *type = Py_TYPE(object);
     return is_compact(object) || PyList_CheckExact(object) || PyTuple_CheckExact(object) || IS(object, deque)
+        || IS(object, table) /* a record, too, but its base Generic is no Python class since 3.12 */
         || (PyDict_Check(object) && type->tp_dictoffset == 0 && type->tp_weaklistoffset == 0) || is_record(type);
 }
 

@@ -236,6 +236,7 @@
     X("dispatch.command", GATE_KEYS) \
     X("gateway.node_link", QUEUE_MAX_BYTES) \
     X("gateway.plain", REQUESTS_MAX) \
+    X("keyspace.accesses", AHEAD_SHARE) \
     X("keyspace.accesses", FREQUENCY_BITS) \
     X("keyspace.accesses", FREQUENCY_INITIAL) \
     X("keyspace.accesses", FREQUENCY_MAX) \

@@ -51,7 +51,7 @@ class ClientEviction:
         self.evicted = 0
         for name in ("maxmemory-clients", "maxmemory"):
             server.config.on_change(name, self._configure)
-        server.cron.append(self._measure)
+        server.cron.append(self.measure)
         server.info.contribute("stats", lambda: {"evicted_clients": self.evicted})
         server.info.on_reset.append(self._reset)
         self._configure()
@@ -85,7 +85,7 @@ class ClientEviction:
     def review(self) -> None:
         """review(): whenever clients may take more."""
         if self._server.allocated.latest() >= self._next_bytes or self._counter_ns() >= self._next_ns:
-            self._measure()
+            self.measure()
 
     def came_large(self, client: Client, commands: list[list[bytes]]) -> None:
         """came_large(client, commands): much has come of a command; it is the first of these, if it is whole.
@@ -99,9 +99,10 @@ class ClientEviction:
         if whole_bytes >= limit_bytes and not client.no_evict:
             self._evict(client)
         elif self._total_bytes + whole_bytes + memory_bytes(client) > limit_bytes:
-            self._measure()
+            self.measure()
 
-    def _measure(self) -> None:
+    def measure(self) -> None:
+        """measure(): as `review`, whether they may be over or not. O(clients)."""
         limit_bytes = self.limit_bytes
         if not limit_bytes:
             return

@@ -45,8 +45,9 @@ def test_resident_memory_follows_the_keys_that_are_left(sparse: ServerProcess) -
 def test_a_pass_does_not_keep_what_was_flushed(sparse: ServerProcess) -> None:
     sparse.call("CONFIG", "SET", "active-defrag-cycle-max", 1, "activedefrag", "yes")
     wait_until(lambda: figure(sparse, "active_defrag_hits"), "a pass begins")
-    sparse.call("FLUSHALL", "SYNC")
-    assert not figure(sparse, "active_defrag_running")
+    sparse.call("CONFIG", "SET", "rdb-key-save-delay", 100_000)
+    sparse.call("BGSAVE")  # the pass waits for it
+    sparse.call("FLUSHDB", "SYNC")
     wait_until(lambda: figure(sparse, "used_memory") < 1 << 20, "the data are gone")
 
 

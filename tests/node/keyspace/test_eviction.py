@@ -140,3 +140,25 @@ def test_a_script_s_first_write_is_refused_and_what_it_began_it_ends(full: Node)
     assert full.error("EVAL", "return redis.call('SET', KEYS[1], 1)", 1, "new").startswith("OOM command not allowed")
     full.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
     assert full.ask("EVAL", "return redis.call('SET', KEYS[1], 1)", 1, "new") == b"OK"
+
+
+@pytest.mark.parametrize(("policy", "asked", "told"), [("allkeys-lru", "IDLETIME", 0), ("allkeys-lfu", "FREQ", 5)])
+def test_a_clock_that_is_set_back_ages_no_key(node: Node, policy: str, asked: str, told: int) -> None:
+    node.ask("CONFIG", "SET", "maxmemory-policy", policy)
+    node.ask("SET", "k", "v")
+    node.advance(-120_000)
+    assert node.ask("OBJECT", asked, "k") == told
+
+
+def test_under_no_touch_a_new_key_is_new_and_an_old_one_stays_old(full: Node) -> None:
+    full.ask("CLIENT", "NO-TOUCH", "ON")
+    full.ask("MSET", "new", "v", "key:0", "v")
+    assert [full.ask("OBJECT", "IDLETIME", name) for name in ("new", "key:0")] == [0, KEYS - 1]
+
+
+@pytest.mark.parametrize("write", ["SET k v", "SET k v EX 9", "SETEX k 9 v", "ZADD k 1 a 2 b", "HSET k a 1 b 2"])
+def test_a_write_is_one_use(node: Node, write: str) -> None:
+    node.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lfu", "lfu-log-factor", 0)
+    for _ in range(4):
+        node.ask(*write.split())
+    assert node.ask("OBJECT", "FREQ", "k") == 8
