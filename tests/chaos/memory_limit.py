@@ -52,6 +52,7 @@ WRITES: dict[str, Write] = {
     "copy": lambda client, key, size: client.copy(key, f"{key}:copy", replace=True),
     "delete": lambda client, key, size: client.unlink(key),
 }
+OF_THE_LAST_KEY = ("copy", "delete")
 
 
 def write(port: int, seconds: float, share: float, seed: int) -> None:
@@ -59,12 +60,15 @@ def write(port: int, seconds: float, share: float, seed: int) -> None:
     random.seed(seed)
     client = redis.Redis(port=port, socket_timeout=60)
     refused: Counter[str] = Counter()
+    key = ""
     ends = time.monotonic() + seconds
     while (now := time.monotonic()) < ends:
         kind = random.choice([*WRITES])
         size = int(SIZE_MAX_BYTES ** random.random())
+        if kind not in OF_THE_LAST_KEY:
+            key = f"{kind}:{random.randrange(KEYS)}"
         try:
-            WRITES[kind](client, f"{kind}:{random.randrange(KEYS)}", size)
+            WRITES[kind](client, key, size)
         except redis.ResponseError as error:
             refused[str(error)] += 1
         time.sleep((time.monotonic() - now) * (1 / share - 1))
