@@ -64,6 +64,13 @@ class ScoreIndex:
     def __len__(self) -> int:
         return self._size
 
+    def copy(self) -> ScoreIndex:
+        """copy() -> an independent index of the same entries. O(n), without sorting."""
+        made = ScoreIndex(())
+        made._scores, made._members = [block[:] for block in self._scores], [block[:] for block in self._members]
+        made._max_scores, made._max_members, made._size = self._max_scores[:], self._max_members[:], self._size
+        return made
+
     # -- changing
 
     def insert(self, member: bytes, score: float) -> None:

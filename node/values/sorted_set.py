@@ -62,7 +62,10 @@ class SortedSet:
 
     def copy(self) -> SortedSet:
         """copy() -> an independent sorted set with the same members, scores and encoding. O(n)."""
-        return SortedSet(dict(self.scores.items()), self.encoding)
+        made = SortedSet(None, self.encoding)
+        made.scores = grown(dict(self.scores.items()))
+        made._index = None if self._index is None else self._index.copy()
+        return made
 
     @property
     def index(self) -> ScoreIndex:

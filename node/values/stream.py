@@ -25,9 +25,6 @@ _ID_BYTES: Final = 44
 Choice = Callable[[list[int], int], list[int]]
 """choose(ids, count) -> which of these entries may be deleted: a new list, in order, of `count` at most."""
 
-LARGE_ENTRY_BYTES = 1 << 16
-"""To pack an entry of that size saves nothing, and takes two copies of it."""
-
 
 def _block_bytes(block: bytes | OpenBlock) -> int:
     if isinstance(block, OpenBlock):
@@ -443,12 +440,13 @@ class Stream:
         """rest(): all blocks but that of one large entry stand packed, until the next change. O(what is open)."""
         for place in {0, len(self._blocks) - 1} if self._blocks else ():
             block = self._blocks[place]
-            if isinstance(block, OpenBlock) and (len(block) > 1 or _block_bytes(block) < LARGE_ENTRY_BYTES):
+            if isinstance(block, OpenBlock) and not block.is_large:
                 self._blocks[place] = block.packed()
 
     def copy(self) -> Stream:
         """copy() -> an independent stream with the same entries and groups. O(blocks + pending entries)."""
-        made = Stream.of([*self._starts], [block for _, block in self.packed_blocks()], self.length, self.first_id)
+        made = Stream.of([*self._starts], [], self.length, self.first_id)
+        made._blocks = [block.copy() if isinstance(block, OpenBlock) else block for block in self._blocks]
         made.last_id, made.max_deleted_id = self.last_id, self.max_deleted_id
         made.entries_added = self.entries_added
         made.groups = {name: group.copy() for name, group in self.groups.items()}

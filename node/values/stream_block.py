@@ -46,6 +46,9 @@ Entry = tuple[bytes, ...]
 Entries = tuple[list[int], list[Entry]]
 """IDs and entries, one for each."""
 
+LARGE_ENTRY_BYTES = 1 << 16
+"""To pack an entry of that size saves nothing, and takes two copies of it."""
+
 
 def _distance(of: int, from_: int) -> int:
     """As a signed 64-bit number, which is what a listpack holds."""
@@ -188,6 +191,15 @@ class OpenBlock:
     def __len__(self) -> int:
         return len(self.ids)
 
+    @property
+    def is_large(self) -> bool:
+        """Whether it is one large entry, which stays open."""
+        return len(self.entries) == 1 and sum(map(len, self.entries[0])) >= LARGE_ENTRY_BYTES
+
+    def copy(self) -> OpenBlock:
+        """copy() -> an independent block of the same entries. O(entries)."""
+        return OpenBlock(self.id, [*self.ids], [*self.entries])
+
     def has_room(self, text_bytes: int, entries_max: int, bytes_max: int) -> bool:
         """has_room(20, 100, 4096) -> whether another entry with so much text fits for sure. O(1)."""
         fits = self.bytes_max + text_bytes < (bytes_max or TEXT_MAX_BYTES)
@@ -234,7 +246,10 @@ class OpenBlock:
         if self._encoded != len(self.ids):
             self._encode()
         elements = self._elements + len(self.fields) + 4
-        return listpack.joined(self._body, elements, self._head()[listpack.HEADER_BYTES : -1])
+        blob = listpack.joined(self._body, elements, self._head()[listpack.HEADER_BYTES : -1])
+        if self.is_large:
+            self._forget()
+        return blob
 
     def _check(self) -> None:
         """Assert the laws; tests call this after each operation."""

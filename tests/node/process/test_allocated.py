@@ -42,3 +42,13 @@ def test_reading_the_allocators_statistics_leaves_no_cycles_behind() -> None:
     for _ in range(10):
         described()
     assert gc.collect() < 10
+
+
+def test_a_large_entry_of_a_stream_is_in_memory_once_after_dump_and_copy(processes: Processes) -> None:
+    node, payload = processes.node(), bytes(5_000_000)
+    node.call("XADD", "s", "1-1", "payload", payload)
+    node.call("DUMP", "s")
+    node.call("COPY", "s", "copy")
+    assert used_bytes(node) < 1.5 * len(payload)
+    node.call("XADD", "copy", "1-2", "a", "b")
+    assert node.call("XRANGE", "s", "-", "+") == node.call("XRANGE", "copy", "-", "1-1")
