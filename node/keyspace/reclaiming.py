@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 SLICE_NS = 1_000_000
 FREEING_NS = 250_000
-"""The part of a slice for what was freed lazily. It is in no hurry, and requests notice a whole slice."""
+"""The part of a slice for what was freed lazily while requests come, which would notice a whole slice."""
 FREEING_NOW_NS = 4_000_000
 KEYS_PER_CHECK = 32
 """So many keys, or fields of a hash, are deleted between two looks at the clock."""
@@ -45,7 +45,7 @@ CPU_PERCENT_PER_EFFORT = 2
 """The share of time spent on it while work remains, by active-expire-effort (Redis: expire.c)."""
 
 PRESSING_CPU_PERCENT = 60
-"""The share while writes come faster than keys are evicted, or collections are packed."""
+"""The share while writes come faster than keys are evicted, or collections are packed; and for idle freeing."""
 
 
 def seconds_to_tick(interval_seconds: float) -> float:
@@ -65,6 +65,9 @@ class Reclaimer:
         self._server = server
         self._counter_ns = counter_ns
         self._next_database = 0
+        self._reads = 0
+        self._is_idle = False
+        """Whether no request came between the last two slices."""
         self.active_expiry = True
         """False while DEBUG SET-ACTIVE-EXPIRE 0 holds."""
         self.lazy_free = LazyFree()
@@ -75,9 +78,11 @@ class Reclaimer:
     def slice(self) -> bool:
         """slice() -> whether work remains. Takes SLICE_NS, or a little longer, at most."""
         has_time = self._for(SLICE_NS)
+        reads = self._server.stats.reads_processed
+        self._is_idle, self._reads = reads == self._reads, reads
         expiring = self._expires_keys() and self._server.reactor.batch(lambda: self._expire(has_time))
         evicting = self._server.reactor.batch(lambda: self._server.eviction.step(SLICE_NS))
-        freeing = self.lazy_free.step(self._for(FREEING_NS))
+        freeing = self.lazy_free.step(has_time if self._is_idle else self._for(FREEING_NS))
         expire_some(self._server.clock.now_ms, STREAMS_PER_SLICE)
         returning = not freeing and self._server.heap.step(self._for(FREEING_NS))
         return self._pack(has_time) or evicting or freeing or expiring or returning
@@ -162,7 +167,11 @@ class Reclaimer:
     def _percent(self) -> int:
         """The share of time for what remains."""
         databases = self._server.keyspace.databases
-        if self._server.eviction.is_pressing or any(each.unpacked.is_pressing(len(each)) for each in databases):
+        if (
+            self._server.eviction.is_pressing
+            or (self._is_idle and self.lazy_free.is_busy)
+            or any(each.unpacked.is_pressing(len(each)) for each in databases)
+        ):
             return PRESSING_CPU_PERCENT
         effort: int = self._server.config.active_expire_effort
         return CPU_PERCENT + CPU_PERCENT_PER_EFFORT * (effort - 1)
