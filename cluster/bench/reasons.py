@@ -60,6 +60,7 @@ REASONS = (
     Reason("cluster", "", "CPU", SHARED + "; the command's function is Python"),
     Reason("lone", "", "p50", "it is the CPU time of one request, which nothing hides from a lone client"),
     Reason("", "", "p99", "on a machine that others use too a p99 is theirs as much: see how far the samples spread"),
+    Reason("memory", "list", "", "the 512 elements at each end of a long list are objects, with 33 bytes of header"),
 )
 
 
