@@ -140,6 +140,12 @@ int native_schedule(PyObject *self) {
     }
     Round *round = round_of(self);
     if (round != NULL && round->count < ROUND_MAX_READY && !round->is_flushing) {
+        /* The buffers of a batch are all sent before any is cleared, so a second entry would repeat the replies. */
+        for (size_t i = 0; i < round->count; i++) {
+            if (round->ready[i] == self) {
+                return 0;
+            }
+        }
         round->ready[round->count++] = Py_NewRef(self);
         return 0;
     }

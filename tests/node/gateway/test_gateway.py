@@ -321,3 +321,12 @@ def test_a_whole_database_moves_with_its_slot(clean: Behind) -> None:
     assert client.dbsize() == 2001
     assert client.mget("key:7", "key:1999") == ["7", "1999"]
     wait_until(lambda: "db1" not in info(source, "keyspace"), "the source is empty")
+
+
+def test_alternating_local_and_remote_keys_get_one_reply_each(clean: Behind) -> None:
+    client = clean.client(0, port=clean.cluster.primary_for("b").port + GATEWAY_PORT_OFFSET)
+    client.mset({"a": "a", "b": "b"})
+    for _ in range(5):
+        pipeline = client.pipeline(transaction=False)
+        assert pipeline.get("b").get("a").get("b").get("a").execute() == [*"baba"]
+        assert client.echo("end") == "end"
