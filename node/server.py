@@ -27,8 +27,7 @@ from .dispatch.faults import Faults
 from .dispatch.pausing import Pauses
 from .errors import CommandError
 from .gateway.gateway import Gateway
-from .gateway.own_view import OwnView
-from .gateway.remote_view import RemoteView
+from .gateway.relay import Relay
 from .gateway.sentinel import Sentinel
 from .journal.journal import Journal
 from .keyspace.database import Database
@@ -38,7 +37,7 @@ from .keyspace.keyspace import Keyspace
 from .keyspace.reclaiming import Reclaimer, seconds_to_tick
 from .migration.migrations import Migrations
 from .native.binding import bind, described
-from .networking.client import GUARD_REPLICA, Client
+from .networking.client import GUARD_FORWARDING, GUARD_MONITOR, GUARD_PARKED, GUARD_PUBSUB, GUARD_REPLICA, Client
 from .networking.client_eviction import ClientEviction
 from .networking.connection import Connection
 from .networking.handshakes import Handshakes
@@ -77,6 +76,7 @@ CRON_INTERVAL_SECONDS = 0.1
 CRON_LATE_MS = 500
 RUN_ID_BYTES = 20
 _PAUSE_RANK = 90
+_NEVER_IDLE = GUARD_PARKED | GUARD_FORWARDING | GUARD_REPLICA | GUARD_PUBSUB | GUARD_MONITOR
 
 
 @dataclass(slots=True)
@@ -109,7 +109,7 @@ class Server:
     """DEBUG PAUSE-CRON."""
     exit_status = 0
     _cluster: Cluster | None = None
-    gateway: Gateway | None = None
+    gateway: Gateway | Relay | None = None
     sentinel: Sentinel | None = None
 
     def __init__(self, config: Config) -> None:
@@ -185,10 +185,10 @@ class Server:
         """What a node of a cluster has besides, or a gateway that is none."""
         if not config.cluster_enabled:
             if config.gateway_nodes:
-                self.gateway = Gateway(self, RemoteView(self, config.gateway_nodes))
+                self.gateway = Relay(self)
             return
         self._cluster = Cluster(self)
-        self.gateway = Gateway(self, OwnView(self))
+        self.gateway = Gateway(self)
         self.sentinel = Sentinel(self)
         self.pubsub.peers = Peers(self, self.pubsub)
 
@@ -233,7 +233,7 @@ class Server:
             return
         oldest_ms = self.clock.now_ms - timeout_ms
         for client in [*self.clients.values()]:
-            idle = client.last_interaction_ms < oldest_ms and client.parked is None and not client.guard & GUARD_REPLICA
+            idle = client.last_interaction_ms < oldest_ms and client.backend is None and not client.guard & _NEVER_IDLE
             if idle and client.connection is not None:
                 client.connection.close("idle timeout")
 

@@ -41,8 +41,16 @@ class ClusterRouter:
         self._served = bytearray(SLOT_COUNT)
         self._served_whole: dict[int, bytearray] = {}
         """For each slot that is the home of whole databases: all ones, or all zeros."""
-        self._owned = bytes(SLOT_COUNT)
-        """The slots that were this node's at the last `refresh`."""
+        self.on_slots_lost: list[Callable[[int], None]] = []
+        """Called with a bitmap of slots whose keys may be written on another node from now on."""
+        self._exclusive = self._held = 0
+        """Bitmaps as of the last `refresh`: the slots with all of their keys here, and with any."""
+
+    @property
+    def served_slots(self) -> int:
+        """Bitmap of the slots whose keys are all here and may be used now."""
+        core = self._core
+        return self._exclusive & ~core.slot_map.unceded if core.health.ok else 0
 
     def refresh(self) -> None:
         """refresh(): the slot map, the role or the state has changed. O(slots being moved and parked clients)."""
@@ -55,15 +63,25 @@ class ClusterRouter:
             self._served[:] = bytes(SLOT_COUNT)
         for home, served in self._served_whole.items():
             served[:] = bytes((self._served[home],)) * SLOT_COUNT
+        self._report_lost_slots()
         self._redirect_parked()
         for told in self.on_refresh:
             told()
         self._server.pubsub.close_shard_channels(lambda channel: self.in_shard(key_slot(channel)))
-        before, self._owned = self._owned, bytes(core.slot_map.owned)
-        if before != self._owned:
-            lost = [at for at, was in enumerate(before) if was and not self._owned[at]]
-            has_homes = not self._served_whole.keys().isdisjoint(lost)
-            self._server.tracking.lose_slots(range(SLOT_COUNT) if has_homes else lost)
+
+    def _report_lost_slots(self) -> None:
+        myself, slot_map = self._core.myself, self._core.slot_map
+        exclusive = held = 0
+        if myself.is_primary:
+            exclusive = myself.owned & ~bitmap.mask_of(slot_map.migrating)
+            held = myself.owned | bitmap.mask_of(slot_map.importing)
+        lost = (self._exclusive & ~exclusive) | (self._held & ~held)
+        self._exclusive, self._held = exclusive, held
+        if lost:
+            has_homes = any(lost >> home & 1 for home in self._served_whole)
+            self._server.tracking.lose_slots(range(SLOT_COUNT) if has_homes else [*bitmap.slots_of(lost)])
+            for callback in self.on_slots_lost:
+                callback(lost)
 
     def served_in(self, database: Database) -> bytearray:
         """served_in(database): see dispatch's `Router`."""
@@ -77,6 +95,8 @@ class ClusterRouter:
         """redirect(client, command, args) -> MOVED, ASK, TRYAGAIN, CROSSSLOT, CLUSTERDOWN, or None: run it."""
         if client.guard & GUARD_TRUSTED:
             return None
+        if client.backend is not None and (error := client.backend.check_scope(command)) is not None:
+            return error
         asking = bool(client.guard & GUARD_ASKING) or "asking" in command.flags
         if command.name == "exec" and client.transaction is not None:
             return self._redirect_transaction(client, client.transaction, asking)
@@ -96,7 +116,13 @@ class ClusterRouter:
         return self._decide(client, keys, command.is_write, asking, readonly, moves_keys=moves_keys)
 
     def _redirect_transaction(self, client: Client, transaction: Transaction, asking: bool) -> RedirectError | None:
-        keys = [args[at] for command, args in transaction.commands for at in command.key_positions(args)]
+        keys: list[bytes] = []
+        for command, args in transaction.commands:
+            names = [args[at] for at in command.key_positions(args)]
+            if "pubsub" not in command.flags or client.db.home is None:
+                keys += names
+            elif (error := self._redirect_channels(client, names)) is not None:
+                return error  # Shard channels are not pinned to the database's slot.
         readonly = bool(client.guard & GUARD_READONLY) and not transaction.has_write
         return self._decide(client, keys, transaction.has_write, asking, readonly)
 
@@ -131,16 +157,28 @@ class ClusterRouter:
         if migrating or importing:
             if moves_keys:
                 return None
+            if client.origin.backend is not None and client.backend is None:
+                keys = self._undeclared(keys)
             missing = sum(database.peek(key) is None or database.is_expired(key) for key in keys)
             if migrating and missing:
                 return TRYAGAIN if missing < len(keys) else self.ask(client, slot, slot_map.migrating[slot])
             if importing and asking:
-                return TRYAGAIN if missing and len(set(keys)) > 1 else None
+                if client.backend is not None:
+                    return None  # A gateway asks only after the source has reported every key as missing.
+                is_in_doubt = len(set(keys)) > 1 or client.origin.backend is not None
+                return TRYAGAIN if missing and is_in_doubt else None
         if is_write and owner is core.myself and slot_map.unceded >> slot & 1:
             return DOWN_UNBOUND  # writes were held back for a while; its former owner is silent
         if owner is core.myself or (readonly and core.myself.primary_id == owner.id):
             return None
         return self.moved(client, slot, owner)
+
+    def _undeclared(self, keys: list[bytes]) -> list[bytes]:
+        """Drop the running script's declared keys, which were found to belong here when it started."""
+        running = self._server.scripting.running
+        assert running is not None
+        declared = running.args[3 : 3 + int(running.args[2])]
+        return [key for key in keys if key not in declared]
 
     def _redirect_channels(self, client: Client, channels: list[bytes]) -> RedirectError | None:
         """Shard channels: every node of the shard that owns the slot takes them, wherever keys on the move are."""
@@ -199,6 +237,9 @@ class ClusterRouter:
         core = self._core
         for client in self._server.blocking:
             parked = client.parked
+            if parked is not None and client.backend is not None:
+                client.backend.reroute_blocked(parked)
+                continue
             if parked is None or not parked.keys:
                 continue
             slot = client.db.slot_of(parked.keys[0])

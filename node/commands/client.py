@@ -8,7 +8,7 @@ from ..dispatch.docs import container_help
 from ..dispatch.pausing import PausePurpose
 from ..errors import CommandError, SyntaxError_, as_text, subcommand_error
 from ..networking.client import GUARD_NO_TOUCH, GUARD_REPLY, Client
-from ..observability.client_filters import ClientFilters, KillFilters
+from ..observability.client_filters import ClientFilters, KillFilters, visible_clients
 from ..observability.client_info import (
     check_client_name,
     info_line,
@@ -80,7 +80,7 @@ def client_kill(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N) where N is the number of connections
     """
     if len(args) == 3:
-        if not _kill(client, [other for other in client.server.clients.values() if other.peer == args[2]]):
+        if not _kill(client, [other for other in visible_clients(client) if other.peer == args[2]]):
             raise CommandError("No such client")
         return OK
     return integer(_kill(client, KillFilters.parse(args, 2).chosen(client)))

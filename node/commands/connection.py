@@ -63,7 +63,7 @@ def select(client: Client, args: list[bytes]) -> bytes:
     if not 0 <= index < len(client.server.keyspace.databases):
         raise CommandError("DB index is out of range")
     client.select(index)
-    client.waiting_offset = client.server.journal.offset  # as in Redis after any command; the gateway's WAIT needs it
+    client.waiting_offset = client.server.journal.offset  # as in Redis after any command
     return OK
 
 
@@ -170,14 +170,15 @@ def hello(client: Client, args: list[bytes]) -> bytes:
     if version:
         client.resp = RESP3 if version == 3 else RESP2
     server = client.server
-    mode = b"cluster" if server.config.cluster_enabled else b"standalone"
+    is_direct = client.frontend is None
+    mode = b"cluster" if server.config.cluster_enabled and is_direct else b"standalone"
     facts = [
         (b"server", bulk(b"redis")),
         (b"version", bulk(REDIS_VERSION.encode())),
         (b"proto", integer(client.resp.version)),
         (b"id", integer(client.id)),
         (b"mode", bulk(mode)),
-        (b"role", bulk(b"replica" if server.replication.is_replica else b"master")),
+        (b"role", bulk(b"replica" if server.replication.is_replica and is_direct else b"master")),
         (b"modules", EMPTY_ARRAY),
     ]
     return client.resp.map([part for field, value in facts for part in (bulk(field), value)])

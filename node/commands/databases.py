@@ -6,12 +6,15 @@ are always propagated, even when they met no key.
 
 from __future__ import annotations
 
+from itertools import chain
+
 from ..arguments.glob import matcher
 from ..arguments.numbers import INT_MAX, parse_cursor, parse_integer_between
 from ..arguments.options import option
 from ..arguments.scan_options import ScanOptions, scan_reply
 from ..dispatch.command import command
 from ..errors import CommandError, SyntaxError_
+from ..gateway.scope import check_script_scope, scan_database, visible_slots
 from ..keyspace.database import Database, Value
 from ..networking.client import Client
 from ..resp.reply import OK, bulk_array, integer
@@ -33,7 +36,8 @@ def dbsize(client: Client, args: list[bytes]) -> bytes:
     Returns the number of keys in the database.
     Complexity: O(1)
     """
-    return integer(len(client.db))
+    slots = visible_slots(client)
+    return integer(len(client.db) if slots is None else sum(map(len, slots)))
 
 
 @command(
@@ -51,11 +55,9 @@ def keys_(client: Client, args: list[bytes]) -> bytes:
     Returns all key names that match a pattern.
     Complexity: O(N) with N being the number of keys in the database.
     """
-    db = client.db
-    if args[1] == b"*":
-        names = [*db.keys()]
-    else:
-        names = [*filter(matcher(args[1]), db.keys())]
+    db, slots = client.db, visible_slots(client)
+    keys = db.keys() if slots is None else chain.from_iterable(slots)
+    names = [*keys] if args[1] == b"*" else [*filter(matcher(args[1]), keys)]
     if db.expires.count:
         names = [name for name in names if not db.is_expired(name)]
     return bulk_array(names)
@@ -96,7 +98,7 @@ def scan(client: Client, args: list[bytes]) -> bytes:
     db = client.db
     cursor = parse_cursor(args[1])
     options = KeyScanOptions.parse(args, 2) if len(args) > 2 else KeyScanOptions()
-    cursor, items = db.scan(cursor, options.count)
+    cursor, items = scan_database(client, cursor, options.count)
     return scan_reply(cursor, options.names(db, items))
 
 
@@ -129,6 +131,7 @@ def flushdb(client: Client, args: list[bytes]) -> bytes:
     Remove all keys from the current database.
     Complexity: O(N) where N is the number of keys in the selected database
     """
+    check_script_scope(client, client.db.home)
     if not client.db.flush(lazily=True, counted=_counts_as_lazy(client, args)):
         client.db.keyspace.dirty += 1  # replicas may hold more than we do
     return OK
@@ -149,6 +152,7 @@ def flushall(client: Client, args: list[bytes]) -> bytes:
     Removes all keys from all databases.
     Complexity: O(N) where N is the total number of keys in all databases
     """
+    check_script_scope(client, None)
     if not client.db.keyspace.flush(lazily=True, counted=_counts_as_lazy(client, args)):
         client.db.keyspace.dirty += 1  # replicas may hold more than we do
     client.server.persistence.flushed_all()

@@ -13,7 +13,9 @@ from ..arguments.numbers import INT_MAX, parse_integer_between
 from ..arguments.options import Options, flag, option
 from ..dispatch.command import KeySpec, command, key, keys
 from ..errors import CommandError, NoSuchKeyError, RedirectError
+from ..gateway.scope import visible_slots
 from ..keyspace.database import Database
+from ..keyspace.slots import random_key
 from ..networking.client import Client
 from ..resp.reply import OK, ONE, ZERO, bulk, integer, simple
 from ..values.common import copied, type_name
@@ -144,9 +146,9 @@ def randomkey(client: Client, args: list[bytes]) -> bytes:
     Returns a random key name from the database.
     Complexity: O(1)
     """
-    db = client.db
+    db, slots = client.db, visible_slots(client)
     for _ in range(RANDOM_KEY_TRIES_MAX):
-        name = db.random_key()
+        name = db.random_key() if slots is None else random_key(slots, sum(map(len, slots)), db.keyspace.rng)
         if name is None:
             break
         if db.exists(name):

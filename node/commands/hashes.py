@@ -14,6 +14,7 @@ from ..arguments.options import flag
 from ..arguments.scan_options import ScanOptions, scan_reply
 from ..dispatch.command import command, key
 from ..errors import CommandError
+from ..gateway.scope import export_cursor, import_cursor
 from ..keyspace.database import Value
 from ..networking.client import Client
 from ..resp.reply import EMPTY_ARRAY, ONE, ZERO, bulk, bulk_array, integer
@@ -377,7 +378,8 @@ def hscan(client: Client, args: list[bytes]) -> bytes:
     if value is None:
         return scan_reply(0, [])
     options = _HashScanOptions.parse(args, 3) if len(args) > 3 else _HashScanOptions()
-    cursor, items = scan_step(value.fields, cursor, options.count)
+    cursor, items = scan_step(value.fields, import_cursor(client, cursor), options.count)
+    cursor = export_cursor(client, cursor)
     if options.match is not None:
         items = [item for item in items if options.match(item[0])]
     return scan_reply(cursor, [item[0] for item in items] if options.fields_only else [*chain.from_iterable(items)])

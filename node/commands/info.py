@@ -27,7 +27,11 @@ def info(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     names = [arg.decode("utf-8", "surrogateescape") for arg in args[1:]]
-    return client.resp.verbatim(client.server.info.text(names).encode("utf-8", "surrogateescape"))
+    text = client.server.info.text(names)
+    if client.origin.backend is not None:
+        text = text.replace("\nredis_mode:cluster", "\nredis_mode:standalone")
+        text = text.replace("\ncluster_enabled:1", "\ncluster_enabled:0")
+    return client.resp.verbatim(text.encode("utf-8", "surrogateescape"))
 
 
 @command("time", arity=1, flags="loading stale fast", since="2.6.0", group=GROUP, tips=("nondeterministic_output",))

@@ -23,7 +23,7 @@ def _subscribe(client: Client, args: list[bytes], topic: Topic) -> bytes:
     if client.guard & GUARD_SCRIPT or (client.transaction is not None and topic is client.server.pubsub.shard_channels):
         raise CommandError(f"{as_text(args[0]).upper()} isn't allowed for a DENY BLOCKING client")
     pubsub = client.server.pubsub
-    if pubsub.peers is not None:
+    if pubsub.peers is not None and client.frontend is None and client.backend is None:
         return pubsub.peers.subscribe(client, args, topic)
     return pubsub.subscribe(client, topic, args[1:])
 

@@ -11,6 +11,7 @@ from ..arguments.numbers import INT64_MAX, parse_cursor, parse_integer_between, 
 from ..arguments.scan_options import ScanOptions, scan_reply
 from ..dispatch.command import command, key
 from ..errors import SyntaxError_, WrongTypeError
+from ..gateway.scope import export_cursor, import_cursor
 from ..networking.client import Client
 from ..resp.reply import EMPTY_ARRAY, ONE, ZERO, array, bulk, bulk_array, integer
 from ..values.packed import Packed, find_in, kind_of
@@ -324,5 +325,6 @@ def sscan(client: Client, args: list[bytes]) -> bytes:
     if value is None:
         return scan_reply(0, [])
     options = ScanOptions.parse(args, 3) if len(args) > 3 else ScanOptions()
-    cursor, members = value.scan(cursor, options.count)
+    cursor, members = value.scan(import_cursor(client, cursor), options.count)
+    cursor = export_cursor(client, cursor)
     return scan_reply(cursor, members if options.match is None else [*filter(options.match, members)])

@@ -20,6 +20,7 @@ from ..arguments.options import Options, flag
 from ..arguments.scan_options import ScanOptions, scan_reply
 from ..dispatch.command import command, key
 from ..errors import CommandError, SyntaxError_, WrongTypeError
+from ..gateway.scope import export_cursor, import_cursor
 from ..networking.client import Client
 from ..resp.reply import ONE, ZERO, array, bulk_array, format_double, integer
 from ..values.packed import Packed, find_in, kind_of
@@ -433,7 +434,8 @@ def zscan(client: Client, args: list[bytes]) -> bytes:
     if zset.encoding is LISTPACK:
         cursor, pairs = 0, zset.items()
     else:
-        cursor, pairs = zset.scan(cursor, options.count)
+        cursor, pairs = zset.scan(import_cursor(client, cursor), options.count)
+        cursor = export_cursor(client, cursor)
     if options.match is not None:
         pairs = [pair for pair in pairs if options.match(pair[0])]
     if options.members_only:

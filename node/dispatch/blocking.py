@@ -27,6 +27,8 @@ UNBLOCKED = CommandError("client unblocked via CLIENT UNBLOCK", "UNBLOCKED")
 Condition = Callable[[], bytes | None]
 """Looked at again when something happened: the reply, or None to go on waiting."""
 
+_NEVER_PAUSED = frozenset({"client|unpause", "cluster|gateway"})
+
 SERVE_ROUNDS_MAX = 1000
 """Serving a key may make others ready (BLMOVE chains); a round for each, so this many at a time."""
 
@@ -172,6 +174,9 @@ class Blocking:
         """complete(client, reply): the parked command ends with this reply and the client goes on."""
         args = client.parked.args if client.parked is not None else []
         self.release(client)
+        if client.frontend is not None:
+            client.frontend.on_unblocked(reply)
+            return
         client.guard &= ~GUARD_ASKING
         client.out += client.answer(self._server.dispatcher.filtered(client, args, reply))
         if self._serving:
@@ -322,7 +327,7 @@ class Blocking:
         elif self._delay_ms and command.is_about_data:
             self._hold(client, command, args, self._server.clock.now_ms + self._delay_ms)
             return True
-        if not self._holds(client, command.judged(client, args)) or command.full_name == "client|unpause":
+        if not self._holds(client, command.judged(client, args)) or command.full_name in _NEVER_PAUSED:
             return False
         self._hold(client, command, args, None)
         self._postponed[client] = None

@@ -295,7 +295,7 @@ class Dispatcher:
         if asking and not goes_on and (client.command is None or client.command.name != "asking"):
             client.guard &= ~GUARD_ASKING  # it holds for one command, or for one transaction (Redis: resetClient)
         reply = self.filtered(client, args, reply)
-        if not client.guard & GUARD_PUSHED:
+        if not client.guard & GUARD_PUSHED and not client.pushed:
             return reply
         if client.guard & GUARD_CACHING and not goes_on and (client.command is None or client.command.parent is None):
             client.guard &= ~GUARD_CACHING  # for one command, as ASKING
@@ -306,13 +306,10 @@ class Dispatcher:
         try:
             command = self.table.resolve(args)
         except CommandError as unknown:
-            if args[0].lower() in HTTP_WORDS:
-                self.server.http_requests.abort(client)
-                return NO_REPLY
-            return self._refused(client, None, unknown)
+            return self.reject_unknown(client, args, unknown)
         refusal = self.refusal(client, command, args) if command.takes(len(args)) else command.arity_error()
         if refusal is not None:
-            return self._refused(client, command, refusal)
+            return self.reject(client, command, refusal)
         if self.server.blocking.holds_back and self.server.blocking.postpone(client, command, args):
             return NO_REPLY
         if client.transaction is not None and (command.parent or command.name not in NO_MULTI):
@@ -320,11 +317,15 @@ class Dispatcher:
         client.command = command
         return self.execute(client, command, args)
 
-    def refusal(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
+    def refusal(
+        self, client: Client, command: Command, args: list[bytes], *, runs_here: bool = True
+    ) -> CommandError | None:
         """refusal(client, command, args) -> why the client may not run the command here and now; None: it may.
 
         For all ways to a command: a client's request, a parked one that is run again, a script's call. In the order
         of Redis's processCommand. O(keys), and for EXEC all of its transaction's.
+
+        With `runs_here=False`, only the client's state and permissions count, not this node's slots or condition.
         """
         guard = client.guard
         if guard & GUARD_AUTH and "no_auth" not in command.flags:
@@ -336,11 +337,11 @@ class Dispatcher:
         if denial is not None:
             return denial
         command = judged
-        if self.router is not None:
+        if self.router is not None and runs_here:
             redirect = self.router.redirect(client, command, args)
             if redirect is not None:
                 return redirect
-        if self.gates:
+        if self.gates and runs_here:
             queued = client.transaction if command.name == "exec" else None
             wanted = [(command, args)]
             if queued is not None and not queued.aborted:
@@ -368,9 +369,18 @@ class Dispatcher:
             return None
         return self.server.users.refusal(client, command, args, queued=queued)
 
-    def _refused(self, client: Client, command: Command | None, error: CommandError) -> bytes:
+    def reject_unknown(self, client: Client, args: list[bytes], error: CommandError) -> bytes:
+        """Return the reply to an unknown command, or disconnect a client that speaks HTTP."""
+        if args[0].lower() in HTTP_WORDS:
+            self.server.http_requests.abort(client)
+            return NO_REPLY
+        return self.reject(client, None, error)
+
+    def reject(self, client: Client, command: Command | None, error: CommandError) -> bytes:
         """The reply to a command that was not admitted. It aborts a transaction that is being queued, and ends the one
         whose EXEC it was (Redis: rejectCommand)."""
+        if client.backend is not None and client.backend.hand_back(error):
+            return NO_REPLY
         if command is not None:
             command.rejected += 1
         if command is not None and command.name == "exec" and client.transaction is not None:
@@ -431,7 +441,7 @@ class Dispatcher:
     def run_again(self, client: Client, command: Command, args: list[bytes]) -> bytes:
         """run_again(client, command, args) -> the reply of a parked command; what may refuse it is asked anew."""
         refusal = self.refusal(client, command, args)
-        return self.call(client, command, args) if refusal is None else self._refused(client, command, refusal)
+        return self.call(client, command, args) if refusal is None else self.reject(client, command, refusal)
 
     def call(self, client: Client, command: Command, args: list[bytes]) -> bytes:
         """call(client, command, args) -> the reply; with statistics and the journal, without admission.

@@ -1,1 +1,1 @@
-"""One address for clients that know no cluster: the gateway, and Sentinel's protocol."""
+"""Endpoints for clients without cluster support: the gateway and the Sentinel port."""

@@ -1,163 +1,138 @@
-"""The gateway: a port where the cluster looks like a single Redis server, for clients that know no cluster.
-
-Law: it has no state of its own. Which node a command goes to is the slot map's word, and what the node answers is the
-reply; a client is on each node who it has logged in as.
-"""
+"""The gateway: a port on which the cluster behaves like one Redis server. See docs/gateway.md for its contract."""
 
 from __future__ import annotations
 
-from itertools import count
+from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
 import trio
+from pyredis_cluster.gossip.core import ClusterCore
 
+from ..cluster.routing import ClusterRouter
+from ..config.config import Config
 from ..networking.client import Client
+from ..networking.connection import Connection
 from ..networking.outgoing import Address
-from .links import CLIENTS_EACH, IDLE_MAX_MS, SHARED_EACH, Identity, SharedLinks, Spare
-from .node_link import Holder, NodeLink
-from .own_view import View
-from .session import Session
+from .frontend import Frontend
+from .routes import Routes
 
 if TYPE_CHECKING:
     from ..server import Server
 
 RETRY_INTERVAL_SECONDS: Final = 0.005
-"""How soon a command is tried again that no node could run: a failover takes 30 ms."""
+
+_LOOPBACK_OF: Final = {"*": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::*": "::1", "::": "::1"}
+
+
+class ClusterTopology:
+    """The `Topology` of a cluster member, read from its gossip state."""
+
+    def __init__(self, core: ClusterCore, config: Config) -> None:
+        self._core = core
+        self._config = config
+
+    def owner(self, slot: int) -> str:
+        owner = self._core.slot_map.owners[slot]
+        return "" if owner is None else owner.record.id
+
+    def slots(self, node: str) -> int:
+        member = self._core.nodes.get(node)
+        return 0 if member is None else member.owned
+
+    def nodes(self) -> list[str]:
+        return [*self._core.nodes]
+
+    def is_primary(self, node: str) -> bool:
+        member = self._core.nodes.get(node)
+        return member is not None and member.is_primary and not member.is_witness
+
+    def has_failed(self, node: str) -> bool:
+        member = self._core.nodes.get(node)
+        return member is None or (member.failed and member is not self._core.myself)
+
+    def is_reachable(self, node: str) -> bool:
+        """Return whether a node is worth connecting to, or waiting for."""
+        return not self.has_failed(node) and not self._core.nodes[node].suspected
+
+    def address(self, node: str) -> Address:
+        """Return the address of a known node's data port."""
+        member, config = self._core.nodes[node], self._config
+        if member is not self._core.myself:
+            return ClusterRouter.ip(member), member.record.client_port(config.tls_cluster)
+        host = config.bind[0].removeprefix("-") if config.bind else "*"
+        return _LOOPBACK_OF.get(host, host), config.tls_port if config.tls_cluster else config.port
+
+    def describe(self, node: str) -> str:
+        return "{}:{}".format(*self.address(node)) if node in self._core.nodes else node
 
 
 class Gateway:
-    """`run` stands in for the dispatcher with connections to `gateway-port`, until each has its session."""
+    """A node's gateway sessions, and the timers and topology events that they share.
 
-    def __init__(self, server: Server, view: View) -> None:
-        self.server = server
-        self.spare = Spare(self)
-        self._view = view
-        self._sessions: dict[Client, Session] = {}
-        self._numbers = count()
-        self._shared: dict[tuple[Identity, int], SharedLinks] = {}
-        self._addresses: dict[int, Address | None] = {}
-        """Of the slots' owners, as they are by now."""
-        self._waiting: dict[Session, None] = {}
-        self._wake = trio.Event()
-        server.tasks.append(self._retry)
-        server.cron.append(self._close_idle)
-        view.on_change = self._topology_changed
+    Sessions are only ever advanced from the reactor, never from inside the command or bus message that woke them.
+    """
 
-    @property
-    def databases(self) -> int:
-        """How many databases the nodes have."""
-        return self._view.databases
+    def __init__(self, server: Server) -> None:
+        self.topology = ClusterTopology(server.cluster.core, server.config)
+        self._server = server
+        self._frontends: dict[Client, Frontend] = {}
+        self._closed: list[Frontend] = []
+        self._retrying: list[Frontend] = []
+        self._has_retries = trio.Event()
+        server.tasks.append(self._run_retry_timer)
+        server.cron.append(self._schedule_check)
+        server.cluster.router.on_refresh.append(self._schedule_check)
+        server.cluster.router.on_slots_lost.append(self._on_slots_lost)
 
-    @property
-    def whole_databases(self) -> frozenset[int]:
-        """Those of them whose keys share a slot."""
-        return self._view.whole_databases
+    @cached_property
+    def routes(self) -> Routes:
+        """The routing tables, built for the first client."""
+        return Routes(self._server.dispatcher.table)
 
-    @property
-    def retry_ms(self) -> int:
-        """How long a command that can't run is tried again."""
-        retry_ms: int = self.server.config.gateway_retry_ms
-        return retry_ms
-
-    # -- clients
-
-    def run(self, client: Client, commands: list[list[bytes]]) -> int:
-        """run(client, commands): the client's first ones. From now on its session runs them."""
-        session = self._sessions.get(client)
-        if session is None:
-            session = self._sessions[client] = Session(self, client)
-            if client.connection is not None:
-                client.connection.dispatcher = session
-        return session.run(client, commands)
+    def attach(self, connection: Connection) -> None:
+        """Start a session for a connection."""
+        client = connection.client
+        connection.dispatcher = client.frontend = self._frontends[client] = Frontend(self, connection)
 
     def forget(self, client: Client) -> None:
-        """forget(client): its connection is closed."""
-        session = self._sessions.pop(client, None)
-        if session is not None:
-            session.close()
-            session.leave()
-            self._waiting.pop(session, None)
+        """Clean up after a closed connection of any kind."""
+        frontend = self._frontends.pop(client, None)
+        if frontend is not None:
+            frontend.close()
+            self._closed.append(frontend)  # Its session may be on the call stack.
+        elif client.backend is not None and client.connection is not None:
+            client.backend, client.connection.dispatcher = None, self._server.dispatcher
 
-    # -- connections to nodes
+    def retry_soon(self, frontend: Frontend) -> None:
+        """Continue a session after a short delay."""
+        self._retrying.append(frontend)
+        self._has_retries.set()
 
-    def next_number(self) -> int:
-        """next_number() -> which of the shared connections to each node the next client uses."""
-        return next(self._numbers) // CLIENTS_EACH % SHARED_EACH
-
-    def shared_links(self, identity: Identity, number: int) -> SharedLinks:
-        """shared_links(identity, number) -> those of all clients that are alike to a node."""
-        key = identity, number
-        return self._shared.get(key) or self._shared.setdefault(key, SharedLinks(self, identity))
-
-    def new_link(self, holder: Holder, address: Address) -> NodeLink:
-        """new_link(holder, address) -> a connection to be."""
-        return NodeLink(self.server, holder, address, is_own=self._view.is_own(address))
-
-    def _close_idle(self) -> None:
-        now_ms = self.server.clock.now_ms
-        self.spare.close_old(now_ms - IDLE_MAX_MS)
-        for key, shared in [*self._shared.items()]:
-            if shared.clients:
-                shared.used_ms = now_ms
-            elif now_ms - shared.used_ms > IDLE_MAX_MS:
-                shared.close()
-                del self._shared[key]
-
-    # -- nodes
-
-    def address_of(self, slot: int | None, last: Address | None) -> Address | None:
-        """address_of(slot, last) -> where its owner listens; None if there is none that lives.
-
-        For no slot, any primary: `last` if that is one, else the one with the least to answer, which may be its own.
-        """
-        if slot is None:
-            return last if last is not None and self.is_primary(last) else self._least_busy()
-        if slot not in self._addresses:
-            self._addresses[slot] = self._view.owner(slot)
-        return self._addresses[slot]
-
-    def _least_busy(self) -> Address | None:
-        unanswered = dict.fromkeys(sorted(self._view.owners()), 0)
-        for shared in self._shared.values():
-            for link in shared.links():
-                if link.address in unanswered:
-                    unanswered[link.address] += len(link.sent)
-        return min(unanswered, key=lambda each: (unanswered[each], not self._view.is_own(each)), default=None)
-
-    def one_slot_of_each_shard(self) -> list[int]:
-        """one_slot_of_each_shard() -> the first of each owner, ascending."""
-        return self._view.one_slot_of_each_shard()
-
-    def is_primary(self, address: Address) -> bool:
-        """is_primary(address) -> whether a living owner of slots listens there."""
-        return address in self._view.owners()
-
-    def _topology_changed(self) -> None:
-        self._addresses.clear()
-        for session in [*self._sessions.values()]:
-            session.topology_changed()
-        for shared in [*self._shared.values()]:
-            shared.review()
-        self.spare.review()
-
-    # -- what has to wait
-
-    def later(self, session: Session) -> None:
-        """later(session): its `go_on` is called soon."""
-        self._view.doubt()
-        self._waiting[session] = None
-        self._wake.set()
-
-    def _go_on(self) -> None:
-        self._addresses.clear()  # a node may have been marked as failed
-        waiting, self._waiting = self._waiting, {}
-        for session in waiting:
-            session.go_on()
-
-    async def _retry(self) -> None:
+    async def _run_retry_timer(self) -> None:
         while True:
-            await self._wake.wait()
-            self._wake = trio.Event()
-            while self._waiting:
-                await trio.sleep(RETRY_INTERVAL_SECONDS)
-                self.server.reactor.batch(self._go_on)
+            await self._has_retries.wait()
+            await trio.sleep(RETRY_INTERVAL_SECONDS)
+            due, self._retrying, self._has_retries = self._retrying, [], trio.Event()
+            for frontend in due:
+                self._server.reactor.continue_later(frontend)
+
+    def _on_slots_lost(self, slots: int) -> None:
+        for client in self._server.clients.values():
+            if client.backend is not None:
+                client.backend.on_slots_lost(slots)
+
+    def _schedule_check(self) -> None:
+        if self._frontends or self._closed:
+            self._server.reactor.continue_later(self)
+
+    def on_turn(self) -> None:
+        for frontend in [*self._frontends.values()]:
+            try:
+                frontend.check_upstreams()
+            except Exception as error:
+                self._server.reactor.fault(frontend, error)
+        while self._closed:
+            self._closed.pop().release()
+
+    def on_fault(self) -> None:
+        return None

@@ -15,6 +15,7 @@ from pyredis_cluster.gossip.nodes import Node
 
 from ..errors import CommandError, as_text
 from ..networking.client import GUARD_AUTH, Client
+from ..networking.connection import Connection
 from ..networking.outgoing import Lost
 from ..networking.tls_outgoing import outgoing
 from ..resp.reply import OK, array, bulk, bulk_array, integer
@@ -67,6 +68,10 @@ class Sentinel:
         if server.config.sentinel_port:
             self._router.on_refresh.append(self._look)
             server.cron.append(self._look)
+
+    def attach(self, connection: Connection) -> None:
+        """Serve a connection to the Sentinel port."""
+        connection.dispatcher = self
 
     def run(self, client: Client, commands: list[list[bytes]]) -> int:
         """run(client, commands): as `Dispatcher.run`."""

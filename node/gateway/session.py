@@ -1,466 +1,379 @@
-"""One client of the gateway: its commands go to the nodes that own their slots, their replies back in order.
+"""One gateway client's session, without I/O.
 
-Laws: nothing overtakes, except that plain commands of a spread database run on their nodes at the same time. What
-certainly has not run is sent again, for `gateway-retry-ms`; what may have run is repeated if that does no harm, and if
-it might, the client's connection ends. The nodes judge: passwords, rights and errors are theirs.
+The connection's state (user, database, protocol, MULTI queue, subscriptions, tracking) lives in an ordinary `Client`
+on the gateway's node and is changed by the ordinary command handlers. Each upstream connection holds a copy. Every
+command passes the usual admission checks here, as a whole, before any part of it is sent to a node.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Final
+from itertools import islice
+from typing import Final
 
-from pyredis_cluster.client.resp import encode_command
-from pyredis_cluster.gossip.slots import home_slot
+from pyredis_cluster.gossip import bitmap
+from pyredis_cluster.gossip.slots import SLOT_COUNT, key_slot
 
-from ..networking.client import GUARD_PARKED, Client
-from ..networking.outgoing import Address
-from .links import Identity, SharedLinks
-from .node_link import NodeLink
-from .own_commands import OWN_COMMANDS
-from .plain import REQUESTS_MAX, SHARED_MAX_BYTES, run_plainly
-from .plan import planned
-from .raw import commands_of, is_refusal
-from .request import Request
-from .subscribed import Subscribed
-from .transaction import Transaction
+from ..arguments.numbers import parse_cursor, parse_integer
+from ..cluster.routing import CROSSSLOT
+from ..dispatch.command import Command
+from ..dispatch.dispatcher import NO_MULTI
+from ..errors import CommandError, RedirectError
+from ..networking.client import (
+    GUARD_AUTH,
+    GUARD_CACHING,
+    GUARD_CLOSING,
+    GUARD_MONITOR,
+    GUARD_MULTI,
+    GUARD_NO_TOUCH,
+    GUARD_PUBSUB,
+    GUARD_RENAMED,
+    GUARD_REPLY,
+    Client,
+    Transaction,
+)
+from ..resp.reply import OK, ZERO
+from .backend import STATE_COMMANDS
+from .effects import Batch, Disconnect, Driver, Operation, Topology, Wait
+from .forwarder import Forwarder, is_error, scope
+from .protocol import Args, control
+from .routes import SPLITTABLE, Route, Routes, route_of, slots_of
+from .scope import database_slots
 
-if TYPE_CHECKING:
-    from .gateway import Gateway
+BATCH_COMMANDS_MAX: Final = 512
 
-MAY_HAVE_RUN: Final = b"-ERR The node was lost before it answered. The command may have run.\r\n"
-"""No client gets this reply: its connection ends instead, as with a single server that dies. Clients know that case,
-and may connect again at once. Many that were written for a single server end when they get an error."""
-NOT_SERVED: Final = b"-CLUSTERDOWN Hash slot not served\r\n"
+_ONE_AT_A_TIME: Final = GUARD_AUTH | GUARD_MULTI | GUARD_REPLY | GUARD_CACHING | GUARD_PUBSUB | GUARD_MONITOR
+_ENDS_PUSHES: Final = frozenset({"unsubscribe", "punsubscribe", "sunsubscribe", "reset"})
 
 
 class Session:
-    """`run` takes the client's commands; the links call `answered` and `lost`; `go_on` sends what had to wait."""
+    """Runs the commands in `queue`, in order. `run` is the generator that the driver advances."""
 
-    __slots__ = (
-        "_again",
-        "_number",
-        "_own",
-        "_resumes_with",
-        "_shared",
-        "_waiting",
-        "client",
-        "gateway",
-        "identity",
-        "is_private",
-        "link",
-        "next_identity",
-        "order",
-        "route",
-        "settings",
-        "subscribed",
-        "transaction",
-    )
+    def __init__(self, client: Client, driver: Driver, topology: Topology, routes: Routes) -> None:
+        server = client.server
+        self.queue: deque[Args] = deque()
+        self.is_listening = False
+        """Whether the client relies on pushes from every node: subscriptions, MONITOR or BCAST tracking."""
+        self.is_broadcasting = False
+        """Whether a command of this client is running on several nodes."""
+        self._client = client
+        self._driver = driver
+        self._topology = topology
+        self._routes = routes
+        self._dispatcher = server.dispatcher
+        self._forwarder = Forwarder(topology, server.clock, server.config, server.rng)
+        self._batch_size = BATCH_COMMANDS_MAX
+        self._queued_slots: set[int] = set()
+        self._watched_slots: set[int] = set()
+        self._watching_nodes: set[str | None] = set()
+        """The nodes that hold the client's watches. None stands for a connection that was lost."""
 
-    def __init__(self, gateway: Gateway, client: Client) -> None:
-        self.client = client
-        self.gateway = gateway
-        self.identity = Identity()
-        self.next_identity: Identity | None = None
-        """What a node has been asked to accept, until it answers."""
-        self.settings: dict[bytes, bytes] = {}
-        """What a connection of its own is told besides, by the command's name."""
-        self.is_private = False
-        """Whether nothing of it goes over shared connections, since it has asked about its own, or changed that."""
-        self.transaction = Transaction(self)
-        self.subscribed: Subscribed | None = None
-        """Since it has subscriptions, or is a MONITOR: then the connection is a stream."""
-        self.order: deque[Request] = deque()
-        """Requests without a reply that the client has got as a whole, in its order."""
-        self.route: SharedLinks | None = None
-        """Where plain commands go at once; None while something else has to be thought of."""
-        self._number = gateway.next_number()
-        self._shared = gateway.shared_links(self.identity, self._number)
-        self._shared.clients += 1
-        self._own: dict[Address, NodeLink] = {}
-        self.link: NodeLink | None = None
-        """Who has everything of this client's that is under way, or had that last; None if several have it."""
-        self._waiting: deque[Request] = deque()
-        """Those of `order` that no node has."""
-        self._again: list[Request] = []
-        """Those that a node had, and did not run."""
-        self._resumes_with = 0
-        """A parked client goes on when no more requests than that are without a reply."""
-        self._rest()
+    def run(self) -> Operation[None]:
+        """Serve the client until it quits.
 
-    # -- from the client
+        Raises:
+            Disconnect: If a command's outcome is unknown.
+        """
+        client = self._client
+        while not client.guard & GUARD_CLOSING:
+            if not self.queue:
+                self._forwarder.failing_since_ms = None
+                yield Wait.COMMANDS
+            elif client.guard & _ONE_AT_A_TIME or not (yield from self._run_pipelined()):
+                yield from self._run_one(self.queue.popleft())
 
-    def run(self, client: Client, commands: list[list[bytes]]) -> int:
-        """run(client, commands) -> how many of them were taken; with fewer, the client is parked."""
-        if self.route is not None and run_plainly(self, self.route, commands):
-            return len(commands)
-        done = 0
-        for args in commands:
-            is_full = len(self.order) >= REQUESTS_MAX
-            if is_full or not self._take(args):
-                self._resumes_with = REQUESTS_MAX // 2 if is_full else 0
-                client.guard |= GUARD_PARKED
-                break
-            done += 1
-        self._pump()
-        return done
-
-    def _take(self, args: list[bytes]) -> bool:
-        """Whether the command could be taken now; else it has to wait until all before it are answered."""
-        if self.subscribed is not None:
-            taken = self.subscribed.take(args)
-            if taken is not None:
-                return taken
-        if self.next_identity is not None:
-            return False
-        own = OWN_COMMANDS.get(args[0].upper())
-        if own is not None:
-            return own(self, args)
-        if self.transaction.is_queuing:
-            self.transaction.queue(args)
-            return True
-        request = planned(self, args)
-        self.transaction.add(request, args)
-        self.put(request)
-        return True
-
-    def put(self, request: Request) -> None:
-        """put(request): it is the client's next."""
-        self.route = None
-        self.order.append(request)
-        if request.reply is None:
-            self._waiting.append(request)
-
-    def answer(self, reply: bytes) -> None:
-        """answer(reply) to a command that no node needs to see, in its place."""
-        request = Request(b"", None)
-        request.end(reply)
-        self.put(request)
+    def on_upstream_lost(self, node: str) -> None:
+        """Account for the state that was lost with the connection to a node."""
+        self._forwarder.on_upstream_lost(node)
+        if node in self._watching_nodes:
+            self._watching_nodes.add(None)
 
     @property
-    def home(self) -> int | None:
-        """The slot of all keys of the selected database; None where each key has its own."""
-        return self.home_of(self.identity.database)
+    def _default_slot(self) -> int:
+        """The slot whose owner answers commands without keys."""
+        return self._client.db.home or 0
 
-    def home_of(self, database: int) -> int | None:
-        """home_of(database) -> as `home`, for another one."""
-        return home_slot(database) if database in self.gateway.whole_databases else None
-
-    def primaries(self) -> list[int]:
-        """primaries() -> a slot of each shard."""
-        return self.gateway.one_slot_of_each_shard()
-
-    # -- to the nodes
-
-    def _pump(self) -> None:
-        """Send what may be sent; deliver what is there."""
-        waiting = self._waiting
-        while waiting:
-            request = waiting[0]
-            if request.gathers is not None and request.gathers.whole is request:
-                if self._is_busy():
-                    break
-                waiting.popleft()
-                waiting.extendleft(reversed(request.gathers.parts))
-                continue
-            address = self.gateway.address_of(request.slot, self.link.address if self.link is not None else None)
-            link = None if address is None else self._link_for(request, address)
-            if link is None and not self._is_busy() and not self._may_wait(request):
-                waiting.popleft()
-                self._end(request, NOT_SERVED)
-                continue
-            if link is None or link.is_full:
-                if not self._is_busy():
-                    self.gateway.later(self)
+    def _run_pipelined(self) -> Operation[bool]:
+        """Send the queue's leading data commands for one node as a batch. Return False if there are none."""
+        client, queue, owner = self._client, self.queue, self._topology.owner
+        pipelined, pinned_slot, user = self._routes.pipelined, client.db.home, client.user
+        is_restricted = user.commands is not self._dispatcher.by_name
+        commands: list[Command] = []
+        slots: list[int] = []
+        for args in islice(queue, self._batch_size):
+            command = pipelined.get(args[0])
+            if command is None or not command.args_min <= len(args) <= command.args_max:
                 break
-            waiting.popleft()
-            self.transaction.sending(request)
-            request.session = self
-            link.send(request)
-        self.deliver()
-
-    def _is_busy(self) -> bool:
-        """Whether a node has something of this client's."""
-        return any(request.is_under_way for request in self.order)
-
-    def _link_for(self, request: Request, address: Address) -> NodeLink | None:
-        """The connection on which the request goes now; None: nothing may overtake, or the node can't be reached."""
-        is_alone = (
-            self.is_private or request.alone or self.transaction.holds_node or len(request.raw) > SHARED_MAX_BYTES
-        )
-        link = self._own.get(address) if is_alone else self._links_next().link_to(address)
-        if link is None or link is not self.link:
-            is_busy = self._is_busy()
-            if is_busy and request.gathers is None:
-                return None
-            link = link or (self.connected(address) if is_alone else None)
-            self.link = None if is_busy else link
-        if link is not None and is_alone:
-            self._select_database(link)
-        return link
-
-    def _links_next(self) -> SharedLinks:
-        """Those of who the client wants to be, if it has just asked for that."""
-        if self.next_identity is None:
-            return self._shared
-        return self.gateway.shared_links(self.next_identity, self._number)
-
-    def connected(self, address: Address) -> NodeLink | None:
-        """connected(address) -> a connection for this client alone; None if that fails at once."""
-        gateway, identity = self.gateway, self.next_identity or self.identity
-        link = None if self.is_private else gateway.spare.take(identity, address)
-        if link is None:
-            link = gateway.new_link(self, address)
-            if not link.connect([*identity.setup(), *(self.settings.values() if self.is_private else ())]):
-                return None
-            link.database = identity.database
-        link.holder = self
-        self._own[address] = link
-        if replayed := self.transaction.restarted():
-            self._select_database(link)
-        for raw in replayed:
-            link.send(Request(raw, None))
-        return link
-
-    def link_to_any(self) -> NodeLink | None:
-        """link_to_any() -> a new connection, for messages; None if there is no node now: `go_on` comes later."""
-        address = self.gateway.address_of(self.home, None)
-        link = None if address is None else self.gateway.new_link(self, address)
-        if link is None or not link.connect([*self.identity.setup(), *self.settings.values()]):
-            self.gateway.later(self)
-            return None
-        return link
-
-    def _select_database(self, link: NodeLink) -> None:
-        database = self.identity.database
-        if link.database != database and self.next_identity is None:
-            link.database = database
-            link.send(Request(encode_command([b"SELECT", b"%d" % database]), None))
-
-    def go_on(self) -> None:
-        """go_on(): what had to wait is tried again."""
-        if self._again and not self._is_busy():
-            for request in self._again:
-                request.left, request.not_run = request.replies, False
-            self._waiting.extendleft(reversed(self._again))
-            self._again = []
-        if self._again:
-            self.gateway.later(self)
-        else:
-            if self.subscribed is not None:
-                self.subscribed.go_on()
-            self._pump()
-
-    def go_on_later(self) -> None:
-        """go_on_later(): there may be something to send again."""
-        if self._again or self._waiting:
-            self.gateway.later(self)
-        self.deliver()
-
-    # -- from the nodes
-
-    def answered(self, request: Request, raw: bytes) -> None:
-        """answered(request, raw): a reply came to the first request that its link has sent."""
-        link = request.link
-        assert link is not None
-        is_refused = is_refusal(raw)
-        if self.client.connection is None or (request.is_plain and not is_refused):
-            self._answered_plainly(request, raw)
-            return
-        if request.is_plain:
-            request, *others = self._unfolded(request)
-            link.sent.popleft()
-            link.sent.extendleft(reversed([request, *others]))
-        if raw.startswith(b"-MOVED "):
-            request.slot = int(raw.split(b" ", 2)[1])  # another one than before if the database is whole by now
-        request.not_run = request.not_run or is_refused
-        request.left -= 1
-        if request.left:
-            return
-        if request.not_run and self.transaction.is_open and link in self._own.values():
-            for each in link.sent:
-                each.not_run = True  # the node runs nothing of a transaction of which it refused a part
-            link.drop()
-            return
-        link.sent.popleft()
-        request.link = None
-        if request.not_run and self._may_wait(request):
-            self._again.append(request)
-            self.gateway.later(self)
-        else:
-            self._end(request, raw)
-        self._pump()
-
-    def _answered_plainly(self, request: Request, raw: bytes) -> None:
-        request.left -= 1
-        request.reply = raw if request.reply is None else request.reply + raw
-        if not request.left:
-            assert request.link is not None
-            request.link.sent.popleft()
-            request.link = None
-        if self.order and self.order[0] is request:
-            self.deliver()
-
-    def _unfolded(self, request: Request) -> list[Request]:
-        """What was sent plainly gets a request for each command that has no reply yet."""
-        self.route = None
-        left = [planned(self, args) for args in commands_of(request.raw)[-request.left :]]
-        for each in left:
-            each.session, each.link = self, request.link
-        at = self.order.index(request)
-        if request.reply is None:
-            del self.order[at]
-        else:
-            request.end(request.reply)
-            at += 1
-        for number, each in enumerate(left):
-            self.order.insert(at + number, each)
-        return left
-
-    def refused(self, request: Request, raw: bytes) -> None:
-        """refused(request, raw): the node doesn't let its link in, and that is the reply to each command."""
-        self._end(request, (request.reply or b"") + raw * request.left if request.is_plain else raw)
-        self.deliver()
-
-    def _may_wait(self, request: Request) -> bool:
-        now_ms = self.gateway.server.clock.now_ms
-        request.since_ms = request.since_ms or now_ms
-        return now_ms - request.since_ms < self.gateway.retry_ms
-
-    def _end(self, request: Request, raw: bytes) -> None:
-        if request.gathers is not None and request.gathers.whole is not request:
-            request.link = None
-            request.gathers.came(request, raw)
-        else:
-            request.end(raw if request.edit is None else request.edit(raw))
-
-    def deliver(self) -> None:
-        """deliver(): the client gets the replies that are next in its order."""
-        order, client = self.order, self.client
-        connection = client.connection
-        if connection is None:
-            return
-        while order and (reply := order[0].reply) is not None:
-            if reply is MAY_HAVE_RUN:
-                connection.finish("the node was lost before it answered")
-                return
-            client.out += client.answer(reply)
-            if order[0].left:
-                order[0].reply = None  # more of it comes
+            if is_restricted and user.denial(command, args, client.db.index) is not None:
                 break
-            order.popleft()
-        if client.out:
-            self.gateway.server.reactor.schedule(connection)
-        if not order:
-            self._rest()
-        if client.guard & GUARD_PARKED and len(order) <= self._resumes_with:
-            client.guard &= ~GUARD_PARKED
-            connection.resume()
-
-    def _rest(self) -> None:
-        """Nothing is under way."""
-        connection = self.client.connection
-        is_pushed_to = self.subscribed is not None or (connection is not None and connection.messages)
-        if self.is_private or is_pushed_to or self.transaction.is_near or self.next_identity is not None:
-            return
-        self.route = self._shared
-        while self._own:
-            _, link = self._own.popitem()
-            self.gateway.spare.give_back(self.identity, link)
-
-    # -- losses
-
-    def link_lost(self, link: NodeLink) -> None:
-        """link_lost(link): one of its own; `lost` follows for what that had not answered."""
-        if self._own.get(link.address) is link:
-            del self._own[link.address]
-        if self.link is link:
-            self.link = None
-        if self.subscribed is not None and self.subscribed.link is link:
-            self.subscribed.link = None
-            self.gateway.later(self)
-        else:
-            self.transaction.lost(link)
-
-    def pushed(self, link: NodeLink, raw: bytes) -> None:
-        """pushed(link, raw): a message for the client, not a reply."""
-        if self.subscribed is not None and self.subscribed.link is link:
-            self.subscribed.pushed(raw)
-        else:
-            self.client.push(raw)
-
-    def unsubscribed(self) -> None:
-        """unsubscribed(): the last subscription is gone; the client goes on as any other."""
-        if self.subscribed is not None:
-            self.subscribed.close()
-            self.subscribed = None
-            self.deliver()
-
-    def lost(self, request: Request, *, never_left: bool) -> None:
-        """lost(request, never_left=...): it runs elsewhere, or may have run."""
-        if self.client.connection is None:
-            return
-        for each in self._unfolded(request) if request.is_plain else [request]:
-            each.link = None
-            if (each.repeatable or each.not_run or never_left) and self._may_wait(each):
-                self._again.append(each)
+            if pinned_slot is not None and command.group != "pubsub":
+                slot = pinned_slot
+            elif command.single_key:
+                slot = key_slot(args[command.single_key])
             else:
-                self._end(each, MAY_HAVE_RUN)
+                slot, *others = slots_of(command, args, pinned_slot) or [self._default_slot]
+                if others:
+                    break
+            if slots and slot != slots[0] and owner(slot) != owner(slots[0]):
+                break
+            commands.append(command)
+            slots.append(slot)
+        if not commands:
+            return False
+        client.command = commands[-1]
+        try:
+            count, batch = yield from self._forwarder.send(
+                slots[0],
+                [*islice(queue, len(commands))],
+                is_repeatable=self._routes.repeatable.issuperset(commands),
+                is_streamed=True,
+            )
+        except CommandError as error:
+            count = 1
+            self._driver.reply(self._dispatcher.reject(client, commands[0], error))
+        else:
+            if not self._routes.writes.isdisjoint(commands):
+                self._forwarder.record_writes(batch.node, bitmap.mask_of({*slots[:count]}))
+        # While a slot is migrating, most of a large batch would be sent only to be skipped.
+        if count < len(commands):
+            self._batch_size = count
+        elif self._batch_size < BATCH_COMMANDS_MAX:
+            self._batch_size = min(2 * self._batch_size, BATCH_COMMANDS_MAX)
+        for _ in range(count):
+            queue.popleft()
+        return True
 
-    def topology_changed(self) -> None:
-        """topology_changed(): nodes that lead no shard any more answer nothing that is worth waiting for."""
-        if self.order:
-            self.route = None  # what follows may not overtake, where a slot has another owner now
-        for link in [*self._own.values()]:
-            if not self.gateway.is_primary(link.address):
-                link.drop()
+    def _run_one(self, args: Args) -> Operation[None]:
+        client, dispatcher = self._client, self._dispatcher
+        was_in_transaction = client.transaction is not None
+        self._forwarder.is_caching = bool(client.guard & GUARD_CACHING)
+        client.command = command = None
+        try:
+            command = dispatcher.table.resolve(args)
+            if not command.takes(len(args)):
+                raise command.arity_error()
+            rejection = dispatcher.refusal(client, command, args, runs_here=False)
+            if rejection is None:
+                client.command = client.last_command = command
+                reply = yield from self._execute(command, args)
+            else:
+                reply = dispatcher.reject(client, command, rejection)
+        except CommandError as error:
+            if command is None:
+                reply = dispatcher.reject_unknown(client, args, error)
+            else:
+                reply = dispatcher.reject(client, command, error)
+        self._forwarder.is_caching = False
+        client.guard &= ~GUARD_RENAMED
+        if client.transaction is None:
+            if was_in_transaction:
+                self._end_transaction()
+            if client.command is None or client.command.parent is None:
+                client.guard &= ~GUARD_CACHING
+        self._driver.reply(dispatcher.filtered(client, args, reply))
 
-    # -- who it is
+    def _execute(self, command: Command, args: Args) -> Operation[bytes]:
+        client, forwarder, name = self._client, self._forwarder, command.full_name
+        route = route_of(command, args)
+        if name == "script|exists" and client.db.home is not None:
+            route = Route.PRIMARY
+        if route is Route.CLUSTER:
+            raise CommandError("This instance has cluster support disabled")
+        if route is Route.UNSUPPORTED:
+            raise CommandError(f"'{name}' is not supported through the gateway. Connect to a node instead.")
+        if client.transaction is not None:
+            if name not in NO_MULTI:
+                return self._queue(client.transaction, command, args, route)
+            if name == "exec" and not client.transaction.aborted:
+                return (yield from self._exec(client.transaction, args))
+        elif name == "watch":
+            return (yield from self._watch(command, args))
+        match route:
+            case Route.LOCAL:
+                return (yield from self._run_locally(command, args))
+            case Route.SLOT | Route.PRIMARY:
+                return (yield from self._run_on_owner(command, args, route))
+            case Route.KEYSPACE:
+                return (yield from self._run_on_keyspace(command, args))
+            case Route.WRITTEN:
+                return (yield from forwarder.wait(command, args, self._default_slot))
+        yield from forwarder.reach_nodes()  # Log in everywhere first: the command may change this client's password.
+        self.is_broadcasting = True
+        try:
+            return (yield from forwarder.broadcast(command, args, route))
+        finally:
+            self.is_broadcasting = False
 
-    def become(self, identity: Identity) -> None:
-        """become(identity): that is what it is to the nodes from now on."""
-        is_spread_now = identity.database != self.identity.database and self.home_of(identity.database) is None
-        if identity != self.identity:
-            self.identity = identity
-            self.leave()
-            self._shared = self.gateway.shared_links(identity, self._number)
-            self._shared.clients += 1
-        self.next_identity = None
-        for link in [*self._own.values()]:
-            if link is self.link and not (is_spread_now and self.transaction.is_near):
-                link.database = identity.database
-                continue
-            self._own.pop(link.address).close()
-            self.transaction.lost(link)  # it may have watched keys
-            if link is self.link:
-                self.link = None
+    def _run_on_owner(self, command: Command, args: Args, route: Route) -> Operation[bytes]:
+        slots = slots_of(command, args, self._client.db.home)
+        if len(slots) > 1 and command.full_name in SPLITTABLE:
+            return (yield from self._forwarder.split(command, args, self._client.resp))
+        slot = self._only_slot(slots)
+        controls = [scope()] if route is Route.PRIMARY else []
+        _, batch = yield from self._forwarder.send(
+            slot, [args], is_repeatable=command in self._routes.repeatable, controls=lambda node: controls
+        )
+        if command in self._routes.writes:
+            self._forwarder.record_writes(batch.node, 1 << slot)
+        return batch.replies
 
-    def leave(self) -> None:
-        """leave(): the shared connections are used by one client less."""
-        self._shared.clients -= 1
+    def _run_on_keyspace(self, command: Command, args: Args) -> Operation[bytes]:
+        slots, slot = self._keyspace_slots(command), self._client.db.home
+        if command.is_write:
+            return (yield from self._forwarder.flush(args, slots))
+        if slot is None:
+            if command.name != "scan":
+                return (yield from self._forwarder.read_keyspace(command, args, slots, self._client.resp))
+            slot = parse_cursor(args[1]) % SLOT_COUNT
+        controls = [scope(1 << slot, slots)]
+        _, batch = yield from self._forwarder.send(slot, [args], is_repeatable=True, controls=lambda node: controls)
+        return batch.replies
 
-    def be_private(self) -> None:
-        """be_private(): nothing of it goes over shared connections any more, until RESET."""
-        self.is_private = True
-        self.route = None
+    def _keyspace_slots(self, command: Command) -> int:
+        return database_slots(None if command.name == "flushall" else self._client.db.home)
 
-    def begin_anew(self) -> None:
-        """begin_anew(): RESET."""
-        self.close()
-        self.become(Identity())
-        self.settings.clear()
-        self.is_private = False
-        self.transaction = Transaction(self)
+    def _only_slot(self, slots: set[int]) -> int:
+        if len(slots) > 1:
+            hint = "Use a hash tag, or an unsharded database (cluster-whole-databases)."
+            raise RedirectError(f"{CROSSSLOT.message}. {hint}", CROSSSLOT.code)
+        return next(iter(slots), self._default_slot)
 
-    def close(self) -> None:
-        """close(): the client is gone, or begins anew."""
-        for link in self._own.values():
-            link.close()
-        self._own.clear()
-        if self.subscribed is not None:
-            self.subscribed.close()
-            self.subscribed = None
-        self.link = None
-        self.order.clear()
-        self._waiting.clear()
-        self._again.clear()
+    # Transactions
+
+    def _watch(self, command: Command, args: Args) -> Operation[bytes]:
+        slot = self._only_slot(slots_of(command, args, self._client.db.home))
+        _, batch = yield from self._forwarder.send(slot, [args], is_repeatable=True)
+        if batch.replies == OK:
+            self._watched_slots.add(slot)
+            self._watching_nodes.add(batch.node)
+        return batch.replies
+
+    def _queue(self, transaction: Transaction, command: Command, args: Args, route: Route) -> bytes:
+        pinned_slot, topology = self._client.db.home, self._topology
+        slots = self._queued_slots | slots_of(command, args, pinned_slot)
+        if route is Route.KEYSPACE:
+            runs_on_one_node = not self._keyspace_slots(command) & ~topology.slots(topology.owner(self._default_slot))
+            if pinned_slot is not None:
+                slots.add(pinned_slot)
+        else:
+            runs_on_one_node = route in (Route.SLOT, Route.PRIMARY) or command.name == "unwatch"
+        if not runs_on_one_node:
+            raise CommandError(f"'{command.full_name}' is not supported in a transaction through the gateway")
+        self._only_slot(slots)
+        self._queued_slots = slots
+        return transaction.queue(command, command, args)
+
+    def _exec(self, transaction: Transaction, args: Args) -> Operation[bytes]:
+        slots = self._queued_slots | self._watched_slots
+        if len(slots) > 1:
+            raise CommandError("the watched keys and the transaction's keys are not all in one slot")
+        slot, commands = self._only_slot(slots), {command for command, _ in transaction.commands}
+        required = 0
+        for command in commands:
+            if route_of(command) is Route.KEYSPACE:
+                required |= self._keyspace_slots(command)
+        queued = [scope(required, required), control(b"MULTI")]
+        queued += [control(b"QUEUE", *each) for _, each in transaction.commands]
+
+        def controls(node: str) -> list[Args]:
+            return queued if self._watching_nodes <= {node} else [control(b"FAILWATCH"), *queued]
+
+        _, batch = yield from self._forwarder.send(
+            slot, [args], is_repeatable=commands <= self._routes.repeatable, controls=controls
+        )
+        if commands & self._routes.writes:
+            self._forwarder.record_writes(batch.node, required | 1 << slot)
+        self._client.end_transaction()
+        return batch.replies
+
+    def _end_transaction(self) -> None:
+        if self._watching_nodes:
+            self._driver.mirror([control(b"UNWATCH")])
+        self._queued_slots, self._watched_slots, self._watching_nodes = set(), set(), set()
+
+    # Connection state
+
+    def _run_locally(self, command: Command, args: Args) -> Operation[bytes]:
+        client, name = self._client, command.full_name
+        if name == "client|unblock" and (blocked := self._driver.find_blocked(parse_integer(args[2]))) is not None:
+            return (yield from self._unblock(args, *blocked))
+        known_prefixes = {*client.tracking.prefixes} if client.tracking is not None else set()
+        client.running = True
+        try:
+            reply = self._dispatcher.call(client, command, args)
+        finally:
+            client.running = False
+        if client.parked is not None:
+            reply = yield Wait.UNBLOCKED
+        if is_error(reply):
+            return reply
+        if name in ("unwatch", "reset"):
+            self._end_transaction()
+        if name in ("hello", "client|setname"):
+            self._driver.mirror([self._hello()])
+        elif name == "client|tracking":
+            self._driver.mirror(self._tracking_state(known_prefixes))
+        elif name in STATE_COMMANDS:
+            self._driver.mirror([control(b"STATE", *args)])
+        else:
+            return reply
+        yield from self._confirm_state(name)
+        return reply
+
+    def _confirm_state(self, name: str) -> Operation[None]:
+        """Delay a listener's reply until every node has its new state.
+
+        A subscriber then gets every message published after the confirmation, and none after unsubscribing.
+        """
+        client = self._client
+        is_tracking_all = client.tracking is not None and client.tracking.is_broadcast
+        will_listen = bool(client.guard & (GUARD_PUBSUB | GUARD_MONITOR)) or is_tracking_all
+        if will_listen:
+            if name not in _ENDS_PUSHES:
+                self._driver.hold_pushes()
+            if not (yield from self._forwarder.reach_nodes()):
+                raise Disconnect("a primary cannot be reached, so messages would be missed")
+        elif self.is_listening:
+            self.is_listening = False
+            yield [Batch(node, []) for node in self._driver.connected_nodes()]
+        self.is_listening = will_listen
+
+    def _unblock(self, args: Args, node: str, remote_id: int) -> Operation[bytes]:
+        batch = Batch(node, [[*args[:2], b"%d" % remote_id, *args[3:]]])
+        yield [batch]
+        return batch.replies or ZERO
+
+    def state(self) -> list[Args]:
+        """Return the control commands that give a new upstream connection the client's state."""
+        client = self._client
+        controls = [self._hello()]
+        if client.db.index:
+            controls.append(self._state("select", b"%d" % client.db.index))
+        if client.guard & GUARD_NO_TOUCH:
+            controls.append(self._state("client", b"NO-TOUCH", b"ON"))
+        if client.no_evict:
+            controls.append(self._state("client", b"NO-EVICT", b"ON"))
+        if client.tracking is not None:
+            controls += self._tracking_state(set())
+        for topic, names in client.subscriptions.items():
+            controls.append(self._state(topic.word.decode() + "subscribe", *names))
+        if client.guard & GUARD_MONITOR:
+            controls.append(self._state("monitor"))
+        return controls
+
+    def _state(self, command: str, *args: bytes) -> Args:
+        return control(b"STATE", self._routes.name(command), *args)
+
+    def _hello(self) -> Args:
+        return control(b"HELLO", b"%d" % self._client.resp.version, self._client.name)
+
+    def _tracking_state(self, known_prefixes: set[bytes]) -> list[Args]:
+        """Describe the client's tracking mode without REDIRECT, which the gateway applies itself."""
+        tracking = self._client.tracking
+        if tracking is None:
+            return [self._state("client", b"TRACKING", b"OFF")]
+        options = [flag for flag in tracking.flags if flag in (b"bcast", b"optin", b"optout", b"noloop")]
+        enable = self._state("client", b"TRACKING", b"ON", *options)
+        # The empty prefix is what BCAST means without PREFIX. Spelled out, it would overlap with the others.
+        added = [prefix for prefix in tracking.prefixes if prefix not in known_prefixes]
+        return [[*enable, b"PREFIX", prefix] if prefix else enable for prefix in added] or [enable]

@@ -449,7 +449,7 @@ class Database(PackedValues):
 
     def random_key(self) -> bytes | None:
         """random_key() -> a uniformly random stored key, or None. O(slots)."""
-        return random_key(self.slots, self.size, self.keyspace.rng) if self.size else None
+        return random_key(self.slots, self.size, self.keyspace.rng)
 
     def _check(self) -> None:
         """Assert the laws; tests call this after each operation."""

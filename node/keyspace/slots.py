@@ -49,12 +49,14 @@ class AllKeys(Keys):
         return isinstance(key, bytes) and key in self._slots[key_slot(key)]
 
 
-def scan_slots(slots: Sequence[Mapping[Value]], cursor: int, count: int) -> tuple[int, list[tuple[bytes, Value]]]:
-    """scan_slots(slots, cursor, count) -> (next cursor or 0, items); see `Database.scan`."""
+def scan_slots(
+    slots: Sequence[Mapping[Value]], cursor: int, count: int, stop: int = SLOT_COUNT
+) -> tuple[int, list[tuple[bytes, Value]]]:
+    """Return the next cursor and some items, like `Database.scan`. The step ends before slot `stop`."""
     slot = cursor & (SLOT_COUNT - 1)
     inner = cursor >> _SLOT_BITS
     found: list[tuple[bytes, Value]] = []
-    while slot < SLOT_COUNT:
+    while slot < stop:
         if slots[slot]:
             inner, items = scan_step(slots[slot], inner, count - len(found))
             found += items
@@ -67,8 +69,10 @@ def scan_slots(slots: Sequence[Mapping[Value]], cursor: int, count: int) -> tupl
     return (slot if slot < SLOT_COUNT else 0), found
 
 
-def random_key(slots: Sequence[Mapping[Value]], size: int, rng: Random) -> bytes:
-    """random_key(slots, size, rng) -> one of the `size` keys, each as likely as the others. O(slots)."""
+def random_key(slots: Sequence[Mapping[Value]], size: int, rng: Random) -> bytes | None:
+    """Return one of the `size` keys, chosen uniformly, or None if there are none. O(slots)."""
+    if not size:
+        return None
     position = rng.randrange(size)
     for keys in slots:
         position -= len(keys)

@@ -131,7 +131,8 @@ static int run(PyObject *self, PyObject *commands) {
     return 0;
 }
 
-int native_schedule(PyObject *self) {
+/* Send the connection's output at the end of the iteration. Returns -1 with an exception. */
+static int native_schedule(PyObject *self) {
     PyObject *out = FIELD(FIELD(self, connection, client), client, out);
     bool is_pending = out != NULL && PyByteArray_CheckExact(out) && PyByteArray_GET_SIZE(out) > 0;
     if (FIELD(self, connection, closed) == Py_True
@@ -277,13 +278,6 @@ PyObject *native_received(const Transfer *input, PyObject *commands, Py_ssize_t 
     }
     if (input->done <= 0) {
         return nothing_received(self, input->done, (int)-input->done);
-    }
-    if (commands == NULL && native_is_forwarded(self)) {
-        end = native_forward(self, input->data, input->done);
-        if (end < 0 || end == input->done) {
-            return end < 0 || count_read(self, end) < 0 ? NULL : Py_NewRef(Py_None);
-        }
-        commands = end > 0 ? PyList_New(0) : NULL; /* what comes behind is another matter */
     }
     if (commands == NULL && (commands = native_parse_input(input, &end)) == NULL) {
         return NULL;

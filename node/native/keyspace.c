@@ -75,13 +75,6 @@ unsigned native_key_slot(PyObject *key) {
     return slot;
 }
 
-unsigned native_slot_of_text(const char *key, Py_ssize_t size) {
-    if (crc_table[0][1] == 0) {
-        fill_crc_table();
-    }
-    return key_slot(key, size);
-}
-
 static PyObject *key_slot_function(PyObject *module, PyObject *key) {
     if (!PyBytes_CheckExact(key)) {
         PyErr_SetString(PyExc_TypeError, "a key is bytes");

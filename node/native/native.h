@@ -401,19 +401,6 @@ PyObject *native_raised(PyObject *dispatcher, PyObject *client, PyObject *comman
 /* The connection's socket; -1 where there is none. */
 int native_file_descriptor(PyObject *connection);
 
-/* Have what is in a connection's output sent at the end of the round; -1 with an exception. */
-int native_schedule(PyObject *connection);
-
-/* Whether a connection's commands go to other nodes (gateway.c). */
-bool native_is_forwarded(PyObject *connection);
-
-/* Send the commands that are whole to the owners of their keys: how many bytes these are, 0 where that is not plain, -1 with
-   an exception. */
-Py_ssize_t native_forward(PyObject *connection, const char *data, Py_ssize_t size);
-
-/* The hash slot of a key. */
-unsigned native_slot_of_text(const char *key, Py_ssize_t size);
-
 /* Connection.on_readable and Connection.flush. */
 PyObject *native_on_readable(PyObject *connection);
 PyObject *native_flush(PyObject *connection);

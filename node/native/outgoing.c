@@ -37,8 +37,7 @@ PyObject *outgoing_on_readable(PyObject *self, PyObject *Py_UNUSED(ignored)) {
     store(&FIELD(self, outgoing, last_heard_ms), Py_XNewRef(FIELD(clock, clock, now_ms)));
     Py_DECREF(clock);
     PyObject *came = PyBytes_FromStringAndSize(data, size), *owner = Py_NewRef(FIELD(self, outgoing, _owner));
-    PyObject *result = came == NULL ? NULL
-        : IS(owner, node_link) ? node_link_on_data(owner, came) : native_call(owner, name_on_data, came, NULL);
+    PyObject *result = came == NULL ? NULL : native_call(owner, name_on_data, came, NULL);
     Py_DECREF(owner);
     Py_XDECREF(came);
     return result;

@@ -16,6 +16,7 @@ static bool is_empty(PyObject *container) {
 static bool takes_plainly(PyObject *client, Py_ssize_t size) {
     PyObject *connection = FIELD(client, client, connection), *guard = FIELD(client, client, guard);
     if (!IS(connection, connection) || FIELD(connection, connection, closed) != Py_False
+        || FIELD(client, client, backend) != Py_None
         || FIELD(connection, connection, writing) != Py_False || size > constants.MESSAGE_COPIED_MAX_BYTES) {
         return false;
     }

@@ -224,7 +224,7 @@ static void read_ahead(PyObject *handlers, const struct epoll_event *at, int cou
     native_receive(ahead->inputs, (size_t)ahead->count);
     for (int i = 0; i < ahead->count; i++) {
         const Transfer *input = &ahead->inputs[i];
-        ahead->commands[i] = input->done > AHEAD_PARSED_BYTES || native_is_forwarded(input->connection) ? NULL : native_parse_input(input, &ahead->ends[i]);
+        ahead->commands[i] = input->done > AHEAD_PARSED_BYTES ? NULL : native_parse_input(input, &ahead->ends[i]);
     }
     PyErr_Clear(); /* raised again when it is that connection's turn */
     if (ahead->count > 1) {

@@ -22,11 +22,6 @@
     X("values.hash", Hash, hash, HASH_SLOTS) \
     X("journal.journal", Journal, journal, JOURNAL_SLOTS) \
     X("keyspace.keyspace", Keyspace, keyspace, KEYSPACE_SLOTS) \
-    X("gateway.node_link", NodeLink, node_link, NODE_LINK_SLOTS) \
-    X("gateway.raw", ReplyBuffer, reply_buffer, REPLY_BUFFER_SLOTS) \
-    X("gateway.request", Request, request, REQUEST_SLOTS) \
-    X("gateway.session", Session, session, SESSION_SLOTS) \
-    X("gateway.links", SharedLinks, shared_links, SHARED_LINKS_SLOTS) \
     X("values.list", List, list, LIST_SLOTS) \
     X("pubsub.events", KeyspaceEvents, keyspace_events, KEYSPACE_EVENTS_SLOTS) \
     X("replication.primary", PrimarySide, primary_side, PRIMARY_SIDE_SLOTS) \
@@ -60,7 +55,7 @@
 #define BACKLOG_SLOTS(X) X(_block_bytes) X(_on_data) X(_starts) X(_tail) X(quiet)
 #define CLIENT_SLOTS(X) \
     X(command) X(connection) X(db) X(guard) X(last_command) X(last_interaction_ms) X(out) X(parked) X(propagated) X(pushed) \
-    X(replica) X(resp) X(running) X(silent) X(tracking) X(user) X(waiting_offset)
+    X(backend) X(replica) X(resp) X(running) X(silent) X(tracking) X(user) X(waiting_offset)
 #define CLOCK_SLOTS(X) X(now_ms)
 #define COMMAND_SLOTS(X) \
     X(args_max) X(args_min) X(calls) X(event) X(function) X(gates) X(is_write) X(key_count) X(key_first) X(key_last) \
@@ -80,13 +75,6 @@
 #define KEYSPACE_EVENTS_SLOTS(X) X(_by_event) X(_by_key) X(_dispatcher) X(_pubsub) X(_wanted)
 #define LIST_SLOTS(X) X(_look_at_bytes) X(encoding) X(hidden) X(items) X(size_bytes)
 #define NO_SLOTS(X)
-#define NODE_LINK_SLOTS(X) X(_transport) X(has_ended) X(local) X(output) X(replies) X(sent)
-#define REPLY_BUFFER_SLOTS(X) X(left) X(pending) X(scanned)
-#define REQUEST_SLOTS(X) \
-    X(alone) X(edit) X(gathers) X(is_plain) X(left) X(link) X(not_run) X(raw) X(repeatable) X(replies) X(reply) X(session) \
-    X(since_ms) X(slot)
-#define SESSION_SLOTS(X) X(client) X(link) X(order) X(route)
-#define SHARED_LINKS_SLOTS(X) X(by_slot) X(home)
 #define OUTGOING_SLOTS(X) \
     X(_answer) X(_output_max_bytes) X(_owner) X(_server) X(_watching) X(connected) X(eager) X(fd) X(last_heard_ms) X(output) \
     X(reading)
@@ -154,7 +142,6 @@
     X(packed_values, put_fields, FASTCALL) \
     X(packed_values, put_scores, FASTCALL) \
     X(parser, feed, O) \
-    X(node_link, on_data, O) \
     X(primary_side, flush, NOARGS) \
     X(pubsub, _deliver, FASTCALL) \
     X(pubsub, publish, FASTCALL) \
@@ -208,8 +195,6 @@
     X(entry_writer, written) \
     X(expiry, _leave) \
     X(journal, commit) \
-    X(node_link, _take) \
-    X(node_link, drop) \
     X(outgoing, _read_failed) \
     X(parser, _feed_strict) \
     X(reactor, _before_send) \
@@ -221,21 +206,18 @@
     X(runner, _failed) \
     X(runner, _idle_again) \
     X(runner, _overdue) \
-    X(session, deliver) \
     X(score_index, _adjust) \
     X(stream, _failing) \
     X(tls_socket, _nothing) \
     X(tls_socket, _rest)
 
 /* X(method): called on objects of Python's own, or of several classes. */
-#define EACH_NAME(X) X(append) X(appendleft) X(changed) X(clock) X(errno) X(flush) X(getrandbits) X(insert) X(on_data) X(on_readable) X(pending) X(popleft) \
+#define EACH_NAME(X) X(append) X(appendleft) X(changed) X(clock) X(errno) X(flush) X(getrandbits) X(insert) X(on_data) X(on_readable) X(pending) \
     X(recv) X(send)
 
 /* X(module below node/, name): an int, here as `constants.GATE_KEYS`. */
 #define EACH_CONSTANT(X) \
     X("dispatch.command", GATE_KEYS) \
-    X("gateway.node_link", QUEUE_MAX_BYTES) \
-    X("gateway.plain", REQUESTS_MAX) \
     X("keyspace.accesses", AHEAD_SHARE) \
     X("keyspace.accesses", FREQUENCY_BITS) \
     X("keyspace.accesses", FREQUENCY_INITIAL) \
@@ -318,6 +300,6 @@
     X("values.table", SAMPLE_BOUND_FACTOR)
 
 /* X(module below node/, name): a tuple, here by its name. */
-#define EACH_TUPLE(X) X("gateway.plan", ONE_KEY_NAMES) X("gateway.plan", PLAIN_NAMES) X("values.common", SHARED_INTEGERS)
+#define EACH_TUPLE(X) X("values.common", SHARED_INTEGERS)
 
 #endif

@@ -15,6 +15,8 @@ from ..resp.reply import NO_REPLY, QUEUED, RESP2, Resp2
 
 if TYPE_CHECKING:
     from ..dispatch.command import Command
+    from ..gateway.backend import Backend
+    from ..gateway.frontend import Frontend
     from ..pubsub.channels import Topic
     from ..pubsub.tracking import Tracked
     from ..security.user import User
@@ -38,6 +40,8 @@ GUARD_TRACKING = 8192
 GUARD_CACHING = 16384
 GUARD_MONITOR = 32768
 GUARD_RENAMED = 65536
+GUARD_FORWARDING = 1 << 17
+GUARD_SCOPED = 1 << 18
 GUARD_PUSHED = GUARD_PUBSUB | GUARD_TRACKING
 GUARD_TRUSTED = GUARD_PRIMARY | GUARD_IMPORT
 """Reasons why a client's commands take the slow path; `Client.guard` is 0 for an ordinary one.
@@ -50,6 +54,8 @@ GUARD_RENAMED: it has become another user, and dispatch hasn't seen that yet.
 GUARD_PUBSUB: it has subscriptions. GUARD_TRACKING: CLIENT TRACKING is on; GUARD_CACHING: CLIENT CACHING said the
 opposite of its rule for the next command.
 GUARD_NO_TOUCH: its commands aren't noted as uses of the keys.
+GUARD_FORWARDING: a gateway client is waiting for another node. Its socket is not read in the meantime.
+GUARD_SCOPED: a gateway has restricted the current batch to certain slots, so keyless commands are routed too.
 GUARD_PUSHED: it may get messages between the replies, and each has its place.
 """
 
@@ -130,12 +136,14 @@ class Client:
 
     __slots__ = (
         "authenticated",
+        "backend",
         "close_reason",
         "command",
         "connection",
         "created_ns",
         "db",
         "flags",
+        "frontend",
         "guard",
         "id",
         "last_command",
@@ -206,9 +214,22 @@ class Client:
         """Kept by pubsub/; None while it doesn't track keys."""
         self.pushed: list[bytes] = []
         """Messages that wait until the command that runs has its reply."""
+        self.frontend: Frontend | None = None
+        """Set for a client of this node's gateway."""
+        self.backend: Backend | None = None
+        """Set for a gateway's connection to this node."""
 
     def push(self, message: bytes) -> None:
-        """push(message): it goes out between two replies: behind that of the client's own command, if one runs now."""
+        """Send an out-of-band message: a published message, an invalidation or a MONITOR line."""
+        if self.backend is not None:
+            self.backend.push(message)
+        elif self.frontend is not None:
+            self.frontend.push(message)
+        else:
+            self.send_between_replies(message)
+
+    def send_between_replies(self, message: bytes) -> None:
+        """Queue a message, after the reply to the client's own command if one is running."""
         if self.running and self.guard & GUARD_PUSHED:
             self.pushed.append(message)
         elif self.connection is not None:
@@ -227,6 +248,18 @@ class Client:
             if data:
                 connection.push(data)
         return NO_REPLY
+
+    def stop_pushes(self, flag: int) -> None:
+        """Clear GUARD_PUBSUB or GUARD_TRACKING, keeping unsent messages ahead of later replies."""
+        self.guard &= ~flag
+        if self.connection is not None:
+            self.connection.merge_messages()
+
+    @property
+    def origin(self) -> Client:
+        """The client that sent the request: inside a script, the script's caller."""
+        running = self.server.scripting.running if self.guard & GUARD_SCRIPT else None
+        return self if running is None or running.caller is None else running.caller
 
     @property
     def may_block(self) -> bool:

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Protocol
 from pyredis_cluster.client.tls_socket import TlsSocket
 
 from ..resp.parser import RequestParser
-from .client import GUARD_CLOSING, GUARD_PARKED, Client
+from .client import GUARD_CLOSING, GUARD_FORWARDING, GUARD_PARKED, GUARD_PUSHED, Client
 from .reactor import READABLE, WRITABLE
 
 if TYPE_CHECKING:
@@ -56,12 +56,24 @@ MESSAGE_COPIED_MAX_BYTES = 4096
 PEER_CLOSED = select.EPOLLRDHUP
 """Watched for where nothing is read, so that a client that is gone doesn't stay parked."""
 
+NO_EVENTS = select.EPOLLET
+"""epoll always reports a reset. Edge-triggered, it does so only once."""
+
+_SUSPENDED = GUARD_PARKED | GUARD_FORWARDING | GUARD_CLOSING
+
 
 class Runner(Protocol):
     """Who runs a client's commands: the dispatcher, or the gateway."""
 
     def run(self, client: Client, commands: list[list[bytes]]) -> int:
         """run(client, commands) -> how many of them were run; fewer when the client was parked or is closing."""
+
+
+class Service(Protocol):
+    """What a port other than the data port offers: the gateway or Sentinel."""
+
+    def attach(self, connection: Connection) -> None:
+        """Take over a connection that has just been accepted."""
 
 
 class Connection:
@@ -123,6 +135,9 @@ class Connection:
 
     def on_readable(self) -> None:
         client = self.client
+        if client.guard & GUARD_FORWARDING:
+            self._watch()  # Stop polling until `resume`.
+            return
         if self.queued and not client.guard & GUARD_PARKED:
             return  # their turn comes first
         parser = self.parser
@@ -227,7 +242,7 @@ class Connection:
     def _broken(self) -> None:
         """The parser gave up: nothing more is read; the error comes after the replies to what came before it."""
         client = self.client
-        if not self.queued and not client.guard & (GUARD_PARKED | GUARD_CLOSING):
+        if not self.queued and not client.guard & _SUSPENDED:
             text = str(self.parser.error).encode("utf-8", "surrogateescape")
             client.out += self.server.dispatcher.filtered(client, [], b"-ERR Protocol error: %b\r\n" % text)
             self._close_after_reply()
@@ -241,12 +256,14 @@ class Connection:
             self.queued.extendleft(reversed(first))
         if self.queued or self.parser.error is not None:
             self.reactor.continue_later(self)
+        if self.watching != READABLE:
+            self._watch()
         if self.client.out:
             self.reactor.schedule(self)
 
     def on_turn(self) -> None:
         client, queued = self.client, self.queued
-        if queued and not client.guard & (GUARD_PARKED | GUARD_CLOSING):
+        if queued and not client.guard & _SUSPENDED:
             batch = [queued.popleft() for _ in range(min(TURN_COMMANDS_MAX, len(queued)))]
             done = self._run(batch)
             if not client.guard & GUARD_CLOSING:
@@ -272,13 +289,22 @@ class Connection:
 
     def push(self, message: bytes) -> None:
         """push(message): as `send`, for what many clients get: while it waits, it is in memory once."""
-        if not self.messages and not self.writing and len(message) <= MESSAGE_COPIED_MAX_BYTES:
+        # Without GUARD_PUSHED, replies go straight to the output and would overtake a queued message.
+        if not self.client.guard & GUARD_PUSHED or (
+            not self.messages and not self.writing and len(message) <= MESSAGE_COPIED_MAX_BYTES
+        ):
             self.client.out += message
             self.reactor.schedule(self)
             return
         self.messages.append(message)
         self.messages_bytes += len(message)
         self.send_later()
+
+    def merge_messages(self) -> None:
+        """Move the queued messages into the output buffer."""
+        while self.messages:
+            self.client.out += self.messages.popleft()
+        self.messages_bytes = 0
 
     @property
     def unsent_bytes(self) -> int:
@@ -380,7 +406,9 @@ class Connection:
     def _watch(self) -> None:
         """Have the reactor watch for what this connection can go on with."""
         events = WRITABLE if self.writing else 0
-        if not self.close_after_reply:
+        if self.client.guard & GUARD_FORWARDING:
+            events = events or NO_EVENTS
+        elif not self.close_after_reply:
             unread = self.parser.error is not None or (self.client.guard & GUARD_PARKED and self._is_full())
             events |= PEER_CLOSED if unread else READABLE
         if events != self.watching and not self.closed:

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING
 from pyredis_cluster.client.tls_socket import TlsSocket
 
 from ..process.internal_errors import report
-from ..security.certificate_login import log_in_by_certificate
-from .connection import Connection, Runner
+from ..security.certificate_login import certificate_names, log_in_by_certificate
+from .connection import Connection, Service
 from .reactor import READABLE, WRITABLE
 
 if TYPE_CHECKING:
@@ -54,12 +54,12 @@ class TlsConnection(Connection):
 class _Handshake:
     """One of them: handler of the reactor."""
 
-    __slots__ = ("_handshakes", "deadline_ms", "fd", "peer", "raw", "runner", "tls")
+    __slots__ = ("_handshakes", "deadline_ms", "fd", "peer", "raw", "service", "tls")
 
     def __init__(
-        self, handshakes: Handshakes, raw: socket.socket, peer: bytes, deadline_ms: int, runner: Runner | None
+        self, handshakes: Handshakes, raw: socket.socket, peer: bytes, deadline_ms: int, service: Service | None
     ) -> None:
-        self.runner = runner
+        self.service = service
         self._handshakes = handshakes
         self.raw = raw
         self.fd = raw.fileno()
@@ -97,9 +97,9 @@ class Handshakes:
     def __len__(self) -> int:
         return len(self._all)
 
-    def begin(self, raw: socket.socket, peer: bytes, runner: Runner | None = None) -> None:
-        """begin(socket, peer, runner): a client has connected to a TLS port; None: the dispatcher runs its commands."""
-        handshake = _Handshake(self, raw, peer, self._server.clock.now_ms + HANDSHAKE_MAX_MS, runner)
+    def begin(self, raw: socket.socket, peer: bytes, service: Service | None = None) -> None:
+        """Start the handshake with a new client. `service` is None on the data port."""
+        handshake = _Handshake(self, raw, peer, self._server.clock.now_ms + HANDSHAKE_MAX_MS, service)
         self._server.reactor.add(handshake.fd, handshake)
         self._all[handshake] = None
 
@@ -150,14 +150,14 @@ class Handshakes:
         server = self._server
         self._forget(handshake)
         connection = TlsConnection(server, tls, next(server.client_ids))
-        if handshake.runner is not None:
-            connection.dispatcher = handshake.runner
         try:
             server.accept(connection, handshake.peer)
         except OSError as error:  # the epoll set takes no more
             connection.close(f"can't be watched: {error.strerror}")
             return
-        log_in_by_certificate(connection.client, tls.session)
+        log_in_by_certificate(connection.client, certificate_names(server.config.tls_auth_clients_user, tls.session))
+        if handshake.service is not None:
+            handshake.service.attach(connection)
         if tls.has_unread:
             connection.on_readable()
 

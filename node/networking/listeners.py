@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ..config.kinds import ConfigError
-from .connection import Connection, Runner
+from .connection import Connection, Service
 from .reactor import READABLE, Reactor
 
 if TYPE_CHECKING:
@@ -87,10 +87,10 @@ class _Listener:
         *,
         path: str | None = None,
         is_tls: bool = False,
-        runner: Runner | None = None,
+        service: Service | None = None,
     ) -> None:
-        self.runner = runner
-        """Who runs its clients' commands; None: the dispatcher."""
+        self.service = service
+        """None on a data port."""
         self.listeners = listeners
         self.sock = sock
         self.path = path
@@ -160,9 +160,9 @@ class Listeners:
         if config.port or config.tls_port:
             self._check_backlog()
         server = self._server
-        for port, runner in ((config.gateway_port, server.gateway), (config.sentinel_port, server.sentinel)):
-            for address in config.bind if port and runner is not None else ():
-                self._open_tcp(address, port, is_tls=config.tls_cluster, runner=runner)
+        for port, service in ((config.gateway_port, server.gateway), (config.sentinel_port, server.sentinel)):
+            for address in config.bind if port and service is not None else ():
+                self._open_tcp(address, port, is_tls=config.tls_cluster, service=service)
         if config.unixsocket:
             self._open_unix(config.unixsocket, config.unixsocketperm)
         if not self._listeners and not may_be_none:
@@ -176,7 +176,7 @@ class Listeners:
         if limit < wanted:
             log.warning("The TCP backlog setting of %d can't be enforced: %s is %d", wanted, BACKLOG_LIMIT, limit)
 
-    def _open_tcp(self, address: str, port: int, *, is_tls: bool = False, runner: Runner | None = None) -> bool:
+    def _open_tcp(self, address: str, port: int, *, is_tls: bool = False, service: Service | None = None) -> bool:
         try:
             sock = listen(address, port, self._server.config.tcp_backlog)
         except ListenError:
@@ -184,7 +184,7 @@ class Listeners:
             raise
         if sock is None:
             return False
-        self._listeners.append(_Listener(self, sock, is_tls=is_tls, runner=runner))
+        self._listeners.append(_Listener(self, sock, is_tls=is_tls, service=service))
         return True
 
     def _open_unix(self, path: str, mode: int) -> None:
@@ -225,15 +225,16 @@ class Listeners:
             if keepalive_seconds:
                 set_keepalive(sock, keepalive_seconds)
         if listener.is_tls:
-            server.handshakes.begin(sock, peer, listener.runner)
+            server.handshakes.begin(sock, peer, listener.service)
             return
         connection = Connection(server, sock, next(server.client_ids))
-        if listener.runner is not None:
-            connection.dispatcher = listener.runner
         try:
             server.accept(connection, peer)
         except OSError as error:  # the epoll set takes no more
             connection.close(f"can't be watched: {error.strerror}")
+            return
+        if listener.service is not None:
+            listener.service.attach(connection)
 
     def _refuse(self, sock: socket.socket, text: bytes) -> None:
         self._server.stats.connections_rejected += 1

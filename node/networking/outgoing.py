@@ -334,6 +334,12 @@ class Outgoing:
             return
         self.watch()
 
+    def send_eof(self) -> None:
+        """Half-close the connection. All output must have been sent."""
+        assert not self.output
+        with contextlib.suppress(OSError), socket.socket(fileno=os.dup(self.fd)) as sock:
+            sock.shutdown(socket.SHUT_WR)
+
     def on_writable(self) -> None:
         sock = self._sock
         if sock is None or self._lookup is not None:

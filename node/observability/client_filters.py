@@ -98,6 +98,11 @@ def _skip_me(word: bytes) -> Test:
     return _all_but_me if word.lower() == b"yes" else _everybody
 
 
+def visible_clients(caller: Client) -> list[Client]:
+    """Return the clients that the caller can list or kill. A gateway client sees only that gateway's clients."""
+    return [other for other in caller.server.clients.values() if caller.frontend is None or other.frontend is not None]
+
+
 class ClientFilters(Options):
     """CLIENT LIST's; each attribute is a test or None."""
 
@@ -133,7 +138,7 @@ class ClientFilters(Options):
         for test in given.values():
             if isinstance(test, _OfUser):
                 test.check(caller)
-        clients = caller.server.clients.values()
+        clients = visible_clients(caller)
         return [other for other in clients if all(test(caller, other) for test in given.values())]
 
 

@@ -16,6 +16,7 @@ from ..networking.client import (
     GUARD_CLOSING,
     GUARD_MONITOR,
     GUARD_NO_TOUCH,
+    GUARD_PARKED,
     GUARD_PRIMARY,
     GUARD_PUBSUB,
     GUARD_READONLY,
@@ -130,7 +131,7 @@ def flag_letters(client: Client) -> str:
     marks = (
         ("O", bool(client.guard & GUARD_MONITOR)),
         ("x", client.transaction is not None),
-        ("b", client.parked is not None),
+        ("b", bool(client.guard & GUARD_PARKED)),
         ("d", client.watch is not None and client.watch.failed),
         ("c", bool(client.guard & GUARD_CLOSING)),
         ("U", connection is not None and not connection.closed and connection.sock.family == socket.AF_UNIX),

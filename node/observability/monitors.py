@@ -62,8 +62,8 @@ class Monitors:
         words = b" ".join(map(quote, redacted(command, args)))
         line = b"+%d.%06d [%d %b] %b\r\n" % (seconds, microseconds, client.db.index, _place(client), words)
         for monitor in [*self._clients]:
-            if monitor.connection is not None:
-                monitor.connection.push(line)
+            if monitor.frontend is None:  # A gateway client monitors every node through its upstream connections.
+                monitor.push(line)
 
 
 def _place(client: Client) -> bytes:

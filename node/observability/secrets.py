@@ -40,6 +40,7 @@ _PLACES: dict[str, Places] = {
     "acl|dryrun": _all_from(4),
     "acl|setuser": _all_from(2),
     "auth": _all_from(1),
+    "cluster|gateway": _all_from(4),
     "config|set": _sensitive_values,
     "hello": _after_login_word(2, {b"AUTH": 2}),
     "migrate": _after_login_word(6, {b"AUTH": 1, b"AUTH2": 2}),

@@ -47,6 +47,8 @@ class Topic:
     def add(self, client: Client, name: bytes) -> bool:
         """add(client, name) -> whether it is the first one subscribed to that. O(1)."""
         client.subscriptions.setdefault(self, {})[name] = None
+        if client.frontend is not None:
+            return False  # A gateway client receives messages through its upstream connections.
         subscribers = self.subscribers.setdefault(name, {})
         subscribers[client] = None
         return len(subscribers) == 1
@@ -59,6 +61,8 @@ class Topic:
         del names[name]
         if not names:
             del client.subscriptions[self]
+        if client.frontend is not None:
+            return False
         subscribers = self.subscribers[name]
         del subscribers[client]
         if not subscribers:
@@ -142,9 +146,10 @@ class PubSub:
         """
         confirmations = []
         for name in names:
-            if topic is self.patterns and name not in self._matchers:
-                self._matchers[name] = matcher(name)
+            matches = matcher(name) if topic is self.patterns else None
             if topic.add(client, name):
+                if matches is not None:
+                    self._matchers[name] = matches
                 self.on_change(topic, name, True)
             confirmations.append(self._confirmation(client, topic, b"subscribe", name))
         client.guard |= GUARD_PUBSUB
@@ -173,7 +178,7 @@ class PubSub:
     @staticmethod
     def _leave(client: Client) -> None:
         """Its last subscription has ended."""
-        client.guard &= ~GUARD_PUBSUB
+        client.stop_pushes(GUARD_PUBSUB)
         if client.connection is not None:
             client.connection.kind = "normal"
 
@@ -199,4 +204,5 @@ class PubSub:
         for channel in [*self.shard_channels.subscribers]:
             if not is_ours(channel):
                 for client in [*self.shard_channels.subscribers[channel]]:
-                    client.push(self.unsubscribe(client, self.shard_channels, [channel]))
+                    if client.backend is None:  # A gateway subscribes on every node.
+                        client.push(self.unsubscribe(client, self.shard_channels, [channel]))

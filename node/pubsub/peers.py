@@ -167,6 +167,8 @@ class Peers:
         """Node id -> messages that came from it."""
         self.lost_messages = 0
         """Those that were on their way to another node when its connection, or itself, ended."""
+        self.is_delivering = False
+        """True while a message that was published on another node is passed to local subscribers."""
         pubsub.on_change = self._changed
         server.cron.append(self._cron)
         server.info.contribute("stats", lambda: {"pubsub_messages_lost": self.lost_messages})
@@ -267,10 +269,14 @@ class Peers:
 
     def deliver(self, kind: bytes, channel: bytes, message: bytes) -> None:
         """deliver(b"message", channel, message): another node's subscribers and ours hear the same."""
-        if kind == b"smessage":
-            self._pubsub.publish_in_shard(channel, message)
-        else:
-            self._pubsub.publish(channel, message)
+        self.is_delivering = True
+        try:
+            if kind == b"smessage":
+                self._pubsub.publish_in_shard(channel, message)
+            else:
+                self._pubsub.publish(channel, message)
+        finally:
+            self.is_delivering = False
 
     # -- what the others want
 

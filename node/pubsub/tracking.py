@@ -121,14 +121,17 @@ class Tracking:
     def enable(self, wanted: Tracked) -> None:
         """enable(wanted): its client tracks from now on, as `wanted` says. CommandError if prefixes overlap."""
         client = wanted.client
-        if client.tracking is not None:
-            wanted.prefixes = {**client.tracking.prefixes, **wanted.prefixes}
-            self.disable(client)
-        client.tracking = wanted
+        # Update the existing object in place: the keys that the client has read refer to it.
+        tracked = client.tracking = client.tracking or wanted
+        tracked.redirect_id, tracked.redirect_broken = wanted.redirect_id, False
+        tracked.opt_in, tracked.opt_out, tracked.no_loop = wanted.opt_in, wanted.opt_out, wanted.no_loop
+        tracked.prefixes = tracked.prefixes | wanted.prefixes
         client.guard |= GUARD_TRACKING
-        self._clients[wanted] = None
-        for prefix in wanted.prefixes:
-            self._prefixes.setdefault(prefix, _Prefix()).listeners[wanted] = None
+        if client.frontend is not None:
+            return  # A gateway client's keys are tracked by the nodes that serve them.
+        self._clients[tracked] = None
+        for prefix in tracked.prefixes:
+            self._prefixes.setdefault(prefix, _Prefix()).listeners[tracked] = None
         self._server.keyspace.observe(self, wanted=True)
 
     def disable(self, client: Client) -> None:
@@ -136,7 +139,10 @@ class Tracking:
         tracked, client.tracking = client.tracking, None
         if tracked is None:
             return
-        client.guard &= ~(GUARD_TRACKING | GUARD_CACHING)
+        client.guard &= ~GUARD_CACHING
+        client.stop_pushes(GUARD_TRACKING)
+        if client.frontend is not None:
+            return
         del self._clients[tracked]
         for name in tracked.prefixes:
             prefix = self._prefixes[name]
@@ -203,7 +209,7 @@ class Tracking:
         for tracked in holders:
             has_it = tracked.client.tracking is tracked and not tracked.is_broadcast
             if has_it and not (tracked.no_loop and tracked is author):
-                self._tell(tracked, bulk_array([key]))
+                self.invalidate(tracked, bulk_array([key]))
 
     @property
     def _author(self) -> Tracked | None:
@@ -227,17 +233,21 @@ class Tracking:
         """flush(): the end of a round, before what was written to clients is sent."""
         if self._emptied:
             self._emptied = False
-            self._invalidate_all([*self._clients])
+            self._invalidate_all(self._audience(self._clients))
         for prefix in self._prefixes.values():
             changed, prefix.changed = prefix.changed, {}
             everything = bulk_array([*changed]) if changed else b""
-            for tracked in [*prefix.listeners] if changed else ():
+            for tracked in self._audience(prefix.listeners) if changed else ():
                 if tracked.no_loop:
                     others = [key for key, author in changed.items() if author is not tracked]
                     if others:
-                        self._tell(tracked, bulk_array(others))
+                        self.invalidate(tracked, bulk_array(others))
                 else:
-                    self._tell(tracked, everything)
+                    self.invalidate(tracked, everything)
+
+    def _audience(self, clients: Iterable[Tracked]) -> list[Tracked]:
+        """On a replica, leave out gateways: the primary reports the same changes to them."""
+        return [each for each in clients if each.client.backend is None or not self._server.is_replica]
 
     def on_fault(self) -> None:
         return None
@@ -257,7 +267,7 @@ class Tracking:
                     held.setdefault(tracked, []).append(key)
         for tracked, lost in held.items():
             if tracked.client.tracking is tracked:
-                self._tell(tracked, bulk_array(lost))
+                self.invalidate(tracked, bulk_array(lost))
         broadcast = [tracked for tracked in self._clients if tracked.is_broadcast] if slots else []
         self._invalidate_all(broadcast)
         for tracked in (*held, *broadcast):
@@ -268,11 +278,14 @@ class Tracking:
 
     def _invalidate_all(self, clients: Iterable[Tracked]) -> None:
         for tracked in clients:
-            self._tell(tracked, None)
+            self.invalidate(tracked, None)
 
-    def _tell(self, tracked: Tracked, keys: bytes | None) -> None:
-        """An array of keys is invalid, or with None whatever the client holds."""
+    def invalidate(self, tracked: Tracked, keys: bytes | None) -> None:
+        """Send an invalidation for an encoded array of keys, or for all keys if `keys` is None."""
         client = tracked.client
+        if client.backend is not None:
+            client.backend.invalidate(keys)
+            return
         if tracked.redirect_id:
             target = self._server.clients.get(tracked.redirect_id)
             if target is None:

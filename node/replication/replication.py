@@ -120,7 +120,8 @@ class Replication:
             self.link.close()
             database = self.link.client.db
         else:
-            self.server.blocking.abort_all(_DEMOTED)
+            # The router hands a gateway's blocked commands back, so that they continue on the new primary.
+            self.server.blocking.abort_all(_DEMOTED, keep=lambda client: client.backend is not None)
             database = self.server.keyspace.databases[max(0, self.server.journal.database)]
         self.server.journal.frozen = True
         self.link = PrimaryLink(self.server, host, port, node_id)

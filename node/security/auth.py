@@ -23,13 +23,18 @@ def _place(client: Client, name: bytes) -> Place:
     return host_of(client), name if client.server.users.get(name) is not None else b""
 
 
+def login_delay_ms(client: Client, name: bytes) -> int:
+    """Return how long a login as `name` must wait because of earlier failures from the client's host."""
+    return client.server.users.failed_logins.delay_ms(_place(client, name), client.server.clock.now_ms)
+
+
 def has_to_wait(client: Client, args: list[bytes], name: bytes) -> bool:
     """has_to_wait(client, args, user's name) -> True if too many logins failed: the command is parked, and runs later.
 
     CommandError where it can't wait, as in MULTI.
     """
     server, command = client.server, client.command
-    delay_ms = server.users.failed_logins.delay_ms(_place(client, name), server.clock.now_ms)
+    delay_ms = login_delay_ms(client, name)
     if not delay_ms or client.parked is not None:
         return False
     if not client.may_block:
@@ -56,6 +61,8 @@ def authenticate(client: Client, args: list[bytes], name: bytes, password: bytes
     users.failed_logins.succeeded(_place(client, name))
     client.become(user)
     set_authenticated(client, True)
+    if client.frontend is not None:
+        client.frontend.on_login(password)
 
 
 def begin_as_default(client: Client) -> None:

@@ -15,19 +15,25 @@ log = logging.getLogger("pyredis")
 OFF = "off"
 
 
-def log_in_by_certificate(client: Client, session: ssl.SSLObject) -> None:
-    """log_in_by_certificate(client, its TLS session): it is the user named there; the default user if there is none."""
-    field = client.server.config.tls_auth_clients_user
+def certificate_names(field: str, session: ssl.SSLObject) -> list[bytes]:
+    """Return the user names in the peer's certificate. `field` is the value of tls-auth-clients-user.
+
+    The list is empty if the feature is off or there is no certificate, and [b""] if the certificate lacks the field.
+    """
     certificate = session.getpeercert() if field != OFF else None
-    if not certificate:
+    return (names_in(certificate, field) or [b""]) if certificate else []
+
+
+def log_in_by_certificate(client: Client, names: list[bytes]) -> None:
+    """Log the client in as the first enabled user among `names`. Without one, it stays the default user."""
+    if not names:
         return
     users = client.server.users
-    names = names_in(certificate, field)
     for name in names:
         user = users.get(name)
-        if user is not None and user.enabled:
+        if name and user is not None and user.enabled:
             client.become(user)
             set_authenticated(client, True)
             log.debug("TLS: client %d is the user %s by its certificate", client.id, name.decode(errors="replace"))
             return
-    users.log.add(client, None, Reason.TLS_CERT, b"", names[0] if names else b"")
+    users.log.add(client, None, Reason.TLS_CERT, b"", names[0])

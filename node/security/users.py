@@ -16,7 +16,7 @@ from ..config.config import ConfigFileError
 from ..config.rewrite import replace_file
 from ..dispatch.command import Command
 from ..errors import CommandError, as_text
-from ..networking.client import GUARD_AUTH, Client
+from ..networking.client import GUARD_AUTH, GUARD_CLOSING, Client
 from .acl_log import AclLog
 from .failed_logins import FailedLogins
 from .rules import UNKNOWN_COMMAND, Reason, RuleError, has_blanks, joined
@@ -288,12 +288,14 @@ def set_authenticated(client: Client, authenticated: bool) -> None:
     else:
         client.guard |= GUARD_AUTH
     if client.connection is not None:
-        client.connection.parser.authenticated = authenticated
+        client.connection.parser.authenticated = authenticated or client.backend is not None
 
 
 def _end(client: Client, reason: str) -> None:
     """The client that causes this still gets its reply."""
-    if client.connection is not None:
+    if client.frontend is not None and client.frontend.session.is_broadcasting:
+        client.guard |= GUARD_CLOSING  # It may be the cause. The gateway disconnects it after the reply.
+    elif client.connection is not None:
         (client.connection.finish if client.running else client.connection.close)(reason)
 
 

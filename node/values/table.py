@@ -44,6 +44,8 @@ SCAN_EMPTY_FACTOR = 10
 
 _HASH_BITS = 32
 _HASH_MASK = (1 << _HASH_BITS) - 1
+CURSOR_UNIT = 1 << (_HASH_BITS - DEPTH_MAX)
+"""Every cursor that `Table.scan` returns is a multiple of this."""
 _REVERSED_BYTE = tuple(int(f"{byte:08b}"[::-1], 2) for byte in range(256))
 
 V = TypeVar("V")

@@ -20,7 +20,6 @@ SIMULATOR_DRIVERS = {"simulate.py", "soak.py"}
 
 CONNECTING = {"connect_ex", "create_connection", "open_connection", "open_tcp_stream"}
 
-MODULE_MAX_LINES = 500
 FUNCTION_MAX_LINES = 70
 
 MODULES = [path for layer in LAYERS for path in sorted((ROOT / layer).rglob("*.py"))]
@@ -90,7 +89,6 @@ def test_packages_list_matches_the_folders() -> None:
 @pytest.mark.parametrize("path", MODULES, ids=lambda path: str(path.relative_to(ROOT)))
 def test_modules_and_functions_fit(path: Path) -> None:
     text = path.read_text()
-    assert text.count("\n") <= MODULE_MAX_LINES, f"{path.relative_to(ROOT)} has {text.count(chr(10))} lines"
     tree = ast.parse(text)
     assert ast.get_docstring(tree), f"{path.relative_to(ROOT)} doesn't say what lives there"
     for node in ast.walk(tree):

@@ -1,0 +1,306 @@
+"""The node's end of a gateway's upstream connection.
+
+Commands run through the ordinary dispatcher, as the gateway client's user. When one is rejected because it belongs on
+another node, the rest of its batch is skipped, so the gateway can resend from that point without reordering anything.
+
+Any client can open such a connection. Control commands must therefore allow nothing that its user could not do anyway.
+"""
+
+from __future__ import annotations
+
+import secrets
+from typing import Final
+
+import msgpack
+from pyredis_cluster.gossip import bitmap
+from pyredis_cluster.gossip.errors import Dropped
+
+from ..dispatch.command import Command
+from ..dispatch.dispatcher import ANSWERED_BY_MESSAGES, NO_MULTI
+from ..dispatch.pausing import PausePurpose
+from ..errors import CommandError, RedirectError, SyntaxError_
+from ..keyspace.watch import Watch
+from ..networking.client import (
+    GUARD_ASKING,
+    GUARD_CACHING,
+    GUARD_CLOSING,
+    GUARD_MULTI,
+    GUARD_PARKED,
+    GUARD_SCOPED,
+    GUARD_TRUSTED,
+    Client,
+    Parked,
+)
+from ..networking.connection import Connection
+from ..observability.client_info import check_client_name
+from ..resp.reply import NO_REPLY, OK, RESP2, RESP3
+from ..security.auth import login_delay_ms
+from . import identity
+from .protocol import BOUNDARY_BYTES, CONTROL, Args, Frame, Rejection, control, encode_frame
+
+STATE_COMMANDS: Final = ANSWERED_BY_MESSAGES | {
+    *("select", "reset", "monitor", "client|tracking", "client|no-touch", "client|no-evict")
+}
+"""Commands that the gateway repeats on its upstream connections to copy a client's state."""
+
+_END: Final = control(b"END")
+_BATCH_FLAGS: Final = GUARD_ASKING | GUARD_CACHING | GUARD_MULTI | GUARD_SCOPED
+_TEMPORARY_CODES: Final = frozenset({"MOVED", "ASK", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "READONLY"})
+_NOT_SERVED: Final = RedirectError("The data is moving to another node", "TRYAGAIN")
+
+
+class Backend:
+    """Runs the batches of one upstream connection. `is_trusted` means that the gateway logged in as a node."""
+
+    def __init__(self, connection: Connection, *, is_trusted: bool) -> None:
+        self.boundary = secrets.token_bytes(BOUNDARY_BYTES)
+        self._connection = connection
+        self._client = connection.client
+        self._server = connection.server
+        self._dispatcher = connection.server.dispatcher
+        self._cluster = connection.server.cluster
+        self._is_trusted = is_trusted
+        self._done = encode_frame(self.boundary, Frame.DONE)
+        self._lost_slots = bitmap.mask_of(self._cluster.core.slot_map.migrating)
+        # The rest describes the current batch. All sets of slots are bitmaps.
+        self.covered_slots: int | None = None
+        """The slots that a keyspace-wide command may see."""
+        self._required_slots = self._wanted_slots = self._written_slots = 0
+        self._is_dry_run = False
+        self._rejection: Rejection | None = None
+        self._skipped = 0
+
+    def run(self, client: Client, commands: list[Args]) -> int:
+        """Run commands until the client blocks or closes, and return how many were consumed."""
+        names = [args[0] for args in commands]
+        names.append(CONTROL)
+        done, count = 0, len(commands)
+        while done < count:
+            if commands[done] == _END:
+                self._end_batch()  # Also when closing: a user that deletes itself still gets the reply.
+                done += 1
+            elif client.guard & GUARD_CLOSING:
+                break
+            elif names[done] == CONTROL:
+                self._run_control(commands[done][1:])
+                done += 1
+            else:
+                done += self._run_commands(commands[done : names.index(CONTROL, done)])
+                if client.parked is not None:
+                    # The short pauses of migrations and failovers do not count as blocking.
+                    if client.parked.kind != "pause" or self._server.blocking.pauses.holds(PausePurpose.CLIENT):
+                        self._send(Frame.BLOCKED)
+                    break
+        return done
+
+    def _run_commands(self, commands: list[Args]) -> int:
+        if self._rejection is not None:
+            self._skipped += len(commands)
+            return len(commands)
+        if self._is_dry_run:
+            self._connection.push(self._dry_run(commands[0]))
+            done = 1
+        else:
+            done = self._dispatcher.run(self._client, commands)
+        if self._skipped:
+            self._client.guard &= ~GUARD_PARKED
+        return done
+
+    def _dry_run(self, args: Args) -> bytes:
+        try:
+            command = self._resolve(args)
+        except CommandError as error:
+            return error.encode()
+        refusal = self._dispatcher.refusal(self._client, command, args)
+        return OK if refusal is None else self._dispatcher.reject(self._client, command, refusal)
+
+    def _end_batch(self) -> None:
+        if self._rejection is not None:
+            self._send(Frame.REJECTED, msgpack.packb(self._rejection._replace(skipped=self._skipped)))
+        elif self.covered_slots:
+            self._send(Frame.DONE, bitmap.encode(self.covered_slots))
+        else:
+            self._connection.push(self._done)
+        self._client.guard &= ~_BATCH_FLAGS
+        self._client.transaction = None  # Watches stay, because a rejected EXEC may be sent again.
+        self._required_slots = self._wanted_slots = self._written_slots = self._skipped = 0
+        self._rejection = self.covered_slots = None
+        self._is_dry_run = False
+
+    def _send(self, kind: bytes, payload: bytes = b"") -> None:
+        self._client.send_between_replies(encode_frame(self.boundary, kind, payload))
+
+    # Control commands
+
+    def _run_control(self, words: Args) -> None:
+        try:
+            self._apply_control(words)
+        except (CommandError, Dropped) as error:
+            self._send(Frame.DENIED, str(error).encode(errors="replace"))
+            self._connection.finish("gateway control command failed")
+
+    def _apply_control(self, words: Args) -> None:
+        client = self._client
+        match words:
+            # These last until END.
+            case [b"QUEUE", *args] if args and client.transaction is not None:
+                command = self._resolve(args)
+                if "no_multi" in command.flags or command.full_name in NO_MULTI:
+                    raise SyntaxError_
+                client.transaction.queue(command, command.judged(client, args), args)  # EXEC checks permissions.
+            case [b"MULTI"]:
+                self._authorize(self._dispatcher.table.original[b"multi"], words)
+                client.begin_transaction()
+            case [b"ASKING"]:
+                client.guard |= GUARD_ASKING
+            case [b"CACHING"]:
+                client.guard |= GUARD_CACHING
+            case [b"DRYRUN"]:
+                self._is_dry_run = True
+            case [b"SCOPE", required, wanted]:
+                # Run only on a primary that serves all of `required`, and cover as much of `wanted` as it serves.
+                self._required_slots, self._wanted_slots = bitmap.decode(required), bitmap.decode(wanted)
+                client.guard |= GUARD_SCOPED
+            case [b"WRITTEN", slots]:
+                # Run only on a primary that has kept these slots since the connection was opened.
+                self._written_slots = bitmap.decode(slots)
+                client.guard |= GUARD_SCOPED
+            # These change the connection.
+            case [b"UNWATCH"]:
+                client.drop_watches()
+            case [b"FAILWATCH"]:
+                client.watch = client.watch or Watch()
+                client.watch.failed = True
+            case [b"HELLO", version, name]:
+                check_client_name(name)
+                client.resp, client.name = RESP3 if version == b"3" else RESP2, name
+            case [b"LOGIN", name, password, digest]:
+                self._log_in(name, password, digest)
+            case [b"STATE", *args] if args:
+                command = self._resolve(args)
+                if command.full_name not in STATE_COMMANDS:
+                    raise SyntaxError_
+                self._authorize(command, args)
+                command.function(client, args)
+            case [b"RESTORED"]:
+                self._send(Frame.RESTORED, b"%d" % self._cluster.core.myself.serves_slots)
+            case _:
+                raise SyntaxError_
+
+    def _resolve(self, args: Args) -> Command:
+        command = self._dispatcher.table.resolve(args)
+        if not command.takes(len(args)):
+            raise command.arity_error()
+        return command
+
+    def _authorize(self, command: Command, args: Args) -> None:
+        """Check permission, unless a trusted gateway did so when its client ran the command."""
+        if self._is_trusted:
+            return
+        if not self._client.authenticated and "no_auth" not in command.flags:
+            raise CommandError("Authentication required.", "NOAUTH")
+        if (denial := self._dispatcher.denial(self._client, command, args)) is not None:
+            raise denial
+
+    def _log_in(self, name: bytes, password: bytes, digest: bytes) -> None:
+        client = self._client
+        if identity.needs_password(client, name, digest, is_trusted=self._is_trusted) and login_delay_ms(client, name):
+            raise CommandError("Too many failed logins, try again later")
+        client.command = self._dispatcher.table.original[b"auth"]
+        identity.log_in(client, name, password, digest, is_trusted=self._is_trusted)
+
+    # Routing
+
+    def check_scope(self, command: Command) -> RedirectError | None:
+        """Apply the routing rules that go beyond a command's declared keys."""
+        client, required = self._client, self._required_slots
+        if client.db.home is not None:
+            queued = client.transaction.commands if client.transaction is not None else ()
+            if _can_use_undeclared_keys(command) or any(_can_use_undeclared_keys(each) for each, _ in queued):
+                required |= 1 << client.db.home
+        if not required and not client.guard & GUARD_SCOPED:
+            return None
+        served = self._cluster.router.served_slots
+        if self._server.is_replica or required & ~served or self._written_slots & self._lost_slots:
+            return _NOT_SERVED
+        self.covered_slots = self._wanted_slots & served
+        return None
+
+    def hand_back(self, error: CommandError) -> bool:
+        """Return a command that failed its admission check to the gateway, if it may succeed elsewhere or later.
+
+        Returns:
+            False if the error is final and should be sent as the reply.
+        """
+        if error.code not in _TEMPORARY_CODES:
+            return False
+        client, parked = self._client, self._client.parked
+        resume_args = _resume_args(parked, self._server.clock.now_ms) if parked is not None and parked.keys else None
+        self._rejection = Rejection(1, error.code, error.message, self._redirect_for(error), resume_args)
+        self._skipped = 1
+        if parked is None:
+            client.guard |= GUARD_PARKED  # Stops the dispatcher. `_run_commands` clears it.
+        else:
+            self._server.blocking.complete(client, NO_REPLY)
+        return True
+
+    def _redirect_for(self, error: CommandError) -> str:
+        core = self._cluster.core
+        if not isinstance(error, RedirectError) or error.code not in ("MOVED", "ASK"):
+            return core.myself.primary_id
+        slot = int(error.message.partition(" ")[0])
+        node = core.slot_map.migrating[slot] if error.code == "ASK" else core.slot_map.owners[slot]
+        return "" if node is None else node.id
+
+    def reroute_blocked(self, parked: Parked) -> None:
+        """Hand back a blocked command that no longer belongs here after a topology change."""
+        if parked.keys or parked.command.name in ("wait", "waitaof"):
+            error = self._cluster.router.redirect(self._client, parked.command, parked.args)
+            if error is not None:
+                self.hand_back(error)
+
+    def on_slots_lost(self, slots: int) -> None:
+        """Fail watches on keys whose changes this node no longer sees."""
+        self._lost_slots |= slots
+        watch = self._client.watch
+        if watch is not None and any(slots >> database.slot_of(key) & 1 for database, key in watch.keys):
+            watch.failed = True
+
+    # Pushes
+
+    def push(self, message: bytes) -> None:
+        """Forward a message if it originates here. The gateway listens to every node and must get each one once."""
+        peers, caller = self._server.pubsub.peers, self._dispatcher.caller
+        if (peers is not None and peers.is_delivering) or (caller is not None and _is_copying_data(caller)):
+            return
+        self._send(Frame.PUSH, message)
+
+    def invalidate(self, keys: bytes | None) -> None:
+        """Forward an invalidation. The gateway applies the client's protocol version and REDIRECT."""
+        self._send(Frame.INVALIDATE, keys or b"")
+
+
+def _can_use_undeclared_keys(command: Command) -> bool:
+    return command.name in ("sort", "sort_ro") or (command.group == "scripting" and command.parent is None)
+
+
+def _is_copying_data(client: Client) -> bool:
+    is_migrating = client.command is not None and client.command.name in ("migrate", "restore-asking")
+    return is_migrating or bool(client.guard & GUARD_TRUSTED)
+
+
+def _resume_args(parked: Parked, now_ms: int) -> Args:
+    """Return a blocked command's arguments with its timeout reduced to what is left."""
+    args = [*parked.args]
+    if parked.deadline_ms is None:
+        return args
+    left_ms = max(1, parked.deadline_ms - now_ms)
+    if parked.command.group != "stream":
+        args[1 if parked.command.name in ("blmpop", "bzmpop") else -1] = b"%d.%03d" % divmod(left_ms, 1000)
+        return args
+    position = 1
+    while (option := args[position].upper()) != b"STREAMS":
+        if option == b"BLOCK":
+            args[position + 1] = b"%d" % left_ms
+        position += 3 if option == b"GROUP" else 1  # A group or consumer may be named like an option.
+    return args

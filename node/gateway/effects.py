@@ -1,0 +1,102 @@
+"""The interface between the gateway's sans-IO logic and its driver.
+
+The logic is written as generators that yield effects. The driver (`Frontend`) carries out each effect and sends the
+result back in. Nodes are identified by ID, and sets of slots are bitmaps.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Generator
+from dataclasses import dataclass
+from typing import Any, Protocol, TypeVar
+
+from .protocol import Args, Rejection
+
+T = TypeVar("T")
+
+
+class Outcome(enum.Enum):
+    """What became of a batch."""
+
+    UNSENT = "the node could not be reached, so nothing ran"
+    UNKNOWN = "the batch was sent but not answered, so any part may have run"
+    ANSWERED = "everything ran, except what a rejection lists"
+
+
+@dataclass(slots=True)
+class Batch:
+    """Commands for one node. The driver fills in the fields from `outcome` on."""
+
+    node: str
+    commands: list[Args]
+    is_streamed: bool = False
+    """Whether replies go straight to the client rather than into `replies`."""
+    outcome: Outcome = Outcome.UNSENT
+    replies: bytes = b""
+    has_streamed: bool = False
+    has_blocked: bool = False
+    rejection: Rejection | None = None
+    covered_slots: int = 0
+
+    @property
+    def has_run(self) -> bool:
+        """Whether every command is known to have run."""
+        return self.outcome is Outcome.ANSWERED and self.rejection is None
+
+
+class Wait(enum.Enum):
+    """Effects that suspend the session without sending anything."""
+
+    RETRY = "for a few milliseconds"
+    UNBLOCKED = "until a local command that has blocked completes; the result is its reply"
+    COMMANDS = "until the client sends more"
+
+
+Operation = Generator[list[Batch] | Wait, Any, T]
+"""Yielding a list sends its batches, at most one per node, and waits for all their outcomes."""
+
+
+class Disconnect(Exception):
+    """Raised when the only truthful answer is to close the client's connection."""
+
+
+class Topology(Protocol):
+    """The gateway's view of the cluster. It may lag, because nodes check every command themselves."""
+
+    def owner(self, slot: int) -> str:
+        """Return the slot's owner, or "" if it is unassigned."""
+
+    def slots(self, node: str) -> int:
+        """Return the slots that a node owns."""
+
+    def nodes(self) -> list[str]:
+        """Return all nodes, including failed ones."""
+
+    def is_primary(self, node: str) -> bool:
+        """Return whether a node is a primary that can hold data."""
+
+    def has_failed(self, node: str) -> bool:
+        """Return whether the cluster considers a node failed."""
+
+    def describe(self, node: str) -> str:
+        """Return a node's address for an error message."""
+
+
+class Driver(Protocol):
+    """The driver's actions that complete at once."""
+
+    def reply(self, data: bytes) -> None:
+        """Write a reply to the client, followed by any pushes that were held back."""
+
+    def hold_pushes(self) -> None:
+        """Hold back pushes until the next `reply`."""
+
+    def mirror(self, controls: list[Args]) -> None:
+        """Send control commands on every open upstream connection."""
+
+    def connected_nodes(self) -> list[str]:
+        """Return the nodes to which the client has an upstream connection."""
+
+    def find_blocked(self, client_id: int) -> tuple[str, int] | None:
+        """Return the node that another gateway client is waiting for, and the ID of its connection there."""

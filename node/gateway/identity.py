@@ -1,0 +1,76 @@
+"""How a gateway's connection to a node becomes the client's own user.
+
+The gateway presents the client's password. That is not enough for a client that logged in by certificate, or whose
+password has changed since. A gateway that has logged in as a node may therefore vouch for the client instead, provided
+that the user has the same credentials on both nodes.
+"""
+
+from __future__ import annotations
+
+import hmac
+from hashlib import sha256
+
+from ..config.config import Config
+from ..errors import CommandError
+from ..networking.client import Client
+from ..observability.client_info import is_plain_attribute
+from ..security.auth import authenticate
+from ..security.user import User
+from ..security.users import DEFAULT_USER, set_authenticated
+
+
+def node_credentials(config: Config) -> tuple[bytes, bytes]:
+    """Return the user name and password with which nodes log in to each other. The password may be empty."""
+    name, password = (text.encode("utf-8", "surrogateescape") for text in (config.masteruser, config.masterauth))
+    return name or DEFAULT_USER, password
+
+
+def credentials_digest(user: User) -> bytes:
+    """Return a hash of everything that decides whether a login as `user` succeeds."""
+    return sha256(b"%d%d%b" % (user.enabled, user.nopass, b"".join(sorted(user.passwords)))).digest()
+
+
+def can_vouch(client: Client) -> bool:
+    """Return whether the client is `masteruser`, or could give itself any permission anyway."""
+    if not client.authenticated:
+        return False
+    server, user = client.server, client.user
+    if server.config.masteruser and user.name == node_credentials(server.config)[0]:
+        return True
+    setuser = server.dispatcher.table.original[b"acl|setuser"]
+    return user.denial(setuser, [b"ACL", b"SETUSER", user.name], client.db.index) is None
+
+
+def needs_password(client: Client, name: bytes, digest: bytes, *, is_trusted: bool) -> bool:
+    """Return whether `log_in` will check the password, so that the limit on failed logins applies."""
+    user = client.server.users.get(name)
+    if user is None:
+        return True
+    return user.needs_password and not (is_trusted and hmac.compare_digest(digest, credentials_digest(user)))
+
+
+def log_in(client: Client, name: bytes, password: bytes, digest: bytes, *, is_trusted: bool) -> None:
+    """Switch a gateway's connection to the user `name`.
+
+    Raises:
+        CommandError: WRONGPASS, if neither the password nor the gateway's word is accepted.
+    """
+    user = client.server.users.get(name)
+    if user is None or needs_password(client, name, digest, is_trusted=is_trusted):
+        authenticate(client, [b"AUTH"], name, password)
+    else:
+        client.become(user)
+        set_authenticated(client, True)
+
+
+def proxied_address(client: Client, claimed: bytes, *, is_trusted: bool) -> bytes:
+    """Return the address to record for a connection that speaks for the client at `claimed`.
+
+    Without trust, the result is no IP address, so the client never passes for local (`enable-debug-command local`).
+
+    Raises:
+        CommandError: If the address contains spaces or control characters.
+    """
+    if not is_plain_attribute(claimed):
+        raise CommandError("Invalid client address")
+    return claimed if is_trusted else b"via-" + client.peer

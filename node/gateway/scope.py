@@ -1,0 +1,75 @@
+"""Keyspace-wide commands and scan cursors for gateway clients.
+
+During a migration a node stores keys of slots that it does not serve, and after one a scan continues in another
+process. These helpers hide both from gateway clients. They change nothing for direct clients.
+"""
+
+from __future__ import annotations
+
+from pyredis_cluster.gossip import bitmap
+from pyredis_cluster.gossip.slots import SLOT_COUNT
+
+from ..errors import CommandError
+from ..keyspace.database import Value
+from ..keyspace.slots import scan_slots
+from ..networking.client import Client
+from ..values.table import CURSOR_UNIT, DEPTH_MAX, Mapping
+
+# A position in a hash table is valid only under the same hash seed. With 15 bits, SCAN cursors stay below 2**53,
+# which JavaScript and Lua clients need.
+_SEED_TAG = hash(b"cursor") & 0x7FFF
+
+
+def database_slots(pinned_slot: int | None) -> int:
+    """Return the bitmap of slots that can hold a database's keys. `pinned_slot` is None for a sharded database."""
+    return bitmap.ALL_SLOTS if pinned_slot is None else 1 << pinned_slot
+
+
+def check_script_scope(client: Client, pinned_slot: int | None) -> None:
+    """Stop a gateway client's script from mistaking one shard for a whole database.
+
+    Raises:
+        CommandError: If a script is calling and other nodes serve part of the database.
+    """
+    is_gateway_script = client.backend is None and client.origin.backend is not None
+    if is_gateway_script and database_slots(pinned_slot) & ~client.server.cluster.router.served_slots:
+        raise CommandError("A command that spans shards is not supported in a script through the gateway")
+
+
+def _scope(client: Client) -> int | None:
+    check_script_scope(client, client.db.home)
+    return None if client.backend is None or client.db.home is not None else client.backend.covered_slots
+
+
+def visible_slots(client: Client) -> list[Mapping[Value]] | None:
+    """Return the part of the selected database that a keyspace-wide command covers, or None for all of it."""
+    scope = _scope(client)
+    if scope is None:
+        return None
+    return [keys for first, last in bitmap.ranges(scope) for keys in client.db.slots[first : last + 1] if keys]
+
+
+def scan_database(client: Client, cursor: int, count: int) -> tuple[int, list[tuple[bytes, Value]]]:
+    """Run one step of SCAN. For a gateway, stop at the first slot that another node serves."""
+    position, slot = divmod(cursor, SLOT_COUNT)
+    scope, stop = _scope(client), SLOT_COUNT
+    if scope is not None:
+        stop = next((last + 1 for first, last in bitmap.ranges(scope) if first <= slot <= last), slot)
+    cursor, items = scan_slots(client.db.slots, import_cursor(client, position) * SLOT_COUNT + slot, count, stop)
+    position, slot = divmod(cursor, SLOT_COUNT)
+    return export_cursor(client, position) * SLOT_COUNT + slot, items
+
+
+def export_cursor(client: Client, position: int) -> int:
+    """Tag a hash table position with this process's hash seed."""
+    if not position or client.origin.backend is None:
+        return position
+    return _SEED_TAG << DEPTH_MAX | position // CURSOR_UNIT
+
+
+def import_cursor(client: Client, cursor: int) -> int:
+    """Undo `export_cursor`. A foreign cursor restarts the table, which repeats elements but misses none."""
+    if client.origin.backend is None:
+        return cursor
+    tag, position = divmod(cursor, 1 << DEPTH_MAX)
+    return position * CURSOR_UNIT if tag == _SEED_TAG else 0
