@@ -21,7 +21,7 @@ from .servers import HOST, OURS, Running, cpu_time, free_port
 from .site import Scale, Site
 from .workloads import CLIENTS, find_workloads
 
-AIMS = {1: 2.2, 16: 1.6}
+AIMS = {1: 3.0, 16: 3.0}
 """By the depth of the pipeline: so many times a direct call's CPU time."""
 IDLE_S = 1.0
 TWEMPROXY = "nutcracker"

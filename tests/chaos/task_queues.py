@@ -17,8 +17,8 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import closing, suppress
 from pathlib import Path
 
 import redis
@@ -105,30 +105,42 @@ QUEUES: dict[str, Callable[[str], tuple[list[str], Send]]] = {
 DATABASES = {name: number for number, name in enumerate(QUEUES, start=1)}
 
 
-@contextmanager
-def _worker(module: list[str], log: Path) -> Iterator[subprocess.Popen[bytes]]:
-    with open(log, "wb") as out:
-        process = subprocess.Popen([sys.executable, "-m", *module], stdout=out, stderr=out, cwd=HERE.parents[1])
-    try:
-        yield process
-    finally:
-        process.terminate()
+class Supervisor:
+    """Runs a worker and restarts it when it exits, as systemd or Kubernetes would."""
+
+    def __init__(self, module: list[str], log: Path) -> None:
+        self.restarts = 0
+        self._command = [sys.executable, "-m", *module]
+        self._log = log
+        self._process = self._start()
+
+    def _start(self) -> subprocess.Popen[bytes]:
+        with open(self._log, "ab") as out:
+            return subprocess.Popen(self._command, stdout=out, stderr=out, cwd=HERE.parents[1])
+
+    def restart_if_exited(self) -> None:
+        if self._process.poll() is not None:
+            self.restarts += 1
+            self._process = self._start()
+
+    def close(self) -> None:
+        self._process.terminate()
         try:
-            process.wait(10)
+            self._process.wait(10)
         except subprocess.TimeoutExpired:
-            process.kill()
-            process.wait()
+            self._process.kill()
+            self._process.wait()
 
 
-def run_queue(name: str, seconds: float, directory: Path) -> str:
-    """run_queue("rq", 60, directory) -> what came of it, in a line. QUEUE_URL says where."""
+def run_queue(name: str, seconds: float, directory: Path) -> bool:
+    """Feed one queue at QUEUE_URL, print a summary, and return whether it lost only what a crash may lose."""
     done_file, kills_file = directory / f"{name}.done", directory / f"{name}.kills"
     done_file.touch()
     os.environ["QUEUE_DONE"] = str(done_file)
     module, send = QUEUES[name](os.environ["QUEUE_URL"])
     accepted: dict[int, float] = {}
     refused: list[str] = []
-    with _worker(module, directory / f"{name}.log") as worker:
+    with closing(Supervisor(module, directory / f"{name}.log")) as worker:
         ends = time.monotonic() + seconds
         for number in itertools.count():
             if time.monotonic() > ends:
@@ -138,19 +150,22 @@ def run_queue(name: str, seconds: float, directory: Path) -> str:
                 accepted[number] = time.time()
             except Exception as error:  # whatever the package raises
                 refused.append(repr(error))
+            worker.restart_if_exited()
             time.sleep(JOB_EVERY_S)
         missing, deadline = set(accepted), time.monotonic() + REST_S
-        while missing and worker.poll() is None and time.monotonic() < deadline:
+        while missing and time.monotonic() < deadline:
+            worker.restart_if_exited()
             missing = set(accepted) - set(map(int, done_file.read_text().split()))
             time.sleep(0.2)
-        alive = worker.poll() is None
     kills = [float(line) for line in kills_file.read_text().split()] if kills_file.exists() else []
     lost = {job for job in missing if any(abs(kill - accepted[job]) < ON_ITS_WAY_S for kill in kills)}
-    return (
+    print(
         f"{name}: {len(accepted)} jobs accepted, {len(refused)} refused {refused[:1] or ''}, {len(missing)} not done, "
         f"{len(lost)} of them on their way when their node was killed ({len(kills)} kills); "
-        f"the worker {'runs' if alive else 'ended'}"
+        f"{worker.restarts} worker restarts",
+        flush=True,
     )
+    return bool(accepted) and missing == lost and worker.restarts <= len(kills)
 
 
 class Disturbance:
@@ -200,6 +215,8 @@ class Disturbance:
         finally:
             node.restart()
         self._cluster.wait_until_ok()
+        if self._spared.call("ROLE")[0] == b"master":
+            node.call("CLUSTER", "FAILOVER")  # Keep the data off the gateway's node.
 
 
 def main() -> None:
@@ -211,8 +228,7 @@ def main() -> None:
     parser.add_argument("queues", nargs="*", default=[*QUEUES])
     options = parser.parse_args()
     if options.queue:
-        print(run_queue(options.queue, options.seconds, options.directory), flush=True)
-        return
+        sys.exit(0 if run_queue(options.queue, options.seconds, options.directory) else 1)
     directory = Path(tempfile.mkdtemp(prefix="task-queues-"))
     with LocalCluster() as cluster:
         gateway = cluster.nodes[-1]
@@ -238,6 +254,7 @@ def main() -> None:
             queue.wait()
         disturbing.join()
     print(f"{disturbance.kills} kills, {disturbance.moves} moves of slots; the workers' logs are in {directory}")
+    sys.exit(1 if any(queue.returncode for queue in queues) else 0)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,18 @@
+"""Fixtures for the gateway's tests."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack
+
+import pytest
+from pyredis_cluster.testing import LocalCluster
+
+from .support import Deployment
+
+
+@pytest.fixture
+def gateway() -> Iterator[Deployment]:
+    """A new cluster of two shards with one replica each."""
+    with LocalCluster(shards=2) as cluster, ExitStack() as stack:
+        yield Deployment(cluster, stack)

@@ -1,0 +1,194 @@
+"""Gateway clients during migrations, failovers and crashes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import redis
+from pyredis_cluster.gossip.slots import home_slot
+
+from ...conftest import Processes, free_port, wait_until
+from .support import CLOSED, Deployment, codes, wait_until_blocked
+
+Change = Callable[[Deployment], None]
+
+
+def migrate_key_by_key(gateway: Deployment) -> None:
+    gateway.cluster.move_slot("a", gateway.near)
+
+
+PLANNED = [Deployment.migrate, migrate_key_by_key, Deployment.fail_over]
+planned_changes = pytest.mark.parametrize("change", PLANNED)
+all_changes = pytest.mark.parametrize("change", [*PLANNED, Deployment.crash])
+
+
+@planned_changes
+def test_streamed_writes_keep_their_order(gateway: Deployment, change: Change) -> None:
+    client, sent = gateway.connect(), 0
+    with ThreadPoolExecutor() as threads:
+        changing = threads.submit(change, gateway)
+        while not changing.done():
+            numbers = range(sent, sent + 600)
+            for number in numbers:
+                client.send(f"RPUSH {{a}}q {number}")
+            assert [client.read() - 1 for _ in numbers] == [*numbers]
+            sent += 600
+        changing.result()
+    assert client.call("LRANGE {a}q 0 -1") == [*map(str, range(sent))]
+
+
+@pytest.mark.parametrize("commands", [["BLPOP a 0"], ["DEL a"], ["MULTI", "LRANGE a 0 -1", "DEL a", "EXEC"]])
+def test_write_with_a_lost_reply_disconnects_and_is_not_repeated(gateway: Deployment, commands: list[str]) -> None:
+    client = gateway.connect("RPUSH a first", *commands[:-1])
+    direct = gateway.connect("CLIENT PAUSE 60000 WRITE", port=gateway.far.port)
+    client.send(commands[-1])
+    wait_until_blocked(gateway.far)
+    gateway.near.call("DEBUG", "CUT-OFF", gateway.far.port)
+    direct.call("CLIENT UNPAUSE")
+    wait_until(lambda: not direct.call("EXISTS a"), "the write has run")
+    assert direct.pipeline("RPUSH a second", "WAIT 1 0") == [1, 1]
+    gateway.far.kill()
+    gateway.cluster.heal()
+    assert client.read() == CLOSED
+    assert gateway.connect().call("LRANGE a 0 -1") == ["second"]
+
+
+def test_silent_primary_disconnects_writers_and_readers_continue(gateway: Deployment) -> None:
+    reader, writer = gateway.connect("SET a 1", "WAIT 1 0"), gateway.connect("GET a")
+    gateway.far.freeze()
+    reader.send("GET a")
+    writer.send("GET a", "INCR a")
+    assert (reader.read(), writer.read()) == ("1", CLOSED)
+
+
+def test_pipeline_fails_without_effect_when_a_shard_stays_down(gateway: Deployment) -> None:
+    client = gateway.connect("CONFIG SET gateway-retry-ms 300")
+    for node in (*gateway.cluster.replicas_of(gateway.far), gateway.far):
+        node.kill()
+    assert codes(client.pipeline(*["INCR a"] * 200, "MSET a 1 b 2", "FLUSHALL")) == ["-CLUSTERDOWN"] * 202
+    assert gateway.near.call("DBSIZE") == 0
+
+
+def test_wait_does_not_confirm_a_write_lost_in_a_failover(gateway: Deployment) -> None:
+    [replica] = gateway.cluster.replicas_of(gateway.far)
+    replica.call("DEBUG", "CUT-OFF", gateway.far.port)
+    client = gateway.connect("SET a unreplicated")
+    gateway.far.kill()
+    gateway.cluster.heal()
+    gateway.cluster.wait_until_ok()
+    gateway.far.restart()
+    assert client.pipeline("GET a", "WAIT 1 0") == [None, CLOSED]
+
+
+@planned_changes
+def test_wait_disconnects_only_if_the_clients_writes_have_moved(gateway: Deployment, change: Change) -> None:
+    affected, unaffected = gateway.connect("MSET a 1 b 2"), gateway.connect("SET b 1", "GET a")
+    assert affected.pipeline("WAIT 1 0", "WAIT 2 1") == [1, 1]
+    change(gateway)
+    assert affected.call("WAIT 1 0") == CLOSED
+    assert unaffected.pipeline("SET a 2", "WAIT 1 0") == ["OK", 1]
+
+
+@all_changes
+def test_watch_and_tracking_fail_visibly(gateway: Deployment, change: Change) -> None:
+    watcher, queued = gateway.connect("WATCH a"), gateway.connect("GET a", "MULTI", "INCR a")
+    cache = gateway.connect("HELLO 3", "CLIENT TRACKING ON", "GET a")
+    change(gateway)
+    assert cache.read() in (["invalidate", ["a"]], ["invalidate", None])
+    assert cache.call("GET a") is None
+    assert queued.call("EXEC") == [1]
+    assert cache.read() == ["invalidate", ["a"]]
+    assert watcher.pipeline("WATCH a", "MULTI", "SET a 9", "EXEC", "GET a")[3:] == [None, "1"]
+
+
+@planned_changes
+def test_subscriptions_continue_without_duplicates(gateway: Deployment, change: Change) -> None:
+    client = gateway.connect("CONFIG SET notify-keyspace-events KA", "SET a 0", "WAIT 1 0")
+    subscriber = gateway.connect("SUBSCRIBE __keyspace@0__:a", "SSUBSCRIBE a")
+    change(gateway)
+    assert client.pipeline("INCR a", "SPUBLISH a hello") == [1, 1]
+    assert subscriber.read() == ["message", "__keyspace@0__:a", "incrby"]
+    assert subscriber.read() == ["smessage", "a", "hello"]
+    assert subscriber.call("RESET") == "RESET"
+
+
+def test_subscriber_survives_a_replicas_crash_but_not_a_primarys(gateway: Deployment) -> None:
+    subscriber = gateway.connect("SUBSCRIBE news")
+    [replica] = gateway.cluster.replicas_of(gateway.far)
+    replica.kill()
+    replica.restart()
+    wait_until(lambda: replica.call("PUBLISH", "news", "hello"), "the gateway has subscribed again")
+    assert subscriber.read() == ["message", "news", "hello"]
+    gateway.far.kill()
+    assert subscriber.read() == CLOSED
+
+
+@planned_changes
+def test_blocked_commands_follow_their_keys(gateway: Deployment, change: Change) -> None:
+    popper, reader = gateway.connect(), gateway.connect()
+    popper.send("BLPOP a 60", "ECHO next")
+    reader.send("XREAD BLOCK 60000 STREAMS {a}s $")
+    wait_until_blocked(gateway.far, 2)
+    change(gateway)
+    gateway.connect("RPUSH a job", "XADD {a}s 1-1 f v")
+    assert [popper.read(), popper.read()] == [["a", "job"], "next"]
+    assert reader.read() == [["{a}s", [["1-1", ["f", "v"]]]]]
+
+
+def test_commands_work_while_a_slot_is_half_migrated(gateway: Deployment) -> None:
+    client = gateway.connect("MSET a 1 {a}old 1 b 1")
+    recreate = "EVAL \"redis.call('DEL', KEYS[1]) return redis.call('INCR', KEYS[1])\" 1"
+    with gateway.cluster.moving_slot("a", gateway.near):
+        assert client.pipeline("INCR a", "INCR {a}old", "INCR {a}new", "MSET {a}x 1 {a}y 1") == [2, 2, 1, "OK"]
+        assert client.pipeline("WATCH a", "MULTI", "INCR a", "EXEC")[-1] == [3]
+        assert client.pipeline(f"{recreate} a", f"{recreate} {{a}}old") == [1, 1]
+        assert client.call("EVAL \"return redis.call('GET', '{a}old')\" 1 a").startswith("-ERR")
+        client.call("CONFIG SET gateway-retry-ms 50")
+        assert codes(client.pipeline("RENAME a {a}old", "DBSIZE", "FLUSHDB")) == ["-TRYAGAIN"] * 3
+    assert client.pipeline("CONFIG SET gateway-retry-ms 5000", "DBSIZE") == ["OK", 6]
+
+
+@pytest.mark.parametrize("database", [0, 2])
+def test_keys_count_once_during_a_migration(gateway: Deployment, database: int) -> None:
+    with redis.Redis(port=gateway.port, db=database) as client, ThreadPoolExecutor() as threads:
+        client.mset({f"{{a}}{number}": number for number in range(20_000)})
+        migration = threads.submit(gateway.migrate, database)
+        while not migration.done():
+            assert client.dbsize() == 20_000
+        migration.result()
+        assert len(client.keys()) == 20_000
+
+
+def test_scans_miss_nothing_on_a_node_with_another_hash_seed(gateway: Deployment, processes: Processes) -> None:
+    secret = gateway.far.call("CONFIG", "GET", "cluster-secret-file")[1].decode()
+    target = processes.node(
+        cluster_enabled="yes", cluster_secret_file=secret, cluster_databases="16", cluster_whole_databases="1-15"
+    )
+    target.call("CLUSTER", "MEET", "127.0.0.1", gateway.far.port)
+    target_id = target.call("CLUSTER", "MYID")
+    wait_until(lambda: b"cluster_state:ok" in target.call("CLUSTER", "INFO"), "the node has joined")
+    wait_until(lambda: target_id in gateway.far.call("CLUSTER", "NODES"), "the source knows the node")
+    names = {b"{a}%d" % number: 1 for number in range(5000)}
+    with redis.Redis(port=gateway.port, db=2) as client:
+        client.mset(names)
+        client.sadd("set", *names)
+        client.hset("hash", mapping=names)
+        client.zadd("zset", names)
+        scans = [client.scan_iter("{a}*"), client.sscan_iter("set")]
+        scans += [(name for name, _ in pairs) for pairs in (client.hscan_iter("hash"), client.zscan_iter("zset"))]
+        halves = [{next(scan) for _ in range(2500)} for scan in scans]
+        gateway.far.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", home_slot(2), home_slot(2), "NODE", target_id)
+        wait_until(lambda: b"db2" not in gateway.far.call("INFO", "keyspace"), "the database has moved")
+        for half, scan in zip(halves, scans, strict=True):
+            assert half | {*scan} == names.keys()
+
+
+def test_relay_moves_on_when_its_node_dies(gateway: Deployment, processes: Processes) -> None:
+    port = free_port()
+    processes.node(gateway_port=str(port), gateway_nodes=f"127.0.0.1:{gateway.far.port}")
+    client = gateway.connect("MSET a 1 b 2", "WAIT 1 0", port=port)
+    gateway.crash()
+    assert client.read() == CLOSED
+    assert gateway.connect(port=port).call("MGET a b") == ["1", "2"]
