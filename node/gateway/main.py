@@ -1,4 +1,4 @@
-"""The program `pyredis-gateway`: a gateway in a process of its own, for machines without a node."""
+"""The `pyredis-gateway` program, for hosts without a node."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from ..main import main as run_node
 
 USAGE = """Usage: pyredis-gateway HOST:PORT [HOST:PORT ...] [--port 6379] [--name value ...]
 
-The cluster with these nodes is a single Redis server on that port. Other directives are redis.conf's."""
+Serve the cluster with these nodes as a single Redis server. Other options are redis.conf directives."""
 
 
 def main(argv: list[str] | None = None) -> None:
-    """pyredis-gateway HOST:PORT ... [--port 6379]: runs until SIGTERM."""
+    """Relay clients to the cluster until SIGTERM."""
     arguments = sys.argv[1:] if argv is None else argv
     nodes = [*takewhile(lambda argument: not argument.startswith("-"), arguments)]
     if not nodes:
