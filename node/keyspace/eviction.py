@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 from ..dispatch.command import GATE_DENYOOM, Command
 from ..errors import CommandError
-from ..networking.client import GUARD_TRUSTED, Client
+from ..networking.client import GUARD_SCRIPT, GUARD_TRUSTED, Client
 from ..process.allocated import buffer_bytes
 from .accesses import Accesses, Noted
 from .candidates import POLICIES, Candidates
@@ -317,6 +317,8 @@ class Eviction:
     def _refusal(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         """What a command that may need memory is told while it is short."""
         if client.guard & GUARD_TRUSTED or not self._applies():
+            return None
+        if client.guard & GUARD_SCRIPT and (script := self._server.scripting.running) and script.allows_oom:
             return None
         if sum(map(len, args)) >= self._server.config.maxmemory:
             self._excess_bytes = 0  # it is this request, which goes now

@@ -98,6 +98,7 @@ class Runner:
         "_started_us",
         "_urgent_at_ns",
         "_wrote",
+        "allows_oom",
         "args",
         "caller",
         "kill_command",
@@ -115,6 +116,8 @@ class Runner:
         """Whose script runs now; None: no script does."""
         self.name = b""
         self.args: list[bytes] = []
+        self.allows_oom = False
+        """Whether the running script has the `allow-oom` flag."""
         self._read_only = False
         self._plain = False
         """Whether it may write: then ordinary commands need no second look."""
@@ -172,6 +175,7 @@ class Runner:
         self.caller, self.name, self.args = caller, name, args
         self._read_only = read_only or (flags is not None and ScriptFlags.NO_WRITES in flags)
         self._plain = not self._read_only
+        self.allows_oom = flags is not None and ScriptFlags.ALLOW_OOM in flags
         self._wrote = self._busy = self._killed = False
         self._started_ns, self._started_us = perf_counter_ns(), 0
         may_cross = flags is None or ScriptFlags.ALLOW_CROSS_SLOT_KEYS in flags or client.db.home is not None
@@ -186,6 +190,7 @@ class Runner:
         finally:
             journal.commit()
             self.caller, client.resp, client.tracking = None, RESP2, None
+            self.allows_oom = False
             if self._busy:
                 self._idle_again()
             if keyspace.dirty != dirty:

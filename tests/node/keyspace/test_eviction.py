@@ -138,6 +138,7 @@ def test_a_string_does_not_grow_past_the_limit_by_an_offset(full: Node, write: t
 def test_a_script_s_first_write_is_refused_and_what_it_began_it_ends(full: Node) -> None:
     full.ask("CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", KEY_BYTES * KEYS - 1)
     assert full.error("EVAL", "return redis.call('SET', KEYS[1], 1)", 1, "new").startswith("OOM command not allowed")
+    assert full.ask("EVAL", "#!lua flags=allow-oom\nreturn redis.call('SETNX', KEYS[1], 1)", 1, "key:0") == 0
     full.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
     assert full.ask("EVAL", "return redis.call('SET', KEYS[1], 1)", 1, "new") == b"OK"
 
