@@ -38,6 +38,8 @@ class Batch:
     has_blocked: bool = False
     rejection: Rejection | None = None
     covered_slots: int = 0
+    refusal: str = ""
+    """The error with which the node turned the connection away, for example at `maxclients`."""
 
     @property
     def has_run(self) -> bool:
@@ -98,5 +100,5 @@ class Driver(Protocol):
     def connected_nodes(self) -> list[str]:
         """Return the nodes to which the client has an upstream connection."""
 
-    def find_blocked(self, client_id: int) -> tuple[str, int] | None:
-        """Return the node that another gateway client is waiting for, and the ID of its connection there."""
+    def find_blocked(self, client_id: int) -> dict[str, int]:
+        """Return the nodes that another gateway client is waiting for, with the ID of its connection on each."""

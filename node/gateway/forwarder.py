@@ -97,13 +97,16 @@ class Forwarder:
                 if not is_repeatable or batch.has_streamed:
                     raise Disconnect("a node was lost before it replied")
                 is_repeatable = False
-            commands, is_retry = commands[:1], True
+            is_retry = True
+            if rejection is not None:
+                commands = commands[:1]  # A redirect says nothing about the others.
             if rejection is not None and rejection.redirect and redirects < REDIRECTS_MAX:
                 node, is_asking, redirects = rejection.redirect, rejection.code == "ASK", redirects + 1
             elif (yield from self._back_off()):
                 node, is_asking, redirects = self._topology.owner(slot), False, 0
             elif rejection is None or rejection.code in ("MOVED", "ASK"):
-                raise CommandError("Hash slot not served", "CLUSTERDOWN")
+                detail = f" by {self._topology.describe(node)}: {batch.refusal}" if batch.refusal else ""
+                raise CommandError(f"Hash slot not served{detail}", "CLUSTERDOWN")
             else:
                 raise CommandError(rejection.message, rejection.code)
 
@@ -322,4 +325,4 @@ def _merge(command: Command, replies: list[bytes]) -> bytes:
 def _failure(batch: Batch) -> str:
     if batch.rejection is not None:
         return batch.rejection.code
-    return as_text(batch.replies[1:-2]) if batch.has_run else "not reached"
+    return as_text(batch.replies[1:-2]) or batch.refusal or "not reached"

@@ -196,10 +196,10 @@ class Frontend:
     def connected_nodes(self) -> list[str]:
         return [*self._upstreams]
 
-    def find_blocked(self, client_id: int) -> tuple[str, int] | None:
+    def find_blocked(self, client_id: int) -> dict[str, int]:
         other = self._server.clients.get(client_id)
         upstreams = other.frontend._upstreams.values() if other is not None and other.frontend is not None else ()
-        return next(((each.node, each.remote_id) for each in upstreams if each.batch and each.is_ready), None)
+        return {each.node: each.remote_id for each in upstreams if each.batch and each.is_ready}
 
     def check_upstreams(self) -> None:
         """Give up on unreachable nodes, and keep a listener connected to all others."""

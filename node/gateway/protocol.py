@@ -116,4 +116,6 @@ class Handshake:
         if len(self._received) > HANDSHAKE_MAX_BYTES:
             return b"-ERR The reply to the handshake is too long"
         lines = self._received.split(b"\r\n")
+        if len(lines) > 1 and lines[0].startswith((b"-ERR max number of clients", b"-DENIED")):
+            return lines[0]  # Sent on connecting, instead of any reply.
         return lines[self._expected - 1] if len(lines) > self._expected else None

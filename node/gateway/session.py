@@ -180,7 +180,8 @@ class Session:
         if route is Route.CLUSTER:
             raise CommandError("This instance has cluster support disabled")
         if route is Route.UNSUPPORTED:
-            raise CommandError(f"'{name}' is not supported through the gateway. Connect to a node instead.")
+            what = "Setting a node's address or directory" if name == "config|set" else f"'{name}'"
+            raise CommandError(f"{what} is not supported through the gateway. Connect to a node instead.")
         if client.transaction is not None:
             if name not in NO_MULTI:
                 return self._queue(client.transaction, command, args, route)
@@ -295,8 +296,8 @@ class Session:
 
     def _run_locally(self, command: Command, args: Args) -> Operation[bytes]:
         client, name = self._client, command.full_name
-        if name == "client|unblock" and (blocked := self._driver.find_blocked(parse_integer(args[2]))) is not None:
-            return (yield from self._unblock(args, *blocked))
+        if name == "client|unblock" and (blocked := self._driver.find_blocked(parse_integer(args[2]))):
+            return (yield from self._unblock(args, blocked))
         known_prefixes = {*client.tracking.prefixes} if client.tracking is not None else set()
         client.running = True
         try:
@@ -338,10 +339,12 @@ class Session:
             yield [Batch(node, []) for node in self._driver.connected_nodes()]
         self.is_listening = will_listen
 
-    def _unblock(self, args: Args, node: str, remote_id: int) -> Operation[bytes]:
-        batch = Batch(node, [[*args[:2], b"%d" % remote_id, *args[3:]]])
-        yield [batch]
-        return batch.replies or ZERO
+    def _unblock(self, args: Args, remote_ids: dict[str, int]) -> Operation[bytes]:
+        batches = [Batch(node, [[*args[:2], b"%d" % each, *args[3:]]]) for node, each in remote_ids.items()]
+        yield batches
+        if not all(batch.has_run for batch in batches):
+            raise Disconnect("a node was lost before it replied")
+        return next((batch.replies for batch in batches if batch.replies != ZERO), ZERO)
 
     def state(self) -> list[Args]:
         """Return the control commands that give a new upstream connection the client's state."""

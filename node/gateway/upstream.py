@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from typing import TYPE_CHECKING, Final, Protocol
 
 import msgpack
@@ -17,8 +16,6 @@ from .protocol import Args, Frame, FrameParser, Handshake, Rejection, control
 
 if TYPE_CHECKING:
     from ..server import Server
-
-log = logging.getLogger("pyredis")
 
 UNSENT_MAX_BYTES: Final = 64 << 20
 """Backlog at which a node that does not read is given up. A single batch may be larger."""
@@ -136,7 +133,9 @@ class Upstream:
         elif reply.startswith(b"-WRONGPASS"):
             self._owner.on_frame(self, Frame.DENIED, reply[1:])
         else:
-            log.debug("Gateway: %s:%d refused a connection: %s", *self._socket.address, as_text(reply[1:]))
+            if self.batch is not None:
+                # Only the start: an "unknown command" error goes on to repeat the credentials.
+                self.batch.refusal = as_text(reply[1:]).partition(",")[0]
             self.abort()
 
     def _end_batch(self, kind: bytes, payload: bytes) -> None:

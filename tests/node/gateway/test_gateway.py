@@ -223,3 +223,9 @@ def test_idle_timeout_spares_blocked_and_subscribed_clients(gateway: Deployment)
     assert gateway.connect("CONFIG SET timeout 1").read() == CLOSED
     gateway.connect("PUBLISH news hello", "RPUSH a job")
     assert (subscriber.read(), worker.read()) == (["message", "news", "hello"], ["a", "job"])
+
+
+def test_error_says_why_a_node_refuses_connections(gateway: Deployment) -> None:
+    gateway.connect("CONFIG SET gateway-retry-ms 0")
+    gateway.far.call("CONFIG", "SET", "maxclients", 1)
+    assert gateway.connect().call("GET a").endswith(f"{gateway.far.port}: ERR max number of clients reached")
