@@ -35,6 +35,12 @@ is no voter yet: a newcomer that a majority of the voters has still to get to kn
 primary with less data than a replica of it has: it serves nobody, and wants to be replaced.
 """
 
+# Two 16-bit fields live in a record's flags: older nodes relay unknown flags, but reject a record with extra fields.
+SENTINEL_PORT_SHIFT: Final = 16
+SENTINEL_PORT_MASK: Final = 0xFFFF << SENTINEL_PORT_SHIFT
+SHARD_NUMBER_SHIFT: Final = 32
+SHARD_NUMBER_MASK: Final = 0xFFFF << SHARD_NUMBER_SHIFT
+
 UNPACK_ERRORS = (ValueError, TypeError, OverflowError, msgpack.UnpackException)
 """What msgpack raises for bytes that are not msgpack."""
 
@@ -272,6 +278,16 @@ class Node:
     @property
     def is_learner(self) -> bool:
         return bool(self.record.flags & LEARNER)
+
+    @property
+    def sentinel_port(self) -> int:
+        """The node's `sentinel-port`, or 0."""
+        return (self.record.flags & SENTINEL_PORT_MASK) >> SENTINEL_PORT_SHIFT
+
+    @property
+    def shard_number(self) -> int:
+        """The number in the Sentinel master name of the node's shard, or 0 if it has claimed none."""
+        return (self.record.flags & SHARD_NUMBER_MASK) >> SHARD_NUMBER_SHIFT
 
     @property
     def electable(self) -> bool:

@@ -2,7 +2,7 @@
 
 nodes.conf adds, as Redis does, auxiliary fields to the address and a `vars` line. That line also carries
 `versions`, the record versions, the ids of `witnesses` and `learners`, and `wholeDatabases`, the epoch and the set (in
-hexadecimal digits): Redis skips unknown variables.
+hexadecimal digits), and `sentinelFlags`, the Sentinel ports and shard numbers. Redis skips unknown variables.
 """
 
 from __future__ import annotations
@@ -14,7 +14,17 @@ from typing import TYPE_CHECKING
 
 from . import bitmap
 from .errors import CorruptedConfig
-from .nodes import LEARNER, NEVER, NOFAILOVER, WITNESS, Node, NodeRecord, SavedLine
+from .nodes import (
+    LEARNER,
+    NEVER,
+    NOFAILOVER,
+    SENTINEL_PORT_MASK,
+    SHARD_NUMBER_MASK,
+    WITNESS,
+    Node,
+    NodeRecord,
+    SavedLine,
+)
 from .slots import SLOT_COUNT
 
 if TYPE_CHECKING:
@@ -22,6 +32,7 @@ if TYPE_CHECKING:
 
 BUS_PORT_OFFSET = 10_000
 _FLAGS_IN_VARS = {"witnesses": WITNESS, "learners": LEARNER}
+_SENTINEL_FLAGS = SENTINEL_PORT_MASK | SHARD_NUMBER_MASK
 RANGES_CACHED_MAX = 64
 """Sets of slots whose text is kept: they change far less often than what is said of their owners."""
 
@@ -123,6 +134,9 @@ def _render(lines: list[SavedLine], moves: str, its_epochs: tuple[int, int, int]
         ids = ",".join(line.record.id for line in lines if line.record.flags & flag)
         if ids:
             text += f" {name} {ids}"
+    sentinel_flags = [(line.record.id, line.record.flags & _SENTINEL_FLAGS) for line in lines]
+    if entries := ",".join(f"{node_id}:{flags:x}" for node_id, flags in sentinel_flags if flags):
+        text += f" sentinelFlags {entries}"
     if ceded_epoch:
         text += f" cededEpoch {ceded_epoch}"
     if whole is not None:
@@ -220,6 +234,10 @@ def _read_vars(words: list[str], state: SavedState) -> dict[str, int]:
         elif name.lower() in _FLAGS_IN_VARS:
             for node_id in map(_node_id, value.split(",")):
                 state.flags[node_id] = state.flags.get(node_id, 0) | _FLAGS_IN_VARS[name.lower()]
+        elif name.lower() == "sentinelflags":
+            for entry in value.split(","):
+                node_id, flags = entry.split(":")
+                state.flags[_node_id(node_id)] = state.flags.get(node_id, 0) | int(flags, 16) & _SENTINEL_FLAGS
         elif name.lower() == "versions":
             pairs = (entry.split(":") for entry in value.split(","))
             versions = {node_id: int(version) for node_id, version in pairs}

@@ -13,7 +13,7 @@ from . import bitmap
 from .deltas import record_rumor
 from .effects import BecomePrimary, BecomeReplica, EpochTaken, SlotMapChanged, SlotsLost
 from .messages import Kind
-from .nodes import BEHIND, Node, NodeRecord
+from .nodes import BEHIND, SHARD_NUMBER_MASK, Node, NodeRecord
 from .rumors import EAGER_ALL_MAX
 
 if TYPE_CHECKING:
@@ -171,7 +171,7 @@ class Roles:
             core.slot_map.importing.clear()
         core.election.reset()
         self._last_owned = self._told_epoch = 0
-        flags = core.myself.record.flags & ~BEHIND
+        flags = core.myself.record.flags & ~(BEHIND | SHARD_NUMBER_MASK) | primary.record.flags & SHARD_NUMBER_MASK
         core.change_self(primary_id=primary.id, shard_id=primary.record.shard_id, slots=0, config_epoch=0, flags=flags)
         self.follow_primary()
 

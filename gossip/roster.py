@@ -34,6 +34,7 @@ class Roster:
         self._shard_sizes: Counter[str] = Counter()
         self._voters: list[Node] = []
         self._voter_ids: dict[str, Node] = {}
+        self._sentinels: list[Node] | None = None
         for node in nodes.values():
             self.joined(node)
 
@@ -49,12 +50,14 @@ class Roster:
 
     def _forget_views(self) -> None:
         self._members, self._ids, self._by_address, self._voters = [], [], {}, []
+        self._sentinels = None
         self._shard_sizes.clear()
 
     def changed(self, node: Node, before: NodeRecord) -> None:
         """changed(node, before): it has another record than before."""
         if node.record.flags != before.flags:
             self._voters = []
+            self._sentinels = None
         if node.record.shard_id != before.shard_id:
             self._shard_sizes.clear()
         if node.primary_id != before.primary_id:
@@ -111,6 +114,12 @@ class Roster:
         if not self._voters:
             self.voters()
         return self._voter_ids
+
+    def sentinels(self) -> list[Node]:
+        """Return the members that have a Sentinel port, failed ones included. Do not modify the list."""
+        if self._sentinels is None:
+            self._sentinels = [node for node in self._nodes.values() if node.sentinel_port]
+        return self._sentinels
 
     def _follows(self, node: Node, before: str, after: str) -> None:
         """The id of the primary that `node` replicates changed; "" is none."""
