@@ -344,6 +344,28 @@ class Election:
         self._not_before_ms = core.now_ms
         self.tick()
 
+    def request_manual(self, replica: Node, primary_id: str, config_epoch: int) -> None:
+        """Ask `replica`, which may be this node, to replace its primary in a manual failover.
+
+        The request may be lost and is safe to repeat: it is void once the primary or its epoch has changed.
+        """
+        if replica is self._core.myself:
+            self._start_requested(primary_id, config_epoch)
+        else:
+            self._core.send_to(replica, Kind.MF_REQUEST, (bytes.fromhex(primary_id), config_epoch))
+
+    def on_manual_request(self, sender: Node, message: Message) -> None:
+        self._start_requested(message.body[0].hex(), message.body[1])
+
+    def _start_requested(self, primary_id: str, config_epoch: int) -> None:
+        core = self._core
+        primary = core.my_primary()
+        if primary is None or primary.id != primary_id or primary.config_epoch != config_epoch:
+            return
+        if not self.busy and core.replication.in_sync():
+            core.log("notice", "Manual failover requested by SENTINEL FAILOVER.")
+            self.start_manual(force=False)
+
     def _tick_manual(self, manual: _Manual) -> None:
         core = self._core
         primary = core.my_primary()

@@ -22,6 +22,7 @@ def message_handlers(core: ClusterCore) -> dict[int, Callable[[Node, Message], N
         Kind.AUTH_ACK: core.reservation.on_ack,
         Kind.AUTH_NACK: core.reservation.on_nack,
         Kind.EPOCH_REQUEST: core.voter.on_epoch_request,
+        Kind.MF_REQUEST: core.election.on_manual_request,
         Kind.MF_START: core.election.pause.on_start,
         Kind.MF_OFFSET: core.election.on_manual_offset,
         Kind.MF_CANCEL: core.election.pause.on_cancel,

@@ -58,6 +58,7 @@ class Kind(IntEnum):
     EPOCH_REQUEST = 16
     WHOLE_REQUEST = 17
     WHOLE_ANSWER = 18
+    MF_REQUEST = 19
 
 
 KIND_NAMES = {
@@ -80,6 +81,7 @@ KIND_NAMES = {
     Kind.EPOCH_REQUEST: "epoch-req",
     Kind.WHOLE_REQUEST: "whole-req",
     Kind.WHOLE_ANSWER: "whole-answer",
+    Kind.MF_REQUEST: "mfrequest",
 }
 
 BODIES: dict[int, tuple[type, ...]] = {
@@ -103,6 +105,7 @@ BODIES: dict[int, tuple[type, ...]] = {
     Kind.EPOCH_REQUEST: (int, bytes, int),  # epoch, the primary that it is for, digest of the sender's slots
     Kind.WHOLE_REQUEST: (int, bytes, bool),  # epoch, whole databases, whether that is still wanted
     Kind.WHOLE_ANSWER: (int, bool, bytes),  # epoch, promised, databases that have keys
+    Kind.MF_REQUEST: (bytes, int),  # the primary to replace, its configEpoch
 }
 
 
