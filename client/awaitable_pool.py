@@ -70,8 +70,9 @@ class TaskPools:
     async def _open(self, address: Address) -> Wire:
         wire = await self._runtime.open_wire(address, self._options)
         try:
-            wire.begin(*self._handshake)
-            check_handshake(await self._runtime.finish(wire, self._options.connect_timeout_ms))
+            wire.begin(self._handshake.payload, self._handshake.replies)
+            replies = await self._runtime.finish(wire, self._options.connect_timeout_ms)
+            check_handshake(replies[: self._handshake.required])
         except TransportError as error:
             error.maybe_applied = False  # it was the handshake that failed
             raise

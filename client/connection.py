@@ -14,7 +14,7 @@ from types import TracebackType
 from typing import Any
 
 from .errors import ConnectionLostError, RequestTimeoutError, ResponseError
-from .options import handshake_commands
+from .options import Handshake, handshake_commands
 from .resp import INCOMPLETE, Argument, encode_command, encode_commands, to_args
 from .tls import secured
 from .tls_socket import TlsSocket
@@ -80,7 +80,7 @@ class Connection:
         password: str | None = None,
         resp: int = 2,
         decode_responses: bool = False,
-        handshake: tuple[bytes, int] | None = None,
+        handshake: Handshake | None = None,
         tls: ssl.SSLContext | None = None,
     ) -> None:
         self.timeout_ms = timeout_ms
@@ -88,11 +88,11 @@ class Connection:
         self.wire = Wire(sock, (host, port), decode_responses=decode_responses)
         if handshake is None:
             commands = handshake_commands(username=username, password=password, resp=resp, client_name=None)
-            handshake = encode_commands(map(to_args, commands)), len(commands)
-        payload, count = handshake
+            handshake = Handshake(encode_commands(map(to_args, commands)), len(commands), len(commands))
+        payload, count, required = handshake
         try:
             if count:
-                check_handshake(self.exchange(payload, count))
+                check_handshake(self.exchange(payload, count)[:required])
         except BaseException:
             self.close()
             raise

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, fields
 from enum import Enum
 from math import inf
-from typing import Any, Protocol, TypedDict
+from typing import Any, NamedTuple, Protocol, TypedDict
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from .resp import Argument, encode_commands, to_args
@@ -18,6 +18,14 @@ DEFAULT_PORT = 7000
 _SSL_PREFIX = "ssl_"
 _SCHEMES = {"redis": False, "rediss": True}
 _YES, _NO = ("1", "true", "yes", "on"), ("0", "false", "no", "off")
+
+
+class Handshake(NamedTuple):
+    """Encoded commands that open a connection. Only the first `required` of the `replies` must be successful."""
+
+    payload: bytes
+    replies: int
+    required: int
 
 
 class CacheSettings(Protocol):
@@ -105,8 +113,8 @@ class ClientOptions:
             context = make_context(**{name.removeprefix(_SSL_PREFIX): value for name, value in given.items()})
             object.__setattr__(self, "tls", context)
 
-    def handshake(self) -> tuple[bytes, int]:
-        """handshake() -> (payload, count of replies): what a new connection sends first.
+    def handshake(self) -> Handshake:
+        """Return the commands that a new connection sends first.
 
         There is always something to answer. The kernel takes connections to a dying process until its listener is
         closed, which it is after the connections; a write sent into one of them would be of unknown fate.
@@ -117,7 +125,12 @@ class ClientOptions:
         if self.read_from is not ReadFrom.PRIMARY:
             commands.append(("READONLY",))
         commands = commands or [("CLIENT", "ID")]
-        return encode_commands(map(to_args, commands)), len(commands)
+        required = len(commands)
+        if self.read_from is ReadFrom.PRIMARY:
+            # In a cluster that emulates Sentinel, replicas redirect only clients that have sent a cluster command.
+            # An error is harmless: the server is standalone, or the ACL denies it and the attempt still counts.
+            commands.append(("READWRITE",))
+        return Handshake(encode_commands(map(to_args, commands)), len(commands), required)
 
 
 class ClientSettings(TypedDict, total=False):

@@ -142,7 +142,8 @@ class Session:
                 self.close()
                 raise NodeRefused(address, str(command[0]), reply.text)
         # A frozen process's port takes connections too. Whatever it answers, it is there.
-        self._exchange([b"PING"])
+        # READWRITE also keeps redirects coming in a cluster that emulates Sentinel.
+        self._exchange([b"READWRITE"])
         connected.settimeout(None)
 
     def _is_closed(self) -> bool:
