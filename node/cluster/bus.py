@@ -22,7 +22,7 @@ from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.errors import Dropped
 from pyredis_cluster.gossip.interfaces import LocalReplication
 from pyredis_cluster.gossip.messages import PROTOCOL_VERSION, Keyring, decode, encode
-from pyredis_cluster.gossip.nodes import BEHIND, LEARNER, NOFAILOVER, WITNESS, Address, NodeRecord
+from pyredis_cluster.gossip.nodes import NOFAILOVER, WITNESS, Address, NodeRecord
 from pyredis_cluster.gossip.nodesconf import BUS_PORT_OFFSET, dump
 
 from ..config.kinds import ConfigError
@@ -273,7 +273,10 @@ class Bus(LocalReplication):
         try:
             while True:
                 self._again = False
-                for effect in self.core.take_effects():
+                pending = self.core.take_effects()
+                if self.server.sentinel is not None:
+                    self.server.sentinel.check_role()  # before an effect can answer blocked clients with MOVED
+                for effect in pending:
                     self._handlers[type(effect)](effect)
                 if not self._again:
                     break
@@ -440,7 +443,7 @@ class Bus(LocalReplication):
             "hostname": config.cluster_announce_hostname,
             "human_nodename": config.cluster_announce_human_nodename,
             "priority": config.replica_priority,
-            "flags": flags | record.flags & (LEARNER | BEHIND),
+            "flags": flags | record.flags & ~(NOFAILOVER | WITNESS),
         }
         if any(getattr(record, name) != value for name, value in wanted.items()):
             self.core.change_self(**wanted)

@@ -147,6 +147,8 @@ class ClusterRouter:
             return DOWN_UNBOUND
         if any(database.slot_of(key) != slot for key in keys[1:]):
             return CROSSSLOT
+        if self._acts_as_standalone_replica(client, owner, is_write):
+            return None
         if not core.health.ok:
             if not self._server.config.cluster_allow_reads_when_down:
                 return DOWN
@@ -179,6 +181,15 @@ class ClusterRouter:
         assert running is not None
         declared = running.args[3 : 3 + int(running.args[2])]
         return [key for key in keys if key not in declared]
+
+    def _acts_as_standalone_replica(self, client: Client, owner: Node | None, is_write: bool) -> bool:
+        """Return whether to skip the redirect to `owner` because the client may have come here through Sentinel."""
+        core, server = self._core, self._server
+        if owner is None or core.myself.primary_id != owner.id or not core.roster.sentinels():
+            return False
+        # A write passes only if the read-only check, which comes next, is certain to reject it.
+        is_safe = server.is_replica and (not is_write or server.config.replica_read_only)
+        return is_safe and not client.origin.cluster_aware
 
     def _redirect_channels(self, client: Client, channels: list[bytes]) -> RedirectError | None:
         """Shard channels: every node of the shard that owns the slot takes them, wherever keys on the move are."""
@@ -244,6 +255,8 @@ class ClusterRouter:
                 continue
             slot = client.db.slot_of(parked.keys[0])
             owner = core.slot_map.owners[slot]
+            if self._acts_as_standalone_replica(client, owner, parked.command.is_write):
+                continue
             error: RedirectError | None = None
             if not core.health.ok:
                 error = DOWN

@@ -350,6 +350,7 @@ def asking(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     require_cluster(client)
+    client.cluster_aware = True
     client.guard |= GUARD_ASKING
     return OK
 
@@ -362,6 +363,7 @@ def readonly(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     require_cluster(client)
+    client.cluster_aware = True
     client.guard |= GUARD_READONLY
     return OK
 
@@ -376,5 +378,6 @@ def readwrite(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     require_cluster(client)
+    client.cluster_aware = True
     client.guard &= ~GUARD_READONLY
     return OK

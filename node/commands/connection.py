@@ -88,7 +88,7 @@ def reset(client: Client, args: list[bytes]) -> bytes:
     """
     client.end_transaction()
     client.server.observation.monitors.remove(client)
-    client.server.pubsub.forget(client)
+    client.pubsub.forget(client)
     client.server.tracking.disable(client)
     client.select(0)
     client.resp = RESP2
@@ -172,13 +172,16 @@ def hello(client: Client, args: list[bytes]) -> bytes:
     server = client.server
     is_direct = client.frontend is None
     mode = b"cluster" if server.config.cluster_enabled and is_direct else b"standalone"
+    role = [(b"role", bulk(b"replica" if server.replication.is_replica and is_direct else b"master"))]
+    if client.sentinel is not None:
+        mode, role = b"sentinel", []
     facts = [
         (b"server", bulk(b"redis")),
         (b"version", bulk(REDIS_VERSION.encode())),
         (b"proto", integer(client.resp.version)),
         (b"id", integer(client.id)),
         (b"mode", bulk(mode)),
-        (b"role", bulk(b"replica" if server.replication.is_replica and is_direct else b"master")),
+        *role,
         (b"modules", EMPTY_ARRAY),
     ]
     return client.resp.map([part for field, value in facts for part in (bulk(field), value)])

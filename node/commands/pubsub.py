@@ -20,16 +20,16 @@ CHANNELS = keys("not_key")
 
 def _subscribe(client: Client, args: list[bytes], topic: Topic) -> bytes:
     # In MULTI only the commands of a single node may: it always was so, and clients rely on it.
-    if client.guard & GUARD_SCRIPT or (client.transaction is not None and topic is client.server.pubsub.shard_channels):
+    if client.guard & GUARD_SCRIPT or (client.transaction is not None and topic is client.pubsub.shard_channels):
         raise CommandError(f"{as_text(args[0]).upper()} isn't allowed for a DENY BLOCKING client")
-    pubsub = client.server.pubsub
+    pubsub = client.pubsub
     if pubsub.peers is not None and client.frontend is None and client.backend is None:
         return pubsub.peers.subscribe(client, args, topic)
     return pubsub.subscribe(client, topic, args[1:])
 
 
 def _unsubscribe(client: Client, args: list[bytes], topic: Topic) -> bytes:
-    return client.server.pubsub.unsubscribe(client, topic, args[1:] or None)
+    return client.pubsub.unsubscribe(client, topic, args[1:] or None)
 
 
 @command("subscribe", arity=-2, flags=SUBSCRIBER, since="2.0.0", group=GROUP)
@@ -39,7 +39,7 @@ def subscribe(client: Client, args: list[bytes]) -> bytes:
     Listens for messages published to channels.
     Complexity: O(N) where N is the number of channels to subscribe to.
     """
-    return _subscribe(client, args, client.server.pubsub.channels)
+    return _subscribe(client, args, client.pubsub.channels)
 
 
 @command("unsubscribe", arity=-1, flags=SUBSCRIBER, since="2.0.0", group=GROUP)
@@ -49,7 +49,7 @@ def unsubscribe(client: Client, args: list[bytes]) -> bytes:
     Stops listening to messages posted to channels.
     Complexity: O(N) where N is the number of channels to unsubscribe.
     """
-    return _unsubscribe(client, args, client.server.pubsub.channels)
+    return _unsubscribe(client, args, client.pubsub.channels)
 
 
 @command("psubscribe", arity=-2, flags=SUBSCRIBER, since="2.0.0", group=GROUP)
@@ -59,7 +59,7 @@ def psubscribe(client: Client, args: list[bytes]) -> bytes:
     Listens for messages published to channels that match one or more patterns.
     Complexity: O(N) where N is the number of patterns to subscribe to.
     """
-    return _subscribe(client, args, client.server.pubsub.patterns)
+    return _subscribe(client, args, client.pubsub.patterns)
 
 
 @command("punsubscribe", arity=-1, flags=SUBSCRIBER, since="2.0.0", group=GROUP)
@@ -69,7 +69,7 @@ def punsubscribe(client: Client, args: list[bytes]) -> bytes:
     Stops listening to messages published to channels that match one or more patterns.
     Complexity: O(N) where N is the number of patterns to unsubscribe.
     """
-    return _unsubscribe(client, args, client.server.pubsub.patterns)
+    return _unsubscribe(client, args, client.pubsub.patterns)
 
 
 @command("ssubscribe", arity=-2, flags=SUBSCRIBER, keys=CHANNELS, since="7.0.0", group=GROUP)

@@ -52,7 +52,8 @@ def client_tracking(client: Client, args: list[bytes]) -> bytes:
     options = _TrackingOptions.parse(args, 3) if len(args) > 3 else _TrackingOptions()
     if len(options.redirects) > 1:
         raise CommandError("A client can only redirect to a single other client")
-    if options.redirects and options.redirects[0] not in client.server.clients:
+    target = client.server.clients.get(options.redirects[0]) if options.redirects else client
+    if target is None or target.sentinel is not None:
         raise CommandError("The client ID you want redirect to does not exist")
     mode = args[2].lower()
     if mode == b"off":

@@ -387,6 +387,8 @@ class CommandTable:
                 self._add(parent.subcommands, found)
         self.original = {each.full_name.encode(): each for each in self.each()}
         """Every command and subcommand by the name that it was defined with, whatever `rename` does."""
+        if b"sentinel" in self.by_name:
+            self.rename(b"sentinel", b"")  # ACL rules can name it, but only the Sentinel port serves it
 
     @staticmethod
     def _add(table: dict[bytes, Command], found: Command) -> None:

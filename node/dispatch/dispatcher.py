@@ -327,6 +327,7 @@ class Dispatcher:
 
         With `runs_here=False`, only the client's state and permissions count, not this node's slots or condition.
         """
+        client.cluster_aware |= command.group == "cluster"  # even if the ACL denies the command
         guard = client.guard
         if guard & GUARD_AUTH and "no_auth" not in command.flags:
             return _NO_AUTH

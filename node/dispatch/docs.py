@@ -167,7 +167,7 @@ def container_help(client: Client) -> bytes:
     lines = [f"{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
     if container.args_min == 1:
         lines += ["(no subcommand)", f"    {container.summary}"]
-    for sub in subcommands_of(container):
+    for sub in {sub.function: sub for sub in subcommands_of(container)}.values():  # aliases share a function
         if sub.name != "help":
             lines += [sub.syntax.split(" -> ", 1)[0].removeprefix(name + " "), f"    {sub.summary}"]
     return help_lines([*lines, "HELP", "    Print this help."])

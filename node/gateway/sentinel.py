@@ -1,294 +1,323 @@
-"""Redis Sentinel's protocol, for clients that find their server by it: each shard is a master with a name.
+"""Redis Sentinel emulation: each shard is presented as a named master. See docs/sentinel.md.
 
-Laws: nothing is decided here: who leads a shard, and who has failed, is the cluster's word. The first shard is called
-`mymaster`, the others `mymaster-2` and so on, in the order of their slots.
+Failure detection and elections stay in the cluster core; this module reports their results. It runs on every cluster
+node, because nodes without a Sentinel port also keep their shard's name and disconnect clients when demoted.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from dataclasses import dataclass
+from itertools import count
 from typing import TYPE_CHECKING, Final
 
-from pyredis_cluster.client.resp import encode_command
 from pyredis_cluster.gossip.bitmap import ALL_SLOTS
-from pyredis_cluster.gossip.nodes import Node
+from pyredis_cluster.gossip.failover_pause import MANUAL_TIMEOUT_MS
+from pyredis_cluster.gossip.nodes import (
+    SENTINEL_PORT_MASK,
+    SENTINEL_PORT_SHIFT,
+    SHARD_NUMBER_MASK,
+    SHARD_NUMBER_SHIFT,
+    Address,
+    Node,
+)
 
+from ..dispatch.command import Command, CommandTable
 from ..errors import CommandError, as_text
-from ..networking.client import GUARD_AUTH, Client
+from ..networking.client import GUARD_CLOSING, GUARD_PARKED, GUARD_REPLICA, GUARD_TRUSTED, Client
 from ..networking.connection import Connection
-from ..networking.outgoing import Lost
-from ..networking.tls_outgoing import outgoing
-from ..resp.reply import OK, array, bulk, bulk_array, integer
+from ..observability.info import Fields, format_sections
+from ..pubsub.channels import PubSub
+from ..resp.reply import NO_REPLY, OK
+from ..security.cross_protocol import HTTP_WORDS
 
 if TYPE_CHECKING:
     from ..server import Server
 
 FIRST_NAME: Final = "mymaster"
-_PASSED_ON = b"""
-    PING ECHO AUTH HELLO CLIENT COMMAND INFO ROLE ACL QUIT RESET SUBSCRIBE UNSUBSCRIBE PSUBSCRIBE PUNSUBSCRIBE
+REQUEST_WINDOW_MS: Final = 2000
+"""How long a failover request is repeated. Shorter than the replica's attempt, so that it makes only one."""
+COOLDOWN_MS: Final = 1000
+"""How long SENTINEL FAILOVER is rejected after a planned failover that was requested elsewhere.
+
+redis-py sends the command to every Sentinel in turn, and the second one would undo the work of the first.
 """
-PASSED_ON: Final = frozenset(_PASSED_ON.split())
-"""Commands that mean on this port what they do on the node's own."""
+
+_SHARED_COMMANDS: Final = frozenset(
+    {"acl", "auth", "client", "command", "echo", "hello", "info", "ping", "quit", "reset", "role"}
+    | {"publish", "subscribe", "unsubscribe", "psubscribe", "punsubscribe"}
+)
+_REJECTED_COMMANDS: Final = {
+    "publish": "Only HELLO messages are accepted by Sentinel instances.",
+    "client|tracking": "CLIENT TRACKING is not available on the Sentinel port: use a data port",
+    "client|pause": "CLIENT PAUSE is not available on the Sentinel port: use a data port",
+}
+_DATA_UNAVAILABLE_CODES: Final = ("LOADING", "MASTERDOWN", "BUSY")
 
 
-class _FailoverOrder:
-    """CLUSTER FAILOVER for another node."""
+def number_shards(primaries: list[Node]) -> dict[Node, int]:
+    """Assign a distinct number to each slot owner, given in slot order.
 
-    def __init__(self, server: Server, address: tuple[str, int]) -> None:
-        self._connection = outgoing(server, self, address, tls=server.config.tls_cluster)
-        self._connection.connect()
+    A primary keeps the number it has claimed; the higher config epoch wins a conflict. The rest take the lowest free
+    numbers, so the result stays the same while their claims spread.
+    """
+    by_epoch = sorted(primaries, key=lambda node: (node.config_epoch, node.id))
+    claims = {node.shard_number: node for node in by_epoch if node.shard_number}
+    free = (number for number in count(1) if number not in claims)
+    return {node: node.shard_number if claims.get(node.shard_number) is node else next(free) for node in primaries}
 
-    def on_connected(self) -> None:
-        self._connection.send(encode_command([b"CLUSTER", b"FAILOVER"]))
 
-    def on_data(self, data: bytes) -> None:
-        self._connection.close()
+@dataclass(slots=True)
+class _Failover:
+    """A pending SENTINEL FAILOVER. `reply` is set when it ends."""
 
-    def on_room(self) -> None:
-        return None
-
-    def on_lost(self, why: Lost, detail: str) -> None:
-        return None
-
-    def on_fault(self) -> None:
-        return None
+    primary: Node
+    config_epoch: int
+    replica: Node
+    started_ms: float
+    reply: bytes | None = None
 
 
 class Sentinel:
-    """`run` stands in for the dispatcher with connections to `sentinel-port`."""
+    """Runs the commands of connections to `sentinel-port` and publishes topology events to them."""
+
+    FAILOVER_TIMEOUT_MS: Final = REQUEST_WINDOW_MS + MANUAL_TIMEOUT_MS + 1000
 
     def __init__(self, server: Server) -> None:
         self._server = server
+        self._bus = server.cluster.bus
         self._core = server.cluster.core
-        self._router = server.cluster.router
-        self._masters: dict[str, tuple[str, int]] = {}
-        """By name, where each was the last time."""
-        self._down: dict[str, bytes] = {}
-        """By id, how events name those that had failed."""
+        self.pubsub = PubSub(server)
+        self._commands = _sentinel_commands(server.dispatcher.table)
+        self._last_record = self._core.myself.record
+        self._failovers: dict[str, _Failover] = {}
+        self._cooldown_until_ms: dict[str, float] = {}
+        self._last_primaries: dict[str, tuple[Node, Address]] = {}
+        self._last_down: dict[Node, str] = {}
+        self._last_replicas: set[tuple[Node, Node]] = set()
+        self._announce(SENTINEL_PORT_MASK, server.config.sentinel_port << SENTINEL_PORT_SHIFT)
+        server.cron.append(self._claim_shard_number)
         if server.config.sentinel_port:
-            self._router.on_refresh.append(self._look)
-            server.cron.append(self._look)
+            self._bus.router.on_refresh.append(self._observe_topology)
+            server.cron += [self._observe_topology, self._send_failover_requests]
+
+    # Dispatch
 
     def attach(self, connection: Connection) -> None:
         """Serve a connection to the Sentinel port."""
         connection.dispatcher = self
 
     def run(self, client: Client, commands: list[list[bytes]]) -> int:
-        """run(client, commands): as `Dispatcher.run`."""
+        """Run commands until the client blocks or closes, and return how many were consumed."""
         for done, args in enumerate(commands):
-            if args[0].upper() in PASSED_ON:
-                if not self._server.dispatcher.run(client, [args]):
-                    return done
-                continue
-            try:
-                client.out += self._answer(client, args)
-            except CommandError as error:
-                client.out += error.encode()
+            if client.guard & (GUARD_PARKED | GUARD_CLOSING):
+                return done
+            client.running = True
+            reply = client.answer(self._server.dispatcher.filtered(client, args, self._execute(client, args)))
+            client.out += reply
+            client.running = False
         return len(commands)
 
-    # -- who is who
+    def _execute(self, client: Client, args: list[bytes]) -> bytes:
+        client.command = None
+        if args[0].lower() in HTTP_WORDS:
+            self._server.http_requests.abort(client)
+            return NO_REPLY
+        try:
+            command = self._commands.resolve(args)
+        except CommandError as error:
+            return self._reject(error)
+        if (rejection := self._check_admission(client, command, args)) is not None:
+            return self._reject(rejection)
+        client.command = client.last_command = command
+        return self._server.dispatcher.call(client, command, args)
 
-    def _primaries(self) -> dict[str, Node]:
-        """Each shard's primary by the shard's name."""
-        found = self._core.slot_map.owners_of(ALL_SLOTS)
-        return {FIRST_NAME if not number else f"{FIRST_NAME}-{number + 1}": node for number, node in enumerate(found)}
+    def _check_admission(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
+        if not command.takes(len(args)):
+            return command.arity_error()
+        error = self._server.dispatcher.refusal(client, command, args)
+        if error is not None:
+            return None if command.name == "ping" and error.code in _DATA_UNAVAILABLE_CODES else error
+        message = _REJECTED_COMMANDS.get(command.full_name)
+        return CommandError(message) if message else None
 
-    def _named(self, args: list[bytes]) -> tuple[str, Node]:
-        name = as_text(args[2])
-        node = self._primaries().get(name)
-        if node is None:
-            raise CommandError("No such master with that name")
-        return name, node
+    def _reject(self, error: CommandError) -> bytes:
+        self._server.dispatcher.count_error(error.code)
+        return error.encode()
 
-    def _replicas(self, primary: Node) -> list[Node]:
-        return [node for node in self._core.nodes.values() if node.primary_id == primary.id]
+    # Topology
 
-    def _address(self, node: Node) -> tuple[str, int]:
-        return self._router.endpoint(node) or self._router.ip(node), self._port(node)
+    def primaries(self) -> dict[str, Node]:
+        """Return each shard's primary by master name."""
+        numbers = self._shard_numbers()
+        return {FIRST_NAME if number == 1 else f"{FIRST_NAME}-{number}": node for node, number in numbers.items()}
 
-    def _port(self, node: Node) -> int:
-        return node.record.client_port(self._server.config.tls_cluster)
+    def address(self, node: Node) -> Address:
+        """Return the host and data port that clients should connect to."""
+        router = self._bus.router
+        endpoint = router.endpoint(node)
+        host = router.ip(node) if endpoint in ("", "?") else endpoint
+        return host, node.record.client_port(self._server.config.tls_cluster)
 
-    # -- commands
+    def offset(self, node: Node) -> int:
+        """Return the node's last known replication offset."""
+        return self._core.roles.offset() if node is self._core.myself else node.offset
 
-    def _answer(self, client: Client, args: list[bytes]) -> bytes:
-        if client.guard & GUARD_AUTH:
-            raise CommandError("Authentication required.", "NOAUTH")
-        if args[0].upper() != b"SENTINEL" or len(args) < 2:
-            raise CommandError(f"unknown command '{as_text(args[0][:128])}'")
-        known = _SUBCOMMANDS.get(args[1].upper())
-        if known is None:
-            raise CommandError(f"unknown subcommand '{as_text(args[1][:128])}'. Try SENTINEL HELP.")
-        count, answer = known
-        if len(args) != count:
-            raise CommandError(f"wrong number of arguments for 'sentinel|{as_text(args[1].lower())}' command")
-        return answer(self, client, args)
+    def _shard_numbers(self) -> dict[Node, int]:
+        return number_shards(self._core.slot_map.owners_of(ALL_SLOTS))
 
-    def _fields(self, client: Client, name: str, node: Node, **more: object) -> bytes:
-        ip, port = self._address(node)
-        flags = ["master" if node.is_primary else "slave"]
-        if node.failed:
-            flags = ["s_down", "o_down", *flags] if node.is_primary else ["s_down", *flags]
-        fields = {
-            "name": name,
-            "ip": ip,
-            "port": port,
-            "runid": node.id,
-            "flags": ",".join(flags),
-            "link-pending-commands": 0,
-            "link-refcount": 1,
-            "last-ping-sent": 0,
-            "last-ok-ping-reply": 0,
-            "last-ping-reply": 0,
-            "down-after-milliseconds": self._server.config.cluster_node_timeout,
-            **more,
-        }
-        return client.resp.map([bulk(str(part).encode()) for pair in fields.items() for part in pair])
+    def _claim_shard_number(self) -> None:
+        """Store the shard's number in this node's record, so that it survives resharding, failover and restarts."""
+        core = self._core
+        if not core.roster.sentinels():
+            self._announce(SHARD_NUMBER_MASK, 0)
+        elif core.health.ok:
+            number = self._shard_numbers().get(core.my_primary() or core.myself, 0)
+            if number or core.myself.is_primary:
+                self._announce(SHARD_NUMBER_MASK, number << SHARD_NUMBER_SHIFT)
 
-    def _master_fields(self, client: Client, name: str, node: Node) -> bytes:
-        return self._fields(
-            client,
-            name,
-            node,
-            **{
-                "role-reported": "master",
-                "config-epoch": node.config_epoch,
-                "num-slaves": len(self._replicas(node)),
-                "num-other-sentinels": len(self._core.nodes) - 1,
-                "quorum": len(self._core.nodes) // 2 + 1,
-                "failover-timeout": 180000,
-                "parallel-syncs": 1,
-            },
-        )
+    def _announce(self, mask: int, value: int) -> None:
+        flags = self._core.myself.record.flags
+        if flags & mask != value:
+            self._core.advance(self._bus.now_ms())
+            self._core.change_self(flags=self._core.myself.record.flags & ~mask | value)
+            self._bus.perform()
 
-    def _list_masters(self, client: Client, args: list[bytes]) -> bytes:
-        return array([self._master_fields(client, name, node) for name, node in self._primaries().items()])
-
-    def _master(self, client: Client, args: list[bytes]) -> bytes:
-        return self._master_fields(client, *self._named(args))
-
-    def _list_replicas(self, client: Client, args: list[bytes]) -> bytes:
-        _, primary = self._named(args)
-        ip, port = self._address(primary)
-        rows = []
-        for node in self._replicas(primary):
-            own_ip, own_port = self._address(node)
-            rows.append(
-                self._fields(
-                    client,
-                    f"{own_ip}:{own_port}",
-                    node,
-                    **{
-                        "role-reported": "slave",
-                        "master-link-status": "err" if primary.failed else "ok",
-                        "master-host": ip,
-                        "master-port": port,
-                        "slave-priority": node.record.priority,
-                        "slave-repl-offset": node.offset,
-                        "replica-announced": 1,
-                    },
-                )
+    def info_text(self, names: list[str]) -> str:
+        """Return the requested sections of a Sentinel's INFO."""
+        server, roster, primaries = self._server, self._core.roster, self.primaries()
+        sections = {name: server.info.fields(name) for name in ("server", "clients", "stats", "cpu")}
+        sections["server"].update(redis_mode="sentinel", tcp_port=server.config.sentinel_port)
+        sections["stats"].update(self.pubsub.info_fields())
+        fields: Fields = {"sentinel_masters": len(primaries), "sentinel_tilt": 0}
+        for index, (name, node) in enumerate(primaries.items()):
+            host, port = self.address(node)
+            fields[f"master{index}"] = (
+                f"name={name},status={'odown' if node.failed else 'ok'},address={host}:{port},"
+                f"slaves={len(roster.replicas_of(node.id))},sentinels={len(roster.sentinels())}"
             )
-        return array(rows)
+        sections["sentinel"] = fields
+        wanted = {name.lower() for name in names}
+        if wanted and wanted.isdisjoint(("default", "all", "everything")):
+            sections = {name: section for name, section in sections.items() if name in wanted}
+        return format_sections(sections)
 
-    def _list_sentinels(self, client: Client, args: list[bytes]) -> bytes:
-        """The other nodes; their sentinel ports are taken to be as far from their own ports as this node's."""
-        self._named(args)
-        config = self._server.config
-        distance = config.sentinel_port - self._port(self._core.myself)
-        rows = []
-        for node in self._core.nodes.values():
-            if node is not self._core.myself:
-                ip, port = self._address(node)[0], self._port(node) + distance
-                fields = ["name", node.id, "ip", ip, "port", port, "runid", node.id, "flags", "sentinel"]
-                rows.append(client.resp.map([bulk(str(part).encode()) for part in fields]))
-        return array(rows)
+    # Failover
 
-    def _get_address(self, client: Client, args: list[bytes]) -> bytes:
-        node = self._primaries().get(as_text(args[2]))
-        if node is None:
-            return client.resp.null_array
-        ip, port = self._address(node)
-        return bulk_array([ip.encode(), b"%d" % port])
+    def fail_over(self, client: Client, args: list[bytes], primary: Node) -> bytes:
+        """Start a manual failover and block the client until it has succeeded or timed out.
 
-    def _check_quorum(self, client: Client, args: list[bytes]) -> bytes:
-        self._named(args)
-        nodes = self._core.nodes.values()
-        usable = sum(not node.failed for node in nodes)
-        if usable <= len(nodes) // 2:
-            raise CommandError(f"{usable} usable Sentinels. Not enough to reach the majority", "NOQUORUM")
-        return b"+OK %d usable Sentinels. Quorum and failover authorization can be reached\r\n" % usable
-
-    def _is_down(self, client: Client, args: list[bytes]) -> bytes:
-        address = as_text(args[2]), int(args[3]) if args[3].isdigit() else 0
-        is_down = any(node.failed and self._address(node) == address for node in self._core.nodes.values())
-        return array([integer(is_down), bulk(b"*"), integer(0)])
-
-    def _fail_over(self, client: Client, args: list[bytes]) -> bytes:
-        dispatcher, order = self._server.dispatcher, [b"CLUSTER", b"FAILOVER"]
-        if (denial := dispatcher.denial(client, dispatcher.table.resolve(order), order)) is not None:
-            raise denial
-        _, primary = self._named(args)
-        able = [node for node in self._replicas(primary) if node.electable and not node.failed]
-        if not able:
+        Raises:
+            CommandError: If a failover is in progress or no replica is eligible.
+        """
+        name, now_ms = as_text(args[2]), self._bus.now_ms()
+        if name in self._failovers or now_ms < self._cooldown_until_ms.get(name, 0):
+            raise CommandError("Failover already in progress", "INPROG")
+        eligible = [node for node in self._core.roster.replicas_of(primary.id) if node.electable and not node.failed]
+        if not eligible:
             raise CommandError("No suitable replica to promote", "NOGOODSLAVE")
-        best = max(able, key=lambda node: node.offset)
-        host, port = self._router.ip(best), self._port(best)
-        _FailoverOrder(self._server, (host or "127.0.0.1", port))
-        return OK
+        replica = min(eligible, key=lambda node: (node.record.priority, -self.offset(node), node.id))
+        failover = self._failovers[name] = _Failover(primary, primary.config_epoch, replica, now_ms)
+        self._send_failover_requests()
+        unblocked = CommandError("client unblocked via CLIENT UNBLOCK", "UNBLOCKED").encode()
+        blocking = self._server.blocking
+        return failover.reply or blocking.park_until(client, args, 0, lambda: failover.reply, lambda _: unblocked)
 
-    def _my_id(self, client: Client, args: list[bytes]) -> bytes:
-        return bulk(self._core.myself.id.encode())
+    def _send_failover_requests(self) -> None:
+        now_ms = self._bus.now_ms()
+        for failover in [*self._failovers.values()]:
+            if now_ms - failover.started_ms < REQUEST_WINDOW_MS:
+                self._core.advance(now_ms)
+                self._core.election.request_manual(failover.replica, failover.primary.id, failover.config_epoch)
+                self._bus.perform()
 
-    # -- events
+    def _finish_failovers(self, primaries: dict[str, Node]) -> None:
+        for name, failover in [*self._failovers.items()]:
+            old = failover.primary
+            is_late = self._bus.now_ms() - failover.started_ms >= self.FAILOVER_TIMEOUT_MS
+            # Wait for the demotion too, so that the caller's next command does not go to the old primary.
+            if primaries.get(name, old) is not old and (not old.is_primary or old.failed or is_late):
+                failover.reply = OK
+            elif is_late:
+                host, port = self.address(failover.replica)
+                failover.reply = CommandError(
+                    f"Failover of '{name}' timed out: check that replica {host}:{port} is in sync and that its "
+                    "primary and a majority of the nodes are reachable"
+                ).encode()
+            else:
+                continue
+            del self._failovers[name]
+            self._server.blocking.check_conditions()
 
-    def _tell(self, event: str, text: bytes) -> None:
-        self._server.pubsub.publish(event.encode(), text)
+    def check_role(self) -> None:
+        """Disconnect possible Sentinel clients if this node is being demoted or moved to another shard.
 
-    def _look(self) -> None:
-        """Tell subscribers what has changed since the last time."""
-        primaries = self._primaries()
-        names = {node.id: name for name, node in primaries.items()}
-        down = {node.id: self._described(node, names) for node in self._core.nodes.values() if node.failed}
-        for node_id in down.keys() - self._down.keys():
-            self._tell("+sdown", down[node_id])
-            if node_id in names:
-                self._tell("+odown", down[node_id])
-        for node_id in self._down.keys() - down.keys():
-            self._tell("-sdown", self._down[node_id])
-        self._down = down
-        masters = {name: self._address(node) for name, node in primaries.items()}
-        for name, (ip, port) in masters.items():
-            before = self._masters.get(name)
-            if before is not None and before != (ip, port):
-                self._tell("+switch-master", f"{name} {before[0]} {before[1]} {ip} {port}".encode())
-        self._masters = masters
+        Redis Sentinel does this with CLIENT KILL, and clients rely on it to look up the primary again.
+        """
+        server, old, new = self._server, self._last_record, self._core.myself.record
+        self._last_record = new
+        has_joined_as_replica = new.primary_id and (not old.primary_id or old.shard_id != new.shard_id)
+        if not has_joined_as_replica or not self._core.roster.sentinels():
+            return
+        for client in [*server.clients.values()]:
+            connection = client.connection
+            is_exempt = client.cluster_aware or client.guard & (GUARD_REPLICA | GUARD_TRUSTED)
+            if connection is not None and connection.dispatcher is server.dispatcher and not is_exempt:
+                server.blocking.release(client)
+                connection.finish("role changed")
 
-    def _described(self, node: Node, names: dict[str, str]) -> bytes:
-        ip, port = self._address(node)
-        if node.id in names:
-            return f"master {names[node.id]} {ip} {port}".encode()
-        primary = self._core.nodes.get(node.primary_id)
-        words = ["slave", f"{ip}:{port}", ip, port]
-        if primary is not None:
-            words += ["@", names.get(primary.id, "?"), *self._address(primary)]
-        return " ".join(map(str, words)).encode()
+    # Events
+
+    def _observe_topology(self) -> None:
+        primaries = self.primaries()
+        self._publish_instance_events(primaries)
+        for name, node in primaries.items():
+            host, port = address = self.address(node)
+            old_node, old_address = self._last_primaries.get(name, (node, address))
+            self._last_primaries[name] = node, address
+            if old_address != address:
+                self._publish("+switch-master", f"{name} {old_address[0]} {old_address[1]} {host} {port}")
+            is_same_shard = old_node.record.shard_id == node.record.shard_id
+            if old_node is not node and is_same_shard and not old_node.failed and name not in self._failovers:
+                self._cooldown_until_ms[name] = self._bus.now_ms() + COOLDOWN_MS
+        self._finish_failovers(primaries)
+
+    def _publish_instance_events(self, primaries: dict[str, Node]) -> None:
+        down, replicas = {}, set()
+        for name, primary in primaries.items():
+            if primary.failed:
+                down[primary] = self._describe(primary, name, primary)
+            for replica in self._core.roster.replicas_of(primary.id):
+                replicas.add((replica, primary))
+                if (replica, primary) not in self._last_replicas:
+                    self._publish("+slave", self._describe(replica, name, primary))
+                if replica.failed:
+                    down[replica] = self._describe(replica, name, primary)
+        self._last_replicas = replicas
+        for node in down.keys() - self._last_down.keys():
+            self._last_down[node] = down[node]
+            self._publish("+sdown", down[node])
+            if node.is_primary:
+                self._publish("+odown", down[node])
+        for node in [node for node in self._last_down if not node.failed]:
+            description = self._last_down.pop(node)
+            self._publish("-sdown", description)
+            if node.serves_slots:
+                self._publish("-odown", description)
+
+    def _describe(self, node: Node, name: str, primary: Node) -> str:
+        host, port = self.address(node)
+        if node is primary:
+            return f"master {name} {host} {port}"
+        primary_host, primary_port = self.address(primary)
+        return f"slave {host}:{port} {host} {port} @ {name} {primary_host} {primary_port}"
+
+    def _publish(self, event: str, message: str) -> None:
+        self.pubsub.publish(event.encode(), message.encode())
 
 
-_SUBCOMMANDS: Final[dict[bytes, tuple[int, Callable[[Sentinel, Client, list[bytes]], bytes]]]] = {
-    b"MASTERS": (2, Sentinel._list_masters),
-    b"PRIMARIES": (2, Sentinel._list_masters),
-    b"MASTER": (3, Sentinel._master),
-    b"PRIMARY": (3, Sentinel._master),
-    b"REPLICAS": (3, Sentinel._list_replicas),
-    b"SLAVES": (3, Sentinel._list_replicas),
-    b"SENTINELS": (3, Sentinel._list_sentinels),
-    b"GET-MASTER-ADDR-BY-NAME": (3, Sentinel._get_address),
-    b"GET-PRIMARY-ADDR-BY-NAME": (3, Sentinel._get_address),
-    b"CKQUORUM": (3, Sentinel._check_quorum),
-    b"IS-MASTER-DOWN-BY-ADDR": (6, Sentinel._is_down),
-    b"IS-PRIMARY-DOWN-BY-ADDR": (6, Sentinel._is_down),
-    b"FAILOVER": (3, Sentinel._fail_over),
-    b"MYID": (2, Sentinel._my_id),
-}
-"""Each with how many arguments it has, SENTINEL and its own name included."""
+def _sentinel_commands(table: CommandTable) -> CommandTable:
+    """Build the Sentinel port's table from the node's own command objects, which ACL rules refer to."""
+    subset = CommandTable(())
+    subset.by_name = {name: command for name, command in table.by_name.items() if command.name in _SHARED_COMMANDS}
+    subset.by_name[b"sentinel"] = table.original[b"sentinel"]
+    return subset

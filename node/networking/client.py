@@ -17,7 +17,8 @@ if TYPE_CHECKING:
     from ..dispatch.command import Command
     from ..gateway.backend import Backend
     from ..gateway.frontend import Frontend
-    from ..pubsub.channels import Topic
+    from ..gateway.sentinel import Sentinel
+    from ..pubsub.channels import PubSub, Topic
     from ..pubsub.tracking import Tracked
     from ..security.user import User
     from ..server import Server
@@ -138,6 +139,7 @@ class Client:
         "authenticated",
         "backend",
         "close_reason",
+        "cluster_aware",
         "command",
         "connection",
         "created_ns",
@@ -181,6 +183,11 @@ class Client:
         self.guard = 0
         self.flags: set[str] = set()
         """What CLIENT LIST shows beyond what other fields say: "primary", "replica", "no-touch", ..."""
+        self.cluster_aware = False
+        """Exempts the client from Sentinel emulation: it always gets cluster redirects and survives a demotion.
+
+        Set by any CLUSTER subcommand, ASKING, READONLY and READWRITE. RESET does not clear it.
+        """
         self.authenticated = True
         self.user = server.users.default
         self.name = b""
@@ -260,6 +267,17 @@ class Client:
         """The client that sent the request: inside a script, the script's caller."""
         running = self.server.scripting.running if self.guard & GUARD_SCRIPT else None
         return self if running is None or running.caller is None else running.caller
+
+    @property
+    def sentinel(self) -> Sentinel | None:
+        """The Sentinel service if the client is connected to `sentinel-port`, otherwise None."""
+        sentinel = self.server.sentinel
+        return sentinel if self.connection is not None and self.connection.dispatcher is sentinel else None
+
+    @property
+    def pubsub(self) -> PubSub:
+        """The channel namespace that the client subscribes in. The Sentinel port has its own."""
+        return (self.sentinel or self.server).pubsub
 
     @property
     def may_block(self) -> bool:

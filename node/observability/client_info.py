@@ -158,7 +158,7 @@ def info_line(client: Client, running: list[bytes] | None = None) -> bytes:
     # Redis still has the running command in the query buffer; clients measure their own request by it.
     received_bytes = request_bytes(running) if running else 0
     queue = client.transaction.commands if client.transaction is not None else None
-    pubsub = client.server.pubsub
+    pubsub = client.pubsub
     unsent_bytes = connection.unsent_bytes if connection is not None else 0
     events = "" if connection is None else "rw" if connection.writing else "r"
     fields: dict[str, object] = {

@@ -32,6 +32,15 @@ _ALIASES = {"module_list": "modules"}
 _UNSAFE = str.maketrans("#:\n\r", "____")
 
 
+def format_sections(sections: dict[str, Fields]) -> str:
+    """Render sections in INFO's text format."""
+    parts = []
+    for section, fields in sections.items():
+        lines = [f"{name}:{value}\r\n" for name, value in fields.items()]
+        parts.append(f"# {section.capitalize() if section != 'cpu' else 'CPU'}\r\n" + "".join(lines))
+    return "\r\n".join(parts)
+
+
 class Info:
     """The node's facts. `contribute` adds to a section, `text` gives INFO's reply, `reset` is CONFIG RESETSTAT."""
 
@@ -85,12 +94,7 @@ class Info:
             wanted |= set(ALL_SECTIONS)
         if "default" in wanted:
             wanted |= set(DEFAULT_SECTIONS)
-        parts = []
-        for section in self._sections:
-            if section in wanted:
-                lines = [f"{name}:{value}\r\n" for name, value in self.fields(section).items()]
-                parts.append(f"# {section.capitalize() if section != 'cpu' else 'CPU'}\r\n" + "".join(lines))
-        return "\r\n".join(parts)
+        return format_sections({section: self.fields(section) for section in self._sections if section in wanted})
 
     def reset(self) -> None:
         """reset(): CONFIG RESETSTAT sets the counters to zero; gauges and what the data says stay."""

@@ -87,9 +87,8 @@ class PubSub:
         """Called when a channel or pattern has got its first subscriber (`present`), or lost its last one."""
         self.peers: Peers | None = None
         """The other nodes; None outside of a cluster."""
-        server.info.contribute("stats", self._facts)
 
-    def _facts(self) -> dict[str, object]:
+    def info_fields(self) -> dict[str, object]:
         return {
             "pubsub_channels": len(self.channels),
             "pubsub_patterns": len(self.patterns),

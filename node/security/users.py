@@ -147,7 +147,7 @@ class Users:
         """Who is subscribed to what the user may not hear any more is closed (Redis: ACLKillPubsubClientsIfNeeded)."""
         for client in [*self._server.clients.values()]:
             if client.user is user and not all(
-                user.allows_channel(name, is_pattern=topic is self._server.pubsub.patterns)
+                user.allows_channel(name, is_pattern=topic is client.pubsub.patterns)
                 for topic, names in client.subscriptions.items()
                 for name in names
             ):
