@@ -272,7 +272,9 @@ class Client:
     def sentinel(self) -> Sentinel | None:
         """The Sentinel service if the client is connected to `sentinel-port`, otherwise None."""
         sentinel = self.server.sentinel
-        return sentinel if self.connection is not None and self.connection.dispatcher is sentinel else None
+        if sentinel is None or self.connection is None:
+            return None
+        return sentinel if self.connection.dispatcher is sentinel else None
 
     @property
     def pubsub(self) -> PubSub:
