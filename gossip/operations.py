@@ -260,6 +260,7 @@ def set_slot_node(core: ClusterCore, slot: int, node_id: str, *, keys: int, now_
         core.slot_map.importing.pop(slot, None)
         core.slot_map.assign(1 << slot, core.myself)
         core.change_self(slots=core.myself.record.slots | 1 << slot)
+        core.emit(SlotMapChanged())  # `change_self` saw no change, because the slot was already assigned.
         return
     core.slot_map.hint(1 << slot, node, now_ms)
     core.emit(SlotMapChanged())
