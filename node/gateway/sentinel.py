@@ -37,7 +37,7 @@ FIRST_NAME: Final = "mymaster"
 REQUEST_WINDOW_MS: Final = 2000
 """How long a failover request is repeated. Shorter than the replica's attempt, so that it makes only one."""
 COOLDOWN_MS: Final = 1000
-"""How long SENTINEL FAILOVER is rejected after a planned failover that was requested elsewhere.
+"""How long after a planned failover requested elsewhere one SENTINEL FAILOVER counts as the same request.
 
 redis-py sends the command to every Sentinel in turn, and the second one would undo the work of the first.
 """
@@ -210,8 +210,10 @@ class Sentinel:
             CommandError: If a failover is in progress or no replica is eligible.
         """
         name, now_ms = as_text(args[2]), self._bus.now_ms()
-        if name in self._failovers or now_ms < self._cooldown_until_ms.get(name, 0):
+        if name in self._failovers:
             raise CommandError("Failover already in progress", "INPROG")
+        if now_ms < self._cooldown_until_ms.pop(name, 0):
+            return OK
         eligible = [node for node in self._core.roster.replicas_of(primary.id) if node.electable and not node.failed]
         if not eligible:
             raise CommandError("No suitable replica to promote", "NOGOODSLAVE")

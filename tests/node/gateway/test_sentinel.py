@@ -182,8 +182,8 @@ def test_preferred_replica_promotes_itself_and_a_second_sentinel_does_not_undo_i
         assert [peer["port"] for peer in link.call("SENTINEL", "SENTINELS", "mymaster")] == [str(cluster.port)]
         assert link.call(*FAILOVER) == "OK"
     wait_until(lambda: cluster.primary_port() == node.port, "the other Sentinel knows")
-    with pytest.raises(ResponseError, match="already in progress"):
-        cluster.call(*FAILOVER)
+    assert cluster.call(*FAILOVER) == "OK"
+    assert cluster.primary_port() == node.port
 
 
 def test_discovery_and_failover_over_tls(processes: Processes, certificates: Certificates) -> None:
