@@ -245,6 +245,7 @@ class Migrations:
         for found in [*self._imports.values()]:
             found.abort(reason)
         if self._server.is_replica:
+            self._promoted = None  # A replica owns no slot, so the purge would delete all of its data.
             self.purge.clear()
             self.purged()
 

@@ -60,6 +60,12 @@ def test_deep_pipeline_survives_topology_change(oracle: Standalone, cluster: Clu
         run.play()
 
 
+def test_failovers_in_quick_succession_lose_no_data(oracle: Standalone, cluster: Cluster) -> None:
+    steps = [Step([Pipeline(0, ["INCR {b}string"])], Change("failover", "b"))] * 20
+    with Run(Scenario("primary", 0, (2, 2, 2), True, steps), oracle, cluster, Counter(), TIMEOUT_S) as run:
+        run.play()
+
+
 def test_docs_show_the_allowed_differences() -> None:
     page = Path(__file__).parents[4] / "docs" / "gateway.md"
     section = page.read_text().split("## Differences from a single server\n")[1].split("\n## ")[0]
