@@ -52,7 +52,8 @@ class ClusterTopology:
 
     def is_reachable(self, node: str) -> bool:
         """Return whether a node is worth connecting to, or waiting for."""
-        return not self.has_failed(node) and not self._core.nodes[node].suspected
+        # Not `suspected`: one late probe sets that, long before `cluster-node-timeout`.
+        return not self.has_failed(node) and not self._core.detector.evidence(self._core.nodes[node])
 
     def address(self, node: str) -> Address:
         """Return the address of a known node's data port."""
