@@ -65,7 +65,7 @@ def route_of(command: Command, args: Sequence[bytes] = ()) -> Route:
         return _ROUTES[name]
     if name.startswith("client|") or name in ANSWERED_BY_MESSAGES:
         return Route.LOCAL
-    if command.group == "cluster":
+    if command.group == "cluster" and command.name != "help":
         return Route.CLUSTER
     return Route.SLOT if command.key_specs else Route.PRIMARY
 
