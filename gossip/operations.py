@@ -294,6 +294,8 @@ def claim_slots(core: ClusterCore, slots: int, epoch: int, now_ms: float) -> Non
         if (node.owned & slots or node is core.myself) and node.config_epoch >= epoch:
             raise StaleEpoch(f"{node.id} has a configEpoch above {epoch}")
     _drop_moves(core.slot_map.importing, slots)
+    # A recent SETSLOT NODE that gave one of these slots away must not override the claim.
+    core.slot_map.hints = {slot: hint for slot, hint in core.slot_map.hints.items() if not slots >> slot & 1}
     core.roles.raise_epoch(epoch, slots)
     core.handover.await_cession(slots)
 
