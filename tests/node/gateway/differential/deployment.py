@@ -57,6 +57,16 @@ def list_clients(link: Connection | NodeLink) -> list[dict[str, str]]:
     return [dict(field.split("=", 1) for field in line.split()) for line in lines]
 
 
+def _try_atomic_migration(slot: int, source: Member, target: Member) -> bool:
+    """Return whether the slot has moved. A client's FLUSHALL or FLUSHDB makes the migration fail."""
+    source.link.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.node_id)
+
+    def final_state() -> set[bytes]:
+        return {b"success", b"failed"}.intersection(source.link.call("CLUSTER", "GETSLOTMIGRATIONS")[0])
+
+    return b"success" in wait_for(final_state, "the migration ends")
+
+
 class Standalone:
     """A single server: the oracle, or a stand-in for the cluster that validates the harness."""
 
@@ -89,6 +99,10 @@ class Standalone:
 
     def count_blocked(self) -> int:
         return len({client["addr"] for link in self.links for client in list_clients(link) if "b" in client["flags"]})
+
+    def is_idle(self) -> bool:
+        """Return whether all connections of a scenario's clients are gone, including the gateways' upstream ones."""
+        return all(c["user"] == "admin" or "M" in c["flags"] for link in self.links for c in list_clients(link))
 
     def restore_slots(self) -> None:
         """Undo all migrations, so that a scenario does not depend on those before it."""
@@ -152,7 +166,7 @@ class Cluster(Standalone):
             target.link.call("CLUSTER", "FAILOVER")
         elif kind == "atomic":
             midway()
-            source.link.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.node_id)
+            wait_for(lambda: _try_atomic_migration(slot, source, target), "the migration succeeds")
         else:
             open_slot(slot, source, target)
             for database in each_database(source.link, target.link):

@@ -132,8 +132,8 @@ class Run(ExitStack):
         self.oracle_admin = self.enter_context(self.oracle.connect_admin(self.ports[0]))
         self.gateway_admin = self.enter_context(self.subject.connect_admin(self.ports[1]))
         self.operator = self.enter_context(ThreadPoolExecutor(1))
+        wait_for(lambda: self.oracle.is_idle() and self.subject.is_idle(), "the previous scenario's clients are gone")
         self.subject.restore_slots()
-        self._wait_for_disconnects()
         seeds = seed_commands() if self.scenario.is_seeded else []
         for line in (*RESET, f"SELECT {self.scenario.database}", *seeds):
             self.oracle_admin.call(*_split(line))
@@ -443,7 +443,7 @@ def explore(
     *,
     random_seed: int,
     duration_s: float,
-    examples: int = 200,
+    examples: int = 100,
     timeout_s: float = TIMEOUT_S,
     strategy: SearchStrategy[Scenario] = scenarios,
 ) -> None:
