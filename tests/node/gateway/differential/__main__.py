@@ -11,7 +11,7 @@ from contextlib import ExitStack
 from .deployment import TIMEOUT_S, Cluster, Standalone
 from .differences import ALLOWED
 from .grammar import COMMANDS
-from .runner import explore
+from .runner import explore, sweep
 
 
 def main() -> None:
@@ -30,6 +30,7 @@ def main() -> None:
             with ExitStack() as stack:
                 oracle = Standalone(stack, pure_python=pure_python)
                 subject = (Standalone if options.self_check else Cluster)(stack, tls=tls, pure_python=pure_python)
+                sweep(oracle, subject, counts, random_seed=seed, examples=2)
                 explore(oracle, subject, counts, random_seed=seed, duration_s=remaining_s, timeout_s=options.timeout)
             seed += 1
     finally:

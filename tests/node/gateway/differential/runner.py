@@ -28,9 +28,9 @@ from pyredis_cluster.gossip.slots import home_slot
 from . import differences
 from .deployment import SLOTS, TIMEOUT_S, Cluster, Standalone, list_clients, wait_for
 from .differences import Rejection, Session
-from .grammar import CHANNELS, CONSTANTS, TABLE
+from .grammar import CHANNELS, COMMANDS, CONSTANTS, TABLE
 from .pushes import Pushes, is_monitor_line, is_push
-from .scenarios import CLIENTS, PROTOCOL_ERRORS, Change, Pipeline, Scenario, Step, scenarios, seed_commands
+from .scenarios import CLIENTS, PROTOCOL_ERRORS, Change, Pipeline, Scenario, Step, one_of_each, scenarios, seed_commands
 from .wire import EOF, Frame, Wire, encode
 
 RESET = [
@@ -43,6 +43,7 @@ RESET = [
     *("AUTH alice secret", "AUTH bob secret", "AUTH admin admin"),  # Clears the delay after failed logins.
 ]
 SHRINKING_TIMEOUT_S = 2
+SWEEP_COMMANDS = 20
 PACKETS_MAX = 200
 OK, QUEUED = Frame("+", b"OK"), Frame("+", b"QUEUED")
 
@@ -417,7 +418,8 @@ class Run(ExitStack):
             area = self._explain_divergence(request, actual)
             assert area, f"{request.line}: expected {expected}, got {actual}"
             self.counts[f"allowed: {area}"] += 1
-            raise Diverged
+            if name not in ("script|exists", "script|show"):
+                raise Diverged
 
     def _explain_divergence(self, request: Request, actual: Frame) -> str | None:
         error = actual.value if actual.kind == "-" else b""
@@ -476,3 +478,12 @@ def explore(
 
     with suppress(_OutOfTime):
         play()
+
+
+def sweep(oracle: Standalone, subject: Standalone, counts: Counter[str], *, random_seed: int, examples: int) -> None:
+    """Send every command, which random scenarios do only eventually. The first example has the simplest arguments."""
+    names = [*COMMANDS]
+    for start in range(0, len(names), SWEEP_COMMANDS):
+        strategy = one_of_each(names[start : start + SWEEP_COMMANDS])
+        limits = {"duration_s": TIMEOUT_S, "examples": examples}
+        explore(oracle, subject, counts, random_seed=random_seed + start, strategy=strategy, **limits)

@@ -124,6 +124,9 @@ INTERPLAY = [
 
 keyed_names = st.sampled_from(KEYED)
 any_names = st.sampled_from([*KEYED, *COMMANDS, *COMMON * 10, *STATEFUL * 6])
+entries = st.sampled_from(ENTRIES)
+databases = st.sampled_from((0, 0, 1, 2))
+versions = st.tuples(*[st.sampled_from((2, 3))] * CLIENTS)
 clients = st.integers(0, CLIENTS - 1)
 tags = st.sampled_from(TAGS)
 packet_sizes = st.sampled_from((None, None, None, 1, 7, 100, 1460))
@@ -195,16 +198,18 @@ def one_of_each(draw: st.DrawFn, names: list[str]) -> Scenario:
     """Generate a scenario that sends each named command, and reconnects after those that may change client state."""
     steps = []
     for name in names:
-        ending = "close" if COMMANDS[name].flags & {"noscript", "blocking"} else None
-        steps.append(Step([Pipeline(0, [draw(commands(st.just(name)))], ending=ending)]))
-    return Scenario("primary", 0, (2,) * CLIENTS, True, steps)
+        command, line = COMMANDS[name], draw(commands(st.just(name)))
+        is_stateful = name in (*STATEFUL, "monitor") or "blocking" in command.flags
+        lines = ["MULTI", line, "EXEC"] if draw(st.integers(0, 2)) == 2 else [line]
+        steps.append(Step([Pipeline(0, lines, ending="close" if is_stateful else None)]))
+    return Scenario(draw(entries), draw(databases), draw(versions), True, steps)
 
 
 scenarios = st.builds(
     Scenario,
-    entry=st.sampled_from(ENTRIES),
-    database=st.sampled_from((0, 0, 1, 2)),
-    resp=st.tuples(*[st.sampled_from((2, 3))] * CLIENTS),
+    entry=entries,
+    database=databases,
+    resp=versions,
     is_seeded=st.integers(0, 4).map(bool),
     steps=st.lists(st.one_of(_single(), _single(), _interplay(), _concurrent()), min_size=1, max_size=10).map(_flatten),
 )

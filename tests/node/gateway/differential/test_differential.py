@@ -11,9 +11,9 @@ import pytest
 
 from .deployment import TIMEOUT_S, Cluster, Standalone
 from .differences import markdown_table
-from .grammar import COMMANDS, NOT_GENERATED, TABLE
-from .runner import Run, explore
-from .scenarios import Change, Pipeline, Scenario, Step, one_of_each
+from .grammar import NOT_GENERATED, TABLE
+from .runner import Run, explore, sweep
+from .scenarios import Change, Pipeline, Scenario, Step
 
 
 @pytest.fixture(scope="module")
@@ -30,31 +30,29 @@ def cluster() -> Iterator[Cluster]:
 
 def test_two_standalone_servers_do_not_differ(oracle: Standalone) -> None:
     with ExitStack() as stack:
-        explore(oracle, Standalone(stack), Counter(), random_seed=0, duration_s=2)
+        explore(oracle, Standalone(stack), Counter(), random_seed=0, duration_s=2, examples=10)
 
 
 def test_gateway_matches_standalone(oracle: Standalone, cluster: Cluster) -> None:
-    explore(oracle, cluster, Counter(), random_seed=0, duration_s=10)
+    explore(oracle, cluster, Counter(), random_seed=0, duration_s=10, examples=50)
 
 
 def test_pure_python_gateway_matches_standalone_over_tls() -> None:
     with ExitStack() as stack:
         servers = Standalone(stack, pure_python=True), Cluster(stack, tls=True, pure_python=True)
-        explore(*servers, Counter(), random_seed=3, duration_s=6)
+        explore(*servers, Counter(), random_seed=3, duration_s=6, examples=30)
 
 
 def test_every_command_is_generated_or_accounted_for(oracle: Standalone, cluster: Cluster) -> None:
     counts: Counter[str] = Counter()
-    for group in sorted({command.group for command in COMMANDS.values()}):
-        names = [name for name, command in COMMANDS.items() if command.group == group]
-        explore(oracle, cluster, counts, random_seed=0, duration_s=TIMEOUT_S, examples=1, strategy=one_of_each(names))
+    sweep(oracle, cluster, counts, random_seed=0, examples=1)
     leaves = {command.full_name for command in TABLE.each() if not command.subcommands}
     assert {name for name in leaves if not counts[f"command {name}"]} == NOT_GENERATED.keys()
 
 
 @pytest.mark.parametrize("kind", ["atomic", "classic", "failover"])
 def test_deep_pipeline_survives_topology_change(oracle: Standalone, cluster: Cluster, kind: str) -> None:
-    pipeline = Pipeline(0, ["RPUSH {a}list $n", "INCR {b}string", "GETSET {a}new $n"], depth=10_000)
+    pipeline = Pipeline(0, ["RPUSH {a}list $n", "INCR {a}string", "GETSET {a}new $n"], depth=10_000)
     scenario = Scenario("primary", 0, (2, 2, 2), True, [Step([pipeline], Change(kind, "a"))])
     with Run(scenario, oracle, cluster, Counter(), TIMEOUT_S) as run:
         run.play()
