@@ -30,6 +30,8 @@ ALLOWED = {
     "Topology changes": "After a migration or failover, `EXEC` with watched keys may return nil, tracking may send "
     "extra invalidations, and `WAIT` disconnects if the client's writes have moved. While a `SETSLOT` migration is "
     "open, a command that may need keys on both sides waits up to `gateway-retry-ms`, then returns `TRYAGAIN`.",
+    "Blocked commands": "A blocked command restarts on the new node when its key moves. It may lose its place among "
+    "the waiting clients, fails if the key now has another type, and is briefly out of reach of `CLIENT UNBLOCK`.",
     "Pushes": "Messages and invalidations from different nodes, or caused by another connection, arrive "
     "asynchronously. A flush may send one invalidation per shard.",
     "Changed passwords": "If the nodes cannot log in to each other (`masterauth` is invalid), a client whose password "
@@ -63,7 +65,7 @@ depends_on_node_state = _matcher(r"save|bgsave|bgrewriteaof|hotkeys\|.*")
 
 # These replies also differ between two standalone servers.
 is_random = _matcher(r"time|lolwut|randomkey|.randmember|hrandfield|scan|dump|acl\|genpass|object\|.*|function\|dump")
-is_unordered = _matcher(r"keys|smembers|sinter|sunion|sdiff|spop|hkeys|hvals|pubsub\|.*channels")
+is_unordered = _matcher(r"keys|smembers|sinter|sunion|sdiff|spop|hkeys|hvals|hgetall|[hs]scan|pubsub\|.*channels")
 has_times = _matcher(r"h?p?ttl|h?p?expiretime|xpending|xinfo\|(stream|consumers)")
 has_client_id = _matcher(r"hello|client\|(id|getredir|trackinginfo)")
 
@@ -83,7 +85,7 @@ def is_equivalent(name: str, expected: Frame, actual: Frame, client_ids: dict[by
         return bool(has_client_id(name)) and client_ids.get(expected.value) == actual.value
     if not isinstance(expected.value, tuple) or len(expected.value) != len(actual.value):
         return False
-    if is_unordered(name):
+    if is_unordered(name) and expected.value[-1].kind != "*":
         return sorted(expected.value) == sorted(actual.value)
     return all(is_equivalent(name, *pair, client_ids) for pair in zip(expected.value, actual.value, strict=True))
 

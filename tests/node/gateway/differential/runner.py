@@ -97,6 +97,7 @@ def _read_data(admin: Connection) -> dict[tuple[int, bytes], object]:
     readers = {b"string": "GET", b"list": "LRANGE 0 -1", b"hash": "HGETALL", b"set": "SORT_RO ALPHA"}
     readers |= {b"zset": "ZRANGE 0 -1 WITHSCORES", b"stream": "XRANGE - +"}
     data: dict[tuple[int, bytes], object] = {}
+    admin.call("HELLO", 3)  # Hashes become dicts, whose order is ignored.
     for database in range(3):
         admin.call("SELECT", database)
         cursor, keys = admin.call("SCAN", 0)
@@ -176,12 +177,29 @@ class Run(ExitStack):
         if any(client.unsent for client in self.clients.values()):
             self._replay()
         self.step, self.pending_change = step, step.change
+        self._skip_ambiguous_change()
         for pipeline in step.pipelines:
             self._record_pipeline(self.clients[pipeline.client], pipeline)
         for pipeline in step.pipelines:
             if pipeline.ending and self.clients[pipeline.client].oracle.is_open:
                 self._disconnect(self.clients[pipeline.client], pipeline.ending)
         self._replay()
+
+    def _skip_ambiguous_change(self, *, is_unblocking: bool = False) -> None:
+        """Drop the step's topology change if restarting the blocked commands could change their replies."""
+        blocked = [client for client in self.clients.values() if client.is_blocked]
+        if not self.pending_change or not blocked:
+            return
+        keys, has_wrong_type = [], False
+        for client in blocked:
+            self.oracle_admin.call("SELECT", client.session.database)
+            types = (b"none", {"x": b"stream", "z": b"zset"}.get(client.request.name.lstrip("b")[:1], b"list"))
+            for key in {*re.findall(r"{\S+", client.request.line)}:
+                keys.append(key)
+                has_wrong_type |= self.oracle_admin.call("TYPE", key) not in types
+        if is_unblocking or has_wrong_type or len(keys) > len({*keys}):
+            self.counts["allowed: Blocked commands"] += 1
+            self.pending_change = None
 
     # Recording what the oracle does
 
@@ -284,7 +302,9 @@ class Run(ExitStack):
     def _send(self, client: Client, for_oracle: bytes, for_gateway: bytes) -> None:
         client.unsent += for_gateway
         client.oracle.packets.append(for_oracle)
+        self._skip_ambiguous_change(is_unblocking=client.request.name == "client|unblock")
         self._poll_oracle(client)
+        self._skip_ambiguous_change()
 
     def _poll_oracle(self, sender: Client) -> None:
         """Let the oracle process its input, and record its output to all clients."""
