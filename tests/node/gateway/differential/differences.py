@@ -99,7 +99,7 @@ class Rejection(NamedTuple):
 
     def matches(self, reply: Frame) -> bool:
         # A standalone server's own admission checks may come first.
-        pattern = self.error + rb"|NOAUTH|NOPERM|Can't execute|not allowed inside a transaction|can't interact"
+        pattern = self.error + rb"|NOAUTH|unauthenticated|NOPERM|Can't execute|not allowed inside|can't interact"
         return reply.kind == "-" and re.search(pattern, reply.value) is not None
 
 
@@ -140,7 +140,7 @@ class Session:
             return "Slots", b"slot|whole|unsharded"
         if self.database:
             return None
-        if name in ("sort", "sort_ro") and any(b"*" in arg for arg in args):
+        if name in ("sort", "sort_ro") and (b"BY" in args or b"GET" in args):
             return "Slots", b"option of SORT denied"
         if name.startswith("eval") and args[1] in (CONSTANTS["$dbsize"], CONSTANTS["$sha-dbsize"]):
             return "Transactions", b"gateway"

@@ -185,6 +185,6 @@ def commands(draw: st.DrawFn, names: st.SearchStrategy[str], tag: str | None = N
     expander = _Expander(draw, command, tag or draw(st.sampled_from(TAGS)))
     words += expander.sequence(_arguments(SYNTAX[name]) if name in SYNTAX else _arguments(command.syntax, len(words)))
     if expander.one_in(25):
-        mistakes = [*words, "?"], words[: max(1, command.args_min - 1)], ["NO" + words[0], *words[1:]]
+        mistakes = [*words, "?"], words[: max(1, command.args_min - 1)], ["NO" + words[0], *words[1:2]]
         words = mistakes[draw(st.integers(0, 2))]
     return " ".join(words)

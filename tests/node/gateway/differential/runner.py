@@ -178,7 +178,12 @@ class Run(ExitStack):
             self._replay()
         self.step, self.pending_change = step, step.change
         self._skip_ambiguous_change()
-        for pipeline in step.pipelines:
+        # A transaction left open by an earlier step may involve the keys of another pipeline.
+        sessions = [self.clients[pipeline.client].session for pipeline in step.pipelines]
+        may_conflict = any(session.in_multi or session.watched_slots for session in sessions)
+        for index, pipeline in enumerate(step.pipelines):
+            if index and may_conflict:
+                self._replay()
             self._record_pipeline(self.clients[pipeline.client], pipeline)
         for pipeline in step.pipelines:
             if pipeline.ending and self.clients[pipeline.client].oracle.is_open:
@@ -239,11 +244,11 @@ class Run(ExitStack):
         client.request = request
         self._note_cached_keys(client, args)
         sides = [ids.get(arg, arg) for arg in args], [self.client_ids[ids[arg]] if arg in ids else arg for arg in args]
-        for_oracle, for_gateway = (b" ".join(s) + b"\r\n" if inline and "$" not in line else encode(s) for s in sides)
         if request.rejection:
-            for_oracle = encode([request.rejection.substitute])
+            sides[0][0] = request.rejection.substitute
             if not isinstance(self.subject, Cluster):
-                for_gateway, request.rejection = for_oracle, None
+                sides, request.rejection = (sides[0], sides[0]), None
+        for_oracle, for_gateway = (b" ".join(s) + b"\r\n" if inline and "$" not in line else encode(s) for s in sides)
         states = [(other, other.is_blocked, other.oracle.is_open) for other in self.clients.values()]
         count = len(client.expected)
         self._send(client, for_oracle, for_gateway)
