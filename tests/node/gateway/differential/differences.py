@@ -31,9 +31,10 @@ ALLOWED = {
     "extra invalidations, and `WAIT` disconnects if the client's writes have moved. While a `SETSLOT` migration is "
     "open, a command that may need keys on both sides waits up to `gateway-retry-ms`, then returns `TRYAGAIN`.",
     "Blocked commands": "A blocked command restarts on the new node when its key moves. It may lose its place among "
-    "the waiting clients, fails if the key now has another type, and is briefly out of reach of `CLIENT UNBLOCK`.",
+    "the waiting clients, fails if the key's type or the user's permissions no longer fit, and is "
+    "briefly out of reach of `CLIENT UNBLOCK`.",
     "Pushes": "Messages and invalidations from different nodes, or caused by another connection, arrive "
-    "asynchronously. A flush may send one invalidation per shard.",
+    "asynchronously. A flush sends one invalidation for each shard that the client has used.",
     "Changed passwords": "If the nodes cannot log in to each other (`masterauth` is invalid), a client whose password "
     "has changed is disconnected when it first needs another node.",
 }

@@ -42,18 +42,21 @@ class Pushes:
         # Servers batch broadcasts by event-loop iteration, so the number of invalidations per key is arbitrary.
         self._allowed_keys: set[bytes | None] = set()
         self._early_keys: set[bytes | None] = set()
+        self.read_databases: set[int] = set()
         self.cached: set[tuple[int, bytes]] = set()
         """Database and name of the keys that were read with tracking directed at this client."""
 
     def owed(self) -> list[object]:
         return [*self._owed_keys, *(queue[0] for queue in self._messages.values() if queue)]
 
-    def expect(self, frame: Frame, database: int) -> None:
+    def expect(self, frame: Frame, database: int, is_topology_stable: bool) -> None:
         """Record a push from the oracle, caused by a command in `database`."""
         keys = _invalidated_keys(frame)
         if not keys and frame.value[-1].kind != ":":
             self._messages[_stream(frame)].append(frame)
         self._allowed_keys |= keys
+        if not is_topology_stable or database not in self.read_databases:
+            keys.discard(FLUSH)  # Only the nodes that the client has used report a flush.
         # Tracking ignores databases, so a server also invalidates unchanged keys that have the same name.
         namesakes = {key for other, key in self.cached if other != database}
         self._owed_keys |= keys - self._early_keys - namesakes

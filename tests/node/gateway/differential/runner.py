@@ -128,7 +128,7 @@ class Run(ExitStack):
         self.loaded_scripts: set[str] = set()
         self.step = Step([])
         self.pending_change: Change | None = None
-        self.has_topology_changed = False
+        self.has_topology_changed = self.has_acl_changed = False
 
     def play(self) -> None:
         self.oracle_admin = self.enter_context(self.oracle.connect_admin(self.ports[0]))
@@ -202,7 +202,8 @@ class Run(ExitStack):
             for key in {*re.findall(r"{\S+", client.request.line)}:
                 keys.append(key)
                 has_wrong_type |= self.oracle_admin.call("TYPE", key) not in types
-        if is_unblocking or has_wrong_type or len(keys) > len({*keys}):
+        may_be_denied = self.has_acl_changed and any(client.info["user"] != "default" for client in blocked)
+        if is_unblocking or may_be_denied or has_wrong_type or len(keys) > len({*keys}):
             self.counts["allowed: Blocked commands"] += 1
             self.pending_change = None
 
@@ -241,6 +242,10 @@ class Run(ExitStack):
         request = self._describe(client, line, args)
         if re.match(r".*subscribe|hello|reset|quit|client|acl", request.name):
             self._wait_for_pushes()
+        # Even a standalone node applies its size limits for unauthenticated clients to a whole packet at once.
+        if (len(args) > 10 or "$big" in line) and re.search(rb"AUTH|RESET", client.unsent):
+            self._replay()
+        self.has_acl_changed |= request.name == "acl|setuser"
         client.request = request
         self._note_cached_keys(client, args)
         sides = [ids.get(arg, arg) for arg in args], [self.client_ids[ids[arg]] if arg in ids else arg for arg in args]
@@ -298,6 +303,8 @@ class Run(ExitStack):
         elif reply == QUEUED or int(info["multi"]) > len(client.queued):
             client.queued.append(request)
             session.queued_slots |= slots
+        if request.name == "get" and reply and reply.kind == "$" and info["redir"] == "0":
+            client.pushes.read_databases.add(session.database)
         if request.name == "watch" and reply in (OK, None) and not session.in_multi:
             session.watched_slots |= slots
         has_unwatched = request.name == "reset" or (request.name == "unwatch" and reply in (OK, None))
@@ -324,7 +331,8 @@ class Run(ExitStack):
                 was_blocked, client.info = client.is_blocked, infos.get(client.oracle_id, {})
                 for frame in client.oracle.receive():
                     if is_push(frame):
-                        client.pushes.expect(frame, sender.session.database)
+                        is_stable = not (self.has_topology_changed or self.pending_change)
+                        client.pushes.expect(frame, sender.session.database, is_stable)
                     elif not is_monitor_line(frame):
                         client.expected.append((client.request, frame))
                 if client.is_ready:
@@ -338,6 +346,8 @@ class Run(ExitStack):
             self._send(client, PROTOCOL_ERRORS[ending], PROTOCOL_ERRORS[ending])
             self._replay()
         elif ending == "half-close":
+            if re.search(rb"0\.011|BLOCK|AUTH", client.unsent):
+                self._replay()  # Any server drops a client that half-closes while it is blocked.
             self._send(client, b"", b"")
             self._replay(half_closing=client)
         else:
