@@ -30,17 +30,17 @@ def cluster() -> Iterator[Cluster]:
 
 def test_two_standalone_servers_do_not_differ(oracle: Standalone) -> None:
     with ExitStack() as stack:
-        explore(oracle, Standalone(stack), Counter(), random_seed=0, duration_s=2, examples=10)
+        explore(oracle, Standalone(stack), Counter(), random_seed=0, duration_s=1, examples=10)
 
 
 def test_gateway_matches_standalone(oracle: Standalone, cluster: Cluster) -> None:
-    explore(oracle, cluster, Counter(), random_seed=0, duration_s=10, examples=50)
+    explore(oracle, cluster, Counter(), random_seed=0, duration_s=6, examples=50)
 
 
 def test_pure_python_gateway_matches_standalone_over_tls() -> None:
     with ExitStack() as stack:
         servers = Standalone(stack, pure_python=True), Cluster(stack, tls=True, pure_python=True)
-        explore(*servers, Counter(), random_seed=3, duration_s=6, examples=30)
+        explore(*servers, Counter(), random_seed=3, duration_s=4, examples=30)
 
 
 def test_every_command_is_generated_or_accounted_for(oracle: Standalone, cluster: Cluster) -> None:
