@@ -45,6 +45,7 @@ _PONG: Final = int(Kind.PONG)
 _GOSSIP: Final = int(Kind.GOSSIP)
 _LEFT_TO_DETECTOR: Final = (int(Kind.PING_REQ), int(Kind.REPORT))
 """What follows from these, the detector says itself."""
+_MAY_BE_BARE: Final = (int(Kind.CHALLENGE), int(Kind.PROOF))
 _MEET: Final = int(Kind.MEET)
 _MEET_PONG: Final = int(Kind.MEET_PONG)
 
@@ -145,8 +146,8 @@ class ClusterCore:
         elif not self.proofs.admit(sender, message, source) or sender is None:
             return
         sender.source = source
-        sender.offset = message.offset
-        sender.offset_at_ms = sender.heard_at_ms = now_ms
+        sender.heard_at_ms = now_ms
+        self._record_offset(sender, message)
         if message.rumors or not self._calm or message.epoch > self.current_epoch:
             self._hear_news(sender, message)
         if kind == _PING:
@@ -166,6 +167,15 @@ class ClusterCore:
             if kind not in _LEFT_TO_DETECTOR:
                 self._stirred = True
             self._handlers[kind](sender, message)
+
+    def _record_offset(self, sender: Node, message: Message) -> None:
+        kind = message.kind
+        if not message.offset and (kind in _MAY_BE_BARE or (kind == _PONG and message.body[1])):
+            return  # `send_bare` writes 0 whatever the real offset is
+        if sender.offset_at_ms == NEVER and not self.health.led and sender.primary_id == self.myself.id:
+            self._stirred = True
+        sender.offset = message.offset
+        sender.offset_at_ms = self.now_ms
 
     def _hear_news(self, sender: Node, message: Message) -> None:
         if self._electing:
@@ -293,6 +303,8 @@ class ClusterCore:
         """Queue a datagram; without `rumors` of its own it carries what is to be told."""
         if rumors is None:
             rumors = () if kind in (_MEET, _MEET_PONG) else self.rumors.piggyback()
+        if self.replication.loading() and not self.myself.is_primary and kind not in (_MEET, _MEET_PONG):
+            rumors = (*rumors, (int(RumorKind.LOADING),))
         self._send(address, kind, self.current_epoch, self.digest, self.roles.offset(), body, rumors)
 
     def send_bare(self, address: Address, kind: int, body: tuple[Any, ...]) -> None:

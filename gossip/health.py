@@ -17,6 +17,7 @@ from .nodes import BEHIND, LEARNER, NEVER
 
 if TYPE_CHECKING:
     from .core import ClusterCore
+    from .nodes import Node
 
 
 class Health:
@@ -96,23 +97,35 @@ class Health:
         if core.replication.loading():
             self._compare_until_ms = core.now_ms + core.config.rejoin_delay_ms
             return "loading"
-        replicas = [node for node in core.nodes.values() if node.primary_id == core.myself.id and not node.failed]
+        replicas = [node for node in core.nodes.values() if node.primary_id == core.myself.id]
         flags, offset = core.myself.record.flags, core.replication.offset()
-        if any(node.offset > offset for node in replicas):
+        if any(node.offset > offset and not node.failed for node in replicas):
             # A replica may be elected for as long after this as votes count.
             self._compare_until_ms = core.now_ms + core.config.rejoin_delay_ms
             if not flags & BEHIND:
                 core.log("warning", "A replica has more of my data than I have: it has to take my place.")
                 core.change_self(flags=flags | BEHIND)
             return "a replica has more of this node's data"
-        if core.now_ms < self._compare_until_ms:
-            if flags & BEHIND:
+        if self._wait_for_offsets(replicas):
+            return "its replicas have not said how much data they have"
+        if flags & BEHIND:
+            if core.now_ms < self._compare_until_ms:
                 return "a replica had more of this node's data"
-            if any(node.offset_at_ms == NEVER and node.refused_at_ms == NEVER for node in replicas):
-                return "its replicas have not said how much data they have"
-        elif flags & BEHIND:
             core.change_self(flags=flags & ~BEHIND)
         return ""
+
+    def _wait_for_offsets(self, replicas: list[Node]) -> bool:
+        """Return whether to keep waiting for an offset. Replicas that are up but still loading extend the deadline."""
+        core = self._core
+        pending = [node for node in replicas if node.offset_at_ms == NEVER]
+        for node in pending:
+            if node.heard_at_ms != NEVER:
+                self._compare_until_ms = max(self._compare_until_ms, node.heard_at_ms + core.config.rejoin_delay_ms)
+        in_time = core.now_ms < self._compare_until_ms
+        if core.replication.offset():
+            return in_time and any(not node.failed and node.refused_at_ms == NEVER for node in pending)
+        # A replica may hold the only copy, so a timeout is not enough. Nor is FAIL: it may predate the restart.
+        return any(in_time or not node.failed for node in pending)
 
     def _unreachable(self) -> tuple[int, int]:
         """How many voters are out of reach, and how many learners."""

@@ -127,6 +127,7 @@ class RumorKind(IntEnum):
     FORGET = 4  # id, milliseconds for which it is not to be taken back
     DELTA = 5  # id, record without slots, digest of the record with them, steps (see `deltas`)
     WHOLE_DATABASES = 6  # a set of databases, the epoch of that
+    LOADING = 7  # the sender is a replica that does not know its offset yet; never relayed
 
 
 _RUMOR_FIELDS: dict[int, tuple[type, ...]] = {
@@ -137,6 +138,7 @@ _RUMOR_FIELDS: dict[int, tuple[type, ...]] = {
     RumorKind.FORGET: (bytes, int),
     RumorKind.DELTA: (bytes, bytes, int, bytes),
     RumorKind.WHOLE_DATABASES: (bytes, int),
+    RumorKind.LOADING: (),
 }
 Rumor = tuple[Any, ...]
 """(RumorKind, *fields); ids are 20 raw bytes."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from .deltas import apply_delta
 from .errors import Dropped
 from .messages import Rumor, RumorKind
-from .nodes import Node, unpack_record
+from .nodes import NEVER, Node, unpack_record
 
 if TYPE_CHECKING:
     from .core import ClusterCore
@@ -24,6 +24,9 @@ def on_rumor(core: ClusterCore, rumor: Rumor, sender: Node) -> None:
         return
     if kind == RumorKind.WHOLE_DATABASES:
         core.whole_databases.hear(rumor[2], int.from_bytes(rumor[1], "little"), sender)
+        return
+    if kind == RumorKind.LOADING:
+        sender.offset_at_ms = NEVER
         return
     node = core.nodes.get(rumor[1].hex())
     if kind == RumorKind.FORGET:

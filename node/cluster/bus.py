@@ -98,6 +98,7 @@ class Bus(LocalReplication):
         except OSError as error:
             raise ListenError(f"Failed listening on port {port} (cluster bus): {error.strerror}") from None
         self._port = port
+        self._has_loaded = False
         self.filtered: frozenset[int] = frozenset()  # the kinds of datagrams that DEBUG wants lost
         self._performing = self._again = False
         self._late_at_ms = float("inf")
@@ -145,7 +146,7 @@ class Bus(LocalReplication):
         return self.server.replication.offset
 
     def loading(self) -> bool:
-        return self.server.loading
+        return not self._has_loaded or self.server.loading  # the first datagrams leave before the loader starts
 
     def in_sync(self) -> bool:
         return self.server.replication.link_up
@@ -449,6 +450,7 @@ class Bus(LocalReplication):
             self.core.change_self(**wanted)
 
     def _data_loaded(self) -> None:
+        self._has_loaded = True
         if not self.core.myself.is_primary:
             self._recall_history()
             return
