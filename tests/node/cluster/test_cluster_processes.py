@@ -311,7 +311,9 @@ def test_a_script_longer_than_the_node_timeout_fails_nobody_over(processes: Proc
     elections = [info(node)["cluster_stats_elections"] for node in cluster.nodes]
     owner = next(node for node in cluster.primaries if writable(node))
     started = time.monotonic()
-    owner.call("EVAL", LONG_SCRIPT, 1, KEY, 1_000)
+    # os.clock() counts CPU time, so the script takes many times longer on a loaded machine.
+    with Connection("127.0.0.1", owner.port) as link:
+        link.call("EVAL", LONG_SCRIPT, 1, KEY, 1_000, timeout_ms=60_000)
     assert time.monotonic() - started >= 1
     assert owner.call("ROLE")[0] == b"master"
     assert [info(node)["cluster_stats_elections"] for node in cluster.nodes] == elections
