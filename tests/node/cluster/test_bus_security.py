@@ -82,7 +82,7 @@ def test_a_flood_of_forged_datagrams_is_counted_and_disturbs_nobody(processes: P
     wait_until(lambda: dropped(victim) >= sent - overflowed(bus_port), "all that arrived are dropped and counted")
     report = info(victim)
     for reason in ("tag", "truncated", "oversized", "version"):
-        assert int(report[f"cluster_stats_messages_dropped_{reason}"]) > sent / 20
+        assert int(report[f"cluster_stats_messages_dropped_{reason}"]) > (sent - overflowed(bus_port)) / 20
     for node in cluster.nodes:
         after = info(node)
         assert after["cluster_state"] == "ok"
