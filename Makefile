@@ -3,7 +3,8 @@ VENV := .venv
 BIN := $(VENV)/bin
 PACKAGE_LINKS := build/typing/pyredis_cluster
 
-# setuptools leaves out what doesn't compile. Where there is a compiler, that is an error here.
+# setuptools leaves out what doesn't compile. With a compiler and Python's headers, that is an error here.
+PYTHON_HEADER := import sysconfig; print(sysconfig.get_path('include') + '/Python.h')
 DATA_PLANE := from pyredis_cluster.node.native import binding; binding.native or exit(binding.described())
 
 # Each node is a process of its own, which would compile the package anew.
@@ -14,7 +15,8 @@ unexport PYTHONDONTWRITEBYTECODE
 $(BIN)/.installed: pyproject.toml node/version.py $(wildcard node/native/*.[ch])
 	$(PYTHON) -m venv $(VENV)
 	$(BIN)/pip install --quiet --disable-pip-version-check -e '.[dev]'
-	! command -v cc >/dev/null || $(BIN)/python -c "$(DATA_PLANE)"
+	@! command -v cc >/dev/null || ! test -e "$$($(BIN)/python -c "$(PYTHON_HEADER)")" || \
+		$(BIN)/python -c "$(DATA_PLANE)"
 	touch $@
 
 # redis-server 8 as conda-forge builds it. A few tests compare ours with it; without it they are skipped.
@@ -47,7 +49,7 @@ check: $(BIN)/.installed $(PACKAGE_LINKS)
 test: $(BIN)/.installed
 	$(BIN)/pytest --numprocesses 2 --dist loadfile
 
-# What is left out of `test`, which has to be done in 12 minutes.
+# What is left out of `test`, which has to be done in 10 minutes.
 test-long: $(BIN)/.installed
 	$(BIN)/pytest --numprocesses 2 --dist loadfile -m long
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import signal
 import socket
 import subprocess
@@ -18,6 +17,8 @@ from hypothesis import HealthCheck, settings
 from pyredis_cluster.authority import Authority, Issued
 from pyredis_cluster.client.connection import Connection
 from pyredis_cluster.client.errors import ClientError
+
+from .requirements import report_skips, require
 
 # How long an example takes is the machine's doing.
 settings.register_profile("pyredis", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -35,9 +36,18 @@ FIRST_PORT = 12000 + WORKER * PORTS // WORKERS
 LAST_PORT = FIRST_PORT + PORTS // WORKERS - 1
 BUS_PORT_OFFSET = 10000
 
-REDIS_8 = Path(__file__).parents[1] / "build" / "redis-8" / "bin" / "redis-server"
-
 _next_port = FIRST_PORT + os.getpid() * 37 % (LAST_PORT - FIRST_PORT)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    for marker in item.iter_markers("requires"):
+        for name in marker.args:
+            require(name)
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    report_skips(terminalreporter)
 
 
 def free_port() -> int:
@@ -193,15 +203,11 @@ class Processes:
 
     def redis(self, **options: str) -> ServerProcess:
         """redis(appendonly="yes") -> Debian's redis-server, with these directives."""
-        program = shutil.which("redis-server")
-        assert program, "redis-server isn't installed"
-        return self._start("redis", [program], options)
+        return self._start("redis", [require("redis-server")], options)
 
     def redis_8(self, **options: str) -> ServerProcess:
         """redis_8(appendonly="yes") -> conda-forge's redis-server 8, with these directives."""
-        if not REDIS_8.exists():
-            pytest.skip("no redis-server 8: `make redis-8` installs it where there is micromamba")
-        return self._start("redis", [str(REDIS_8)], options)
+        return self._start("redis", [require("redis-8")], options)
 
     def stop(self) -> None:
         for server in self._started:

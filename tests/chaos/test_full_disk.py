@@ -13,6 +13,8 @@ from pyredis_cluster.client.errors import ResponseError, TransportError
 
 from ..conftest import ServerProcess, wait_until
 
+pytestmark = pytest.mark.requires("unshare", "nsenter", "mount")
+
 DISK = "size=4m"
 FILLER_BYTES = 3 << 20
 VALUE_BYTES = 30_000
@@ -28,7 +30,7 @@ def disk(tmp_path: Path) -> Iterator[tuple[int, Path]]:
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as holder:
         assert holder.stdout is not None
         if not holder.stdout.readline():
-            pytest.skip("no file system can be mounted here")
+            pytest.skip("needs to mount a tmpfs: allow unprivileged user namespaces")
         yield holder.pid, path
 
 

@@ -16,13 +16,13 @@ from pyredis_cluster.admin import Access
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.launcher import LocalCluster, NodeCommand, prepare
 from pyredis_cluster.load import RecordedLoad, lost_writes, make_groups
-from pyredis_cluster.node.version import VERSION
 from pyredis_cluster.plan import plan_layout
 from pyredis_cluster.processes import log_tail
 from pyredis_cluster.rolling import restart_in_turn
 from pyredis_cluster.topology import read_topology
 
 from ..conftest import free_port
+from ..requirements import require
 
 ROOT = Path(__file__).resolve().parents[2]
 PARTS = ("node", "gossip", "client")
@@ -31,21 +31,14 @@ RATE_PER_S = 100
 LOG_LINES = 30
 
 
-def git(*arguments: str) -> bytes:
-    """git("tag") -> what it prints; skips the test where that can't be told."""
-    try:
-        return subprocess.run(("git", "-C", str(ROOT), *arguments), capture_output=True, check=True).stdout
-    except (OSError, subprocess.CalledProcessError) as error:
-        pytest.skip(f"the sources of the last version aren't here, as in a shallow clone or an archive: {error}")
-
-
 @pytest.fixture(scope="module")
 def released(tmp_path_factory: pytest.TempPathFactory) -> NodeCommand:
-    """A node of the last version that has a tag, in plain Python: what nodes tell each other is the same."""
-    tag = git("describe", "--tags", "--abbrev=0", "--match", "v[0-9]*", "--exclude", f"v{VERSION}").decode().strip()
+    """Return the command that starts a pure Python node of the previous release."""
+    sources = subprocess.check_output(["git", "archive", require("previous-release"), "cluster", *PARTS], cwd=ROOT)
     home = tmp_path_factory.mktemp("released")
-    with tarfile.open(fileobj=BytesIO(git("archive", tag, "cluster", *PARTS))) as archive:
-        archive.extractall(home, filter="data")
+    with tarfile.open(fileobj=BytesIO(sources)) as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # added in Python 3.11.4
+        archive.extractall(home)
     (home / "cluster").rename(home / "pyredis_cluster")
     for part in PARTS:
         (home / part).rename(home / "pyredis_cluster" / part)

@@ -1,13 +1,12 @@
 """A real cluster for the client's tests: three primaries with a replica each, started once.
 
-PYREDIS_CLIENT_TEST_SERVER names the server program to test against (default: redis-server of the PATH).
+PYREDIS_CLIENT_TEST_SERVER names the server program to test against (default: redis-server if installed, else ours).
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
-import shutil
 import subprocess
 import sys
 import threading
@@ -23,10 +22,12 @@ from pyredis_cluster.client.wire import Address
 from pyredis_cluster.gossip.slots import SLOT_COUNT
 
 from ..conftest import free_port
+from ..requirements import find
 from .drivers import CLIENTS, Driver
 
 READY_TIMEOUT_S = 60.0
 NODE_TIMEOUT_MS = 1000
+OUR_SERVER = str(Path(sys.executable).parent / "pyredis-node")
 
 
 @dataclass
@@ -130,9 +131,7 @@ class TestCluster:
 
 
 def _run_cluster(directory: Path, server: str | None = None) -> Iterator[TestCluster]:
-    server = server or os.environ.get("PYREDIS_CLIENT_TEST_SERVER") or shutil.which("redis-server")
-    if server is None:
-        pytest.skip("no redis-server on the PATH")
+    server = server or os.environ.get("PYREDIS_CLIENT_TEST_SERVER") or find("redis-server") or OUR_SERVER
     cluster = TestCluster(server, directory, [free_port() for _ in range(6)])
     try:
         cluster.form()
@@ -150,7 +149,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
 @pytest.fixture(scope="module")
 def our_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
     """A cluster of our own nodes, which the tests of a module share and leave healthy."""
-    yield from _run_cluster(tmp_path_factory.mktemp("cluster"), str(Path(sys.executable).parent / "pyredis-node"))
+    yield from _run_cluster(tmp_path_factory.mktemp("cluster"), OUR_SERVER)
 
 
 @pytest.fixture

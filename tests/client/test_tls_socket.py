@@ -13,9 +13,9 @@ import pytest
 from pyredis_cluster.client.tls import make_context
 from pyredis_cluster.client.tls_socket import TlsSocket
 from pyredis_cluster.node import server as _bound  # noqa: F401 - the compiled methods stand in from then on
-from pyredis_cluster.node.native.binding import native
 
 from ..node.native.planes import python_plane
+from ..requirements import require
 
 BUFFER_BYTES = 4096
 Pair = tuple[TlsSocket, TlsSocket]
@@ -23,8 +23,8 @@ Pair = tuple[TlsSocket, TlsSocket]
 
 @pytest.fixture(params=["python", "c"], autouse=True)
 def _plane(request: pytest.FixtureRequest) -> Iterator[None]:
-    if request.param == "c" and native is None:
-        pytest.skip("the compiled module isn't there")
+    if request.param == "c":
+        require("c-extension")
     with python_plane() if request.param == "python" else nullcontext():
         yield
 

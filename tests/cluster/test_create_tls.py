@@ -67,6 +67,13 @@ def test_clients_are_redirected_to_tls_ports(local: LocalCluster) -> None:
     other = redis.cluster.RedisCluster(host="127.0.0.1", port=port, **options(local))
     assert [other.get(f"key:{number}") for number in range(KEYS)] == [b"%d" % number for number in range(KEYS)]
     other.close()
+
+
+@pytest.mark.requires("redis-cli")
+def test_redis_cli_follows_redirects_over_tls(local: LocalCluster) -> None:
+    port = local.nodes[0].port
+    with ClusterClient("127.0.0.1", port, **options(local)) as client:
+        client.mset({f"key:{number}": number for number in range(KEYS)})
     assert local.tls_files is not None
     command = ["redis-cli", "-c", "-p", str(port), *local.tls_files.arguments]
     script = "".join(f"GET key:{number}\n" for number in range(KEYS))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Iterator
 
 import pytest
@@ -19,10 +18,9 @@ from pyredis_cluster.topology import Topology, read_topology
 
 from ..conftest import free_port, wait_until
 
-REDIS_SERVER = shutil.which("redis-server")
 KEY_COUNT = 20_000
 
-pytestmark = pytest.mark.skipif(REDIS_SERVER is None, reason="redis-server is not installed")
+pytestmark = pytest.mark.requires("redis-server")
 
 
 @pytest.fixture(scope="module")
@@ -31,7 +29,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     directory = tmp_path_factory.mktemp("redis") / "cluster"
     ports = [free_port() for _ in range(3)]
     cluster = prepare(
-        directory, ports, "127.0.0.1", [("save", '""')], NodeCommand((REDIS_SERVER or "",), takes_secret=False)
+        directory, ports, "127.0.0.1", [("save", '""')], NodeCommand(("redis-server",), takes_secret=False)
     )
     try:
         cluster.start(cluster.nodes, Access())

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from dataclasses import replace
 from typing import Any
 
@@ -11,7 +10,7 @@ from pyredis_cluster.node.dispatch.command import discover
 
 from .effects import KEYS, Case, Effect, effects
 
-pytestmark = pytest.mark.skipif(shutil.which("redis-server") is None, reason="needs Debian's redis-server")
+pytestmark = pytest.mark.requires("redis-server")
 
 COMMANDS = {
     # {s} stands for the key of a string, one of another type, and a missing one; {l}, {h}, {e}, {z} likewise.

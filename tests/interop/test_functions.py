@@ -14,7 +14,7 @@ from ..conftest import wait_until
 if TYPE_CHECKING:
     from tests.conftest import Processes, ServerProcess
 
-pytestmark = pytest.mark.skipif(shutil.which("redis-server") is None, reason="needs Debian's redis-server")
+pytestmark = pytest.mark.requires("redis-server")
 
 CODE = "#!lua name=greetings\nredis.register_function('greet', function(keys) return 'hello ' .. keys[1] end)"
 ORDERS = [("node", "redis"), ("redis", "node")]
@@ -56,6 +56,7 @@ def test_a_payload_restores_them(processes: Processes, source: str, target: str)
     assert second.call("FCALL", "greet", 1, "you") == b"hello you"
 
 
+@pytest.mark.requires("redis-cli")
 def test_redis_cli_fetches_them_alone(processes: Processes, tmp_path: Path) -> None:
     node, redis = processes.node(), processes.redis()
     node.call("SET", "k", "v")

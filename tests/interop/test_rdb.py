@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import signal
 import subprocess
 from pathlib import Path
@@ -29,7 +28,7 @@ from pyredis_cluster.node.values.stream_groups import Group
 
 from ..conftest import Processes, ServerProcess, wait_until
 
-pytestmark = pytest.mark.skipif(shutil.which("redis-server") is None, reason="needs Debian's redis-server")
+pytestmark = pytest.mark.requires("redis-server")
 
 LIMITS = DefaultLimits()
 FAR_FUTURE_MS = 4_000_000_000_000
@@ -163,6 +162,7 @@ def redis(processes: Processes, directory: Path) -> ServerProcess:
     return processes.redis(enable_debug_command="yes")
 
 
+@pytest.mark.requires("redis-check-rdb")
 def test_redis_check_rdb_accepts_our_file(directory: Path) -> None:
     write(directory / "dump.rdb", filled())
     checked = subprocess.run(["redis-check-rdb", "dump.rdb"], capture_output=True, text=True, check=False)
@@ -171,6 +171,7 @@ def test_redis_check_rdb_accepts_our_file(directory: Path) -> None:
     assert "RDB looks OK" in checked.stdout
 
 
+@pytest.mark.requires("redis-check-rdb")
 def test_redis_check_rdb_refuses_our_file_when_a_byte_is_changed(directory: Path) -> None:
     write(directory / "dump.rdb", filled())
     content = bytearray((directory / "dump.rdb").read_bytes())

@@ -45,7 +45,7 @@ class Folder:
         return re.sub(r"\b700[0-5]\b", lambda port: str(int(port[0]) - README_PORT + self._first_port), text)
 
     def run(self, *command: str) -> str:
-        """run("bash", "-c", line) -> what it shows on a terminal; it must succeed."""
+        """run("sh", "-c", line) -> what it shows on a terminal; it must succeed."""
         terminal, screen = pty.openpty()
         try:
             program = subprocess.Popen(
@@ -86,7 +86,7 @@ def test_the_commands_print_what_they_say(folder: Folder) -> None:
     (example,) = blocks("console")
     for step in folder.with_ports(example).split("$ ")[1:]:
         command, _, expected = step.partition("\n")
-        shown = folder.run("bash", "-c", command)
+        shown = folder.run("sh", "-c", command)
         assert shown == expected or not expected, command
 
 

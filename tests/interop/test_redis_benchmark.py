@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import csv
-import shutil
 from typing import Any
 
 import pytest
@@ -19,11 +18,10 @@ NAMES = {
 
 
 @pytest.mark.parametrize("pipeline", [1, 16])
+@pytest.mark.requires("redis-benchmark")
 def test_redis_benchmark_runs_without_an_error(cluster: RunningNodes, pipeline: int) -> None:
-    program = shutil.which("redis-benchmark")
-    assert program, "redis-benchmark isn't installed"
     done = cluster.run(
-        program, "--cluster", "-p", str(cluster.port), "-t", TESTS, "-n", "1000", "-r", "1000", "-c", "20",
+        "redis-benchmark", "--cluster", "-p", str(cluster.port), "-t", TESTS, "-n", "1000", "-r", "1000", "-c", "20",
         "-P", str(pipeline), "--csv",
     )  # fmt: skip
     assert done.returncode == 0, done.stdout

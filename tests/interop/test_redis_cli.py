@@ -11,6 +11,9 @@ from typing import Any
 import pytest
 
 from ..conftest import wait_until
+from ..requirements import require
+
+pytestmark = pytest.mark.requires("redis-cli")
 
 RunningNodes = Any
 Processes = Any
@@ -206,7 +209,7 @@ def test_backup_saves_every_primary_and_the_layout(nodes: RunningNodes, tmp_path
     assert len(files) == 3
     total = 0
     for file in files:
-        checked = nodes.run("redis-check-rdb", str(file))
+        checked = nodes.run(require("redis-check-rdb"), str(file))
         assert checked.returncode == 0, checked.stdout
         total += int(re.findall(r"(\d+) keys read", checked.stdout)[0])
     assert total == 2 * KEYS

@@ -76,7 +76,7 @@ def pyredis_cluster(cluster: RunningNodes, source: int, target: int) -> list[str
     ]  # fmt: skip
 
 
-@pytest.mark.parametrize("tool", [redis_cli, pyredis_cluster])
+@pytest.mark.parametrize("tool", [pytest.param(redis_cli, marks=pytest.mark.requires("redis-cli")), pyredis_cluster])
 def test_a_reshard_is_not_noticed_by_clients(cluster: RunningNodes, tool: Callable[..., list[str]]) -> None:
     source, target, _ = cluster.primaries()
     owned = [slot for slot, owner in sorted(cluster.owners(source).items()) if owner == source]

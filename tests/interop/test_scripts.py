@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -13,6 +14,8 @@ from pyredis_cluster.client.resp import encode_command
 
 if TYPE_CHECKING:
     from tests.conftest import Processes, ServerProcess
+
+pytestmark = pytest.mark.requires("redis-8")
 
 FILES = sorted((Path(__file__).parent / "scripts").glob("*.lua"))
 REPLY_TIMEOUT_S = 20.0
@@ -45,10 +48,9 @@ class RawConnection:
 
 @pytest.fixture(scope="module")
 def both(module_processes: Processes) -> Iterator[tuple[RawConnection, RawConnection]]:
-    connections = RawConnection(module_processes.node()), RawConnection(module_processes.redis_8())
-    yield connections
-    for connection in connections:
-        connection.close()
+    node, redis = module_processes.node(), module_processes.redis_8()
+    with closing(RawConnection(node)) as ours, closing(RawConnection(redis)) as theirs:
+        yield ours, theirs
 
 
 @pytest.mark.parametrize("resp", [b"2", b"3"], ids=["RESP2", "RESP3"])

@@ -81,6 +81,7 @@ def test_migrate_takes_keys_over(start: Callable[..., Any], source_kind: str, ta
     assert source.call("DBSIZE") == 0
 
 
+@pytest.mark.requires("redis-cli")
 def test_redis_cli_and_redis_py_as_their_manuals_say(start: Callable[..., Any], certificates: Certificates) -> None:
     node = start("node")
     command = ["redis-cli", "-p", str(tls_port(node)), *certificates.arguments(), "SET", "k", "v"]

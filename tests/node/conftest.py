@@ -16,10 +16,10 @@ from typing import Any, ClassVar
 import hiredis
 import pytest
 from pyredis_cluster.node.config.config import Config
-from pyredis_cluster.node.native.binding import native
 from pyredis_cluster.node.networking.client import Client
 from pyredis_cluster.node.server import Server
 
+from ..requirements import require
 from .native.planes import python_plane
 
 START_MS = 1_700_000_000_000
@@ -113,8 +113,8 @@ def closed_epolls() -> Iterator[None]:
 @pytest.fixture(params=["python", "c"])
 def plane(request: pytest.FixtureRequest) -> Iterator[str]:
     """plane -> "python" or "c": what runs the commands in this test."""
-    if request.param == "c" and native is None:
-        pytest.skip("the compiled module isn't there")
+    if request.param == "c":
+        require("c-extension")
     with python_plane() if request.param == "python" else nullcontext():
         yield request.param
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 import shlex
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -16,6 +15,8 @@ from pyredis_cluster.commands_create import create
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.native.binding import DISABLED_BY
 from pyredis_cluster.options import Operator
+
+from ..requirements import require
 
 ROOT = Path(__file__).resolve().parents[2]
 DEPLOY = ROOT / "deploy"
@@ -173,9 +174,7 @@ def test_links_between_the_pages_lead_somewhere() -> None:
 
 
 def test_the_systemd_unit_verifies(tmp_path: Path) -> None:
-    analyze = shutil.which("systemd-analyze")
-    if analyze is None:
-        pytest.skip("needs systemd-analyze")
+    analyze = require("systemd-analyze")
     program = Path(sys.executable).with_name("pyredis-node")
     unit = tmp_path / "pyredis-node@7000.service"
     unit.write_text(UNIT.read_text().replace("/opt/pyredis/bin/pyredis-node", str(program)))

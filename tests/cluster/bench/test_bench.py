@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -21,9 +20,7 @@ SMALL = ["--requests", "2000", "--keyspace", "500"]
 TIMEOUT_S = 60.0
 POLL_S = 0.02
 
-pytestmark = pytest.mark.skipif(
-    not (shutil.which("redis-server") and shutil.which("redis-benchmark")), reason="needs Debian's redis-server"
-)
+pytestmark = pytest.mark.requires("redis-server", "redis-benchmark", "redis-cli")
 
 
 def environment(home: Path) -> dict[str, str]:

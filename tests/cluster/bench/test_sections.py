@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import sys
 from collections.abc import Iterator
 from dataclasses import replace
@@ -19,6 +18,8 @@ from pyredis_cluster.bench.site import Scale, Site
 from pyredis_cluster.bench.tls import measure_tls
 from pyredis_cluster.bench.workloads import WORKLOADS
 
+from ...requirements import require
+
 TINY = Scale(
     requests=200,
     keyspace=100,
@@ -33,13 +34,13 @@ TINY = Scale(
 )
 ONCE = Repeats(1, 0.0)
 
-pytestmark = pytest.mark.skipif(not shutil.which("redis-benchmark"), reason="needs Debian's redis-tools")
+pytestmark = pytest.mark.requires("redis-server", "redis-benchmark", "redis-cli")
 
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
     node = (sys.executable, "-P", "-m", "pyredis_cluster.node")
-    tools = [shutil.which(name) or "" for name in ("redis-server", "redis-benchmark", "redis-cli")]
+    tools = [require(name) for name in ("redis-server", "redis-benchmark", "redis-cli")]
     yield Site(Programs(node, (tools[0],), tools[1], tools[2]), Cores.choose(), tmp_path, lambda what: None)
     assert not [*tmp_path.iterdir()]
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import shutil
 import subprocess
 
 import pytest
@@ -13,6 +12,7 @@ from pyredis_cluster.shell.replies import ReplyError, format_reply, is_text_comm
 from pyredis_cluster.shell.session import Session
 
 from ...conftest import Processes
+from ...requirements import require
 
 
 @pytest.mark.parametrize(
@@ -65,9 +65,7 @@ def test_replies_made_for_reading_have_no_quotes() -> None:
 
 
 def test_the_screen_is_that_of_redis_cli(processes: Processes) -> None:
-    cli = shutil.which("redis-cli")
-    if cli is None:
-        pytest.skip("needs redis-cli")
+    cli = require("redis-cli")
     node = processes.node()
     node.call("RPUSH", "list", "a", "b\n", "ü")
     node.call("HSET", "hash", "field", "1")

@@ -6,14 +6,14 @@ import os
 
 import pytest
 from pyredis_cluster.client.errors import ResponseError
-from pyredis_cluster.node.native.binding import DISABLED_BY, native
+from pyredis_cluster.node.native.binding import DISABLED_BY
 
 from tests.conftest import Processes, ServerProcess, wait_until
 
 KEYS = 200_000
 THIN_OUT = "for i = 0, ARGV[1] - 1 do if i % 5 > 0 then redis.call('DEL', 'key:' .. i) end end"
 
-compiled = pytest.mark.skipif(native is None or "PYTHONMALLOC" in os.environ, reason="needs the compiled allocator")
+c_allocator = pytest.mark.skipif("PYTHONMALLOC" in os.environ, reason="needs the C allocator: unset PYTHONMALLOC")
 
 
 def figure(node: ServerProcess, name: str) -> int:
@@ -30,7 +30,8 @@ def sparse(processes: Processes) -> ServerProcess:
     return node
 
 
-@compiled
+@pytest.mark.requires("c-extension")
+@c_allocator
 def test_resident_memory_follows_the_keys_that_are_left(sparse: ServerProcess) -> None:
     digest = sparse.call("DEBUG", "DIGEST")
     wanted_bytes = figure(sparse, "rss_overhead_bytes") + 1.5 * figure(sparse, "used_memory")
@@ -41,7 +42,8 @@ def test_resident_memory_follows_the_keys_that_are_left(sparse: ServerProcess) -
     assert sparse.call("DEBUG", "DIGEST") == digest
 
 
-@compiled
+@pytest.mark.requires("c-extension")
+@c_allocator
 def test_a_pass_does_not_keep_what_was_flushed(sparse: ServerProcess) -> None:
     sparse.call("CONFIG", "SET", "active-defrag-cycle-max", 1, "activedefrag", "yes")
     wait_until(lambda: figure(sparse, "active_defrag_hits"), "a pass begins")

@@ -158,7 +158,8 @@ def large_collections_may_change_and_go_during_a_pass() -> None:
     _defragment(values, lambda: lazy_free.step(lambda: False))
 
 
-@pytest.mark.skipif(native is None or "PYTHONMALLOC" in os.environ, reason="the compiled allocator isn't used")
+@pytest.mark.requires("c-extension")
+@pytest.mark.skipif("PYTHONMALLOC" in os.environ, reason="needs the C allocator: unset PYTHONMALLOC")
 @pytest.mark.parametrize(
     "scenario",
     [

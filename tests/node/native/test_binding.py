@@ -12,7 +12,7 @@ from pathlib import Path
 import pyredis_cluster
 import pytest
 from pyredis_cluster import client, gossip, node
-from pyredis_cluster.node.native.binding import DISABLED_BY, native
+from pyredis_cluster.node.native.binding import DISABLED_BY
 from pyredis_cluster.node.version import VERSION
 
 from ...conftest import free_port
@@ -20,7 +20,7 @@ from ...conftest import free_port
 FITS = "compiled (C)"
 LINE = "The data plane is "
 
-pytestmark = pytest.mark.skipif(native is None, reason="the compiled module isn't there")
+pytestmark = pytest.mark.requires("c-extension")
 
 
 @pytest.fixture

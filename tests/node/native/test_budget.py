@@ -17,7 +17,9 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.bench.inprocess import REQUESTS
-from pyredis_cluster.node.native.binding import DISABLED_BY, native
+from pyredis_cluster.node.native.binding import DISABLED_BY
+
+from ...requirements import require
 
 COUNTER = Path(__file__).with_name("budget.py")
 TIMEOUT_S = 60.0
@@ -30,7 +32,7 @@ SLACK = 0.1
 """A round may take so much more than it did when it was counted: a detail may change, a new habit may not."""
 
 pytestmark = pytest.mark.skipif(
-    sys.version_info[:2] != COUNTED_ON or sys.implementation.name != "cpython", reason="counted on CPython 3.11"
+    sys.version_info[:2] != COUNTED_ON or sys.implementation.name != "cpython", reason="needs CPython 3.11"
 )
 
 
@@ -116,8 +118,8 @@ _counts: dict[str, Any] = {}
 
 def counts_of(plane: str) -> dict[str, Any]:
     """counts_of("c") -> what each command did there, counted in a process of its own."""
-    if plane == "c" and native is None:
-        pytest.skip("the compiled module isn't there")
+    if plane == "c":
+        require("c-extension")
     if plane not in _counts:
         environment = os.environ | {DISABLED_BY: "1" if plane == "python" else ""}
         done = subprocess.run(

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyredis_cluster.node.native.binding import native
 
-pytestmark = pytest.mark.skipif(native is None, reason="the compiled module isn't there")
+pytestmark = pytest.mark.requires("c-extension")
 
 KEYS = st.integers(0, 60).map(lambda number: b"%d" % number * (1 + number % 7 * 50))
 """Some are longer than a block's header tells."""

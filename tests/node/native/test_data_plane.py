@@ -35,7 +35,7 @@ from pyredis_cluster.node.values.table import Table, grown, random_key
 
 from .planes import python_method, python_plane
 
-pytestmark = pytest.mark.skipif(native is None, reason="the compiled module isn't there")
+pytestmark = pytest.mark.requires("c-extension")
 
 LEAK_ROUNDS = 400
 LEAK_MAX_BLOCKS = 100

@@ -15,7 +15,7 @@ from pyredis_cluster.node.native import binding
 from pyredis_cluster.node.values import bits, geohash, hyperloglog
 from pyredis_cluster.node.values.score_index import ScoreIndex
 
-pytestmark = pytest.mark.skipif(binding.native is None, reason="needs the compiled data plane")
+pytestmark = pytest.mark.requires("c-extension")
 
 
 def in_python(module: ModuleType) -> ModuleType:

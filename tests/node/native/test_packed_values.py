@@ -10,12 +10,11 @@ from hypothesis import strategies as st
 from pyredis_cluster.bench.inprocess import in_process_node
 from pyredis_cluster.client.resp import encode_command
 from pyredis_cluster.node.keyspace.digest import dataset_digest
-from pyredis_cluster.node.native.binding import native
 from pyredis_cluster.node.values.packed import Packed
 
 from .planes import python_plane
 
-pytestmark = pytest.mark.skipif(native is None, reason="the compiled module isn't there")
+pytestmark = pytest.mark.requires("c-extension")
 
 TEXTS = st.integers(-3, 40).map(b"%d".__mod__) | st.sampled_from([b"", b"a", b"b", b"x" * 31, b"x" * 32])
 LONG = st.sampled_from([b"y" * 64, b"y" * 65, b"y" * 300])

@@ -18,7 +18,7 @@ from pyredis_cluster.node.networking.connection import Connection
 
 from .planes import python_plane
 
-pytestmark = pytest.mark.skipif(native is None, reason="the compiled module isn't there")
+pytestmark = pytest.mark.requires("c-extension")
 
 CLIENTS = 20
 LARGE = b"x" * 4_000_000

@@ -11,11 +11,10 @@ import pytest
 from pyredis_cluster.bench.inprocess import in_process_node
 from pyredis_cluster.client.resp import encode_commands
 from pyredis_cluster.gossip.slots import key_slot
-from pyredis_cluster.node.native.binding import native
 
 from .planes import python_plane
 
-pytestmark = pytest.mark.skipif(native is None, reason="the compiled module isn't there")
+pytestmark = pytest.mark.requires("c-extension")
 
 BLOCKS_MAX = 1000
 """How many more objects there may be after 2,000 rounds: less than one for each, but the latencies' histograms grow."""

@@ -14,7 +14,6 @@ import pytest
 from pyredis_cluster.node.clock import Clock
 from pyredis_cluster.node.keyspace.digest import dataset_digest
 from pyredis_cluster.node.keyspace.keyspace import Keyspace
-from pyredis_cluster.node.native.binding import native
 from pyredis_cluster.node.persistence.child import private_dirty_bytes
 from pyredis_cluster.node.persistence.loading import load_entries
 from pyredis_cluster.node.persistence.reader import SnapshotReader
@@ -32,7 +31,7 @@ from pyredis_cluster.node.values.stream import Stream
 
 from .planes import python_plane
 
-pytestmark = pytest.mark.skipif(native is None, reason="the compiled module isn't there")
+pytestmark = pytest.mark.requires("c-extension")
 
 LIMITS = DefaultLimits()
 TIMEOUT_S = 60
@@ -188,7 +187,7 @@ def copied_bytes(fill: Callable[[Keyspace], None]) -> int:
 def test_a_child_that_writes_a_snapshot_copies_next_to_nothing(fill: Callable[[Keyspace], None]) -> None:
     """In a fresh process: what earlier tests freed in this one would be reused by the child, and so copied."""
     if not private_dirty_bytes():
-        pytest.skip("the kernel doesn't tell")
+        pytest.skip("needs a kernel that reports Private_Dirty in /proc")
     command = [sys.executable, "-m", "tests.node.native.test_snapshots", fill.__name__]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=TIMEOUT_S, check=True)
     assert int(done.stdout) < COPIED_MAX_BYTES

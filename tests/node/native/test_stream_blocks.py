@@ -23,7 +23,7 @@ from pyredis_cluster.node.values.stream_block import (
     encode_entries,
 )
 
-pytestmark = pytest.mark.skipif(native is None, reason="the compiled module isn't there")
+pytestmark = pytest.mark.requires("c-extension")
 
 texts = st.sampled_from([b"f", b"g", b"", b"7", b"-4097", b"9223372036854775807", b"x" * 64, b"y" * 5000]) | st.binary()
 entries = st.lists(st.tuples(texts, texts) | st.tuples(texts, texts, texts, texts), min_size=1, max_size=8)

@@ -213,7 +213,7 @@ def test_a_node_with_a_thousand_clients_can_wait_for_another_one(
     node: Node, attempt: Any, listener: socket.socket
 ) -> None:
     if resource.getrlimit(resource.RLIMIT_NOFILE)[0] <= SELECT_MAX + 1:
-        pytest.skip("this process may not open so many files")
+        pytest.skip("needs more file descriptors: ulimit -n 4096")
     made = attempt(listener.getsockname())
     made.until_told(1)
     connection = made.connection

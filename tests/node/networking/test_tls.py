@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import socket
 import ssl
 import subprocess
@@ -145,7 +144,7 @@ def test_a_session_is_resumed(node: Node, certificates: Any) -> None:
         assert (first.session_reused, second.session_reused) == (False, True)
 
 
-@pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl isn't installed")
+@pytest.mark.requires("openssl")
 def test_a_renegotiation_is_refused_and_told(node: Node, connect: Callable[..., Connection]) -> None:
     set_config(node, "tls-auth-clients", "no")
     command = ["openssl", "s_client", "-tls1_2", "-connect", f"127.0.0.1:{tls_port(node)}"]
@@ -260,7 +259,7 @@ def test_handshakes_leave_most_of_the_time_to_clients_that_wait(
         ("tls_session_caching", "no", "tls-session-caching can only be switched off with tls-protocols TLSv1.3"),
         pytest.param(
             *("tls_ciphersuites", "TLS_AES_128_GCM_SHA256", "tls-ciphersuites can't be set"),
-            marks=pytest.mark.skipif(hasattr(ssl.SSLContext, "set_ciphersuites"), reason="this Python can"),
+            marks=pytest.mark.skipif(hasattr(ssl.SSLContext, "set_ciphersuites"), reason="needs Python 3.14 or older"),
         ),
     ],
 )

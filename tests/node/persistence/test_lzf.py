@@ -7,10 +7,9 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from pyredis_cluster.node.native.binding import native
 from pyredis_cluster.node.persistence import lzf, rdb
 
-pytestmark = pytest.mark.skipif(native is None, reason="only the compiled module compresses")
+pytestmark = pytest.mark.requires("c-extension")
 PART = st.binary(min_size=1, max_size=12)
 
 

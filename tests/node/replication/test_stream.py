@@ -12,7 +12,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyredis_cluster.client.resp import encode_commands
 from pyredis_cluster.node.keyspace.digest import dataset_digest
-from pyredis_cluster.node.native.binding import native
 from pyredis_cluster.node.networking.outgoing import Outgoing
 from pyredis_cluster.node.replication.primary_link import LinkState, PrimaryLink
 
@@ -157,7 +156,7 @@ def test_a_broken_stream_loses_the_link(make_node: Any) -> None:
     assert node.server.journal.offset in (0, 14)
 
 
-@pytest.mark.skipif(native is None, reason="the compiled module isn't there")
+@pytest.mark.requires("c-extension")
 def test_ordinary_commands_are_applied_by_calls_of_their_functions_alone(make_node: Any) -> None:
     node, link = replica(make_node)
     node.ask("CONFIG", "SET", "slowlog-log-slower-than", "-1")  # on a busy machine any command may take long

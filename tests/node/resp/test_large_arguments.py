@@ -13,11 +13,10 @@ from hypothesis import strategies as st
 from pyredis_cluster.bench.inprocess import InProcessNode, in_process_node
 from pyredis_cluster.client.resp import encode_command, encode_commands
 from pyredis_cluster.node.keyspace.digest import dataset_digest
-from pyredis_cluster.node.native.binding import native
 
 from ..native.planes import python_plane
 
-pytestmark = pytest.mark.skipif(native is None, reason="the compiled module isn't there")
+pytestmark = pytest.mark.requires("c-extension")
 
 SENT_AT_ONCE_BYTES = 64 * 1024
 SIZES = [10, 255, 256, 1_000, 8192, 20_000, 262_144, 300_000, 524_288, 524_289]

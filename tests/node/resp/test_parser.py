@@ -10,9 +10,9 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 from pyredis_cluster.client.resp import encode_command
-from pyredis_cluster.node.native.binding import originals
 from pyredis_cluster.node.resp.parser import RequestParser
 
+from ...requirements import require
 from ..native.planes import python_plane
 
 BULK_MAX_BYTES = 1 << 20
@@ -21,8 +21,8 @@ BULK_MAX_BYTES = 1 << 20
 @pytest.fixture(autouse=True, params=["c", "python"], scope="module")
 def plane(request: pytest.FixtureRequest) -> Iterator[None]:
     """Every test here runs with the compiled parser and with hiredis."""
-    if request.param == "c" and not originals:
-        pytest.skip("the compiled module isn't there")
+    if request.param == "c":
+        require("c-extension")
     with nullcontext() if request.param == "c" else python_plane():
         yield
 
