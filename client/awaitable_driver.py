@@ -171,6 +171,8 @@ class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubComman
             return result
         except ClientError as error:
             raise visible(error) from error.__cause__
+        finally:
+            operation.close()  # if interrupted, clean up now rather than at garbage collection
 
     async def _perform(self, effect: Effect) -> None:
         if isinstance(effect, Exchange):

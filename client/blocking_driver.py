@@ -179,6 +179,8 @@ class ClusterClient(ClientCore, RedisClusterCommands):
             return result
         except ClientError as error:
             raise visible(error) from error.__cause__
+        finally:
+            operation.close()  # if interrupted, clean up now rather than at garbage collection
 
     def _perform(self, effect: Effect) -> None:
         if isinstance(effect, Exchange):

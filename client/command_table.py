@@ -50,10 +50,10 @@ class Combine(Enum):
 
 @dataclass(frozen=True, slots=True)
 class CommandSpec:
-    """One command's row. `replica`: a replica may serve it. `repeatable`: sending it twice does no harm.
+    """One command's row. `replica`: a replica may serve it. `repeatable`: it only reads.
 
     `block` is (index of the timeout argument, milliseconds for its unit) of a command that may block.
-    `step` is the distance from key to key where the command is split.
+    `step` is the distance from key to key where the command is split. `runs_script`: user code produces the reply.
     """
 
     keys: Keys = Keys.NONE
@@ -64,6 +64,7 @@ class CommandSpec:
     combine: Combine = Combine.FIRST
     step: int = 1
     block: tuple[int, float] | None = None
+    runs_script: bool = False
 
 
 READ = CommandSpec(Keys.AT, 1, replica=True, repeatable=True)
@@ -96,7 +97,7 @@ _ROWS: tuple[tuple[CommandSpec, str], ...] = (
         "XINFO|CONSUMERS XINFO|GROUPS XINFO|STREAM",
     ),
     (replace(READ, keys=Keys.COUNTED), "SINTERCARD ZDIFF ZINTER ZINTERCARD ZUNION"),
-    (replace(READ, keys=Keys.COUNTED, position=2), "EVAL_RO EVALSHA_RO FCALL_RO"),
+    (replace(READ, keys=Keys.COUNTED, position=2, runs_script=True), "EVAL_RO EVALSHA_RO FCALL_RO"),
     (replace(READ, keys=Keys.STREAMS), "XREAD"),
     (
         WRITE,
@@ -113,7 +114,7 @@ _ROWS: tuple[tuple[CommandSpec, str], ...] = (
         "BITOP PFDEBUG XGROUP|CREATE XGROUP|CREATECONSUMER XGROUP|DELCONSUMER XGROUP|DESTROY XGROUP|SETID",
     ),
     (replace(WRITE, keys=Keys.COUNTED), "LMPOP MSETEX ZMPOP"),
-    (replace(WRITE, keys=Keys.COUNTED, position=2), "EVAL EVALSHA FCALL"),
+    (replace(WRITE, keys=Keys.COUNTED, position=2, runs_script=True), "EVAL EVALSHA FCALL"),
     (replace(WRITE, keys=Keys.STREAMS), "XREADGROUP"),
     (replace(WRITE, keys=Keys.ASK), "MIGRATE"),
     (replace(WRITE, block=(-1, _SECONDS)), "BLPOP BRPOP BLMOVE BRPOPLPUSH BZPOPMIN BZPOPMAX"),
@@ -125,33 +126,42 @@ _ROWS: tuple[tuple[CommandSpec, str], ...] = (
     (_all(Target.PRIMARIES, Combine.SUM, replica=True), "DBSIZE"),
     (_all(Target.PRIMARIES, Combine.CHAIN, replica=True), "KEYS"),
     (_all(Target.PRIMARIES, Combine.PICK, replica=True), "RANDOMKEY"),
-    (_all(Target.PRIMARIES, Combine.FIRST), "FUNCTION|KILL MEMORY|PURGE SCRIPT|KILL"),
     (
         _all(Target.PRIMARIES, Combine.FIRST, repeatable=False),
-        "FLUSHALL FLUSHDB FUNCTION|DELETE FUNCTION|FLUSH FUNCTION|LOAD FUNCTION|RESTORE",
+        "FLUSHALL FLUSHDB FUNCTION|DELETE FUNCTION|FLUSH FUNCTION|LOAD FUNCTION|RESTORE "
+        "FUNCTION|KILL MEMORY|PURGE SCRIPT|KILL",
     ),
     (_all(Target.PRIMARIES, Combine.AND), "SCRIPT|EXISTS"),
-    (replace(_all(Target.PRIMARIES, Combine.MIN), block=(2, _MILLISECONDS)), "WAIT"),
+    # On a new connection, WAIT would confirm writes that it knows nothing about.
+    (replace(_all(Target.PRIMARIES, Combine.MIN, repeatable=False), block=(2, _MILLISECONDS)), "WAIT"),
     (
-        _all(Target.NODES, Combine.FIRST),
+        _all(Target.NODES, Combine.FIRST, repeatable=False),
         "ACL|DELUSER ACL|LOAD ACL|SAVE ACL|SETUSER "
         "CONFIG|RESETSTAT CONFIG|REWRITE CONFIG|SET SCRIPT|FLUSH SCRIPT|LOAD SLOWLOG|RESET",
     ),
-    (_all(Target.NODES, Combine.SUM), "LATENCY|RESET SLOWLOG|LEN"),
+    (_all(Target.NODES, Combine.SUM, repeatable=False), "LATENCY|RESET"),
+    (_all(Target.NODES, Combine.SUM), "SLOWLOG|LEN"),
     (READ, "HEXPIRETIME HPEXPIRETIME HPTTL HTTL"),
     (WRITE, "HEXPIRE HEXPIREAT HGETDEL HGETEX HPERSIST HPEXPIRE HPEXPIREAT HSETEX"),
     (CommandSpec(Keys.CHANNEL), "PUBLISH"),
-    (SERVER_READ, "PING ECHO TIME INFO ROLE LASTSAVE COMMAND LOLWUT PUBSUB MODULE"),
+    (SERVER_READ, "PING ECHO TIME INFO ROLE LASTSAVE COMMAND LOLWUT PUBSUB"),
+    (
+        SERVER_READ,
+        "ACL|CAT ACL|DRYRUN ACL|GENPASS ACL|GETUSER ACL|LIST ACL|USERS ACL|WHOAMI CLIENT|GETNAME CLIENT|ID CLIENT|INFO "
+        "CLIENT|LIST CLUSTER|COUNTKEYSINSLOT CLUSTER|GETKEYSINSLOT CLUSTER|INFO CLUSTER|KEYSLOT CLUSTER|LINKS "
+        "CLUSTER|MYID CLUSTER|NODES CLUSTER|REPLICAS CLUSTER|SHARDS CLUSTER|SLOTS MODULE|LIST",
+    ),
+    # Unlisted subcommands are reads in the first group, and count as writes in the second.
     (
         CommandSpec(target=Target.CONTAINER, repeatable=True),
-        "ACL CLUSTER CONFIG FUNCTION LATENCY MEMORY OBJECT SCRIPT SLOWLOG XINFO CLIENT",
+        "CONFIG FUNCTION LATENCY MEMORY OBJECT SCRIPT SLOWLOG XINFO",
     ),
-    (CommandSpec(target=Target.CONTAINER), "XGROUP DEBUG"),
+    (CommandSpec(target=Target.CONTAINER), "ACL CLIENT CLUSTER DEBUG MODULE XGROUP"),
     (
         CommandSpec(target=Target.OWN_CONNECTION),
         "ASKING AUTH CLIENT|REPLY CLIENT|TRACKING DISCARD EXEC HELLO MONITOR MULTI PSUBSCRIBE PSYNC "
         "PUNSUBSCRIBE QUIT READONLY READWRITE REPLCONF RESET SCAN SELECT SSUBSCRIBE SUBSCRIBE SUNSUBSCRIBE "
-        "SYNC UNSUBSCRIBE UNWATCH WATCH",
+        "SCRIPT|DEBUG SYNC UNSUBSCRIBE UNWATCH WATCH",
     ),
 )
 
@@ -191,7 +201,8 @@ def first_key(spec: CommandSpec, args: Sequence[bytes]) -> bytes | None:
             return args[position + 1]
         return None
     if spec.keys is Keys.STREAMS:
-        for index in range(1, len(args) - 1):
+        start = 4 if len(args) > 1 and args[1].upper() == b"GROUP" else 1  # a group may be named "streams"
+        for index in range(start, len(args) - 1):
             if args[index].upper() == b"STREAMS":
                 return args[index + 1]
     return None

@@ -13,7 +13,7 @@ class ClientError(Exception):
 class ResponseError(ClientError):
     """An error reply of a node. `code` is its first word, such as `ERR` or `WRONGTYPE`.
 
-    A node that answers with an error has not applied the command.
+    A script can return any error after it has written, so the code alone does not prove that nothing ran.
     """
 
     @property

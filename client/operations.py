@@ -29,12 +29,15 @@ from .effects import Batch, Effect, Exchange, Retain, Sleep
 from .errors import (
     ClientError,
     ClusterUnreachableError,
-    NoScriptError,
+    ConnectionLostError,
     NotRoutableError,
     ProtocolViolationError,
     ResponseError,
     TransportError,
 )
+from .multi import ScriptRequest
+from .options import ReadFrom
+from .ordering import select_ready, select_retries
 from .resp import encode_command
 from .routing import Next, Nodes, Request, Router
 from .topology import parse_slots
@@ -89,11 +92,15 @@ class Command:
 
 @dataclass(slots=True)
 class Plan:
-    """The requests that one command turns into, and how their replies become one result."""
+    """The requests that one command turns into, and how their replies become one result.
+
+    A barrier (FLUSHALL, KEYS) may touch any key, so a pipeline runs it after all earlier commands have finished.
+    """
 
     command: Command
     requests: list[Request]
     combine: Callable[[list[Any]], Any] | None = None
+    is_barrier: bool = False
 
     def outcome(self) -> Any:
         """outcome() -> the result, or the ClientError that the command has met."""
@@ -101,11 +108,30 @@ class Plan:
             reply = self.requests[0].reply
         else:
             replies = [request.reply for request in self.requests]
-            failed = next((reply for reply in replies if isinstance(reply, ClientError)), None)
+            failed = self._find_error()
             if failed is None and self.command.nodes is not None:
                 return self.combine(replies)
             reply = self.combine(replies) if failed is None else failed
         return self.command.result(reply)
+
+    def result(self) -> Any:
+        """Return the command's result, or raise its ClientError."""
+        outcome = self.outcome()
+        if isinstance(outcome, ClientError):
+            raise outcome
+        return outcome
+
+    def _find_error(self) -> ClientError | None:
+        """Pick the error to report for several parts, without claiming that a partial write did not run."""
+        failed = [request for request in self.requests if isinstance(request.reply, ClientError)]
+        if not failed:
+            return None
+        first = next((request for request in failed if request.is_lost_write), failed[0])
+        error: ClientError = first.reply
+        is_partial = not first.repeatable and len(failed) < len(self.requests)
+        if is_partial and not first.is_lost_write and not isinstance(error, ResponseError):
+            return ConnectionLostError(f"the command ran on only some nodes: {error}", maybe_applied=True)
+        return error
 
 
 class Operations:
@@ -115,6 +141,7 @@ class Operations:
         self.router = router
         self.clock_ms = clock_ms
         self._learned: dict[bytes, CommandSpec] = {}
+        self._can_use_multi = False
 
     def forget(self, commands: Iterable[Command]) -> None:
         """forget(commands): they have run; what is kept of earlier replies about their keys goes."""
@@ -189,6 +216,8 @@ class Operations:
             elif spec.keys is Keys.CHANNEL and len(args) > 1:
                 key = args[1]
             slot = None if key is None else key_slot(key)
+            if spec.runs_script:
+                return Plan(command, [ScriptRequest(args, slot, read_only=spec.repeatable)])
             return Plan(command, [self._request(args, spec, slot=slot)])
         if spec.target is Target.SPLIT:
             return self._split(command, spec)
@@ -206,7 +235,8 @@ class Operations:
             results = dict(zip(names, map(command.result, replies), strict=True))
             return results if command.gather is None else command.gather(results)
 
-        return Plan(command, [self._request(command.args, spec, fixed=address) for address in addresses], gathered)
+        requests = [self._request(command.args, spec, fixed=address) for address in addresses]
+        return Plan(command, requests, gathered, _is_barrier(command))
 
     def _request(
         self, args: Sequence[bytes], spec: CommandSpec, slot: int | None = None, fixed: Address | None = None
@@ -218,6 +248,7 @@ class Operations:
             replica=spec.replica,
             repeatable=spec.repeatable,
             extra_ms=block_ms(spec, args) if spec.block or spec.keys is Keys.STREAMS else 0.0,
+            args=args,
         )
 
     def _split(self, command: Command, spec: CommandSpec) -> Plan:
@@ -242,7 +273,7 @@ class Operations:
         if spec.combine is Combine.PICK:
             router.shuffle(requests)
         requests = requests or [self._request(args, spec)]
-        return Plan(command, requests, lambda replies: combine_replies(spec.combine, replies, ()))
+        return Plan(command, requests, lambda replies: combine_replies(spec.combine, replies, ()), _is_barrier(command))
 
     def _learn(self, name: bytes) -> Operation[CommandSpec]:
         """Ask a node about a command that is not in the table. One it doesn't know is its to refuse."""
@@ -295,41 +326,55 @@ class Operations:
         """execute(command) -> its result. Raises ClientError."""
         plan = yield from self.plan(command)
         yield from self.run(plan.requests)
-        outcome = plan.outcome()
-        if isinstance(outcome, ClientError):
-            raise outcome
-        return outcome
+        return plan.result()
 
     def run_script(self, sha: bytes, text: bytes, arguments: Sequence[bytes]) -> Operation[Any]:
-        """run_script(sha, text, [b"1", b"key", b"argument"]) -> its result. Raises ClientError."""
+        """Run a script, by its digest where the node has it, and return its result. Raises ClientError."""
+        plan = yield from self.plan(Command([b"EVAL", text, *arguments]))
+        (request,) = plan.requests
+        assert isinstance(request, ScriptRequest)
+        if self._can_use_multi:  # otherwise NOSCRIPT could not be verified
+            request.use_digest(sha)
         try:
-            return (yield from self.execute(Command([b"EVALSHA", sha, *arguments])))
-        except NoScriptError:  # nothing ran; with EVAL the node learns it
-            return (yield from self.execute(Command([b"EVAL", text, *arguments])))
+            yield from self.run(plan.requests)
+        finally:
+            self.forget([plan.command])
+        self._can_use_multi = request.ran_in_multi
+        return plan.result()
 
     def pipeline(self, commands: Iterable[Command]) -> Operation[list[Any]]:
-        """pipeline(commands) -> their results in order, ClientErrors among them: all are sent."""
+        """Run the commands and return one result or ClientError for each, in order."""
         plans = []
-        requests: list[Request] = []
+        stages: list[list[Request]] = [[]]
         for command in commands:
             plan = yield from self.plan(command)
             plans.append(plan)
-            requests += plan.requests
-        yield from self.run(requests)
+            if plan.is_barrier:
+                stages += [plan.requests, []]
+            else:
+                stages[-1] += plan.requests
+        if self.router.options.read_from is not ReadFrom.PRIMARY:
+            _pin_dependent_reads(plans)
+        yield from self.run(*stages)
         return [plan.outcome() for plan in plans]
 
-    def run(self, requests: list[Request]) -> Operation[None]:
-        """run(requests): answer each request's `reply`, a ClientError if that is what came of it."""
+    def run(self, *stages: list[Request]) -> Operation[None]:
+        """Set each request's `reply`, possibly to a ClientError. A stage starts when the previous one has finished."""
         if not self.router.known:
             yield from self.connect()
         else:
             # An operation that may have been applied ends with the error: what it showed is for the next one.
             yield from self.refresh_if_due()
-        if len(requests) <= ROUND_REQUESTS_MAX:
-            yield from self._run_round(requests)
-            return
-        for start in range(0, len(requests), ROUND_REQUESTS_MAX):
-            yield from self._run_round(requests[start : start + ROUND_REQUESTS_MAX])
+        previous: list[Request] = []
+        for stage in stages:
+            for start in range(0, len(stage), ROUND_REQUESTS_MAX):
+                requests = stage[start : start + ROUND_REQUESTS_MAX]
+                if previous and any(request.is_lost_write for request in previous):
+                    for request in requests:
+                        request.reply = ConnectionLostError("not sent: the outcome of an earlier write is unknown")
+                else:
+                    yield from self._run_round(requests)
+                    previous = requests
 
     def _run_round(
         self, requests: list[Request], begun: tuple[list[Batch], list[list[Request]]] | None = None
@@ -340,17 +385,21 @@ class Operations:
         allowed_ms = router.options.retry_timeout_ms + sum([request.extra_ms for request in requests])
         deadline_ms = now_ms + allowed_ms
         if begun is None:
-            for request in requests:
-                router.choose(request, now_ms)
-        pending = requests
+            self._route(requests, now_ms)
+        ready = requests
+        held: set[Request] = set()
         while True:
             if begun is None:
-                batches, groups = self._group(pending, deadline_ms - now_ms)
+                batches, groups = self._group(ready, deadline_ms - now_ms)
                 yield Exchange(batches)
             else:
                 (batches, groups), begun = begun, None
             now_ms = clock_ms()
             pending, later = self._settle(batches, groups, now_ms)
+            if len(requests) > 1 and (pending or held):
+                pending = select_retries(requests, held.union(pending))
+                delayed = set(later)
+                later = [request for request in pending if request in delayed]
             if not pending:
                 break
             pause_ms = router.backoff_ms(min(request.failures for request in later)) if later else 0.0
@@ -360,11 +409,25 @@ class Operations:
                 yield Sleep(pause_ms)
             yield from self.refresh_if_due()
             now_ms = clock_ms()
-            for request in later:
-                router.choose(request, now_ms)
+            self._route(later, now_ms)
+            ready = select_ready(pending)
+            held = set(pending).difference(ready)
         for request in requests:
             if isinstance(request.reply, TransportError):
                 request.reply = explain(request, request.reply)
+            if request.losses and request.is_lost_write and not getattr(request.reply, "maybe_applied", False):
+                message = f"an unanswered write could not be repeated: {request.reply}"
+                request.reply = ConnectionLostError(message, maybe_applied=True)
+
+    def _route(self, requests: list[Request], now_ms: float) -> None:
+        """Choose each request's node. A slot's primary is chosen once, as another thread may update the slot map."""
+        router = self.router
+        uses_replicas = router.options.read_from is not ReadFrom.PRIMARY
+        primaries: dict[int | None, Address] = {}
+        for request in requests:
+            target = router.choose(request, now_ms)
+            if request.fixed is None and not (uses_replicas and request.replica):
+                request.target = primaries.setdefault(request.slot, target)
 
     def _group(self, requests: list[Request], left_ms: float) -> tuple[list[Batch], list[list[Request]]]:
         """A batch for each node, and the requests in it, in their order."""
@@ -408,10 +471,11 @@ class Operations:
                 start = index + request.asking
                 index = start + request.count
                 if index <= len(replies):
-                    reply = replies[start] if request.count == 1 else _transaction_reply(replies[start:index])
-                    following = router.on_reply(request, reply, now_ms)
+                    following = request.receive(replies[start:index], router, now_ms)
                 else:
                     assert batch.error is not None, "a driver gives all replies or an error"
+                    if isinstance(batch.error, TransportError) and batch.error.maybe_applied:
+                        request.losses += 1
                     following = router.on_failure(request, batch.error, now_ms)
                 if following is not Next.DONE:
                     again.append(request)
@@ -420,10 +484,20 @@ class Operations:
         return again, later
 
 
-def _transaction_reply(replies: list[Any]) -> Any:
-    """EXEC's reply, or why a command was refused when it was queued: EXECABORT doesn't tell."""
-    refused = next((reply for reply in replies[:-1] if isinstance(reply, ResponseError)), None)
-    return replies[-1] if refused is None else refused
+def _is_barrier(command: Command) -> bool:
+    """Return whether a command for whole nodes runs alone. WAIT must share a connection with the writes before it."""
+    return command.args[0].upper() not in (b"WAIT", b"WAITAOF")
+
+
+def _pin_dependent_reads(plans: list[Plan]) -> None:
+    """Send reads to the primary if the pipeline also writes to their slot."""
+    writes = [(plan, request) for plan in plans for request in plan.requests if not request.repeatable]
+    slots = {request.slot for _, request in writes}
+    writes_everywhere = any(plan.is_barrier for plan, _ in writes)
+    for plan in plans:
+        for request in plan.requests:
+            if writes_everywhere or request.slot in slots or (plan.is_barrier and slots):
+                request.replica = False
 
 
 def explain(request: Request, error: TransportError) -> ClientError:

@@ -115,9 +115,8 @@ class CommandQueue(ScatteredCommands):
     def execute(self, raise_on_error: bool = True) -> Any:
         """execute() -> the results in the order of the commands. The queue is empty then, and nothing is watched.
 
-        All commands are sent, whatever becomes of some. The first error is raised, or all of them are in the list.
-        Raises WatchError for a transaction whose watched keys have changed. Commands on one key keep their order,
-        except around a slot's migration.
+        The first error is raised, or all errors are in the list. Commands on one key never run out of order: one that
+        cannot be retried in order fails instead. Raises WatchError for a transaction whose watched keys have changed.
         """
         queue, state, in_transaction = self._queue, self._state, self._in_transaction
         self._begin()

@@ -11,6 +11,8 @@ from enum import Enum, auto
 from random import Random
 from typing import Any, Final
 
+from pyredis_cluster.gossip.slots import key_slot
+
 from .errors import (
     AskError,
     ClientError,
@@ -56,14 +58,23 @@ class Request:
     is what a blocking command may wait on the node. Of `count` replies, the one that counts is the last,
     except that an error among the earlier ones (a command refused while it was queued) says more than the
     EXECABORT after it.
+
+    Attributes:
+        args: The command, for ordering it within a pipeline.
+        executed: Whether `reply` is the command's result, rather than a routing or transport error.
+        losses: How often it was sent without being answered.
     """
 
     __slots__ = (
+        "_keys",
+        "args",
         "asking",
         "count",
+        "executed",
         "extra_ms",
         "failures",
         "fixed",
+        "losses",
         "payload",
         "redirects",
         "repeatable",
@@ -84,7 +95,9 @@ class Request:
         repeatable: bool = False,
         extra_ms: float = 0.0,
         count: int = 1,
+        args: Sequence[bytes] = (),
     ) -> None:
+        self.args = args
         self.payload = payload
         self.slot = slot
         self.fixed = fixed
@@ -98,6 +111,31 @@ class Request:
         self.failures = 0
         self.redirects = 0
         self.reply: Any = None
+        self.executed = False
+        self.losses = 0
+        self._keys: frozenset[bytes] | None = None
+
+    @property
+    def keys(self) -> frozenset[bytes]:
+        """A superset of the command's keys: the arguments that hash to its slot. Keyless commands share one key."""
+        if self._keys is None:
+            in_slot = (arg for arg in self.args[1:] if key_slot(arg) == self.slot)
+            self._keys = frozenset([b""] if self.slot is None else in_slot)
+        return self._keys
+
+    @property
+    def is_lost_write(self) -> bool:
+        """Whether this is a write with an unknown outcome."""
+        return self.losses > 0 and not self.repeatable and not self.executed
+
+    def receive(self, replies: list[Any], router: Router, now_ms: float) -> Next:
+        """Handle the `count` replies to one attempt."""
+        return router.on_reply(self, replies[0] if self.count == 1 else last_reply(replies), now_ms)
+
+
+def last_reply(replies: list[Any]) -> Any:
+    """Return the last reply, unless an error precedes it: that error explains an EXECABORT."""
+    return next((reply for reply in replies if isinstance(reply, ResponseError)), replies[-1])
 
 
 # What each error reply means: when to go on, and whether the slot cache is out of date. LATER gives the node
@@ -198,14 +236,22 @@ class Router:
             return last_resort
         return self._rng.choice(untried or candidates)
 
+    def on_result(self, request: Request, reply: Any) -> Next:
+        """Finish a request that may have run. A routing error in its reply only schedules a slot refresh."""
+        request.reply = reply
+        request.executed = True
+        self._stale = self._stale or type(reply) in ERROR_RULES
+        return Next.DONE
+
     def on_reply(self, request: Request, reply: Any, now_ms: float) -> Next:
         """on_reply(request, reply, now_ms) -> what is next; NOW and LATER have set `request.target` anew.
 
-        An error reply means that nothing was applied, so that a write may go out again.
+        A routing error counts as proof that the request did not run. Script output must go to `on_result` instead.
         """
         request.reply = reply
         rule = ERROR_RULES.get(type(reply))
         if rule is None:
+            request.executed = True
             return Next.DONE
         when, stale = rule
         answered_by = request.target
@@ -241,7 +287,7 @@ class Router:
     def on_failure(self, request: Request, error: ClientError, now_ms: float) -> Next:
         """on_failure(request, error, now_ms) -> what is next for a request that got no reply.
 
-        One that may have been applied goes out again only if that does no harm, or by `retry_writes`.
+        Unless `retry_writes` is set, a write that may have run is never resent, and a read only after its first loss.
         """
         request.reply = error
         if isinstance(error, ResponseError):  # of the handshake of a new connection
@@ -253,7 +299,8 @@ class Router:
         self._stale = True
         if request.fixed is not None:
             return Next.DONE
-        if error.maybe_applied and not request.repeatable and not self.options.retry_writes:
+        can_repeat = request.repeatable and request.losses <= 1
+        if error.maybe_applied and not can_repeat and not self.options.retry_writes:
             return Next.DONE
         request.asking = False
         request.tried.add(request.target)

@@ -8,7 +8,7 @@ be kept is a WatchError, as if a watched key had changed.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any
 
 from pyredis_cluster.gossip.slots import key_slot
 
@@ -22,12 +22,10 @@ from .errors import (
     NotRoutableError,
     WatchError,
 )
+from .multi import TransactionRequest
 from .operations import Command, Operation, Operations
-from .resp import encode_command, encode_commands
-from .routing import Next, Request
-
-MULTI: Final = encode_command([b"MULTI"])
-EXEC: Final = encode_command([b"EXEC"])
+from .resp import encode_command
+from .routing import Next, Request, last_reply
 
 
 class TransactionState:
@@ -65,16 +63,15 @@ class TransactionState:
 
         Raises WatchError, TransportError, or the ResponseError for which a command was refused.
         """
-        if not queue and self.lease is None:
+        is_watched = self._target is not None
+        if not queue and not is_watched:
             return []
-        payload = b"".join((MULTI, encode_commands([command.args for command in queue]), EXEC))
-        count = len(queue) + 2
-        if self.lease is None:
-            request = Request(payload, slot=self.slot, count=count)
+        request = TransactionRequest([command.args for command in queue], self.slot)
+        if not is_watched:
             yield from self._operations.run([request])
             reply = request.reply
         else:
-            reply = yield from self._execute_leased(payload, count)
+            reply = yield from self._execute_leased(request.payload, request.count)
         if isinstance(reply, ClientError):
             raise reply
         if reply is None:
@@ -83,23 +80,23 @@ class TransactionState:
 
     def _execute_leased(self, payload: bytes, count: int) -> Operation[Any]:
         replies = yield from self._exchange_leased(payload, count)
-        refused = next((reply for reply in replies[:-1] if isinstance(reply, ClientError)), None)
-        reply = replies[-1] if refused is None else refused
-        # EXEC has ended the watch, whatever it answered; only an unread reply would spoil the connection.
-        yield from self.release(reusable=True)
+        reply = last_reply(replies)
+        # After an accepted MULTI, EXEC ends the watch whatever it answers.
+        yield from self.release(reusable=not isinstance(replies[0], ClientError))
         if isinstance(reply, (MovedError, AskError)):
             return WatchError(f"the watched slot has moved: {reply}")
         return reply
 
     def _exchange_leased(self, payload: bytes, count: int) -> Operation[list[Any]]:
-        assert self._target is not None, "a lease comes with the node that it is for"
-        batch = Batch(
-            self._target, payload, count, self._operations.router.options.request_timeout_ms, self.lease
-        )
+        if self.lease is None or self._target is None:
+            raise WatchError("the watching connection was lost: call watch() again")
+        # The driver closes and releases the connection if the exchange fails or is cancelled.
+        lease, self.lease = self.lease, None
+        batch = Batch(self._target, payload, count, self._operations.router.options.request_timeout_ms, lease)
         yield Exchange([batch])
         if batch.error is not None:
-            self.lease = None  # the driver has closed it
             raise batch.error
+        self.lease = lease
         return batch.replies
 
     def watch(self, keys: Sequence[bytes]) -> Operation[None]:
@@ -152,8 +149,13 @@ class TransactionState:
     def immediate(self, command: Command) -> Operation[Any]:
         """immediate(command) -> the result of a command that runs now, on the connection that watches."""
         self.check(command.args)
-        reply = (yield from self._exchange_leased(encode_command(command.args), 1))[0]
-        if isinstance(reply, (MovedError, AskError)):
+        try:
+            reply = (yield from self._exchange_leased(encode_command(command.args), 1))[0]
+        finally:
+            self._operations.forget([command])
+        # Callers retry on WatchError, so a script's own output must not become one.
+        spec = find_spec(command.args, COMMAND_TABLE)
+        if isinstance(reply, (MovedError, AskError)) and not (spec and spec.runs_script):
             yield from self.release()
             raise WatchError(f"the watched slot has moved: {reply}") from reply
         result = command.result(reply)

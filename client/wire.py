@@ -71,14 +71,15 @@ class Wire:
         """
         self.replies = []
         self.expected = expected
-        self.sent_any = False
+        # A TLS socket may deliver whole commands before it reports any progress.
+        self.sent_any = isinstance(self.sock, TlsSocket)
         try:
             sent = self.sock.send(payload)
         except BlockingIOError:
             sent = 0
         except OSError as error:
             raise self.lost(error) from error
-        self.sent_any = sent > 0
+        self.sent_any |= sent > 0
         self._unsent = memoryview(payload)[sent:] if sent < len(payload) else None
 
     @property

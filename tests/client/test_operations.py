@@ -328,7 +328,7 @@ def test_a_connection_lost_in_a_pipeline_leaves_the_replies_before_it() -> None:
     assert results[0] == results[4] == b"OK"
     assert isinstance(results[1], ConnectionLostError)
     assert isinstance(results[2], ConnectionLostError)
-    assert results[3] == b"1"  # a read is repeated
+    assert isinstance(results[3], ClusterUnreachableError)  # a retry could overtake the unanswered writes
 
 
 def test_a_long_pipeline_goes_out_in_rounds() -> None:
