@@ -26,6 +26,9 @@ from .routing import Request, Router
 from .wire import Address
 
 INVALIDATIONS: Final = b"__redis__:invalidate"
+# An entry is invalidated by one key only, and these commands may read several.
+MULTI_KEY_READS: Final = frozenset([b"LCS", b"PFCOUNT", b"SDIFF", b"SINTER", b"SORT_RO", b"SUNION"])
+FLUSHES: Final = frozenset([b"FLUSHALL", b"FLUSHDB", b"SWAPDB"])
 
 
 class Entry:
@@ -139,6 +142,8 @@ class CachingOperations(Operations):
         """forget(commands): who writes doesn't find the old value, even if its node's word is still on the way."""
         with self._lock:
             for command in commands:
+                if command.args[0].upper() in FLUSHES:
+                    self.cache.flush()
                 self.cache.drop_keys(command.args[1:])
 
     def _abandon(self) -> None:
@@ -151,6 +156,8 @@ class CachingOperations(Operations):
     def _cacheable_key(self, command: Command) -> bytes | None:
         spec = find_spec(command.args, COMMAND_TABLE)
         if spec is None or spec.keys is not Keys.AT or not spec.replica or spec.target is not Target.SLOT:
+            return None
+        if command.args[0].upper() in MULTI_KEY_READS:
             return None
         allowed = command.nodes is None and self.cache.settings.is_allowed_to_cache(command.args[0].decode().upper())
         return first_key(spec, command.args) if allowed else None
@@ -192,18 +199,22 @@ class CachingOperations(Operations):
         entry = Entry(key, slot, shard.primary)
         with self._lock:
             self.cache.add(name, entry)
-        request = Request(tracking + encode_command(command.args), slot=slot, repeatable=True, count=2)
+        # The redirect ID is valid on this node only.
+        request = Request(tracking + encode_command(command.args), fixed=shard.primary, repeatable=True, count=2)
         try:
             yield from self.run([request])
         finally:
             with self._lock:
                 if self.cache.get(name) is entry:
-                    if isinstance(request.reply, ClientError) or request.target != shard.primary:
+                    if isinstance(request.reply, ClientError) or not request.executed:
                         self.cache.drop(name)
                     else:
                         entry.reply = _copied(request.reply)
         if isinstance(request.reply, ClientError):
-            return (yield from super().execute(command))
+            plan = yield from self.plan(command)
+            plan.requests[0].losses = request.losses
+            yield from self.run(plan.requests)
+            return plan.result()
         return command.result(request.reply)
 
     def _tracking(self, address: Address) -> Operation[bytes | None]:

@@ -6,13 +6,14 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.client.caching import INVALIDATIONS, CachingOperations
-from pyredis_cluster.client.errors import ConnectionLostError
+from pyredis_cluster.client.errors import ClusterUnreachableError, ConnectionLostError
 from pyredis_cluster.client.link import Link
+from pyredis_cluster.client.operations import Command
 from pyredis_cluster.client.wire import Address
 from pyredis_cluster.gossip.slots import key_slot
 
 from .test_listening import FakeNodes
-from .test_operations import HIGH, LOW, A, B
+from .test_operations import HIGH, LOW, A, B, first_times
 
 
 class Settings:
@@ -98,3 +99,25 @@ def test_what_may_not_be_kept_is_asked_each_time(nodes: CachingNodes) -> None:
     for _ in range(2):
         nodes.execute("TTL", LOW)
     assert [command[0] for _, command in nodes.sent()] == [b"TTL"] * 2
+
+
+def test_cancelled_read_caches_nothing(nodes: CachingNodes) -> None:
+    nodes.execute("STRLEN", LOW)
+    read = nodes.operations.execute(Command([b"GET", LOW]))
+    next(read)
+    read.close()
+    assert nodes.execute("GET", LOW) == b"1"
+
+
+def test_lost_read_is_retried_only_once(nodes: CachingNodes) -> None:
+    nodes.rules.append(first_times(9, b"GET", ConnectionLostError("reset", maybe_applied=True)))
+    with pytest.raises(ClusterUnreachableError):
+        nodes.execute("GET", LOW)
+    assert nodes.reads == 2
+
+
+@pytest.mark.parametrize(("read", "write"), [("GET a", "FLUSHALL"), ("SUNION a {a}b", "SADD {a}b 1")])
+def test_read_after_own_write_is_not_served_from_the_cache(nodes: CachingNodes, read: str, write: str) -> None:
+    for line in (read, write, read):
+        nodes.execute(*line.split())
+    assert nodes.caching.cache.hits == 0
