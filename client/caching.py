@@ -19,8 +19,9 @@ from .command_table import COMMAND_TABLE, Keys, Target, find_spec, first_key
 from .effects import Batch, Close, Listen, Open
 from .errors import ClientError
 from .link import Link
-from .operations import Command, Operation, Operations
+from .operations import Operation, Operations
 from .options import CacheSettings
+from .plans import Command
 from .resp import encode_command, to_args
 from .routing import Request, Router
 from .wire import Address

@@ -15,7 +15,7 @@ from redis.client import EMPTY_RESPONSE, NEVER_DECODE
 from redis.cluster import ClusterNode, RedisCluster
 from redis.exceptions import DataError
 
-from .operations import RAISE, Command, Shape
+from .plans import RAISE, Command, Shape
 from .resp import Argument, to_args
 from .routing import ALL_NODES, PRIMARIES, REPLICAS, Nodes
 from .wire import Address

@@ -11,7 +11,8 @@ from redis.exceptions import RedisClusterException, RedisError
 from .commands import ScatteredCommands
 from .errors import ClientError
 from .exceptions import visible
-from .operations import Command, Operation
+from .operations import Operation
+from .plans import Command
 from .resp import Argument, to_args, to_bytes
 from .scripts import RunsScript
 from .transactions import TransactionState

@@ -23,7 +23,8 @@ from .errors import (
     WatchError,
 )
 from .multi import TransactionRequest
-from .operations import Command, Operation, Operations
+from .operations import Operation, Operations
+from .plans import Command
 from .resp import encode_command
 from .routing import Next, Request, last_reply
 

@@ -8,7 +8,7 @@ import pytest
 from pyredis_cluster.client.caching import INVALIDATIONS, CachingOperations
 from pyredis_cluster.client.errors import ClusterUnreachableError, ConnectionLostError
 from pyredis_cluster.client.link import Link
-from pyredis_cluster.client.operations import Command
+from pyredis_cluster.client.plans import Command
 from pyredis_cluster.client.wire import Address
 from pyredis_cluster.gossip.slots import key_slot
 

@@ -20,8 +20,9 @@ from pyredis_cluster.client.errors import (
     WatchError,
     reply_error,
 )
-from pyredis_cluster.client.operations import ROUND_REQUESTS_MAX, Command, Operation, Operations
+from pyredis_cluster.client.operations import ROUND_REQUESTS_MAX, Operation, Operations
 from pyredis_cluster.client.options import ClientOptions
+from pyredis_cluster.client.plans import Command
 from pyredis_cluster.client.resp import INCOMPLETE, ReplyDecoder, to_args
 from pyredis_cluster.client.routing import Router
 from pyredis_cluster.client.scanning import ScanState

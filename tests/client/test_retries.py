@@ -15,7 +15,8 @@ from pyredis_cluster.client.errors import (
     WatchError,
     reply_error,
 )
-from pyredis_cluster.client.operations import ROUND_REQUESTS_MAX, Command
+from pyredis_cluster.client.operations import ROUND_REQUESTS_MAX
+from pyredis_cluster.client.plans import Command
 from pyredis_cluster.client.tls_socket import TlsSocket
 from pyredis_cluster.client.wire import Address, Wire
 from pyredis_cluster.gossip.slots import key_slot
