@@ -89,6 +89,8 @@ def measure_gateway(site: Site, scale: Scale, repeats: Repeats) -> Section:
         site.server(redis_name, anywhere=True) as redis,
         _twemproxy(site, redis.port) as proxy,
     ):
+        for node in cluster.nodes:
+            node.call("DEBUG", "RECORD", 0)  # Test clusters record commands, which would inflate the direct cost.
         gateway, everybody = cluster.nodes[0].port + GATEWAY_PORT_OFFSET, cluster.nodes
         database = next(each for each in range(1, 16) if cluster.primary_for("", each) is not cluster.nodes[0])
         selected = ("--dbnum", str(database))
