@@ -219,7 +219,9 @@ class Frontend:
                 self._connect(node)
 
     def _on_missed_messages(self) -> None:
-        if self.session.is_listening:
+        if self.session.is_listening and self.session.is_broadcasting:
+            self._client.guard |= GUARD_CLOSING  # Its own ACL change may be the cause, and that gets a reply.
+        elif self.session.is_listening:
             self.disconnect("messages from a primary may have been missed")
 
     # Callbacks of `Upstream`

@@ -243,6 +243,9 @@ class Connection:
         """The parser gave up: nothing more is read; the error comes after the replies to what came before it."""
         client = self.client
         if not self.queued and not client.guard & _SUSPENDED:
+            if (commands := self.parser.retry_after_login()) is not None:
+                self.resume(commands)
+                return
             text = str(self.parser.error).encode("utf-8", "surrogateescape")
             client.out += self.server.dispatcher.filtered(client, [], b"-ERR Protocol error: %b\r\n" % text)
             self._close_after_reply()

@@ -39,6 +39,10 @@ _ONLY_BYTES = {bytes}
 _ONLY_LISTS = {list}
 
 
+class _LoginRequired(ProtocolError):
+    """A request is too large for an unauthenticated client. An AUTH pipelined before it may change that."""
+
+
 class RequestParser:
     """feed(chunk) -> the commands that are complete now. `error` is set once the stream is broken.
 
@@ -120,6 +124,17 @@ class RequestParser:
         elif self.takes_lines and b"\n*" not in data and len(data) <= INLINE_MAX_BYTES:
             return self._feed_inline(data)
         return self._feed_strict(data, may_hand_over=False)
+
+    def retry_after_login(self) -> list[list[bytes]] | None:
+        """Continue parsing if only the limits for unauthenticated clients stopped it, and they no longer apply.
+
+        Returns:
+            The commands that are now complete, or None if the error stands.
+        """
+        if not self.authenticated or not isinstance(self.error, _LoginRequired):
+            return None
+        self.error = None
+        return self._feed_strict(b"", may_hand_over=False)
 
     def _feed_hiredis(self, data: bytes) -> list[list[bytes]] | None:
         """What hiredis makes of it; None where it may hold anything but commands of bulk strings.
@@ -218,7 +233,7 @@ class RequestParser:
         if count is None or count > MULTIBULK_MAX_ARGUMENTS:
             raise ProtocolError("invalid multibulk length")
         if count > UNAUTHENTICATED_MAX_ARGUMENTS and not self.authenticated:
-            raise ProtocolError("unauthenticated multibulk length")
+            raise _LoginRequired("unauthenticated multibulk length")
         if count > 0:
             self._remaining = count
         return end + 2
@@ -257,7 +272,7 @@ class RequestParser:
             if size is None or size < 0 or size > self.bulk_max_bytes:
                 raise ProtocolError("invalid bulk length")
             if size > UNAUTHENTICATED_MAX_BULK_BYTES and not self.authenticated:
-                raise ProtocolError("unauthenticated bulk length")
+                raise _LoginRequired("unauthenticated bulk length")
             self._bulk_bytes = size
             return end + 2
         stop = position + self._bulk_bytes

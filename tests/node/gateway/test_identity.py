@@ -112,3 +112,16 @@ def test_client_never_runs_as_the_user_of_the_nodes_certificate(
                 client.set("other", 1)
         with redis.Redis(port=each, db=2, **certificates.options(certificates.authority.issue("stranger"))) as client:
             assert client.acl_whoami() in ("default", b"default")
+
+
+def test_large_command_may_follow_auth_in_one_packet(gateway: Deployment) -> None:
+    gateway.connect("CONFIG SET requirepass pw")
+    for port in (gateway.port, gateway.far.port):
+        for command, reply in (("MGET" + " a" * 11, [None] * 11), ("GET {a}" + "x" * 20_000, None)):
+            assert gateway.connect(port=port).pipeline("AUTH pw", command, "PING") == ["OK", reply, "PONG"]
+        assert "unauthenticated" in gateway.connect(port=port).pipeline("AUTH no", "MGET" + " a" * 11)[1]
+
+
+def test_subscriber_that_revokes_its_own_channels_gets_the_reply(gateway: Deployment) -> None:
+    client = gateway.connect("ACL SETUSER bob on >pw &* +@all", "HELLO 3 AUTH bob pw", "SUBSCRIBE a")
+    assert client.pipeline("ACL SETUSER bob resetchannels", "PING") == ["OK", CLOSED]

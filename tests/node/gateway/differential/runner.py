@@ -242,9 +242,6 @@ class Run(ExitStack):
         request = self._describe(client, line, args)
         if re.match(r".*subscribe|hello|reset|quit|client|acl", request.name):
             self._wait_for_pushes()
-        # Even a standalone node applies its size limits for unauthenticated clients to a whole packet at once.
-        if (len(args) > 10 or "$big" in line) and re.search(rb"AUTH|RESET", client.unsent):
-            self._replay()
         self.has_acl_changed |= request.name == "acl|setuser"
         client.request = request
         self._note_cached_keys(client, args)
