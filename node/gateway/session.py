@@ -11,7 +11,6 @@ from collections import deque
 from itertools import islice
 from typing import Final
 
-from pyredis_cluster.gossip import bitmap
 from pyredis_cluster.gossip.slots import SLOT_COUNT, key_slot
 
 from ..arguments.numbers import parse_cursor, parse_integer
@@ -133,7 +132,7 @@ class Session:
             self._driver.reply(self._dispatcher.reject(client, commands[0], error))
         else:
             if not self._routes.writes.isdisjoint(commands):
-                self._forwarder.record_writes(batch.node, bitmap.mask_of({*slots[:count]}))
+                self._forwarder.record_writes(batch.node, sum(1 << slot for slot in {*slots[:count]}))
         # While a slot is migrating, most of a large batch would be sent only to be skipped.
         if count < len(commands):
             self._batch_size = count
