@@ -214,7 +214,7 @@ class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubComman
             except ClientError as error:
                 batch.error = error
                 return
-        wire = connection.wire
+        wire = batch.wire = connection.wire
         try:
             wire.begin(batch.payload, batch.count)
             batch.replies = await self._runtime.finish(wire, batch.timeout_ms)

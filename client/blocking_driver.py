@@ -222,6 +222,7 @@ class ClusterClient(ClientCore, RedisClusterCommands):
             except ClientError as error:
                 batch.error = error
                 return
+        batch.wire = connection.wire
         try:
             batch.replies = connection.exchange(batch.payload, batch.count, batch.timeout_ms)
         except ClientError as error:

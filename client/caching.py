@@ -24,7 +24,7 @@ from .options import CacheSettings
 from .plans import Command
 from .resp import encode_command, to_args
 from .routing import Request, Router
-from .wire import Address
+from .wire import Address, Wire
 
 INVALIDATIONS: Final = b"__redis__:invalidate"
 # An entry is invalidated by one key only, and these commands may read several.
@@ -35,13 +35,15 @@ FLUSHES: Final = frozenset([b"FLUSHALL", b"FLUSHDB", b"SWAPDB"])
 class Entry:
     """One reply, or the place of one that is on its way."""
 
-    __slots__ = ("address", "key", "reply", "slot")
+    __slots__ = ("address", "key", "reply", "slot", "wire")
 
     def __init__(self, key: bytes, slot: int, address: Address) -> None:
         self.key = key
         self.slot = slot
         self.address = address
         self.reply: Any = _PENDING
+        self.wire: Wire | None = None
+        """The connection that read the reply. The node stops tracking the key when it closes."""
 
 
 _PENDING: Final = object()
@@ -166,7 +168,7 @@ class CachingOperations(Operations):
     def _fresh_entry(self, name: tuple[bytes, ...]) -> Entry | None:
         """The reply that is kept, if its node still owns the slot and has said nothing to the contrary."""
         entry = self.cache.get(name)
-        if entry is None or entry.reply is _PENDING:
+        if entry is None or entry.reply is _PENDING or (entry.wire is not None and entry.wire.has_ended()):
             return None
         shard = self.router.slots.shards[entry.slot]
         if shard is None or shard.primary != entry.address:
@@ -210,7 +212,7 @@ class CachingOperations(Operations):
                     if isinstance(request.reply, ClientError) or not request.executed:
                         self.cache.drop(name)
                     else:
-                        entry.reply = _copied(request.reply)
+                        entry.reply, entry.wire = _copied(request.reply), request.wire
         if isinstance(request.reply, ClientError):
             plan = yield from self.plan(command)
             plan.requests[0].losses = request.losses

@@ -11,7 +11,7 @@ from typing import Any
 
 from .errors import ClientError
 from .link import Link
-from .wire import Address
+from .wire import Address, Wire
 
 
 class Batch:
@@ -21,7 +21,7 @@ class Batch:
     holds what was received, and `error` why that is not `count` replies.
     """
 
-    __slots__ = ("address", "count", "error", "lease", "payload", "replies", "timeout_ms")
+    __slots__ = ("address", "count", "error", "lease", "payload", "replies", "timeout_ms", "wire")
 
     def __init__(
         self, address: Address, payload: bytes, count: int, timeout_ms: float, lease: Any = None
@@ -31,6 +31,8 @@ class Batch:
         self.count = count
         self.timeout_ms = timeout_ms
         self.lease = lease
+        self.wire: Wire | None = None
+        """The connection that was used, if the exchange had only this batch."""
         self.replies: list[Any] = []
         self.error: ClientError | None = None
 

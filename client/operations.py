@@ -392,6 +392,7 @@ class Operations:
             replies = batch.replies
             index = 0
             for request in group:
+                request.wire = batch.wire
                 start = index + request.asking
                 index = start + request.count
                 if index <= len(replies):

@@ -29,7 +29,7 @@ from .errors import (
 )
 from .options import ClientOptions, ReadFrom
 from .topology import SlotMap, SlotRange
-from .wire import Address
+from .wire import Address, Wire
 
 ALL_NODES: Final = "all"
 PRIMARIES: Final = "primaries"
@@ -63,6 +63,7 @@ class Request:
         args: The command, for ordering it within a pipeline.
         executed: Whether `reply` is the command's result, rather than a routing or transport error.
         losses: How often it was sent without being answered.
+        wire: The connection on which it was last sent; see `Batch.wire`.
     """
 
     __slots__ = (
@@ -83,6 +84,7 @@ class Request:
         "slot",
         "target",
         "tried",
+        "wire",
     )
 
     def __init__(
@@ -113,6 +115,7 @@ class Request:
         self.reply: Any = None
         self.executed = False
         self.losses = 0
+        self.wire: Wire | None = None
         self._keys: frozenset[bytes] | None = None
 
     @property

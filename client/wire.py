@@ -144,6 +144,15 @@ class Wire:
         """is_stale() -> True if an idle wire was closed by the other side or holds unasked bytes."""
         return self.closed or bool(self._poll.poll(0))
 
+    def has_ended(self) -> bool:
+        """Return whether either side has closed the connection. Safe while another thread is using it."""
+        poll = select.poll()
+        try:
+            poll.register(self.sock, getattr(select, "POLLRDHUP", select.POLLHUP))
+        except ValueError:  # Already closed.
+            return True
+        return self.closed or bool(poll.poll(0))
+
     def wait_readable(self, timeout_ms: float) -> bool:
         """wait_readable(timeout_ms) -> False if nothing came in time. Blocks the calling thread."""
         return bool(self._poll.poll(poll_timeout(timeout_ms)))

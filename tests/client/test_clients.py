@@ -412,3 +412,13 @@ async def test_a_cache_answers_until_the_key_changes(driver: Driver, protocol: i
     with trio.fail_after(10):
         while await client.get("k4") is not None or cache.size > 3:
             await trio.sleep(0.001)
+
+
+async def test_cached_reply_is_dropped_with_the_connection_that_read_it(driver: Driver) -> None:
+    config = pytest.importorskip("redis.cache", reason="redis-py has it since 5.1").CacheConfig()
+    client, other = driver.client(cache_config=config), driver.client()
+    await other.set("k", "old")
+    assert await client.get("k") == b"old"
+    await other.execute_command("CLIENT", "KILL", "TYPE", "normal", target_nodes="primaries")
+    await other.set("k", "new")
+    assert await client.get("k") == b"new"
