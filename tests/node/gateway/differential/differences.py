@@ -20,7 +20,8 @@ ALLOWED = {
     "enclosing transaction. So do the cluster commands.",
     "Transactions": "Inside `MULTI`, a command that concerns the connection (such as `SELECT`, `AUTH`, `CLIENT`, "
     "`SUBSCRIBE`, `WAIT`) or several nodes (such as `FLUSHALL`, `CONFIG SET`, or `KEYS` in a sharded database) returns "
-    "an error and aborts the transaction. Scripts cannot run keyspace-wide commands that span shards.",
+    "an error and aborts the transaction. `OOM` and `BUSY` are reported by `EXEC`, not while queueing. "
+    "Scripts cannot run keyspace-wide commands that span shards.",
     "Slots": "In a sharded database, the keys of a command, script or transaction (including watched keys and `SORT` "
     "patterns) must share a slot. Outside `MULTI`, `MGET`, `MSET`, `DEL`, `UNLINK`, `EXISTS` and `TOUCH` are split "
     "instead, and are then not atomic. `MOVE`, `COPY` and transactions cannot span databases with different slots.",
