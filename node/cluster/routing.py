@@ -43,6 +43,7 @@ class ClusterRouter:
         """For each slot that is the home of whole databases: all ones, or all zeros."""
         self.on_slots_lost: list[Callable[[int], None]] = []
         """Called with a bitmap of slots whose keys may be written on another node from now on."""
+        self._was_ok = False
         self._exclusive = self._held = 0
         """Bitmaps as of the last `refresh`: the slots with all of their keys here, and with any."""
 
@@ -77,6 +78,9 @@ class ClusterRouter:
             held = myself.owned | bitmap.mask_of(slot_map.importing)
         lost = (self._exclusive & ~exclusive) | (self._held & ~held)
         self._exclusive, self._held = exclusive, held
+        if self._was_ok and not self._core.health.ok:
+            self._server.tracking.lose_slots(range(SLOT_COUNT))  # The majority may be electing a successor.
+        self._was_ok = self._core.health.ok
         if lost:
             has_homes = any(lost >> home & 1 for home in self._served_whole)
             self._server.tracking.lose_slots(range(SLOT_COUNT) if has_homes else [*bitmap.slots_of(lost)])

@@ -93,12 +93,12 @@ def reset(client: Client, args: list[bytes]) -> bytes:
     client.select(0)
     client.resp = RESP2
     client.name = b""
-    client.reply_mode = b"on"
+    is_skipped, client.reply_mode = client.reply_mode == b"skipped", b"on"
     client.no_evict = False
     client.flags.clear()
     client.guard &= ~(GUARD_REPLY | GUARD_ASKING | GUARD_READONLY | GUARD_NO_TOUCH)
     begin_as_default(client)
-    return simple(b"RESET")
+    return NO_REPLY if is_skipped else simple(b"RESET")
 
 
 @command("auth", arity=-2, flags=HANDSHAKE, since="1.0.0", group=CONNECTION)

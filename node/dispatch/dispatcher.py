@@ -430,9 +430,8 @@ class Dispatcher:
             reply = command.function(client, args)
         except Exception as error:
             reply = self._raised(client, command, args, error)
-        else:
-            if client.guard & GUARD_TRACKING and self.tracking is not None:
-                self.tracking.remember(client, command, args)
+        if client.guard & GUARD_TRACKING and self.tracking is not None:
+            self.tracking.remember(client, command, args)
         if observers:
             took_ns = perf_counter_ns() - started_ns
             for observer in observers:

@@ -149,7 +149,8 @@ class Backend:
                     raise SyntaxError_
                 client.transaction.queue(command, command.judged(client, args), args)  # EXEC checks permissions.
             case [b"MULTI"]:
-                self._authorize(self._dispatcher.table.original[b"multi"], words)
+                if not self._is_trusted:
+                    self._authorize(self._dispatcher.table.original[b"multi"], words)
                 client.begin_transaction()
             case [b"ASKING"]:
                 client.guard |= GUARD_ASKING
@@ -176,11 +177,13 @@ class Backend:
                 client.resp, client.name = RESP3 if version == b"3" else RESP2, name
             case [b"LOGIN", name, password, digest]:
                 self._log_in(name, password, digest)
-            case [b"STATE", *args] if args:
+            case [b"STATE", rules, *args] if args:
                 command = self._resolve(args)
                 if command.full_name not in STATE_COMMANDS:
                     raise SyntaxError_
-                self._authorize(command, args)
+                # State outlives the permission to set it, so a gateway's word counts if it applies the same rules.
+                if not self._is_trusted or rules != identity.rules_digest(client.user):
+                    self._authorize(command, args)
                 command.function(client, args)
             case [b"RESTORED"]:
                 self._send(Frame.RESTORED, b"%d" % self._cluster.core.myself.serves_slots)
@@ -194,9 +197,6 @@ class Backend:
         return command
 
     def _authorize(self, command: Command, args: Args) -> None:
-        """Check permission, unless a trusted gateway did so when its client ran the command."""
-        if self._is_trusted:
-            return
         if not self._client.authenticated and "no_auth" not in command.flags:
             raise CommandError("Authentication required.", "NOAUTH")
         if (denial := self._dispatcher.denial(self._client, command, args)) is not None:

@@ -81,7 +81,7 @@ class Gateway:
         self._retrying: list[Frontend] = []
         self._has_retries = trio.Event()
         server.tasks.append(self._run_retry_timer)
-        server.cron.append(self._schedule_check)
+        server.cron += [self._schedule_check, self._reroute_blocked]
         server.cluster.router.on_refresh.append(self._schedule_check)
         server.cluster.router.on_slots_lost.append(self._on_slots_lost)
 
@@ -121,6 +121,13 @@ class Gateway:
         for client in self._server.clients.values():
             if client.backend is not None:
                 client.backend.on_slots_lost(slots)
+
+    def _reroute_blocked(self) -> None:
+        """Follow keys that have left a migrating slot while a command was blocked on them."""
+        if self._server.cluster.core.slot_map.migrating:
+            for client in self._server.blocking:
+                if client.backend is not None and client.parked is not None:
+                    client.backend.reroute_blocked(client.parked)
 
     def _schedule_check(self) -> None:
         if self._frontends or self._closed:

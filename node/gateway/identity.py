@@ -30,6 +30,11 @@ def credentials_digest(user: User) -> bytes:
     return sha256(b"%d%d%b" % (user.enabled, user.nopass, b"".join(sorted(user.passwords)))).digest()
 
 
+def rules_digest(user: User) -> bytes:
+    """Return a hash of the user's permissions."""
+    return sha256(b"\n".join(selector.describe() for selector in user.selectors)).digest()
+
+
 def can_vouch(client: Client) -> bool:
     """Return whether the client is `masteruser`, or could give itself any permission anyway."""
     if not client.authenticated:

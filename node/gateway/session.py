@@ -35,6 +35,7 @@ from ..resp.reply import OK, ZERO
 from .backend import STATE_COMMANDS
 from .effects import Batch, Disconnect, Driver, Operation, Topology, Wait
 from .forwarder import Forwarder, is_error, scope
+from .identity import rules_digest
 from .protocol import Args, control
 from .routes import SPLITTABLE, Route, Routes, route_of, slots_of
 from .scope import database_slots
@@ -235,6 +236,8 @@ class Session:
     def _only_slot(self, slots: set[int]) -> int:
         if len(slots) > 1:
             hint = "Use a hash tag, or an unsharded database (cluster-whole-databases)."
+            if self._client.db.home is not None:
+                hint = "Shard channels have their own slots, even in an unsharded database."
             raise RedirectError(f"{CROSSSLOT.message}. {hint}", CROSSSLOT.code)
         return next(iter(slots), self._default_slot)
 
@@ -314,7 +317,7 @@ class Session:
         elif name == "client|tracking":
             self._driver.mirror(self._tracking_state(known_prefixes))
         elif name in STATE_COMMANDS:
-            self._driver.mirror([control(b"STATE", *args)])
+            self._driver.mirror([control(b"STATE", rules_digest(client.user), *args)])
         else:
             return reply
         yield from self._confirm_state(name)
@@ -364,7 +367,7 @@ class Session:
         return controls
 
     def _state(self, command: str, *args: bytes) -> Args:
-        return control(b"STATE", self._routes.name(command), *args)
+        return control(b"STATE", rules_digest(self._client.user), self._routes.name(command), *args)
 
     def _hello(self) -> Args:
         return control(b"HELLO", b"%d" % self._client.resp.version, self._client.name)

@@ -67,17 +67,20 @@ class Transaction:
     `has_write`: one of them writes; `may_write`: one of them may, as a script that doesn't say.
     """
 
-    __slots__ = ("aborted", "commands", "has_write", "may_write")
+    __slots__ = ("aborted", "commands", "has_write", "may_write", "size_bytes")
 
     def __init__(self) -> None:
         self.commands: list[tuple[Command, list[bytes]]] = []
         self.aborted = False
+        self.size_bytes = 0
+        """The total length of the queued arguments."""
         self.has_write = self.may_write = False
 
     def queue(self, command: Command, judged: Command, args: list[bytes]) -> bytes:
         """queue(command, command.judged(...), args) -> QUEUED. Once the transaction is aborted, nothing is kept."""
         if not self.aborted:
             self.commands.append((command, args))
+            self.size_bytes += sum(map(len, args))
         self.has_write = self.has_write or judged.is_write
         self.may_write = self.may_write or judged.may_write
         return QUEUED

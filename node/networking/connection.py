@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Protocol
 from pyredis_cluster.client.tls_socket import TlsSocket
 
 from ..resp.parser import RequestParser
-from .client import GUARD_CLOSING, GUARD_FORWARDING, GUARD_PARKED, GUARD_PUSHED, Client
+from .client import GUARD_CLOSING, GUARD_FORWARDING, GUARD_PARKED, GUARD_PUSHED, GUARD_TRUSTED, Client
 from .reactor import READABLE, WRITABLE
 
 if TYPE_CHECKING:
@@ -179,12 +179,19 @@ class Connection:
                 self._left(commands[done:])
         if parser.error is not None:
             self._broken()
-        elif parser.pending_bytes > self.server.config.client_query_buffer_limit:
+        elif self._held_input_bytes() > self.server.config.client_query_buffer_limit:
             stats.query_limit_disconnections += 1
             log.warning("Closing client id=%d that reached max query buffer length.", client.id)
             self.close("query buffer limit")
         if (client.out or self.close_after_reply) and not self.closed:
             self.reactor.schedule(self)
+
+    def _held_input_bytes(self) -> int:
+        """Return what counts towards client-query-buffer-limit. As in Redis 8, that includes MULTI's queue."""
+        client, held_bytes = self.client, self.parser.pending_bytes
+        if client.transaction is not None and not client.guard & GUARD_TRUSTED:
+            held_bytes += client.transaction.size_bytes
+        return held_bytes
 
     def _read_failed(self, number: int | None) -> None:
         self.close(f"read error: {os.strerror(number or 0)}")

@@ -97,8 +97,7 @@ def query_bytes(client: Client) -> int:
 
 def queued_bytes(client: Client) -> int:
     """queued_bytes(client) -> the arguments of the commands that MULTI has queued."""
-    queue = client.transaction.commands if client.transaction is not None else []
-    return sum(len(arg) for _, args in queue for arg in args)
+    return client.transaction.size_bytes if client.transaction is not None else 0
 
 
 def output_bytes(client: Client) -> int:

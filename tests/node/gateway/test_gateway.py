@@ -229,3 +229,23 @@ def test_error_says_why_a_node_refuses_connections(gateway: Deployment) -> None:
     gateway.connect("CONFIG SET gateway-retry-ms 0")
     gateway.far.call("CONFIG", "SET", "maxclients", 1)
     assert gateway.connect().call("GET a").endswith(f"{gateway.far.port}: ERR max number of clients reached")
+
+
+def test_transaction_queue_counts_towards_the_query_buffer_limit(gateway: Deployment) -> None:
+    gateway.connect("CONFIG SET client-query-buffer-limit 1mb")
+    for port in (gateway.port, gateway.far.port):
+        client = gateway.connect("MULTI", port=port)
+        assert CLOSED in (client.call("SET a " + "x" * 10_000) for _ in range(110))
+
+
+def test_reply_skip_applies_to_reset(gateway: Deployment) -> None:
+    for port in (gateway.port, gateway.far.port):
+        client = gateway.connect(port=port)
+        client.send("CLIENT REPLY SKIP", "RESET")
+        assert client.call("PING") == "PONG"
+
+
+def test_failed_read_is_tracked(gateway: Deployment) -> None:
+    client = gateway.connect("HELLO 3", "SET a 1", "CLIENT TRACKING ON")
+    assert codes(client.pipeline("SORT_RO a", "INCR a")) == ["-WRONGTYPE", 2]
+    assert client.read() == ["invalidate", ["a"]]

@@ -77,7 +77,7 @@ def test_gateway_protocol_gives_an_ordinary_user_no_extra_rights(gateway: Deploy
         assert reply.startswith(expected) if expected else reply[0].isdigit()
     relay = gateway.connect("AUTH bob pw", port=gateway.far.port)
     assert relay.call("CLUSTER GATEWAY RELAY x admin").startswith("-NOPERM")
-    attempts = [each.split() for each in (b"STATE SELECT 2", b"STATE MONITOR", b"STATE SUBSCRIBE c", b"STATE SET a 1")]
+    attempts = [[b"STATE", b"", *each.split()] for each in (b"SELECT 2", b"MONITOR", b"SUBSCRIBE c", b"SET a 1")]
     for words in (*attempts, [b"LOGIN", b"admin", b"", admin_digest]):
         client = gateway.connect("AUTH bob pw", "CLUSTER GATEWAY UPSTREAM x bob pw x", port=gateway.far.port)
         client.sock.sendall(encode_commands([control(*words), [b"PING"]]))
@@ -125,3 +125,10 @@ def test_large_command_may_follow_auth_in_one_packet(gateway: Deployment) -> Non
 def test_subscriber_that_revokes_its_own_channels_gets_the_reply(gateway: Deployment) -> None:
     client = gateway.connect("ACL SETUSER bob on >pw &* +@all", "HELLO 3 AUTH bob pw", "SUBSCRIBE a")
     assert client.pipeline("ACL SETUSER bob resetchannels", "PING") == ["OK", CLOSED]
+
+
+def test_listener_needs_permission_on_every_primary(gateway: Deployment) -> None:
+    gateway.connect("ACL SETUSER bob on >pw ~* &* +@all")
+    gateway.far.call("ACL", "SETUSER", "bob", "-@all")
+    for command in ("MONITOR", "PSUBSCRIBE *", "SSUBSCRIBE a", "CLIENT TRACKING ON BCAST"):
+        assert gateway.connect("AUTH bob pw").call(command) == CLOSED

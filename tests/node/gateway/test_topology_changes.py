@@ -192,3 +192,18 @@ def test_relay_moves_on_when_its_node_dies(gateway: Deployment, processes: Proce
     gateway.crash()
     assert client.read() == CLOSED
     assert gateway.connect(port=port).call("MGET a b") == ["1", "2"]
+
+
+def test_blocked_xread_follows_its_stream_while_the_slot_is_open(gateway: Deployment) -> None:
+    reader = gateway.connect("XADD a 1-1 f v")
+    reader.send("XREAD BLOCK 0 STREAMS a $")
+    wait_until_blocked(gateway.far)
+    with gateway.cluster.moving_slot("a", gateway.near):
+        gateway.connect("XADD a 2-1 f v")
+        assert reader.read() == [["a", [["2-1", ["f", "v"]]]]]
+
+
+def test_tracked_keys_are_invalidated_on_the_minority_side(gateway: Deployment) -> None:
+    cache = gateway.connect("HELLO 3", "CLIENT TRACKING ON", "GET b")
+    gateway.cluster.partition([gateway.near])
+    assert cache.read() == ["invalidate", ["b"]]
