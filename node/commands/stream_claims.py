@@ -21,7 +21,7 @@ from ..values.stream_groups import DELIVERIES_MAX
 from .stream_deletion import with_ids
 from .stream_groups import read_group
 from .stream_values import find_stream, tell
-from .streams_reading import consumer_of, group_moved
+from .streams_reading import consumer_of, group_moved, with_new_consumer
 
 CLAIMED_DEFAULT: Final = 100
 INT_MAX: Final = (1 << 31) - 1
@@ -37,6 +37,7 @@ class _Claims:
         "_consumer",
         "_group",
         "_idle_ms",
+        "_is_new",
         "_just_ids",
         "_names",
         "_stream",
@@ -49,12 +50,18 @@ class _Claims:
         self._client = client
         self._names = args[1], args[2]
         self._stream, self._group = read_group(client, args)
-        self._consumer, _ = consumer_of(client, args[1], self._group, args[3])
+        self._consumer, self._is_new = consumer_of(client, args[1], self._group, args[3])
         self._idle_ms = idle_ms
         self._just_ids = just_ids
         self.replies: list[bytes] = []
         self.changed = False
         self.propagated: list[list[bytes]] = []
+
+    def journal_entries(self) -> list[list[bytes]]:
+        """Return the commands that reproduce the claims on a replica."""
+        if not self._is_new:
+            return self.propagated
+        return with_new_consumer(self.propagated, *self._names, self._consumer.name)
 
     def _propagate(self, entry_id: int) -> None:
         self.changed = True
@@ -167,7 +174,7 @@ def xclaim(client: Client, args: list[bytes]) -> bytes:
         client.db.keyspace.dirty += 1
         claims.propagated.append(group_moved(args[1], args[2], group))
     if client.db.keyspace.dirty != before:
-        client.propagate_as(*claims.propagated)
+        client.propagate_as(*claims.journal_entries())
     return array(claims.replies)
 
 
@@ -220,7 +227,7 @@ def xautoclaim(client: Client, args: list[bytes]) -> bytes:
         elif claims.claim(entry_id, now_ms):
             rest -= 1
     if client.db.keyspace.dirty != before:
-        client.propagate_as(*claims.propagated)
+        client.propagate_as(*claims.journal_entries())
     return array([bulk(format_id(next_id)), array(claims.replies), array(deleted)])
 
 

@@ -210,6 +210,13 @@ def consumer_of(client: Client, name: bytes, group: Group, consumer_name: bytes)
     return group.add_consumer(consumer_name, now_ms), True
 
 
+def with_new_consumer(effects: list[list[bytes]], key: bytes, group: bytes, consumer: bytes) -> list[list[bytes]]:
+    """Prepend XGROUP CREATECONSUMER to journal entries, unless an XCLAIM among them creates the consumer anyway."""
+    if any(args[:4] == [b"XCLAIM", key, group, consumer] for args in effects):
+        return effects
+    return [[b"XGROUP", b"CREATECONSUMER", key, group, consumer], *effects]
+
+
 _Groups = list[tuple[bytes, Stream, Group, int | None]]
 """Each key, its stream and group, and the ID behind which the consumer's history is read; None for what is new."""
 
@@ -315,7 +322,14 @@ def _read_live(
 
 
 def _read_history(
-    client: Client, stream: Stream, group: Group, consumer: Consumer, after: int, request: _Request
+    client: Client,
+    name: bytes,
+    stream: Stream,
+    group: Group,
+    consumer: Consumer,
+    after: int,
+    request: _Request,
+    propagated: list[list[bytes]],
 ) -> bytes:
     """What the consumer hasn't acknowledged, with null for what was deleted meanwhile."""
     now_ms = client.server.clock.now_ms
@@ -326,6 +340,8 @@ def _read_history(
             replies.append(b"*2\r\n%b%b" % (bulk(format_id(entry_id)), client.resp.null_array))
         else:
             group.deliver(entry_id, consumer, now_ms, min(group.pending[entry_id][2] + 1, DELIVERIES_MAX))
+            if client.server.journal.active:
+                propagated.append(claimed(name, request.group, group, entry_id, group.last_id))
             replies.append(format_entries([entry_id], [entry]))
         if len(replies) == request.count:
             break
@@ -367,15 +383,13 @@ def xreadgroup(client: Client, args: list[bytes]) -> bytes:
     found = []
     for name, stream, group, after in groups:
         consumer, is_new = consumer_of(client, name, group, request.consumer)
-        if is_new and not request.keeps:
-            propagated.append([b"XGROUP", b"CREATECONSUMER", name, request.group, consumer.name])
+        effects: list[list[bytes]] = []
         if after is not None:
-            found.append((name, _read_history(client, stream, group, consumer, after, request)))
+            found.append((name, _read_history(client, name, stream, group, consumer, after, request, effects)))
             client.db.keyspace.dirty += 1
-            continue
-        reply = _read_live(client, name, stream, group, consumer, request, propagated)
-        if reply is not None:
+        elif (reply := _read_live(client, name, stream, group, consumer, request, effects)) is not None:
             found.append((name, reply))
+        propagated += with_new_consumer(effects, name, request.group, consumer.name) if is_new else effects
     if client.server.journal.active and client.db.keyspace.dirty != before:
         client.propagated = propagated
     if found:

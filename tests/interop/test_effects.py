@@ -169,6 +169,8 @@ CONSUMER_AT_ONCE = "since Redis 7.2 a consumer comes to be even if it gets no en
 EXPIRED_CAME_BACK = "to who watched the key when it had expired, it has changed now"
 WITHOUT_CONDITION = "replicas get the write without the condition, which was met here"
 DELIBERATE = {
+    "XREADGROUP GROUP group alice STREAMS x 0": "Redis does not replicate the new delivery counts",
+    "XREADGROUP GROUP group bob STREAMS x 0": "Redis does not replicate the new consumer",
     "SET none v NX": WITHOUT_CONDITION,
     "SET expired v NX": WITHOUT_CONDITION,
     "SET s v XX": WITHOUT_CONDITION,

@@ -321,3 +321,23 @@ def test_a_large_stream_moves_entry_by_entry(filled: Node) -> None:
     assert target.ask("XRANGE", "s", "-", "+") == filled.ask("XRANGE", "s", "-", "+")
     for command in ("XPENDING s g - + 999", "XINFO STREAM s", "XINFO GROUPS s"):
         assert target.ask(*command.split()) == filled.ask(*command.split())
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "XREADGROUP GROUP g new STREAMS s >",
+        "XREADGROUP GROUP g new STREAMS s 0",
+        "XREADGROUP GROUP g old STREAMS s 0",
+        "XCLAIM s g new 0 9-9",
+        "XAUTOCLAIM s g new 1000 0",
+    ],
+)
+def test_replay_reproduces_consumers_and_delivery_counts(node: Node, command: str) -> None:
+    for line in ("XADD s 1-1 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g old STREAMS s >", command):
+        node.ask(*line.split())
+    replica = Node()
+    for args in node.propagated():
+        replica.run(*args)
+    for query in ("XINFO CONSUMERS s g", "XPENDING s g - + 9"):
+        assert replica.ask(*query.split()) == node.ask(*query.split())
