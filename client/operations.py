@@ -39,7 +39,8 @@ from .options import ReadFrom
 from .ordering import select_ready, select_retries
 from .plans import Command, Plan, is_barrier, pin_dependent_reads
 from .resp import encode_command
-from .routing import Next, Nodes, Request, Router
+from .routing import ASKING, Next, Nodes, Request, Router
+from .streams import TailReadRequest, is_tail_read
 from .topology import parse_slots
 from .wire import Address
 
@@ -54,7 +55,6 @@ REFRESH_TIMEOUT_MS: Final = 1000.0
 REFRESH_TOTAL_MS: Final = 3000.0
 LEARNED_COMMANDS_MAX: Final = 1024
 
-ASKING: Final = encode_command([b"ASKING"])
 CLUSTER_SLOTS: Final = encode_command([b"CLUSTER", b"SLOTS"])
 
 
@@ -142,6 +142,8 @@ class Operations:
             slot = None if key is None else key_slot(key)
             if spec.runs_script:
                 return Plan(command, [ScriptRequest(args, slot, read_only=spec.repeatable)])
+            if spec.keys is Keys.STREAMS and is_tail_read(args) and (extra_ms := block_ms(spec, args)):
+                return Plan(command, [TailReadRequest(args, slot, extra_ms)])
             return Plan(command, [self._request(args, spec, slot=slot)])
         if spec.target is Target.SPLIT:
             return self._split(command, spec)
@@ -337,7 +339,7 @@ class Operations:
             ready = select_ready(pending)
             held = set(pending).difference(ready)
         for request in requests:
-            if isinstance(request.reply, TransportError):
+            if isinstance(request.reply, TransportError) and not request.executed:
                 request.reply = explain(request, request.reply)
             if request.losses and request.is_lost_write and not getattr(request.reply, "maybe_applied", False):
                 message = f"an unanswered write could not be repeated: {request.reply}"
@@ -399,9 +401,7 @@ class Operations:
                     following = request.receive(replies[start:index], router, now_ms)
                 else:
                     assert batch.error is not None, "a driver gives all replies or an error"
-                    if isinstance(batch.error, TransportError) and batch.error.maybe_applied:
-                        request.losses += 1
-                    following = router.on_failure(request, batch.error, now_ms)
+                    following = request.fail(batch.error, router, now_ms)
                 if following is not Next.DONE:
                     again.append(request)
                     if following is Next.LATER:

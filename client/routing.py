@@ -25,9 +25,11 @@ from .errors import (
     RedirectError,
     RequestTimeoutError,
     ResponseError,
+    TransportError,
     TryAgainError,
 )
 from .options import ClientOptions, ReadFrom
+from .resp import encode_command
 from .topology import SlotMap, SlotRange
 from .wire import Address, Wire
 
@@ -37,6 +39,7 @@ REPLICAS: Final = "replicas"
 Nodes = str | Sequence[Address]
 """Who is meant instead of the owners of the keys: addresses, or the name of a group, as above."""
 
+ASKING: Final = encode_command([b"ASKING"])
 REDIRECTS_AT_ONCE_MAX: Final = 5
 REFRESH_CANDIDATES_MAX: Final = 16
 # How long a node that did not answer comes last among several that could serve a request.
@@ -134,6 +137,12 @@ class Request:
     def receive(self, replies: list[Any], router: Router, now_ms: float) -> Next:
         """Handle the `count` replies to one attempt."""
         return router.on_reply(self, replies[0] if self.count == 1 else last_reply(replies), now_ms)
+
+    def fail(self, error: ClientError, router: Router, now_ms: float) -> Next:
+        """Handle an attempt that was not answered."""
+        if isinstance(error, TransportError) and error.maybe_applied:
+            self.losses += 1
+        return router.on_failure(self, error, now_ms)
 
 
 def last_reply(replies: list[Any]) -> Any:
