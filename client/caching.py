@@ -30,6 +30,8 @@ INVALIDATIONS: Final = b"__redis__:invalidate"
 # An entry is invalidated by one key only, and these commands may read several.
 MULTI_KEY_READS: Final = frozenset([b"LCS", b"PFCOUNT", b"SDIFF", b"SINTER", b"SORT_RO", b"SUNION"])
 FLUSHES: Final = frozenset([b"FLUSHALL", b"FLUSHDB", b"SWAPDB"])
+# A frozen or unreachable primary sends no invalidations, so its entries are served only this long after a read.
+SILENCE_MAX_MS: Final = 2000.0
 
 
 class Entry:
@@ -115,6 +117,7 @@ class CachingOperations(Operations):
         self.cache = ReplyCache(settings)
         self._links: dict[Address, tuple[Link, bytes]] = {}
         """For each node the link on which it tells what has changed, and what makes it do so for a connection."""
+        self._trusted_until_ms: dict[Address, float] = {}
         self._lock = Lock()
         self._pid = getpid()
 
@@ -166,7 +169,7 @@ class CachingOperations(Operations):
         return first_key(spec, command.args) if allowed else None
 
     def _fresh_entry(self, name: tuple[bytes, ...]) -> Entry | None:
-        """The reply that is kept, if its node still owns the slot and has said nothing to the contrary."""
+        """Return the entry if it is still valid, and its node owns the slot and has answered recently."""
         entry = self.cache.get(name)
         if entry is None or entry.reply is _PENDING or (entry.wire is not None and entry.wire.has_ended()):
             return None
@@ -174,6 +177,8 @@ class CachingOperations(Operations):
         if shard is None or shard.primary != entry.address:
             return None
         self._hear(entry.address)
+        if self.clock_ms() >= self._trusted_until_ms[entry.address]:
+            return None
         return entry if self.cache.get(name) is entry else None
 
     def _hear(self, address: Address) -> None:
@@ -204,6 +209,7 @@ class CachingOperations(Operations):
             self.cache.add(name, entry)
         # The redirect ID is valid on this node only.
         request = Request(tracking + encode_command(command.args), fixed=shard.primary, repeatable=True, count=2)
+        sent_ms = self.clock_ms()
         try:
             yield from self.run([request])
         finally:
@@ -213,6 +219,7 @@ class CachingOperations(Operations):
                         self.cache.drop(name)
                     else:
                         entry.reply, entry.wire = _copied(request.reply), request.wire
+                        self._trusted_until_ms[entry.address] = sent_ms + SILENCE_MAX_MS
         if isinstance(request.reply, ClientError):
             plan = yield from self.plan(command)
             plan.requests[0].losses = request.losses

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from pyredis_cluster.client.caching import INVALIDATIONS, CachingOperations
-from pyredis_cluster.client.errors import ClusterUnreachableError, ConnectionLostError
+from pyredis_cluster.client.caching import INVALIDATIONS, SILENCE_MAX_MS, CachingOperations
+from pyredis_cluster.client.errors import ClusterUnreachableError, ConnectionLostError, RequestTimeoutError
 from pyredis_cluster.client.link import Link
 from pyredis_cluster.client.plans import Command
 from pyredis_cluster.client.wire import Address
@@ -121,3 +121,23 @@ def test_read_after_own_write_is_not_served_from_the_cache(nodes: CachingNodes, 
     for line in (read, write, read):
         nodes.execute(*line.split())
     assert nodes.caching.cache.hits == 0
+
+
+def test_entries_of_a_silent_primary_stop_being_served(nodes: CachingNodes) -> None:
+    nodes.execute("GET", LOW)
+    nodes.slots = [[0, 16383, [b"b", 2]]]
+    nodes.data[LOW] = b"2"
+    nodes.now_ms += SILENCE_MAX_MS - 1
+    assert [nodes.execute("GET", key) for key in (LOW, HIGH)] == [b"1"] * 2
+    nodes.rules.append(first_times(1, b"GET", RequestTimeoutError("frozen", maybe_applied=True)))
+    nodes.now_ms += 1
+    assert nodes.execute("GET", LOW) == b"2"
+    assert nodes.log[-1] == (B, [b"GET", LOW])
+
+
+def test_one_read_renews_all_entries_of_its_node(nodes: CachingNodes) -> None:
+    for _ in range(2):
+        for key in (LOW, b"{%b}sibling" % LOW):
+            nodes.execute("GET", key)
+        nodes.now_ms += SILENCE_MAX_MS
+    assert nodes.reads == 3
