@@ -5,9 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from pyredis_cluster import ClusterClient
 from pyredis_cluster.client.errors import ClientError, ConnectionLostError
 from pyredis_cluster.client.wire import Address
 
+from .conftest import TestCluster
 from .test_operations import LOW, B, first_times
 from .test_retries import ASK, LOST, MOVED, REFUSED, SIBLING, TRYAGAIN, failing
 
@@ -42,3 +44,10 @@ def test_probe_and_tail_read_each_get_asking() -> None:
 @pytest.mark.parametrize("line", ["XREAD BLOCK 0 STREAMS $ 1-1", "XREAD STREAMS k +"])
 def test_lost_xread_is_retried_if_it_cannot_skip_entries(line: str) -> None:
     assert failing((1, b"XREAD", LOST)).execute(*line.split()) == b"OK"
+
+
+def test_tail_read_follows_a_stale_slot_map(our_nodes: TestCluster) -> None:
+    with ClusterClient(*our_nodes.addresses[0]) as client:
+        entry_id = client.xadd("a", {"f": "v"})
+        client.operations.router.slots.move(client.keyslot("a"), our_nodes.addresses[0])
+        assert client.xread({"a": "+"}, block=10) == [[b"a", [(entry_id, {b"f": b"v"})]]]
