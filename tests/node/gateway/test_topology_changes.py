@@ -12,6 +12,8 @@ from pyredis_cluster.gossip.slots import home_slot
 from ...conftest import Processes, free_port, wait_until
 from .support import CLOSED, Deployment, codes, wait_until_blocked
 
+LIBRARY = "#!lua name=lib\nredis.register_function('one', function() return 1 end)"
+
 Change = Callable[[Deployment], None]
 
 
@@ -162,6 +164,7 @@ def test_keys_count_once_during_a_migration(gateway: Deployment, database: int) 
 
 
 def test_scans_miss_nothing_on_a_node_with_another_hash_seed(gateway: Deployment, processes: Processes) -> None:
+    gateway.far.call("FUNCTION", "LOAD", LIBRARY)
     secret = gateway.far.call("CONFIG", "GET", "cluster-secret-file")[1].decode()
     target = processes.node(
         cluster_enabled="yes", cluster_secret_file=secret, cluster_databases="16", cluster_whole_databases="1-15"
@@ -183,6 +186,7 @@ def test_scans_miss_nothing_on_a_node_with_another_hash_seed(gateway: Deployment
         wait_until(lambda: b"db2" not in gateway.far.call("INFO", "keyspace"), "the database has moved")
         for half, scan in zip(halves, scans, strict=True):
             assert half | {*scan} == names.keys()
+        assert client.fcall("one", 0) == 1, "a new node receives the functions with its first slot"
 
 
 def test_relay_moves_on_when_its_node_dies(gateway: Deployment, processes: Processes) -> None:
@@ -207,3 +211,11 @@ def test_tracked_keys_are_invalidated_on_the_minority_side(gateway: Deployment) 
     cache = gateway.connect("HELLO 3", "CLIENT TRACKING ON", "GET b")
     gateway.cluster.partition([gateway.near])
     assert cache.read() == ["invalidate", ["b"]]
+
+
+def test_migration_does_not_restore_a_library_that_is_being_deleted(gateway: Deployment) -> None:
+    client = gateway.connect(f'FUNCTION LOAD "{LIBRARY}"')
+    gateway.near.call("FUNCTION", "DELETE", "lib")
+    gateway.migrate()
+    gateway.far.call("FUNCTION", "DELETE", "lib")
+    assert client.call("FCALL one 1 a") == "-ERR Function not found"
