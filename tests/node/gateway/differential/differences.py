@@ -36,8 +36,9 @@ ALLOWED = {
     "briefly out of reach of `CLIENT UNBLOCK`.",
     "Pushes": "Messages and invalidations from different nodes, or caused by another connection, arrive "
     "asynchronously. A flush sends one invalidation for each shard that the client has used.",
-    "Changed passwords": "If the nodes cannot log in to each other (`masterauth` is invalid), a client whose password "
-    "has changed is disconnected when it first needs another node.",
+    "Changed passwords": "If the nodes cannot log in to each other (`masterauth` is invalid), a client is "
+    "disconnected when it first uses a node after its password has changed, or after it has "
+    "lost the permission for state that it set earlier (such as `SELECT`).",
 }
 
 

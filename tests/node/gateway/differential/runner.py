@@ -258,6 +258,9 @@ class Run(ExitStack):
         while client.is_blocked and not blocks_forever:
             self._poll_oracle(client)
         reply = client.expected[-1][1] if len(client.expected) > count else None
+        if reply is None and request.name == "evalsha" and not self._is_loaded(line):
+            self.counts["allowed: Script cache"] += 1
+            raise Diverged  # CLIENT REPLY would hide a NOSCRIPT.
         self._update_session(client, args, reply)
         self.counts["commands"] += 1
         self.counts["error replies"] += reply is not None and reply.kind == "-"
@@ -271,6 +274,9 @@ class Run(ExitStack):
             self._replay()
             self._wait_for_disconnects()
         return reply is not None
+
+    def _is_loaded(self, line: str) -> bool:
+        return any(f"$sha-{script}" in line for script in self.loaded_scripts)
 
     def _describe(self, client: Client, line: str, args: list[bytes]) -> Request:
         command, session = TABLE.find(args) if len(args) > 1 else TABLE.get(args[0]), client.session
