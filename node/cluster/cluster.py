@@ -113,11 +113,6 @@ class Cluster:
         pauses = self._server.blocking.pauses
         return self.core.health.ok and not pauses.holds(PausePurpose.FAILOVER)
 
-    def has_slots(self, node_id: str) -> bool:
-        """Return whether a node is a primary that owns slots."""
-        node = self.core.nodes.get(node_id)
-        return node is not None and node.serves_slots
-
     def reserve_epoch(self, node_id: str) -> int:
         """reserve_epoch(id) -> an epoch for that node to claim slots of ours under; 0 while there is none.
 

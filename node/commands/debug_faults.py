@@ -93,6 +93,7 @@ def _empty(client: Client, args: list[bytes]) -> bytes:
     if scripting.functions.libraries:
         scripting.functions.flush()
         propagated.append([b"FUNCTION", b"FLUSH"])
+    scripting.functions.deleted_names.clear()
     if len(scripting.scripts):
         scripting.scripts.flush()
     if server.is_replica:

@@ -160,9 +160,7 @@ class SlotExport:
             job.turn(JobState.SNAPSHOT, now_ms)
             self._server.journal.subscribe(self)
             for code in self._server.scripting.functions.codes:
-                # A target with slots has its own libraries. A copy could undo a concurrent FUNCTION DELETE there.
-                if not self._server.cluster.has_slots(job.target_id):
-                    self._ask(b"FUNCTION", b"LOAD", code)
+                self._ask(b"FUNCTION", b"LOAD", code)
         if job.state is JobState.SNAPSHOT:
             self._continue_snapshot()
         is_near = job.state is JobState.STREAMING and self._unanswered_bytes < HANDOVER_BACKLOG_BYTES

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import re
+from collections import deque
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
@@ -26,6 +27,7 @@ from .scripts import SHEBANG
 log = logging.getLogger("pyredis")
 
 ENGINE = b"LUA"
+DELETED_NAMES_MAX = 1024
 _NAME = re.compile(rb"[A-Za-z0-9_]+")
 _BAD_NAME = (
     "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long"
@@ -49,6 +51,8 @@ class Library:
     name: bytes
     code: bytes
     functions: dict[bytes, Function] = field(default_factory=dict)
+    is_adopted: bool = False
+    """Whether a slot migration brought the library and no client has loaded it here since."""
 
 
 class Policy(Enum):
@@ -66,6 +70,8 @@ class Functions:
         self._runner = runner
         self.libraries: dict[bytes, Library] = {}
         self._functions: dict[bytes, Function] = {}
+        self.deleted_names: deque[bytes] = deque(maxlen=DELETED_NAMES_MAX)
+        """The libraries most recently deleted here, which `adopt` does not bring back."""
 
     def __len__(self) -> int:
         return len(self._functions)
@@ -82,18 +88,27 @@ class Functions:
 
         `limited`: in bounded time; not where it is in our primary's stream or in a snapshot.
         """
+        known = self.libraries.get(_declared(code)[0])
+        replace = replace or (known is not None and known.is_adopted and known.code == code)
         library = self._built(code, replace=replace, limited=limited)
         self._link([library], replace=replace)
         return library.name
 
     def adopt(self, code: bytes) -> bool:
-        """adopt(code) -> whether a library came from a slot's old owner: what is here already stays as it is."""
+        """Load a library from the source of a slot migration, and return whether it was added.
+
+        Clients change libraries on each primary in turn, and a migration can run in between. It must neither undo a
+        deletion that has reached only this node, nor fail a FUNCTION LOAD that has reached only the source.
+        """
         try:
+            name = _declared(code)[0]
+            if name in self.libraries or name in self.deleted_names:
+                return False
             self.load(code, limited=False)
         except CommandError as error:
-            if not error.message.endswith("already exists"):
-                log.warning("A library of the slots' old owner can't be loaded: %s", error.message)
+            log.warning("Cannot load a library from the source of a slot migration: %s", error.message)
             return False
+        self.libraries[name].is_adopted = True
         return True
 
     def delete(self, name: bytes) -> None:
@@ -101,11 +116,13 @@ class Functions:
         library = self.libraries.pop(name, None)
         if library is None:
             raise CommandError("Library not found")
+        self.deleted_names.append(name)
         for function in library.functions:
             del self._functions[function.lower()]
 
     def flush(self) -> None:
         """flush(): no library is left, and the interpreter begins anew."""
+        self.deleted_names += self.libraries
         self.libraries, self._functions = {}, {}
         self._runner.reset()
 
@@ -139,6 +156,7 @@ class Functions:
             self.libraries, self._functions = {}, {}
             self._link(before, replace=True)
             raise
+        self.deleted_names += [library.name for library in before if library.name not in self.libraries]
 
     def _built(self, code: bytes, *, replace: bool, limited: bool = True) -> Library:
         name, source = _declared(code)

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
+from pyredis_cluster.errors import NodeRefused
 from pyredis_cluster.gossip.slots import home_slot
 
 from ...conftest import Processes, free_port, wait_until
@@ -219,3 +220,12 @@ def test_migration_does_not_restore_a_library_that_is_being_deleted(gateway: Dep
     gateway.migrate()
     gateway.far.call("FUNCTION", "DELETE", "lib")
     assert client.call("FCALL one 1 a") == "-ERR Function not found"
+
+
+def test_migration_does_not_fail_a_library_that_is_being_loaded(gateway: Deployment) -> None:
+    gateway.far.call("FUNCTION", "LOAD", LIBRARY)
+    gateway.migrate()
+    assert gateway.near.call("FCALL", "one", 0) == 1
+    assert gateway.near.call("FUNCTION", "LOAD", LIBRARY) == b"lib"
+    with pytest.raises(NodeRefused, match="already exists"):
+        gateway.near.call("FUNCTION", "LOAD", LIBRARY)
