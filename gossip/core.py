@@ -7,6 +7,7 @@ Inputs are datagrams, refused addresses, ticks and operator requests, each with 
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import count
 from math import inf
 from typing import Any, Final
 
@@ -45,7 +46,7 @@ _PONG: Final = int(Kind.PONG)
 _GOSSIP: Final = int(Kind.GOSSIP)
 _LEFT_TO_DETECTOR: Final = (int(Kind.PING_REQ), int(Kind.REPORT))
 """What follows from these, the detector says itself."""
-_MAY_BE_BARE: Final = (int(Kind.CHALLENGE), int(Kind.PROOF))
+_MAY_BE_BARE: Final = (int(Kind.CHALLENGE), int(Kind.PROOF), int(Kind.BUSY))
 _MEET: Final = int(Kind.MEET)
 _MEET_PONG: Final = int(Kind.MEET_PONG)
 
@@ -97,7 +98,7 @@ class ClusterCore:
         self._other_due_ms = now_ms
         """When `tick` is due for other reasons than probing, at the latest."""
         self.proofs = Proofs(self)
-        self._sequence = FIRST_SEQUENCE
+        self._sequences = count(FIRST_SEQUENCE + 1)
         self.detector = Detector(self, now_ms)
         self.election = Election(self)
         self.membership = Membership(self)
@@ -238,8 +239,11 @@ class ClusterCore:
         if lag_ms > LATE_MS:
             self._stirred = True
             self._expected_tick_ms = now_ms
+            absence_max_ms = self.config.absence_max_ms
+            # A shorter absence is enough if this node was already cut off when it began.
+            is_isolated = len(self.detector.silent_for(absence_max_ms)) >= self.majority()
             self.detector.shift_clocks(lag_ms)
-            if lag_ms >= self.config.absence_max_ms and len(self.nodes) > 1:
+            if (lag_ms >= absence_max_ms or is_isolated) and len(self.nodes) > 1:
                 self.health.doubt()
 
     def next_deadline_ms(self) -> float:
@@ -316,11 +320,19 @@ class ClusterCore:
         self, address: Address, kind: int, epoch: int, digest: int, offset: int, body: tuple[Any, ...],
         rumors: tuple[Rumor, ...],
     ) -> None:  # fmt: skip
-        self._sequence += 1
         sender = self.myself.record.id
-        message = Message(kind, sender, self.boot, self._sequence, epoch, digest, offset, body, rumors)
+        message = Message(kind, sender, self.boot, next(self._sequences), epoch, digest, offset, body, rumors)
         self.stats.sent[kind] += 1
         self._sends.append(Send(address, message))
+
+    def busy_notices(self) -> list[Send]:
+        """Return the datagrams that tell all members that this node is alive, although it does not answer.
+
+        This is the only method that another thread may call.
+        """
+        message = Message(int(Kind.BUSY), self.myself.id, self.boot, next(self._sequences), 0, 0, 0, ())
+        addresses = [node.address for node in list(self.nodes.values()) if node is not self.myself]
+        return [Send(address, message) for address in addresses if address is not None]
 
     def send_to(self, node: Node, kind: int, body: tuple[Any, ...], rumors: tuple[Rumor, ...] | None = None) -> None:
         if node.address is not None:
@@ -333,8 +345,8 @@ class ClusterCore:
 
     def _send_eagerly(self) -> None:
         for fanout, rumors in self.rumors.take_eager(self.now_ms):
-            count = len(self.nodes) if len(self.nodes) <= EAGER_ALL_MAX else fanout
-            for node in self.roster.pick(self.rng, count, lambda node: node is not self.myself and not node.failed):
+            peers = len(self.nodes) if len(self.nodes) <= EAGER_ALL_MAX else fanout
+            for node in self.roster.pick(self.rng, peers, lambda node: node is not self.myself and not node.failed):
                 self.send_to(node, _GOSSIP, (), rumors)
 
     # Views

@@ -359,6 +359,12 @@ class Detector:
         if sender.suspected or sender.failed:
             self.probe(sender)
 
+    def on_busy(self, sender: Node, message: Message) -> None:
+        """Excuse the silence of a node that is alive but busy. It limits for how long it says so."""
+        sender.busy_at_ms = self._core.now_ms
+        if not sender.failed and sender.refused_at_ms == NEVER:
+            self._answered(sender)
+
     def on_relay(self, sender: Node, message: Message) -> None:
         sequence, raw, answered = message.body
         probe = self._pending.get(sequence)
@@ -410,6 +416,9 @@ class Detector:
         if subject.unanswered_since_ms == NEVER:
             self.probe(subject)
             return
+        is_news = subject.refused_at_ms == NEVER
+        if is_news and self._core.myself.serves_slots and len(self._core.nodes) <= REPORT_ALL_MAX:
+            self.probe_voters()  # If they refuse too, this primary is behind a firewall and must stop at once.
         subject.refused_at_ms = self._core.now_ms
         self.refused[subject.id] = subject
         for sequence in self._relays.pop(subject.id, ()):

@@ -103,7 +103,7 @@ class Election:
                 else candidacy.start_at_ms
             )
         elif self._wants_election():
-            due.append(self._not_before_ms)
+            due.append(max(self._not_before_ms, self._fenced_at_ms()))
         return min(due)
 
     def tick(self) -> None:
@@ -117,7 +117,7 @@ class Election:
             return
         candidacy = self._candidacy
         if candidacy is None:
-            if now_ms >= self._not_before_ms:
+            if now_ms >= max(self._not_before_ms, self._fenced_at_ms()):
                 self._schedule()
         elif not candidacy.epoch:
             self._update_rank(candidacy)
@@ -149,7 +149,18 @@ class Election:
         core = self._core
         if not primary.replaceable or not core.myself.record.priority or core.config.replica_no_failover:
             return False
-        return primary.is_behind or self._data_is_fresh()
+        return primary.is_behind or (self._data_is_fresh() and not primary.has_saved_beyond(core.roles.offset()))
+
+    def _fenced_at_ms(self) -> float:
+        """Return when the failed primary is sure to have stopped acknowledging writes.
+
+        A dead process closes its replication link as well as its bus port. Refused datagrams with the link still open
+        mean a firewall, behind which the primary may notice nothing but silence.
+        """
+        core, primary = self._core, self._core.my_primary()
+        if primary is None or self._manual is not None or not core.replication.in_sync():
+            return NEVER
+        return min(primary.contact_at_ms, primary.failed_at_ms) + core.config.node_timeout_ms
 
     def _data_is_fresh(self) -> bool:
         config = self._core.config
@@ -363,7 +374,7 @@ class Election:
         if primary is None or primary.id != primary_id or primary.config_epoch != config_epoch:
             return
         if not self.busy and core.replication.in_sync():
-            core.log("notice", "Manual failover requested by SENTINEL FAILOVER.")
+            core.log("notice", "Manual failover requested over the cluster bus.")
             self.start_manual(force=False)
 
     def _tick_manual(self, manual: _Manual) -> None:

@@ -18,6 +18,7 @@ def message_handlers(core: ClusterCore) -> dict[int, Callable[[Node, Message], N
         Kind.PING_REQ: core.detector.on_ping_req,
         Kind.RELAY: core.detector.on_relay,
         Kind.REPORT: core.detector.on_report,
+        Kind.BUSY: core.detector.on_busy,
         Kind.AUTH_REQUEST: core.voter.on_request,
         Kind.AUTH_ACK: core.reservation.on_ack,
         Kind.AUTH_NACK: core.reservation.on_nack,

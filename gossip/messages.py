@@ -59,6 +59,7 @@ class Kind(IntEnum):
     WHOLE_REQUEST = 17
     WHOLE_ANSWER = 18
     MF_REQUEST = 19
+    BUSY = 20
 
 
 KIND_NAMES = {
@@ -82,6 +83,7 @@ KIND_NAMES = {
     Kind.WHOLE_REQUEST: "whole-req",
     Kind.WHOLE_ANSWER: "whole-answer",
     Kind.MF_REQUEST: "mfrequest",
+    Kind.BUSY: "busy",
 }
 
 BODIES: dict[int, tuple[type, ...]] = {
@@ -106,6 +108,7 @@ BODIES: dict[int, tuple[type, ...]] = {
     Kind.WHOLE_REQUEST: (int, bytes, bool),  # epoch, whole databases, whether that is still wanted
     Kind.WHOLE_ANSWER: (int, bool, bytes),  # epoch, promised, databases that have keys
     Kind.MF_REQUEST: (bytes, int),  # the primary to replace, its configEpoch
+    Kind.BUSY: (),
 }
 
 

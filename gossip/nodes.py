@@ -34,6 +34,8 @@ BEHIND: Final = 8
 is no voter yet: a newcomer that a majority of the voters has still to get to know. Who is behind has come back as a
 primary with less data than a replica of it has: it serves nobody, and wants to be replaced.
 """
+STOPPED: Final = 16
+"""The primary has shut down with its data on disk. Only a replica that has reached its last offset may replace it."""
 
 # Two 16-bit fields live in a record's flags: older nodes relay unknown flags, but reject a record with extra fields.
 SENTINEL_PORT_SHIFT: Final = 16
@@ -246,6 +248,8 @@ class Node:
     failed_at_ms: float = NEVER
     suspected_at_ms: float = NEVER
     """When this node began to suspect it, unless that was refuted."""
+    busy_at_ms: float = NEVER
+    """When it last reported that a slow command keeps it from answering."""
     reports: dict[str, tuple[float, int]] = field(default_factory=dict)
     """Failure reports on this node: voter id -> (when, version of this node that it was about)."""
     contested_at_ms: float = NEVER
@@ -297,6 +301,14 @@ class Node:
     @property
     def is_behind(self) -> bool:
         return bool(self.record.flags & BEHIND)
+
+    @property
+    def is_stopped(self) -> bool:
+        return bool(self.record.flags & STOPPED)
+
+    def has_saved_beyond(self, offset: int) -> bool:
+        """Return whether this primary has shut down with writes that a replica at `offset` lacks."""
+        return self.is_stopped and self.offset > offset
 
     @property
     def replaceable(self) -> bool:

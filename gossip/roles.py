@@ -13,7 +13,7 @@ from . import bitmap
 from .deltas import record_rumor
 from .effects import BecomePrimary, BecomeReplica, EpochTaken, SlotMapChanged, SlotsLost
 from .messages import Kind
-from .nodes import BEHIND, SHARD_NUMBER_MASK, Node, NodeRecord
+from .nodes import BEHIND, SHARD_NUMBER_MASK, STOPPED, Node, NodeRecord
 from .rumors import EAGER_ALL_MAX
 
 if TYPE_CHECKING:
@@ -32,6 +32,8 @@ class Roles:
         """Whether a primary with this one's configEpoch has been heard of."""
         self._history: tuple[str, int] | None = None
         """Whose data this replica holds, all of them up to some moment: the primary's id, and its configEpoch then."""
+        self._has_synced = False
+        """Whether this process has been in sync. Data loaded from disk is of unknown age."""
         self._told_epoch = 0
         """The configEpoch that this replica's primary last told of in the replication stream."""
 
@@ -227,6 +229,7 @@ class Roles:
         primary = self._core.my_primary()
         if primary is not None:
             self._history = (primary.id, primary.config_epoch)
+            self._has_synced = True
 
     def tell_synced(self) -> None:
         """tell_synced(): the others hear now how far this replica is: they send clients to it from then on."""
@@ -269,8 +272,23 @@ class Roles:
         return self._core.replication.offset() if self._has_history() else 0
 
     def data_age_ms(self) -> float:
-        """data_age_ms() -> how old what this replica holds of its primary's data is; infinite if that is nothing."""
-        return self._core.replication.age_ms() if self._has_history() else inf
+        """Return the age of this replica's copy of its primary's data, or infinity if it is missing or unknown."""
+        core, primary = self._core, self._core.my_primary()
+        if primary is None or not self._has_history() or not self._has_synced:
+            return inf
+        age_ms = core.replication.age_ms()
+        # A busy primary sends nothing on the replication link.
+        return min(age_ms, core.now_ms - primary.busy_at_ms) if core.replication.in_sync() else age_ms
+
+    def set_stopped(self, *, is_stopped: bool) -> None:
+        """Announce that this primary takes no more writes and keeps its data on disk, or withdraw that."""
+        core = self._core
+        if core.myself.is_stopped != is_stopped:
+            core.change_self(flags=core.myself.record.flags ^ STOPPED)
+            # Gossip relays the record but not the offset, which is in the header of each datagram.
+            for node in core.nodes.values():
+                if node is not core.myself:
+                    core.send_to(node, Kind.GOSSIP, (), (record_rumor(core.myself),))
 
     def _leave(self, primary: Node) -> bool:
         """Whether this replica has gone where the last slots of `primary` went; one that never had any has lost none.
@@ -293,7 +311,7 @@ class Roles:
             return
         goes_on = core.replication.in_sync() or primary.config_epoch == self._told_epoch
         if goes_on and self._history is not None and primary.id == self._history[0]:
-            self.synced()  # it may have a new epoch
+            self._history = (primary.id, primary.config_epoch)  # it may have a new epoch
         if primary.primary_id and primary.primary_id != core.myself.id:
             grand = core.nodes.get(primary.primary_id)
             if grand is not None and grand.is_primary:

@@ -170,7 +170,8 @@ class Voter:
     def _may_vote(self, sender: Node, epoch: int, primary: Node, *, manual: bool) -> bool:
         if not self.open_epoch(epoch) or epoch <= primary.reserved_epoch:
             return False
-        if not manual and (not primary.replaceable or self._is_emptier(sender, primary)):
+        lacks_data = primary.has_saved_beyond(sender.offset) or self._is_emptier(sender, primary)
+        if not manual and (not primary.replaceable or lacks_data):
             return False
         chosen, at_ms = self._chosen.get(primary.id, (sender.id, 0.0))
         return chosen == sender.id or self._core.now_ms - at_ms >= VOTE_HOLD_MS

@@ -344,9 +344,9 @@ class Server:
         finally:
             self.listeners.close()
             for client in [*self.clients.values()]:
-                if client.connection is not None:
-                    client.connection.flush()
-                    client.connection.close("shutdown")
+                if (connection := client.connection) is not None:
+                    self.reactor.schedule(connection)
+                    connection.close("shutdown")
             for hook in self.at_exit:
                 contained("exit hook", hook)
         if self._load_failure is not None:

@@ -36,6 +36,10 @@ FIRST_PORT = 12000 + WORKER * PORTS // WORKERS
 LAST_PORT = FIRST_PORT + PORTS // WORKERS - 1
 BUS_PORT_OFFSET = 10000
 
+# A shell starts background jobs with SIGINT ignored, and the programs under test would inherit that.
+if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+
 _next_port = FIRST_PORT + os.getpid() * 37 % (LAST_PORT - FIRST_PORT)
 
 

@@ -112,6 +112,15 @@ def kill(stage: Stage, rest: str) -> None:
         stage.observer.lost(node)
 
 
+def stop(stage: Stage, rest: str) -> None:
+    """stop a: SHUTDOWN NOW with a final save."""
+    for node in stage.nodes(rest):
+        _core(node).advance(node.clock())
+        _core(node).roles.set_stopped(is_stopped=_core(node).myself.serves_slots)
+        node.apply()
+    kill(stage, rest)
+
+
 def restart(stage: Stage, rest: str) -> None:
     """restart a,b [disk=2-old|torn] [data=lost]: from nodes.conf as it is, two writes back, or without its last line.
 
@@ -392,7 +401,7 @@ def expect(stage: Stage, rest: str) -> None:
 COMMANDS: dict[str, Callable[[Stage, str], None]] = {
     command.__name__: command
     for command in (
-        cluster, config, start, tick, kill, restart, freeze, thaw, stall,
+        cluster, config, start, tick, kill, stop, restart, freeze, thaw, stall,
         partition, cut, heal, drop, duplicate, strip, delay, keep, replay, refuse,
         failover, meet, forget, reset, bump, whole, use, replicate, reshard, show, trace, expect,
     )

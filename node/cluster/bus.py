@@ -1,7 +1,8 @@
 """The bus: drives a `ClusterCore` with real sockets, a clock and a disk, and carries its effects out on the server.
 
 Laws: effects are carried out in the order the core gave them, nodes.conf first; nothing is decided here.
-Everything runs in the Trio thread, so between an input and its effects no client's command can run.
+The core gets its inputs in the Trio thread and never in the middle of a script or a write, so no role change or slot
+handover can split one.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 from pyredis_cluster.gossip import bitmap, effects
 from pyredis_cluster.gossip.config import ClusterConfig
-from pyredis_cluster.gossip.core import ClusterCore
+from pyredis_cluster.gossip.core import LATE_MS, ClusterCore
 from pyredis_cluster.gossip.errors import Dropped
 from pyredis_cluster.gossip.interfaces import LocalReplication
 from pyredis_cluster.gossip.messages import PROTOCOL_VERSION, Keyring, decode, encode
@@ -32,6 +33,8 @@ from ..process.internal_errors import RESTART_DELAY_SECONDS, contained, report, 
 from ..process.logging import VERBOSE
 from .bus_report import FirstWrite, health_fields, peer_fields
 from .datagrams import DRAIN_MAX, BusSockets
+from .fence import Fence
+from .heartbeat import BusyHeartbeat
 from .loaded_slots import adopt_loaded_slots
 from .nodes_file import NodesFile, NodesFileError
 from .routing import ClusterRouter
@@ -125,6 +128,8 @@ class Bus(LocalReplication):
         self.router = ClusterRouter(server, self.core)
         server.dispatcher.route(self.router)
         self.whole_databases = WholeDatabases(server, self)
+        self._fence = Fence(server, self.core, self._serve_once)
+        self._heartbeat = BusyHeartbeat(self.core, config, self.now_ms, self._send)
         server.reactor.update_clock = self._update_clock
         server.reactor.urgent = self._look_in
         self._announce()
@@ -132,6 +137,7 @@ class Bus(LocalReplication):
             config.on_change(name, self._config_changed)
         config.on_change("cluster-secret-file", self._secrets_changed)
         server.replication.on_link_change.append(self._link_changed)
+        server.replication.on_replica_lost.append(self._replica_lost)
         server.after_loading.append(self._data_loaded)
         server.persistence.more_aux = self._history_aux
         server.info.contribute("cluster", lambda: health_fields(self) | peer_fields(self))
@@ -179,8 +185,8 @@ class Bus(LocalReplication):
         return int(core_ms + (time.time() - time.monotonic()) * 1000)
 
     def _update_clock(self) -> int:
-        """The reactor's clock. A node that wakes from a long stop doubts itself before it serves what has waited."""
-        if self.now_ms() > self._late_at_ms:
+        """Update the reactor's clock. After a stall, let the core notice it before anything is run or answered."""
+        if self.now_ms() > self._late_at_ms and self.server.scripting.running is None:
             contained("bus", self._advance)
         return self.server.clock.update()
 
@@ -192,6 +198,7 @@ class Bus(LocalReplication):
 
     async def run(self) -> None:
         """run() serves the bus until it is cancelled."""
+        self._heartbeat.start()
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(self._streams.serve, nursery)
@@ -246,6 +253,14 @@ class Bus(LocalReplication):
         if self.now_ms() >= self.core.next_deadline_ms():
             contained("bus", self._tick)
 
+    def _serve_once(self) -> bool:
+        """Block until a datagram arrives or a tick is due, and handle it. Return False if the bus is already busy."""
+        if self._performing:
+            return False
+        self._sockets.wait(max(0.0, self.core.next_deadline_ms() - self.now_ms()))
+        self._look_in()
+        return True
+
     def _received(self, data: bytes, source: Address) -> None:
         try:
             message = decode(data, self.keyring)
@@ -284,11 +299,12 @@ class Bus(LocalReplication):
         finally:
             self._performing = False
         self._move_timer()
+        self._fence.review()
 
     def _move_timer(self) -> None:
         if self._nursery is not None:
             due_ms = self.core.next_deadline_ms()
-            self._late_at_ms = due_ms + self._cluster_config.absence_max_ms
+            self._late_at_ms = due_ms + LATE_MS
             self._timer.deadline = trio.current_time() + max(0.0, (due_ms - self.now_ms()) / 1000)
 
     # Effects
@@ -397,6 +413,13 @@ class Bus(LocalReplication):
             self.core.link_lost(self.core.myself.primary_id, self.now_ms())
             self.perform()
 
+    def _replica_lost(self) -> None:
+        """Check the quorum at once: if a firewall has reset the link, the replica can stand for election."""
+        if self.core.myself.serves_slots:
+            self.core.advance(self.now_ms())
+            self.core.detector.probe_voters()
+            self.perform()
+
     def _config_changed(self) -> None:
         self._read_config()
         self.core.roles.follow_primary()  # with tls-replication on another port
@@ -476,6 +499,7 @@ class Bus(LocalReplication):
     def close(self) -> None:
         """close(): the ports and nodes.conf are free again. What was heard lately and waits to be saved is saved."""
         self._nursery = None
+        self._heartbeat.stop()
         try:
             self.save()
         except OSError as error:

@@ -35,6 +35,7 @@ class Cluster:
         self.bus = Bus(server)
         self.core = self.bus.core
         self.router = self.bus.router
+        self._requests = 0
 
     @property
     def my_id(self) -> str:
@@ -112,6 +113,33 @@ class Cluster:
         """may_hand_over() -> whether slots may change hands: the cluster is up and no manual failover is under way."""
         pauses = self._server.blocking.pauses
         return self.core.health.ok and not pauses.holds(PausePurpose.FAILOVER)
+
+    def request_failover(self) -> bool:
+        """Ask this primary's replicas to take over in a manual failover. Return False if none can.
+
+        Repeat the call until this node is a replica: each one asks the next candidate, the most suitable first.
+        """
+        core = self.core
+        replicas = [
+            node
+            for node in core.roster.replicas_of(self.my_id)
+            if node.electable and not node.failed and not core.detector.evidence(node)
+        ]
+        if not replicas or not core.myself.serves_slots or core.health.cut_off:
+            return False
+        if not core.election.pause.active:
+            replicas.sort(key=lambda node: (node.record.priority, node.id))
+            core.advance(self.bus.now_ms())
+            core.election.request_manual(replicas[self._requests % len(replicas)], self.my_id, core.myself.config_epoch)
+            self._requests += 1
+            self.bus.perform()
+        return True
+
+    def set_stopped(self, *, is_stopped: bool) -> None:
+        """Tell the cluster that this primary's disk has all its writes, so that no replica with fewer is elected."""
+        self.core.advance(self.bus.now_ms())
+        self.core.roles.set_stopped(is_stopped=is_stopped and self.core.myself.serves_slots)
+        self.bus.perform()
 
     def reserve_epoch(self, node_id: str) -> int:
         """reserve_epoch(id) -> an epoch for that node to claim slots of ours under; 0 while there is none.

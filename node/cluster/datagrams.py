@@ -81,6 +81,10 @@ class BusSockets:
         """Whether a datagram or an ICMP error waits at any socket; a tenth of the time that trying to receive takes."""
         return self.error_seen or bool(self._arrivals.poll(0))
 
+    def wait(self, timeout_ms: float) -> None:
+        """Block until a datagram or an ICMP error is waiting, or the timeout has passed."""
+        self._arrivals.poll(timeout_ms)
+
     def send(self, address: Address, data: bytes) -> None:
         """send(address, data): loss, a full buffer and unreachable hosts are no errors."""
         sock = self._for(address[0])

@@ -49,19 +49,21 @@ def time(client: Client, args: list[bytes]) -> bytes:
 
 @command("shutdown", arity=-1, flags="admin noscript loading stale no_multi allow_busy", since="1.0.0", group=GROUP)
 def shutdown(client: Client, args: list[bytes]) -> bytes:
-    """SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT] -> nothing, or an error
+    """SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [FAILOVER] [ABORT] -> nothing, or an error
 
-    Ends the server: waits for replicas, saves if save points are set or SAVE is given, and exits.
+    Stops the server: fails over if asked to, waits for replicas, saves if save points are set or SAVE is given.
     Complexity: O(N) when saving, where N is the number of keys, else O(1)
     """
     options = ShutdownOptions.parse(args, 1)
     ending = client.server.shutdown
     if options.abort:
-        if options.save or options.no_save or options.now or options.force:
+        if options.save or options.no_save or options.now or options.force or options.failover:
             raise SyntaxError_
         if not ending.abort():
             raise CommandError("No shutdown in progress.")
         return OK
+    if options.failover and not client.server.config.cluster_enabled:
+        raise CommandError("SHUTDOWN FAILOVER is only supported in cluster mode.")
     busy = client.server.scripting.running
     if busy is not None and not options.no_save:
         raise busy.busy_error

@@ -39,7 +39,7 @@ HOST_NAME_MAX = 256
 
 CLUSTER_NODE_TIMEOUT_DEFAULT_MS = 2000
 PROTECTED_ACTION = ("no", "yes", "local")
-SIGNAL_ACTIONS = ("default", "save", "nosave", "now", "force")
+SIGNAL_ACTIONS = ("default", "save", "nosave", "now", "force", "failover")
 LOG_LEVELS = ("debug", "verbose", "notice", "warning", "nothing")
 EVICTION_POLICIES = (
     *("volatile-lru", "volatile-lfu", "volatile-lrm", "volatile-random", "volatile-ttl"),
@@ -245,6 +245,7 @@ CLUSTER: tuple[Directive, ...] = (
     Bool("cluster-enabled", False, IMMUTABLE),
     String("cluster-config-file", "nodes.conf", IMMUTABLE, nullable=False),
     Int("cluster-node-timeout", CLUSTER_NODE_TIMEOUT_DEFAULT_MS, 0, LONG_MAX),
+    Int("cluster-busy-timeout", 15_000, 0, LONG_MAX, HIDDEN),
     Int("cluster-databases", 1, 1, INT_MAX, IMMUTABLE | HIDDEN),
     Databases("cluster-whole-databases", (), IMMUTABLE | HIDDEN),
     Int("cluster-ping-interval", 0, 0, LONG_MAX, HIDDEN | IGNORED),

@@ -199,7 +199,7 @@ class Blocking:
         """abort_all(error): every parked client gets the error, as after a demotion to replica."""
         for client in [*self.clients]:
             parked = client.parked
-            if parked is not None and parked.kind != "pause" and not keep(client):
+            if parked is not None and parked.kind not in ("pause", "shutdown") and not keep(client):
                 self._server.dispatcher.ended(client, parked)
                 self.complete(client, self._server.dispatcher.failed(parked.command, error))
 

@@ -114,9 +114,17 @@ static int flush_pending(PyObject *self) {
     }
 }
 
+static int update_clock(PyObject *self);
+
+static bool is_empty_list(PyObject *list) {
+    return list != NULL && PyList_CheckExact(list) && PyList_GET_SIZE(list) == 0;
+}
+
 static int before_send(PyObject *self) {
-    PyObject *hooks = FIELD(self, reactor, before_send);
-    if (hooks != NULL && PyList_CheckExact(hooks) && PyList_GET_SIZE(hooks) == 0) {
+    if (update_clock(self) < 0) {
+        return -1;
+    }
+    if (is_empty_list(FIELD(self, reactor, before_send)) && is_empty_list(FIELD(self, reactor, commit_barrier))) {
         return 0;
     }
     PyObject *told = native_call(self, name__before_send, NULL, NULL);
@@ -272,18 +280,21 @@ static int ready_in_events(PyObject *self, PyObject *handlers, const Events *eve
     return result;
 }
 
-/* Reactor.update_clock, unless that would change nothing: several rounds fall into a millisecond. */
+/* Reactor.update_clock, at most once per millisecond. The clock alone cannot tell: a slow command may have set it. */
 static int update_clock(PyObject *self) {
+    static _Thread_local long long updated_ms;
     PyObject *clock = FIELD(self, reactor, clock);
     if (IS(clock, clock)) {
         struct timespec now;
         clock_gettime(CLOCK_REALTIME, &now);
+        long long now_ms = (long long)now.tv_sec * 1000 + now.tv_nsec / 1000000;
         PyObject *known_ms = FIELD(clock, clock, now_ms);
-        if (known_ms != NULL && PyLong_CheckExact(known_ms)
-            && PyLong_AsLongLong(known_ms) == (long long)now.tv_sec * 1000 + now.tv_nsec / 1000000) {
+        if (now_ms == updated_ms && known_ms != NULL && PyLong_CheckExact(known_ms)
+            && PyLong_AsLongLong(known_ms) == now_ms) {
             return 0;
         }
         PyErr_Clear();
+        updated_ms = now_ms;
     }
     PyObject *update = FIELD(self, reactor, update_clock);
     if (update == NULL) {

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Protocol
 from pyredis_cluster.client.tls_socket import TlsSocket
 
 from ..resp.parser import RequestParser
-from .client import GUARD_CLOSING, GUARD_FORWARDING, GUARD_PARKED, GUARD_PUSHED, GUARD_TRUSTED, Client
+from .client import GUARD_CLOSING, GUARD_FORWARDING, GUARD_PARKED, GUARD_PUSHED, GUARD_REPLICA, GUARD_TRUSTED, Client
 from .reactor import READABLE, WRITABLE
 
 if TYPE_CHECKING:
@@ -321,6 +321,11 @@ class Connection:
         """unsent_bytes -> how much output waits for the socket."""
         return len(self.client.out) + self.messages_bytes
 
+    @property
+    def has_pending_replies(self) -> bool:
+        """Whether replies or pushes are waiting to be sent. A replication stream does not count."""
+        return bool(self.unsent_bytes) and not self.client.guard & GUARD_REPLICA
+
     def send_at_once(self, data: bytes) -> None:
         """send_at_once(data): what the socket takes of it goes out now; the rest joins the output, which is empty."""
         assert not self.client.out
@@ -344,7 +349,7 @@ class Connection:
 
     def on_writable(self) -> None:
         self.client.last_interaction_ms = self.server.clock.now_ms
-        self.flush()
+        self.reactor.schedule(self)
 
     def flush(self) -> None:
         """flush() sends what the socket takes; the rest waits for WRITABLE, within the class's limits."""

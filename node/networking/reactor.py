@@ -138,6 +138,7 @@ class Reactor:
         "before_send",
         "busy_ns",
         "clock",
+        "commit_barrier",
         "cycles",
         "linger_ms",
         "update_clock",
@@ -154,7 +155,7 @@ class Reactor:
         self._events_max = EVENTS_PER_POLL
         self.clock = clock
         self.update_clock: Callable[[], int] = clock.update
-        """Called when ready sockets are drained; C leaves it out where the clock is right."""
+        """Called before and after ready sockets are drained; C leaves it out where the clock is right."""
         self.linger_ms = LINGER_MS
         self._hurried = 0
         """How many other Trio tasks work without a pause."""
@@ -165,7 +166,12 @@ class Reactor:
         self.urgent: Callable[[], None] = _nothing
         """What can't wait for the other Trio tasks' turn (the cluster bus). Must not raise."""
         self.before_send: list[Callable[[], None]] = []
-        """Called after the ready sockets were drained and before any reply is sent."""
+        """Housekeeping that runs after the ready sockets were drained and before the commit barrier."""
+        self.commit_barrier: list[Callable[[], None]] = []
+        """The conditions that every reply and push must pass. Each returns once the pending output may be sent, or
+        closes the connections whose output may not. To pass it, output goes through `schedule`, never straight to
+        `flush`.
+        """
 
     def is_behind(self, served: int) -> bool:
         """is_behind(served) -> whether others may still wait after a round that served so many, and one besides."""
@@ -239,8 +245,11 @@ class Reactor:
     def _before_send(self) -> None:
         for hook in self.before_send:
             contained("hook", hook)
+        for condition in tuple(self.commit_barrier):
+            contained("commit barrier", condition)
 
     def _flush(self) -> None:
+        self.update_clock()
         self._before_send()
         while self._pending:
             pending, self._pending = self._pending, {}

@@ -110,9 +110,9 @@ class AofWriter:
         return True
 
     def wait(self) -> None:
-        """wait() until the sync under way has ended; the cluster bus has its turns meanwhile."""
+        """Block until the sync in progress, if any, has ended."""
         if self._job is not None:
-            self._job.wait(self._server.reactor.urgent)
+            self._job.wait()
 
     def sync(self) -> None:
         """sync(): all that is written is on the disk now."""

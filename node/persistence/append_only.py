@@ -16,7 +16,7 @@ from pyredis_cluster.client.resp import encode_command
 from ..config.kinds import ConfigError
 from ..dispatch.command import GATE_ANY, Command
 from ..errors import CommandError
-from ..networking.client import GUARD_PRIMARY, GUARD_REPLICA, Client
+from ..networking.client import GUARD_PRIMARY, Client
 from .aof_files import AofFiles
 from .aof_rewriting import Rewriting
 from .aof_writer import AofWriter
@@ -104,7 +104,7 @@ class AppendOnlyFile:
         self._server.replication.primary.open_backlog()
         writer = AofWriter(self._server, self._disk, path, header=self._selection() if is_new else b"", is_new=is_new)
         if self._writer is None:
-            self._server.reactor.before_send.append(self.flush)
+            self._server.reactor.commit_barrier.append(self.flush)
         else:
             self._writer.close()
         self._writer = writer
@@ -250,7 +250,7 @@ class AppendOnlyFile:
         if is_first and self._server.config.appendfsync == "always":
             # Who gets no reply knows that the write may have been lost; an OK would say that it was not.
             for client in [*self._server.clients.values()]:
-                if client.connection is not None and client.out and not client.guard & GUARD_REPLICA:
+                if client.connection is not None and client.connection.has_pending_replies:
                     client.connection.close("its write can't be put on the disk")
 
     def update_gate(self) -> None:
@@ -297,7 +297,7 @@ class AppendOnlyFile:
             self._writer = None
             self.error = None
             self.update_gate()
-            self._server.reactor.before_send.remove(self.flush)
+            self._server.reactor.commit_barrier.remove(self.flush)
             self._server.blocking.check_conditions()
 
     def data_replaced(self) -> None:

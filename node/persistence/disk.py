@@ -8,13 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from queue import SimpleQueue
 from threading import Lock, Thread
-from time import monotonic
-from typing import Final
-
-PUMP_SECONDS: Final = 0.01
-"""How long the node stands still for the disk before its cluster bus gets a turn, again and again."""
-DEAD_SECONDS: Final = 10.0
-"""After so long the bus is left alone: the others find the node silent, and a replica with another disk replaces it."""
 
 
 class DiskJob:
@@ -42,13 +35,10 @@ class DiskJob:
         finally:
             self._finished.release()
 
-    def wait(self, meanwhile: Callable[[], None]) -> None:
-        """wait(meanwhile) returns when it has ended; `meanwhile` is called every PUMP_SECONDS, for DEAD_SECONDS."""
-        dead_at = monotonic() + DEAD_SECONDS
-        while not self._finished.acquire(timeout=PUMP_SECONDS):
-            if monotonic() < dead_at:
-                meanwhile()
-        self._finished.release()
+    def wait(self) -> None:
+        """Block until the job has ended."""
+        with self._finished:
+            pass
 
 
 class Disk:

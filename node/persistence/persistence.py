@@ -291,6 +291,10 @@ class Persistence:
         if self.server.config.save:
             self.save()
 
+    def saves_on_shutdown(self, save: bool | None) -> bool:
+        """Return whether `prepare_shutdown` would take a snapshot."""
+        return not self.server.loading and (bool(self.server.config.save) if save is None else save)
+
     def prepare_shutdown(self, save: bool | None = None) -> bool:
         """prepare_shutdown(save) -> whether the node may end; False if a save that is wanted failed.
 
@@ -300,10 +304,7 @@ class Persistence:
         if self.child is not None:
             log.warning("There is a child saving an .rdb. Killing it!")
             self.close()
-        if self.server.loading:
-            return True
-        wanted = bool(self.server.config.save) if save is None else save
-        if not wanted:
+        if not self.saves_on_shutdown(save):
             return True
         log.info("Saving the final RDB snapshot before exiting.")
         if self.save():

@@ -265,14 +265,16 @@ class Tracking:
                 self._items -= len(holders)
                 for tracked in holders:
                     held.setdefault(tracked, []).append(key)
+        broadcast = [tracked for tracked in self._clients if tracked.is_broadcast] if slots else []
+        # Invalidate before the new owner learns that it may write. Replies must wait for the commit barrier.
+        connections = {tracked.client.connection for tracked in (*held, *broadcast)}
+        idle = [each for each in connections if each is not None and not each.has_pending_replies]
         for tracked, lost in held.items():
             if tracked.client.tracking is tracked:
                 self.invalidate(tracked, bulk_array(lost))
-        broadcast = [tracked for tracked in self._clients if tracked.is_broadcast] if slots else []
         self._invalidate_all(broadcast)
-        for tracked in (*held, *broadcast):
-            if tracked.client.connection is not None:
-                tracked.client.connection.flush()
+        for connection in idle:
+            connection.flush()
 
     # -- messages
 

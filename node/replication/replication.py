@@ -49,6 +49,8 @@ class Replication:
         """The link to our primary; None on a primary."""
         self.on_link_change: list[Callable[[], None]] = []
         """Called when the link comes up or goes down (the cluster's bus looks at it)."""
+        self.on_replica_lost: list[Callable[[], None]] = []
+        """Called in the next event-loop iteration after a replica's connection has closed."""
         self.failover = Failover(server)
         self._data_loaded = False
         server.after_loading.append(self._loading_ended)
@@ -114,9 +116,12 @@ class Replication:
 
         Without `connect`, and before the data set is loaded, that is left to cron.
         """
+        down_since_ms = self.server.clock.now_ms
         if self.link is not None:
             if (self.link.host, self.link.port, self.link.node_id) == (host, port, node_id):
                 return
+            if node_id and node_id == self.link.node_id and not self.link_up:
+                down_since_ms = self.link.down_since_ms  # A new address does not make the data any fresher.
             self.link.close()
             database = self.link.client.db
         else:
@@ -125,6 +130,7 @@ class Replication:
             database = self.server.keyspace.databases[max(0, self.server.journal.database)]
         self.server.journal.frozen = True
         self.link = PrimaryLink(self.server, host, port, node_id)
+        self.link.down_since_ms = down_since_ms
         # If the new primary goes on with our history, then in the database that it had selected so far.
         self.link.client.db = database
         if not self.server.config.cluster_enabled:
@@ -266,6 +272,14 @@ class Replication:
         """forget(client): its connection is closed; it may have been a replica."""
         if client.replica is not None:
             self.primary.forget(client)
+            self.server.reactor.continue_later(self)
+
+    def on_turn(self) -> None:
+        for callback in self.on_replica_lost:
+            callback()
+
+    def on_fault(self) -> None:
+        return None
 
     def _resize_backlog(self) -> None:
         if self.primary.backlog is not None:

@@ -56,7 +56,6 @@ LOG_LEVELS = (logging.DEBUG, logging.INFO, logging.INFO, logging.WARNING)
 REPLICAS = 2
 """The bit of redis.set_repl for replicas."""
 
-URGENT_INTERVAL_NS = 1_000_000
 LONG_CALL_NS = 5_000_000
 """After a command that took longer others have their turn: to Lua it was one instruction."""
 
@@ -96,7 +95,6 @@ class Runner:
         "_slot",
         "_started_ns",
         "_started_us",
-        "_urgent_at_ns",
         "_wrote",
         "allows_oom",
         "args",
@@ -123,7 +121,6 @@ class Runner:
         """Whether it may write: then ordinary commands need no second look."""
         self._wrote = False
         self._started_ns = self._started_us = 0
-        self._urgent_at_ns = 0
         self._busy = False
         self._killed = False
         self._no_flags = ScriptFlags(0)
@@ -378,9 +375,6 @@ class Runner:
         if self.caller is None:
             late = self._load_ends_ns is not None and now_ns > self._load_ends_ns
             return b"ERR FUNCTION LOAD timeout" if late else None
-        if now_ns >= self._urgent_at_ns:
-            server.reactor.urgent()
-            self._urgent_at_ns = perf_counter_ns() + URGENT_INTERVAL_NS
         threshold_ms = server.config.busy_reply_threshold
         if not self._busy and (not threshold_ms or self.duration_ms < threshold_ms):
             return None

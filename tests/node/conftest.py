@@ -64,6 +64,10 @@ class Node:
         """connect() -> another client of this node."""
         return Client(self.server, next(self.server.client_ids))
 
+    def reclaim(self) -> None:
+        """Run the reclaimer until it is idle. One slice may not do: earlier tests leave memory to give back."""
+        assert any(not self.server.reclaimer.slice() for _ in range(10_000))
+
     def run(self, *args: bytes, client: Client | None = None) -> bytes:
         """run(b"SET", b"k", b"v") -> b"+OK\\r\\n": the encoded reply; b"" when the client was parked."""
         client = client or self.client

@@ -38,9 +38,7 @@ def test_half_of_all_primaries_killed_at_once_are_replaced_and_hardly_contend_fo
 
 
 @pytest.mark.parametrize(("nodes", "replicas", "dead"), [(3, 2, 1), (4, 1, 1), (6, 1, 2)])
-def test_a_whole_cluster_restarted_without_some_primaries_elects_their_successors(
-    nodes: int, replicas: int, dead: int
-) -> None:
+def test_a_whole_cluster_restarted_without_some_primaries_waits_for_them(nodes: int, replicas: int, dead: int) -> None:
     simulation = created(4, nodes, replicas)
     lost = primaries(simulation)[:dead]
     for node in simulation.nodes:
@@ -49,7 +47,11 @@ def test_a_whole_cluster_restarted_without_some_primaries_elects_their_successor
     for node in simulation.nodes:
         if node not in lost:
             simulation.restart(node)
-    expect_promotions(simulation, dead, 15_000)
+    simulation.run(15_000)
+    for node in lost:
+        simulation.restart(node)
+    simulation.run_until(simulation.healthy, 5_000, "healthy")
+    assert simulation.report.promotions == 0
 
 
 def test_a_spare_replica_moves_to_the_primary_that_lost_its_only_one() -> None:

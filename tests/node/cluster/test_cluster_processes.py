@@ -246,9 +246,7 @@ def test_a_whole_cluster_restarts_as_it_was(processes: Processes) -> None:
 
 
 @pytest.mark.parametrize("saved", [True, False])
-def test_replicas_that_restart_without_their_primary_elect_one_with_saved_data(
-    processes: Processes, saved: bool
-) -> None:
+def test_replicas_that_restart_without_their_primary_wait_for_it(processes: Processes, saved: bool) -> None:
     cluster = Processed(processes, 1, save="", cluster_node_timeout="500")
     old, second = cluster.primaries[0], cluster.replicas[0]
     third = processes.node(cluster_enabled="yes", repl_diskless_sync_delay="0", save="", cluster_node_timeout="500")
@@ -267,15 +265,15 @@ def test_replicas_that_restart_without_their_primary_elect_one_with_saved_data(
         node.kill()
     for node in replicas:
         node.start()
+    wait_until(lambda: all(info(node)["cluster_slots_fail"] == str(SLOT_COUNT) for node in replicas), "failed")
+    assert [info(node)["cluster_stats_elections"] for node in replicas] == ["0", "0"]
+    old.start()
+    wait_until(lambda: all(info(node)["cluster_state"] == "ok" for node in nodes), "ok")
     if saved:
-        wait_until(lambda: any(node.info("replication")["role"] == "master" for node in replicas), "failed over")
+        # The primary has come back empty, so a replica with data replaces it after all.
         (new,) = [node for node in replicas if node.info("replication")["role"] == "master"]
-        wait_until(lambda: info(new)["cluster_state"] == "ok", "ok")
         assert new.call("GET", KEY) == b"kept"
     else:
-        wait_until(lambda: all(info(node)["cluster_slots_fail"] == str(SLOT_COUNT) for node in replicas), "failed")
-        old.start()
-        wait_until(lambda: all(info(node)["cluster_state"] == "ok" for node in cluster.nodes), "ok")
         assert info(old)["cluster_current_epoch"] == epoch, "replicas without data have called an election"
 
 

@@ -150,7 +150,7 @@ def test_a_replica_hides_what_is_due_and_waits_for_its_primary(node: Node) -> No
     keyspace.expiry_policy = ExpiryPolicy.HIDE
     assert node.ask("HMGET", "h", "a", "c") == [None, b"3"]
     assert node.ask("HRANDFIELD", "h", -9, "WITHVALUES")[0] in (b"c", b"d")
-    assert not node.server.reclaimer.slice()
+    node.reclaim()
     assert (node.ask("HLEN", "h"), node.propagated()) == (4, [])
     keyspace.expiry_policy = ExpiryPolicy.IGNORE
     assert node.ask("HGET", "h", "a") == b"1"

@@ -39,7 +39,7 @@ def test_due_keys_are_deleted_propagated_and_counted(node: Node) -> None:
     node.ask("SET", "stays", "v", "EX", 100)
     node.propagated()
     node.advance(1000)
-    assert not node.server.reclaimer.slice()
+    node.reclaim()
     assert node.ask("DBSIZE") == 1
     assert sorted(node.propagated()) == [[b"DEL", b"k0"], [b"DEL", b"k1"], [b"DEL", b"k2"]]
     assert node.server.keyspace.expired_keys == 3
@@ -94,7 +94,7 @@ def test_a_replica_expires_nothing(node: Node, policy: ExpiryPolicy) -> None:
     expiring(node, 3)
     node.advance(1000)
     node.server.keyspace.expiry_policy = policy
-    assert not node.server.reclaimer.slice()
+    node.reclaim()
     assert len(node.client.db) == 3
 
 

@@ -283,7 +283,7 @@ def test_with_always_no_reply_leaves_whose_write_is_not_on_disk(start: Start, mo
 def test_a_slow_disk_holds_up_writes_to_the_file_for_two_seconds_only(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    slow, turns = Event(), []
+    slow = Event()
     real = os.fdatasync
     monkeypatch.setattr(aof_writer.os, "fdatasync", lambda fd: (slow.wait(), real(fd)))
     node = start(appendfsync="everysec")
@@ -291,16 +291,11 @@ def test_a_slow_disk_holds_up_writes_to_the_file_for_two_seconds_only(
     size = INCREMENT.stat().st_size
     write(node, "SET", "b", "2")
     assert INCREMENT.stat().st_size == size, "the write would wait for the fsync"
-
-    def turn() -> None:
-        turns.append(1)
-        slow.set()
-
-    node.server.reactor.urgent = turn
     node.advance(POSTPONED_MAX_MS)
     write(node, "SET", "c", "3")
     assert INCREMENT.stat().st_size > size
     assert b"aof_delayed_fsync:1" in node.ask("INFO", "persistence")
+    slow.set()
 
 
 def test_timestamps_stand_before_the_commands_of_their_second(start: Start) -> None:

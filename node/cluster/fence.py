@@ -1,0 +1,58 @@
+"""The commit barrier's check that a primary has not been replaced while it ran a command."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from pyredis_cluster.gossip.core import ClusterCore
+
+from ..networking.connection import Connection
+
+if TYPE_CHECKING:
+    from ..server import Server
+
+log = logging.getLogger("pyredis")
+
+
+class Fence:
+    """Holds back pending replies from the moment at which a primary begins to doubt its role.
+
+    They are sent once a majority has confirmed the role. Otherwise their connections are closed, which tells the
+    clients that the outcome is unknown. New commands need no fence, because an unconfirmed primary rejects them.
+
+    Args:
+        serve_bus: Blocks until the cluster bus has handled one event. Returns False if it cannot run now.
+    """
+
+    def __init__(self, server: Server, core: ClusterCore, serve_bus: Callable[[], bool]) -> None:
+        self._server = server
+        self._core = core
+        self._serve_bus = serve_bus
+        self._was_confirmed = core.health.confirmed
+        self._held: list[Connection] = []
+
+    def review(self) -> None:
+        """Hold back the pending replies if the core has just lost its confirmation. Call it after each input."""
+        was_confirmed, self._was_confirmed = self._was_confirmed, self._core.health.confirmed
+        if not was_confirmed or self._was_confirmed or self._held or not self._core.myself.serves_slots:
+            return
+        connections = [each.connection for each in self._server.clients.values() if each.connection is not None]
+        self._held = [each for each in connections if each.has_pending_replies or each.client.running]
+        if self._held:
+            self._server.reactor.commit_barrier.append(self._await_confirmation)
+
+    def _await_confirmation(self) -> None:
+        core, health = self._core, self._core.health
+        self._server.reactor.commit_barrier.remove(self._await_confirmation)
+        held, self._held = self._held, []
+        deadline_ms = core.now_ms + core.config.node_timeout_ms + core.config.rejoin_delay_ms
+        # Serving other clients meanwhile would only give them CLUSTERDOWN, for what usually takes one round trip.
+        while core.myself.is_primary and not (health.confirmed or health.cut_off) and core.now_ms < deadline_ms:
+            if not self._serve_bus():
+                break
+        if not (core.myself.is_primary and health.confirmed):
+            log.warning("This node may have been replaced. Closing %d connections instead of replying.", len(held))
+            for connection in held:
+                connection.close("this node may have been replaced")

@@ -1,0 +1,234 @@
+"""Shutdowns, restarts and slow commands lose no acknowledged write."""
+
+from __future__ import annotations
+
+import signal
+import socket
+from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from threading import Event
+
+import pytest
+from pyredis_cluster.client.connection import Connection
+from pyredis_cluster.client.errors import ClientError, ResponseError
+from pyredis_cluster.client.resp import encode_commands
+from pyredis_cluster.gossip.slots import SLOT_COUNT, key_slot
+
+from ...conftest import START_TIMEOUT_S, Processes, ServerProcess, wait_until
+from .test_cluster_processes import in_sync, info
+
+KEY = "counter"
+NODE_TIMEOUT_MS = 500
+INCR_AND_SPIN = """
+    redis.call('INCR', KEYS[1])
+    local start = os.clock()
+    while (os.clock() - start) * 1000 < tonumber(ARGV[1]) do end
+    return redis.call('INCR', KEYS[1])
+"""
+
+
+class Shard:
+    """A primary with all slots, its replica, and a third node that completes a majority."""
+
+    def __init__(self, processes: Processes, **options: str) -> None:
+        options = {"cluster_node_timeout": str(NODE_TIMEOUT_MS), "save": "3600 1", **options}
+        self.nodes = [
+            processes.node(cluster_enabled="yes", repl_diskless_sync_delay="0", enable_debug_command="yes", **options)
+            for _ in range(3)
+        ]
+        self.primary, self.replica, self.voter = self.nodes
+        self.primary.call("CLUSTER", "ADDSLOTSRANGE", 0, SLOT_COUNT - 1)
+        for node in self.nodes[1:]:
+            node.call("CLUSTER", "MEET", "127.0.0.1", self.primary.port)
+        wait_until(lambda: all(info(node)["cluster_known_nodes"] == "3" for node in self.nodes), "all have joined")
+        self.replica.call("CLUSTER", "REPLICATE", self.primary.call("CLUSTER", "MYID"))
+        self.wait_until_ok()
+
+    def wait_until_ok(self) -> None:
+        def is_ok(node: ServerProcess) -> bool:
+            members = node.call("CLUSTER", "NODES")
+            is_settled = b"learner" not in members and b"fail" not in members and b"slave" in members
+            return is_settled and info(node)["cluster_state"] == "ok" and in_sync(node)
+
+        wait_until(lambda: all(map(is_ok, self.nodes)), "the shard is healthy")
+
+    def counter(self) -> int:
+        self.wait_until_ok()
+        owner = self.primary if is_primary(self.primary) else self.replica
+        return int(owner.call("GET", KEY) or 0)
+
+    def assert_replica_is_not_elected(self) -> None:
+        wait_until(lambda: b"master,fail " in self.replica.call("CLUSTER", "NODES"), "the primary is marked FAIL")
+        pings = int(info(self.replica)["cluster_stats_messages_ping_sent"])
+        wait_until(lambda: int(info(self.replica)["cluster_stats_messages_ping_sent"]) > pings + 40, "time passes")
+        assert not is_primary(self.replica)
+
+
+def is_primary(node: ServerProcess) -> bool:
+    return node.info("replication")["role"] == "master"
+
+
+def increment(node: ServerProcess, count: int) -> None:
+    with Connection("127.0.0.1", node.port) as link:
+        assert link.pipeline([("INCR", KEY)] * count)[-1] >= count
+
+
+def call_patiently(node: ServerProcess, *args: str | int) -> object:
+    with Connection("127.0.0.1", node.port) as link:
+        return link.call(*args, timeout_ms=START_TIMEOUT_S * 1000)
+
+
+@contextmanager
+def incrementing(node: ServerProcess) -> Iterator[Future[int]]:
+    """Increment the counter until the node stops or redirects. The result is the last acknowledged value."""
+    started = Event()
+
+    def run() -> int:
+        last = 0
+        with suppress(ClientError), Connection("127.0.0.1", node.port) as link:
+            while True:
+                last = link.call("INCR", KEY, timeout_ms=START_TIMEOUT_S * 1000)
+                if last >= 100:
+                    started.set()
+        return last
+
+    with ThreadPoolExecutor(1) as pool:
+        acknowledged = pool.submit(run)
+        assert started.wait(START_TIMEOUT_S)
+        yield acknowledged
+
+
+# Restarts
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+def test_restarted_replica_does_not_replace_a_primary_with_newer_data(processes: Processes, number: int) -> None:
+    shard = Shard(processes, appendonly="yes")
+    increment(shard.primary, 1)
+    with Connection("127.0.0.1", shard.primary.port) as link:
+        assert link.pipeline([("INCR", KEY), ("WAIT", 1, 0)]) == [2, 1]
+    shard.replica.kill(signal.SIGTERM)
+    increment(shard.primary, 1000)
+    shard.primary.kill(number)
+    shard.replica.start()
+    shard.assert_replica_is_not_elected()
+    shard.primary.start()
+    assert shard.counter() == 1002
+
+
+def test_disconnected_replica_does_not_replace_a_primary_that_saved_more(processes: Processes) -> None:
+    shard = Shard(processes)
+    shard.replica.call("CONFIG", "SET", "masteruser", "nobody", "masterauth", "wrong")
+    shard.primary.call("CLIENT", "KILL", "TYPE", "replica")
+    increment(shard.primary, 1000)
+    shard.primary.kill(signal.SIGTERM)
+    shard.assert_replica_is_not_elected()
+    shard.replica.call("CONFIG", "SET", "masteruser", "", "masterauth", "")
+    shard.primary.start()
+    assert shard.counter() == 1000
+
+
+def test_no_write_is_acknowledged_after_the_final_save(processes: Processes) -> None:
+    node = processes.node(save="3600 1")
+    with socket.create_connection(("127.0.0.1", node.port), START_TIMEOUT_S) as sock:
+        sock.sendall(encode_commands([[b"INCR", b"n"], [b"SHUTDOWN"], [b"INCR", b"n"]]))
+        assert sock.makefile("rb").read() == b":1\r\n"
+    node.stop()
+    node.start()
+    assert node.call("GET", "n") == b"1"
+
+
+# Failover on shutdown
+
+
+@pytest.mark.parametrize("action", ["default", "failover"])
+def test_replica_takes_over_every_write_on_sigterm(processes: Processes, action: str) -> None:
+    shard = Shard(processes, shutdown_on_sigterm=action)
+    with incrementing(shard.primary) as acknowledged:
+        shard.primary.kill(signal.SIGTERM)
+    assert ("Manual failover requested" in shard.primary.log()) is (action == "failover")
+    wait_until(lambda: is_primary(shard.replica), "the replica has taken over")
+    assert int(shard.replica.call("GET", KEY)) == acknowledged.result()
+
+
+def test_shutdown_failover_redirects_clients_before_it_exits(processes: Processes) -> None:
+    shard = Shard(processes)
+    with Connection("127.0.0.1", shard.primary.port) as link, ThreadPoolExecutor(1) as pool:
+        shutdown = pool.submit(call_patiently, shard.primary, "SHUTDOWN", "FAILOVER")
+        with pytest.raises(ResponseError, match=f"MOVED .*:{shard.replica.port}"):
+            while True:
+                link.call("INCR", KEY)
+        assert not isinstance(shutdown.exception(), ResponseError)
+    assert shard.primary.process is not None and shard.primary.process.wait(START_TIMEOUT_S) == 0
+
+
+def test_stopping_all_nodes_does_not_wait_for_a_failover(processes: Processes) -> None:
+    shard = Shard(processes, shutdown_on_sigterm="failover")
+    with incrementing(shard.primary) as acknowledged:
+        for node in shard.nodes:
+            assert node.process is not None
+            node.process.terminate()
+    for node in shard.nodes:
+        assert node.process is not None and node.process.wait(START_TIMEOUT_S) == 0
+        assert "timed out" not in node.log()
+    for node in reversed(shard.nodes):
+        node.start()
+    assert shard.counter() == acknowledged.result()
+
+
+def test_shutdown_failover_needs_cluster_mode(processes: Processes) -> None:
+    with pytest.raises(ResponseError, match="only supported in cluster mode"):
+        processes.node().call("SHUTDOWN", "FAILOVER")
+
+
+# Slow commands
+
+
+def test_busy_primary_keeps_its_role_and_acknowledges(processes: Processes) -> None:
+    shard = Shard(processes)
+    with Connection("127.0.0.1", shard.primary.port) as link:
+        commands = [("INCR", KEY), ("DEBUG", "SLEEP", 3 * NODE_TIMEOUT_MS / 1000)]
+        assert link.pipeline(commands, START_TIMEOUT_S * 1000) == [1, b"OK"]
+        assert link.call("INCR", KEY) == 2
+    assert info(shard.replica)["cluster_stats_elections"] == "0"
+
+
+@pytest.mark.parametrize("command", [("DEBUG", "SLEEP", 3), ("EVAL", INCR_AND_SPIN, 1, KEY, 3000)], ids=lambda c: c[0])
+def test_replaced_primary_does_not_acknowledge(processes: Processes, command: tuple[str | int, ...]) -> None:
+    shard = Shard(processes, cluster_busy_timeout=str(2 * NODE_TIMEOUT_MS))
+    with socket.create_connection(("127.0.0.1", shard.primary.port), START_TIMEOUT_S) as sock:
+        commands = [("MULTI",), ("INCR", KEY), command, ("EXEC",)]
+        sock.sendall(encode_commands([str(word).encode() for word in each] for each in commands))
+        assert sock.recv(1024) == b""
+    wait_until(lambda: not is_primary(shard.primary), "the old primary follows its replica")
+    assert shard.counter() == 0
+    assert shard.primary.call("DBSIZE") == 0
+
+
+def test_manual_failover_waits_for_a_running_script(processes: Processes) -> None:
+    shard = Shard(processes)
+    with ThreadPoolExecutor(1) as pool:
+        script = pool.submit(call_patiently, shard.primary, "EVAL", INCR_AND_SPIN, 1, KEY, 1000)
+        wait_until(lambda: not answers_quickly(shard.primary), "the script runs")
+        shard.replica.call("CLUSTER", "FAILOVER")
+        assert script.result() == 2
+    wait_until(lambda: is_primary(shard.replica), "the replica has taken over")
+    assert shard.counter() == 2
+
+
+def test_slot_migration_waits_for_running_scripts(processes: Processes) -> None:
+    shard, slot = Shard(processes), key_slot(KEY.encode())
+    acknowledged = 0
+    with Connection("127.0.0.1", shard.primary.port) as link, pytest.raises(ResponseError, match="MOVED"):
+        link.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", shard.voter.call("CLUSTER", "MYID"))
+        for _ in range(1000):
+            acknowledged = link.call("EVAL", INCR_AND_SPIN, 1, KEY, 20)
+    wait_until(lambda: b"success" in shard.primary.call("CLUSTER", "GETSLOTMIGRATIONS")[0], "the slot has moved")
+    assert int(shard.voter.call("GET", KEY) or 0) == acknowledged
+
+
+def answers_quickly(node: ServerProcess) -> bool:
+    with suppress(ClientError), Connection("127.0.0.1", node.port) as link:
+        return bool(link.call("PING", timeout_ms=100))
+    return False
