@@ -117,7 +117,8 @@ class ClusterRouter:
         if len(slots) == 1 and self._served[slots.pop()]:
             return None
         readonly = bool(client.guard & GUARD_READONLY) and not command.is_write
-        return self._decide(client, keys, command.is_write, asking, readonly, moves_keys=moves_keys)
+        error = self._decide(client, keys, command.is_write, asking, readonly, moves_keys=moves_keys)
+        return error or self._check_patterns(client, command, args)
 
     def _redirect_transaction(self, client: Client, transaction: Transaction, asking: bool) -> RedirectError | None:
         keys: list[bytes] = []
@@ -128,7 +129,17 @@ class ClusterRouter:
             elif (error := self._redirect_channels(client, names)) is not None:
                 return error  # Shard channels are not pinned to the database's slot.
         readonly = bool(client.guard & GUARD_READONLY) and not transaction.has_write
-        return self._decide(client, keys, transaction.has_write, asking, readonly)
+        error = self._decide(client, keys, transaction.has_write, asking, readonly)
+        for command, args in transaction.commands:
+            error = error or self._check_patterns(client, command, args)
+        return error
+
+    def _check_patterns(self, client: Client, command: Command, args: list[bytes]) -> RedirectError | None:
+        """Reject SORT with BY or GET in a half-migrated slot, where keys on the other node would seem not to exist."""
+        if command.name not in ("sort", "sort_ro") or not any(b"*" in arg for arg in args[2:]):
+            return None
+        slot, slot_map = client.db.slot_of(args[1]), self._core.slot_map
+        return TRYAGAIN if slot in slot_map.migrating or slot in slot_map.importing else None
 
     def _decide(
         self,

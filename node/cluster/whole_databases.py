@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from pyredis_cluster.gossip import bitmap
 from pyredis_cluster.gossip.effects import KeepEmpty, WholeDatabasesDecided
+from pyredis_cluster.gossip.slots import SLOT_COUNT
 
 from ..config.kinds import ConfigError
 from ..dispatch.command import GATE_WRITE, Command
@@ -63,6 +64,14 @@ class WholeDatabases:
         self._open_gate()
         if changed:
             self._bus.router.refresh()
+            self._invalidate_observers(set_of(database.index for database in changed))
+
+    def _invalidate_observers(self, databases: int) -> None:
+        """Fail watches and invalidate caches: the keys of these databases may now be written on another node."""
+        self._server.tracking.lose_slots(range(SLOT_COUNT))
+        for client in self._server.clients.values():
+            if client.watch is not None and any(databases >> database.index & 1 for database, _ in client.watch.keys):
+                client.watch.failed = True
 
     def keep_empty(self, effect: KeepEmpty) -> None:
         """keep_empty(effect): this node has promised that."""

@@ -43,6 +43,7 @@ class Blocking:
         self._server = server
         self._deadlines: list[tuple[int, int, Client, Parked]] = []
         self._sequence = count()
+        self._writers: list[Client] = []
         self._serving = False
         self._served: list[Client] = []
         """Clients that go on, in this order, when the ready keys have been dealt with."""
@@ -225,6 +226,17 @@ class Blocking:
                 self._server.resume(client)
             if ready:
                 self._server.reactor.continue_later(self)
+            writer = self._server.dispatcher.caller
+            if writer is not None and writer.pushed:
+                self._writers.append(writer)
+                self._server.reactor.schedule(self)
+
+    def flush(self) -> None:
+        """Deliver the pushes that serving blocked clients has caused for the clients whose writes woke them."""
+        writers, self._writers = self._writers, []
+        for writer in writers:
+            if not writer.running:
+                writer.answer(NO_REPLY)
 
     def on_turn(self) -> None:
         self.serve_ready()

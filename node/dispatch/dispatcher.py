@@ -384,13 +384,14 @@ class Dispatcher:
             return NO_REPLY
         if command is not None:
             command.rejected += 1
-        if command is not None and command.name == "exec" and client.transaction is not None:
+        if command is not None and command.name == "exec":
+            if client.transaction is not None:
+                # Its MULTI was shown to those who watch (Redis: execCommandAbort).
+                self.server.observation.monitors.ended(client, command, [b"EXEC"], 0, NO_REPLY)
             client.end_transaction()
             if not isinstance(error, RedirectError):
                 reason = error.message if error.code == CommandError.code else str(error)
                 error = CommandError(f"Transaction discarded because of: {reason}", "EXECABORT")
-            # Its MULTI was shown to those who watch (Redis: execCommandAbort).
-            self.server.observation.monitors.ended(client, command, [b"EXEC"], 0, NO_REPLY)
         elif client.transaction is not None:
             client.transaction.aborted = True
         self.count_error(error.code)

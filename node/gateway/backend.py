@@ -37,6 +37,7 @@ from ..resp.reply import NO_REPLY, OK, RESP2, RESP3
 from ..security.auth import login_delay_ms
 from . import identity
 from .protocol import BOUNDARY_BYTES, CONTROL, Args, Frame, Rejection, control, encode_frame
+from .routes import can_use_undeclared_keys
 
 STATE_COMMANDS: Final = ANSWERED_BY_MESSAGES | {
     *("select", "reset", "monitor", "client|tracking", "client|no-touch", "client|no-evict")
@@ -47,6 +48,7 @@ _END: Final = control(b"END")
 _BATCH_FLAGS: Final = GUARD_ASKING | GUARD_CACHING | GUARD_MULTI | GUARD_SCOPED
 _TEMPORARY_CODES: Final = frozenset({"MOVED", "ASK", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "READONLY"})
 _NOT_SERVED: Final = RedirectError("The data is moving to another node", "TRYAGAIN")
+_RULES_DIFFER: Final = RedirectError("The user's permissions differ between nodes. See `acl check`.", "TRYAGAIN")
 
 
 class Backend:
@@ -66,7 +68,7 @@ class Backend:
         self.covered_slots: int | None = None
         """The slots that a keyspace-wide command may see."""
         self._required_slots = self._wanted_slots = self._written_slots = 0
-        self._is_dry_run = False
+        self._is_dry_run = self._rules_differ = False
         self._rejection: Rejection | None = None
         self._skipped = 0
 
@@ -125,7 +127,7 @@ class Backend:
         self._client.transaction = None  # Watches stay, because a rejected EXEC may be sent again.
         self._required_slots = self._wanted_slots = self._written_slots = self._skipped = 0
         self._rejection = self.covered_slots = None
-        self._is_dry_run = False
+        self._is_dry_run = self._rules_differ = False
 
     def _send(self, kind: bytes, payload: bytes = b"") -> None:
         self._client.send_between_replies(encode_frame(self.boundary, kind, payload))
@@ -166,6 +168,10 @@ class Backend:
                 # Run only on a primary that has kept these slots since the connection was opened.
                 self._written_slots = bitmap.decode(slots)
                 client.guard |= GUARD_SCOPED
+            case [b"RULES", rules]:
+                # Use undeclared keys, which the gateway cannot check, only if the user has the same permissions here.
+                self._rules_differ = rules != identity.rules_digest(client.user)
+                client.guard |= GUARD_SCOPED if self._rules_differ else 0
             # These change the connection.
             case [b"UNWATCH"]:
                 client.drop_watches()
@@ -214,9 +220,11 @@ class Backend:
     def check_scope(self, command: Command) -> RedirectError | None:
         """Apply the routing rules that go beyond a command's declared keys."""
         client, required = self._client, self._required_slots
-        if client.db.home is not None:
-            queued = client.transaction.commands if client.transaction is not None else ()
-            if _can_use_undeclared_keys(command) or any(_can_use_undeclared_keys(each) for each, _ in queued):
+        queued = client.transaction.commands if client.transaction is not None else ()
+        if can_use_undeclared_keys(command) or any(can_use_undeclared_keys(each) for each, _ in queued):
+            if self._rules_differ:
+                return _RULES_DIFFER
+            if client.db.home is not None:
                 required |= 1 << client.db.home
         if not required and not client.guard & GUARD_SCOPED:
             return None
@@ -278,10 +286,6 @@ class Backend:
     def invalidate(self, keys: bytes | None) -> None:
         """Forward an invalidation. The gateway applies the client's protocol version and REDIRECT."""
         self._send(Frame.INVALIDATE, keys or b"")
-
-
-def _can_use_undeclared_keys(command: Command) -> bool:
-    return command.name in ("sort", "sort_ro") or (command.group == "scripting" and command.parent is None)
 
 
 def _is_copying_data(client: Client) -> bool:

@@ -83,6 +83,11 @@ def slots_of(command: Command, args: Args, pinned_slot: int | None) -> set[int]:
     return {pinned_slot}
 
 
+def can_use_undeclared_keys(command: Command) -> bool:
+    """Return whether a command can access keys that its arguments do not name."""
+    return command.name in ("sort", "sort_ro") or (command.group == "scripting" and command.parent is None)
+
+
 class Routes:
     """Lookup tables derived from a node's command table."""
 

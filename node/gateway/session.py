@@ -8,6 +8,7 @@ command passes the usual admission checks here, as a whole, before any part of i
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
@@ -37,7 +38,7 @@ from .effects import Batch, Disconnect, Driver, Operation, Topology, Wait
 from .forwarder import Forwarder, is_error, scope
 from .identity import rules_digest
 from .protocol import Args, control
-from .routes import SPLITTABLE, Route, Routes, route_of, slots_of
+from .routes import SPLITTABLE, Route, Routes, can_use_undeclared_keys, route_of, slots_of
 from .scope import database_slots
 
 BATCH_COMMANDS_MAX: Final = 512
@@ -121,11 +122,13 @@ class Session:
         if not commands:
             return False
         client.command = commands[-1]
+        controls = self._rules_for(commands)
         try:
             count, batch = yield from self._forwarder.send(
                 slots[0],
                 [*islice(queue, len(commands))],
                 is_repeatable=self._routes.repeatable.issuperset(commands),
+                controls=(lambda node: controls) if controls else None,
                 is_streamed=True,
             )
         except CommandError as error:
@@ -142,6 +145,13 @@ class Session:
         for _ in range(count):
             queue.popleft()
         return True
+
+    def _rules_for(self, commands: Iterable[Command]) -> list[Args]:
+        """Return the control command that keeps a more permissive node from running a restricted user's scripts."""
+        user = self._client.user
+        if user.commands is self._dispatcher.by_name or not any(map(can_use_undeclared_keys, commands)):
+            return []
+        return [control(b"RULES", rules_digest(user))]
 
     def _run_one(self, args: Args) -> Operation[None]:
         client, dispatcher = self._client, self._dispatcher
@@ -166,7 +176,7 @@ class Session:
         self._forwarder.is_caching = False
         client.guard &= ~GUARD_RENAMED
         if client.transaction is None:
-            if was_in_transaction:
+            if was_in_transaction or (command is not None and command.name == "exec" and client.command is None):
                 self._end_transaction()
             if client.command is None or client.command.parent is None:
                 client.guard &= ~GUARD_CACHING
@@ -210,7 +220,7 @@ class Session:
         if len(slots) > 1 and command.full_name in SPLITTABLE:
             return (yield from self._forwarder.split(command, args, self._client.resp))
         slot = self._only_slot(slots)
-        controls = [scope()] if route is Route.PRIMARY else []
+        controls = [scope()] if route is Route.PRIMARY else self._rules_for([command])
         _, batch = yield from self._forwarder.send(
             slot, [args], is_repeatable=command in self._routes.repeatable, controls=lambda node: controls
         )
@@ -275,7 +285,7 @@ class Session:
         for command in commands:
             if route_of(command) is Route.KEYSPACE:
                 required |= self._keyspace_slots(command)
-        queued = [scope(required, required), control(b"MULTI")]
+        queued = [scope(required, required), *self._rules_for(commands), control(b"MULTI")]
         queued += [control(b"QUEUE", *each) for _, each in transaction.commands]
 
         def controls(node: str) -> list[Args]:

@@ -249,3 +249,21 @@ def test_failed_read_is_tracked(gateway: Deployment) -> None:
     client = gateway.connect("HELLO 3", "SET a 1", "CLIENT TRACKING ON")
     assert codes(client.pipeline("SORT_RO a", "INCR a")) == ["-WRONGTYPE", 2]
     assert client.read() == ["invalidate", ["a"]]
+
+
+@pytest.mark.parametrize("through_gateway", [True, False])
+def test_writer_gets_the_pushes_caused_by_the_client_that_it_unblocks(
+    gateway: Deployment, through_gateway: bool
+) -> None:
+    port = gateway.port if through_gateway else gateway.far.port
+    writer = gateway.connect("HELLO 3", "CLIENT TRACKING ON", "LLEN {a}done", port=port)
+    gateway.connect(port=port).send("BLMOVE {a}todo {a}done LEFT LEFT 0")
+    wait_until_blocked(gateway.far)
+    assert writer.call("RPUSH {a}todo job") == 1
+    assert writer.read() == ["invalidate", ["{a}done"]]
+
+
+@pytest.mark.parametrize("through_gateway", [True, False])
+def test_rejected_exec_outside_multi_ends_watches(gateway: Deployment, through_gateway: bool) -> None:
+    client = gateway.connect("WATCH a", "SET a 1", port=gateway.port if through_gateway else gateway.far.port)
+    assert codes(client.pipeline("EXEC x", "MULTI", "GET a", "EXEC")) == ["-EXECABORT", "OK", "QUEUED", ["1"]]

@@ -132,3 +132,21 @@ def test_listener_needs_permission_on_every_primary(gateway: Deployment) -> None
     gateway.far.call("ACL", "SETUSER", "bob", "-@all")
     for command in ("MONITOR", "PSUBSCRIBE *", "SSUBSCRIBE a", "CLIENT TRACKING ON BCAST"):
         assert gateway.connect("AUTH bob pw").call(command) == CLOSED
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        ["EVAL \"return redis.call('GET', '{a}secret')\" 1 {a}public"],
+        ["SORT {a}public BY nosort GET {a}*"],
+        ["MULTI", "EVAL \"return redis.call('GET', '{a}secret')\" 1 {a}public", "EXEC"],
+    ],
+)
+def test_more_permissive_node_does_not_reveal_undeclared_keys(gateway: Deployment, commands: list[str]) -> None:
+    client = gateway.connect("SET {a}secret 42", "RPUSH {a}public secret", "CONFIG SET gateway-retry-ms 20")
+    gateway.near.call("ACL", "SETUSER", "default", "resetkeys", "~{a}public")
+    assert "permissions differ" in client.pipeline(*commands)[-1]
+    assert client.call("LLEN {a}public") == 1
+    gateway.far.call("ACL", "SETUSER", "default", "resetkeys", "~{a}public")
+    reply = str(client.pipeline(*commands)[-1])
+    assert "ACL" in reply and "42" not in reply.replace("script:", " ").split()

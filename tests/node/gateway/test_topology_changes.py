@@ -229,3 +229,25 @@ def test_migration_does_not_fail_a_library_that_is_being_loaded(gateway: Deploym
     assert gateway.near.call("FUNCTION", "LOAD", LIBRARY) == b"lib"
     with pytest.raises(NodeRefused, match="already exists"):
         gateway.near.call("FUNCTION", "LOAD", LIBRARY)
+
+
+@pytest.mark.parametrize("moved", ["{a}ids", "{a}name1"])
+def test_sort_patterns_wait_for_a_half_migrated_slot(gateway: Deployment, moved: str) -> None:
+    client = gateway.connect("RPUSH {a}ids 1 2", "MSET {a}name1 one {a}name2 two", "CONFIG SET gateway-retry-ms 20")
+    sort = "SORT {a}ids GET {a}name*"
+    with gateway.cluster.moving_slot(moved, gateway.near):
+        assert codes(client.pipeline(sort, "SORT {a}ids")) == ["-TRYAGAIN", ["1", "2"]]
+        script = "return redis.call('SORT', KEYS[1], 'GET', '{a}name*')"
+        assert "non local key" in client.call(f'EVAL "{script}" 1 {{a}}ids')
+        assert codes(client.pipeline("MULTI", sort, "EXEC"))[-1] in ("-TRYAGAIN", "-EXECABORT")
+    gateway.cluster.wait_until_ok()
+    assert client.call(sort) == ["one", "two"]
+
+
+def test_changing_the_kind_of_database_invalidates_and_fails_watches(gateway: Deployment) -> None:
+    cache = gateway.connect("HELLO 3", "SELECT 2", "CLIENT TRACKING ON", "GET b")
+    watcher = gateway.connect("SELECT 2", "WATCH b")
+    writer = gateway.connect("CONFIG SET cluster-whole-databases 1", "SELECT 2")
+    assert writer.call("SET b 1") == "OK"
+    assert cache.read() == ["invalidate", ["b"]]
+    assert watcher.pipeline("MULTI", "PING", "EXEC")[-1] is None

@@ -24,7 +24,8 @@ ALLOWED = {
     "Scripts cannot run keyspace-wide commands that span shards.",
     "Slots": "In a sharded database, the keys of a command, script or transaction (including watched keys and `SORT` "
     "patterns) must share a slot. Outside `MULTI`, `MGET`, `MSET`, `DEL`, `UNLINK`, `EXISTS` and `TOUCH` are split "
-    "instead, and are then not atomic. `MOVE`, `COPY` and transactions cannot span databases with different slots.",
+    "instead, and are then not atomic. `MOVE`, `COPY`, scripts and transactions cannot span databases with different "
+    "slots. Scripts flagged `no-cluster` are rejected.",
     "Introspection": "`INFO`, `ROLE`, `CONFIG GET`, `SLOWLOG`, `LATENCY`, `MEMORY`, `DEBUG`, the count of `WAIT` and "
     "similar replies describe one node. `CLIENT LIST` and `CLIENT KILL` cover the clients of one gateway.",
     "Script cache": "A script cached by `EVAL` is known only to the node that ran it. `SCRIPT LOAD` reaches all nodes.",
