@@ -121,9 +121,6 @@ static bool is_empty_list(PyObject *list) {
 }
 
 static int before_send(PyObject *self) {
-    if (update_clock(self) < 0) {
-        return -1;
-    }
     if (is_empty_list(FIELD(self, reactor, before_send)) && is_empty_list(FIELD(self, reactor, commit_barrier))) {
         return 0;
     }
@@ -145,6 +142,9 @@ static int flush_round(PyObject *self, Round *round) {
     PyObject *pending = FIELD(self, reactor, _pending);
     if (round->count == 0 && pending != NULL && PyDict_CheckExact(pending) && PyDict_GET_SIZE(pending) == 0) {
         return 0;
+    }
+    if (update_clock(self) < 0) {
+        return -1;
     }
     round->is_flushing = true;
     int result = before_send(self) < 0 || flush_pending(self) < 0 || flush_together(self, round->ready, round->count) < 0

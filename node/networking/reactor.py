@@ -249,7 +249,6 @@ class Reactor:
             contained("commit barrier", condition)
 
     def _flush(self) -> None:
-        self.update_clock()
         self._before_send()
         while self._pending:
             pending, self._pending = self._pending, {}
@@ -281,6 +280,7 @@ class Reactor:
             except Exception as error:
                 self.fault(handler, error)
         if self._pending:
+            self.update_clock()
             self._flush()
         self._working = False
 

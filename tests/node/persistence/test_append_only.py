@@ -4,14 +4,20 @@ from __future__ import annotations
 
 import errno
 import os
+import socket
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
+from select import select
 from threading import Event
 from typing import Any
 
 import pytest
 import trio
 from pyredis_cluster.client.resp import encode_command
+from pyredis_cluster.gossip.slots import SLOT_COUNT
+from pyredis_cluster.node.networking.connection import Connection
+from pyredis_cluster.node.networking.reactor import READABLE, WRITABLE
 from pyredis_cluster.node.persistence import aof_writer
 from pyredis_cluster.node.persistence.append_only import POSTPONED_MAX_MS
 from pyredis_cluster.node.persistence.errors import LoadError
@@ -258,9 +264,16 @@ def test_what_an_fsync_failed_for_is_written_again(start: Start, monkeypatch: py
 
 
 class Peer:
-    """The connection of a client that has a reply to come."""
+    """A client's connection."""
 
     closed = ""
+
+    def __init__(self, client: Any) -> None:
+        self._client = client
+
+    @property
+    def has_pending_replies(self) -> bool:
+        return bool(self._client.out)
 
     def close(self, reason: str) -> None:
         self.closed = reason
@@ -270,7 +283,7 @@ def test_with_always_no_reply_leaves_whose_write_is_not_on_disk(start: Start, mo
     node = start(appendfsync="always")
     writer, reader = node.connect(), node.connect()
     for client in (writer, reader):
-        client.connection = Peer()
+        client.connection = Peer(client)
         node.server.clients[client.id] = client
     with monkeypatch.context() as patch:
         failing(patch, "write", errno.EIO)
@@ -285,7 +298,7 @@ def test_a_slow_disk_holds_up_writes_to_the_file_for_two_seconds_only(
 ) -> None:
     slow = Event()
     real = os.fdatasync
-    monkeypatch.setattr(aof_writer.os, "fdatasync", lambda fd: (slow.wait(), real(fd)))
+    monkeypatch.setattr(aof_writer.os, "fdatasync", lambda fd: (slow.wait(10), real(fd)))
     node = start(appendfsync="everysec")
     write(node, "SET", "a", "1")
     size = INCREMENT.stat().st_size
@@ -331,3 +344,34 @@ def test_waitaof_hears_of_an_fsync_that_the_node_waits_for(
     node.server.reactor.batch(lambda: node.server.dispatcher.run(waiting, commands))
     sync(node)
     assert bytes(waiting.out) == b"+OK\r\n*2\r\n:1\r\n:0\r\n"
+
+
+@pytest.mark.parametrize("path", ["reply", "writable", "invalidation"])
+def test_no_output_leaves_before_the_fsync(start: Start, monkeypatch: pytest.MonkeyPatch, path: str) -> None:
+    server = start(appendfsync="always").server
+    with ExitStack() as stack:
+
+        def connect(*commands: list[bytes]) -> tuple[Connection, socket.socket]:
+            ours, theirs = map(stack.enter_context, socket.socketpair())
+            ours.setblocking(False)
+            connection = Connection(server, ours, next(server.client_ids))
+            server.accept(connection, b"127.0.0.1:1")
+            stack.callback(connection.close, "end of test")
+            theirs.sendall(b"".join(map(encode_command, commands)))
+            return connection, theirs
+
+        tracking = [b"HELLO", b"3"], [b"CLIENT", b"TRACKING", b"ON"], [b"GET", b"k"]
+        worker, worker_sock = connect(*tracking, [b"BLPOP", b"jobs", b"0"])
+        server.reactor._drain([(worker.fd, READABLE)])
+        worker_sock.recv(4096)
+        producer, _ = connect([b"LPUSH", b"jobs", b"job"])
+        events = [(producer.fd, READABLE)]
+        if path == "writable":
+            events.append((worker.fd, WRITABLE))
+        elif path == "invalidation":
+            server.reactor.before_send.append(lambda: server.tracking.lose_slots(range(SLOT_COUNT)))
+        was_readable = []
+        monkeypatch.setattr(os, "fdatasync", lambda fd: was_readable.append(bool(select([worker_sock], [], [], 0)[0])))
+        server.reactor._drain(events)
+        assert was_readable == [False]
+        assert b"job\r\n" in worker_sock.recv(4096)
