@@ -17,14 +17,14 @@ FROM python:3.12-slim
 RUN useradd --system --uid 10001 --home-dir /data --create-home pyredis
 COPY --from=build /opt/pyredis /opt/pyredis
 COPY deploy/conf/container.conf /etc/pyredis/redis.conf
-COPY deploy/ping.py /opt/pyredis/ping.py
+COPY deploy/healthcheck.py /opt/pyredis/healthcheck.py
 ENV PATH=/opt/pyredis/bin:$PATH PYTHONUNBUFFERED=1
 USER pyredis
 WORKDIR /data
 VOLUME /data
 # Clients; the cluster bus, datagrams and streams.
 EXPOSE 6379/tcp 16379/tcp 16379/udp
-# SIGTERM, the default, ends a node in order.
+# On SIGTERM, the default stop signal, a primary fails over to a replica before it exits.
 ENTRYPOINT ["pyredis-node"]
 CMD ["/etc/pyredis/redis.conf"]
-HEALTHCHECK --interval=10s --timeout=5s --start-period=30s CMD ["python", "/opt/pyredis/ping.py", "6379"]
+HEALTHCHECK --interval=10s --timeout=5s --start-period=30s CMD ["python", "/opt/pyredis/healthcheck.py", "ready", "6379"]

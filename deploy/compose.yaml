@@ -2,6 +2,8 @@
 #   echo "PYREDIS_CLUSTER_SECRET=$(python3 -c 'import secrets; print(secrets.token_hex(32))')" > deploy/.env
 #   docker compose -f deploy/compose.yaml up --build --detach
 #   docker compose -f deploy/compose.yaml run --rm create status --cluster 10.89.7.11:6379
+# To restart a node without losing writes, wait until it is healthy again before you go on to the next:
+#   docker compose -f deploy/compose.yaml up --force-recreate --no-deps --wait node-1
 # Clients follow redirects to the nodes' addresses, so they run in this network, or on a Linux host.
 
 name: pyredis-cluster
@@ -57,6 +59,7 @@ services:
     command:
       - create
       - --replicas=1
+      - --wait=120
       - 10.89.7.11:6379
       - 10.89.7.12:6379
       - 10.89.7.13:6379
@@ -70,12 +73,12 @@ services:
     healthcheck: {disable: true}
     networks: [cluster]
     depends_on:
-      node-1: {condition: service_healthy}
-      node-2: {condition: service_healthy}
-      node-3: {condition: service_healthy}
-      node-4: {condition: service_healthy}
-      node-5: {condition: service_healthy}
-      node-6: {condition: service_healthy}
+      node-1: {condition: service_started}
+      node-2: {condition: service_started}
+      node-3: {condition: service_started}
+      node-4: {condition: service_started}
+      node-5: {condition: service_started}
+      node-6: {condition: service_started}
 
 networks:
   cluster:

@@ -22,6 +22,7 @@ data:
     cluster-secret-file /etc/pyredis-secret/cluster-secret
     protected-mode no
     save 3600 1 300 100 60 10000
+    shutdown-on-sigterm failover
 ---
 # Headless: a DNS name for each pod, also before it is ready, for the nodes must find each other to become so.
 apiVersion: v1
@@ -120,11 +121,13 @@ spec:
             tcpSocket: {port: redis}
             periodSeconds: 1
             failureThreshold: 300
+          # A rollout or a drain stops the next pod only when this one has loaded its data and is in sync.
           readinessProbe:
-            tcpSocket: {port: redis}
+            exec: {command: [python, /opt/pyredis/healthcheck.py, ready, "6379"]}
             periodSeconds: 2
+            timeoutSeconds: 5
           livenessProbe:
-            exec: {command: [python, /opt/pyredis/ping.py, "6379"]}
+            exec: {command: [python, /opt/pyredis/healthcheck.py, alive, "6379"]}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6

@@ -50,11 +50,13 @@ def loaded(text: str, home: Path, monkeypatch: pytest.MonkeyPatch) -> Config:
 def test_sample_configs_are_accepted_by_the_node(path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     config = loaded(path.read_text(), tmp_path, monkeypatch)
     assert config.cluster_enabled is (path.name != "standalone.conf")
+    assert ("failover" in config.shutdown_on_sigterm) is config.cluster_enabled
 
 
 def test_the_kubernetes_config_is_accepted_by_the_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     config = loaded(by_kind("ConfigMap")["data"]["redis.conf"], tmp_path, monkeypatch)
     assert config.cluster_enabled
+    assert "failover" in config.shutdown_on_sigterm
     assert Path(config.cluster_secret_file).name == "cluster-secret"
 
 
@@ -185,6 +187,7 @@ def test_the_systemd_unit_verifies(tmp_path: Path) -> None:
 
 def test_the_health_check_answers_for_a_node_and_not_for_none() -> None:
     closed_port = "1"
-    done = subprocess.run([sys.executable, str(DEPLOY / "ping.py"), closed_port], capture_output=True, check=False)
+    command = [sys.executable, str(DEPLOY / "healthcheck.py"), "alive", closed_port]
+    done = subprocess.run(command, capture_output=True, check=False)
     assert done.returncode == 1
     assert b"Traceback" not in done.stderr

@@ -1,0 +1,121 @@
+"""Restart a cluster under load as Kubernetes would, with the manifest's configuration and readiness probe.
+
+python -m tests.chaos.rollout --keys 2000000 --rollouts 5
+"""
+
+from __future__ import annotations
+
+import argparse
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import yaml
+from pyredis_cluster import ClusterClient
+from pyredis_cluster.admin import Access
+from pyredis_cluster.fork_server import ForkServer
+from pyredis_cluster.launcher import LocalCluster, NodeCommand, prepare
+from pyredis_cluster.plan import plan_layout
+from redis import RedisError
+
+from ..conftest import free_port
+
+DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
+KEYS = ("a", "b", "c")
+"""One key in each of three shards."""
+BATCH_KEYS = 10_000
+
+
+@dataclass
+class Writer:
+    """Increments one counter, and notices if it ever goes back."""
+
+    key: str
+    acknowledged: int = 0
+    failed: int = 0
+    lost: int = 0
+    longest_pause_s: float = 0.0
+
+    def run(self, client: ClusterClient, stopping: threading.Event) -> None:
+        expected, last_s = 1, time.monotonic()
+        while not stopping.wait(0.002):
+            try:
+                value = client.incr(self.key)
+            except RedisError:
+                self.failed += 1
+                continue
+            now_s = time.monotonic()
+            self.acknowledged += 1
+            self.lost += max(0, expected - value)
+            self.longest_pause_s = max(self.longest_pause_s, now_s - last_s)
+            expected, last_s = value + 1, now_s
+
+
+def read_manifest() -> tuple[list[tuple[str, str]], list[str]]:
+    """Return the directives that decide how a node stops, and the readiness command without its port."""
+    documents = yaml.safe_load_all((DEPLOY / "kubernetes" / "pyredis-cluster.yaml").read_text())
+    by_kind = {document["kind"]: document for document in documents}
+    directives = dict(line.split(" ", 1) for line in by_kind["ConfigMap"]["data"]["redis.conf"].splitlines())
+    (container,) = by_kind["StatefulSet"]["spec"]["template"]["spec"]["containers"]
+    _, script, *arguments, _ = container["readinessProbe"]["exec"]["command"]
+    probe = [sys.executable, str(DEPLOY / Path(script).name), *arguments]
+    return [(name, directives[name]) for name in ("save", "shutdown-on-sigterm")], probe
+
+
+@contextmanager
+def start_cluster(directory: Path, settings: list[tuple[str, str]]) -> Iterator[LocalCluster]:
+    cluster = prepare(directory, [free_port() for _ in range(6)], "127.0.0.1", settings, NodeCommand())
+    with ForkServer() as cluster.fork_server:
+        try:
+            cluster.lay_out(plan_layout(cluster.addresses, 1))
+            cluster.start(cluster.nodes, Access())
+            cluster.wait_until_whole(Access())
+            yield cluster
+        finally:
+            cluster.destroy()
+
+
+def roll_out(directory: Path, keys: int, rollouts: int) -> list[Writer]:
+    """Restart every node `rollouts` times, from the last to the first, and return what the writers saw."""
+    settings, probe = read_manifest()
+    writers, stopping = [Writer(key) for key in KEYS], threading.Event()
+    with start_cluster(directory, settings) as cluster, ClusterClient("127.0.0.1", cluster.nodes[0].port) as client:
+        for first in range(0, keys, BATCH_KEYS):
+            tag = f"{{{first}}}"
+            client.mset({f"{tag}{number}": number for number in range(first, min(keys, first + BATCH_KEYS))})
+        threads = [threading.Thread(target=writer.run, args=(client, stopping)) for writer in writers]
+        for thread in threads:
+            thread.start()
+        try:
+            for node in cluster.nodes[::-1] * rollouts:
+                cluster.stop([node])
+                cluster.start([node], Access())
+                subprocess.run([*probe, str(node.port), "--wait", "100"], check=True)
+        finally:
+            stopping.set()
+            for thread in threads:
+                thread.join()
+        assert client.dbsize() == keys + len(writers)
+        assert all(int(client.get(writer.key)) >= writer.acknowledged for writer in writers)
+    return writers
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--keys", type=int, default=2_000_000)
+    parser.add_argument("--rollouts", type=int, default=5)
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory() as directory:
+        writers = roll_out(Path(directory) / "cluster", options.keys, options.rollouts)
+    print(*writers, sep="\n")
+    sys.exit(any(writer.lost for writer in writers))
+
+
+if __name__ == "__main__":
+    main()
