@@ -4,21 +4,24 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator
+from contextlib import closing
 from functools import reduce
 from pathlib import Path
 
 import pytest
-from pyredis_cluster.admin import Access
+from pyredis_cluster import testing
+from pyredis_cluster.admin import Access, NodeLink
 from pyredis_cluster.backup import take_backup
 from pyredis_cluster.client.blocking_driver import ClusterClient
 from pyredis_cluster.commands_backup import delete_old
 from pyredis_cluster.create import create_cluster
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.launcher import LocalCluster, NodeCommand, prepare
+from pyredis_cluster.plan import Address
 from pyredis_cluster.restore import check_files, newest_backup, restore
 from pyredis_cluster.topology import read_topology
 
-from ..conftest import free_port
+from ..conftest import Processes, free_port, wait_until
 
 ACCESS = Access()
 FIRST, SECOND = "{a}", "{b}"
@@ -122,3 +125,35 @@ def test_of_backups_by_their_time_the_newest_are_kept_and_the_last_one_is_restor
     assert sorted(path.name for path in tmp_path.iterdir()) == [*names[-2:], "other"]
     (tmp_path / "other" / "manifest.json").unlink()
     assert newest_backup(tmp_path).name == names[-1]
+
+
+@pytest.mark.requires("redis-server")
+@pytest.mark.parametrize(
+    ("database", "write", "reason"),
+    [
+        (1, ("SET", "key", "from database 1"), "keys in database 1"),
+        (0, ("HSETEX", "hash", "EX", 10_000, "FIELDS", 1, "f", "v"), "cannot restore key 'hash'"),
+    ],
+)
+def test_restore_writes_nothing_if_the_target_rejects_part_of_the_backup(
+    processes: Processes, tmp_path: Path, database: int, write: tuple[str | int, ...], reason: str
+) -> None:
+    redis = processes.redis(cluster_enabled="yes")
+    redis.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    with testing.LocalCluster(shards=1, replicas=0) as source:
+        address = Address("127.0.0.1", source.nodes[0].port)
+        with closing(NodeLink(address, ACCESS)) as link:
+            link.call("FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('f', function() return 1 end)")
+            link.call("SET", "key", "from database 0")
+            link.call("SELECT", database)
+            link.call(*write)
+        take_backup([address], ACCESS, tmp_path / "backup", tell)
+    wait_until(lambda: b"cluster_state:ok" in redis.call("CLUSTER", "INFO"), "Redis serves its slots")
+    redis.call("SET", "key", "untouched")
+
+    with pytest.raises(OperatorError, match=reason):
+        restore([Address("127.0.0.1", redis.port)], ACCESS, tmp_path / "backup", replace=True, tell=tell)
+
+    assert redis.call("GET", "key") == b"untouched"
+    assert redis.call("DBSIZE") == 1
+    assert redis.call("FUNCTION", "LIST") == []
