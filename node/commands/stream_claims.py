@@ -292,8 +292,6 @@ def xnack(client: Client, args: list[bytes]) -> bytes:
         before = group.pending.get(entry_id)
         if before is None and (not options.force or stream.get(entry_id) is None):
             continue
-        if before is not None and before[0] is group.released:
-            continue
         deliveries = 0 if before is None else before[2]
         if options.deliveries is not None:
             deliveries = options.deliveries

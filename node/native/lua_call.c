@@ -7,7 +7,7 @@
 enum { CALL = 1, READ, IS_CAUGHT, MEMORY_MAX_KB }; /* upvalues, see `pyredis_lua_open` */
 
 #define ARGUMENTS_MAX 1000
-#define INTEGER_MAX 0x1p53
+#define INTEGER_MAX 0x1p62 /* INTEGRAL_DOUBLE_MAX in resp/reply.py */
 
 /* Whether the arguments can be copied, and Lua goes on, without another look at the memory (`check_call` in sandbox.lua). */
 static bool has_room(lua_State *L, int count) {

@@ -20,7 +20,7 @@ from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime
 
 from ..native import binding
 from ..process.internal_errors import report
-from ..resp.reply import bulk, format_shortest, integer
+from ..resp.reply import bulk, format_double, integer
 from . import bits, packing
 
 FOLDER = Path(__file__).parent / "lua"
@@ -41,7 +41,6 @@ NO_MEMORY = b"ERR not enough memory"
 ARGUMENTS_PLAIN_MAX = 200
 """More of them go over as one text: lupa's cost for each grows with their number, and Lua's stack ends at 8,000."""
 
-EXACT_INTEGER_MAX = 1 << 53
 INT64_MIN, INT64_MAX = -(1 << 63), (1 << 63) - 1
 
 Answer = bytes | int | bool | tuple[bytes, int]
@@ -98,16 +97,18 @@ class ScriptError(Exception):
 
 
 def number_text(value: float) -> bytes:
-    """number_text(0.1) -> b"0.1": a Lua number as a command's argument (Redis: fpconv_dtoa). Raises TypeError."""
-    if type(value) is int and -EXACT_INTEGER_MAX <= value <= EXACT_INTEGER_MAX:
-        return b"%d" % value
+    """Format a Lua number as Redis does: integers up to 2**62 with all their digits, others in the shortest form.
+
+    Raises:
+        TypeError: If the value is not a number.
+    """
     if type(value) is bool:
         raise TypeError("a boolean is no argument")
     if value != value:
         return b"nan"
     if abs(value) == float("inf"):
         return b"inf" if value > 0 else b"-inf"
-    return format_shortest(float(value))
+    return format_double(float(value))
 
 
 def _bridge() -> bytes | None:

@@ -141,7 +141,8 @@ local function encode_field(table, client_resp)
     if type(table.err) == "string" then return "-" .. on_one_line(table.err) .. "\r\n" end
     if type(table.ok) == "string" then return "+" .. on_one_line(table.ok) .. "\r\n" end
     if type(table.double) == "number" then
-        local text = host.number_text(table.double)
+        -- lupa passes whole numbers to Python as integers, which drops the sign of zero.
+        local text = table.double == 0 and 1 / table.double < 0 and "-0" or host.number_text(table.double)
         return client_resp == 3 and "," .. text .. "\r\n" or bulk(text)
     end
     if type(table.big_number) == "string" then

@@ -146,10 +146,20 @@ def test_what_a_consumer_gives_back_is_nobodys_and_claimed_first(filled: Node) -
     ask(filled, "XNACK s g FATAL IDS 1 2-1")
     ask(filled, "XNACK s g FAIL IDS 2 6-1 4-1 FORCE RETRYCOUNT 7")
     ask(filled, "XPENDING s g - + 9")
-    released = [[b"2-1", b"", -1, (1 << 63) - 1], [b"4-1", b"", -1, 0], [b"6-1", b"", -1, 7]]
+    released = [[b"2-1", b"", -1, (1 << 63) - 1], [b"4-1", b"", -1, 7], [b"6-1", b"", -1, 7]]
     owned = [[b"1-1", b"alice", 0, 1], [b"3-1", b"alice", 0, 1]]
-    assert ask(filled, "EXEC") == [1, 1, 1, sorted(released + owned)]
-    assert [entry[0] for entry in served(client)[0][1]] == [b"4-1", b"2-1", b"6-1"]
+    assert ask(filled, "EXEC") == [1, 1, 2, sorted(released + owned)]
+    assert [entry[0] for entry in served(client)[0][1]] == [b"2-1", b"6-1", b"4-1"]
+
+
+@pytest.mark.parametrize(
+    ("again", "reply", "deliveries"),
+    [("FATAL IDS 1 1-1", 1, (1 << 63) - 1), ("FAIL IDS 1 1-1 RETRYCOUNT 5", 1, 5), ("SILENT IDS 2 1-1 1-1", 2, 0)],
+)
+def test_xnack_updates_an_entry_that_is_already_released(filled: Node, again: str, reply: int, deliveries: int) -> None:
+    assert ask(filled, "XNACK s g FAIL IDS 1 1-1") == 1
+    assert ask(filled, f"XNACK s g {again}") == reply
+    assert pending(filled, "g")[0] == [1, b"", -1, deliveries]
 
 
 # -- producers

@@ -170,3 +170,29 @@ def test_failures_are_counted_once(node: Any) -> None:
     node.error("EVAL", "return redis.call('incr', 'l')", 0)
     assert b"errorstat_WRONGTYPE:count=1" in node.ask("INFO", "errorstats")
     assert b"failed_calls=1" in node.ask("INFO", "commandstats").partition(b"cmdstat_incr")[2]
+
+
+@pytest.mark.parametrize(
+    ("number", "text"),
+    [
+        ("1e16", b"10000000000000000"),
+        ("2^60", b"1152921504606846976"),
+        ("-2^62", b"-4611686018427387904"),
+        ("2^63", b"9223372036854776000"),
+        ("1e21", b"1e+21"),
+    ],
+)
+def test_large_numbers_are_formatted_as_in_redis(node: Any, number: str, text: bytes) -> None:
+    assert node.ask("EVAL", f"return redis.call('echo', {number})", 0) == text
+    assert node.ask("EVAL", f"return {{double = {number}}}", 0) == text
+
+
+def test_incrby_accepts_a_lua_number_above_2_to_the_53(node: Any) -> None:
+    assert node.ask("EVAL", "return redis.call('incrby', 'n', 1e16)", 0) == 10**16
+
+
+def test_negative_zero_keeps_its_sign_only_in_a_double_reply(node: Any) -> None:
+    assert node.ask("EVAL", "local zero = -1 / math.huge return {{double = zero}, redis.call('echo', zero)}", 0) == [
+        b"-0",
+        b"0",
+    ]
