@@ -8,6 +8,7 @@ from pyredis_cluster.gossip.slots import SLOT_COUNT, slot_ranges
 
 from .admin import in_parallel
 from .fixplan import PrimaryEvidence, SlotRepair, plan_fix
+from .placement import find_placement_warnings
 from .slot_keys import count_keys
 from .topology import Member, Topology
 from .waiting import disagreement
@@ -47,6 +48,9 @@ def check_cluster(topology: Topology) -> Findings:
     for primary in topology.primaries:
         if primary.myself.slot_count and not topology.replicas_of(primary.node_id):
             findings.warnings.append(f"{primary.address} has no replica: its slots are lost with it")
+    findings.warnings += find_placement_warnings(
+        {str(topology.members[node_id].address): shard for node_id, shard in topology.locate_shards().items()}
+    )
     findings.repairs = plan_repairs(topology)
     findings.problems += _describe_repairs(findings.repairs)
     unowned = SLOT_COUNT - len(topology.owners)

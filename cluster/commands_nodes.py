@@ -14,7 +14,7 @@ from .launcher import LocalCluster, LocalNode
 from .membership import add_node, choose_primary, fail_over, forget_node
 from .options import Operator, Target, address_value, with_target
 from .plan import Address
-from .topology import Member, Topology
+from .topology import Member, Topology, read_member
 
 
 @click.command("add-node")
@@ -79,10 +79,10 @@ def _join(
         primary = topology.find(replica_of)
         if not primary.is_primary:
             raise OperatorError(f"{primary.address} is a replica itself")
-    elif replica:
-        primary = choose_primary(topology, address.host)
     newcomer = NodeLink(address, target.access)
     try:
+        if replica and primary is None:
+            primary = choose_primary(topology, read_member(newcomer).location)
         with operator.console.status("joining"):
             return add_node(topology, newcomer, primary)
     finally:

@@ -43,7 +43,8 @@ def create_cluster(
     try:
         report("asking the nodes who they are")
         members = dict(zip(links, _read_members(list(links.values()), answer_timeout_s), strict=True))
-        shards = plan_layout([at for at, member in members.items() if not member.myself.is_witness], replicas)
+        zones = {at: member.location.zone for at, member in members.items() if not member.myself.is_witness}
+        shards = plan_layout(list(zones), replicas, zones)
         misfit = _misfit(members, shards)
         if misfit is None:
             _carry_out(members, shards, report)

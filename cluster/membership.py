@@ -8,7 +8,8 @@ from dataclasses import replace as with_changes
 from .admin import NodeLink
 from .create import meet, require_empty
 from .errors import OperatorError
-from .plan import Address, place_replica
+from .placement import Location, place_replica
+from .plan import Address
 from .topology import Member, Topology, read_member
 from .waiting import unjoined, unready, wait_until_members
 
@@ -46,15 +47,9 @@ def _copy_functions(source: NodeLink, newcomer: NodeLink) -> None:
         newcomer.call("FUNCTION", "RESTORE", payload, "REPLACE")
 
 
-def choose_primary(topology: Topology, host: str) -> Member:
-    """choose_primary(topology, host) -> the primary that a new replica on that host should follow."""
-    primaries = {primary.node_id: primary for primary in topology.primaries if primary.myself.slot_count}
-    chosen = place_replica(
-        {node_id: primary.address.host for node_id, primary in primaries.items()},
-        {node_id: len(topology.replicas_of(node_id)) for node_id in primaries},
-        host,
-    )
-    return primaries[chosen]
+def choose_primary(topology: Topology, location: Location) -> Member:
+    """Return the primary that a new replica at `location` should follow."""
+    return topology.members[place_replica(topology.locate_shards(), location)]
 
 
 def forget_node(topology: Topology, node_id: str) -> Address | None:
@@ -75,7 +70,7 @@ def forget_node(topology: Topology, node_id: str) -> Address | None:
     others = [other for other in topology.members.values() if other.node_id != node_id]
     for orphan in topology.replicas_of(node_id):
         remaining = with_changes(topology, members={other.node_id: other for other in others})
-        orphan.link.call("CLUSTER", "REPLICATE", choose_primary(remaining, orphan.address.host).node_id)
+        orphan.link.call("CLUSTER", "REPLICATE", choose_primary(remaining, orphan.location).node_id)
     for other in others:
         other.link.call("CLUSTER", "FORGET", node_id)
     if member is not None:

@@ -13,6 +13,7 @@ from math import floor
 from pyredis_cluster.gossip.slots import SLOT_COUNT
 
 from .errors import PlanError
+from .placement import Location, assign_shards
 
 PRIMARIES_MIN = 1
 # As redis-cli has it: below this imbalance a rebalance costs more than it brings.
@@ -69,12 +70,18 @@ def allocate_slots(primary_count: int) -> list[tuple[int, int]]:
     return [(low, high - 1) for low, high in pairwise(bounds)]
 
 
-def plan_layout(nodes: Sequence[Address], replicas: int) -> list[ShardLayout]:
-    """plan_layout(nodes, replicas) -> the shards of a new cluster, with at least `replicas` replicas each.
+def plan_layout(
+    nodes: Sequence[Address], replicas: int, zones: Mapping[Address, str] | None = None
+) -> list[ShardLayout]:
+    """Lay out the shards of a new cluster, each spread over zones and hosts as evenly as possible.
 
-    Primaries are spread over the hosts; a replica stands on another host than its primary wherever the
-    hosts allow it, and on another than its fellow replicas where that is possible too. Nodes that are
-    left over become further replicas.
+    Args:
+        nodes: All nodes that will hold data.
+        replicas: Replicas per shard. Leftover nodes become additional replicas.
+        zones: The `availability-zone` of the nodes that have one.
+
+    Raises:
+        PlanError: If a node is listed twice or there are too few nodes for one shard.
     """
     if len(set(nodes)) != len(nodes):
         twice = next(node for node in nodes if list(nodes).count(node) > 1)
@@ -87,80 +94,11 @@ def plan_layout(nodes: Sequence[Address], replicas: int) -> list[ShardLayout]:
             f"{len(nodes)} node{'s' * (len(nodes) != 1)} can't hold a primary with {replicas} "
             f"replica{'s' * (replicas != 1)}: {replicas + 1} nodes are needed for each shard"
         )
-    spread = _interleave_hosts(nodes)
-    primaries, rest = spread[:primary_count], spread[primary_count:]
-    groups: list[list[Address]] = [rest[index::primary_count] for index in range(primary_count)]
-    _separate_hosts(primaries, groups)
-    ranges = allocate_slots(primary_count)
+    shards = assign_shards([Location((zones or {}).get(node, ""), node.host) for node in nodes], primary_count)
     return [
-        ShardLayout(primary, tuple(group), first, last)
-        for primary, group, (first, last) in zip(primaries, groups, ranges, strict=True)
+        ShardLayout(nodes[shard[0]], tuple(nodes[index] for index in shard[1:]), first, last)
+        for shard, (first, last) in zip(shards, allocate_slots(primary_count), strict=True)
     ]
-
-
-def _interleave_hosts(nodes: Sequence[Address]) -> list[Address]:
-    """The nodes with their hosts taking turns, so that any run of them touches as many hosts as can be."""
-    by_host: dict[str, list[Address]] = {}
-    for node in nodes:
-        by_host.setdefault(node.host, []).append(node)
-    # Large hosts come first: they'd be crowded at the end otherwise, where nothing is left to pair them with.
-    queues = sorted(by_host.values(), key=lambda queue: -len(queue))
-    rounds = max((len(queue) for queue in queues), default=0)
-    return [queue[turn] for turn in range(rounds) for queue in queues if turn < len(queue)]
-
-
-# A replica on its primary's host is lost with it; two replicas on one host are merely unwise.
-_PRIMARY_CONFLICT_COST = 1_000
-_REPLICA_CONFLICT_COST = 1
-
-
-def _shard_cost(primary: Address, replicas: Sequence[Address]) -> int:
-    hosts = [replica.host for replica in replicas]
-    with_primary = hosts.count(primary.host)
-    return _PRIMARY_CONFLICT_COST * with_primary + _REPLICA_CONFLICT_COST * (len(hosts) - len(set(hosts)))
-
-
-def _separate_hosts(primaries: Sequence[Address], groups: list[list[Address]]) -> None:
-    """Swap replicas between shards as long as a swap lowers the cost; each swap does, so it ends.
-
-    With one replica a shard no swap helps only where some host holds more than half of the nodes.
-    """
-    costs = [_shard_cost(primary, group) for primary, group in zip(primaries, groups, strict=True)]
-    improved = True
-    while improved:
-        improved = False
-        for left in [index for index, cost in enumerate(costs) if cost]:
-            for right in range(len(groups)):
-                if left != right and _swap_best(primaries, groups, costs, left, right):
-                    improved = True
-
-
-def _swap_best(
-    primaries: Sequence[Address], groups: list[list[Address]], costs: list[int], left: int, right: int
-) -> bool:
-    for i in range(len(groups[left])):
-        for j in range(len(groups[right])):
-            groups[left][i], groups[right][j] = groups[right][j], groups[left][i]
-            new_left = _shard_cost(primaries[left], groups[left])
-            new_right = _shard_cost(primaries[right], groups[right])
-            if new_left + new_right < costs[left] + costs[right]:
-                costs[left], costs[right] = new_left, new_right
-                return True
-            groups[left][i], groups[right][j] = groups[right][j], groups[left][i]
-    return False
-
-
-def place_replica(primary_hosts: Mapping[str, str], replica_counts: Mapping[str, int], host: str) -> str:
-    """place_replica(primary id -> host, primary id -> replicas, host) -> id of the primary to replicate.
-
-    The one with the fewest replicas; among equals one on another host than `host`.
-    """
-    if not primary_hosts:
-        raise PlanError("the cluster has no primary that a replica could follow")
-    return min(
-        primary_hosts,
-        key=lambda node_id: (replica_counts.get(node_id, 0), primary_hosts[node_id] == host, node_id),
-    )
 
 
 def apportion(weights: Mapping[str, float], total: int, preferred: Mapping[str, int]) -> dict[str, int]:

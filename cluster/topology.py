@@ -15,6 +15,7 @@ from pyredis_cluster.client.errors import ResponseError
 
 from .admin import Access, NodeLink, in_parallel
 from .errors import NodeRefused, NodeUnreachable, OperatorError
+from .placement import Location
 from .plan import Address
 
 _NODES_FIELDS_MIN = 8
@@ -162,6 +163,11 @@ class Member:
         return self.link.address
 
     @property
+    def location(self) -> Location:
+        """The node's zone and host. The host is its announced IP, so it does not depend on how we reached the node."""
+        return Location(self.info.get("availability_zone", ""), (self.myself.address or self.address).host)
+
+    @property
     def is_primary(self) -> bool:
         return self.myself.is_primary
 
@@ -214,6 +220,14 @@ class Topology:
             (member for member in self.members.values() if member.myself.primary_id == primary_id),
             key=lambda member: str(member.address),
         )
+
+    def locate_shards(self) -> dict[str, list[Location]]:
+        """Return the locations of the reachable nodes of each shard that has slots, by the ID of its primary."""
+        return {
+            primary.node_id: [member.location for member in (primary, *self.replicas_of(primary.node_id))]
+            for primary in self.primaries
+            if primary.myself.slot_count
+        }
 
     @cached_property
     def owners(self) -> dict[int, str]:

@@ -43,6 +43,9 @@ SENTINEL_PORT_MASK: Final = 0xFFFF << SENTINEL_PORT_SHIFT
 SHARD_NUMBER_SHIFT: Final = 32
 SHARD_NUMBER_MASK: Final = 0xFFFF << SHARD_NUMBER_SHIFT
 
+ZONE_SEPARATOR: Final = "@"
+"""For the same reason the zone travels in the node name field, as `name@zone`. A name cannot contain this character."""
+
 UNPACK_ERRORS = (ValueError, TypeError, OverflowError, msgpack.UnpackException)
 """What msgpack raises for bytes that are not msgpack."""
 
@@ -83,6 +86,7 @@ class NodeRecord:
     priority: int = DEFAULT_PRIORITY
     boot: int = 0
     tls_port: int = 0
+    zone: str = ""
     # Not cached_property, which mypyc takes for a plain property: each use would compute them again.
     address: Address | None = field(init=False, repr=False, compare=False)
     """Where to send bus datagrams, or None where the member did not know that itself."""
@@ -110,6 +114,7 @@ class NodeRecord:
         return self.tls_port if tls else self.port
 
     def _pack(self) -> bytes:
+        suffix = ZONE_SEPARATOR + self.zone if self.zone else ""
         data: bytes = pack(
             [
                 bytes.fromhex(self.id),
@@ -118,7 +123,7 @@ class NodeRecord:
                 self.port,
                 self.bus_port,
                 self.hostname,
-                self.human_nodename,
+                self.human_nodename[: TEXT_MAX_CHARS - len(suffix)] + suffix,
                 bytes.fromhex(self.shard_id),
                 bytes.fromhex(self.primary_id),
                 self.config_epoch,
@@ -185,9 +190,11 @@ def _unpack_record(data: bytes) -> NodeRecord:
     node_id, version, ip, port, bus_port, hostname, nodename, shard, primary, epoch, slots, *rest = fields
     if len(node_id) != 20 or len(shard) != 20 or len(primary) not in (0, 20) or max(port, bus_port, *rest[3:]) > 65535:
         raise Dropped("malformed")
+    nodename, _, zone = nodename.partition(ZONE_SEPARATOR)
+    flags, priority, boot, *tls_port = rest
     return NodeRecord(
         node_id.hex(), version, ip, port, bus_port, hostname, nodename, shard.hex(), primary.hex(), epoch,
-        bitmap.decode(slots), *rest,
+        bitmap.decode(slots), flags, priority, boot, tls_port[0] if tls_port else 0, zone,
     )  # fmt: skip
 
 

@@ -2,7 +2,7 @@
 
 nodes.conf adds, as Redis does, auxiliary fields to the address and a `vars` line. That line also carries
 `versions`, the record versions, the ids of `witnesses` and `learners`, and `wholeDatabases`, the epoch and the set (in
-hexadecimal digits), and `sentinelFlags`, the Sentinel ports and shard numbers. Redis skips unknown variables.
+hexadecimal digits), `sentinelFlags`, the Sentinel ports and shard numbers, and `zones`. Redis skips unknown variables.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from .nodes import (
     SENTINEL_PORT_MASK,
     SHARD_NUMBER_MASK,
     WITNESS,
+    ZONE_SEPARATOR,
     Node,
     NodeRecord,
     SavedLine,
@@ -137,6 +138,8 @@ def _render(lines: list[SavedLine], moves: str, its_epochs: tuple[int, int, int]
     sentinel_flags = [(line.record.id, line.record.flags & _SENTINEL_FLAGS) for line in lines]
     if entries := ",".join(f"{node_id}:{flags:x}" for node_id, flags in sentinel_flags if flags):
         text += f" sentinelFlags {entries}"
+    if zones := ",".join(f"{line.record.id}:{line.record.zone}" for line in lines if line.record.zone):
+        text += f" zones {zones}"
     if ceded_epoch:
         text += f" cededEpoch {ceded_epoch}"
     if whole is not None:
@@ -238,6 +241,11 @@ def _read_vars(words: list[str], state: SavedState) -> dict[str, int]:
             for entry in value.split(","):
                 node_id, flags = entry.split(":")
                 state.flags[_node_id(node_id)] = state.flags.get(node_id, 0) | int(flags, 16) & _SENTINEL_FLAGS
+        elif name.lower() == "zones":
+            for entry in value.split(","):
+                node_id, _, zone = entry.partition(":")
+                if node_id in state.records:
+                    state.records[node_id] = replace(state.records[node_id], zone=zone)
         elif name.lower() == "versions":
             pairs = (entry.split(":") for entry in value.split(","))
             versions = {node_id: int(version) for node_id, version in pairs}
@@ -273,6 +281,7 @@ def _read_node(words: list[str], state: SavedState) -> None:
     if "fail" in flags:
         state.failed.add(node_id)
     primary_id = "" if words[3] == "-" else _node_id(words[3])
+    nodename, _, zone = aux.get("nodename", "").partition(ZONE_SEPARATOR)  # version 0.1.0 saves both as the name
     state.records[node_id] = NodeRecord(
         id=node_id,
         ip=host,
@@ -280,7 +289,8 @@ def _read_node(words: list[str], state: SavedState) -> None:
         tls_port=int(port if "tcp-port" in aux else aux.get("tls-port", 0)),
         bus_port=int(bus_port) if bus_port else int(port) + BUS_PORT_OFFSET,
         hostname=rest[0] if rest else "",
-        human_nodename=aux.get("nodename", ""),
+        human_nodename=nodename,
+        zone=zone,
         shard_id=_node_id(aux["shard-id"]) if "shard-id" in aux else node_id,
         primary_id=primary_id,
         config_epoch=0 if primary_id else int(words[6]),

@@ -70,6 +70,7 @@ _WATCHED = (
     "cluster-announce-bus-port",
     "cluster-announce-hostname",
     "cluster-announce-human-nodename",
+    "availability-zone",
     "repl-ping-replica-period",
     "port",
     "tls-port",
@@ -466,6 +467,7 @@ class Bus(LocalReplication):
             "bus_port": config.cluster_announce_bus_port or self._port,
             "hostname": config.cluster_announce_hostname,
             "human_nodename": config.cluster_announce_human_nodename,
+            "zone": config.availability_zone,
             "priority": config.replica_priority,
             "flags": flags | record.flags & ~(NOFAILOVER | WITNESS),
         }

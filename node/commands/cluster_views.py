@@ -118,6 +118,8 @@ def _endpoint(client: Client, node: Node) -> bytes:
         more += [b"ip", ip]
     if kind != "hostname" and hostname:
         more += [b"hostname", hostname]
+    if node.record.zone:
+        more += [b"availability-zone", node.record.zone.encode()]
     port = node.record.client_port(cluster.router.by_tls(client))
     return array([endpoint, integer(port), bulk(node.id.encode()), client.resp.bulk_map(more)])
 
@@ -161,6 +163,8 @@ def _shard_node(client: Client, node: Node) -> bytes:
         (b"replication-offset", integer(offset)),
         (b"health", bulk(health)),
     ]
+    if record.zone:
+        fields.append((b"availability-zone", bulk(record.zone.encode())))
     return client.resp.map([item for name, value in fields for item in (bulk(name), value)])
 
 

@@ -184,4 +184,6 @@ def hello(client: Client, args: list[bytes]) -> bytes:
         *role,
         (b"modules", EMPTY_ARRAY),
     ]
+    if server.config.availability_zone:
+        facts.append((b"availability_zone", bulk(server.config.availability_zone.encode())))
     return client.resp.map([part for field, value in facts for part in (bulk(field), value)])

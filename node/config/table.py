@@ -75,6 +75,11 @@ def _node_name(value: str) -> None:
         raise ConfigError("Announced human node name contained invalid character")
 
 
+def _zone_name(value: str) -> None:
+    if not re.fullmatch(r"[A-Za-z0-9._:/-]{0,63}", value):
+        raise ConfigError("An availability zone has at most 63 letters, digits and characters of '._:/-'")
+
+
 def _title_template(value: str) -> None:
     without_fields = re.sub("|".join(rf"\{{{field}\}}" for field in _TITLE_FIELDS), "", value)
     if not value.strip() or "{" in without_fields or "}" in without_fields:
@@ -256,6 +261,7 @@ CLUSTER: tuple[Directive, ...] = (
     Int("cluster-announce-tls-port", 0, 0, PORT_MAX),
     String("cluster-announce-hostname", "", check=_host_name),
     String("cluster-announce-human-nodename", "", check=_node_name),
+    String("availability-zone", "", check=_zone_name),
     Enum("cluster-preferred-endpoint-type", "ip", ("ip", "hostname", "unknown-endpoint")),
     Bool("cluster-require-full-coverage", True),
     Bool("cluster-allow-reads-when-down", False),

@@ -61,6 +61,7 @@ def server_fields(server: Server) -> Fields:
         "executable": os.path.abspath(sys.argv[0]),
         "config_file": config.path or "",
         "io_threads_active": 0,
+        "availability_zone": config.availability_zone,
         "python_version": platform.python_version(),
     }
     if server.shutdown.in_progress:

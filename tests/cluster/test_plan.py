@@ -14,7 +14,6 @@ from pyredis_cluster.plan import (
     Move,
     ShardLayout,
     allocate_slots,
-    place_replica,
     plan_layout,
     rebalance_plan,
     reshard_plan,
@@ -188,12 +187,6 @@ def test_a_reshard_that_makes_no_sense_is_refused_in_words(
 ) -> None:
     with pytest.raises(PlanError, match=text):
         reshard_plan({"a": range(SLOT_COUNT), "b": range(0)}, sources, target, count)
-
-
-def test_a_further_replica_follows_the_primary_with_the_fewest_then_one_elsewhere() -> None:
-    hosts = {"a": "h1", "b": "h2", "c": "h1"}
-    assert place_replica(hosts, {"a": 1, "b": 1, "c": 0}, "h1") == "c"
-    assert place_replica(hosts, {"a": 1, "b": 1, "c": 1}, "h1") == "b"
 
 
 @pytest.mark.parametrize("text", ["7000", "host:", ":7000", "host:x", "host:0", "host:65536"])

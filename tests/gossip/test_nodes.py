@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from pyredis_cluster.gossip.nodes import NodeRecord
+import msgpack
+from pyredis_cluster.gossip.nodes import NodeRecord, unpack_record
 
 from .cores import record
 
@@ -27,3 +28,10 @@ def test_of_one_version_what_was_heard_is_later_than_what_nodes_conf_held() -> N
 def test_two_contents_of_one_version_have_an_order() -> None:
     one, other = heard(3, port=1), heard(3, port=2)
     assert one.supersedes(other) is not other.supersedes(one)
+
+
+def test_zone_adds_no_field_that_older_nodes_would_reject() -> None:
+    zoned = record(1, human_nodename="one", zone="eu-1")
+    assert len(msgpack.unpackb(zoned.packed)) == len(msgpack.unpackb(record(1).packed))
+    assert unpack_record(zoned.packed) == zoned
+    assert unpack_record(record(1, human_nodename="n" * 255, zone="eu-1").packed).zone == "eu-1"

@@ -143,3 +143,12 @@ def test_a_file_that_ends_in_the_middle_is_refused_wherever_it_ends() -> None:
     for end in range(1, len(text)):
         with pytest.raises(CorruptedConfig):
             load(text[:end])
+
+
+def test_zone_survives_a_restart_and_an_upgrade() -> None:
+    mine = record(1, human_nodename="one", zone="eu:1")
+    text = dump(Bench(mine).core)
+    saved_by_old_version = text.replace("nodename=one", "nodename=one@eu:1").replace(" zones ", " unknown ")
+    for saved in (text, saved_by_old_version):
+        loaded = load(saved).records[mine.id]
+        assert (loaded.human_nodename, loaded.zone) == ("one", "eu:1")
