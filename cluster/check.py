@@ -59,6 +59,17 @@ def check_cluster(topology: Topology) -> Findings:
     return findings
 
 
+def find_outage(topology: Topology) -> str | None:
+    """Return why some slots are not served, or None if all are."""
+    unserved = SLOT_COUNT - sum(map(len, topology.owned.values()))
+    if unserved:
+        return f"{unserved} slots have no primary that answers"
+    for primary in topology.primaries:
+        if primary.myself.slot_count and not primary.state_ok:
+            return f"{primary.address} says cluster_state:{primary.cluster_info.get('cluster_state', 'unknown')}"
+    return None
+
+
 def _describe_repairs(repairs: list[SlotRepair]) -> list[str]:
     by_problem: dict[str, list[int]] = {}
     for repair in repairs:

@@ -10,9 +10,10 @@ import click
 from rich.progress import BarColumn, TaskID, TextColumn, TimeElapsedColumn
 from rich.progress import Progress as Bar
 
-from .check import format_slots, plan_repairs
-from .errors import OperatorError, PlanError
+from .check import find_outage, format_slots, plan_repairs
+from .errors import ClusterUnready, OperatorError, PlanError
 from .fix import fix_slots
+from .invocation import own_command
 from .options import Operator, Target, confirm, with_named_target
 from .plan import REBALANCE_THRESHOLD_PERCENT, Move, rebalance_plan, reshard_plan
 from .render import format_bytes
@@ -20,6 +21,10 @@ from .reshard import Goal, Progress, Resharder, goals_of
 from .resume import ReshardRequest, forget_request, load_request, request_path, save_request
 from .slot_memory import overfull, slots_bytes
 from .topology import Topology
+from .waiting import wait_for
+
+FIX_SETTLE_S = 10.0
+"""How long `fix` waits for its repairs to reach all nodes."""
 
 
 @click.command()
@@ -231,12 +236,16 @@ def _show_moves(operator: Operator, topology: Topology, moves: Sequence[Move]) -
 )
 @with_named_target
 def fix(operator: Operator, target: Target, yes: bool, replace: bool, with_unreachable_primaries: bool) -> None:
-    """Repair slots: uncovered ones, open ones, those with several owners, keys on the wrong node."""
+    """Repair slots: uncovered ones, open ones, those with several owners, keys on the wrong node.
+
+    The exit code is 1 if some slots are still not served afterwards.
+    """
     with target.read() as topology:
         with operator.console.status("asking every node about every slot"):
             repairs = plan_repairs(topology, with_unreachable_primaries)
         if not repairs:
             operator.console.print("no slot needs a repair")
+            _require_serving(target, timeout_s=0)
             return
         by_problem: dict[str, list[int]] = {}
         for repair in repairs:
@@ -247,3 +256,20 @@ def fix(operator: Operator, target: Target, yes: bool, replace: bool, with_unrea
         with _bar(operator, len(repairs), "fixing") as (bar, task):
             outcome = fix_slots(topology, repairs, replace, lambda _: bar.advance(task))
     operator.console.print(f"{outcome.slots_fixed} slots repaired, {outcome.keys_moved} keys moved")
+    _require_serving(target, FIX_SETTLE_S)
+
+
+def _require_serving(target: Target, timeout_s: float) -> None:
+    outage: str | None = None
+
+    def read_outage() -> str | None:
+        nonlocal outage
+        with target.read() as topology:
+            outage = find_outage(topology)
+        return outage
+
+    try:
+        wait_for(read_outage, timeout_s)
+    except ClusterUnready:
+        command = own_command("check", *target.where)
+        raise OperatorError(f"the cluster is still down: {outage}. Run `{command}` for details.") from None

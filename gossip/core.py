@@ -6,6 +6,7 @@ Inputs are datagrams, refused addresses, ticks and operator requests, each with 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from itertools import count
 from math import inf
@@ -27,6 +28,7 @@ from .news import on_rumor
 from .nodes import NEVER, Address, Node, NodeRecord
 from .nodesconf import SavedState, snapshot
 from .proofs import FIRST_SEQUENCE, Proofs, new_boot
+from .rediscovery import Rediscovery
 from .replica_migration import ReplicaMigration
 from .reservation import Reservation
 from .roles import Roles
@@ -106,6 +108,7 @@ class ClusterCore:
         self.handover = Handover(self)
         self.reservation = Reservation(self)
         self.replica_migration = ReplicaMigration(self)
+        self.rediscovery = Rediscovery(self)
         self.health = Health(self, confirmed=saved is None or len(saved.records) == 1)
         if saved is not None:
             self._restore(saved)
@@ -195,6 +198,11 @@ class ClusterCore:
         self.advance(now_ms)
         self.detector.on_refused(address)
 
+    def resolved(self, node_id: str, ips: Sequence[str], now_ms: float) -> None:
+        """Handle the result of a `Resolve` effect."""
+        self.advance(now_ms)
+        self.rediscovery.on_resolved(node_id, ips)
+
     def link_lost(self, node_id: str, now_ms: float) -> None:
         """The data plane's connection to `node_id` broke: no evidence, but a reason to look at once."""
         self.advance(now_ms)
@@ -210,6 +218,7 @@ class ClusterCore:
             self._stirred = True
         self.detector.tick()
         self.replica_migration.tick()
+        self.rediscovery.tick()
         self.roles.tick()
         if self._stirred:
             self.membership.tick()
@@ -338,10 +347,12 @@ class ClusterCore:
         if node.address is not None:
             self.send(node.address, kind, body, rumors)
 
-    def request_sync(self, node: Node) -> None:
-        if node.address is not None:
+    def request_sync(self, node: Node, address: Address | None = None) -> None:
+        """Exchange states with a member, by default at its known address."""
+        address = address or node.address
+        if address is not None:
             self._stirred = True
-            self._syncs.append(Sync(node.address, node.id))
+            self._syncs.append(Sync(address, node.id))
 
     def _send_eagerly(self) -> None:
         for fanout, rumors in self.rumors.take_eager(self.now_ms):

@@ -81,6 +81,7 @@ class Detector:
         """When, which probe, and whether it has been asked for again."""
         self._round: list[str] = []
         self._own_turn = False
+        self._next_stray_probe_ms = now_ms
         self._relays: dict[str, list[int]] = {}
         self._hearsay: set[str] = set()
         self.self_doubt = 0
@@ -356,8 +357,14 @@ class Detector:
 
     def on_ping(self, sender: Node) -> None:
         """One held to be gone pings: ask it at once, and thereby tell it what is said of it."""
-        if sender.suspected or sender.failed:
-            self.probe(sender)
+        if not sender.suspected and not sender.failed:
+            return
+        if sender.source != sender.address:
+            # If members have swapped addresses, the probe reaches a third one, which probes in turn, without end.
+            if self._core.now_ms < self._next_stray_probe_ms:
+                return
+            self._next_stray_probe_ms = self._core.now_ms + self._core.config.probe_timeout_ms
+        self.probe(sender)
 
     def on_busy(self, sender: Node, message: Message) -> None:
         """Excuse the silence of a node that is alive but busy. It limits for how long it says so."""

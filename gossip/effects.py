@@ -45,6 +45,14 @@ class Sync:
 
 
 @dataclass(frozen=True, slots=True)
+class Resolve:
+    """Look up a member's hostname without blocking and pass the result to `ClusterCore.resolved`. Ignore failures."""
+
+    node_id: str
+    hostname: str
+
+
+@dataclass(frozen=True, slots=True)
 class BecomePrimary:
     """Stop replicating, keep the data, take writes as soon as the state is ok.
 
@@ -147,6 +155,7 @@ Effect = (
     Persist
     | Send
     | Sync
+    | Resolve
     | BecomePrimary
     | BecomeReplica
     | PauseWrites

@@ -131,6 +131,7 @@ class RumorKind(IntEnum):
     DELTA = 5  # id, record without slots, digest of the record with them, steps (see `deltas`)
     WHOLE_DATABASES = 6  # a set of databases, the epoch of that
     LOADING = 7  # the sender is a replica that does not know its offset yet; never relayed
+    MOVED = 8  # id, the IP in its record, the IP that its datagrams come from; sent only to that member
 
 
 _RUMOR_FIELDS: dict[int, tuple[type, ...]] = {
@@ -142,6 +143,7 @@ _RUMOR_FIELDS: dict[int, tuple[type, ...]] = {
     RumorKind.DELTA: (bytes, bytes, int, bytes),
     RumorKind.WHOLE_DATABASES: (bytes, int),
     RumorKind.LOADING: (),
+    RumorKind.MOVED: (bytes, bytes, bytes),
 }
 Rumor = tuple[Any, ...]
 """(RumorKind, *fields); ids are 20 raw bytes."""

@@ -31,6 +31,9 @@ def on_rumor(core: ClusterCore, rumor: Rumor, sender: Node) -> None:
     node = core.nodes.get(rumor[1].hex())
     if kind == RumorKind.FORGET:
         core.membership.on_forget(node, rumor[1].hex(), rumor[2])
+    elif kind == RumorKind.MOVED:
+        if node is core.myself:
+            core.rediscovery.on_moved(rumor[2], rumor[3])
     elif kind == RumorKind.DELTA:
         _on_delta(core, node, rumor, sender)
     elif kind == RumorKind.NOTICE:

@@ -280,6 +280,7 @@ class SimNode(LocalReplication):
             effects.SlotMapChanged: lambda effect: self.refresh(),
             effects.DropData: lambda effect: self.data.clear(self.simulation.now_ms),
             effects.EpochTaken: self._epoch_taken,
+            effects.Resolve: ignore,
             effects.KeepEmpty: ignore,
             effects.WholeDatabasesChanged: ignore,
             effects.WholeDatabasesDecided: ignore,

@@ -37,6 +37,7 @@ from .fence import Fence
 from .heartbeat import BusyHeartbeat
 from .loaded_slots import adopt_loaded_slots
 from .nodes_file import NodesFile, NodesFileError
+from .resolver import Resolver
 from .routing import ClusterRouter
 from .secret_file import read_secrets
 from .streams import BusStreams
@@ -108,6 +109,7 @@ class Bus(LocalReplication):
         self._late_at_ms = float("inf")
         self._timer = trio.CancelScope()
         self._pending_syncs: list[effects.Sync] = []
+        self._resolver = Resolver()
         self._nursery: trio.Nursery | None = None
         self._handlers = self._effect_handlers()
         self._cluster_config = ClusterConfig(
@@ -315,6 +317,7 @@ class Bus(LocalReplication):
             effects.Persist: self._persist,
             effects.Send: self._send,
             effects.Sync: self._sync,
+            effects.Resolve: self._start_lookup,
             effects.BecomePrimary: self._become_primary,
             effects.BecomeReplica: self._become_replica,
             effects.PauseWrites: self._pause_writes,
@@ -365,6 +368,18 @@ class Bus(LocalReplication):
         syncs, self._pending_syncs = self._pending_syncs, []
         for sync in syncs:
             self._nursery.start_soon(self._streams.initiate, sync.address)
+
+    def _start_lookup(self, effect: effects.Resolve) -> None:
+        if self._nursery is not None:
+            self._nursery.start_soon(self._look_up, effect)
+
+    async def _look_up(self, effect: effects.Resolve) -> None:
+        if ips := await self._resolver.resolve(effect.hostname):
+            contained("bus", partial(self._resolved, effect.node_id, ips))
+
+    def _resolved(self, node_id: str, ips: list[str]) -> None:
+        self.core.resolved(node_id, ips, self.now_ms())
+        self.perform()
 
     def _become_primary(self, effect: effects.BecomePrimary) -> None:
         self.server.replication.promote()
@@ -451,14 +466,14 @@ class Bus(LocalReplication):
         ours.replica_no_failover = config.cluster_replica_no_failover
         ours.replica_validity_factor = config.cluster_replica_validity_factor
         ours.repl_ping_replica_period_ms = config.repl_ping_replica_period * 1000
-        ours.announce_ip = config.cluster_announce_ip
+        ours.announce_ip = config.cluster_announce_ip or _only_address(config.bind)
         ours.tls_replication = config.tls_replication
 
     def _announce(self) -> None:
         """Bring this node's record in line with the configuration."""
         config = self.server.config
         record = self.core.myself.record
-        ip = config.cluster_announce_ip or _only_address(config.bind) or record.ip
+        ip = self._cluster_config.announce_ip or record.ip
         flags = NOFAILOVER * config.cluster_replica_no_failover | WITNESS * config.cluster_witness
         wanted = {
             "ip": ip,
