@@ -78,16 +78,22 @@ class Relay:
         """Switch to the next node, if `address` is the one in use."""
         if address == self.nodes[0]:
             self.nodes.append(self.nodes.pop(0))
+            if self._tunnels:
+                log.warning("Gateway: %s:%d is down or cut off. Moving on to %s:%d.", *address, *self.nodes[0])
             for tunnel in [*self._tunnels.values()]:
                 tunnel.leave(address)
 
     async def _monitor(self) -> None:
+        previous = None
         while True:
             address = self.nodes[0]
             state = await self._probe(address)
-            # If the cluster is down for only this node, it is on the wrong side of a partition.
-            if state is None or (state == "fail" and await self._find_healthy_node()):
+            # If the cluster stays down for only this node, it is on the wrong side of a partition. A single `fail` may
+            # be a failover or a slot changing hands.
+            is_down = state == "fail" and previous == (address, state)
+            if state is None or (is_down and await self._find_healthy_node()):
                 self.leave(address)
+            previous = address, state
             await trio.sleep(PROBE_INTERVAL_SECONDS)
 
     async def _find_healthy_node(self) -> bool:

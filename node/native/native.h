@@ -378,6 +378,7 @@ typedef struct {
     long long input_bytes, output_bytes, reads;
     PyObject *ready[ROUND_MAX_READY]; /* connections with output */
     size_t count;
+    long long started_ns;
     bool is_flushing; /* these go out now: others are told to the reactor */
 } Round;
 

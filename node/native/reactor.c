@@ -143,7 +143,7 @@ static int flush_round(PyObject *self, Round *round) {
     if (round->count == 0 && pending != NULL && PyDict_CheckExact(pending) && PyDict_GET_SIZE(pending) == 0) {
         return 0;
     }
-    if (update_clock(self) < 0) {
+    if (native_now_ns() - round->started_ns > constants.STALL_NS && update_clock(self) < 0) {
         return -1;
     }
     round->is_flushing = true;
@@ -331,6 +331,7 @@ static int drain(PyObject *self, const Events *events) {
     round.stats = NULL;
     round.input_bytes = round.output_bytes = round.reads = 0;
     round.count = 0;
+    round.started_ns = native_now_ns();
     round.is_flushing = false;
     Round *outer = native_round;
     native_round = &round;

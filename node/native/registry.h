@@ -245,6 +245,7 @@
     X("networking.connection", SLICE_NS) \
     X("networking.outgoing", READ_BYTES) \
     X("networking.reactor", DRAIN_TARGET_NS) \
+    X("networking.reactor", STALL_NS) \
     X("networking.reactor", READABLE) \
     X("networking.reactor", EVENTS_PER_POLL) \
     X("networking.reactor", EVENTS_PER_POLL_MIN) \

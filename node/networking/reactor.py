@@ -29,6 +29,8 @@ EVENTS_PER_POLL = 256
 EVENTS_PER_POLL_MIN = 4
 DRAIN_TARGET_NS = 1_000_000
 """Ready sockets are taken fewer at a time while a round of them takes longer than this."""
+STALL_NS = 50_000_000
+"""After commands that took longer than this, `update_clock` is called again before their replies are sent."""
 URGENT_INTERVAL_NS = 1_000_000
 """How much work may pass before `Reactor.urgent` is called. On a busy host that much work takes many times longer."""
 YIELD_INTERVAL_NS = 5_000_000
@@ -155,7 +157,7 @@ class Reactor:
         self._events_max = EVENTS_PER_POLL
         self.clock = clock
         self.update_clock: Callable[[], int] = clock.update
-        """Called before and after ready sockets are drained; C leaves it out where the clock is right."""
+        """Called before ready sockets are drained, and again before the replies if that took long."""
         self.linger_ms = LINGER_MS
         self._hurried = 0
         """How many other Trio tasks work without a pause."""
@@ -245,7 +247,7 @@ class Reactor:
     def _before_send(self) -> None:
         for hook in self.before_send:
             contained("hook", hook)
-        for condition in tuple(self.commit_barrier):
+        for condition in self.commit_barrier[:]:
             contained("commit barrier", condition)
 
     def _flush(self) -> None:
@@ -267,7 +269,7 @@ class Reactor:
     def _drain(self, events: list[tuple[int, int]]) -> None:
         self._working = True
         self.update_clock()
-        handlers = self._handlers
+        handlers, started_ns = self._handlers, perf_counter_ns()
         for fd, mask in events:
             handler = handlers.get(fd)
             if handler is None:
@@ -280,7 +282,8 @@ class Reactor:
             except Exception as error:
                 self.fault(handler, error)
         if self._pending:
-            self.update_clock()
+            if perf_counter_ns() - started_ns > STALL_NS:
+                self.update_clock()
             self._flush()
         self._working = False
 
