@@ -147,7 +147,9 @@ class TlsSocket:
             while parts[-1] and (self._incoming.pending or self.session.pending()):
                 parts.append(self._decrypt(RECORD_BYTES))
             if first and not parts[-1]:
-                self._raw.shutdown(socket.SHUT_RD)  # so that the end is seen when this has been read
+                # Make the next `recv` see the end. This fails if the connection is already closed in both directions.
+                with contextlib.suppress(OSError):
+                    self._raw.shutdown(socket.SHUT_RD)
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLError as error:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import random
+import select
 import socket
 import ssl
 from collections.abc import Callable, Iterator
-from contextlib import nullcontext
+from contextlib import contextmanager, nullcontext
 from typing import Any
 
 import pytest
@@ -36,15 +37,12 @@ def server_context(certificates: Any, version: ssl.TLSVersion) -> ssl.SSLContext
     return context
 
 
-@pytest.fixture(params=[ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3], ids=["1.2", "1.3"])
-def pair(request: pytest.FixtureRequest, certificates: Any) -> Iterator[Pair]:
-    """(server's, client's), connected, with small buffers in the kernel."""
-    ends = socket.socketpair()
+@contextmanager
+def connect(ends: tuple[socket.socket, socket.socket], certificates: Any, version: ssl.TLSVersion) -> Iterator[Pair]:
     for end in ends:
         end.setblocking(False)
-        end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, BUFFER_BYTES)
     client_context = make_context(ca_certs=str(certificates.authority.certificate_path))
-    server = TlsSocket(ends[0], server_context(certificates, request.param), server_side=True)
+    server = TlsSocket(ends[0], server_context(certificates, version), server_side=True)
     client = TlsSocket(ends[1], client_context, server_side=False, hostname="127.0.0.1")
     done = [False, False]
     while not all(done):
@@ -52,6 +50,30 @@ def pair(request: pytest.FixtureRequest, certificates: Any) -> Iterator[Pair]:
     yield server, client
     client.close()
     server.close()
+
+
+@pytest.fixture(params=[ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3], ids=["1.2", "1.3"])
+def pair(request: pytest.FixtureRequest, certificates: Any) -> Iterator[Pair]:
+    """(server's, client's), connected, with small buffers in the kernel."""
+    ends = socket.socketpair()
+    for end in ends:
+        end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, BUFFER_BYTES)
+    with connect(ends, certificates, request.param) as connected:
+        yield connected
+
+
+def test_last_reply_arrives_on_a_half_closed_connection(certificates: Any) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        raw = socket.create_connection(listener.getsockname())
+        accepted, _ = listener.accept()
+    with connect((accepted, raw), certificates, ssl.TLSVersion.TLSv1_3) as (server, client):
+        raw.shutdown(socket.SHUT_WR)
+        server.send(b"+OK\r\n")
+        server.close()
+        hangup = select.poll()
+        hangup.register(raw, select.POLLHUP)
+        assert hangup.poll(10_000)
+        assert client.recv(1 << 16) == b"+OK\r\n"
 
 
 def attempted(step: Callable[[], int]) -> int:
