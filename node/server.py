@@ -173,12 +173,12 @@ class Server:
         self.loader = Loader(self)
         self.shutdown = Shutdown(self)
         config.on_change("proto-max-bulk-len", self._limit_requests)
+        self.migrations = Migrations(self)
         self.reclaimer = Reclaimer(self)
         self.eviction = Eviction(self)
         self.client_eviction = ClientEviction(self)
         self.garbage = Garbage()
         self.migrate_links = MigrateLinks(self)
-        self.migrations = Migrations(self)
         self.metrics_server = MetricsServer(self)
         self._join(config)
 

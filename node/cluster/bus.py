@@ -494,7 +494,7 @@ class Bus(LocalReplication):
         if not self.core.myself.is_primary:
             self._recall_history()
             return
-        adopt_loaded_slots(self.core, self.server.keyspace)
+        self.server.migrations.purge.add(adopt_loaded_slots(self.core, self.server.keyspace))
         self.core.advance(self.now_ms())
         self.perform()
 

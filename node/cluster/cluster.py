@@ -7,7 +7,6 @@ when a method returns.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from pyredis_cluster.gossip import bitmap, operations
@@ -74,15 +73,10 @@ class Cluster:
         slot_map = self.core.slot_map
         return any(slot in slot_map.migrating or slot in slot_map.importing for slot in slots)
 
-    def stop_importing(self, slots: Iterable[int]) -> None:
-        """stop_importing(slots): as CLUSTER SETSLOT STABLE, for those that are importing."""
-        for slot in [slot for slot in slots if slot in self.core.slot_map.importing]:
-            self.run(partial(operations.set_slot_stable, self.core, slot))
-
     def is_ours(self, slot: int) -> bool:
         """is_ours(slot) -> whether its keys belong here: it is served here, or being moved here."""
         owner = self.core.slot_map.owners[slot]
-        wanted = slot in self.core.slot_map.importing or self._server.migrations.importing(slot)
+        wanted = slot in self.core.slot_map.importing or slot in self._server.keyspace.importing_slots
         return owner is self.core.myself or wanted
 
     def is_foreign(self, slot: int) -> bool:

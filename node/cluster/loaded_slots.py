@@ -11,17 +11,19 @@ from ..keyspace.keyspace import Keyspace
 log = logging.getLogger("pyredis")
 
 
-def adopt_loaded_slots(core: ClusterCore, keyspace: Keyspace) -> None:
-    """adopt_loaded_slots(core, keyspace): a primary takes the free slots that it has keys for.
+def adopt_loaded_slots(core: ClusterCore, keyspace: Keyspace) -> list[int]:
+    """Claim the unassigned slots for which this primary has loaded keys.
 
-    Those that another node owns are set to importing, so that their keys can be reached.
+    Returns:
+        The slots of other nodes for which keys were loaded, to be purged. Such keys are left over from a migration,
+        and may be stale or incomplete. Slots opened with CLUSTER SETSLOT IMPORTING keep theirs.
     """
     if not any(map(len, keyspace.databases)):
-        return
+        return []
     if core.myself.is_witness:
         log.warning("A witness serves no data: the keys that were loaded can't be reached.")
-        return
-    free = 0
+        return []
+    free, foreign = 0, []
     for slot, owner in enumerate(core.slot_map.owners):
         if not keyspace.count_in_slot(slot) or owner is core.myself or slot in core.slot_map.importing:
             continue
@@ -29,11 +31,8 @@ def adopt_loaded_slots(core: ClusterCore, keyspace: Keyspace) -> None:
             log.info("I have keys for unassigned slot %d. Taking responsibility for it.", slot)
             free |= 1 << slot
         else:
-            log.info(
-                "I have keys for slot %d, but the slot is assigned to another node. Setting it to importing state.",
-                slot,
-            )
-            core.slot_map.importing[slot] = owner
-            core.persist()
+            log.info("I have keys for slot %d, but the slot is assigned to another node. Deleting them.", slot)
+            foreign.append(slot)
     if free:
         core.change_self(slots=core.myself.record.slots | free)
+    return foreign

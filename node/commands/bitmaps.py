@@ -9,7 +9,7 @@ from __future__ import annotations
 from ..arguments.numbers import integer_or_none, parse_integer
 from ..dispatch.command import command, key, keys
 from ..errors import CommandError, SyntaxError_, WrongTypeError
-from ..networking.client import GUARD_PRIMARY, Client
+from ..networking.client import GUARD_TRUSTED, Client
 from ..resp.reply import MINUS_ONE, ONE, ZERO, integer
 from ..values.bits import OPERATIONS, combined_bits, count_ones, find_bit
 
@@ -37,7 +37,7 @@ def parse_offset(client: Client, text: bytes, width: int = 1) -> int:
     offset = integer_or_none(text)
     if offset is not None:
         offset *= width
-        if 0 <= offset >> 3 < client.server.config.proto_max_bulk_len or (client.guard & GUARD_PRIMARY and offset >= 0):
+        if 0 <= offset >> 3 < client.server.config.proto_max_bulk_len or (client.guard & GUARD_TRUSTED and offset >= 0):
             return offset
     raise CommandError(BAD_OFFSET)
 

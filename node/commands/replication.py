@@ -227,6 +227,7 @@ def replconf(client: Client, args: list[bytes]) -> bytes:
             synced = more[1] if len(more) == 2 and more[0].upper() == b"FACK" and more[1].isdigit() else b"0"
             primary.acknowledge(client, int(offset[:ACK_DIGITS_MAX]), int(synced[:ACK_DIGITS_MAX]))
             client.server.blocking.check_conditions()
+            client.server.migrations.release_replies()
             client.server.replication.failover.check()
         return NO_REPLY
     if options.asks:

@@ -141,7 +141,10 @@ def _sorted(
     elif unordered:
         elements = _as_they_are(value, start, stop, options.descending)
     else:
-        elements = _ordered(client.db, _elements(value), options, storing=storing)[start:stop]
+        elements = _elements(value)
+        if storing and options.alpha and options.by is not None and type(value) is not List:
+            elements.sort()  # Ties keep their input order, which must be the same wherever the command is replayed.
+        elements = _ordered(client.db, elements, options, storing=storing)[start:stop]
     if not options.get:
         return elements
     columns = [_looked_up(client.db, pattern, elements) for pattern in options.get]

@@ -33,6 +33,7 @@ class _Claims:
     """What one command claims for a consumer: the replies, and what the journal gets."""
 
     __slots__ = (
+        "_active_ms",
         "_client",
         "_consumer",
         "_group",
@@ -46,11 +47,12 @@ class _Claims:
         "replies",
     )
 
-    def __init__(self, client: Client, args: list[bytes], idle_ms: int, *, just_ids: bool) -> None:
+    def __init__(self, client: Client, args: list[bytes], idle_ms: int, active_ms: int, *, just_ids: bool) -> None:
         self._client = client
         self._names = args[1], args[2]
         self._stream, self._group = read_group(client, args)
-        self._consumer, self._is_new = consumer_of(client, args[1], self._group, args[3])
+        self._consumer, self._is_new = consumer_of(client, args[1], self._group, args[3], active_ms)
+        self._active_ms = active_ms
         self._idle_ms = idle_ms
         self._just_ids = just_ids
         self.replies: list[bytes] = []
@@ -99,7 +101,7 @@ class _Claims:
         if deliveries is None:
             deliveries = min(count + (not self._just_ids), DELIVERIES_MAX)
         self._group.deliver(entry_id, self._consumer, when_ms, deliveries)
-        self._consumer.active_ms = self._client.server.clock.now_ms
+        self._consumer.active_ms = max(self._consumer.active_ms, self._active_ms)
         if self._just_ids:
             self.replies.append(bulk(format_id(entry_id)))
         else:
@@ -157,7 +159,9 @@ def xclaim(client: Client, args: list[bytes]) -> bytes:
     when_ms = options.time_ms
     if options.idle_ms is not None:
         when_ms = now_ms - options.idle_ms
-    if when_ms is None or not 0 <= when_ms <= now_ms:
+    # A replayed claim keeps its time even if this node's clock is behind, and does not count as activity now.
+    is_replayed = bool(client.guard & GUARD_TRUSTED) and options.time_ms is not None
+    if when_ms is None or when_ms < 0 or (when_ms > now_ms and not is_replayed):
         when_ms = now_ms
     moved = options.last_id > group.last_id
     if moved and client.guard & GUARD_TRUSTED:
@@ -165,7 +169,7 @@ def xclaim(client: Client, args: list[bytes]) -> bytes:
     elif moved:
         group.last_id = options.last_id
     before = client.db.keyspace.dirty
-    claims = _Claims(client, args, max(0, min_idle_ms), just_ids=options.just_ids)
+    claims = _Claims(client, args, max(0, min_idle_ms), when_ms if is_replayed else now_ms, just_ids=options.just_ids)
     deliveries = options.deliveries if options.deliveries >= 0 else None
     for entry_id in ids:
         if not claims.dropped(entry_id):
@@ -208,10 +212,10 @@ def xautoclaim(client: Client, args: list[bytes]) -> bytes:
     min_idle_ms = parse_integer(args[4], "Invalid min-idle-time argument for XAUTOCLAIM")
     first = parse_start(args[5])
     options = _AutoClaimOptions.parse(args, 6)
-    before = client.db.keyspace.dirty
-    claims = _Claims(client, args, max(0, min_idle_ms), just_ids=options.just_ids)
-    _, group = read_group(client, args)
     now_ms = client.server.clock.now_ms
+    before = client.db.keyspace.dirty
+    claims = _Claims(client, args, max(0, min_idle_ms), now_ms, just_ids=options.just_ids)
+    _, group = read_group(client, args)
     rest = options.count
     attempts = rest * ATTEMPTS_PER_CLAIM
     deleted: list[bytes] = []

@@ -185,7 +185,7 @@ def xgroup_createconsumer(client: Client, args: list[bytes]) -> bytes:
     _, group = _existing_group(client, args)
     if args[4] in group.consumers:
         return ZERO
-    consumer_of(client, args[2], group, args[4])
+    consumer_of(client, args[2], group, args[4], client.server.clock.now_ms)
     return ONE
 
 

@@ -13,10 +13,10 @@ import xxhash
 
 from ..arguments.numbers import parse_integer
 from ..arguments.options import Options, repeated
-from ..arguments.stream_ids import parse_id
+from ..arguments.stream_ids import format_id, parse_id
 from ..dispatch.command import command, key
 from ..errors import CommandError, NoSuchKeyError
-from ..journal.optional import if_known
+from ..journal.optional import configuration_entry, if_known
 from ..networking.client import GUARD_TRUSTED, Client
 from ..resp.reply import OK
 from ..values.stream import Stream
@@ -78,6 +78,15 @@ def producers_of(client: Client, stream: Stream) -> Producers:
     return stream.producers
 
 
+def record(client: Client, name: bytes, stream: Stream, ids: tuple[bytes, bytes, int]) -> list[list[bytes]]:
+    """Record (producer ID, idempotent ID, entry ID) in a stream, and return the journal entries for that."""
+    producer, idempotent_id, entry_id = ids
+    producers = producers_of(client, stream)
+    entries = [] if producers.added else [configuration_entry(name, producers)]
+    producers.record(producer, idempotent_id, entry_id, client.server.clock.now_ms)
+    return [*entries, if_known(name, b"XIDMPRECORD", name, producer, idempotent_id, format_id(entry_id))]
+
+
 def _between(name: str, most: int, unit: str) -> Callable[[bytes], int]:
     def parse(text: bytes) -> int:
         value = parse_integer(text)
@@ -118,11 +127,12 @@ def xcfgset(client: Client, args: list[bytes]) -> bytes:
             raise CommandError(f"{name} specified multiple times")
     if not options.durations and not options.sizes:
         raise CommandError("At least one parameter must be specified")
+    is_new = stream.producers is None
     producers = producers_of(client, stream)
     duration_seconds = options.durations[0] if options.durations else producers.duration_seconds
-    if producers.configure(duration_seconds, options.sizes[0] if options.sizes else producers.entries_max):
+    if producers.configure(duration_seconds, options.sizes[0] if options.sizes else producers.entries_max) or is_new:
         tell(client, args[1], b"")
-        client.propagate_as(if_known(args[1], *args))
+        client.propagate_as(configuration_entry(args[1], producers))
     return OK
 
 
@@ -154,13 +164,11 @@ def xidmprecord(client: Client, args: list[bytes]) -> bytes:
     # What a primary recorded may have been deleted since.
     if not client.guard & GUARD_TRUSTED and stream.get(entry_id) is None:
         raise CommandError("No such message in stream")
-    producers = producers_of(client, stream)
-    now_ms = client.server.clock.now_ms
-    known = producers.find(producer, idempotent_id, now_ms)
-    if known is not None and known != entry_id:
+    known = producers_of(client, stream).find(producer, idempotent_id, client.server.clock.now_ms)
+    # An ID that has expired on the primary may still be known here, if this node's clock is behind.
+    if known not in (None, entry_id) and not client.guard & GUARD_TRUSTED:
         raise CommandError("IID already exists for this producer with a different stream ID")
-    if known is None:
-        producers.record(producer, idempotent_id, entry_id, now_ms)
+    if known != entry_id:
+        client.propagate_as(*record(client, name, stream, (producer, idempotent_id, entry_id)))
         tell(client, name, b"")
-        client.propagate_as(if_known(name, *args))
     return OK

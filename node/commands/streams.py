@@ -14,13 +14,12 @@ from ..arguments.options import Options, option
 from ..arguments.stream_ids import format_id, parse_end, parse_id, parse_start
 from ..dispatch.command import command, key
 from ..errors import CommandError, NoSuchKeyError, WrongTypeError
-from ..journal.optional import if_known
 from ..networking.client import GUARD_TRUSTED, Client
 from ..resp.reply import OK, ZERO, bulk, integer
 from ..values.stream import Stream
 from ..values.stream_block import ID_MAX, SEQUENCE_BITS, TEXT_MAX_BYTES, UINT64_MAX
 from .stream_deletion import Trimming
-from .stream_producers import Idempotence, idempotence_end, producers_of
+from .stream_producers import Idempotence, idempotence_end, record
 from .stream_values import entries_array, find_stream, read_stream, tell
 
 REMEMBERED_OPTIONS: Final = 256
@@ -140,8 +139,7 @@ def _add_with_care(client: Client, args: list[bytes], options: _Addition) -> byt
     text = format_id(entry_id)
     effects = [[b"XADD", name, text, *entry]]
     if idempotence is not None:
-        producers_of(client, stream).record(idempotence.producer, idempotent_id, entry_id, now_ms)
-        effects.append(if_known(name, b"XIDMPRECORD", name, idempotence.producer, idempotent_id, text))
+        effects += record(client, name, stream, (idempotence.producer, idempotent_id, entry_id))
     if is_new:
         client.db.put(name, stream)
     else:

@@ -199,12 +199,11 @@ def group_moved(name: bytes, group_name: bytes, group: Group) -> list[bytes]:
     return [b"XGROUP", b"SETID", name, group_name, *at]
 
 
-def consumer_of(client: Client, name: bytes, group: Group, consumer_name: bytes) -> tuple[Consumer, bool]:
-    """consumer_of(client, key, group, b"alice") -> (the consumer, whether it is new); it has been seen now."""
-    now_ms = client.server.clock.now_ms
+def consumer_of(client: Client, name: bytes, group: Group, consumer_name: bytes, now_ms: int) -> tuple[Consumer, bool]:
+    """Find or create a consumer, mark it as seen at `now_ms`, and return it and whether it is new."""
     consumer = group.consumers.get(consumer_name)
     if consumer is not None:
-        consumer.seen_ms = now_ms
+        consumer.seen_ms = max(consumer.seen_ms, now_ms)
         return consumer, False
     tell(client, name, b"xgroup-createconsumer")
     return group.add_consumer(consumer_name, now_ms), True
@@ -382,7 +381,7 @@ def xreadgroup(client: Client, args: list[bytes]) -> bytes:
     propagated: list[list[bytes]] = []
     found = []
     for name, stream, group, after in groups:
-        consumer, is_new = consumer_of(client, name, group, request.consumer)
+        consumer, is_new = consumer_of(client, name, group, request.consumer, client.server.clock.now_ms)
         effects: list[list[bytes]] = []
         if after is not None:
             found.append((name, _read_history(client, name, stream, group, consumer, after, request, effects)))

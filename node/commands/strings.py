@@ -11,7 +11,7 @@ from typing import Any
 from ..arguments.numbers import parse_integer
 from ..dispatch.command import command, key, keys
 from ..errors import CommandError, WrongTypeError
-from ..networking.client import GUARD_PRIMARY, Client
+from ..networking.client import GUARD_TRUSTED, Client
 from ..resp.reply import EMPTY_BULK, ONE, ZERO, bulk, integer
 from .bitmaps import writable
 from .expire import expiry_ms
@@ -222,7 +222,7 @@ def strlen(client: Client, args: list[bytes]) -> bytes:
 
 
 def _check_length(client: Client, length: int) -> None:
-    if length > client.server.config.proto_max_bulk_len and not client.guard & GUARD_PRIMARY:
+    if length > client.server.config.proto_max_bulk_len and not client.guard & GUARD_TRUSTED:
         raise CommandError("string exceeds maximum allowed size (proto-max-bulk-len)")
 
 

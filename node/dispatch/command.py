@@ -9,6 +9,7 @@ import importlib
 import pkgutil
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from functools import wraps
 from typing import TYPE_CHECKING
 
 from ..errors import CommandError, SyntaxError_
@@ -387,6 +388,8 @@ class CommandTable:
                 self._add(parent.subcommands, found)
         self.original = {each.full_name.encode(): each for each in self.each()}
         """Every command and subcommand by the name that it was defined with, whatever `rename` does."""
+        self._by_original_name = dict(self.by_name)
+        self.renamed: set[Command] = set()
         if b"sentinel" in self.by_name:
             self.rename(b"sentinel", b"")  # ACL rules can name it, but only the Sentinel port serves it
 
@@ -402,10 +405,15 @@ class CommandTable:
 
     def find(self, args: list[bytes]) -> Command | None:
         """find(args) -> the command or subcommand that `args` names, or None. O(1)."""
-        found = self.get(args[0])
-        if found is None or not found.subcommands:
-            return found
-        return found.subcommands.get(args[1]) or found.subcommands.get(args[1].lower()) if len(args) > 1 else None
+        return _find_subcommand(self.get(args[0]), args)
+
+    def _get_for_replay(self, name: bytes) -> Command | None:
+        # The fallback reads journals of Redis and of version 0.1.0, which contain the names that clients used.
+        return self._by_original_name.get(name) or self._by_original_name.get(name.lower()) or self.get(name)
+
+    def find_for_replay(self, args: list[bytes]) -> Command | None:
+        """Like `find`, but for journal entries, to which rename-command does not apply."""
+        return _find_subcommand(self._get_for_replay(args[0]), args)
 
     def __iter__(self) -> Iterator[Command]:
         """Each top-level command once, by name."""
@@ -428,10 +436,19 @@ class CommandTable:
         del self.by_name[name.lower()], self.by_name[name.upper()]
         if new_name:
             self.by_name[new_name.lower()] = self.by_name[new_name.upper()] = found
+            if found not in self.renamed:
+                for each in (found, *subcommands_of(found)):
+                    if each.may_write:
+                        each.function = _under_original_name(each.function, found.name.upper().encode())
+        self.renamed.add(found)
 
-    def resolve(self, args: list[bytes]) -> Command:
-        """resolve(args) -> the command or subcommand that `args` names; CommandError with Redis's text."""
-        found = self.get(args[0])
+    def resolve(self, args: list[bytes], *, for_replay: bool = False) -> Command:
+        """Return the command or subcommand that `args` names. With `for_replay`, look it up as `find_for_replay` does.
+
+        Raises:
+            CommandError: If there is no such command.
+        """
+        found = self._get_for_replay(args[0]) if for_replay else self.get(args[0])
         if found is None:
             raise _unknown_command(args)
         if found.subcommands and len(args) > 1:
@@ -441,6 +458,27 @@ class CommandTable:
                 raise CommandError(f"unknown subcommand '{name}'. Try {found.name.upper()} HELP.")
             return sub
         return found
+
+
+def _find_subcommand(found: Command | None, args: list[bytes]) -> Command | None:
+    if found is None or not found.subcommands:
+        return found
+    return found.subcommands.get(args[1]) or found.subcommands.get(args[1].lower()) if len(args) > 1 else None
+
+
+def _under_original_name(function: Function, name: bytes) -> Function:
+    """Wrap the handler of a renamed command so that the journal gets the name that every node knows."""
+
+    @wraps(function)
+    def run(client: Client, args: list[bytes]) -> bytes:
+        keyspace, args = client.server.keyspace, [name, *args[1:]]
+        dirty = keyspace.dirty
+        reply = function(client, args)
+        if keyspace.dirty != dirty and client.propagated is None:
+            client.propagate_as(args)
+        return reply
+
+    return run
 
 
 def _unknown_command(args: list[bytes]) -> CommandError:

@@ -22,6 +22,7 @@ from ..networking.client import (
     GUARD_AUTH,
     GUARD_CACHING,
     GUARD_CLOSING,
+    GUARD_IMPORT,
     GUARD_MONITOR,
     GUARD_NO_TOUCH,
     GUARD_PARKED,
@@ -304,7 +305,7 @@ class Dispatcher:
     def _process(self, client: Client, args: list[bytes]) -> bytes:
         """Everything that may stand between a command and its execution (Redis: processCommand)."""
         try:
-            command = self.table.resolve(args)
+            command = self.table.resolve(args, for_replay=bool(client.guard & GUARD_IMPORT))
         except CommandError as unknown:
             return self.reject_unknown(client, args, unknown)
         refusal = self.refusal(client, command, args) if command.takes(len(args)) else command.arity_error()

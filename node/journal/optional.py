@@ -1,12 +1,15 @@
-"""Effects that not everybody who follows the journal knows: what came to Redis after version 7.
+"""Journal entries for commands that Redis 7 does not know.
 
-Law: whoever is too old for such a command goes on without it. As a command of its own it would make an old replica drop
-the transaction that it is in, and an append-only file unreadable.
+An unknown command would make an old replica drop the enclosing transaction, and an AOF unreadable. These entries are
+therefore wrapped in a script that ignores errors. Our own nodes unwrap them instead of running the script.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from ..values.stream_producers import Producers
 
 _SCRIPT: Final = b"redis.pcall(unpack(ARGV))"
 _HEAD: Final = [b"EVAL", _SCRIPT, b"1"]
@@ -17,6 +20,12 @@ def if_known(key: bytes, *args: bytes) -> list[bytes]:
     return [*_HEAD, key, *args]
 
 
+def configuration_entry(key: bytes, producers: Producers) -> list[bytes]:
+    """Return the entry that gives a stream these IDMP limits, whatever the defaults of the node that replays it."""
+    duration, size = b"%d" % producers.duration_seconds, b"%d" % producers.entries_max
+    return if_known(key, b"XCFGSET", key, b"IDMP-DURATION", duration, b"IDMP-MAXSIZE", size)
+
+
 def plain(args: list[bytes]) -> list[bytes]:
     """plain(args) -> the command itself, for a reader of the journal who is sure to know it."""
-    return args[len(_HEAD) + 1 :] if args[: len(_HEAD)] == _HEAD else args
+    return args[len(_HEAD) + 1 :] if args[: len(_HEAD)] == _HEAD and len(args) > len(_HEAD) + 1 else args

@@ -15,6 +15,7 @@ from pyredis_cluster.client.resp import encode_command
 
 from ..arguments.numbers import integer_or_none
 from ..errors import CommandError
+from .optional import plain
 
 if TYPE_CHECKING:
     from ..dispatch.command import Command
@@ -27,8 +28,8 @@ TRANSACTION_MAX_BYTES = 1 << 32
 """A transaction of more is refused: it is held until its EXEC comes."""
 
 UNKNOWN = "<unknown>"
-_UNUSUAL = (b"MULTI", b"PING", b"REPLCONF")
-"""What is about the stream itself."""
+_UNUSUAL = (b"MULTI", b"PING", b"REPLCONF", b"EVAL")
+"""Commands that control the stream itself, and EVAL, which may wrap an optional command."""
 
 _PANICS = ("panic", "panic-on-replicas")
 
@@ -58,7 +59,7 @@ class Stream:
         """The size of the transaction that is open, MULTI included: read, but not applied."""
         self.ack_wanted = False
         table = server.dispatcher.table
-        self._unusual = frozenset(map(table.get, _UNUSUAL))
+        self._unusual = frozenset((*map(table.get, _UNUSUAL), *table.renamed))
 
     def forget_open_transaction(self) -> None:
         """forget_open_transaction(): the link was lost in the middle of one; it comes again from its MULTI on."""
@@ -132,8 +133,12 @@ class Stream:
                 if epoch is not None and server.config.cluster_enabled:
                     server.cluster.hear_epoch(epoch)
             return
+        table, unwrapped = server.dispatcher.table, plain(args)
+        if unwrapped is not args and table.find_for_replay(unwrapped) is None:
+            return  # An optional command of a later version.
+        args = unwrapped
         try:
-            command = server.dispatcher.table.resolve(args)
+            command = table.resolve(args, for_replay=True)
             if not command.takes(len(args)):
                 raise command.arity_error()
         except CommandError as error:

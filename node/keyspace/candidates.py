@@ -24,6 +24,9 @@ POOL_KEYS = 64
 SAMPLES_MAX = 64
 """A higher maxmemory-samples counts as this, the most that Redis 8 takes."""
 
+DRAWS_MAX = 16
+"""After this many samples that contain only keys of importing slots, there is taken to be nothing to evict."""
+
 _RANK = itemgetter(0)
 
 
@@ -84,11 +87,13 @@ class Candidates:
     def next(self) -> tuple[Database, bytes] | None:
         """next() -> a key that is there; the caller deletes it."""
         databases = self._keyspace.databases
-        while len(self._pool) > POOL_KEYS // 2 or self._gather():
+        draws = DRAWS_MAX if self._keyspace.importing_slots else 1
+        while len(self._pool) > POOL_KEYS // 2 or any(self._gather() for _ in range(draws)):
             rank, index, key = self._pool.pop()
             database, rank_of = databases[index], self._ranks[index]
             if (
                 database.peek(key) is not None
+                and not database.is_importing(key)
                 and (not self._policy.is_volatile or database.expires.get(key) is not None)
                 and (rank_of is None or rank_of(key) == rank)
             ):
@@ -111,10 +116,11 @@ class Candidates:
         return bool(self._pool)
 
     def _drawn(self, database: Database, count: int) -> list[bytes]:
-        """About so many random keys, any of them first, since many have the same rank; none only if there are none."""
+        """About so many random keys, any of them first, since many have the same rank. Importing keys are left out."""
         if self._policy.is_volatile:
             drawn = database.expires.some(count, self._rng)
         else:
             drawn = some_keys(database.slots, database.large_slots, len(database), count, self._rng)
         first = self._rng.randrange(len(drawn))
-        return drawn[first:] + drawn[:first]
+        drawn = drawn[first:] + drawn[:first]
+        return [key for key in drawn if not database.is_importing(key)] if self._keyspace.importing_slots else drawn

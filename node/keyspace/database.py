@@ -136,9 +136,14 @@ class Database(PackedValues):
         when_ms = self.expires.get(key)
         if when_ms is None or when_ms > keyspace.clock.now_ms or keyspace.expiry_policy is ExpiryPolicy.IGNORE:
             return False
-        if keyspace.expiry_policy is ExpiryPolicy.DELETE:
+        if keyspace.expiry_policy is ExpiryPolicy.DELETE and not self.is_importing(key):
             self.expire(key)
         return True
+
+    def is_importing(self, key: bytes) -> bool:
+        """Return whether the key's slot is being filled by an atomic migration."""
+        slots = self.keyspace.importing_slots
+        return bool(slots) and self.slot_of(key) in slots
 
     # -- writing
 

@@ -70,7 +70,7 @@ class Defragmenter:
             self._end()
             return False
         self.release()
-        if server.persistence.child_active or server.loading:
+        if server.persistence.shares_memory or server.loading:
             return False
         self.cpu_percent = max(self.cpu_percent, self._wanted_percent())
         if not self.cpu_percent:

@@ -142,7 +142,7 @@ class Eviction:
 
     def _mind_children(self) -> None:
         if self.accesses is not None:
-            self.accesses.notes_reads = not self._server.persistence.child_active
+            self.accesses.notes_reads = not self._server.persistence.shares_memory
 
     # -- how much is too much
 
@@ -153,7 +153,7 @@ class Eviction:
         replicas_bytes = sum(buffer_bytes(each.out) for each in primary.links)
         if primary.backlog is not None:
             replicas_bytes += primary.backlog.behind_bytes
-        return replicas_bytes
+        return replicas_bytes + server.migrations.buffered_bytes
 
     def _passing_bytes(self) -> int:
         """What is about to go anyway: this round's replies, and requests that could never fit."""
@@ -276,6 +276,7 @@ class Eviction:
                 lazy_free.step(lambda: self._counter_ns() < ends_ns)
                 self._look()
             elif not self._evict():
+                self._server.migrations.reject_imports()
                 break
             if self._counter_ns() >= ends_ns:
                 break

@@ -30,6 +30,7 @@ class Keyspace:
         "expiry_policy",
         "free_later",
         "hits",
+        "importing_slots",
         "misses",
         "observers",
         "on_expired",
@@ -49,6 +50,8 @@ class Keyspace:
         self.expired_keys = 0
         self.expired_subkeys = 0
         self.expiry_policy = ExpiryPolicy.DELETE
+        self.importing_slots: set[int] = set()
+        """Slots that an atomic migration is filling. Their keys are incomplete and must not expire or be evicted."""
         self.ready: dict[tuple[int, bytes], None] = {}
         """(database index, key) of changed keys that parked clients wait for, in order."""
         self.expiring_here: dict[tuple[int, bytes], None] = {}

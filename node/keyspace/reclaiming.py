@@ -103,7 +103,7 @@ class Reclaimer:
             self.active_expiry
             and server.keyspace.expiry_policy is ExpiryPolicy.DELETE
             and not (server.loading or server.cron_paused)
-            and not server.migrations.is_importing
+            and not server.keyspace.importing_slots
         )
 
     def _expire(self, has_time: Callable[[], bool]) -> bool:
@@ -129,7 +129,7 @@ class Reclaimer:
         While a forked child shares the memory they wait, unless there are too many: to write to a page copies it.
         """
         now_ms = self._server.clock.now_ms
-        may_wait = self._server.persistence.child_active
+        may_wait = self._server.persistence.shares_memory
         for database in self._server.keyspace.databases:
             if may_wait and not database.unpacked.is_pressing(len(database)):
                 continue

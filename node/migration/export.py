@@ -1,9 +1,8 @@
-"""The source's side of a slot migration: the connection to the target, and the handover at the end.
+"""The source's side of a slot migration: send a snapshot, then the journal tail, then hand the slots over.
 
-Laws: a slot is given up only when the target has claimed it, under the epoch that the cluster's voters reserved for
-that; from the question until then no write to it is run, and the target runs none before it knows that the slot was
-given up. If the target doesn't answer, this node asks the voters for a later epoch, which those give who know of no
-claim, and serves the slot again, so that a claim which comes too late loses.
+The source gives up a slot only after the target has claimed it, under an epoch that the voters reserved for this.
+Writes are paused from the request until the answer. If no answer comes, the source asks the voters for a later epoch
+before it serves the slot again, so that a late claim loses.
 """
 
 from __future__ import annotations
@@ -11,7 +10,6 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable
-from time import perf_counter_ns
 from typing import TYPE_CHECKING
 
 import hiredis
@@ -22,8 +20,10 @@ from ..cluster.cluster import STALE_EPOCH
 from ..errors import CommandError
 from ..networking.outgoing import Address, Lost
 from ..networking.tls_outgoing import outgoing
+from ..process.allocated import buffer_bytes
 from .job import Job, JobState
-from .stream import SlotStream
+from .snapshot import Batch, ForkedSnapshot, take_small_snapshot
+from .tail import FLUSHES, JournalTail
 
 if TYPE_CHECKING:
     from ..server import Server
@@ -32,17 +32,16 @@ if TYPE_CHECKING:
 log = logging.getLogger("pyredis")
 
 WINDOW_BYTES = 4 << 20
-"""So much of the stream may be unanswered; the snapshot waits beyond it."""
+"""Nothing more is sent while this much is unanswered."""
 
-TURN_NS = 2_000_000
-"""How long one turn of the snapshot may keep other clients waiting."""
-
-TURN_OUTPUT_BYTES = 256 * 1024
-HANDOVER_BACKLOG_BYTES = 64 * 1024
-"""Writes are held back for the handover once less than this is unanswered."""
+HANDOVER_BACKLOG_BYTES = 128 * 1024
+"""Writes are paused for the handover once the target is less than this far behind."""
 
 TAIL_MAX_BYTES = 256 << 20
-"""A target that falls further behind the writes than this makes the job fail."""
+"""The job fails if more writes than this are waiting to be sent."""
+
+SNAPSHOT_TIMEOUT_MS = 60_000
+"""The job fails if the snapshot's child produces nothing for this long."""
 
 KNOWN_LIBRARY = "already exists"
 """How a target's answer to FUNCTION LOAD ends that has the library, or one with such functions: it keeps its own."""
@@ -76,11 +75,14 @@ class SlotExport:
         tls = server.config.tls_cluster
         self.connection = outgoing(server, self, address, tls=tls, output_max_bytes=TAIL_MAX_BYTES)
         self._reader = hiredis.Reader()
-        self._unanswered: deque[int] = deque()
-        """The sizes of the commands that the target has not answered, oldest first."""
+        self._unanswered: deque[tuple[int, int]] = deque()
+        """The commands and bytes of each batch that the target has not answered completely, oldest first."""
         self._unanswered_bytes = 0
-        table = server.dispatcher.table
-        self._stream = SlotStream(server.keyspace.databases, job.slots, table, self._put, self._flushed)
+        self._replies = 0
+        """How many commands of the oldest batch the target has answered."""
+        self._last_sent_ms = 0
+        self._snapshot: ForkedSnapshot | None = None
+        self._tail = JournalTail(server.keyspace.databases, job.slots, server.dispatcher.table)
         self._held_since_ms = 0
         self._epoch = 0
         """Under which the target may claim the slots; 0 while none is reserved, or the target has left it behind."""
@@ -88,6 +90,16 @@ class SlotExport:
         """Since when only the epoch is missing; 0 while more is."""
         self._doubt = ""
         """Why the slots are wanted back without knowing whether the target has claimed them."""
+
+    @property
+    def is_forked(self) -> bool:
+        """Whether a child is writing this job's snapshot."""
+        return self._snapshot is not None
+
+    @property
+    def buffered_bytes(self) -> int:
+        """The memory taken by data that has not been sent yet."""
+        return self._tail.size_bytes + buffer_bytes(self.connection.output)
 
     # -- the connection
 
@@ -102,16 +114,19 @@ class SlotExport:
         self._ask(b"CLUSTER", b"SYNCSLOTS", b"ESTABLISH", source, name, b"SLOTSRANGE", *bounds)
 
     def _ask(self, *args: bytes) -> None:
-        self._put(encode_command(args))
+        self._send(Batch(bytearray(encode_command(args)), commands=1))
 
-    def _put(self, data: bytes) -> None:
-        self.connection.send(data)
-        self._unanswered.append(len(data))
-        self._unanswered_bytes += len(data)
+    def _send(self, batch: Batch) -> None:
+        self._last_sent_ms = self._server.clock.now_ms
+        if not self._unanswered:
+            self.connection.last_heard_ms = self._last_sent_ms  # The target had no reason to speak until now.
+        self._unanswered.append((batch.commands, len(batch.data)))
+        self._unanswered_bytes += len(batch.data)
+        self.job.keys_moved += batch.keys
+        self.connection.send(bytes(batch.data))
 
     def on_room(self) -> None:
-        self._continue_snapshot()
-        self._pace()
+        return None
 
     def on_data(self, data: bytes) -> None:
         connection = self.connection
@@ -126,16 +141,20 @@ class SlotExport:
             self.proceed()
 
     def _answered(self, reply: object) -> None:
-        if not self._unanswered:
-            self.fail("the target answered what it was not asked")
-            return
-        self._unanswered_bytes -= self._unanswered.popleft()
+        is_expected = bool(self._unanswered)
+        if is_expected:
+            self._replies += 1
+            if self._replies == self._unanswered[0][0]:
+                self._unanswered_bytes -= self._unanswered.popleft()[1]
+                self._replies = 0
         if isinstance(reply, hiredis.ReplyError) and not str(reply).endswith(KNOWN_LIBRARY):
             if self.job.state is JobState.HANDOVER and not self._doubt and str(reply).startswith(STALE_EPOCH):
                 self._epoch = 0
             else:
                 # A refusal is a clear answer: the target has not claimed the slots and won't.
                 self._end(JobState.FAILED, f"the target refused: {reply}")
+        elif not is_expected:
+            self.fail("the target answered what it was not asked")
         elif self.job.state is JobState.HANDOVER:
             claim = reply if isinstance(reply, bytes) else b""
             if self._server.cluster.hear_claim(claim, self.job.slots, self.job.target_id):
@@ -146,71 +165,92 @@ class SlotExport:
     def on_fault(self) -> None:
         self.fail("internal error, see the log")
 
-    def _pace(self) -> None:
-        """The snapshot goes on whenever the socket takes more, within the window."""
-        self.connection.eager = self._snapshot_may_go_on()
-        self.connection.watch()
-
     # -- snapshot and tail
 
-    def _advance(self) -> None:
-        """What the last answers allow: the snapshot begins or ends, writes are held, the target may claim."""
+    def proceed(self) -> None:
+        """Take the job as far as it can go now."""
+        server, job = self._server, self.job
+        if server.scripting.running is not None or server.journal.held is not None:
+            # The bus calls this during long scripts, whose writes are not in the journal yet. Cron calls it again.
+            return
+        if job.state is JobState.CONNECTING and self.connection.connected and not self._unanswered:
+            self._start_snapshot()
+        if self._snapshot is not None:
+            self._send_snapshot(self._snapshot)
+        self._send_tail()
+        self._advance_handover()
+
+    def _start_snapshot(self) -> None:
+        server, job = self._server, self.job
+        databases = server.keyspace.databases
+        small = take_small_snapshot(databases, job.slots)
+        if small is None:
+            if self._migrations.has_snapshot_child:
+                return  # Each child can copy much of the memory, so jobs take turns.
+            try:
+                self._snapshot = ForkedSnapshot(server.reactor, server.persistence, databases, job.slots, self.proceed)
+            except OSError as error:
+                self.fail(f"cannot fork for the snapshot: {error.strerror}")
+                return
+        server.journal.subscribe(self)
+        job.turn(JobState.SNAPSHOT if small is None else JobState.STREAMING, server.clock.now_ms)
+        self._last_sent_ms = server.clock.now_ms
+        for code in server.scripting.functions.codes:
+            self._ask(b"FUNCTION", b"LOAD", code)
+        if small is not None and small.commands:
+            self._send(small)
+
+    def _send_snapshot(self, snapshot: ForkedSnapshot) -> None:
+        self._fill_window(snapshot)
+        if snapshot.error is not None:
+            self.fail(f"the snapshot failed: {snapshot.error}")
+        elif snapshot.is_finished and self.job.state is JobState.SNAPSHOT:
+            self._snapshot = None
+            self.job.turn(JobState.STREAMING, self._server.clock.now_ms)
+
+    def _send_tail(self) -> None:
+        if self.job.state in (JobState.STREAMING, JobState.PAUSED):
+            self._fill_window(self._tail)
+
+    def _fill_window(self, queue: ForkedSnapshot | JournalTail) -> None:
+        while self._unanswered_bytes < WINDOW_BYTES and (batch := queue.pop()) is not None:
+            self._send(batch)
+
+    def journal_entry(self, data: bytes, offset: int, database: int, args: list[bytes]) -> None:
+        """Forward a journal entry to the target, after the snapshot, if it concerns the job's slots."""
+        if not args:
+            return
+        if args[0].upper() in FLUSHES:
+            self.fail("the database was flushed")
+        elif self._tail.size_bytes > TAIL_MAX_BYTES:
+            self.fail(f"the target is more than {TAIL_MAX_BYTES} bytes of writes behind; retry under a lighter load")
+        else:
+            self._tail.add(database, data, args)
+            self._send_tail()
+
+    # -- the handover
+
+    def _advance_handover(self) -> None:
         job, now_ms = self.job, self._server.clock.now_ms
-        if job.state is JobState.CONNECTING and not self._unanswered:
-            job.turn(JobState.SNAPSHOT, now_ms)
-            self._server.journal.subscribe(self)
-            for code in self._server.scripting.functions.codes:
-                self._ask(b"FUNCTION", b"LOAD", code)
-        if job.state is JobState.SNAPSHOT:
-            self._continue_snapshot()
-        is_near = job.state is JobState.STREAMING and self._unanswered_bytes < HANDOVER_BACKLOG_BYTES
+        behind_bytes = self._unanswered_bytes + self._tail.size_bytes
+        is_near = job.state is JobState.STREAMING and behind_bytes < HANDOVER_BACKLOG_BYTES
         self._ready_since_ms = (self._ready_since_ms or now_ms) if is_near else 0
         if is_near and self._reserve_epoch():
             job.turn(JobState.PAUSED, now_ms)
             self._held_since_ms = now_ms
             self._migrations.hold_writes(job, HOLD_MS)
-        if job.state is JobState.PAUSED and not self._unanswered:
+        if job.state is JobState.PAUSED and not behind_bytes:
             if not self._server.cluster.serves_all(job.slots):
                 self.fail("this node does not own the slots any more")
-                return
-            job.turn(JobState.HANDOVER, now_ms)
-            # From here on the keys may be the target's, and what the journal says of them (our own removal of
-            # them, if the bus tells of the claim before the answer comes) is no business of the target's.
-            self._server.journal.unsubscribe(self)
-            self._ask_to_claim()
+            elif self._server.cluster.moved_by_hand(job.slots):
+                self.fail("the slots are being moved with CLUSTER SETSLOT")
+            else:
+                job.turn(JobState.HANDOVER, now_ms)
+                # The bus may report the claim before the answer arrives. The purge's DELs must not reach the target.
+                self._server.journal.unsubscribe(self)
+                self._ask_to_claim()
         elif job.state is JobState.HANDOVER and not self._epoch and not self._doubt and self._reserve_epoch():
             self._ask_to_claim()
-
-    def proceed(self) -> None:
-        """proceed(): what the job waits for may be there, without a word of the target."""
-        self._advance()
-        self._pace()
-
-    def _snapshot_may_go_on(self) -> bool:
-        return self.job.state is JobState.SNAPSHOT and self._unanswered_bytes < WINDOW_BYTES
-
-    def _continue_snapshot(self) -> None:
-        stream = self._stream
-        ends_ns = perf_counter_ns() + TURN_NS
-        connection = self.connection
-        while self._snapshot_may_go_on() and connection.unsent_bytes < TURN_OUTPUT_BYTES:
-            if perf_counter_ns() >= ends_ns:
-                return
-            more = stream.step()
-            self.job.keys_moved = stream.keys_sent
-            if not more:
-                self.job.turn(JobState.STREAMING, self._server.clock.now_ms)
-                self._advance()
-
-    def journal_entry(self, data: bytes, offset: int, database: int, args: list[bytes]) -> None:
-        """The journal's subscriber: what concerns the job's slots goes to the target."""
-        if args:
-            self._stream.entry(database, data, args)
-
-    def _flushed(self) -> None:
-        self.fail("the database was flushed")
-
-    # -- the handover
 
     def _reserve_epoch(self) -> bool:
         """Whether there is an epoch for the target to claim the slots under."""
@@ -256,11 +296,12 @@ class SlotExport:
             self.fail("this node does not own the slots any more")
         elif self._ready_since_ms and now_ms - self._ready_since_ms >= VOTES_TIMEOUT_MS:
             self.fail("no majority of the cluster agrees to the claim: is half of it out of reach?")
+        elif self.is_forked and not self._unanswered and now_ms - self._last_sent_ms >= SNAPSHOT_TIMEOUT_MS:
+            self.fail("the snapshot's child process makes no progress")
         else:
-            if self._unanswered or job.state is JobState.CONNECTING:
+            if self._unanswered or not self.connection.connected:
                 self.connection.expire(SILENCE_TIMEOUT_MS)
-            if job.state in (JobState.STREAMING, JobState.HANDOVER) and not self._epoch:
-                self.proceed()
+            self.proceed()
 
     # -- the end
 
@@ -312,3 +353,7 @@ class SlotExport:
     def _close(self) -> None:
         self._server.journal.unsubscribe(self)
         self.connection.close()
+        self._tail.clear()
+        if self._snapshot is not None:
+            self._snapshot.close()
+            self._snapshot = None

@@ -1,13 +1,16 @@
-"""The target's side of a slot migration: a connection whose commands fill slots that are not ours yet.
+"""The target's side of a slot migration: apply the source's commands to slots that this node does not own yet.
 
-Laws: an import writes to its slots only, sees their keys whatever their time to live, and is never mixed with
-another one; it ends with FINISH, which claims all slots at once when the replicas have what came, or it leaves
-no key behind. Writes to this node then wait until the source has ceded the slots.
+Only the import changes the keys of those slots: they are neither expired nor evicted. It ends with FINISH, which
+claims all slots at once, or its keys are purged. After the claim, writes wait until the source has ceded the slots.
+
+A command is answered only once this node's replicas have it. That paces the source to the slowest replica, and the
+source sends FINISH only when every command has been answered.
 """
 
 from __future__ import annotations
 
 import logging
+from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -17,7 +20,7 @@ from ..networking.connection import Connection
 from ..resp.parser import RequestParser
 from ..resp.reply import NO_REPLY
 from .job import Job, JobState
-from .stream import FLUSHES
+from .tail import FLUSHES
 
 if TYPE_CHECKING:
     from ..server import Server
@@ -30,8 +33,11 @@ READ_BYTES = 32 * 1024
 BULK_MAX_BYTES = 1 << 40
 """The source's values are as large as they are: its own limit applied to them."""
 
-REPLICAS_TIMEOUT_MS = 1_000
-"""How long FINISH waits for our replicas; the source waits longer than that (HANDOVER_TIMEOUT_MS)."""
+REPLICA_SILENCE_MS = 2_500
+"""A replica that has not acknowledged anything for this long is not waited for. A healthy one does so every second."""
+
+CLAIM_TIMEOUT_MS = 1_000
+"""How long FINISH waits for another handover to end. The source waits longer (HANDOVER_TIMEOUT_MS)."""
 
 TALK = frozenset({b"CLUSTER", b"SELECT", b"FUNCTION"})
 """What the source says beside the writes: its part of the protocol, which database they are for, its functions."""
@@ -54,6 +60,9 @@ class SlotImport:
         self._parser = RequestParser(BULK_MAX_BYTES)
         self._database = connection.client.db
         """The one that what came last has selected; it may not have run yet."""
+        self._replies: deque[tuple[int, bytearray]] = deque()
+        """Withheld replies, each with the journal offset that the replicas must reach first."""
+        server.keyspace.importing_slots |= self.slots
         connection.client.guard |= GUARD_IMPORT
         connection.client.user = server.users.superuser
         self._listen(self)
@@ -84,6 +93,8 @@ class SlotImport:
         if not data:
             connection.close("closed by peer")
             return
+        if self.job.state.ended:
+            return  # Rejected: the source disconnects when it reads the error.
         server = self._server
         connection.client.last_interaction_ms = server.clock.now_ms
         server.stats.net_input_bytes += len(data)
@@ -107,9 +118,29 @@ class SlotImport:
         if stray is not None or self.client.guard & GUARD_PARKED:
             self.abort(f"the source sent what does not belong here: {stray[0]!r}" if stray else "sent after FINISH")
             return
-        with self._server.expiry_rule.applying():
-            done = self._server.dispatcher.run(self.client, commands)
-        self.job.keys_moved += done
+        server, out = self._server, self.client.out
+        offset, start = server.journal.offset, len(out)
+        with server.expiry_rule.applying():
+            self.job.keys_moved += server.dispatcher.run(self.client, commands)
+        if not self.job.state.ended and (self._replies or server.journal.offset != offset):
+            self._replies.append((server.journal.offset, out[start:]))
+            del out[start:]
+            server.replication.primary.ask_for_acks()
+            self.release_replies()
+
+    def release_replies(self) -> None:
+        """Send the replies to the commands that all responsive replicas have acknowledged."""
+        server, replies = self._server, self._replies
+        if not replies:
+            return
+        oldest_ms = server.clock.now_ms - REPLICA_SILENCE_MS
+        links = server.replication.primary.links.values()
+        offsets = [link.ack_offset for link in links if link.in_sync and link.ack_time_ms > oldest_ms]
+        replicated = min(offsets, default=server.journal.offset)
+        while replies and replies[0][0] <= replicated:
+            self.client.out += replies.popleft()[1]
+        if self.client.out:
+            server.reactor.schedule(self._connection)
 
     def _may_run(self, args: list[bytes]) -> bool:
         """Whether it is a write to our slots alone, or part of the migration's own talk."""
@@ -118,7 +149,7 @@ class SlotImport:
             self._database = databases[int(args[1])]
         if name in TALK:
             return True
-        command = self._server.dispatcher.table.find(args)
+        command = self._server.dispatcher.table.find_for_replay(args)
         if command is None:
             return False
         positions = command.key_positions(args)
@@ -136,22 +167,18 @@ class SlotImport:
     # -- the end
 
     def finish(self, args: list[bytes], epoch: int) -> bytes:
-        """finish(args, epoch) -> the reply to FINISH, at once or when the replicas have what came."""
+        """Claim the slots and return the reply to FINISH, or block the client while another handover runs."""
         self._require_claimable()
         server = self._server
-        offset = server.journal.offset
-        links = server.replication.primary.links.values()
 
         def claim_when_possible() -> bytes | None:
-            behind = any(link.in_sync and link.ack_offset < offset for link in links)
-            return None if behind or server.cluster.handover_under_way() else self._claim(epoch)
+            return None if server.cluster.handover_under_way() else self._claim(epoch)
 
         reply = claim_when_possible()
         if reply is None:
             server.blocking.park_until(
-                self.client, args, REPLICAS_TIMEOUT_MS, claim_when_possible, lambda _: self._claim(epoch)
+                self.client, args, CLAIM_TIMEOUT_MS, claim_when_possible, lambda _: self._claim(epoch)
             )
-            server.replication.primary.ask_for_acks()
             return NO_REPLY
         return reply
 
@@ -165,6 +192,8 @@ class SlotImport:
             raise CommandError("I can't take over slots now")
         if not cluster.owned_by(self.job.slots, self.job.source_id):
             raise CommandError("The source does not own the slots")
+        if cluster.moved_by_hand(self.job.slots):
+            raise CommandError("Slots are being moved with CLUSTER SETSLOT")
 
     def _claim(self, epoch: int) -> bytes:
         migrations = self._server.migrations
@@ -177,21 +206,30 @@ class SlotImport:
             return error.encode()
         self.job.turn(JobState.SUCCESS, self._server.clock.now_ms)
         self._leave()
+        if not self._connection.closed:
+            self._listen(self._connection)
         record = self._server.cluster.my_record()
         return b"$%d\r\n%b\r\n" % (len(record), record)
 
     def abort(self, reason: str) -> None:
-        """abort(reason): what came goes again, and the connection is closed, which tells the source."""
-        if self.job.state.ended:
-            return
-        self.job.turn(JobState.FAILED, self._server.clock.now_ms, reason)
-        log.warning("Slot migration %s from %s failed: %s", self.job.name, self.job.source_id, reason)
-        self._leave()
+        """Fail the job and close the connection."""
+        self._fail(reason)
         self._connection.close("the slot migration failed")
+
+    def reject(self, error: CommandError) -> None:
+        """Fail the job and report why to the source. Closing the connection could discard that reply."""
+        self._fail(str(error))
+        self.client.out += error.encode()
+        self._server.reactor.schedule(self._connection)
+
+    def _fail(self, reason: str) -> None:
+        if not self.job.state.ended:
+            self.job.turn(JobState.FAILED, self._server.clock.now_ms, reason)
+            log.warning("Slot migration %s from %s failed: %s", self.job.name, self.job.source_id, reason)
+            self._leave()
 
     def _leave(self) -> None:
         self._server.journal.unsubscribe(self)
+        self._server.keyspace.importing_slots -= self.slots
         self.client.guard &= ~GUARD_IMPORT
-        if not self._connection.closed:
-            self._listen(self._connection)
         self._on_end(self)

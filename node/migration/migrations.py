@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import secrets
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from pyredis_cluster.gossip.slots import SLOT_COUNT
@@ -34,6 +34,8 @@ EXPORTS_ACTIVE_MAX = 4
 EXPORTS_WAITING_MAX = 1024
 CLEANING_TIMEOUT_MS = 5_000
 """How long a source waits for its slots to be empty here; keys of an earlier migration may still be there."""
+
+_NO_MEMORY = CommandError("the slots do not fit within the target's maxmemory: raise it or move fewer slots", "OOM")
 
 
 class Migrations:
@@ -66,8 +68,6 @@ class Migrations:
         if not cluster.serves_all(slots):
             raise CommandError("Slots are not served by this node")
         self._refuse_busy(slots)
-        if cluster.moved_by_hand(slots):
-            raise CommandError("Slots are being moved with CLUSTER SETSLOT")
         if len(self._waiting) >= EXPORTS_WAITING_MAX:
             raise CommandError("Too many slot migrations are waiting")
         now_ms = server.clock.now_ms
@@ -77,7 +77,9 @@ class Migrations:
         self._start_waiting()
         return job
 
-    def _refuse_busy(self, slots: Iterable[int]) -> None:
+    def _refuse_busy(self, slots: Sequence[int]) -> None:
+        if self._server.cluster.moved_by_hand(slots):
+            raise CommandError("Slots are being moved with CLUSTER SETSLOT")
         wanted = set(slots)
         if not wanted.isdisjoint(slot for job in self._moving() for slot in job.slots):
             raise CommandError("There is already an active migration of these slots")
@@ -115,6 +117,16 @@ class Migrations:
         else:
             self._ended.append(export.job)
         self._start_waiting()
+
+    @property
+    def has_snapshot_child(self) -> bool:
+        """Whether a forked child is writing the snapshot of an outgoing job."""
+        return any(export.is_forked for export in self._exports.values())
+
+    @property
+    def buffered_bytes(self) -> int:
+        """The memory taken by data that outgoing jobs have not sent yet."""
+        return sum(export.buffered_bytes for export in self._exports.values())
 
     def hold_writes(self, job: Job, duration_ms: int) -> None:
         """hold_writes(job, duration_ms): no client's write runs until then, or `release_writes` of all such jobs."""
@@ -165,9 +177,6 @@ class Migrations:
     def establish(self, client: Client, args: list[bytes], job: Job) -> bytes:
         """establish(client, args, job) -> OK once the slots are empty here; CommandError if it may not be."""
         self._refuse_import(client, job)
-        # A node that was stopped in the middle of an import takes it up as one by hand when it is back. The
-        # source, who owns the slots, knows of no such thing.
-        self._server.cluster.stop_importing(job.slots)
         count = self._server.keyspace.count_in_slot
 
         def begin_when_clean() -> bytes | None:
@@ -222,14 +231,15 @@ class Migrations:
         if found is not None:
             found.abort("the source's connection was closed")
 
-    @property
-    def is_importing(self) -> bool:
-        """Whether any import is under way."""
-        return bool(self._imports)
+    def release_replies(self) -> None:
+        """Let imports answer the commands that the replicas have now acknowledged."""
+        for found in [*self._imports.values()]:
+            found.release_replies()
 
-    def importing(self, slot: int) -> bool:
-        """importing(slot) -> whether an import of it is under way. O(imports)."""
-        return any(slot in found.slots for found in self._imports.values())
+    def reject_imports(self) -> None:
+        """Fail all imports, because memory is over the limit and no other key can be evicted."""
+        for found in [*self._imports.values()]:
+            found.reject(_NO_MEMORY)
 
     # -- roles and time
 
@@ -256,6 +266,7 @@ class Migrations:
         for found in [*self._imports.values()]:
             if not self._server.cluster.owned_by(found.job.slots, found.job.source_id):
                 found.abort("the source does not own the slots any more")
+        self.release_replies()
         if self._promoted is not None and self._promoted.reached():
             self._promoted = None
             self.purge.add(range(SLOT_COUNT))

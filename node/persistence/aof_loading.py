@@ -170,6 +170,7 @@ class _Commands:
         self._parser.takes_lines = False
         self._client = Client(server, next(server.client_ids))
         self._client.guard |= GUARD_PRIMARY
+        self._client.user = server.users.superuser
         self._stream = Stream(server, self._client, self._failed)
         self._read_to = start
         self.applied = start

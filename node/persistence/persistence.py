@@ -59,6 +59,7 @@ class Persistence:
     def __init__(self, server: Server) -> None:
         self.server = server
         self.child: Child | None = None
+        self._child_count = 0
         self.saves = 0
         self.last_save_ms = server.clock.now_ms
         self.last_save_ok = True
@@ -94,6 +95,11 @@ class Persistence:
     def child_active(self) -> bool:
         """Whether a forked child is working."""
         return self.child is not None
+
+    @property
+    def shares_memory(self) -> bool:
+        """Whether any child is running, a slot migration's included. Writing to a page then copies it."""
+        return self.child_active or self._child_count > 0
 
     @property
     def changes(self) -> int:
@@ -209,6 +215,25 @@ class Persistence:
             self.last_duration_seconds = max(0, seconds)
             ended(child)
 
+        self.child = self.fork_concurrently(title, work, on_end, *keep)
+        self.saves += 1
+        self._child_started_ms = self.server.clock.now_ms
+        self._child_keys = sum(map(len, self.server.keyspace.databases))
+        return self.child
+
+    def fork_concurrently(
+        self, title: str, work: Callable[[Report], None], ended: Callable[[Child], None], *keep: int
+    ) -> Child:
+        """Fork a child that neither waits for nor delays a save, an AOF rewrite or a full sync.
+
+        Raises:
+            OSError: If the fork fails.
+        """
+
+        def on_end(child: Child) -> None:
+            self._child_count -= 1
+            ended(child)
+
         def in_child(report: Report) -> None:
             self.server.oom_score.become(oom_score.CHILD)
             set_role(CHILD)
@@ -216,14 +241,12 @@ class Persistence:
             run_on(self.server.config.bgsave_cpulist)
             work(report)
 
-        self.child = fork(self.server.reactor, in_child, on_end, keep)
-        self.saves += 1
+        child = fork(self.server.reactor, in_child, on_end, keep)
+        self._child_count += 1
         self.forks += 1
-        self.last_fork_us = self.child.fork_us
+        self.last_fork_us = child.fork_us
         self.server.observation.latency.add("fork", self.last_fork_us * 1000)
-        self._child_started_ms = self.server.clock.now_ms
-        self._child_keys = sum(map(len, self.server.keyspace.databases))
-        return self.child
+        return child
 
     def reported(self, content: Callable[[Progress], Iterator[bytes]], report: Report) -> Iterator[bytes]:
         """reported(content, report) -> in the child: its chunks, with a report now and then and one at the end."""

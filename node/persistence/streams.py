@@ -68,7 +68,8 @@ def encode_stream(value: Stream) -> Iterator[bytes]:
             released = group.released_ids()
             yield from _ids(len(released), iter(released))
     if value_type >= rdb.TYPE_STREAM_LISTPACKS_4:
-        yield from _producers(value.producers or Producers(DURATION_DEFAULT_SECONDS, ENTRIES_DEFAULT))
+        producers = value.producers
+        yield from _producers(Producers(DURATION_DEFAULT_SECONDS, ENTRIES_DEFAULT) if producers is None else producers)
 
 
 def _blocks(value: Stream) -> Iterator[bytes]:

@@ -114,10 +114,6 @@ class List:
     def __iter__(self) -> Iterator[bytes]:
         return chain.from_iterable(map(elements_of, self.items)) if self.hidden else iter(self.items)
 
-    def present_elements(self) -> Iterator[bytes]:
-        """present_elements() -> an iterator over the elements as they are now, whatever becomes of the list. O(n)."""
-        return chain.from_iterable(map(elements_of, [*self.items]))
-
     def __reversed__(self) -> Iterator[bytes]:
         entries = reversed(self.items)
         return chain.from_iterable(map(reversed_elements_of, entries)) if self.hidden else entries

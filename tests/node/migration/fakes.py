@@ -37,7 +37,7 @@ class FakeCluster:
         self.unconfirmed: set[int] = set()
         """Slots whose new owner has not spoken for itself yet."""
         self.importing: set[int] = set()
-        """Slots that are importing by CLUSTER SETSLOT, or by a restart."""
+        """Slots that are importing by CLUSTER SETSLOT."""
         self.up = True
         self.agreed = False
         """Whether no voter knows of a claim of our slots."""
@@ -62,10 +62,7 @@ class FakeCluster:
         return all(self.owners.get(slot) == node_id for slot in slots)
 
     def moved_by_hand(self, slots: Iterable[int]) -> bool:
-        return False
-
-    def stop_importing(self, slots: Iterable[int]) -> None:
-        self.importing.difference_update(slots)
+        return not self.importing.isdisjoint(slots)
 
     def is_ours(self, slot: int) -> bool:
         return self.owners.get(slot) == ME or slot in self.importing

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import signal
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -281,8 +283,29 @@ def test_a_tail_that_grows_too_long_ends_the_job(node: Node, begin: Any, monkeyp
     target.answer_all()
     for _ in range(30):
         node.run(b"APPEND", b"{a}k", b"x" * (1 << 20))
-    assert target.job.message == "the target: it doesn't read what it is sent"
+    assert "of writes behind" in target.job.message
     assert node.ask("STRLEN", "{a}k") == 30 * (1 << 20) + 1
+
+
+def test_no_handover_begins_in_the_middle_of_a_script(node: Node, cluster: FakeCluster, begin: Any) -> None:
+    cluster.votes = False
+    target = begin_and_wait(node, begin)
+    cluster.votes = True
+    node.server.reactor.urgent = target.export.proceed  # As the bus does when the votes arrive.
+    node.ask("EVAL", "for i = 1, 3e6 do end return redis.call('SET', KEYS[1], 1)", 1, "{a}k")
+    assert target.received()[-1] == [b"SET", b"{a}k", b"1"]
+    assert target.job.state is JobState.STREAMING
+
+
+def test_a_snapshot_child_that_dies_fails_the_job(node: Node, begin: Any) -> None:
+    node.ask("SET", "{a}k", b"x" * (16 << 20))
+    target = begin()
+    target.answer_all()
+    child = target.export._snapshot._child
+    os.kill(child.pid, signal.SIGKILL)
+    child.wait()
+    assert target.job.message == "the snapshot failed: terminated by signal 9"
+    assert not node.server.persistence.shares_memory
 
 
 def test_no_handover_begins_while_a_failover_is_under_way(node: Node, cluster: FakeCluster, begin: Any) -> None:

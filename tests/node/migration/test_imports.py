@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import hiredis
 import pytest
 from pyredis_cluster.gossip.slots import key_slot
 from pyredis_cluster.node.errors import CommandError
-from pyredis_cluster.node.migration.imports import CESSION_WAIT_MS, REPLICAS_TIMEOUT_MS
+from pyredis_cluster.node.migration.imports import CESSION_WAIT_MS, CLAIM_TIMEOUT_MS, REPLICA_SILENCE_MS
 from pyredis_cluster.node.migration.migrations import CLEANING_TIMEOUT_MS
 
 from .fakes import ME, OTHER, THIRD, FakeCluster, ScriptedSource, with_cluster
@@ -86,7 +86,7 @@ def test_finish_claims_the_slots_under_the_epoch_that_was_reserved(
 
 def test_the_connection_is_an_ordinary_one_after_the_claim(node: Node, source: ScriptedSource) -> None:
     source.finish(11)
-    assert not node.server.migrations.is_importing
+    assert not node.server.keyspace.importing_slots
     assert source.connection.client.guard == 0
     source.send([b"PING"])
     assert not source.connection.closed
@@ -125,7 +125,7 @@ def test_a_claim_that_is_refused_at_last_is_answered_and_holds_no_write_back(
     monkeypatch.setattr(cluster, "claim_slots", refuse)
     cluster.ceding = True
     source.finish(11)
-    node.advance(REPLICAS_TIMEOUT_MS)
+    node.advance(CLAIM_TIMEOUT_MS)
     node.server.blocking.expire(node.server.clock.now_ms)
     source.connection.flush()
     assert "try again later" in str(source.replies()[0])
@@ -161,29 +161,19 @@ def test_a_claim_is_refused(
     assert cluster.done == []
 
 
-def test_the_claim_waits_for_replicas(node: Node, cluster: FakeCluster, source: ScriptedSource) -> None:
-    link = SimpleNamespace(in_sync=True, ack_offset=0, feed=lambda data: None)
+@pytest.mark.parametrize("replica", ["acknowledges", "falls silent"])
+def test_a_write_is_answered_when_the_replicas_have_it(node: Node, source: ScriptedSource, replica: str) -> None:
+    link = Mock(in_sync=True, ack_offset=0, ack_time_ms=node.server.clock.now_ms)
     primary = node.server.replication.primary
     primary.links[node.connect()] = link
-    source.send([b"SET", b"{a}k", b"1"])
-    source.finish(11)
-    assert cluster.done == []
-    link.ack_offset = node.server.journal.offset
-    node.server.blocking.check_conditions()
-    assert cluster.done == ["claim under 11"]
-    primary.links.clear()
-
-
-def test_a_replica_that_does_not_answer_is_not_waited_for(
-    node: Node, cluster: FakeCluster, source: ScriptedSource
-) -> None:
-    primary = node.server.replication.primary
-    primary.links[node.connect()] = SimpleNamespace(in_sync=True, ack_offset=0, feed=lambda data: None)
-    source.send([b"SET", b"{a}k", b"1"])
-    source.finish(11)
-    node.advance(REPLICAS_TIMEOUT_MS)
-    node.server.blocking.expire(node.server.clock.now_ms)
-    assert cluster.done == ["claim under 11"]
+    assert source.send([b"SET", b"{a}k", b"1"]) == []
+    assert source.send([b"DEL", b"{a}missing"]) == []
+    if replica == "acknowledges":
+        link.ack_offset = node.server.journal.offset
+    else:
+        node.advance(REPLICA_SILENCE_MS)
+    node.server.migrations.cron()
+    assert source.replies() == [b"OK", 0]
     primary.links.clear()
 
 
@@ -202,7 +192,7 @@ def test_bytes_that_are_no_commands_end_the_import(node: Node, source: ScriptedS
     source.sock.sendall(b"*1\r\n$-5\r\n")
     node.server.reactor._handlers[source.connection.fd].on_readable()
     assert source.connection.closed
-    assert not node.server.migrations.is_importing
+    assert not node.server.keyspace.importing_slots
 
 
 def test_a_lost_connection_removes_what_came(node: Node, source: ScriptedSource) -> None:
@@ -250,22 +240,20 @@ def test_an_import_begins_when_the_slots_are_empty(
     node.run(b"SET", b"{a}old", b"1")
     source = connect()
     assert source.establish([SLOT]) == []
-    assert not node.server.migrations.is_importing
+    assert not node.server.keyspace.importing_slots
     purge(node)
-    assert node.server.migrations.is_importing
+    assert node.server.keyspace.importing_slots
     assert node.ask("EXISTS", "{a}old") == 0
 
 
-def test_an_import_takes_the_place_of_one_that_a_restart_left(
+def test_an_import_leaves_the_keys_of_an_open_setslot_migration_alone(
     node: Node, cluster: FakeCluster, connect: Callable[[], ScriptedSource]
 ) -> None:
     cluster.importing = {SLOT}
-    node.run(b"SET", b"{a}old", b"1")
-    connect().establish([SLOT])
+    node.run(b"SET", b"{a}moved", b"1")
+    assert "CLUSTER SETSLOT" in str(connect().establish([SLOT])[0])
     purge(node)
-    assert node.server.migrations.is_importing
-    assert node.ask("EXISTS", "{a}old") == 0
-    assert cluster.importing == set()
+    assert node.ask("EXISTS", "{a}moved") == 1
 
 
 def test_an_import_does_not_wait_for_ever_for_empty_slots(

@@ -1,0 +1,66 @@
+"""The writes to migrating slots that follow their snapshot."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING
+
+from pyredis_cluster.client.resp import encode_command
+
+from ..journal.optional import plain
+from .snapshot import BATCH_BYTES, Batch
+
+if TYPE_CHECKING:
+    from ..dispatch.command import CommandTable
+    from ..keyspace.database import Database
+
+FLUSHES = frozenset({b"FLUSHALL", b"FLUSHDB"})
+
+
+class JournalTail:
+    """A queue of the journal entries that concern some slots.
+
+    A command reads and writes keys of one slot only, so it has the same effect on the target as it had here.
+    MULTI and EXEC are dropped: no client sees the slots on the target before the last entry has been applied.
+    """
+
+    def __init__(self, databases: Sequence[Database], slots: Iterable[int], table: CommandTable) -> None:
+        self.size_bytes = 0
+        self._databases = databases
+        self._slots = frozenset(slots)
+        self._table = table
+        self._batches: deque[Batch] = deque()
+        self._selected = -1
+
+    def add(self, database: int, data: bytes, args: list[bytes]) -> None:
+        """Queue a journal entry, whose encoding is `data`, if it concerns one of the slots."""
+        unwrapped = plain(args)
+        command = self._table.find_for_replay(unwrapped)
+        if command is None or "pubsub" in command.flags:
+            return
+        positions = command.key_positions(unwrapped)
+        if not positions or self._databases[database].slot_of(unwrapped[positions[0]]) not in self._slots:
+            return
+        if database != self._selected:
+            self._selected = database
+            self._append(encode_command([b"SELECT", b"%d" % database]))
+        self._append(data if unwrapped is args else encode_command(unwrapped))
+
+    def _append(self, command: bytes) -> None:
+        if not self._batches or len(self._batches[-1].data) >= BATCH_BYTES:
+            self._batches.append(Batch())
+        self._batches[-1].add(command)
+        self.size_bytes += len(command)
+
+    def pop(self) -> Batch | None:
+        """Return the oldest entries, or None if the queue is empty."""
+        if not self._batches:
+            return None
+        batch = self._batches.popleft()
+        self.size_bytes -= len(batch.data)
+        return batch
+
+    def clear(self) -> None:
+        self._batches.clear()
+        self.size_bytes = 0
