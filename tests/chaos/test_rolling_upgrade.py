@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 from pyredis_cluster.admin import Access
 from pyredis_cluster.errors import OperatorError
+from pyredis_cluster.gossip.slots import key_slot
 from pyredis_cluster.launcher import LocalCluster, NodeCommand, prepare
 from pyredis_cluster.load import RecordedLoad, lost_writes, make_groups
 from pyredis_cluster.plan import plan_layout
@@ -21,7 +22,8 @@ from pyredis_cluster.processes import log_tail
 from pyredis_cluster.rolling import restart_in_turn
 from pyredis_cluster.topology import read_topology
 
-from ..conftest import free_port
+from ..clusters import RunningNodes
+from ..conftest import free_port, wait_until
 from ..requirements import require
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -49,7 +51,7 @@ def released(tmp_path_factory: pytest.TempPathFactory) -> NodeCommand:
 def started(directory: Path, command: NodeCommand, shards: int, replicas: int) -> Iterator[LocalCluster]:
     """started(directory, command, 3, 1) -> a cluster of these nodes, which ends with the block."""
     ports = [free_port() for _ in range(shards * (1 + replicas))]
-    local = prepare(directory, ports, "127.0.0.1", [("appendonly", "yes")], command)
+    local = prepare(directory, ports, "127.0.0.1", [("appendonly", "yes"), ("enable-debug-command", "local")], command)
     try:
         local.lay_out(plan_layout(local.addresses, replicas))
         local.start(local.nodes, Access())
@@ -94,6 +96,34 @@ def upgrade_and_return(cluster: LocalCluster, released: NodeCommand) -> None:
     with read_topology(cluster.addresses, Access()) as topology:
         owners = {slot: topology.members[node_id].link for slot, node_id in topology.owners.items()}
         assert lost_writes(load.acknowledged(), owners) == []
+
+
+@pytest.mark.long
+def test_slots_migrate_between_the_previous_release_and_this_one(released: NodeCommand, tmp_path: Path) -> None:
+    with started(tmp_path / "cluster", released, 3, 0) as cluster:
+        nodes, slot = RunningNodes(cluster), key_slot(b"{a}")
+        old = nodes.owners(nodes.port)[slot]
+        new = next(port for port in nodes.ports if port != old)
+        cluster.stop([cluster.node_at(new)])
+        cluster.command = NodeCommand()
+        cluster.start([cluster.node_at(new)], Access())
+        cluster.wait_until_whole(Access())
+        writes = [
+            ("SET", "{a}string", b"x" * 3_000_000),
+            ("SADD", "{a}set", *range(20_000)),
+            ("HSETEX", "{a}hash", "EX", 1000, "FIELDS", 1, "f", "v"),
+            *(("XADD", "{a}stream", "IDMP", "p", number, "*", "f", "v") for number in range(1000)),
+            ("XGROUP", "CREATE", "{a}stream", "g", 0),
+            ("XREADGROUP", "GROUP", "g", "c", "STREAMS", "{a}stream", ">"),
+        ]
+        assert not [reply for reply in nodes.pipeline(old, writes) if isinstance(reply, Exception)]
+        reads = [("DEBUG", "DIGEST"), ("XPENDING", "{a}stream", "g"), ("XINFO", "GROUPS", "{a}stream")]
+        expected = nodes.pipeline(old, reads)
+        assert not [reply for reply in expected if isinstance(reply, Exception)]
+        for source, target in ((old, new), (new, old)):
+            nodes.call(source, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", nodes.node_id(target))
+            wait_until(lambda at=source: nodes.call(at, "DBSIZE") == 0, "the source has handed the slot over")
+            assert nodes.pipeline(target, reads) == expected
 
 
 def test_a_primary_that_nobody_could_stand_in_for_is_not_restarted(tmp_path: Path) -> None:

@@ -103,7 +103,11 @@ def test_awaited_clients_take_a_url(local: LocalCluster, kind: Any, loop: Any) -
 def test_slots_move_and_nodes_join(home: Path, local: LocalCluster) -> None:
     with ClusterClient("127.0.0.1", local.nodes[0].port, **options(local)) as client:
         client.set("moving", "stays")
+        large = b"x" * (6 << 20)  # It needs a forked snapshot. The key is in slot 5400, which moves.
+        client.set("t3886", large)
         succeed(home, "reshard", "--from", "all", "--to", local.nodes[2].port, "--slots", 900, "--yes")
+        assert client.get("t3886") == large
+        assert client.get_node_from_key("t3886").port == local.nodes[2].port
         assert client.get("moving") == b"stays"
     assert "is an empty primary of the cluster now" in succeed(home, "add-node")
     succeed(home, "rebalance", "--use-empty-primaries", "--yes")

@@ -107,6 +107,16 @@ def test_a_migrating_slot_asks_for_what_is_gone_and_tries_again_for_what_is_spli
     assert node.ask("GET", HERE + "gone") is None
 
 
+@pytest.mark.parametrize("is_open", [False, True])
+def test_loaded_keys_of_a_foreign_slot_are_purged_unless_it_is_importing(node: ClusterNode, is_open: bool) -> None:
+    node.server.keyspace.databases[0].set(THERE.encode(), b"half of a value")
+    if is_open:
+        node.ask("CLUSTER", "SETSLOT", THERE_SLOT, "IMPORTING", OTHER)
+    node.server.cluster.bus._data_loaded()
+    node.server.migrations.purge.turn()
+    assert node.ask("DBSIZE") == is_open
+
+
 def test_an_importing_slot_is_served_once_to_who_asks(node: ClusterNode) -> None:
     assert node.ask("CLUSTER", "SETSLOT", THERE_SLOT, "IMPORTING", OTHER) == b"OK"
     assert node.error("SET", THERE, "v").startswith("MOVED")

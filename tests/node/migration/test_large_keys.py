@@ -88,6 +88,35 @@ def test_a_full_cache_evicts_its_own_keys_to_take_a_list_whole(lab: Lab) -> None
         assert info(lab, lab.target, "evicted_keys") > evicted + 100
 
 
+def test_a_migration_does_not_wait_for_a_background_save(lab: Lab) -> None:
+    fill(lab, "RPUSH", lab.key(0, "list"), 10_000, 10)
+    lab.nodes.call(lab.source, "CONFIG", "SET", "rdb-key-save-delay", 1_000_000)
+    try:
+        lab.nodes.call(lab.source, "BGSAVE")
+        forks = info(lab, lab.source, "total_forks")
+        lab.migrate()
+        assert lab.wait_until_state(*ENDED) == "success"
+        assert info(lab, lab.source, "total_forks") == forks + 1
+        assert info(lab, lab.source, "rdb_bgsave_in_progress") == 1
+        lab.assert_sound()
+    finally:
+        lab.nodes.call(lab.source, "CONFIG", "SET", "rdb-key-save-delay", 0)
+        lab.nodes.call(lab.source, "FLUSHALL")  # It kills the saving child.
+
+
+def test_two_jobs_take_turns_to_fork(lab: Lab) -> None:
+    for number in range(2):
+        fill(lab, "RPUSH", lab.key(number, "list"), 10_000, 10)
+    first, second = (
+        ("SLOTSRANGE", slot, slot, "NODE", lab.nodes.node_id(port))
+        for slot, port in zip(lab.slots, (lab.target, lab.third), strict=False)
+    )
+    lab.nodes.call(lab.source, "CLUSTER", "MIGRATESLOTS", *first, *second)
+    wait_until(lambda: all(job["state"].decode() in ENDED for job in lab.jobs(lab.source)), "both jobs end")
+    assert lab.nodes.call(lab.target, "LLEN", lab.key(0, "list")) == 10_000
+    assert lab.nodes.call(lab.third, "LLEN", lab.key(1, "list")) == 10_000
+
+
 @pytest.mark.parametrize(
     ("members", "interval_s"),
     [(100_000, 0.002), pytest.param(5_000_000, 0.05, marks=[pytest.mark.long, pytest.mark.timeout(600)])],

@@ -34,9 +34,10 @@ def start(make_node: Any) -> Iterator[Start]:
     """start() -> a node as it is after its start; started again, it loads what the former one left."""
     nodes = []
 
-    def make(**directives: str) -> Any:
+    def make(before_loading: Callable[[Any], None] = lambda node: None, **directives: str) -> Any:
         node = make_node(**{"appendonly": "yes", "appendfsync": "no"} | directives)
         nodes.append(node)
+        before_loading(node)
         node.server.loader.prepare()
         trio.run(node.server.loader.load)
         node.server.append_only.open()
@@ -69,6 +70,38 @@ def failing(monkeypatch: pytest.MonkeyPatch, function: str, code: int) -> None:
         raise OSError(code, os.strerror(code))
 
     monkeypatch.setattr(aof_writer.os, function, fail)
+
+
+@pytest.mark.parametrize("preamble", [None, "yes", "no"], ids=["journal", "rdb base", "command base"])
+@pytest.mark.parametrize("is_default_user_off", [False, True])
+def test_loading_does_not_depend_on_renamed_commands_users_or_defaults(
+    start: Start, preamble: str | None, is_default_user_off: bool
+) -> None:
+    node = start(aof_use_rdb_preamble=preamble or "yes")
+    node.server.clock.update()
+    node.server.dispatcher.table.rename(b"INCR", b"SECRET")
+    write(node, "SECRET", "n")
+    entry_id = write(node, "XADD", "t", "IDMP", "p", "i", "*", "a", "b")
+    write(node, "XADD", "limited", "*", "a", "b")
+    write(node, "XCFGSET", "limited", "IDMP-MAXSIZE", 7)
+    if preamble is not None:
+        rewrite(node)
+
+    def reconfigure(again: Any) -> None:
+        again.server.clock.update()
+        again.ask("CONFIG", "SET", "stream-idmp-duration", 5)
+        if is_default_user_off:
+            again.ask("ACL", "SETUSER", "default", "off", "-@all")
+        else:
+            for name in (b"EVAL", b"SET", b"RESTORE", b"XIDMPRECORD"):
+                again.server.dispatcher.table.rename(name, b"")
+        again.client.user = again.server.users.superuser
+
+    again = start(reconfigure)
+    assert again.ask("GET", "n") == b"1"
+    assert again.ask("XINFO", "STREAM", "limited") == node.ask("XINFO", "STREAM", "limited")
+    assert again.ask("XINFO", "STREAM", "t") == node.ask("XINFO", "STREAM", "t")
+    assert again.ask("XADD", "t", "IDMP", "p", "i", "*", "a", "b") == entry_id
 
 
 def test_what_was_written_is_there_after_a_crash(start: Start) -> None:
