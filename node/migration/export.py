@@ -171,8 +171,7 @@ class SlotExport:
         """Take the job as far as it can go now."""
         server, job = self._server, self.job
         if server.scripting.running is not None or server.journal.held is not None:
-            # The bus calls this during long scripts, whose writes are not in the journal yet. Cron calls it again.
-            return
+            return  # A busy script's writes are not in the journal yet. Cron calls this again.
         if job.state is JobState.CONNECTING and self.connection.connected and not self._unanswered:
             self._start_snapshot()
         if self._snapshot is not None:
@@ -195,10 +194,10 @@ class SlotExport:
         server.journal.subscribe(self)
         job.turn(JobState.SNAPSHOT if small is None else JobState.STREAMING, server.clock.now_ms)
         self._last_sent_ms = server.clock.now_ms
+        if small is not None and small.commands:
+            self._send(small)  # First, because sending can trigger an eviction, whose DEL must follow the snapshot.
         for code in server.scripting.functions.codes:
             self._ask(b"FUNCTION", b"LOAD", code)
-        if small is not None and small.commands:
-            self._send(small)
 
     def _send_snapshot(self, snapshot: ForkedSnapshot) -> None:
         self._fill_window(snapshot)

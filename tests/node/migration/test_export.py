@@ -287,12 +287,13 @@ def test_a_tail_that_grows_too_long_ends_the_job(node: Node, begin: Any, monkeyp
     assert node.ask("STRLEN", "{a}k") == 30 * (1 << 20) + 1
 
 
-def test_no_handover_begins_in_the_middle_of_a_script(node: Node, cluster: FakeCluster, begin: Any) -> None:
+def test_no_handover_begins_while_writes_are_missing_from_the_journal(node: Node, cluster: FakeCluster, begin: Any) -> None:
     cluster.votes = False
     target = begin_and_wait(node, begin)
     cluster.votes = True
-    node.server.reactor.urgent = target.export.proceed  # As the bus does when the votes arrive.
-    node.ask("EVAL", "for i = 1, 3e6 do end return redis.call('SET', KEYS[1], 1)", 1, "{a}k")
+    with node.server.dispatcher.transaction(node.connect()):
+        node.ask("SET", "{a}k", 1)
+        target.export.proceed()
     assert target.received()[-1] == [b"SET", b"{a}k", b"1"]
     assert target.job.state is JobState.STREAMING
 
