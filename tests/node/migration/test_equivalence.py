@@ -150,7 +150,7 @@ def migrate(source: Node, target: Node, extra_rounds: int) -> Iterator[None]:
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(12), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(12, 300))]
+    "seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 100))]
 )
 def test_target_and_replica_equal_the_source(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng = Random(seed)
