@@ -287,7 +287,7 @@ def test_a_tail_that_grows_too_long_ends_the_job(node: Node, begin: Any, monkeyp
     assert node.ask("STRLEN", "{a}k") == 30 * (1 << 20) + 1
 
 
-def test_no_handover_begins_while_writes_are_missing_from_the_journal(node: Node, cluster: FakeCluster, begin: Any) -> None:
+def test_no_handover_begins_before_a_transaction_commits(node: Node, cluster: FakeCluster, begin: Any) -> None:
     cluster.votes = False
     target = begin_and_wait(node, begin)
     cluster.votes = True
