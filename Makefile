@@ -45,9 +45,9 @@ check: $(BIN)/.installed $(PACKAGE_LINKS)
 	$(BIN)/mypy tests/client/typed_program.py
 	$(BIN)/pytest tests/style
 
-# Two files at a time: many tests wait for a time-out of the nodes.
+# More workers than two cores can keep busy, because many tests wait for the nodes' timeouts.
 test: $(BIN)/.installed
-	$(BIN)/pytest --numprocesses 2 --dist loadfile
+	$(BIN)/pytest --numprocesses 3 --dist loadfile
 
 # What is left out of `test`, which has to be done in 10 minutes.
 test-long: $(BIN)/.installed

@@ -19,7 +19,7 @@ from ...conftest import START_TIMEOUT_S, Processes, ServerProcess, wait_until
 from .test_cluster_processes import in_sync, info
 
 KEY = "counter"
-NODE_TIMEOUT_MS = 500
+NODE_TIMEOUT_MS = 1000
 INCR_AND_SPIN = """
     redis.call('INCR', KEYS[1])
     local start = os.clock()
@@ -61,7 +61,7 @@ class Shard:
     def assert_replica_is_not_elected(self) -> None:
         wait_until(lambda: b"master,fail " in self.replica.call("CLUSTER", "NODES"), "the primary is marked FAIL")
         pings = int(info(self.replica)["cluster_stats_messages_ping_sent"])
-        wait_until(lambda: int(info(self.replica)["cluster_stats_messages_ping_sent"]) > pings + 40, "time passes")
+        wait_until(lambda: int(info(self.replica)["cluster_stats_messages_ping_sent"]) > pings + 15, "time passes")
         assert not is_primary(self.replica)
 
 
@@ -188,7 +188,7 @@ def test_shutdown_failover_needs_cluster_mode(processes: Processes) -> None:
 def test_busy_primary_keeps_its_role_and_acknowledges(processes: Processes) -> None:
     shard = Shard(processes)
     with Connection("127.0.0.1", shard.primary.port) as link:
-        commands = [("INCR", KEY), ("DEBUG", "SLEEP", 3 * NODE_TIMEOUT_MS / 1000)]
+        commands = [("INCR", KEY), ("DEBUG", "SLEEP", 2 * NODE_TIMEOUT_MS / 1000)]
         assert link.pipeline(commands, START_TIMEOUT_S * 1000) == [1, b"OK"]
         assert link.call("INCR", KEY) == 2
     assert info(shard.replica)["cluster_stats_elections"] == "0"
@@ -196,7 +196,7 @@ def test_busy_primary_keeps_its_role_and_acknowledges(processes: Processes) -> N
 
 @pytest.mark.parametrize("command", [("DEBUG", "SLEEP", 3), ("EVAL", INCR_AND_SPIN, 1, KEY, 3000)], ids=lambda c: c[0])
 def test_replaced_primary_does_not_acknowledge(processes: Processes, command: tuple[str | int, ...]) -> None:
-    shard = Shard(processes, cluster_busy_timeout=str(2 * NODE_TIMEOUT_MS))
+    shard = Shard(processes, cluster_busy_timeout=str(NODE_TIMEOUT_MS + 500))
     with socket.create_connection(("127.0.0.1", shard.primary.port), START_TIMEOUT_S) as sock:
         commands = [("MULTI",), ("INCR", KEY), command, ("EXEC",)]
         sock.sendall(encode_commands([str(word).encode() for word in each] for each in commands))

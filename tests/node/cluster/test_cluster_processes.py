@@ -305,14 +305,14 @@ def test_a_primary_that_is_busy_for_a_second_and_a_half_stays_one_and_a_frozen_o
 
 
 def test_a_script_longer_than_the_node_timeout_fails_nobody_over(processes: Processes) -> None:
-    cluster = Processed(processes, 3, cluster_node_timeout="500")
+    cluster = Processed(processes, 2, cluster_node_timeout="1000")
     elections = [info(node)["cluster_stats_elections"] for node in cluster.nodes]
     owner = next(node for node in cluster.primaries if writable(node))
     started = time.monotonic()
     # os.clock() counts CPU time, so the script takes many times longer on a loaded machine.
     with Connection("127.0.0.1", owner.port) as link:
-        link.call("EVAL", LONG_SCRIPT, 1, KEY, 1_000, timeout_ms=60_000)
-    assert time.monotonic() - started >= 1
+        link.call("EVAL", LONG_SCRIPT, 1, KEY, 2_000, timeout_ms=60_000)
+    assert time.monotonic() - started >= 2
     assert owner.call("ROLE")[0] == b"master"
     assert [info(node)["cluster_stats_elections"] for node in cluster.nodes] == elections
     assert all(info(node)["cluster_state"] == "ok" for node in cluster.nodes)

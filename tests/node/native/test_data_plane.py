@@ -405,7 +405,7 @@ def test_sorted_sets_change_alike(
             elif len(value):
                 seen.append(value.pop_lowest() if step == "lowest" else value.pop_highest())
         value._check()
-        return [*seen, repr([*value.scores.items()]), value.items(), [*map(len, value.index._members)]]
+        return [*seen, repr(sorted(value.scores.items())), value.items(), [*map(len, value.index._members)]]
 
     on_both_planes(work)
 

@@ -242,6 +242,9 @@ class Run(ExitStack):
         request = self._describe(client, line, args)
         if re.match(r".*subscribe|hello|reset|quit|client|acl", request.name):
             self._wait_for_pushes()
+        others = (other.unsent for other in self.clients.values() if other is not client)
+        if request.name.startswith(("eval", "script")) and any(re.search(rb"EVAL|SCRIPT", each) for each in others):
+            self._replay()  # Concurrent pipelines have their own keys, but share the script cache.
         self.has_acl_changed |= request.name == "acl|setuser"
         client.request = request
         self._note_cached_keys(client, args)
