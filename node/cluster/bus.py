@@ -431,7 +431,7 @@ class Bus(LocalReplication):
 
     def _replica_lost(self) -> None:
         """Check the quorum at once: if a firewall has reset the link, the replica can stand for election."""
-        if self.core.myself.serves_slots:
+        if self.core.myself.serves_slots and self.server.scripting.running is None:
             self.core.advance(self.now_ms())
             self.core.detector.probe_voters()
             self.perform()
