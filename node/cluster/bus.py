@@ -351,13 +351,15 @@ class Bus(LocalReplication):
         self.core.stats.sent_bytes[effect.message.kind] += len(data)
         self._sockets.send(effect.address, data)
 
-    def cut_off(self, ports: frozenset[int]) -> None:
-        """cut_off(ports): nothing goes to the nodes that clients reach there, or comes from them (DEBUG CUT-OFF)."""
+    def cut_off(self, ports: frozenset[int], *, inbound: bool, outbound: bool) -> None:
+        """Drop the datagrams from or to the nodes with these client ports (DEBUG CUT-OFF)."""
         nodes = self.core.nodes.values()
-        self._sockets.cut_off = frozenset(node.record.bus_port for node in nodes if node.record.port in ports)
+        bus_ports = frozenset(node.record.bus_port for node in nodes if node.record.port in ports)
+        self._sockets.drop_from = bus_ports if inbound else frozenset()
+        self._sockets.drop_to = bus_ports if outbound else frozenset()
 
     def _sync(self, effect: effects.Sync) -> None:
-        if effect.address[1] in self._sockets.cut_off:
+        if effect.address[1] in self._sockets.drop_to | self._sockets.drop_from:
             return
         self._pending_syncs.append(effect)
         self._start_syncs()

@@ -38,8 +38,9 @@ class BusSockets:
         self._arrivals = select.poll()
         self.error_seen = False
         """Whether a call since the last `refused` has reported an ICMP error."""
-        self.cut_off: frozenset[int] = frozenset()
-        """Ports of which datagrams are lost, both ways."""
+        self.drop_to: frozenset[int] = frozenset()
+        self.drop_from: frozenset[int] = frozenset()
+        """The ports to which, and from which, datagrams are dropped (DEBUG CUT-OFF)."""
         try:
             for host in hosts:
                 self._bind(host, port)
@@ -88,7 +89,7 @@ class BusSockets:
     def send(self, address: Address, data: bytes) -> None:
         """send(address, data): loss, a full buffer and unreachable hosts are no errors."""
         sock = self._for(address[0])
-        if sock is None or (self.cut_off and address[1] in self.cut_off):
+        if sock is None or (self.drop_to and address[1] in self.drop_to):
             return
         for _ in range(2):
             try:
@@ -127,7 +128,7 @@ class BusSockets:
             except OSError:
                 self.error_seen = True
                 continue  # an ICMP error; `refused` reads it from the error queue
-            if self.cut_off and source[1] in self.cut_off:
+            if self.drop_from and source[1] in self.drop_from:
                 continue
             yield data, (source[0], source[1])
 

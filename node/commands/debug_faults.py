@@ -41,10 +41,13 @@ def _delay(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@subcommand("CUT-OFF [port ...]", 2, ARGUMENTS_MAX)
+@subcommand("CUT-OFF [INBOUND|OUTBOUND] [port ...]", 2, ARGUMENTS_MAX)
 def _cut_off(client: Client, args: list[bytes]) -> bytes:
-    """Lose all that goes to the nodes on these ports, or comes from them; without a port, nothing is lost any more."""
-    client.server.faults.cut_off(map(parse_non_negative, args[2:]))
+    """Drop all traffic with the nodes on these ports, or one direction of it. Without ports, drop nothing."""
+    direction = args[2].upper() if len(args) > 2 else b""
+    inbound, outbound = direction != b"OUTBOUND", direction != b"INBOUND"
+    ports = args[2:] if inbound and outbound else args[3:]
+    client.server.faults.cut_off(map(parse_non_negative, ports), inbound=inbound, outbound=outbound)
     return OK
 
 

@@ -70,16 +70,17 @@ class Faults:
 
     # -- the network
 
-    def cut_off(self, ports: Iterable[int]) -> None:
+    def cut_off(self, ports: Iterable[int], *, inbound: bool = True, outbound: bool = True) -> None:
         """cut_off([7001]): nothing is sent to the nodes on these ports, or heard from them; to all others it is.
 
         As in a network that loses everything, nobody is told: connections stay open, and fall silent. The other side
-        has to be cut off, too.
+        has to be cut off, too. Without `inbound` or `outbound`, bus datagrams still pass in that direction; TCP
+        needs both.
         """
         server = self._server
         self.unreachable = frozenset(ports)
         if server.config.cluster_enabled:
-            server.cluster.bus.cut_off(self.unreachable)
+            server.cluster.bus.cut_off(self.unreachable, inbound=inbound, outbound=outbound)
         for connection in [*self.silent]:
             if connection.address[1] not in self.unreachable:
                 del self.silent[connection]
