@@ -20,6 +20,7 @@ from .commands_local import destroy, kill, list_command, logs, restart, start, s
 from .commands_nodes import add_node_command, del_node_command, failover
 from .commands_shell import call, open_command
 from .commands_slots import fix, rebalance, reshard
+from .commands_verify import verify
 from .errors import OperatorError
 from .options import Operator
 from .terminal import prepare_streams
@@ -86,6 +87,7 @@ for _command in (
     kill,
     destroy,
     chaos,
+    verify,
 ):
     cli.add_command(_command)
 

@@ -13,12 +13,13 @@ from rich.table import Table
 from rich.text import Text
 
 from .admin import Access
-from .chaos import ChaosReport, choose_faults, run_chaos
-from .faults import FAULTS, SEED_MAX, Arena, Fault, FaultReport
+from .chaos.arena import Arena
+from .chaos.faults import Fault
+from .chaos.outage import SHARES, Outages, measure_outages, quantiles, watch_calm
+from .chaos.outage_load import DEFAULT_RATE_PER_S
+from .chaos.runner import CHAOS_FAULTS, SEED_MAX, ChaosReport, Experiment, FaultReport, choose_faults, run_chaos
 from .launcher import LocalCluster
-from .load import DEFAULT_RATE_PER_S
 from .options import Operator, with_local
-from .outage import SHARES, Outages, measure_outages, quantiles, watch_calm
 
 
 @click.command()
@@ -43,7 +44,12 @@ from .outage import SHARES, Outages, measure_outages, quantiles, watch_calm
     help="Writes a second.",
 )
 @click.option(
-    "--fault", "--only", "names", multiple=True, type=click.Choice(list(FAULTS)), help="Only these; may be repeated."
+    "--fault",
+    "--only",
+    "names",
+    multiple=True,
+    type=click.Choice(list(CHAOS_FAULTS)),
+    help="Only these; may be repeated.",
 )
 @with_local
 def chaos(
@@ -62,8 +68,8 @@ def chaos(
     """Kill, freeze, restart and reshard a local cluster under load; report outages and lost writes.
 
     The exit code is 1 where a promise was broken: the cluster did not heal, a key was on two primaries, or a
-    reshard, a manual failover or a replica's death lost an acknowledged write. A primary's death may lose
-    writes that had not reached its replica: replication is asynchronous, as in Redis.
+    restart, a reshard, a manual failover or a replica's death lost an acknowledged write. A primary's death
+    may lose writes that had not reached its replica: replication is asynchronous, as in Redis.
 
     With --runs the outages are measured: what a raw writer sees that asks each member of the shard every 2 ms.
     With --calm-minutes nothing is done to the cluster. In both, a failover that nothing was the reason for makes
@@ -74,26 +80,26 @@ def chaos(
     if runs is not None and calm_minutes is not None:
         raise click.UsageError("--runs and --calm-minutes don't go together")
     chosen = seed if seed is not None else random.randrange(SEED_MAX)
-    arena = Arena(cluster, access, random.Random(chosen), rate_per_s)
+    experiment = Experiment(Arena(cluster, access), random.Random(chosen), rate_per_s)
     if calm_minutes is not None:
-        _calm(operator, arena, calm_minutes, cpu_load=cpu_load, as_json=as_json)
+        _calm(operator, experiment, calm_minutes, cpu_load=cpu_load, as_json=as_json)
     elif runs is not None:
-        faults = choose_faults(names, cluster, access)
-        _measure(operator, arena, faults, runs, cpu_load=cpu_load, as_json=as_json)
+        faults = choose_faults(names, experiment.arena)
+        _measure(operator, experiment, faults, runs, cpu_load=cpu_load, as_json=as_json)
     else:
-        faults = choose_faults(names, cluster, access)
+        faults = choose_faults(names, experiment.arena)
         operator.console.print(f"chaos for {duration_s:g} s, seed {chosen}, {rate_per_s:g} writes/s")
-        _schedule(operator, arena, faults, duration_s)
+        _schedule(operator, experiment, faults, duration_s)
 
 
-def _schedule(operator: Operator, arena: Arena, faults: Sequence[Fault], duration_s: float) -> None:
+def _schedule(operator: Operator, experiment: Experiment, faults: Sequence[Fault], duration_s: float) -> None:
     def tell(report: FaultReport) -> None:
         operator.console.print(
             f"  {report.fault:<20}{report.detail}: outage {report.hit_gap_s:.2f} s, healed after "
             f"{report.heal_s:.2f} s, {report.lost} of {report.writes} writes lost"
         )
 
-    report = run_chaos(arena, faults, duration_s, tell)
+    report = run_chaos(experiment, faults, duration_s, tell)
     operator.console.print(render_report(report))
     operator.console.print(
         f"{report.writes} writes acknowledged and {report.reads} reads in {report.duration_s:.0f} s, "
@@ -112,7 +118,7 @@ def _broken(operator: Operator) -> NoReturn:
 
 
 def _measure(
-    operator: Operator, arena: Arena, faults: Sequence[Fault], runs: int, *, cpu_load: bool, as_json: bool
+    operator: Operator, experiment: Experiment, faults: Sequence[Fault], runs: int, *, cpu_load: bool, as_json: bool
 ) -> None:
     def tell(fault: str, outage_ms: float, report: FaultReport) -> None:
         if not as_json:
@@ -120,7 +126,7 @@ def _measure(
                 f"  {fault:<20}{report.detail}: outage {outage_ms:.0f} ms, {report.lost} of {report.writes} writes lost"
             )
 
-    measured = measure_outages(arena, faults, runs, load=cpu_load, tell=tell)
+    measured = measure_outages(experiment, faults, runs, load=cpu_load, tell=tell)
     if as_json:
         click.echo(json.dumps([outages.to_json() for outages in measured], indent=2))
     else:
@@ -129,8 +135,8 @@ def _measure(
         sys.exit(1)
 
 
-def _calm(operator: Operator, arena: Arena, minutes: float, *, cpu_load: bool, as_json: bool) -> None:
-    calm = watch_calm(arena, minutes, load=cpu_load)
+def _calm(operator: Operator, experiment: Experiment, minutes: float, *, cpu_load: bool, as_json: bool) -> None:
+    calm = watch_calm(experiment, minutes, load=cpu_load)
     if as_json:
         click.echo(json.dumps(calm.to_json(), indent=2))
     else:
@@ -183,7 +189,7 @@ def render_report(report: ChaosReport) -> Table:
     for name, runs in by_fault.items():
         gaps = sorted(run.hit_gap_s for run in runs)
         table.add_row(
-            FAULTS[name].summary,
+            CHAOS_FAULTS[name].summary,
             str(len(runs)),
             f"{gaps[len(gaps) // 2]:.2f} s",
             f"{gaps[-1]:.2f} s",

@@ -7,8 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 from pyredis_cluster.admin import Access
+from pyredis_cluster.chaos.arena import Arena
+from pyredis_cluster.chaos.runner import Experiment
 from pyredis_cluster.create import create_cluster
-from pyredis_cluster.faults import Arena
 from pyredis_cluster.launcher import NodeCommand, prepare
 
 from ..conftest import free_port
@@ -27,9 +28,14 @@ def arena(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Arena]:
     try:
         cluster.start(cluster.nodes, access)
         create_cluster(cluster.addresses, 1, access, lambda _: None)
-        yield Arena(cluster, access, random.Random(2), RATE_PER_S)
+        yield Arena(cluster, access)
     finally:
         cluster.destroy()
+
+
+@pytest.fixture
+def experiment(arena: Arena) -> Experiment:
+    return Experiment(arena, random.Random(2), RATE_PER_S)
 
 
 @pytest.fixture

@@ -5,11 +5,10 @@ Asynchronous replication may lose writes that a killed primary had not sent yet;
 
 from __future__ import annotations
 
-import random
-
 import pytest
-from pyredis_cluster.chaos import choose_faults, run_chaos
-from pyredis_cluster.faults import FAULTS, Arena, FaultReport, run_fault
+from pyredis_cluster.chaos.arena import Arena
+from pyredis_cluster.chaos.faults import FAULTS
+from pyredis_cluster.chaos.runner import Experiment, FaultReport, choose_faults, run_chaos, run_fault
 
 pytestmark = pytest.mark.usefixtures("revived")
 
@@ -21,8 +20,8 @@ HANDOVER_OUTAGE_MAX_S = 3.0
 LOST_MAX_PERCENT = 2.0
 
 
-def inflict(arena: Arena, name: str) -> FaultReport:
-    report = run_fault(arena, FAULTS[name])
+def inflict(experiment: Experiment, name: str) -> FaultReport:
+    report = run_fault(experiment, FAULTS[name])
     assert report.writes > 0
     assert report.doubled_slots == 0, report
     assert report.failed_requests == 0, report.errors
@@ -38,77 +37,76 @@ def assert_little_lost(report: FaultReport) -> None:
     assert report.lost <= report.writes * LOST_MAX_PERCENT / 100, report
 
 
-def test_a_killed_primary_is_replaced(arena: Arena) -> None:
-    report = inflict(arena, "kill-primary")
+def test_a_killed_primary_is_replaced(experiment: Experiment) -> None:
+    report = inflict(experiment, "kill-primary")
     assert report.hit_gap_s < KILL_OUTAGE_MAX_S
     assert_little_lost(report)
 
 
-def test_a_killed_replica_is_not_noticed_by_clients(arena: Arena) -> None:
-    report = inflict(arena, "kill-replica")
+def test_a_killed_replica_is_not_noticed_by_clients(experiment: Experiment) -> None:
+    report = inflict(experiment, "kill-replica")
     assert report.other_gap_s < HANDOVER_OUTAGE_MAX_S
     assert_nothing_lost(report)
 
 
 @pytest.mark.long
-def test_a_primary_and_a_replica_of_different_shards_die_together(arena: Arena) -> None:
-    report = inflict(arena, "kill-both")
+def test_a_primary_and_a_replica_of_different_shards_die_together(experiment: Experiment) -> None:
+    report = inflict(experiment, "kill-both")
     assert report.hit_gap_s < KILL_OUTAGE_MAX_S
     assert_little_lost(report)
 
 
-def test_two_of_three_primaries_die_together(arena: Arena) -> None:
-    report = inflict(arena, "kill-two")
+def test_two_of_three_primaries_die_together(experiment: Experiment) -> None:
+    report = inflict(experiment, "kill-two")
     assert report.hit_gap_s < KILL_OUTAGE_MAX_S
     assert_little_lost(report)
 
 
-def test_a_frozen_primary_is_replaced_and_becomes_a_replica_when_it_goes_on(arena: Arena) -> None:
-    report = inflict(arena, "freeze")
+def test_a_frozen_primary_is_replaced_and_becomes_a_replica_when_it_goes_on(experiment: Experiment) -> None:
+    report = inflict(experiment, "freeze")
     assert report.hit_gap_s < FREEZE_OUTAGE_MAX_S
     assert_little_lost(report)
 
 
 @pytest.mark.long
-def test_a_primary_that_is_restarted_comes_back(arena: Arena) -> None:
-    report = inflict(arena, "restart")
+def test_a_primary_that_is_restarted_comes_back(experiment: Experiment) -> None:
+    report = inflict(experiment, "restart")
     assert report.hit_gap_s < FREEZE_OUTAGE_MAX_S
-    assert_little_lost(report)
+    assert_nothing_lost(report)
 
 
-def test_a_reshard_under_load_loses_nothing(arena: Arena) -> None:
-    report = inflict(arena, "reshard")
+def test_a_reshard_under_load_loses_nothing(experiment: Experiment) -> None:
+    report = inflict(experiment, "reshard")
     assert report.hit_gap_s < HANDOVER_OUTAGE_MAX_S
     assert_nothing_lost(report)
 
 
-def test_a_reshard_goes_on_after_the_source_was_killed(arena: Arena) -> None:
-    assert_little_lost(inflict(arena, "reshard-kill-source"))
+def test_a_reshard_goes_on_after_the_source_was_killed(experiment: Experiment) -> None:
+    assert_little_lost(inflict(experiment, "reshard-kill-source"))
 
 
 @pytest.mark.long
-def test_a_reshard_goes_on_after_the_target_was_killed(arena: Arena) -> None:
-    assert_little_lost(inflict(arena, "reshard-kill-target"))
+def test_a_reshard_goes_on_after_the_target_was_killed(experiment: Experiment) -> None:
+    assert_little_lost(inflict(experiment, "reshard-kill-target"))
 
 
-def test_a_manual_failover_loses_nothing(arena: Arena) -> None:
-    report = inflict(arena, "failover")
+def test_a_manual_failover_loses_nothing(experiment: Experiment) -> None:
+    report = inflict(experiment, "failover")
     assert report.hit_gap_s < HANDOVER_OUTAGE_MAX_S
     assert_nothing_lost(report)
 
 
 def chaos_keys(arena: Arena) -> set[bytes]:
     with arena.read() as topology:
-        keys = [key for primary in topology.primaries for key in primary.link.call("KEYS", "chaos:*")]
-    return {key for key in keys if not key.endswith(b":probe")}
+        return {key for primary in topology.primaries for key in primary.link.call("KEYS", "chaos:*")}
 
 
-def test_a_chaos_run_reports_its_faults_and_removes_its_keys(arena: Arena) -> None:
+def test_a_chaos_run_reports_its_faults_and_removes_its_keys(experiment: Experiment) -> None:
     told: list[FaultReport] = []
+    arena = experiment.arena
     before = chaos_keys(arena)
-    faults = choose_faults(["failover", "kill-replica"], arena.cluster, arena.access)
-    own = Arena(arena.cluster, arena.access, random.Random(7), 200)
-    report = run_chaos(own, faults, 0.5, told.append)
+    faults = choose_faults(["failover", "kill-replica"], arena)
+    report = run_chaos(experiment, faults, 0.5, told.append)
     assert list(report.faults) == told
     assert report.writes > 0
     assert report.promises_kept

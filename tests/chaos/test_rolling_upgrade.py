@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 from pyredis_cluster.admin import Access
+from pyredis_cluster.chaos.outage_load import OutageLoad, lost_writes
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.gossip.slots import key_slot
 from pyredis_cluster.launcher import LocalCluster, NodeCommand, prepare
-from pyredis_cluster.load import RecordedLoad, lost_writes, make_groups
 from pyredis_cluster.plan import plan_layout
 from pyredis_cluster.processes import log_tail
 from pyredis_cluster.rolling import restart_in_turn
@@ -82,9 +82,9 @@ def test_a_rolling_upgrade_and_the_way_back_fail_no_write_and_lose_no_key(
 
 def upgrade_and_return(cluster: LocalCluster, released: NodeCommand) -> None:
     with read_topology(cluster.addresses, Access()) as topology:
-        groups = make_groups(topology.owned, "upgrade", 8)
+        shards = topology.owned
     before = versions(cluster)
-    with RecordedLoad(cluster.addresses, Access(), groups, RATE_PER_S) as load:
+    with OutageLoad(cluster.addresses, Access(), shards, "upgrade", RATE_PER_S) as load:
         for command in (NodeCommand(), released):
             cluster.command = command
             begun_s = time.monotonic()

@@ -8,18 +8,22 @@ from __future__ import annotations
 
 import contextlib
 import math
+import secrets
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
-from .bus_status import gather_bus
+from ..bus_status import gather_bus
+from ..topology import Topology
+from .arena import Shard
 from .cpu_load import CpuLoad
-from .faults import Arena, Fault, FaultReport, find_lost, remove_keys, run_fault, with_replica
-from .load import longest_gap_s, make_groups
+from .faults import Fault
+from .outage_load import longest_gap_s
+from .runner import Experiment, FaultReport, find_lost, remove_keys, run_fault
 from .shard_probe import ShardProbe
-from .topology import Member, Topology
+from .workloads import find_tags
 
 SHARES = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "max": 1.0}
 AFTERMATH_S = 0.2
@@ -94,45 +98,43 @@ def cpu_load(*, wanted: bool) -> Iterator[CpuLoad | None]:
 
 
 def measure_outages(
-    arena: Arena, faults: Sequence[Fault], runs: int, *, load: bool, tell: Callable[[str, float, FaultReport], None]
+    experiment: Experiment,
+    faults: Sequence[Fault],
+    runs: int,
+    *,
+    load: bool,
+    tell: Callable[[str, float, FaultReport], None],
 ) -> list[Outages]:
-    """measure_outages(arena, faults, runs, load=False, tell=...) -> Outages of each fault; `tell` hears of each run.
+    """Inject each fault `runs` times and return its outages. `tell` is called after each run.
 
-    OperatorError where the cluster does not heal.
+    Raises:
+        OperatorError: If the cluster does not heal.
     """
+    arena = experiment.arena
     measured = []
     counters = _Counters()
     with cpu_load(wanted=load) as burden:
         for fault in faults:
             outages = Outages(fault.name)
             measured.append(outages)
-            for number in range(runs):
+            for _ in range(runs):
                 with arena.read() as topology:
                     counters.since_last(topology)
                     if burden is not None:
                         burden.refresh(topology)
-                    victim = with_replica(arena, topology, 1)[0]
-                    probe = _probe(arena, topology, victim, f"{fault.name}-{number}")
-                arena.focus = victim.node_id
-                try:
-                    report = _run(arena, fault, probe, outages)
-                finally:
-                    arena.focus = ""
+                    (shard,) = experiment.choose_shards(topology, 1)
+                report = _run(experiment, fault, shard, outages)
                 with arena.read() as topology:
                     outages.counted += counters.since_last(topology)
                 tell(fault.name, outages.outage_ms[-1], report)
     return measured
 
 
-def _probe(arena: Arena, topology: Topology, victim: Member, name: str) -> ShardProbe:
-    (group,) = make_groups({"": victim.myself.slots}, "", 1)
-    members = [victim.address, *(replica.address for replica in topology.replicas_of(victim.node_id))]
-    return ShardProbe(members, arena.access, group.tags[0], f"{arena.run_id}-{name}")
-
-
-def _run(arena: Arena, fault: Fault, probe: ShardProbe, outages: Outages) -> FaultReport:
-    with probe:
-        report = run_fault(arena, fault)
+def _run(experiment: Experiment, fault: Fault, shard: Shard, outages: Outages) -> FaultReport:
+    arena = experiment.arena
+    (tag,) = find_tags({"": shard.slots}, 1)[""]
+    with ShardProbe([member.address for member in shard.members], arena.access, tag, secrets.token_hex(4)) as probe:
+        report = run_fault(experiment, fault, first=shard.primary.node_id)
     with arena.read() as topology:
         accepted = probe.acknowledged()
         lost = len(find_lost(topology, accepted))
@@ -145,7 +147,8 @@ def _run(arena: Arena, fault: Fault, probe: ShardProbe, outages: Outages) -> Fau
     outages.acknowledged += len(accepted) + report.writes
     outages.lost += lost + report.lost
     with arena.read() as topology:
-        remove_keys(topology, (write.key for write in arena.loads.pop().acknowledged()))
+        remove_keys(topology, (write.key for write in experiment.writes))
+    experiment.writes.clear()
     return report
 
 
@@ -171,8 +174,9 @@ class Calm:
         return asdict(replace(self, counted=Counter())) | counted
 
 
-def watch_calm(arena: Arena, minutes: float, *, load: bool) -> Calm:
-    """watch_calm(arena, minutes, load=True) -> Calm: what the nodes did while nothing was done to them."""
+def watch_calm(experiment: Experiment, minutes: float, *, load: bool) -> Calm:
+    """Run the load without faults, and return what the nodes did meanwhile."""
+    arena = experiment.arena
     counters = _Counters()
     with cpu_load(wanted=load) as burden:
         with arena.read() as topology:
@@ -180,7 +184,7 @@ def watch_calm(arena: Arena, minutes: float, *, load: bool) -> Calm:
             for member in topology.members.values():
                 member.link.call("CONFIG", "RESETSTAT")
             counters.since_last(topology)
-            writing = arena.open_load(topology)
+            writing = experiment.new_load(topology)
         with writing:
             started_s = time.monotonic()
             ends_s = started_s + 60 * minutes
@@ -196,6 +200,5 @@ def watch_calm(arena: Arena, minutes: float, *, load: bool) -> Calm:
         bus = gather_bus(topology.members.values())
         lost = len(find_lost(topology, writes))
         remove_keys(topology, (write.key for write in writes))
-    arena.loads.remove(writing)
     gap_s = max(longest_gap_s(writes, slots, started_s, ended_s) for slots in groups)
-    return Calm(minutes, len(writes), writing.error_count, lost, 1000 * gap_s, bus.rtt_p99_ms, counted)
+    return Calm(minutes, len(writes), len(writing.errors), lost, 1000 * gap_s, bus.rtt_p99_ms, counted)

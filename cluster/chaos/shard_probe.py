@@ -20,9 +20,9 @@ from pyredis_cluster.client.tls import secured
 from pyredis_cluster.client.tls_socket import TlsSocket
 from pyredis_cluster.gossip.slots import key_slot
 
-from .admin import Access
-from .load import Acknowledged
-from .plan import Address
+from ..admin import Access
+from ..plan import Address
+from .outage_load import Acknowledged
 
 ASK_INTERVAL_S = 0.002
 CONNECT_TIMEOUT_S = 0.05

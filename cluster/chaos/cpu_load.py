@@ -8,9 +8,9 @@ from __future__ import annotations
 import shutil
 import subprocess
 
-from .errors import OperatorError
-from .load import make_groups
-from .topology import Topology
+from ..errors import OperatorError
+from ..topology import Topology
+from .workloads import find_tags
 
 PROGRAM = "redis-benchmark"
 CLIENTS = 16
@@ -46,7 +46,7 @@ class CpuLoad:
         for address, member in wanted.items():
             if address in self._running:
                 continue
-            (group,) = make_groups({address: member.myself.slots}, "cpu", 1)
+            (tag,) = find_tags({address: member.myself.slots}, 1)[address]
             command = [self._program, "-h", member.address.host, "-p", str(member.address.port), "-q"]
             access = member.link.access
             if access.password is not None:
@@ -54,7 +54,7 @@ class CpuLoad:
             if access.tls is not None:
                 command += access.tls.arguments
             command += ["-c", str(CLIENTS), "-P", str(PIPELINE), "-n", str(REQUESTS), "-r", str(KEYS)]
-            command += ["SET", f"cpu:{{{group.tags[0]}}}:__rand_int__", "value", "EX", "600"]
+            command += ["SET", f"cpu:{{{tag}}}:__rand_int__", "value", "EX", "600"]
             self._running[address] = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
     def stop(self) -> None:

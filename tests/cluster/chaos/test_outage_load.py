@@ -1,4 +1,4 @@
-"""The recorded load's bookkeeping: groups of keys, gaps between successes, writes that are gone."""
+"""The bookkeeping of `chaos`: hash tags, gaps between successes, writes that are gone."""
 
 from __future__ import annotations
 
@@ -7,32 +7,28 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.admin import Access, NodeLink
+from pyredis_cluster.chaos.outage_load import Acknowledged, UniqueWrites, longest_gap_s, lost_writes
+from pyredis_cluster.chaos.workloads import find_tags
 from pyredis_cluster.gossip.slots import SLOT_COUNT, key_slot
-from pyredis_cluster.load import Acknowledged, longest_gap_s, lost_writes, make_groups
 from pyredis_cluster.plan import Address
 
 
-def test_each_group_has_tags_in_different_slots_of_its_shard() -> None:
-    groups = make_groups({"a": range(8000), "b": range(8000, SLOT_COUNT)}, "s", 50)
-    for group, low, high in zip(groups, (0, 8000), (8000, SLOT_COUNT), strict=True):
-        assert len(set(group.slots)) == 50
-        assert all(low <= slot < high for slot in group.slots)
+def test_tags_are_in_distinct_slots_of_their_shard() -> None:
+    shards = {"a": range(8000), "b": range(8000, SLOT_COUNT)}
+    for name, tags in find_tags(shards, 50).items():
+        slots = {key_slot(f"key:{{{tag}}}".encode()) for tag in tags}
+        assert len(slots) == 50
+        assert slots <= set(shards[name])
 
 
-def test_a_key_is_in_the_slot_that_its_group_says() -> None:
-    (group,) = make_groups({"a": range(SLOT_COUNT)}, "s", 7)
-    for number in range(20):
-        assert key_slot(group.key(number).encode()) == group.slots[number % 7]
+def test_a_shard_without_slots_gets_no_tags() -> None:
+    assert list(find_tags({"a": range(SLOT_COUNT), "b": []}, 4)) == ["a"]
 
 
-def test_keys_of_different_series_and_numbers_differ() -> None:
-    first, second = (make_groups({"a": range(SLOT_COUNT)}, series, 7)[0] for series in ("s", "t"))
-    keys = [group.key(number) for group in (first, second) for number in range(100)]
+def test_unique_writes_never_repeat_a_key() -> None:
+    workloads = [UniqueWrites(["t"], series) for series in ("first", "second")]
+    keys = [workload.write("t").key for workload in workloads for _ in range(100)]
     assert len(set(keys)) == len(keys)
-
-
-def test_a_shard_without_slots_has_no_group() -> None:
-    assert [group.name for group in make_groups({"a": range(SLOT_COUNT), "b": []}, "s", 4)] == ["a"]
 
 
 @pytest.mark.parametrize(

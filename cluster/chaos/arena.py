@@ -1,0 +1,207 @@
+"""A local cluster under test, and the primitives from which faults are built."""
+
+from __future__ import annotations
+
+import random
+import threading
+from collections import deque
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field, replace
+
+from pyredis_cluster.gossip.slots import slot_ranges
+
+from .. import processes
+from ..admin import Access, NodeLink
+from ..errors import OperatorError
+from ..launcher import LocalCluster, LocalNode
+from ..topology import Member, Topology, parse_info, read_topology
+from ..waiting import wait_for
+from .clients import DirectClient, Request
+from .history import History, Incident, LossWindow
+from .load import Load, Recorder
+
+HEAL_TIMEOUT_S = 60.0
+CATCH_UP_TIMEOUT_S = 20.0
+
+
+@dataclass(frozen=True, slots=True)
+class Shard:
+    """A primary that owns slots, and its replicas."""
+
+    primary: Member
+    replicas: Sequence[Member]
+
+    @property
+    def members(self) -> list[Member]:
+        return [self.primary, *self.replicas]
+
+    @property
+    def slots(self) -> frozenset[int]:
+        return frozenset(self.primary.myself.slots)
+
+    def wait_for_replicas(self) -> None:
+        """Wait until every replica has all that the primary has acknowledged so far.
+
+        Raises:
+            OperatorError: If a member does not answer, or a replica does not catch up.
+        """
+        target = parse_info(self.primary.link.text("INFO", "replication"))
+
+        def lagging() -> str | None:
+            for replica in self.replicas:
+                info = parse_info(replica.link.text("INFO", "replication"))
+                if (
+                    info.get("master_link_status") != "up"
+                    or info["master_replid"] != target["master_replid"]
+                    or int(info["slave_repl_offset"]) < int(target["master_repl_offset"])
+                ):
+                    return f"{replica.address} is behind {self.primary.address}"
+            return None
+
+        wait_for(lagging, CATCH_UP_TIMEOUT_S)
+
+
+def list_shards(topology: Topology) -> list[Shard]:
+    """Return the shards, ordered by their first slot."""
+    return [Shard(each, topology.replicas_of(each.node_id)) for each in topology.primaries if each.myself.slot_count]
+
+
+@dataclass(slots=True)
+class Arena:
+    """A local cluster whose nodes several threads may stop and start.
+
+    Attributes:
+        spare_ports: Reserved ports for nodes that join.
+        stopped: The ports of the nodes that were stopped on purpose. Any other dead node has crashed.
+    """
+
+    cluster: LocalCluster
+    access: Access
+    history: History = field(default_factory=History)
+    spare_ports: deque[int] = field(default_factory=deque)
+    stopped: set[int] = field(default_factory=set)
+    _starting: threading.Lock = field(default_factory=threading.Lock)
+
+    def read(self) -> Topology:
+        return read_topology(self.cluster.addresses, self.access)
+
+    def start(self, nodes: Sequence[LocalNode]) -> None:
+        with self._starting:
+            self.cluster.start(nodes, self.access)
+        self.stopped.difference_update(node.port for node in nodes)
+
+    def revive(self) -> None:
+        """Resume every frozen node and start every dead one."""
+        for node in self.cluster.nodes:
+            if node.process is not None:
+                processes.set_frozen(node.process, frozen=False)
+        if dead := [node for node in self.cluster.nodes if not node.alive]:
+            self.start(dead)
+
+    def wait_until_healed(self) -> None:
+        """Wait until all nodes are up, agree and are in sync.
+
+        Raises:
+            ClusterUnready: After `HEAL_TIMEOUT_S`.
+        """
+        self.cluster.wait_until_whole(self.access, HEAL_TIMEOUT_S)
+
+
+@dataclass(slots=True)
+class Injection:
+    """One run of a fault: the shards that it may harm, and a record of what it did to them.
+
+    The primitives that can make a primary lose writes record a `LossWindow`, and no others do.
+
+    Attributes:
+        detail: What the fault hit, for reports.
+        slots: The slots whose clients may notice it.
+        hit_s: When it first acted, on the history's clock.
+        replicated_s: Whatever the shards acknowledged before this time is on all of their replicas.
+        reads: Reads of the fault's own keys, to be made once the cluster has healed.
+    """
+
+    arena: Arena
+    topology: Topology
+    shards: Sequence[Shard]
+    load: Load
+    rng: random.Random
+    name: str
+    detail: str = ""
+    slots: frozenset[int] = frozenset()
+    hit_s: float | None = None
+    replicated_s: float = 0.0
+    reads: list[Request] = field(default_factory=list)
+    _open_windows: list[LossWindow] = field(default_factory=list)
+
+    def checkpoint(self) -> None:
+        """Advance `replicated_s` to now."""
+        now_s = self.arena.history.now()
+        for shard in self.shards:
+            shard.wait_for_replicas()
+        self.replicated_s = now_s
+
+    def hit(self, *members: Member) -> None:
+        """Record that the fault is about to act on these nodes."""
+        if self.hit_s is None:
+            self.hit_s = self.arena.history.now()
+        self.detail = self.detail or " and ".join(str(member.address) for member in members)
+        self.slots |= {slot for member in members for slot in member.myself.slots}
+
+    def local(self, member: Member) -> LocalNode:
+        return self.arena.cluster.node_at(member.address.port)
+
+    def kill(self, *members: Member, importing: Iterable[int] = ()) -> None:
+        """Send SIGKILL to all at once. `importing` are slots that they may have taken over since the fault began."""
+        self.hit(*members)
+        self.arena.stopped.update(member.address.port for member in members)
+        processes.kill([self._process(member) for member in members])
+        for member in members:
+            if member.is_primary:
+                self.arena.history.add(self._window(member, importing))
+
+    def terminate(self, *members: Member) -> None:
+        """Send SIGTERM and wait for the nodes to exit."""
+        self.hit(*members)
+        self.arena.stopped.update(member.address.port for member in members)
+        history = self.arena.history
+        for node in self.arena.cluster.stop([self.local(member) for member in members]):
+            detail = f"{node.port} was killed {processes.STOP_TIMEOUT_S:.0f} s after SIGTERM"
+            history.add(Incident("slow-shutdown", detail, history.now(), is_violation=False))
+            self.allow_loss(self.topology.find(str(node.port)))
+
+    def start(self, *members: Member) -> None:
+        self.arena.start([self.local(member) for member in members])
+
+    def set_frozen(self, member: Member, *, frozen: bool) -> None:
+        if not processes.set_frozen(self._process(member), frozen=frozen):
+            raise OperatorError(f"{member.address} is not running")
+
+    def allow_loss(self, member: Member) -> None:
+        """Record that a primary may be replaced while it still runs. The window stays open until `finish`."""
+        if member.is_primary:
+            self._open_windows.append(self._window(member))
+
+    def finish(self) -> None:
+        """Close the loss windows. Call it once the cluster has healed."""
+        history = self.arena.history
+        while self._open_windows:
+            history.add(replace(self._open_windows.pop(), end_s=history.now()))
+
+    def connect(self, timeout_ms: float) -> Recorder:
+        """Return a client for operations that belong to the fault. The caller closes it."""
+        access = replace(self.arena.access, timeout_ms=timeout_ms)
+        seeds = [shard.primary.address for shard in self.shards]
+        return Recorder(self.name, DirectClient(lambda: seeds, access, self.rng), self.arena.history)
+
+    def new_link(self, member: Member) -> NodeLink:
+        return NodeLink(member.address, self.arena.access)
+
+    def _process(self, member: Member) -> processes.ProcessHandle:
+        process = self.local(member).process
+        assert process is not None
+        return process
+
+    def _window(self, primary: Member, importing: Iterable[int] = ()) -> LossWindow:
+        slots = tuple(slot_ranges({*primary.myself.slots, *importing}))
+        return LossWindow(self.name, primary.address.port, slots, self.replicated_s, self.arena.history.now())

@@ -1,0 +1,498 @@
+"""The faults. Each is a generator that injects the fault, yields while it is in effect, and then undoes it.
+
+A fault touches only the shards that it was given, and always leaves one copy of everything that was replicated.
+Faults on different shards can therefore overlap without leaving the cluster's contract.
+"""
+
+from __future__ import annotations
+
+import shutil
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from dataclasses import dataclass, replace
+from enum import Enum
+from pathlib import Path
+from typing import Any
+
+from ..admin import NodeLink
+from ..errors import OperatorError
+from ..keymover import move_slot
+from ..launcher import CONFIG_NAME, LOG_NAME, NODES_FILE_NAME
+from ..membership import add_node, fail_over, forget_node
+from ..migrations import list_jobs, start_job
+from ..plan import Address, Move
+from ..reshard import Progress, Resharder, goals_of
+from ..rolling import restart_in_turn
+from ..topology import Member, parse_info
+from ..waiting import wait_for
+from .arena import HEAL_TIMEOUT_S, Injection, Shard
+from .history import Operation, Outcome
+from .workloads import LargeKey, find_tags, read_register, tag_slot, write_register
+
+LOAD_USER = "load"
+"""The ACL user of `verify`'s clients, by which a fault tells their connections from its own."""
+RESHARD_SLOTS = 200
+OVERSIZED_LIST_LENGTH = 80_000
+FREE_MEMORY_BYTES = 5 << 20
+"""Less than that list needs."""
+_SLOW_CALL_TIMEOUT_MS = 30_000.0
+_SILENCE_S = (1.0, 4.0)
+"""Around the default node timeout, so that some silent primaries are replaced and some return in time."""
+
+
+class Impact(Enum):
+    """What a fault may cost under asynchronous replication."""
+
+    PLANNED = "planned"
+    """A routine operation. It loses nothing."""
+    HARMLESS = "unplanned, lossless"
+    """A failure that replaces no primary. It loses nothing."""
+    LOSSY = "unplanned, may lose the tail"
+
+
+@dataclass(frozen=True, slots=True)
+class Fault:
+    """A kind of fault.
+
+    Attributes:
+        shards: How many shards it needs to itself. With 0, it can overlap with any fault on any shard.
+        nodes_down: How many voters it takes out, or None for a whole shard.
+        failovers: How many failovers it may cause.
+        hold_s: The range of times for which `verify` leaves it in effect.
+        exclusive: Whether it needs every node to be up.
+        verify_only: Whether it needs a disposable cluster: it uses DEBUG, or changes files, settings or members.
+    """
+
+    name: str
+    summary: str
+    inject: Callable[[Injection], AbstractContextManager[None]]
+    impact: Impact
+    shards: int = 1
+    nodes_down: int | None = 0
+    failovers: int = 0
+    hold_s: tuple[float, float] = (0.1, 1.5)
+    exclusive: bool = False
+    verify_only: bool = False
+
+    @property
+    def is_lossless(self) -> bool:
+        return self.impact is not Impact.LOSSY
+
+
+FAULTS: dict[str, Fault] = {}
+Steps = Iterator[None]
+
+
+def _fault(name: str, impact: Impact, **traits: Any) -> Callable[[Callable[[Injection], Steps]], Fault]:
+    def register(steps: Callable[[Injection], Steps]) -> Fault:
+        summary = (steps.__doc__ or name).splitlines()[0].rstrip(".")
+        FAULTS[name] = Fault(name, summary, contextmanager(steps), impact, **traits)
+        return FAULTS[name]
+
+    return register
+
+
+# Processes
+
+
+def _killed(run: Injection, *members: Member) -> Steps:
+    run.kill(*members)
+    yield
+    run.start(*members)
+
+
+@_fault("kill-primary", Impact.LOSSY, nodes_down=1, failovers=1)
+def _kill_primary(run: Injection) -> Steps:
+    """Kill a primary."""
+    return _killed(run, run.shards[0].primary)
+
+
+@_fault("kill-replica", Impact.HARMLESS, nodes_down=1)
+def _kill_replica(run: Injection) -> Steps:
+    """Kill a replica."""
+    return _killed(run, run.rng.choice(run.shards[0].replicas))
+
+
+@_fault("kill-both", Impact.LOSSY, shards=2, nodes_down=2, failovers=1)
+def _kill_both(run: Injection) -> Steps:
+    """Kill a primary and another shard's replica."""
+    return _killed(run, run.shards[0].primary, run.rng.choice(run.shards[1].replicas))
+
+
+@_fault("kill-two", Impact.LOSSY, shards=2, nodes_down=2, failovers=2)
+def _kill_two(run: Injection) -> Steps:
+    """Kill two primaries at once."""
+    return _killed(run, run.shards[0].primary, run.shards[1].primary)
+
+
+@_fault("kill-shard", Impact.LOSSY, nodes_down=None, failovers=1, verify_only=True)
+def _kill_shard(run: Injection) -> Steps:
+    """Kill all nodes of a shard, and restart them from their disks in any order."""
+    members = run.shards[0].members
+    run.kill(*members)
+    yield
+    for member in run.rng.sample(members, len(members)):
+        run.start(member)
+
+
+@_fault("freeze", Impact.LOSSY, nodes_down=1, failovers=1, hold_s=_SILENCE_S)
+def _freeze(run: Injection) -> Steps:
+    """Freeze a primary with SIGSTOP."""
+    return _frozen(run, run.shards[0].primary)
+
+
+@_fault("freeze-replica", Impact.HARMLESS, nodes_down=1, hold_s=_SILENCE_S, verify_only=True)
+def _freeze_replica(run: Injection) -> Steps:
+    """Freeze a replica with SIGSTOP."""
+    return _frozen(run, run.rng.choice(run.shards[0].replicas))
+
+
+def _frozen(run: Injection, member: Member) -> Steps:
+    run.hit(member)
+    run.allow_loss(member)
+    run.set_frozen(member, frozen=True)
+    yield
+    run.set_frozen(member, frozen=False)
+
+
+@_fault("restart", Impact.PLANNED, nodes_down=1, failovers=1)
+def _restart(run: Injection) -> Steps:
+    """Stop a primary with SIGTERM and start it again."""
+    run.terminate(run.shards[0].primary)
+    run.start(run.shards[0].primary)
+    yield
+
+
+@_fault("restart-shard", Impact.PLANNED, nodes_down=None, failovers=1, hold_s=(1.0, 3.0), verify_only=True)
+def _restart_shard(run: Injection) -> Steps:
+    """Stop a shard's replicas, then its primary, and start the outdated replicas first."""
+    shard = run.shards[0]
+    run.detail = f"{shard.primary.address} and its replicas"
+    run.terminate(*shard.replicas)
+    time.sleep(run.rng.uniform(0.3, 0.8))
+    run.terminate(shard.primary)
+    run.start(*shard.replicas)
+    yield
+    run.start(shard.primary)
+
+
+@_fault("rolling-restart", Impact.PLANNED, failovers=1, exclusive=True, verify_only=True)
+def _rolling_restart(run: Injection) -> Steps:
+    """Restart every node in turn, each primary after a manual failover."""
+    run.detail = "all nodes"
+    run.hit()
+    restart_in_turn(run.arena.cluster, run.arena.access, lambda _: None)
+    yield
+
+
+@_fault("failover", Impact.PLANNED, failovers=1)
+def _failover(run: Injection) -> Steps:
+    """Fail over with CLUSTER FAILOVER."""
+    primary = run.shards[0].primary
+    run.hit(primary)
+    run.detail += f" to {fail_over(run.topology, primary, None).address}"
+    yield
+
+
+# Disks
+
+
+@_fault("old-disk", Impact.LOSSY, nodes_down=1, failovers=1, hold_s=(0.0, 0.3), verify_only=True)
+def _old_disk(run: Injection) -> Steps:
+    """Kill a node and restart it from an earlier copy of its directory."""
+    member = run.rng.choice(run.shards[0].members)
+    directory = run.arena.cluster.node_directory(member.address.port)
+    with tempfile.TemporaryDirectory(dir=directory.parent) as copy:
+        # Frozen, so that the copy is the disk of one moment. A forked child goes on, but writes only temporary files.
+        run.set_frozen(member, frozen=True)
+        try:
+            shutil.copytree(directory, copy, ignore=shutil.ignore_patterns(LOG_NAME, "temp*"), dirs_exist_ok=True)
+        finally:
+            run.set_frozen(member, frozen=False)
+        time.sleep(run.rng.uniform(0.3, 1.0))
+        run.checkpoint()
+        run.kill(member)
+        _erase_data(directory)
+        shutil.copytree(copy, directory, dirs_exist_ok=True)
+    yield
+    run.start(member)
+
+
+@_fault("empty-disk", Impact.LOSSY, nodes_down=1, failovers=1, hold_s=(0.0, 0.3), verify_only=True)
+def _empty_disk(run: Injection) -> Steps:
+    """Kill a node and restart it with its identity, but without its data."""
+    member = run.rng.choice(run.shards[0].members)
+    run.kill(member)
+    _erase_data(run.arena.cluster.node_directory(member.address.port))
+    yield
+    run.start(member)
+
+
+def _erase_data(directory: Path) -> None:
+    for path in directory.iterdir():
+        if path.is_dir():
+            shutil.rmtree(path, ignore_errors=True)
+        elif path.name not in (CONFIG_NAME, LOG_NAME, NODES_FILE_NAME):
+            path.unlink(missing_ok=True)
+
+
+@_fault("rewrite-aof", Impact.PLANNED, shards=0, verify_only=True)
+def _rewrite_aof(run: Injection) -> Steps:
+    """Start an AOF rewrite on two nodes."""
+    members = run.rng.sample(_sorted_members(run), 2)
+    run.hit(*members)
+    for member in members:
+        with suppress(OperatorError):  # Another fault may have stopped it.
+            member.link.call("BGREWRITEAOF")
+    yield
+
+
+def _sorted_members(run: Injection) -> list[Member]:
+    return sorted(run.topology.members.values(), key=lambda member: member.address.port)
+
+
+# The network
+
+
+@_fault("partition", Impact.LOSSY, nodes_down=1, failovers=1, hold_s=_SILENCE_S, verify_only=True)
+def _partition(run: Injection) -> Steps:
+    """Cut a primary off from all other nodes, but not from clients."""
+    run.allow_loss(run.shards[0].primary)
+    return _cut_off(run, _sorted_members(run))
+
+
+@_fault("partition-one-way", Impact.LOSSY, nodes_down=1, failovers=1, hold_s=_SILENCE_S, verify_only=True)
+def _partition_one_way(run: Injection) -> Steps:
+    """Drop all that a primary sends to other nodes, or all that it receives from them."""
+    primary = run.shards[0].primary
+    direction, reverse = run.rng.sample(["INBOUND", "OUTBOUND"], 2)
+    run.detail = f"{primary.address} {direction.lower()}"
+    run.allow_loss(primary)
+    return _cut_off(run, _sorted_members(run), (direction,), (reverse,))
+
+
+@_fault("partition-replicas", Impact.HARMLESS, nodes_down=None, hold_s=_SILENCE_S, verify_only=True)
+def _partition_replicas(run: Injection) -> Steps:
+    """Cut only the links between a primary and its replicas."""
+    return _cut_off(run, list(run.shards[0].replicas))
+
+
+def _cut_off(
+    run: Injection, peers: list[Member], direction: tuple[str, ...] = (), reverse: tuple[str, ...] = ()
+) -> Steps:
+    shard = run.shards[0]
+    run.hit(shard.primary)
+    try:
+        # A node silences only the TCP connections that it opened, and it is the replica that opens the link.
+        for replica in shard.replicas:
+            replica.link.call("DEBUG", "CUT-OFF", *reverse, shard.primary.address.port)
+        ports = [peer.address.port for peer in peers if peer is not shard.primary]
+        shard.primary.link.call("DEBUG", "CUT-OFF", *direction, *ports)
+        yield
+    finally:
+        for member in shard.members:
+            member.link.call("DEBUG", "CUT-OFF", timeout_ms=_SLOW_CALL_TIMEOUT_MS)
+
+
+@_fault("lost-replies", Impact.HARMLESS, shards=0, verify_only=True)
+def _lost_replies(run: Injection) -> Steps:
+    """Close client connections, also the gateway's, between running their commands and replying."""
+    run.detail = "all primaries"
+    run.hit()
+    for _ in range(8):
+        for primary in run.topology.primaries:
+            with suppress(OperatorError):  # Another fault may have stopped it.
+                # Requests pile up during the sleep. They run in the same event-loop iteration as the kill, which
+                # arrives last and so discards their replies.
+                primary.link.begin([("DEBUG", "SLEEP", 0.04)])
+                time.sleep(0.03)
+                with closing(run.new_link(primary)) as killer:
+                    killer.call("CLIENT", "KILL", "USER", LOAD_USER, timeout_ms=200)
+                primary.link.finish()
+    yield
+
+
+# Overload
+
+
+@_fault("memory-pressure", Impact.HARMLESS, verify_only=True)
+def _memory_pressure(run: Injection) -> Steps:
+    """Lower a primary's maxmemory, so that it evicts the keys with a TTL and rejects writes."""
+    primary = run.shards[0].primary
+    run.hit(primary)
+    _limit_memory(primary.link, "volatile-lru", run.rng.randint(-200_000, 50_000))
+    try:
+        yield
+    finally:
+        primary.link.call("CONFIG", "SET", "maxmemory", 0)
+
+
+def _limit_memory(link: NodeLink, policy: str, free_bytes: int) -> None:
+    used_bytes = int(parse_info(link.text("INFO", "memory"))["used_memory"])
+    link.call("CONFIG", "SET", "maxmemory-policy", policy, "maxmemory", used_bytes + free_bytes)
+
+
+@_fault("slow-command", Impact.LOSSY, nodes_down=1, failovers=1, hold_s=(0.0, 0.1), verify_only=True)
+def _slow_command(run: Injection) -> Steps:
+    """Run a write that takes twice the node timeout. If it is acknowledged, it must survive."""
+    primary = run.shards[0].primary
+    timeout_ms = int(primary.link.call("CONFIG", "GET", "cluster-node-timeout")[1])
+    key = f"slow:{{{_unused_tag(run)}}}:{run.arena.history.now()}"
+    write = write_register(key, 1)
+    run.hit(primary)
+    run.allow_loss(primary)
+    run.reads.append(read_register(key))
+    recorder = run.connect(_SLOW_CALL_TIMEOUT_MS + 2 * timeout_ms)
+    with closing(recorder.client):
+        slow_write = replace(write, commands=[("DEBUG", "SLEEP", 2 * timeout_ms / 1000), *write.commands])
+        recorder.execute([slow_write], durable=True)
+    yield
+
+
+def _unused_tag(run: Injection) -> str:
+    return find_tags({"": run.shards[0].slots - run.load.slots}, 1)[""][0]
+
+
+# Slot migration
+
+
+def _choose_slots(run: Injection, count: int) -> tuple[Shard, Shard, frozenset[int]]:
+    """Return a source, a target and slots to move, among them half of those that the load uses on the source."""
+    source, target = sorted(run.shards, key=lambda shard: not shard.slots & run.load.slots)
+    used = sorted(source.slots & run.load.slots)
+    slots = run.rng.sample(used, (len(used) + 1) // 2)
+    slots += sorted(source.slots - run.load.slots, reverse=True)[: max(0, count - len(slots))]
+    run.detail = f"{len(slots)} slots from {source.primary.address} to {target.primary.address}"
+    run.load.prepare_migration(frozenset(slots))
+    return source, target, frozenset(slots)
+
+
+def _resharder(
+    run: Injection, source: Member, target: Member, slots: frozenset[int], tick: Callable[[Progress], None]
+) -> Resharder:
+    goals = goals_of([Move(source.node_id, target.node_id, tuple(sorted(slots)))], run.topology)
+    return Resharder([source.address, *run.arena.cluster.addresses], run.arena.access, goals, tick)
+
+
+@_fault("reshard", Impact.PLANNED, shards=2)
+def _reshard(run: Injection) -> Steps:
+    """Move slots with CLUSTER MIGRATESLOTS."""
+    source, target, run.slots = _choose_slots(run, RESHARD_SLOTS)
+    run.hit()
+    _resharder(run, source.primary, target.primary, run.slots, lambda _: None).run()
+    yield
+
+
+@_fault("reshard-by-key", Impact.PLANNED, shards=2, verify_only=True)
+def _reshard_by_key(run: Injection) -> Steps:
+    """Move slots with SETSLOT and MIGRATE, as redis-cli does."""
+    source, target, run.slots = _choose_slots(run, 0)
+    run.hit()
+    for slot in sorted(run.slots):
+        move_slot(slot, source.primary, target.primary, [], False, lambda _: time.sleep(0.02))
+    yield
+
+
+@_fault("reshard-kill-source", Impact.LOSSY, shards=2, nodes_down=1, failovers=1)
+def _reshard_kill_source(run: Injection) -> Steps:
+    """Kill the source of a slot migration."""
+    return _interrupted_reshard(run, kill_source=True)
+
+
+@_fault("reshard-kill-target", Impact.LOSSY, shards=2, nodes_down=1, failovers=1)
+def _reshard_kill_target(run: Injection) -> Steps:
+    """Kill the target of a slot migration."""
+    return _interrupted_reshard(run, kill_source=False)
+
+
+def _interrupted_reshard(run: Injection, *, kill_source: bool) -> Steps:
+    source, target, slots = _choose_slots(run, RESHARD_SLOTS)
+    victim = (source if kill_source else target).primary
+    run.detail += f", {victim.address} killed"
+    underway = threading.Event()
+
+    def tick(progress: Progress) -> None:
+        if progress.batches:
+            underway.set()
+
+    with ThreadPoolExecutor(1) as pool:
+        reshard = pool.submit(_resharder(run, source.primary, target.primary, slots, tick).run)
+        reshard.add_done_callback(lambda _: underway.set())
+        underway.wait()
+        time.sleep(run.rng.uniform(0, 0.05))
+        run.kill(victim, importing=slots)
+        yield
+        run.start(victim)
+        reshard.result()
+
+
+# Membership
+
+
+def _join(run: Injection, primary: Member | None) -> Member:
+    """Start a node and add it to the cluster, as a replica of `primary` or as an empty primary."""
+    arena = run.arena
+    node = arena.cluster.add_node(arena.spare_ports.popleft())
+    arena.start([node])
+    with closing(NodeLink(Address(arena.cluster.host, node.port), arena.access)) as link:
+        return add_node(run.topology, link, primary)
+
+
+def _remove(run: Injection, member: Member) -> None:
+    arena, node = run.arena, run.local(member)
+    arena.wait_until_healed()
+    with arena.read() as topology:
+        forget_node(topology, member.node_id)
+    arena.cluster.stop([node])
+    arena.cluster.remove_node(node)
+    arena.spare_ports.append(node.port)
+
+
+@_fault("replace-replica", Impact.PLANNED, exclusive=True, verify_only=True)
+def _replace_replica(run: Injection) -> Steps:
+    """Add a new replica to a shard and remove an old one."""
+    old = run.rng.choice(run.shards[0].replicas)
+    run.hit(old)
+    run.detail += f" by {_join(run, run.shards[0].primary).address}"
+    yield
+    _remove(run, old)
+
+
+@_fault("reshard-to-full-node", Impact.PLANNED, hold_s=(0.1, 0.3), exclusive=True, verify_only=True)
+def _reshard_to_full_node(run: Injection) -> Steps:
+    """Move a list to a new primary that evicts and has too little memory for it, then remove that node."""
+    source, tag, history = run.shards[0].primary, _unused_tag(run), run.arena.history
+    slot, large = tag_slot(tag), LargeKey("list", tag, OVERSIZED_LIST_LENGTH)
+    recorder = run.connect(_SLOW_CALL_TIMEOUT_MS)
+    with closing(recorder.client):
+        for request in large.fill():
+            recorder.execute_until_ok(request)
+        target = _join(run, None)
+        with closing(target.link):
+            run.detail = f"slot {slot} from {source.address} to {target.address}"
+            run.hit()
+            _limit_memory(target.link, "allkeys-lru", FREE_MEMORY_BYTES)
+            started_s = history.now()
+            if has_moved := _try_migration(source, target, slot):
+                # Once the target owns the list it may evict it, but only as a whole.
+                times_s, key = (started_s, history.now()), large.key
+                history.add(Operation(0, "eviction", "register", key, "write", (None,), *times_s, Outcome.UNKNOWN))
+            yield
+            recorder.execute_until_ok(large.read())
+            target.link.call("CONFIG", "SET", "maxmemory", 0)
+        recorder.execute_until_ok(replace(write_register(large.key, 0), args=(None,), commands=[("UNLINK", large.key)]))
+    if has_moved:
+        _resharder(run, target, source, frozenset({slot}), lambda _: None).run()
+    _remove(run, target)
+
+
+def _try_migration(source: Member, target: Member, slot: int) -> bool:
+    """Run one migration job to its end, and return whether it succeeded."""
+    earlier = {job.name for job in list_jobs(source.link)}
+    start_job(source.link, [slot], target.node_id)
+    wait_for(lambda: "still migrating" if any(job.active for job in list_jobs(source.link)) else None, HEAL_TIMEOUT_S)
+    return any(job.succeeded for job in list_jobs(source.link) if job.name not in earlier)

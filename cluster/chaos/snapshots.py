@@ -1,0 +1,49 @@
+"""Fingerprints of a node's keys, for comparing primaries, replicas and reloaded AOFs."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from ..admin import NodeLink
+
+TIMEOUT_MS = 30_000.0
+_DIGEST_LENGTH = 12
+# Redis does not replicate when a consumer was last seen, and the tree's shape depends on how it was built.
+_LOCAL_STREAM_FIELDS = frozenset({"seen-time", "active-time", "radix-tree-keys", "radix-tree-nodes", "entries"})
+
+
+def fingerprint_keys(link: NodeLink, pattern: str) -> dict[str, str]:
+    """Return the type, digest and expiry time of each matching key, plus the metadata of streams."""
+    link.call("READONLY")
+    keys: list[bytes] = link.call("KEYS", pattern)
+    commands = [each for key in keys for each in (("TYPE", key), ("DEBUG", "DIGEST-VALUE", key), ("PEXPIRETIME", key))]
+    replies = iter(link.pipeline(commands, TIMEOUT_MS))
+    fingerprints = {}
+    for key, kind, digest, expiry_ms in zip(keys, replies, replies, replies, strict=True):
+        text = f"{_plain(kind)} {_plain(digest[0][:_DIGEST_LENGTH])}"
+        if expiry_ms != -1:
+            text += f" expires {expiry_ms}"
+        if kind == b"stream":
+            (info,) = link.pipeline([("XINFO", "STREAM", key, "FULL", "COUNT", 0)], TIMEOUT_MS)
+            text += " " + json.dumps(_stream_metadata(info), separators=(",", ":"))
+        fingerprints[key.decode()] = text
+    return fingerprints
+
+
+def _stream_metadata(reply: Any) -> Any:
+    if not isinstance(reply, list):
+        return _plain(reply)
+    return {
+        name: [_stream_metadata(each) for each in value] if name in ("groups", "consumers") else _plain(value)
+        for name, value in zip(_plain(reply[::2]), reply[1::2], strict=True)
+        if name not in _LOCAL_STREAM_FIELDS
+    }
+
+
+def _plain(reply: Any) -> Any:
+    if isinstance(reply, list):
+        return [_plain(each) for each in reply]
+    if isinstance(reply, bytes):
+        return reply.decode(errors="replace")
+    return str(reply) if isinstance(reply, Exception) else reply

@@ -1,0 +1,312 @@
+"""The driver of `verify`: runs workloads and overlapping faults on a temporary cluster, and returns the history."""
+
+from __future__ import annotations
+
+import random
+import secrets
+import shutil
+import tempfile
+import time
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from pyredis_cluster.gossip.slots import SLOT_COUNT
+
+from ..admin import Access
+from ..check import plan_repairs
+from ..errors import OperatorError
+from ..fix import fix_slots
+from ..fork_server import ForkServer
+from ..launcher import NodeCommand, prepare
+from ..plan import plan_layout
+from ..ports import PortClaims
+from ..processes import log_tail
+from ..topology import Member
+from ..waiting import wait_for
+from . import snapshots
+from .arena import Arena, Injection, Shard, list_shards
+from .clients import BundledClient, Client, DirectClient, GatewayClient
+from .faults import FAULTS, LOAD_USER, Fault
+from .history import FaultEvent, History, Incident, LossWindow, Snapshot
+from .load import Load, Recorder, Worker
+from .schedule import ScheduledFault, plan_episodes
+from .workloads import (
+    SHORT_TTL_MAX_MS,
+    SMALL_KEY_WORKLOADS,
+    WORKLOAD_NAMES,
+    LargeKey,
+    RandomCommands,
+    Workload,
+    find_tags,
+    tag_slot,
+)
+
+HOST = "127.0.0.1"
+CLIENT_KINDS = ("direct", "bundled", "gateway")
+SETTINGS = {
+    "appendonly": "yes",
+    "enable-debug-command": "yes",
+    "gateway-retry-ms": "1000",
+    # The schedule relies on every shard keeping its number of replicas.
+    "cluster-migration-barrier": "1000",
+}
+TAGS_PER_SHARD = 8
+PIPELINE_MAX = 5
+REQUEST_TIMEOUT_MS = 1_500.0
+SETTLE_S = 0.3
+"""Undisturbed load before each episode. Its writes are old by the time of the faults, and must survive them."""
+_SPARE_PORTS = 4
+_COMPARE_ATTEMPTS = 4
+_CLEANUP_TIMEOUT_S = 10.0
+
+
+@dataclass(frozen=True, slots=True)
+class VerifyOptions:
+    """What to run. `rate_per_s` is the number of operations per second over all clients."""
+
+    duration_s: float = 60.0
+    seed: int = 0
+    shards: int = 3
+    replicas: int = 1
+    rate_per_s: float = 600.0
+    large_key_size: int = 20_000
+    faults: Sequence[Fault] = tuple(FAULTS.values())
+    workloads: Sequence[str] = WORKLOAD_NAMES
+    settings: Sequence[tuple[str, str]] = ()
+    node_command: NodeCommand = field(default_factory=NodeCommand)
+
+
+def run_verify(
+    options: VerifyOptions, log_directory: Path, on_episode: Callable[[Sequence[FaultEvent]], None]
+) -> History:
+    """Run episodes of faults until the time is up, and copy the nodes' logs to `log_directory`.
+
+    If the cluster does not recover, the run ends early and the history says why.
+
+    Raises:
+        OperatorError: If the cluster cannot be started.
+    """
+    password = secrets.token_hex(8)
+    with _temporary_cluster(options, password, log_directory) as arena:
+        run = _Run(arena, options, Access(LOAD_USER, password, REQUEST_TIMEOUT_MS))
+        try:
+            run.execute(on_episode)
+        except OperatorError as error:
+            run.report_crashes()
+            arena.history.add(Incident("unavailable", str(error), arena.history.now()))
+        return arena.history
+
+
+@contextmanager
+def _temporary_cluster(options: VerifyOptions, password: str, log_directory: Path) -> Iterator[Arena]:
+    size = options.shards * (1 + options.replicas)
+    settings = [*(SETTINGS | dict(options.settings)).items(), ("user", f"{LOAD_USER} on >{password} ~* &* +@all")]
+    with ExitStack() as stack:
+        ports = stack.enter_context(PortClaims(HOST)).choose(size + _SPARE_PORTS)
+        directory = Path(tempfile.mkdtemp(prefix="pyredis-verify-"))
+        # The fork server ends the nodes and removes the directory, even if this process is killed.
+        forks = stack.enter_context(ForkServer(directory))
+        cluster = prepare(directory / "cluster", ports[:size], HOST, settings, options.node_command)
+        cluster.fork_server = forks
+        try:
+            cluster.lay_out(plan_layout(cluster.addresses, options.replicas))
+            cluster.start(cluster.nodes, Access())
+            cluster.wait_until_whole(Access())
+            yield Arena(cluster, Access(), spare_ports=deque(ports[size:]))
+        finally:
+            for node in cluster.nodes:
+                if cluster.log_path(node.port).exists():
+                    shutil.copyfile(cluster.log_path(node.port), log_directory / f"node-{node.port}.log")
+            cluster.destroy()
+
+
+class _Run:
+    def __init__(self, arena: Arena, options: VerifyOptions, load_access: Access) -> None:
+        self._arena = arena
+        self._history = arena.history
+        self._options = options
+        self._load_access = load_access
+        self._rng = random.Random(options.seed)
+        self._replicated_s = 0.0
+        with arena.read() as topology:
+            shard_slots = {shard.primary.node_id: shard.slots for shard in list_shards(topology)}
+        found = find_tags(shard_slots, TAGS_PER_SHARD)
+        tags = [found[node_id] for node_id in shard_slots]
+        self._lanes = self._make_workloads(tags)
+        self._workloads = [workload for lane in self._lanes for workload in lane]
+        self._load = Load(self._make_workers(), (tag_slot(tag) for each in tags for tag in each))
+
+    def _make_workloads(self, tags: Sequence[Sequence[str]]) -> list[list[Workload]]:
+        """Return the workloads of each shard."""
+        names = self._options.workloads
+        lanes = [[make(each) for name, make in SMALL_KEY_WORKLOADS.items() if name in names] for each in tags]
+        if LargeKey.name in names:
+            for index in range(max(len(lanes), len(LargeKey.KINDS))):
+                kind, lane = LargeKey.KINDS[index % len(LargeKey.KINDS)], index % len(lanes)
+                lanes[lane].append(LargeKey(kind, self._rng.choice(tags[lane]), self._options.large_key_size))
+        return lanes
+
+    def _make_workers(self) -> list[Worker]:
+        # Most clients stay with the keys of one shard, so that a stalled shard does not stop the load on the others.
+        lanes = [*self._lanes, self._workloads]
+        rate_per_s = self._options.rate_per_s / (len(lanes) * len(CLIENT_KINDS))
+        return [
+            Worker(self._connect(kind, f"{kind}-{index}"), lane, self._new_rng(), rate_per_s, PIPELINE_MAX)
+            for index, lane in enumerate(lanes)
+            for kind in CLIENT_KINDS
+        ]
+
+    def _new_rng(self) -> random.Random:
+        return random.Random(self._rng.getrandbits(32))
+
+    def _connect(self, kind: str, name: str) -> Recorder:
+        cluster, access = self._arena.cluster, self._load_access
+        client: Client
+        if kind == "bundled":
+            client = BundledClient(cluster.addresses, access, retry_timeout_ms=REQUEST_TIMEOUT_MS)
+        else:
+            make = DirectClient if kind == "direct" else GatewayClient
+            client = make(lambda: cluster.addresses, access, self._new_rng())
+        return Recorder(name, client, self._history)
+
+    def execute(self, on_episode: Callable[[Sequence[FaultEvent]], None]) -> None:
+        options, arena = self._options, self._arena
+        access = replace(arena.access, timeout_ms=snapshots.TIMEOUT_MS)
+        client = DirectClient(lambda: arena.cluster.addresses, access, self._new_rng())
+        driver = Recorder("driver", client, self._history)
+        with closing(client):
+            for workload in self._workloads:
+                for request in workload.fill() if isinstance(workload, LargeKey) else ():
+                    driver.execute_until_ok(request)
+            with self._load:
+                deadline_s = time.monotonic() + options.duration_s
+                self._compare_while_paused()
+                for episode in plan_episodes(options.faults, options.shards, options.replicas, options.seed):
+                    time.sleep(SETTLE_S)
+                    on_episode(self._run_episode(episode, driver))
+                    self._compare_while_paused()
+                    if time.monotonic() >= deadline_s:
+                        break
+                time.sleep(SETTLE_S)
+            for workload in self._workloads:
+                for request in workload.final_reads():
+                    driver.execute_until_ok(request)
+        self._check_slots()
+        self._compare_copies("*", reload=True)
+        self.report_crashes()
+
+    def _run_episode(self, episode: Sequence[ScheduledFault], driver: Recorder) -> list[FaultEvent]:
+        with ExitStack() as stack:
+            before = list_shards(stack.enter_context(self._arena.read()))
+            injections = [self._prepare(scheduled, before, stack) for scheduled in episode]
+            with ThreadPoolExecutor(len(episode)) as pool:
+                events = list(pool.map(self._inject, episode, injections))
+            self.report_crashes()
+            try:
+                self._arena.revive()
+                self._arena.wait_until_healed()
+            finally:
+                for injection in injections:
+                    injection.finish()
+        if any(event.error for event in events):
+            with self._arena.read() as topology:
+                fix_slots(topology, plan_repairs(topology), False, lambda _: None)
+        self._excuse_unscheduled_failovers(episode, before)
+        for injection in injections:
+            for request in injection.reads:
+                driver.execute_until_ok(request)
+        return events
+
+    def _prepare(self, scheduled: ScheduledFault, shards: Sequence[Shard], stack: ExitStack) -> Injection:
+        """Give a fault its own view of the cluster, since a link can be used by only one thread."""
+        topology = stack.enter_context(self._arena.read())
+        by_id = {shard.primary.node_id: shard for shard in list_shards(topology)}
+        own = [by_id.get(shards[index].primary.node_id) for index in scheduled.shards]
+        usable = [shard for shard in own if shard is not None and shard.replicas]
+        rng = random.Random(scheduled.seed)
+        return Injection(self._arena, topology, usable, self._load, rng, scheduled.fault.name)
+
+    def _inject(self, scheduled: ScheduledFault, injection: Injection) -> FaultEvent:
+        fault, error = scheduled.fault, ""
+        time.sleep(scheduled.delay_s)
+        started_s = self._history.now()
+        try:
+            if len(injection.shards) < fault.shards:
+                raise OperatorError("skipped: a shard has no replica at the moment")
+            injection.checkpoint()
+            with fault.inject(injection):
+                time.sleep(scheduled.hold_s)
+        except OperatorError as failure:
+            # An overlapping fault can make an operator's command fail. That is no violation, if the cluster heals.
+            error = str(failure)
+        start_s = injection.hit_s or started_s
+        event = FaultEvent(fault.name, injection.detail, fault.is_lossless, start_s, self._history.now(), error)
+        self._history.add(event)
+        return event
+
+    def report_crashes(self) -> None:
+        cluster = self._arena.cluster
+        for node in cluster.nodes:
+            if not node.alive and node.port not in self._arena.stopped:
+                detail = f"{node.port} exited by itself. Its log ends:\n{log_tail(cluster.log_path(node.port), 15)}"
+                self._history.add(Incident("crash", detail, self._history.now()))
+
+    def _excuse_unscheduled_failovers(self, episode: Sequence[ScheduledFault], before: Sequence[Shard]) -> None:
+        """Allow for a primary that an overloaded machine stalled. The cluster cannot tell that from a freeze."""
+        expected = {
+            index
+            for scheduled in episode
+            if scheduled.fault.failovers
+            for index in (range(len(before)) if scheduled.fault.exclusive else scheduled.shards)
+        }
+        with self._arena.read() as topology:
+            primaries = {primary.node_id for primary in topology.primaries}
+        for index, shard in enumerate(before):
+            if index not in expected and shard.primary.node_id not in primaries:
+                kind, port, now_s = "unscheduled-failover", shard.primary.address.port, self._history.now()
+                self._history.add(Incident(kind, f"{port} was replaced for no scheduled reason", now_s, False))
+                self._history.add(LossWindow(kind, port, ((0, SLOT_COUNT - 1),), self._replicated_s, now_s))
+
+    def _check_slots(self) -> None:
+        def damaged() -> str | None:
+            with self._arena.read() as topology:
+                slots = [repair.slot for repair in plan_repairs(topology)]
+            return f"slots {slots} are open, unassigned or have keys on several primaries" if slots else None
+
+        wait_for(damaged, _CLEANUP_TIMEOUT_S)
+
+    def _compare_while_paused(self) -> None:
+        """Compare the keys that are most likely to diverge now, since the next full sync would hide it."""
+        with self._load.paused():
+            self._compare_copies(f"{RandomCommands.name}:*", reload=False)
+
+    def _compare_copies(self, pattern: str, *, reload: bool) -> None:
+        now_s = self._history.now()
+        with self._arena.read() as topology:
+            for shard in list_shards(topology):
+                group = f"{shard.primary.address.port} at {now_s:.1f} s"
+                for snapshot in self._snapshot_shard(shard, group, pattern):
+                    self._history.add(snapshot)
+                for member in shard.members if reload else ():
+                    member.link.call("DEBUG", "LOADAOF", timeout_ms=snapshots.TIMEOUT_MS)
+                    self._history.add(self._snapshot(member, group, pattern, " after an AOF reload"))
+        self._replicated_s = now_s
+
+    def _snapshot_shard(self, shard: Shard, group: str, pattern: str) -> list[Snapshot]:
+        """Snapshot all members. An expiry or a late request can make them differ briefly, so try again if they do."""
+        for attempt in range(_COMPARE_ATTEMPTS):
+            if attempt or pattern == "*":
+                time.sleep(2 * SHORT_TTL_MAX_MS / 1000)
+            shard.wait_for_replicas()
+            taken = [self._snapshot(member, group, pattern) for member in shard.members]
+            if all(snapshot.keys == taken[0].keys for snapshot in taken):
+                break
+        return taken
+
+    def _snapshot(self, member: Member, group: str, pattern: str, stage: str = "") -> Snapshot:
+        copy = f"{member.myself.role} {member.address.port}{stage}"
+        return Snapshot(group, copy, self._history.now(), snapshots.fingerprint_keys(member.link, pattern))

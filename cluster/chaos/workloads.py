@@ -1,0 +1,389 @@
+"""Workloads: generators of requests whose results a model can check."""
+
+from __future__ import annotations
+
+import random
+import threading
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import count
+from typing import Any, ClassVar, Protocol
+
+from pyredis_cluster.client.errors import ResponseError
+from pyredis_cluster.gossip.slots import key_slot
+
+from .clients import Request, Words
+from .history import Operation, Outcome
+from .models import NO_GROUP, OVERDRAFT_MAX, READ
+
+# The cost of the linearizability check grows with a key's operations, and exponentially with the unknown ones.
+OPERATIONS_PER_KEY_MAX = 150
+UNKNOWN_PER_KEY_MAX = 3
+BLOCK_S = 0.02
+SHORT_TTL_MAX_MS = 200
+_TAG_SEARCH_MAX = 200_000
+
+
+class Workload(Protocol):
+    """A source of requests. Several clients may share one."""
+
+    def generate(self, rng: random.Random) -> Request:
+        """Return the next request."""
+
+    def observe(self, operation: Operation) -> None:
+        """Take note of the outcome of a generated request."""
+
+    def final_reads(self) -> list[Request]:
+        """Return a read of each key whose state should be checked at the end."""
+
+
+def find_tags(slots_by_name: Mapping[str, Iterable[int]], tags_each: int) -> dict[str, list[str]]:
+    """Find hash tags in distinct slots of each set of slots. Empty sets are left out."""
+    wanted = {slot: name for name, slots in slots_by_name.items() for slot in slots}
+    tags: dict[str, list[str]] = {name: [] for name in wanted.values()}
+    incomplete = len(tags)
+    for number in range(_TAG_SEARCH_MAX):
+        if not incomplete:
+            break
+        tag = f"t{number}"
+        name = wanted.pop(tag_slot(tag), None)
+        if name is not None and len(tags[name]) < tags_each:
+            tags[name].append(tag)
+            incomplete -= len(tags[name]) == tags_each
+    return tags
+
+
+def tag_slot(tag: str) -> int:
+    return key_slot(tag.encode())
+
+
+def _checked(reply: Any) -> Any:
+    if isinstance(reply, ResponseError):
+        raise reply
+    return reply
+
+
+def _nothing(reply: Any) -> None:
+    _checked(reply)
+
+
+def _integer(reply: Any) -> int | None:
+    return None if reply is None else int(_checked(reply))
+
+
+def _integers(reply: Any) -> tuple[int, ...] | None:
+    return None if reply is None else tuple(int(_checked(item) or 0) for item in _checked(reply))
+
+
+def write_register(key: str, value: int) -> Request:
+    return Request("register", key, "write", (value,), [("SET", key, value)], _nothing)
+
+
+def read_register(key: str) -> Request:
+    return Request("register", key, READ, (), [("GET", key)], _integer)
+
+
+class RotatingWorkload(ABC):
+    """Directs all of its clients at one key, and moves on to a new key before the history gets too costly to check."""
+
+    name: ClassVar[str]
+
+    def __init__(self, tags: Sequence[str]) -> None:
+        self._tags = tags
+        self._lock = threading.Lock()
+        self._keys: list[str] = []
+        self._generated = self._unknown = 0
+        self._last_value = 0
+
+    def generate(self, rng: random.Random) -> Request:
+        with self._lock:
+            if not self._keys or self._generated >= OPERATIONS_PER_KEY_MAX or self._unknown >= UNKNOWN_PER_KEY_MAX:
+                self._keys.append(f"{self.name}:{{{rng.choice(self._tags)}}}:{len(self._keys)}")
+                self._generated = self._unknown = self._last_value = 0
+            self._generated += 1
+            return self._request(self._keys[-1], rng)
+
+    def observe(self, operation: Operation) -> None:
+        with self._lock:
+            if operation.outcome is Outcome.UNKNOWN and operation.function != READ and operation.key == self._keys[-1]:
+                self._unknown += 1
+
+    def final_reads(self) -> list[Request]:
+        return [self._read(key) for key in self._keys]
+
+    def _new_value(self) -> int:
+        self._last_value += 1
+        return self._last_value
+
+    @abstractmethod
+    def _request(self, key: str, rng: random.Random) -> Request: ...
+
+    @abstractmethod
+    def _read(self, key: str) -> Request: ...
+
+
+class Registers(RotatingWorkload):
+    """GET, SET and SET IFEQ."""
+
+    name = "register"
+
+    def _request(self, key: str, rng: random.Random) -> Request:
+        match rng.randrange(3):
+            case 0:
+                return self._read(key)
+            case 1:
+                return write_register(key, self._new_value())
+        expected, value = self._last_value - rng.randrange(2), self._new_value()
+        command = ("SET", key, value, "IFEQ", expected)
+        return Request("register", key, "cas", (expected, value), [command], lambda reply: bool(_checked(reply)))
+
+    def _read(self, key: str) -> Request:
+        return read_register(key)
+
+
+class Appends(RotatingWorkload):
+    """RPUSH and LRANGE. Nothing is overwritten, so every read shows all earlier writes and their order."""
+
+    name = "append"
+
+    def _request(self, key: str, rng: random.Random) -> Request:
+        return self._read(key) if rng.random() < 0.2 else self._append(key)
+
+    def _append(self, key: str) -> Request:
+        value = self._new_value()
+        return Request("list", key, "append", (value,), [("RPUSH", key, value)], _integer)
+
+    def _read(self, key: str) -> Request:
+        return Request("list", key, READ, (), [("LRANGE", key, 0, -1)], _integers)
+
+
+class Queues(Appends):
+    """RPUSH and BLPOP. Pops are the more frequent, so that they often block."""
+
+    name = "queue"
+
+    def _request(self, key: str, rng: random.Random) -> Request:
+        choice = rng.random()
+        if choice < 0.5:
+            return Request("list", key, "pop", (), [("BLPOP", key, BLOCK_S)], self._parse_pop)
+        return self._append(key) if choice < 0.95 else self._read(key)
+
+    @staticmethod
+    def _parse_pop(reply: Any) -> int | None:
+        return None if reply is None else int(_checked(reply)[1])
+
+
+class Transfers(RotatingWorkload):
+    """Transfers between three keys, in MULTI and in Lua."""
+
+    name = "bank"
+    _ACCOUNTS = range(3)
+    _WITHDRAW = f"""
+        if (redis.call('GET', KEYS[1]) or 0) - ARGV[1] < -{OVERDRAFT_MAX} then return false end
+        return {{redis.call('DECRBY', KEYS[1], ARGV[1]), redis.call('INCRBY', KEYS[2], ARGV[1])}}
+    """
+
+    def _request(self, key: str, rng: random.Random) -> Request:
+        source, target = rng.sample(self._ACCOUNTS, 2)
+        amount = rng.randint(1, OVERDRAFT_MAX)
+        args, debit, credit = (source, target, amount), f"{key}:{source}", f"{key}:{target}"
+        match rng.randrange(3):
+            case 0:
+                commands = [("DECRBY", debit, amount), ("INCRBY", credit, amount)]
+                return Request("bank", key, "transfer", args, commands, _integers)
+            case 1:
+                script = ("EVAL", self._WITHDRAW, 2, debit, credit, amount)
+                return Request("bank", key, "withdraw", args, [script], _integers)
+        return self._read(key)
+
+    def _read(self, key: str) -> Request:
+        return Request("bank", key, READ, (), [("MGET", *(f"{key}:{each}" for each in self._ACCOUNTS))], _integers)
+
+
+class StreamGroups(RotatingWorkload):
+    """XADD, XREADGROUP and XACK with one consumer group."""
+
+    name = "stream"
+    _READ = """
+        local function ids(entries)
+            for i, entry in ipairs(entries) do entries[i] = entry[1] end
+            return entries
+        end
+        local entries = ids(redis.call('XRANGE', KEYS[1], '-', '+'))
+        local group = redis.call('EXISTS', KEYS[1]) == 1 and redis.call('XINFO', 'GROUPS', KEYS[1])[1]
+        if not group then return {entries, false, {}} end
+        return {entries, group[8], ids(redis.call('XPENDING', KEYS[1], 'g', '-', '+', 1000))}
+    """
+
+    def _request(self, key: str, rng: random.Random) -> Request:
+        def request(function: str, args: tuple[int, ...], parse: Callable[[Any], Any], *commands: Words) -> Request:
+            return Request("stream", key, function, args, commands, parse)
+
+        choice = rng.random()
+        if self._generated == 1 or choice < 0.05:
+            return request("create", (), self._parse_create, ("XGROUP", "CREATE", key, "g", 0, "MKSTREAM"))
+        if choice < 0.35:
+            entry = self._new_value()
+            return request("add", (entry,), self._parse_add, ("XADD", key, f"{entry}-0", "n", entry), ("XLEN", key))
+        if choice < 0.65:
+            command = ("XREADGROUP", "GROUP", "g", f"c{rng.randrange(8)}", "COUNT", 1, "STREAMS", key, ">")
+            return request("deliver", (), self._parse_deliver, command)
+        if choice < 0.9:
+            entry = max(1, self._last_value - rng.randrange(4))
+            return request("ack", (entry,), self._parse_ack, ("XACK", key, "g", f"{entry}-0"), ("XPENDING", key, "g"))
+        return self._read(key)
+
+    def _read(self, key: str) -> Request:
+        return Request("stream", key, READ, (), [("EVAL_RO", self._READ, 1, key)], self._parse_read)
+
+    @staticmethod
+    def _parse_create(reply: Any) -> bool:
+        return not _is_error(reply, "BUSYGROUP") and bool(_checked(reply))
+
+    @staticmethod
+    def _parse_add(reply: Any) -> tuple[bool, int]:
+        added, length = _checked(reply)
+        return not _is_error(added, "equal or smaller") and bool(_checked(added)), _checked(length)
+
+    @staticmethod
+    def _parse_deliver(reply: Any) -> int | str | None:
+        if _is_error(reply, "NOGROUP"):
+            return NO_GROUP
+        return None if reply is None else _entry_number(_checked(reply)[0][1][0][0])
+
+    @staticmethod
+    def _parse_ack(reply: Any) -> tuple[int, int] | str:
+        acknowledged, pending = _checked(reply)
+        return NO_GROUP if _is_error(pending, "NOGROUP") else (_checked(acknowledged), _checked(pending)[0])
+
+    @staticmethod
+    def _parse_read(reply: Any) -> tuple[Any, ...]:
+        entries, delivered, pending = _checked(reply)
+        last = None if delivered is None else _entry_number(delivered)
+        return tuple(map(_entry_number, entries)), last, tuple(map(_entry_number, pending))
+
+
+def _is_error(reply: Any, text: str) -> bool:
+    return isinstance(reply, ResponseError) and text in reply.message
+
+
+def _entry_number(entry_id: bytes) -> int:
+    return int(entry_id.partition(b"-")[0])
+
+
+class RandomCommands:
+    """Writes to all types, above all those that are random, depend on time or are rewritten for replication.
+
+    The results are not checked. What counts is that replicas and the AOF end up with the same data.
+    """
+
+    name = "random"
+    # K and L are keys of the type, M is a member, N a small number and T a TTL in milliseconds.
+    _TEMPLATES: ClassVar[dict[str, str]] = {
+        "string": "SET K M, SET K N PX T, APPEND K M, INCRBYFLOAT K 0.1, INCR K, SETRANGE K N M, GETEX K PX T, "
+        "GETDEL K, SETBIT K N 1, BITFIELD K INCRBY u8 N N, BITOP XOR K K L, MSET K M L N",
+        "list": "RPUSH K M M M, LPUSH K M, LPOP K, LMOVE K L LEFT RIGHT, LREM K 1 M, LINSERT K BEFORE M M, "
+        "LTRIM K 0 N, LMPOP 2 K L RIGHT, SORT K ALPHA STORE L",
+        "set": "SADD K M M N, SADD K N N, SPOP K, SPOP K 2, SREM K M, SMOVE K L M, SUNIONSTORE K K L, SDIFFSTORE K K L",
+        "hash": "HSET K M N M N, HINCRBYFLOAT K M 0.1, HINCRBY K M N, HDEL K M, HPEXPIRE K T FIELDS 1 M, "
+        "HPERSIST K FIELDS 1 M, HGETEX K PX T FIELDS 1 M, HSETEX K PX T FIELDS 1 M N",
+        "zset": "ZADD K N M N M, ZINCRBY K 0.1 M, ZPOPMIN K, ZREM K M, ZUNIONSTORE K 2 K L, ZRANGESTORE K L 0 N, "
+        "ZREMRANGEBYRANK K 0 0, GEOADD K N N M",
+        "hll": "PFADD K M N, PFMERGE K L, PFCOUNT K",
+        "stream": "XADD K * f M, XADD K MAXLEN ~ N * f M, XTRIM K MAXLEN N, XGROUP CREATE K g 0 MKSTREAM, "
+        "XREADGROUP GROUP g M COUNT 2 STREAMS K >, XREADGROUP GROUP g M NOACK STREAMS K >, "
+        "XAUTOCLAIM K g M 0 0 COUNT 2, XGROUP DELCONSUMER K g M, XGROUP SETID K g 0",
+    }
+    _GENERIC = ("PEXPIRE K T", "PERSIST K", "RENAME K L", "COPY K L REPLACE", "UNLINK K")
+    _KEYS_PER_TYPE = 2
+
+    def __init__(self, tags: Sequence[str]) -> None:
+        self._tags = tags[:4]
+
+    def generate(self, rng: random.Random) -> Request:
+        kind = rng.choice(list(self._TEMPLATES))
+        template = rng.choice(self._GENERIC if rng.random() < 0.08 else self._TEMPLATES[kind].split(", "))
+        prefix = f"{self.name}:{{{rng.choice(self._tags)}}}:{kind}"
+        key, other = (f"{prefix}:{number}" for number in rng.sample(range(self._KEYS_PER_TYPE), 2))
+        values: dict[str, Callable[[], str | int]] = {
+            "K": lambda: key,
+            "L": lambda: other,
+            "M": lambda: f"m{rng.randrange(12)}",
+            "N": lambda: rng.randrange(50),
+            "T": lambda: rng.choice([rng.randint(1, SHORT_TTL_MAX_MS), 86_400_000]),
+        }
+        words = [values[word]() if word in values else word for word in template.split()]
+        return Request("", key, str(words[0]), tuple(words[1:]), [words], lambda reply: None)
+
+    def observe(self, operation: Operation) -> None:
+        pass
+
+    def final_reads(self) -> list[Request]:
+        return []
+
+
+class LargeKey:
+    """A collection of `size` elements, written to in ways that keep its size. It is checked as a register of its size.
+
+    Args:
+        kind: One of `KINDS`.
+    """
+
+    name = "large"
+    KINDS = ("list", "hash", "zset", "set")
+    _ELEMENTS_PER_COMMAND = 1_000
+    _ELEMENT_BYTES = 100
+    _serial = count()
+
+    def __init__(self, kind: str, tag: str, size: int) -> None:
+        self.key = f"{self.name}:{{{tag}}}:{kind}:{next(self._serial)}"
+        self._kind = kind
+        self._size = size
+
+    def fill(self) -> Iterator[Request]:
+        """Yield the requests that create the key. Each must succeed before the next is sent."""
+        for first in range(0, self._size, self._ELEMENTS_PER_COMMAND):
+            last = min(self._size, first + self._ELEMENTS_PER_COMMAND)
+            command = {"list": "RPUSH", "hash": "HSET", "zset": "ZADD", "set": "SADD"}[self._kind]
+            words = [word for index in range(first, last) for word in self._element(index, 0)]
+            yield Request("register", self.key, "write", (last,), [(command, self.key, *words)], _nothing)
+
+    def _element(self, index: int, version: int) -> Words:
+        padded = f"{index}:{version}".ljust(self._ELEMENT_BYTES, ".")
+        elements: dict[str, Words] = {"list": [padded], "hash": [index, padded], "zset": [version, index]}
+        return elements.get(self._kind, [f"m{index}"])
+
+    def generate(self, rng: random.Random) -> Request:
+        if rng.random() < 0.3:
+            return self.read()
+        index = rng.randrange(self._size)
+        element = self._element(index, rng.randrange(1000))
+        writes: dict[str, list[Words]] = {
+            "list": [("LMOVE", self.key, self.key, "LEFT", "RIGHT")],
+            "hash": [("HSET", self.key, *element)],
+            "zset": [("ZADD", self.key, *element)],
+            "set": [("SREM", self.key, *element), ("SADD", self.key, *element)],
+        }
+        return Request("", self.key, "update", (index,), writes[self._kind], lambda reply: None)
+
+    def read(self) -> Request:
+        """Return a request for the size, which is None for a missing key."""
+        command = {"list": "LLEN", "hash": "HLEN", "zset": "ZCARD", "set": "SCARD"}[self._kind]
+        return Request("register", self.key, READ, (), [(command, self.key)], lambda reply: _integer(reply) or None)
+
+    def observe(self, operation: Operation) -> None:
+        pass
+
+    def final_reads(self) -> list[Request]:
+        return [self.read()]
+
+
+SMALL_KEY_WORKLOADS: dict[str, Callable[[Sequence[str]], Workload]] = {
+    "register": Registers,
+    "append": Appends,
+    "queue": Queues,
+    "bank": Transfers,
+    "stream": StreamGroups,
+    "random": RandomCommands,
+}
+WORKLOAD_NAMES = (*SMALL_KEY_WORKLOADS, LargeKey.name)

@@ -1,0 +1,66 @@
+"""`verify` on real processes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+from pyredis_cluster.chaos.arena import Injection
+from pyredis_cluster.chaos.checks import check_history
+from pyredis_cluster.chaos.faults import FAULTS
+from pyredis_cluster.chaos.history import FaultEvent, History, Operation, Outcome, Snapshot
+from pyredis_cluster.chaos.models import MODELS
+from pyredis_cluster.chaos.verify import CLIENT_KINDS, VerifyOptions, run_verify
+from pyredis_cluster.cli import cli
+
+ONE_EPISODE = VerifyOptions(duration_s=0, seed=1, large_key_size=1_000)
+
+
+def test_overlapping_faults_leave_a_clean_history(tmp_path: Path) -> None:
+    faults = ["failover", "kill-primary", "lost-replies"]
+    arguments = ["verify", "--duration", "0", "--seed", "1", "--large-key-size", "1000", "--output", str(tmp_path)]
+    result = CliRunner().invoke(cli, [*arguments, *(f"--fault={name}" for name in faults)])
+    assert result.exit_code == 0, result.output
+    history = History.read(tmp_path / "history.jsonl")
+    assert sorted(fault.name for fault in history.select(FaultEvent)) == faults
+    succeeded = [operation for operation in history.select(Operation) if operation.outcome is Outcome.OK]
+    assert {operation.model for operation in succeeded} >= set(MODELS)
+    assert {operation.client.partition("-")[0] for operation in succeeded} >= set(CLIENT_KINDS)
+    assert any("AOF" in snapshot.copy and snapshot.keys for snapshot in history.select(Snapshot))
+    assert "No violations" in (tmp_path / "report.html").read_text()
+
+
+@contextmanager
+def sabotage(run: Injection) -> Iterator[None]:
+    """Empty a shard behind the clients' backs, and give a replica a key of its own."""
+    run.shards[0].primary.link.call("FLUSHALL")
+    run.checkpoint()
+    run.shards[0].replicas[0].link.call("DEBUG", "POPULATE", 1, "stray")
+    yield
+
+
+def test_lost_and_diverged_data_are_found(tmp_path: Path) -> None:
+    fault = replace(FAULTS["failover"], inject=sabotage, hold_s=(0, 0))
+    history = run_verify(replace(ONE_EPISODE, faults=[fault]), tmp_path, lambda _: None)
+    assert {violation.kind for violation in check_history(history).violations} >= {"not-linearizable", "diverged"}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", FAULTS)
+def test_fault_keeps_the_contract(name: str, tmp_path: Path) -> None:
+    history = run_verify(replace(ONE_EPISODE, faults=[FAULTS[name]]), tmp_path, lambda _: None)
+    assert [fault.error for fault in history.select(FaultEvent)] == [""]
+    assert [violation.summary for violation in check_history(history).violations] == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", ["partition", "partition-one-way"])
+def test_partitioned_primary_loses_its_tail_and_nothing_else(name: str, tmp_path: Path) -> None:
+    fault = replace(FAULTS[name], hold_s=(5, 5))
+    history = run_verify(replace(ONE_EPISODE, faults=[fault]), tmp_path, lambda _: None)
+    assert not check_history(history).violations
+    assert check_history(history, strict=True).violations
