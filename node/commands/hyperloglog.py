@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from ..dispatch.command import command, key, keys
 from ..errors import CommandError, WrongTypeError, as_text
-from ..networking.client import Client
+from ..networking.client import GUARD_PRIMARY, Client
 from ..resp.reply import OK, ONE, ZERO, array, bulk, integer, simple
 from ..values import hyperloglog as hll
 
@@ -130,7 +130,7 @@ def pfcount(client: Client, args: list[bytes]) -> bytes:
     count = hll.cached_count(value)
     if count is None:
         count = hll.estimate(_registers(value))
-        if not client.server.replication.is_replica:
+        if client.guard & GUARD_PRIMARY or not client.server.replication.is_replica:
             kept = value if type(value) is bytearray else bytearray(value)
             hll.cache_count(kept, count)
             _changed(client, args[1], found, kept, b"")

@@ -45,6 +45,16 @@ def test_a_count_is_kept_and_replicas_are_told(node: Node) -> None:
     assert node.ask("PFCOUNT", "k") == 4
 
 
+def test_replica_stores_the_count_that_its_primary_cached(node: Node) -> None:
+    node.ask("PFADD", "k", "a", "b", "c")
+    node.ask("SET", "loaded", node.ask("GET", "k"))
+    node.ask("PFCOUNT", "k")
+    cached = node.ask("GET", "k")
+    node.server.replication.follow("127.0.0.1", 1, connect=False)
+    node.server.dispatcher.run(node.server.replication.link.client, [[b"PFCOUNT", b"loaded"]])
+    assert node.ask("GET", "loaded") == cached
+
+
 def test_counts_and_merges_take_several_keys(node: Node) -> None:
     node.ask("PFADD", "a", *elements(5))
     node.ask("PFADD", "b", *elements(5, start=3))
