@@ -12,7 +12,8 @@ import click
 from rich.console import Console
 
 from .chaos.checks import check_history
-from .chaos.faults import FAULTS
+from .chaos.faults import FAULTS, Fault, Impact
+from .chaos.firewall import Firewall
 from .chaos.history import FaultEvent, History
 from .chaos.report import VIOLATIONS_SHOWN_MAX, list_warnings, render_report, summarize
 from .chaos.verify import VerifyOptions, run_verify
@@ -45,7 +46,8 @@ def _number_option(flag: str, name: str, kind: Any, text: str) -> Callable[[Call
 @click.option(
     "--fault", "names", multiple=True, type=click.Choice(list(FAULTS)), metavar="NAME", help="Only these faults."
 )
-@click.option("--lossless", is_flag=True, help="Only the faults that must lose nothing.")
+@click.option("--planned", is_flag=True, help="Only planned operations.")
+@click.option("--firewall", is_flag=True, help="Run in a network namespace, and add DROP and REJECT. Needs nft.")
 @click.option("--workload", "workloads", multiple=True, type=click.Choice(WORKLOAD_NAMES), help="Only these workloads.")
 @click.option("--strict", is_flag=True, help="Permit no loss, whatever the fault.")
 @click.option(
@@ -68,7 +70,8 @@ def verify(
     /,
     seed: int | None,
     names: tuple[str, ...],
-    lossless: bool,
+    planned: bool,
+    firewall: bool,
     workloads: tuple[str, ...],
     strict: bool,
     output: Path | None,
@@ -86,12 +89,10 @@ def verify(
         title, history = str(history_path), History.read(history_path)
         output = _make_directory(output or history_path.parent)
     else:
-        faults = [FAULTS[name] for name in names or FAULTS if FAULTS[name].is_lossless or not lossless]
-        if not faults:
-            raise click.UsageError("--lossless excludes all of the faults given with --fault")
         options = VerifyOptions(
             seed=random.randrange(_SEED_MAX) if seed is None else seed,
-            faults=faults,
+            faults=_choose_faults(names, planned=planned, firewall=firewall),
+            firewall=Firewall() if firewall else None,
             workloads=workloads or WORKLOAD_NAMES,
             node_command=operator.node_command,
             **others,
@@ -104,6 +105,18 @@ def verify(
         history.write(output / "history.jsonl")
     if not _check(console, title, history, output / "report.html", strict=strict):
         sys.exit(1)
+
+
+def _choose_faults(names: Sequence[str], *, planned: bool, firewall: bool) -> list[Fault]:
+    if names and planned:
+        raise click.UsageError("use either --fault or --planned")
+    faults = [FAULTS[name] for name in dict.fromkeys(names or FAULTS)]
+    for fault in faults:
+        if names and fault.needs_firewall and not firewall:
+            raise click.UsageError(f"the fault {fault.name} needs --firewall")
+    if planned:
+        return [fault for fault in faults if fault.impact is Impact.PLANNED]
+    return [fault for fault in faults if firewall or not fault.needs_firewall]
 
 
 def _make_directory(path: Path) -> Path:

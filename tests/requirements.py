@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import shutil
 import subprocess
+import sys
 from collections import Counter
 from collections.abc import Callable
 from functools import cache, partial
@@ -16,6 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+from pyredis_cluster.chaos.firewall import find_nft
 from pyredis_cluster.node.native import binding
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -42,6 +44,11 @@ def _find_previous_release() -> str | None:
     return None
 
 
+def _find_firewall() -> str | None:
+    command = [sys.executable, "-c", "from pyredis_cluster.chaos.firewall import Firewall; Firewall()"]
+    return find_nft() if subprocess.run(command, capture_output=True, check=False).returncode == 0 else None
+
+
 _DEBIAN_PACKAGES = {
     "mount": "mount",
     "nsenter": "util-linux",
@@ -62,6 +69,7 @@ REQUIREMENTS = {
     "c-extension": Requirement(
         _find_c_extension, f"apt install gcc python3-dev, unset {binding.DISABLED_BY}, then make clean"
     ),
+    "firewall": Requirement(_find_firewall, "apt install nftables, and allow unprivileged user namespaces"),
     "previous-release": Requirement(_find_previous_release, "install git and use a full clone (git fetch --unshallow)"),
     "redis-8": Requirement(
         partial(shutil.which, str(ROOT / "build/redis-8/bin/redis-server")), "install micromamba, then make redis-8"

@@ -6,6 +6,7 @@ import random
 import threading
 from collections import deque
 from collections.abc import Iterable, Sequence
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, field, replace
 
 from pyredis_cluster.gossip.slots import slot_ranges
@@ -13,10 +14,11 @@ from pyredis_cluster.gossip.slots import slot_ranges
 from .. import processes
 from ..admin import Access, NodeLink
 from ..errors import OperatorError
-from ..launcher import LocalCluster, LocalNode
+from ..launcher import CONFIG_NAME, LocalCluster, LocalNode
 from ..topology import Member, Topology, parse_info, read_topology
-from ..waiting import wait_for
+from ..waiting import unready, wait_for, wait_until_members
 from .clients import DirectClient, Request
+from .firewall import Firewall, source_address
 from .history import History, Incident, LossWindow
 from .load import Load, Recorder
 
@@ -79,11 +81,19 @@ class Arena:
     access: Access
     history: History = field(default_factory=History)
     spare_ports: deque[int] = field(default_factory=deque)
+    firewall: Firewall | None = None
     stopped: set[int] = field(default_factory=set)
     _starting: threading.Lock = field(default_factory=threading.Lock)
 
     def read(self) -> Topology:
         return read_topology(self.cluster.addresses, self.access)
+
+    def start_new(self, nodes: Sequence[LocalNode]) -> None:
+        """Start nodes for the first time."""
+        for node in nodes if self.firewall else ():
+            with (self.cluster.node_directory(node.port) / CONFIG_NAME).open("a") as config:
+                config.write(f"bind-source-addr {source_address(node.port)}\n")
+        self.start(nodes)
 
     def start(self, nodes: Sequence[LocalNode]) -> None:
         with self._starting:
@@ -99,12 +109,22 @@ class Arena:
             self.start(dead)
 
     def wait_until_healed(self) -> None:
-        """Wait until all nodes are up, agree and are in sync.
+        """Wait until all nodes are up, agree, are in sync and suspect no one, so that no election is under way.
 
         Raises:
             ClusterUnready: After `HEAL_TIMEOUT_S`.
         """
-        self.cluster.wait_until_whole(self.access, HEAL_TIMEOUT_S)
+        with ExitStack() as stack:
+            links = [stack.enter_context(closing(NodeLink(each, self.access))) for each in self.cluster.addresses]
+            wait_until_members(links, lambda members: unready(members) or _suspicion(members), HEAL_TIMEOUT_S)
+
+
+def _suspicion(members: Sequence[Member]) -> str | None:
+    for member in members:
+        for view in member.views.values():
+            if view.flags & {"fail", "pfail"}:
+                return f"{member.address} suspects {view.address}"
+    return None
 
 
 @dataclass(slots=True)
@@ -193,9 +213,6 @@ class Injection:
         access = replace(self.arena.access, timeout_ms=timeout_ms)
         seeds = [shard.primary.address for shard in self.shards]
         return Recorder(self.name, DirectClient(lambda: seeds, access, self.rng), self.arena.history)
-
-    def new_link(self, member: Member) -> NodeLink:
-        return NodeLink(member.address, self.arena.access)
 
     def _process(self, member: Member) -> processes.ProcessHandle:
         process = self.local(member).process

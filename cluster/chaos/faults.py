@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from dataclasses import dataclass, replace
-from enum import Enum
+from enum import Enum, auto
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +30,7 @@ from ..rolling import restart_in_turn
 from ..topology import Member, parse_info
 from ..waiting import wait_for
 from .arena import HEAL_TIMEOUT_S, Injection, Shard
+from .firewall import Action
 from .history import Operation, Outcome
 from .workloads import LargeKey, find_tags, read_register, tag_slot, write_register
 
@@ -47,11 +48,12 @@ _SILENCE_S = (1.0, 4.0)
 class Impact(Enum):
     """What a fault may cost under asynchronous replication."""
 
-    PLANNED = "planned"
+    PLANNED = auto()
     """A routine operation. It loses nothing."""
-    HARMLESS = "unplanned, lossless"
+    HARMLESS = auto()
     """A failure that replaces no primary. It loses nothing."""
-    LOSSY = "unplanned, may lose the tail"
+    LOSSY = auto()
+    """A failure that may replace a primary, and so lose what it had not replicated."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +79,7 @@ class Fault:
     hold_s: tuple[float, float] = (0.1, 1.5)
     exclusive: bool = False
     verify_only: bool = False
+    needs_firewall: bool = False
 
     @property
     def is_lossless(self) -> bool:
@@ -298,6 +301,30 @@ def _cut_off(
             member.link.call("DEBUG", "CUT-OFF", timeout_ms=_SLOW_CALL_TIMEOUT_MS)
 
 
+_FIREWALL_TRAITS = {"nodes_down": 1, "failovers": 1, "hold_s": _SILENCE_S, "verify_only": True, "needs_firewall": True}
+
+
+@_fault("firewall-drop", Impact.LOSSY, **_FIREWALL_TRAITS)
+def _firewall_drop(run: Injection) -> Steps:
+    """DROP all packets between a primary and the other nodes (--firewall)."""
+    return _filtered(run, "drop")
+
+
+@_fault("firewall-reject", Impact.LOSSY, **_FIREWALL_TRAITS)
+def _firewall_reject(run: Injection) -> Steps:
+    """REJECT them, which makes the primary look dead at once (--firewall)."""
+    return _filtered(run, "reject")
+
+
+def _filtered(run: Injection, action: Action) -> Steps:
+    primary = run.shards[0].primary
+    assert run.arena.firewall is not None
+    run.hit(primary)
+    run.allow_loss(primary)
+    with run.arena.firewall.isolate(primary.address.port, action):
+        yield
+
+
 @_fault("lost-replies", Impact.HARMLESS, shards=0, verify_only=True)
 def _lost_replies(run: Injection) -> Steps:
     """Close client connections, also the gateway's, between running their commands and replying."""
@@ -310,7 +337,7 @@ def _lost_replies(run: Injection) -> Steps:
                 # arrives last and so discards their replies.
                 primary.link.begin([("DEBUG", "SLEEP", 0.04)])
                 time.sleep(0.03)
-                with closing(run.new_link(primary)) as killer:
+                with closing(NodeLink(primary.address, run.arena.access)) as killer:
                     killer.call("CLIENT", "KILL", "USER", LOAD_USER, timeout_ms=200)
                 primary.link.finish()
     yield
@@ -437,7 +464,7 @@ def _join(run: Injection, primary: Member | None) -> Member:
     """Start a node and add it to the cluster, as a replica of `primary` or as an empty primary."""
     arena = run.arena
     node = arena.cluster.add_node(arena.spare_ports.popleft())
-    arena.start([node])
+    arena.start_new([node])
     with closing(NodeLink(Address(arena.cluster.host, node.port), arena.access)) as link:
         return add_node(run.topology, link, primary)
 

@@ -31,6 +31,7 @@ from . import snapshots
 from .arena import Arena, Injection, Shard, list_shards
 from .clients import BundledClient, Client, DirectClient, GatewayClient
 from .faults import FAULTS, LOAD_USER, Fault
+from .firewall import Firewall
 from .history import FaultEvent, History, Incident, LossWindow, Snapshot
 from .load import Load, Recorder, Worker
 from .schedule import ScheduledFault, plan_episodes
@@ -51,6 +52,8 @@ SETTINGS = {
     "appendonly": "yes",
     "enable-debug-command": "yes",
     "gateway-retry-ms": "1000",
+    # Otherwise one shard's outage would stop the load that the overlapping faults are meant to hit.
+    "cluster-require-full-coverage": "no",
     # The schedule relies on every shard keeping its number of replicas.
     "cluster-migration-barrier": "1000",
 }
@@ -74,9 +77,10 @@ class VerifyOptions:
     replicas: int = 1
     rate_per_s: float = 600.0
     large_key_size: int = 20_000
-    faults: Sequence[Fault] = tuple(FAULTS.values())
+    faults: Sequence[Fault] = tuple(fault for fault in FAULTS.values() if not fault.needs_firewall)
     workloads: Sequence[str] = WORKLOAD_NAMES
     settings: Sequence[tuple[str, str]] = ()
+    firewall: Firewall | None = None
     node_command: NodeCommand = field(default_factory=NodeCommand)
 
 
@@ -114,9 +118,10 @@ def _temporary_cluster(options: VerifyOptions, password: str, log_directory: Pat
         cluster.fork_server = forks
         try:
             cluster.lay_out(plan_layout(cluster.addresses, options.replicas))
-            cluster.start(cluster.nodes, Access())
-            cluster.wait_until_whole(Access())
-            yield Arena(cluster, Access(), spare_ports=deque(ports[size:]))
+            arena = Arena(cluster, Access(), spare_ports=deque(ports[size:]), firewall=options.firewall)
+            arena.start_new(cluster.nodes)
+            arena.wait_until_healed()
+            yield arena
         finally:
             for node in cluster.nodes:
                 if cluster.log_path(node.port).exists():

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -50,7 +52,7 @@ def test_lost_and_diverged_data_are_found(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", FAULTS)
+@pytest.mark.parametrize("name", [fault.name for fault in ONE_EPISODE.faults])
 def test_fault_keeps_the_contract(name: str, tmp_path: Path) -> None:
     history = run_verify(replace(ONE_EPISODE, faults=[FAULTS[name]]), tmp_path, lambda _: None)
     assert [fault.error for fault in history.select(FaultEvent)] == [""]
@@ -64,3 +66,16 @@ def test_partitioned_primary_loses_its_tail_and_nothing_else(name: str, tmp_path
     history = run_verify(replace(ONE_EPISODE, faults=[fault]), tmp_path, lambda _: None)
     assert not check_history(history).violations
     assert check_history(history, strict=True).violations
+
+
+@pytest.mark.long
+@pytest.mark.requires("firewall")
+@pytest.mark.parametrize("name", ["firewall-drop", "firewall-reject"])
+def test_firewall_replaces_a_primary_and_loses_only_its_tail(name: str, tmp_path: Path) -> None:
+    # In a process of its own, because it cannot leave the network namespace again.
+    command = [sys.executable, "-m", "pyredis_cluster", "verify", "--firewall", "--fault", name, "--seed", "1"]
+    result = subprocess.run([*command, "--duration", "15", "--output", tmp_path], capture_output=True, text=True)
+    assert result.returncode == 0, result.stdout + result.stderr
+    history = History.read(tmp_path / "history.jsonl")
+    assert {fault.error for fault in history.select(FaultEvent)} == {""}
+    assert len({snapshot.copy for snapshot in history.select(Snapshot) if snapshot.copy.startswith("primary")}) > 6

@@ -1,0 +1,102 @@
+"""Real packet filtering between local nodes: nftables in a private network namespace. Linux only, but needs no root.
+
+All nodes listen on 127.0.0.1. Their datagrams are told apart by port, and their TCP connections by source address.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import fcntl
+import os
+import shutil
+import socket
+import struct
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Literal
+
+from ..errors import OperatorError
+from ..ports import BUS_PORT_OFFSET
+
+Action = Literal["drop", "reject"]
+
+_CLONE_NEWUSER = 0x10000000
+_CLONE_NEWNET = 0x40000000
+_SIOCSIFFLAGS = 0x8914
+_IFF_UP = 1
+_NODE_SOURCES = "127.1.0.0/16"
+
+
+def find_nft() -> str | None:
+    """Return the path of `nft`, which is usually outside an ordinary user's PATH."""
+    return shutil.which("nft") or shutil.which("nft", path="/usr/sbin:/sbin")
+
+
+def source_address(port: int) -> str:
+    """Return the `bind-source-addr` by which the firewall recognizes a node's outgoing connections."""
+    return f"127.1.{port >> 8}.{port & 255}"
+
+
+class Firewall:
+    """Creating one moves this process into a new network namespace for good, so that no rule can affect the host.
+
+    The process must have only one thread.
+
+    Raises:
+        OperatorError: If nftables or unprivileged namespaces are not available.
+    """
+
+    def __init__(self) -> None:
+        program = find_nft()
+        if program is None:
+            raise OperatorError("the firewall faults need nft: install the nftables package")
+        self._program = program
+        try:
+            _enter_namespace()
+        except OSError as error:
+            text = f"cannot create a network namespace: {error.strerror}. Allow unprivileged user namespaces"
+            raise OperatorError(text) from error
+        with self.isolate(1, "reject"):  # Fail now if the kernel lacks support.
+            pass
+
+    @contextmanager
+    def isolate(self, port: int, action: Action) -> Iterator[None]:
+        """Filter all packets between the node on `port` and the other nodes. Clients still reach it."""
+        own, bus_port = source_address(port), port + BUS_PORT_OFFSET
+        self._run(f"""
+            table ip node{port} {{
+                chain input {{
+                    type filter hook input priority 0
+                    meta l4proto icmp accept
+                    ip saddr {own} tcp dport {port} accept
+                    ip daddr {own} tcp sport {port} accept
+                    th sport {bus_port} {action}
+                    th dport {bus_port} {action}
+                    ip saddr {own} {action}
+                    ip daddr {own} {action}
+                    ip saddr {_NODE_SOURCES} tcp dport {port} {action}
+                    ip daddr {_NODE_SOURCES} tcp sport {port} {action}
+                }}
+            }}
+        """)
+        try:
+            yield
+        finally:
+            self._run(f"delete table ip node{port}")
+
+    def _run(self, script: str) -> None:
+        result = subprocess.run([self._program, "-f", "-"], input=script, capture_output=True, text=True, check=False)
+        if result.returncode:
+            raise OperatorError(f"nft failed: {result.stderr.strip()}")
+
+
+def _enter_namespace() -> None:
+    uid, gid = os.getuid(), os.getgid()
+    if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWUSER | _CLONE_NEWNET):  # os.unshare needs Python 3.12.
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    for name, text in (("setgroups", "deny"), ("uid_map", f"0 {uid} 1"), ("gid_map", f"0 {gid} 1")):
+        Path("/proc/self", name).write_text(text)
+    with socket.socket() as sock:
+        fcntl.ioctl(sock, _SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", _IFF_UP))
