@@ -32,6 +32,8 @@ REJECTIONS = frozenset(
     | {"OOM", "BUSY", "NOREPLICAS", "MISCONF", "EXECABORT", "UNBLOCKED"}
 )
 """Error codes that promise that a command had no effect. No script of a workload imitates them."""
+_SCRIPT_REJECTION = "ERR Script attempted to"
+"""What a script gets in place of a redirect. It can only happen before the script's first write."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -225,7 +227,7 @@ class BundledClient:
 def is_rejection(reply: Any) -> bool:
     """Return whether a response proves that the request had no effect."""
     if isinstance(reply, ResponseError):
-        return reply.code in REJECTIONS
+        return reply.code in REJECTIONS or reply.message.startswith(_SCRIPT_REJECTION)
     if isinstance(reply, TransportError):
         return not reply.maybe_applied
     return isinstance(reply, ClientError)
