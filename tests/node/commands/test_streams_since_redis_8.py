@@ -247,3 +247,13 @@ def test_replicas_copies_dumps_and_moved_slots_are_the_same(filled: Node, seed: 
         filled.ask("COPY", "s", "copied", "REPLACE")
         assert state(filled, "restored") == state(filled, "copied") == state(filled)
         filled.propagated()
+
+
+def test_replicated_delivery_time_is_kept_when_the_replicas_clock_is_behind(node: Node) -> None:
+    node.ask("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM")
+    node.ask("XADD", "s", "1-0", "f", "v")
+    delivered_ms = node.server.clock.now_ms + 60_000
+    node.client.guard = GUARD_PRIMARY
+    node.ask("XCLAIM", "s", "g", "c", 0, "1-0", "TIME", delivered_ms, "FORCE", "JUSTID")
+    node.client.guard = 0
+    assert str(delivered_ms) in repr(node.ask("XINFO", "STREAM", "s", "FULL"))
