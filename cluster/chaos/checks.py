@@ -6,6 +6,7 @@ import math
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass, field
+from os.path import commonprefix
 
 from pyredis_cluster.gossip.slots import key_slot
 
@@ -124,12 +125,16 @@ def check_snapshots(snapshots: Sequence[Snapshot]) -> Iterator[Violation]:
         keys = sorted({key for key, _ in reference.keys.items() ^ snapshot.keys.items()} - reported)
         if keys:
             reported.update(keys)
-            shown = "; ".join(
-                f"{key} is {snapshot.keys.get(key, 'missing')}, not {reference.keys.get(key, 'missing')}"
-                for key in keys[:DIFFERENCES_SHOWN_MAX]
-            )
+            shown = "; ".join(_describe_difference(key, snapshot, reference) for key in keys[:DIFFERENCES_SHOWN_MAX])
             summary = f"{snapshot.copy} differs from {reference.copy} in {len(keys)} key(s): {shown}"
             yield Violation("diverged", summary, snapshot.at_s)
+
+
+def _describe_difference(key: str, snapshot: Snapshot, reference: Snapshot, context: int = 50) -> str:
+    texts = [each.keys.get(key, "missing") for each in (snapshot, reference)]
+    first = len(commonprefix(texts))
+    found, expected = (text[max(0, first - context) : first + context] for text in texts)
+    return f"{key} has `{found}` instead of `{expected}`"
 
 
 def describe(operation: Operation, width: int = 100) -> str:

@@ -170,6 +170,16 @@ def _restart(run: Injection) -> Steps:
     yield
 
 
+@_fault("restart-failover", Impact.PLANNED, nodes_down=1, failovers=1, verify_only=True)
+def _restart_failover(run: Injection) -> Steps:
+    """Stop a primary with SIGTERM under `shutdown-on-sigterm failover`."""
+    primary = run.shards[0].primary
+    primary.link.call("CONFIG", "SET", "shutdown-on-sigterm", "failover")
+    run.terminate(primary)
+    yield
+    run.start(primary)
+
+
 @_fault("restart-shard", Impact.PLANNED, nodes_down=None, failovers=1, hold_s=(1.0, 3.0), verify_only=True)
 def _restart_shard(run: Injection) -> Steps:
     """Stop a shard's replicas, then its primary, and start the outdated replicas first."""
@@ -332,14 +342,14 @@ def _lost_replies(run: Injection) -> Steps:
     run.hit()
     for _ in range(8):
         for primary in run.topology.primaries:
-            with suppress(OperatorError):  # Another fault may have stopped it.
+            # Another fault may have stopped the node.
+            with suppress(OperatorError), closing(NodeLink(primary.address, run.arena.access)) as sleeper:
+                primary.link.call("PING", timeout_ms=200)
                 # Requests pile up during the sleep. They run in the same event-loop iteration as the kill, which
                 # arrives last and so discards their replies.
-                primary.link.begin([("DEBUG", "SLEEP", 0.04)])
-                time.sleep(0.03)
-                with closing(NodeLink(primary.address, run.arena.access)) as killer:
-                    killer.call("CLIENT", "KILL", "USER", LOAD_USER, timeout_ms=200)
-                primary.link.finish()
+                sleeper.begin([("DEBUG", "SLEEP", 0.06)])
+                time.sleep(0.05)
+                primary.link.call("CLIENT", "KILL", "USER", LOAD_USER, timeout_ms=200)
     yield
 
 
@@ -374,10 +384,22 @@ def _slow_command(run: Injection) -> Steps:
     run.allow_loss(primary)
     run.reads.append(read_register(key))
     recorder = run.connect(_SLOW_CALL_TIMEOUT_MS + 2 * timeout_ms)
-    with closing(recorder.client):
+    # Without its allowance for being busy, the primary is replaced while the command runs.
+    busy_timeout_ms = run.rng.choice([0, 10 * timeout_ms])
+    with closing(recorder.client), _configured(primary.link, "cluster-busy-timeout", busy_timeout_ms):
         slow_write = replace(write, commands=[("DEBUG", "SLEEP", 2 * timeout_ms / 1000), *write.commands])
         recorder.execute([slow_write], durable=True)
     yield
+
+
+@contextmanager
+def _configured(link: NodeLink, name: str, value: int) -> Iterator[None]:
+    _, before = link.call("CONFIG", "GET", name)
+    link.call("CONFIG", "SET", name, value)
+    try:
+        yield
+    finally:
+        link.call("CONFIG", "SET", name, before, timeout_ms=_SLOW_CALL_TIMEOUT_MS)
 
 
 def _unused_tag(run: Injection) -> str:

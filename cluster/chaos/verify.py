@@ -94,6 +94,8 @@ def run_verify(
     Raises:
         OperatorError: If the cluster cannot be started.
     """
+    for earlier in log_directory.glob("node-*.log"):
+        earlier.unlink()
     password = secrets.token_hex(8)
     with _temporary_cluster(options, password, log_directory) as arena:
         run = _Run(arena, options, Access(LOAD_USER, password, REQUEST_TIMEOUT_MS))
