@@ -206,7 +206,8 @@ class Reactor:
 
     def continue_later(self, handler: Resumable) -> None:
         """continue_later(handler): its `on_turn` is called in the next round, after what the sockets bring."""
-        self._leftovers.add(handler)
+        if not self._epoll.closed:  # Connections are closed at shutdown, after the last round.
+            self._leftovers.add(handler)
 
     def batch(self, work: Callable[[], T]) -> T:
         """batch(work) -> its result; what it writes to a client is sent once, after it. Called between rounds."""

@@ -26,6 +26,8 @@ from pyredis_cluster.node.networking.reactor import (
 from pyredis_cluster.node.persistence.errors import LoadError, RdbFormatError
 from pyredis_cluster.node.persistence.loading import FileLoad
 
+from ...conftest import wait_until
+
 Processes = Any
 
 TIMEOUT_S = 5.0
@@ -228,3 +230,12 @@ async def test_who_is_due_by_the_clock_gets_a_turn_earlier() -> None:
                 trace.append("other")
             nursery.cancel_scope.cancel()
     assert trace.count("other") > 2 * trace.count("work") * WORK_NS // YIELD_INTERVAL_MAX_NS
+
+
+def test_primary_with_a_connected_replica_exits_cleanly(processes: Processes) -> None:
+    primary = processes.node()
+    replica = processes.node(replicaof=f"127.0.0.1 {primary.port}")
+    wait_until(lambda: replica.info("replication")["master_link_status"] == "up", "the replica is in sync")
+    primary.process.terminate()
+    assert primary.process.wait(TIMEOUT_S) == 0, primary.log()
+    assert "Traceback" not in primary.log()
