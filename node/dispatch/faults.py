@@ -82,7 +82,8 @@ class Faults:
         if server.config.cluster_enabled:
             server.cluster.bus.cut_off(self.unreachable, inbound=inbound, outbound=outbound)
         for connection in [*self.silent]:
-            if connection.address[1] not in self.unreachable:
+            # Breaking off one connection can make its owner close others.
+            if connection in self.silent and connection.address[1] not in self.unreachable:
                 del self.silent[connection]
                 connection.break_off()
         if self.unreachable:

@@ -1,0 +1,21 @@
+"""DEBUG CUT-OFF."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+from unittest.mock import Mock
+
+from pyredis_cluster.node.networking.outgoing import Outgoing
+
+if TYPE_CHECKING:
+    from tests.node.conftest import Node
+
+
+def test_cut_off_ends_when_one_lost_connection_closes_another(node: Node) -> None:
+    node.server.faults.cut_off([1, 2])
+    second = Outgoing(node.server, Mock(), ("127.0.0.1", 2))
+    first = Outgoing(node.server, Mock(on_lost=lambda *_: second.close()), ("127.0.0.1", 1))
+    assert node.server.faults.silences(first)
+    assert node.server.faults.silences(second)
+    node.server.faults.cut_off([])
+    assert not node.server.faults.silent
