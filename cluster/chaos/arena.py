@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import re
 import threading
 from collections import deque
 from collections.abc import Iterable, Sequence
@@ -24,6 +25,7 @@ from .load import Load, Recorder
 
 HEAL_TIMEOUT_S = 60.0
 CATCH_UP_TIMEOUT_S = 20.0
+_TRACEBACK = re.compile(r"^Traceback.*\n(?: .*\n)+(.*)", re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +85,7 @@ class Arena:
     spare_ports: deque[int] = field(default_factory=deque)
     firewall: Firewall | None = None
     stopped: set[int] = field(default_factory=set)
+    _log_offsets: dict[int, int] = field(default_factory=dict)
     _starting: threading.Lock = field(default_factory=threading.Lock)
 
     def read(self) -> Topology:
@@ -99,6 +102,31 @@ class Arena:
         with self._starting:
             self.cluster.start(nodes, self.access)
         self.stopped.difference_update(node.port for node in nodes)
+
+    def remove(self, node: LocalNode) -> None:
+        """Stop a node that has left the cluster, and release its directory and port."""
+        self.cluster.stop([node])
+        self._report_exceptions(node.port)
+        del self._log_offsets[node.port]
+        self.cluster.remove_node(node)
+        self.spare_ports.append(node.port)
+
+    def report_failures(self) -> None:
+        """Record an incident for each node that has exited by itself, and each new exception in a log."""
+        for node in self.cluster.nodes:
+            self._report_exceptions(node.port)
+            if not node.alive and node.port not in self.stopped:
+                tail = processes.log_tail(self.cluster.log_path(node.port), 10)
+                detail = f"{node.port} exited by itself. Its log ends:\n{tail}"
+                self.history.add(Incident("crash", detail, self.history.now()))
+
+    def _report_exceptions(self, port: int) -> None:
+        with self.cluster.log_path(port).open("rb") as log:
+            log.seek(self._log_offsets.get(port, 0))
+            text = log.read().decode(errors="replace")
+            self._log_offsets[port] = log.tell()
+        for match in _TRACEBACK.finditer(text):
+            self.history.add(Incident("internal-error", f"{port} logged {match[1]}\n{match[0]}", self.history.now()))
 
     def revive(self) -> None:
         """Resume every frozen node and start every dead one."""

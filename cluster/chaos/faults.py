@@ -496,9 +496,7 @@ def _remove(run: Injection, member: Member) -> None:
     arena.wait_until_healed()
     with arena.read() as topology:
         forget_node(topology, member.node_id)
-    arena.cluster.stop([node])
-    arena.cluster.remove_node(node)
-    arena.spare_ports.append(node.port)
+    arena.remove(node)
 
 
 @_fault("replace-replica", Impact.PLANNED, exclusive=True, verify_only=True)

@@ -24,7 +24,6 @@ from ..fork_server import ForkServer
 from ..launcher import NodeCommand, prepare
 from ..plan import plan_layout
 from ..ports import PortClaims
-from ..processes import log_tail
 from ..topology import Member
 from ..waiting import wait_for
 from . import snapshots
@@ -102,7 +101,7 @@ def run_verify(
         try:
             run.execute(on_episode)
         except OperatorError as error:
-            run.report_crashes()
+            arena.report_failures()
             arena.history.add(Incident("unavailable", str(error), arena.history.now()))
         return arena.history
 
@@ -204,7 +203,7 @@ class _Run:
                     driver.execute_until_ok(request)
         self._check_slots()
         self._compare_copies("*", reload=True)
-        self.report_crashes()
+        self._arena.report_failures()
 
     def _run_episode(self, episode: Sequence[ScheduledFault], driver: Recorder) -> list[FaultEvent]:
         with ExitStack() as stack:
@@ -212,7 +211,7 @@ class _Run:
             injections = [self._prepare(scheduled, before, stack) for scheduled in episode]
             with ThreadPoolExecutor(len(episode)) as pool:
                 events = list(pool.map(self._inject, episode, injections))
-            self.report_crashes()
+            self._arena.report_failures()
             try:
                 self._arena.revive()
                 self._arena.wait_until_healed()
@@ -254,13 +253,6 @@ class _Run:
         event = FaultEvent(fault.name, injection.detail, fault.is_lossless, start_s, self._history.now(), error)
         self._history.add(event)
         return event
-
-    def report_crashes(self) -> None:
-        cluster = self._arena.cluster
-        for node in cluster.nodes:
-            if not node.alive and node.port not in self._arena.stopped:
-                detail = f"{node.port} exited by itself. Its log ends:\n{log_tail(cluster.log_path(node.port), 15)}"
-                self._history.add(Incident("crash", detail, self._history.now()))
 
     def _excuse_unscheduled_failovers(self, episode: Sequence[ScheduledFault], before: Sequence[Shard]) -> None:
         """Allow for a primary that an overloaded machine stalled. The cluster cannot tell that from a freeze."""

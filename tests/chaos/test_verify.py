@@ -38,17 +38,20 @@ def test_overlapping_faults_leave_a_clean_history(tmp_path: Path) -> None:
 
 @contextmanager
 def sabotage(run: Injection) -> Iterator[None]:
-    """Empty a shard behind the clients' backs, and give a replica a key of its own."""
+    """Empty a shard behind the clients' backs, give a replica a key of its own, and make a log show an exception."""
     run.shards[0].primary.link.call("FLUSHALL")
     run.checkpoint()
     run.shards[0].replicas[0].link.call("DEBUG", "POPULATE", 1, "stray")
+    with run.arena.cluster.log_path(run.shards[0].primary.address.port).open("a") as log:
+        log.write("Traceback (most recent call last):\n  File\nKeyError: 1\n")
     yield
 
 
-def test_lost_and_diverged_data_are_found(tmp_path: Path) -> None:
+def test_lost_data_diverged_data_and_exceptions_are_found(tmp_path: Path) -> None:
     fault = replace(FAULTS["failover"], inject=sabotage, hold_s=(0, 0))
     history = run_verify(replace(ONE_EPISODE, faults=[fault]), tmp_path, lambda _: None)
-    assert {violation.kind for violation in check_history(history).violations} >= {"not-linearizable", "diverged"}
+    kinds = {violation.kind for violation in check_history(history).violations}
+    assert kinds >= {"not-linearizable", "diverged", "internal-error"}
 
 
 @pytest.mark.long
