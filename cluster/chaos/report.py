@@ -141,4 +141,7 @@ def _evidence(history: KeyHistory) -> str:
         times = [f"{operation.start_s:.4f}", f"{operation.end_s:.4f}"]
         return [*times, escape(operation.client), str(operation.node or ""), call, escape(note)]
 
-    return _table(["start (s)", "end (s)", "client", "node", "operation", ""], map(row, history.operations))
+    initial = ""
+    if history.initial != history.model.initial:
+        initial = f"<p>A read had established the state <code>{escape(repr(history.initial))}</code>.</p>"
+    return initial + _table(["start (s)", "end (s)", "client", "node", "operation", ""], map(row, history.operations))
