@@ -201,9 +201,10 @@ class Injection:
 
     def kill(self, *members: Member, importing: Iterable[int] = ()) -> None:
         """Send SIGKILL to all at once. `importing` are slots that they may have taken over since the fault began."""
-        self.hit(*members)
+        self.hit_s = self.hit_s or self.arena.history.now()
         self.arena.stopped.update(member.address.port for member in members)
         processes.kill([self._process(member) for member in members])
+        self.hit(*members)  # Only now, because it takes a millisecond.
         for member in members:
             if member.is_primary:
                 self.arena.history.add(self._window(member, importing))

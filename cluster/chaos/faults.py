@@ -41,6 +41,7 @@ OVERSIZED_LIST_LENGTH = 80_000
 FREE_MEMORY_BYTES = 5 << 20
 """Less than that list needs."""
 _SLOW_CALL_TIMEOUT_MS = 30_000.0
+_FIRST_SLOT_FIELD = 8
 _SILENCE_S = (1.0, 4.0)
 """Around the default node timeout, so that some silent primaries are replaced and some return in time."""
 
@@ -456,6 +457,32 @@ def _reshard_kill_source(run: Injection) -> Steps:
 def _reshard_kill_target(run: Injection) -> Steps:
     """Kill the target of a slot migration."""
     return _interrupted_reshard(run, kill_source=False)
+
+
+@_fault("reshard-kill-handoff", Impact.LOSSY, shards=2, nodes_down=1, failovers=1, verify_only=True)
+def _reshard_kill_handoff(run: Injection) -> Steps:
+    """Kill the target of a slot migration as it claims the slots, and maybe erase its data."""
+    source, target, slots = _choose_slots(run, RESHARD_SLOTS)
+    directory = run.arena.cluster.node_directory(target.primary.address.port)
+    erase = run.rng.random() < 0.5
+    run.detail += f", {target.primary.address} killed{' and emptied' if erase else ''}"
+
+    def saved_slots() -> list[str]:
+        lines = (directory / NODES_FILE_NAME).read_text().splitlines()
+        return next(line for line in lines if "myself" in line).split()[_FIRST_SLOT_FIELD:]
+
+    before = saved_slots()
+    with ThreadPoolExecutor(1) as pool:
+        reshard = pool.submit(_resharder(run, source.primary, target.primary, slots, lambda _: None).run)
+        # A node saves its claim before it announces it, about a millisecond later.
+        while saved_slots() == before and not reshard.done():
+            time.sleep(0.0001)
+        run.kill(target.primary, importing=slots)
+        if erase:
+            _erase_data(directory)
+        yield
+        run.start(target.primary)
+        reshard.result()
 
 
 def _interrupted_reshard(run: Injection, *, kill_source: bool) -> Steps:
