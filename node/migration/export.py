@@ -307,11 +307,12 @@ class SlotExport:
     def on_lost(self, why: Lost, detail: str) -> None:
         reason = f"the target: {why.value}" + f": {detail}" * bool(detail)
         if self.job.state is JobState.HANDOVER:
-            # The target may have claimed the slots and serve them already: the bus will tell, or the time-out decides.
+            # Ask for the slots back at once. A target that crashed may have saved a claim that no one has heard of,
+            # and could return with it after its replica has taken over without these slots, even with no data.
             log.warning("Slot migration %s: connection lost in the handover: %s", self.job.name, reason)
             self._close()
-        else:
-            self.fail(reason)
+        self.fail(reason)
+        self.resolve_doubt()
 
     def cancel(self) -> None:
         """cancel(): CLUSTER CANCELSLOTMIGRATIONS; a handover under way can't be called back."""
@@ -328,6 +329,11 @@ class SlotExport:
             self._end(JobState.FAILED, reason)
         else:
             self._doubt = self._doubt or reason
+
+    def resolve_doubt(self) -> None:
+        """Go on with taking the slots back, if that has begun, without waiting for the next `cron`."""
+        if self._doubt and self.job.state is JobState.HANDOVER:
+            self.cron()
 
     def _take_back(self) -> None:
         """The slots are served here again, if the others know of no claim."""

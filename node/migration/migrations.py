@@ -157,6 +157,7 @@ class Migrations:
         """epoch_reserved(): what a handover has waited for may be there."""
         for export in [*self._exports.values()]:
             export.proceed()
+            export.resolve_doubt()
 
     def outbid(self) -> None:
         """outbid(): this node has raised its epoch above those that other handovers were promised: they fail."""

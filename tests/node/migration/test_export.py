@@ -186,6 +186,19 @@ def test_a_lost_connection_in_the_handover_is_waited_out(node: Node, cluster: Fa
     assert target.job.state is JobState.CLEANUP
 
 
+def test_source_takes_slots_back_as_soon_as_the_target_is_lost(node: Node, cluster: FakeCluster, begin: Any) -> None:
+    target = begin()
+    target.until_finish()
+    node.server.migrations._exports["j"] = target.export
+    target.sock.close()
+    target.export.connection.on_readable()
+    cluster.agreed = True
+    node.server.migrations.epoch_reserved()
+    assert cluster.done == ["take back"]
+    assert target.job.state is JobState.FAILED
+    assert not writes_are_held(node)
+
+
 def test_writes_are_held_until_the_others_agree_and_a_higher_epoch_is_taken(
     node: Node, cluster: FakeCluster, begin: Any
 ) -> None:
