@@ -459,7 +459,7 @@ def _reshard_kill_target(run: Injection) -> Steps:
     return _interrupted_reshard(run, kill_source=False)
 
 
-@_fault("reshard-kill-handoff", Impact.LOSSY, shards=2, nodes_down=1, failovers=1, verify_only=True)
+@_fault("reshard-kill-handoff", Impact.LOSSY, shards=2, nodes_down=1, failovers=1, hold_s=(0, 1), verify_only=True)
 def _reshard_kill_handoff(run: Injection) -> Steps:
     """Kill the target of a slot migration as it claims the slots, and maybe erase its data."""
     source, target, slots = _choose_slots(run, RESHARD_SLOTS)
