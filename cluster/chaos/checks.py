@@ -6,7 +6,7 @@ import math
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass, field
-from os.path import commonprefix
+from itertools import zip_longest
 
 from pyredis_cluster.gossip.slots import key_slot
 
@@ -132,7 +132,7 @@ def check_snapshots(snapshots: Sequence[Snapshot]) -> Iterator[Violation]:
 
 def _describe_difference(key: str, snapshot: Snapshot, reference: Snapshot, context: int = 50) -> str:
     texts = [each.keys.get(key, "missing") for each in (snapshot, reference)]
-    first = len(commonprefix(texts))
+    first = next(index for index, (ours, theirs) in enumerate(zip_longest(*texts)) if ours != theirs)
     found, expected = (text[max(0, first - context) : first + context] for text in texts)
     return f"{key} has `{found}` instead of `{expected}`"
 
