@@ -128,7 +128,7 @@ class Run(ExitStack):
         self.loaded_scripts: set[str] = set()
         self.step = Step([])
         self.pending_change: Change | None = None
-        self.has_topology_changed = self.has_acl_changed = False
+        self.has_topology_changed = self.has_acl_changed = self.has_unanswered_wait = False
 
     def play(self) -> None:
         self.oracle_admin = self.enter_context(self.oracle.connect_admin(self.ports[0]))
@@ -264,6 +264,7 @@ class Run(ExitStack):
         if reply is None and request.name == "evalsha" and not self._is_loaded(line):
             self.counts["allowed: Script cache"] += 1
             raise Diverged  # CLIENT REPLY would hide a NOSCRIPT.
+        self.has_unanswered_wait |= reply is None and request.name.startswith("wait")
         self._update_session(client, args, reply)
         self.counts["commands"] += 1
         self.counts["error replies"] += reply is not None and reply.kind == "-"
@@ -470,7 +471,9 @@ class Run(ExitStack):
         if not is_loaded and (error.startswith(b"NOSCRIPT") or request.name == "script|exists"):
             return "Script cache"
         is_aborted = request.is_watching and actual in (Frame("*", None), Frame("_", b""))
-        if self.has_topology_changed and (is_aborted or (request.name.startswith("wait") and actual == EOF)):
+        # Under CLIENT REPLY OFF, the disconnect that WAIT causes shows in place of a later reply.
+        may_be_wait = request.name.startswith("wait") or self.has_unanswered_wait
+        if self.has_topology_changed and (is_aborted or (may_be_wait and actual == EOF)):
             return "Topology changes"
         return None
 
