@@ -39,6 +39,8 @@ def find_unreadiness(link: Connection) -> str | None:
     is_replica = info["role"] != "master"
     if info["loading"] != "0":
         return "loading"
+    if info.get("aof_initial_rewrite_pending") == "1":
+        return "its append-only file is being rebuilt"
     if is_replica and info["master_link_status"] != "up":
         return "not connected to its primary"
     if info["cluster_enabled"] == "0":

@@ -35,7 +35,7 @@ is no voter yet: a newcomer that a majority of the voters has still to get to kn
 primary with less data than a replica of it has: it serves nobody, and wants to be replaced.
 """
 STOPPED: Final = 16
-"""The primary has shut down with its data on disk. Only a replica that has reached its last offset may replace it."""
+"""The primary has shut down, and its disk or a replica has all its writes. No replica with fewer may replace it."""
 
 # Two 16-bit fields live in a record's flags: older nodes relay unknown flags, but reject a record with extra fields.
 SENTINEL_PORT_SHIFT: Final = 16

@@ -281,7 +281,7 @@ class Roles:
         return min(age_ms, core.now_ms - primary.busy_at_ms) if core.replication.in_sync() else age_ms
 
     def set_stopped(self, *, is_stopped: bool) -> None:
-        """Announce that this primary takes no more writes and keeps its data on disk, or withdraw that."""
+        """Announce that this primary takes no more writes and that a complete copy remains, or withdraw that."""
         core = self._core
         if core.myself.is_stopped != is_stopped:
             core.change_self(flags=core.myself.record.flags ^ STOPPED)

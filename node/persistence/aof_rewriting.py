@@ -243,6 +243,7 @@ class Rewriting:
         fields: dict[str, str | int] = {
             "aof_enabled": int(file.is_on or file.is_waiting),
             "aof_rewrite_in_progress": int(self.active),
+            "aof_initial_rewrite_pending": int(file.is_waiting),
             "aof_rewrite_scheduled": int(self.scheduled),
             "aof_last_rewrite_time_sec": self._seconds,
             "aof_current_rewrite_time_sec": (now_ms - self._began_ms) // 1000 if self.active else -1,

@@ -61,6 +61,11 @@ class AofWriter:
             self.offset += len(data)
             prefix = b""
 
+    def write_history(self) -> None:
+        """Record a change of replication history that no write has followed, as after a failover."""
+        if self.offset == self._server.journal.offset and self._server.replication.history() != self._history:
+            self._append((b"" if self.size else self._header) + self._annotation())
+
     def _annotation(self) -> bytes:
         """Lines before the next commands: whose history they belong to, where that has changed or is new, and with
         aof-timestamp-enabled when they came, once a second. Redis passes over what begins with `#`."""

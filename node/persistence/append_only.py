@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import enum
 import logging
+from contextlib import suppress
 from time import perf_counter_ns, sleep
 from typing import TYPE_CHECKING, Final
 
 from pyredis_cluster.client.resp import encode_command
 
 from ..config.kinds import ConfigError
-from ..dispatch.command import GATE_ANY, Command
+from ..dispatch.command import GATE_ANY, GATE_WRITE, Command
 from ..errors import CommandError
 from ..networking.client import GUARD_PRIMARY, Client
 from .aof_files import AofFiles
@@ -39,6 +40,7 @@ LOG_INTERVAL_MS: Final = 30_000
 """How often an error that lasts is logged."""
 
 _DISK_ERROR_RANK: Final = 31
+_REBUILDING = CommandError("The append-only file is being rebuilt after a full sync", "TRYAGAIN")
 
 
 class State(enum.Enum):
@@ -150,6 +152,7 @@ class AppendOnlyFile:
         """rewritten(): the files hold the data set."""
         if self.is_waiting:
             self.state = State.ON
+            self._server.dispatcher.open_gate("aof-rebuild")
             self._server.blocking.check_conditions()
 
     @property
@@ -281,6 +284,7 @@ class AppendOnlyFile:
     def stop(self) -> None:
         """stop(): what was written is put on the disk; nothing more is written."""
         self.flush(force=True)
+        self._write_history()
         if self._writer is not None and self.error is None:
             try:
                 self._writer.sync()
@@ -289,6 +293,7 @@ class AppendOnlyFile:
         self.rewriting.abandon()
         self.discard()
         self.state = State.OFF
+        self._server.dispatcher.open_gate("aof-rebuild")
 
     def discard(self) -> None:
         """discard(): the file is closed as it is, what it lacks is not written, and no reason to refuse writes."""
@@ -306,12 +311,24 @@ class AppendOnlyFile:
             self.rewriting.abandon()
             self.discard()
             self.state = State.FIRST_REWRITE
+            self._server.dispatcher.close_gate("aof-rebuild", GATE_WRITE, _DISK_ERROR_RANK, self._reject_until_rebuilt)
             self.rewriting.begin_or_schedule()
+
+    def _reject_until_rebuilt(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
+        """Keep a replica that is promoted before its rewrite ends from acknowledging what a restart would not load."""
+        is_promised = self._server.config.appendfsync == "always" and not self._server.is_replica
+        return _REBUILDING if is_promised and command.is_write else None
 
     def cron(self) -> None:
         """cron(): a write that failed or was put off is tried again, and each second's are put on the disk."""
         self.flush(force=self.error is not None)
+        self._write_history()
         self.rewriting.cron()
+
+    def _write_history(self) -> None:
+        if self._writer is not None and self.error is None:
+            with suppress(OSError):  # The next write reports it.
+                self._writer.write_history()
 
     def close(self) -> None:
         """close(): the node ends."""

@@ -180,8 +180,9 @@ class Shutdown:
             if not options.force:
                 return False
         save = False if options.no_save else options.save or None
+        is_replicated = server.replication.primary.count_acknowledged(server.journal.offset) > 0
         if server.replication.link is not None:
             server.replication.link.lost("")  # The primary may be shutting down too, and must not wait for this node.
-        elif server.persistence.saves_on_shutdown(save) or server.append_only.is_on:
+        elif is_replicated or server.persistence.saves_on_shutdown(save) or server.append_only.is_on:
             self._announce_stop(is_stopped=True)
         return server.persistence.prepare_shutdown(save)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import signal
 import socket
 from collections.abc import Iterator
@@ -127,6 +128,41 @@ def test_disconnected_replica_does_not_replace_a_primary_that_saved_more(process
     shard.replica.call("CONFIG", "SET", "masteruser", "", "masterauth", "")
     shard.primary.start()
     assert shard.counter() == 1000
+
+
+def test_demoted_primary_with_an_aof_replaces_its_emptied_successor(processes: Processes) -> None:
+    shard = Shard(processes, appendonly="yes", save="")
+    increment(shard.primary, 1000)
+    shard.replica.call("CLUSTER", "FAILOVER")
+    wait_until(lambda: not is_primary(shard.primary) and in_sync(shard.primary), "the roles are swapped")
+    shard.primary.kill(signal.SIGTERM)
+    shard.replica.kill()
+    shutil.rmtree(shard.replica.directory / "appendonlydir")
+    shard.primary.start()
+    shard.replica.start()
+    assert shard.counter() == 1000
+
+
+def test_lagging_replica_is_not_elected_while_a_complete_one_is_busy(processes: Processes) -> None:
+    shard = Shard(processes, save="")
+    lagging = shard.voter
+    for _ in range(2):
+        witness = processes.node(cluster_enabled="yes", cluster_witness="yes")
+        witness.call("CLUSTER", "MEET", "127.0.0.1", shard.primary.port)
+    lagging.call("CLUSTER", "REPLICATE", shard.primary.call("CLUSTER", "MYID"))
+    wait_until(lambda: not is_primary(lagging) and in_sync(lagging), "the second replica is in sync")
+    wait_until(lambda: info(lagging)["cluster_known_nodes"] == "5", "the witnesses have joined")
+    shard.wait_until_ok()
+    lagging.call("CONFIG", "SET", "masteruser", "nobody", "masterauth", "wrong")
+    lagging.call("CLIENT", "KILL", "TYPE", "master")
+    with Connection("127.0.0.1", shard.primary.port) as link:
+        assert link.pipeline([("INCR", KEY), ("WAIT", 1, 0)]) == [1, 1]
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(call_patiently, shard.replica, "DEBUG", "SLEEP", 1)
+        wait_until(lambda: not answers_quickly(shard.replica), "the complete replica is busy")
+        shard.primary.kill(signal.SIGTERM)
+    wait_until(lambda: is_primary(shard.replica) or is_primary(lagging), "a replica has taken over")
+    assert is_primary(shard.replica)
 
 
 def test_no_write_is_acknowledged_after_the_final_save(processes: Processes) -> None:

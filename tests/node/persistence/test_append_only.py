@@ -408,3 +408,14 @@ def test_no_output_leaves_before_the_fsync(start: Start, monkeypatch: pytest.Mon
         server.reactor._drain(events)
         assert was_readable == [False]
         assert b"job\r\n" in worker_sock.recv(4096)
+
+
+@pytest.mark.parametrize("policy", ["always", "everysec"])
+def test_always_rejects_writes_until_the_file_is_rebuilt_after_a_full_sync(start: Start, policy: str) -> None:
+    node = start(appendfsync=policy)
+    node.server.append_only.data_replaced()
+    assert node.run(b"SET", b"a", b"1").startswith(b"-TRYAGAIN" if policy == "always" else b"+OK")
+    assert node.ask("GET", "b") is None
+    node.server.persistence.child.wait()
+    assert write(node, "SET", "a", "2") == b"OK"
+    assert start().ask("GET", "a") == b"2"
