@@ -90,6 +90,10 @@ class Operations:
         if self.router.refresh_due(self.clock_ms()):
             yield from self._refresh()
 
+    def refresh_nodes(self) -> Operation[None]:
+        """Fetch the slot map before a command for many nodes. No redirect would reveal that one is missing from it."""
+        yield from self._refresh() if self.router.known else self.connect()
+
     def _refresh(self) -> Operation[ClientError | None]:
         """Ask node after node for the slots, until one answers; returns the last failure if none does."""
         router = self.router
@@ -147,13 +151,12 @@ class Operations:
             return Plan(command, [self._request(args, spec, slot=slot)])
         if spec.target is Target.SPLIT:
             return self._split(command, spec)
-        if not self.router.known:
-            yield from self.connect()
+        yield from self.refresh_nodes()
         return self._broadcast(command, spec)
 
     def _on_nodes(self, command: Command, spec: CommandSpec, nodes: Nodes) -> Operation[Plan]:
-        if not self.router.known:
-            yield from self.connect()
+        if isinstance(nodes, str):
+            yield from self.refresh_nodes()
         addresses = self.router.addresses(nodes)
 
         def gathered(replies: list[Any]) -> Any:

@@ -40,8 +40,7 @@ class ScanState:
         """next_page() -> some keys, maybe none. Raises ClientError."""
         operations = self._operations
         if self._places is None:
-            if not operations.router.known:
-                yield from operations.connect()
+            yield from operations.refresh_nodes()
             router, nodes = operations.router, self._nodes
             found = router.slots.one_slot_of_each_shard() if nodes is None else router.addresses(nodes)
             self._places = list(reversed(found))
