@@ -152,10 +152,10 @@ def parse_timeout_ms(text: bytes, now_ms: int) -> int:
 
 
 def parse_cursor(text: bytes) -> int:
-    """parse_cursor(b"42") -> 42: an unsigned 64-bit cursor as C's strtoul takes it; else "invalid cursor"."""
-    if _CURSOR.fullmatch(text) is None or len(text) > DOUBLE_MAX_CHARS:
+    """Parse an unsigned 64-bit SCAN cursor, or raise CommandError."""
+    if not text or _CURSOR.fullmatch(text) is None or len(text) > DOUBLE_MAX_CHARS:
         raise CommandError("invalid cursor")
-    value = int(text or b"0") if len(text) < 4000 else UINT64_MAX + 1
-    if abs(value) > UINT64_MAX:
+    value = int(text) if len(text) < 4000 else UINT64_MAX + 1
+    if not 0 <= value <= UINT64_MAX:
         raise CommandError("invalid cursor")
-    return value & UINT64_MAX
+    return value

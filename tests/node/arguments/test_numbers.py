@@ -125,14 +125,12 @@ def test_every_float_is_read_back(value: float) -> None:
     assert parse_float(repr(value).encode()) == value
 
 
-@pytest.mark.parametrize(
-    ("text", "cursor"), [(b"0", 0), (b"", 0), (b"+7", 7), (b"-1", 2**64 - 1), (b"18446744073709551615", 2**64 - 1)]
-)
-def test_cursors_as_strtoul_takes_them(text: bytes, cursor: int) -> None:
+@pytest.mark.parametrize(("text", "cursor"), [(b"0", 0), (b"+7", 7), (b"18446744073709551615", 2**64 - 1)])
+def test_cursors_are_unsigned_64_bit_numbers(text: bytes, cursor: int) -> None:
     assert parse_cursor(text) == cursor
 
 
-@pytest.mark.parametrize("text", [b"x", b" 1", b"1x", b"18446744073709551616", b"-", b"9" * 5000, b"0x1"])
+@pytest.mark.parametrize("text", [b"", b"-1", b"x", b" 1", b"1x", b"18446744073709551616", b"-", b"9" * 5000, b"0x1"])
 def test_a_bad_cursor_is_refused(text: bytes) -> None:
     with pytest.raises(CommandError, match=r"^ERR invalid cursor$"):
         parse_cursor(text)
