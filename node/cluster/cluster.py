@@ -130,7 +130,7 @@ class Cluster:
         return True
 
     def set_stopped(self, *, is_stopped: bool) -> None:
-        """Tell the cluster that a complete copy of this primary's data remains, so that no replica with less is elected."""
+        """Announce that a complete copy of this primary's data remains, so that no replica with less is elected."""
         self.core.advance(self.bus.now_ms())
         self.core.roles.set_stopped(is_stopped=is_stopped and self.core.myself.serves_slots)
         self.bus.perform()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
+
 from pyredis_cluster import ClusterClient
 from pyredis_cluster.testing import LocalCluster
 
@@ -9,11 +11,10 @@ from ..conftest import Processes, wait_until
 
 
 def test_cluster_wide_commands_reach_a_new_primary(processes: Processes) -> None:
-    with LocalCluster(shards=1, replicas=0) as cluster:
+    with LocalCluster(shards=1, replicas=0) as cluster, ExitStack() as stack:
         (first,) = cluster.nodes
-        clients = [ClusterClient(first.host, first.port) for _ in range(4)]
-        for client in clients:
-            client.mset({"a": 1, "b": 1})
+        clients = [stack.enter_context(ClusterClient(first.host, first.port)) for _ in range(4)]
+        clients[0].mset({"a": 1, "b": 1})
         secret = first.call("CONFIG", "GET", "cluster-secret-file")[1].decode()
         second = processes.node(cluster_enabled="yes", cluster_secret_file=secret, cluster_databases="16")
         second.call("CLUSTER", "MEET", first.host, first.port)
@@ -21,8 +22,7 @@ def test_cluster_wide_commands_reach_a_new_primary(processes: Processes) -> None
         slot = first.call("CLUSTER", "KEYSLOT", "b")
         first.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", second.call("CLUSTER", "MYID"))
         wait_until(lambda: b"success" in first.call("CLUSTER", "GETSLOTMIGRATIONS")[0], "the slot has moved")
-        with clients[0], clients[1], clients[2], clients[3]:
-            assert clients[0].dbsize() == 2
-            assert sorted(clients[1].keys()) == sorted(clients[2].scan_iter()) == [b"a", b"b"]
-            assert clients[3].flushall()
+        assert clients[0].dbsize() == 2
+        assert sorted(clients[1].keys()) == sorted(clients[2].scan_iter()) == [b"a", b"b"]
+        assert clients[3].flushall()
         assert second.call("DBSIZE") == 0

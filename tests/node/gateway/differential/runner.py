@@ -44,6 +44,7 @@ RESET = [
 ]
 SHRINKING_TIMEOUT_S = 2
 SWEEP_COMMANDS = 20
+BURST_FRAMES = 100
 PACKETS_MAX = 200
 OK, QUEUED = Frame("+", b"OK"), Frame("+", b"QUEUED")
 
@@ -336,7 +337,10 @@ class Run(ExitStack):
             is_busy = bool(sender.oracle.packets)
             for client in self.clients.values():
                 was_blocked, client.info = client.is_blocked, infos.get(client.oracle_id, {})
-                for frame in client.oracle.receive():
+                frames = client.oracle.receive()
+                # A burst of pushes may not have fitted into the socket.
+                is_busy |= len(frames) > BURST_FRAMES or client.info.get("omem", "0") != "0"
+                for frame in frames:
                     if is_push(frame):
                         is_stable = not (self.has_topology_changed or self.pending_change)
                         client.pushes.expect(frame, sender.session.database, is_stable)
