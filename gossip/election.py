@@ -155,11 +155,14 @@ class Election:
         """Return when the failed primary is sure to have stopped acknowledging writes.
 
         A dead process closes its replication link as well as its bus port. Refused datagrams with the link still open
-        mean a firewall, behind which the primary may notice nothing but silence.
+        mean a firewall, behind which the primary may notice nothing but silence. A link that has come up since
+        means that the primary is back and about to refute its FAIL mark.
         """
         core, primary = self._core, self._core.my_primary()
-        if primary is None or self._manual is not None or not core.replication.in_sync():
+        if primary is None or not primary.failed or self._manual is not None or not core.replication.in_sync():
             return NEVER
+        if core.roles.synced_at_ms > primary.failed_at_ms:
+            return core.roles.synced_at_ms + core.config.node_timeout_ms
         return min(primary.contact_at_ms, primary.failed_at_ms) + core.config.node_timeout_ms
 
     def _data_is_fresh(self) -> bool:

@@ -13,7 +13,7 @@ from . import bitmap
 from .deltas import record_rumor
 from .effects import BecomePrimary, BecomeReplica, EpochTaken, SlotMapChanged, SlotsLost
 from .messages import Kind
-from .nodes import BEHIND, SHARD_NUMBER_MASK, STOPPED, Node, NodeRecord
+from .nodes import BEHIND, NEVER, SHARD_NUMBER_MASK, STOPPED, Node, NodeRecord
 from .rumors import EAGER_ALL_MAX
 
 if TYPE_CHECKING:
@@ -32,8 +32,8 @@ class Roles:
         """Whether a primary with this one's configEpoch has been heard of."""
         self._history: tuple[str, int] | None = None
         """Whose data this replica holds, all of them up to some moment: the primary's id, and its configEpoch then."""
-        self._has_synced = False
-        """Whether this process has been in sync. Data loaded from disk is of unknown age."""
+        self.synced_at_ms = NEVER
+        """When this process's replication link last came up. Before that, data loaded from disk is of unknown age."""
         self._told_epoch = 0
         """The configEpoch that this replica's primary last told of in the replication stream."""
 
@@ -229,7 +229,7 @@ class Roles:
         primary = self._core.my_primary()
         if primary is not None:
             self._history = (primary.id, primary.config_epoch)
-            self._has_synced = True
+            self.synced_at_ms = self._core.now_ms
 
     def tell_synced(self) -> None:
         """tell_synced(): the others hear now how far this replica is: they send clients to it from then on."""
@@ -274,7 +274,7 @@ class Roles:
     def data_age_ms(self) -> float:
         """Return the age of this replica's copy of its primary's data, or infinity if it is missing or unknown."""
         core, primary = self._core, self._core.my_primary()
-        if primary is None or not self._has_history() or not self._has_synced:
+        if primary is None or not self._has_history() or self.synced_at_ms == NEVER:
             return inf
         age_ms = core.replication.age_ms()
         # A busy primary sends nothing on the replication link.
