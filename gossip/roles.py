@@ -261,7 +261,10 @@ class Roles:
         primary = self._core.my_primary()
         if primary is None:
             return not self._core.myself.record.primary_id
-        return self._history is not None and self._history == (primary.id, primary.record.config_epoch)
+        if self._history is None or not primary.is_primary:
+            return False
+        # The data can be newer than the record: nodes.conf is saved lazily.
+        return self._history[0] == primary.id and self._history[1] >= primary.config_epoch
 
     def offset(self) -> int:
         """offset() -> the replication offset, or 0 on a replica that has never been in step with its primary.
@@ -311,7 +314,7 @@ class Roles:
             return
         goes_on = core.replication.in_sync() or primary.config_epoch == self._told_epoch
         if goes_on and self._history is not None and primary.id == self._history[0]:
-            self._history = (primary.id, primary.config_epoch)  # it may have a new epoch
+            self._history = (primary.id, max(self._history[1], primary.config_epoch))  # it may have a new epoch
         if primary.primary_id and primary.primary_id != core.myself.id:
             grand = core.nodes.get(primary.primary_id)
             if grand is not None and grand.is_primary:

@@ -18,7 +18,7 @@ from pyredis_cluster.gossip.nodes import LEARNER
 from pyredis_cluster.gossip.nodesconf import dump, load
 from pyredis_cluster.gossip.voting import EPOCH_STEP, slots_digest
 
-from .cores import Bench, address, of_type, record
+from .cores import Bench, Still, address, of_type, record
 
 P, R, S, V = ("1" * 40, "2" * 40, "3" * 40, "4" * 40)
 SLOTS = bitmap.range_mask(0, 99)
@@ -444,3 +444,15 @@ def test_equal_epochs_of_two_primaries_are_taken_apart_by_the_smaller_id() -> No
         great.core.roles.tick()
         small.receive(2, Kind.AUTH_ACK, small.core.current_epoch)
     assert (small.core.myself.config_epoch, great.core.myself.config_epoch) == (6, 5)
+
+
+def test_restarted_replica_reports_data_that_is_newer_than_its_nodes_conf() -> None:
+    bench = Bench(record(2, primary_id=P), record(1, slots=SLOTS), record(3))
+    core = bench.core
+    assert isinstance(core.replication, Still)
+    core.replication.synced = False
+    core.roles.recall(P, 2)
+    core.merge(record(3, version=2))
+    assert core.roles.offset() == core.replication.position
+    core.merge(record(1, slots=SLOTS, config_epoch=2, version=2))
+    assert core.roles.offset() == core.replication.position

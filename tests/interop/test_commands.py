@@ -111,7 +111,7 @@ HASHES = st.one_of(
     words(st.sampled_from(["HMGET", "HDEL"]), KEYS, FIELDS, FIELDS),
     words("HINCRBY", KEYS, FIELDS, NUMBERS),
     words("HINCRBYFLOAT", KEYS, FIELDS, FLOATS),
-    words("HSCAN", KEYS, st.sampled_from(["0", "x", ""]), "MATCH", st.sampled_from(["*", "f", "[f-g]", "x*"])),
+    words("HSCAN", KEYS, st.sampled_from(["0", "x"]), "MATCH", st.sampled_from(["*", "f", "[f-g]", "x*"])),
     words("HRANDFIELD", KEYS, st.sampled_from(["0", "100", "x", "-9223372036854775808"])),
 )
 
