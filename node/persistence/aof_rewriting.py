@@ -243,8 +243,8 @@ class Rewriting:
         fields: dict[str, str | int] = {
             "aof_enabled": int(file.is_on or file.is_waiting),
             "aof_rewrite_in_progress": int(self.active),
-            "aof_initial_rewrite_pending": int(file.is_waiting),
             "aof_rewrite_scheduled": int(self.scheduled),
+            "aof_initial_rewrite_pending": int(file.is_waiting),
             "aof_last_rewrite_time_sec": self._seconds,
             "aof_current_rewrite_time_sec": (now_ms - self._began_ms) // 1000 if self.active else -1,
             "aof_last_bgrewrite_status": "ok" if self._ok else "err",
