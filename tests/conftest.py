@@ -9,6 +9,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +18,7 @@ from hypothesis import HealthCheck, settings
 from pyredis_cluster.authority import Authority, Issued
 from pyredis_cluster.client.connection import Connection
 from pyredis_cluster.client.errors import ClientError
+from pyredis_cluster.ports import PortClaims, PortTaken
 
 from .requirements import report_skips, require
 
@@ -69,6 +71,14 @@ def free_port() -> int:
     raise RuntimeError("no free port")
 
 
+def _claim_free_port(claims: PortClaims) -> int:
+    for _ in range(LAST_PORT - FIRST_PORT):
+        with suppress(PortTaken):
+            claims.claim([port := free_port()])
+            return port
+    raise RuntimeError("no free port")
+
+
 def wait_until(condition: Callable[[], Any], what: str, timeout_s: float = START_TIMEOUT_S) -> Any:
     """wait_until(condition, what) -> its first true value; fails the test when the time is over."""
     deadline = time.monotonic() + timeout_s
@@ -83,14 +93,16 @@ class ServerProcess:
     """One server process. `call` talks to it; `kill` and `freeze` are faults."""
 
     def __init__(self, command: list[str], directory: Path, options: dict[str, str]) -> None:
-        self.port = free_port()
         self.directory = directory
         self.log_path = directory / "log"
-        self._arguments = [*command, "--port", str(self.port), "--bind", "127.0.0.1", "--dir", str(directory)]
-        for name, value in ({"save": ""} | options).items():
-            self._arguments += ["--" + name.replace("_", "-"), *value.split()] if value else ["--" + name, ""]
         self.process: subprocess.Popen[bytes] | None = None
-        self.start()
+        # Another worker's LocalCluster may choose any port that is neither bound nor claimed.
+        with PortClaims("127.0.0.1") as claims:
+            self.port = _claim_free_port(claims)
+            self._arguments = [*command, "--port", str(self.port), "--bind", "127.0.0.1", "--dir", str(directory)]
+            for name, value in ({"save": ""} | options).items():
+                self._arguments += ["--" + name.replace("_", "-"), *value.split()] if value else ["--" + name, ""]
+            self.start()
 
     def start(self) -> None:
         """start() -> once it answers; also after `kill`, with the same port and directory."""
