@@ -41,6 +41,7 @@ def test_a_kills_outage_is_measured_and_its_failover_is_no_false_one(experiment:
     assert chaos_keys(experiment.arena) == before
 
 
+@pytest.mark.requires("redis-benchmark")
 def test_a_calm_time_under_load_has_no_failover(experiment: Experiment) -> None:
     before = chaos_keys(experiment.arena)
     calm = watch_calm(experiment, 1 / 60, load=True)

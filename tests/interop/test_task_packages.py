@@ -70,18 +70,21 @@ def test_taskiq_runs_tasks_on_a_cluster(cluster: RunningNodes, broker_class: Any
 
 def test_docket_runs_tasks_on_a_cluster_now_and_later(cluster: RunningNodes) -> None:
     async def run() -> None:
-        done: list[int] = []
+        done: list[tuple[int, datetime]] = []
 
         async def note(number: int) -> None:
-            done.append(number)
+            done.append((number, datetime.now(UTC)))
 
         async with Docket(name="notes", url=f"redis+cluster://127.0.0.1:{cluster.port}") as docket:
             docket.register(note)
-            await docket.add(note, when=datetime.now(UTC) + SOON)(2)
+            due = datetime.now(UTC) + SOON
+            await docket.add(note, when=due)(2)
             await docket.add(note)(1)
             async with DocketWorker(docket) as worker:
                 await worker.run_until_finished()
-        assert done == [1, 2]
+        # Both tasks may be due by the time the worker starts, so their order is not fixed.
+        assert sorted(number for number, _ in done) == [1, 2]
+        assert dict(done)[2] >= due
 
     asyncio.run(asyncio.wait_for(run(), TIMEOUT_S))
 

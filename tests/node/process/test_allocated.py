@@ -38,7 +38,8 @@ def test_used_memory_grows_with_the_process_and_falls_when_keys_go(processes: Pr
 
 def test_reading_the_allocators_statistics_leaves_no_cycles_behind() -> None:
     described()
-    gc.collect()
+    # Finalizers of earlier tests' garbage can release more of it.
+    assert any(not gc.collect() for _ in range(100))
     for _ in range(10):
         described()
     assert gc.collect() < 10
