@@ -116,7 +116,7 @@ class Candidates:
         return bool(self._pool)
 
     def _drawn(self, database: Database, count: int) -> list[bytes]:
-        """About so many random keys, any of them first, since many have the same rank. Importing keys are left out."""
+        """Sample about `count` keys that are not being imported, rotated at random because ranks often tie."""
         if self._policy.is_volatile:
             drawn = database.expires.some(count, self._rng)
         else:
