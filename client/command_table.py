@@ -166,9 +166,7 @@ _ROWS: tuple[tuple[CommandSpec, str], ...] = (
     ),
 )
 
-COMMAND_TABLE: dict[bytes, CommandSpec] = {
-    name.encode(): spec for spec, names in _ROWS for name in names.split()
-}
+COMMAND_TABLE: dict[bytes, CommandSpec] = {name.encode(): spec for spec, names in _ROWS for name in names.split()}
 
 
 PLAIN: dict[bytes, CommandSpec] = {

@@ -23,9 +23,7 @@ class Batch:
 
     __slots__ = ("address", "count", "error", "lease", "payload", "replies", "timeout_ms", "wire")
 
-    def __init__(
-        self, address: Address, payload: bytes, count: int, timeout_ms: float, lease: Any = None
-    ) -> None:
+    def __init__(self, address: Address, payload: bytes, count: int, timeout_ms: float, lease: Any = None) -> None:
         self.address = address
         self.payload = payload
         self.count = count

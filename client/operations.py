@@ -132,9 +132,7 @@ class Operations:
             spec = yield from self._learn(args[0])
         if spec.target is Target.OWN_CONNECTION and not (nodes is not None and args[0].upper() == b"SCAN"):
             name = args[0].decode("utf-8", "replace").upper()
-            raise NotRoutableError(
-                f"{name} needs a connection of its own: see pubsub() and pipeline(transaction=True)"
-            )
+            raise NotRoutableError(f"{name} needs a connection of its own: see pubsub() and pipeline(transaction=True)")
         if nodes is not None:
             return (yield from self._on_nodes(command, spec, nodes))
         if spec.target is Target.SLOT:
@@ -196,9 +194,7 @@ class Operations:
             requests = [self._request(args, spec, fixed=node) for node in router.slots.nodes()]
         else:
             # By slot, so that a retry after a failover goes to the shard's new primary.
-            requests = [
-                self._request(args, spec, slot=slot) for slot in router.slots.one_slot_of_each_shard()
-            ]
+            requests = [self._request(args, spec, slot=slot) for slot in router.slots.one_slot_of_each_shard()]
         if spec.combine is Combine.PICK:
             router.shuffle(requests)
         requests = requests or [self._request(args, spec)]

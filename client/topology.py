@@ -30,9 +30,7 @@ def as_text(value: Any) -> str:
     return value.decode("utf-8", "replace") if isinstance(value, bytes) else str(value)
 
 
-def parse_slots(
-    reply: Any, answered_by: Address, remap: Callable[[Address], Address] | None = None
-) -> list[SlotRange]:
+def parse_slots(reply: Any, answered_by: Address, remap: Callable[[Address], Address] | None = None) -> list[SlotRange]:
     """parse_slots(reply of CLUSTER SLOTS, address that gave it) -> [(first slot, last slot, shard)].
 
     A null or empty host stands for the host that answered; `?` (no hostname announced) for the `ip` in the

@@ -47,9 +47,7 @@ def poll_timeout(timeout_ms: float) -> float | None:
 class Wire:
     """A connected, configured socket and the exchange that is under way on it."""
 
-    __slots__ = (
-        "_decoder", "_poll", "_unsent", "address", "closed", "expected", "replies", "sent_any", "sock"
-    )
+    __slots__ = ("_decoder", "_poll", "_unsent", "address", "closed", "expected", "replies", "sent_any", "sock")
 
     def __init__(self, sock: socket.socket | TlsSocket, address: Address, *, decode_responses: bool = False) -> None:
         configure_socket(sock)
@@ -174,9 +172,7 @@ class Wire:
         """timed_out(limit_ms) -> RequestTimeoutError, with the wire closed."""
         host, port = self.address
         self.close()
-        return RequestTimeoutError(
-            f"no reply from {host}:{port} within {limit_ms:.0f} ms", maybe_applied=self.sent_any
-        )
+        return RequestTimeoutError(f"no reply from {host}:{port} within {limit_ms:.0f} ms", maybe_applied=self.sent_any)
 
     def hang_up(self) -> None:
         """hang_up(): end the connection, but keep the socket: another thread may wait for it, and wakes up."""

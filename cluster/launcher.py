@@ -403,9 +403,7 @@ def prepare(
         check_setting(name, value)
     for port in ports:
         require_free_ports(bind, port)
-    cluster = LocalCluster(
-        directory.absolute(), bind, list(settings), command=command, standalone=standalone, tls=tls
-    )
+    cluster = LocalCluster(directory.absolute(), bind, list(settings), command=command, standalone=standalone, tls=tls)
     try:
         make_private_directory(directory)
         # Whoever makes this file has the directory: a second `create` at the same time finds it there.

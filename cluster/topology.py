@@ -247,9 +247,7 @@ class Topology:
     @cached_property
     def owned(self) -> dict[str, list[int]]:
         """Primary's id -> its slots in ascending order, for each primary that answered and may have slots."""
-        owned: dict[str, list[int]] = {
-            member.node_id: [] for member in self.primaries if not member.myself.is_witness
-        }
+        owned: dict[str, list[int]] = {member.node_id: [] for member in self.primaries if not member.myself.is_witness}
         for slot, owner in sorted(self.owners.items()):
             if owner in owned:
                 owned[owner].append(slot)

@@ -240,9 +240,7 @@ class Detector:
             again = sample(core.rng, suspects + list(core.failed.values()), SUSPECT_PROBES_MAX)
         else:
             often = max(share, SUSPECT_SHARE_MIN)
-            again = [
-                node for node in sample(core.rng, suspects, SUSPECT_PROBES_MAX) if core.rng.random() < often
-            ]
+            again = [node for node in sample(core.rng, suspects, SUSPECT_PROBES_MAX) if core.rng.random() < often]
             if core.failed and core.rng.random() < share * len(core.failed):
                 again += sample(core.rng, list(core.failed.values()), 1)
         for node in again:
@@ -442,9 +440,7 @@ class Detector:
             return
         if evidence == Evidence.CLEAR:
             if subject.reports.pop(sender.id, None):
-                self._core.log(
-                    "verbose", f"Node {sender.label} reported node {subject.label} is back online."
-                )
+                self._core.log("verbose", f"Node {sender.label} reported node {subject.label} is back online.")
             return
         if evidence not in (Evidence.SILENT, Evidence.REFUSED) or subject is self._core.myself:
             return

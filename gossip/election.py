@@ -98,9 +98,7 @@ class Election:
         candidacy = self._candidacy
         if candidacy is not None:
             due.append(
-                min(candidacy.repeat_at_ms, candidacy.give_up_at_ms)
-                if candidacy.epoch
-                else candidacy.start_at_ms
+                min(candidacy.repeat_at_ms, candidacy.give_up_at_ms) if candidacy.epoch else candidacy.start_at_ms
             )
         elif self._wants_election():
             due.append(max(self._not_before_ms, self._fenced_at_ms()))
@@ -169,9 +167,7 @@ class Election:
         config = self._core.config
         if not config.replica_validity_factor:
             return True
-        limit_ms = (
-            config.repl_ping_replica_period_ms + config.node_timeout_ms * config.replica_validity_factor
-        )
+        limit_ms = config.repl_ping_replica_period_ms + config.node_timeout_ms * config.replica_validity_factor
         return self._core.roles.data_age_ms() - config.node_timeout_ms <= limit_ms
 
     def _siblings(self) -> list[Node]:
@@ -180,10 +176,7 @@ class Election:
         return [
             node
             for node in core.nodes.values()
-            if node.primary_id == mine
-            and node is not core.myself
-            and not node.failed
-            and node.electable
+            if node.primary_id == mine and node is not core.myself and not node.failed and node.electable
         ]
 
     def _rank(self) -> int:

@@ -133,11 +133,7 @@ class Health:
         detector = core.detector
         if not core.failed and not detector.unanswered:
             return 0, 0
-        silent = [
-            node
-            for node in detector.silent_for(core.config.quorum_timeout_ms)
-            if node.refused_at_ms == NEVER
-        ]
+        silent = [node for node in detector.silent_for(core.config.quorum_timeout_ms) if node.refused_at_ms == NEVER]
         voters = core.voter_ids()
         if len(voters) == len(core.nodes):
             return len(core.failed) + len(detector.refused) + len(silent), 0

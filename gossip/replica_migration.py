@@ -38,9 +38,7 @@ class ReplicaMigration:
         if not core.config.allow_replica_migration or not core.health.ok or core.election.busy:
             return
         orphans = self._orphans()
-        self._orphaned_since_ms = {
-            node.id: self._orphaned_since_ms.get(node.id, core.now_ms) for node in orphans
-        }
+        self._orphaned_since_ms = {node.id: self._orphaned_since_ms.get(node.id, core.now_ms) for node in orphans}
         due_ms = core.now_ms - MIGRATION_DELAY_MS
         for node in orphans:
             if self._orphaned_since_ms[node.id] <= due_ms:

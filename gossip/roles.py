@@ -79,9 +79,7 @@ class Roles:
             return False
         if not core.config.allow_replica_migration and claimant.record.shard_id != heir_of.record.shard_id:
             return False
-        core.log(
-            "notice", f"Configuration change detected. Reconfiguring myself as a replica of {claimant.label}"
-        )
+        core.log("notice", f"Configuration change detected. Reconfiguring myself as a replica of {claimant.label}")
         self.set_primary(claimant)
         return True
 

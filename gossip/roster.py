@@ -153,8 +153,6 @@ class Roster:
         """at(address) -> the member that listens there, or None. Addresses may change at any time."""
         found = self._by_address.get(address)
         if found is None or found.address != address:
-            self._by_address = {
-                node.address: node for node in self._nodes.values() if node.address is not None
-            }
+            self._by_address = {node.address: node for node in self._nodes.values() if node.address is not None}
             found = self._by_address.get(address)
         return found

@@ -362,9 +362,7 @@ class Simulation:
     def agreed(self) -> bool:
         """Whether all nodes run and know the same, of all of them."""
         cores = [node.core for node in self.nodes if node.core is not None]
-        return len({core.digest for core in cores}) == 1 and all(
-            len(core.nodes) == len(self.nodes) for core in cores
-        )
+        return len({core.digest for core in cores}) == 1 and all(len(core.nodes) == len(self.nodes) for core in cores)
 
     def healthy(self) -> bool:
         """Whether all nodes agree, are ok, vote and follow living primaries, and each slot has one owner with its own

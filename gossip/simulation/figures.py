@@ -261,9 +261,7 @@ def _panel(
     out.append(f'<line class="axis" x1="{left}" x2="{left + PANEL_WIDTH}" y1="{bottom}" y2="{bottom}"/>')
     for size in sizes:
         nodes = size["nodes"]
-        out.append(
-            f'<text class="faint" x="{x(nodes)}" y="{bottom + 18}" text-anchor="middle">{nodes:,}</text>'
-        )
+        out.append(f'<text class="faint" x="{x(nodes)}" y="{bottom + 18}" text-anchor="middle">{nodes:,}</text>')
     middle = left + PANEL_WIDTH / 2
     out.append(f'<text class="faint" x="{middle}" y="{bottom + 38}" text-anchor="middle">nodes</text>')
     for line in lines:

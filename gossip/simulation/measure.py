@@ -177,7 +177,10 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--small", action="store_true", help="a quick look, with few samples")
     parser.add_argument("--sizes", type=int, nargs="+", help="only these cluster sizes; what is known of others stays")
     parser.add_argument(
-        "--storm", type=int, nargs=2, metavar=("NODES", "KILLED"),
+        "--storm",
+        type=int,
+        nargs=2,
+        metavar=("NODES", "KILLED"),
         help="only so many primaries killed at once in a cluster of that size; 2,000 nodes take 6 GB and long",
     )
     parser.add_argument("--render", action="store_true", help="measure nothing; write page and plot from the data")

@@ -226,9 +226,7 @@ class Network:
             far = SyncExchange(target.core, self._keyring, initiator=False)
             self._pass_on(source, target, near, far, data)
 
-    def _pass_on(
-        self, source: SimNode, target: SimNode, mine: SyncExchange, theirs: SyncExchange, data: bytes
-    ) -> None:
+    def _pass_on(self, source: SimNode, target: SimNode, mine: SyncExchange, theirs: SyncExchange, data: bytes) -> None:
         """`target` reads what `source` wrote on a stream, and its answer goes back the same way."""
         alive = target.running and theirs.core is target.core and self.reachable(source, target)
         if not alive or not data:

@@ -116,9 +116,7 @@ class Operator:
 
     def _cores(self) -> list[tuple[SimNode, ClusterCore]]:
         return [
-            (node, node.core)
-            for node in self._simulation.nodes
-            if node.core is not None and node.id not in self._gone
+            (node, node.core) for node in self._simulation.nodes if node.core is not None and node.id not in self._gone
         ]
 
     def _forget_gone(self) -> None:
@@ -144,9 +142,7 @@ class Operator:
 
     def _introduced(self) -> bool:
         """Whether all members run and know each other; who does not know one is told to meet it."""
-        members = [
-            node for node in self._simulation.nodes if node.id not in self._gone and node not in self._joining
-        ]
+        members = [node for node in self._simulation.nodes if node.id not in self._gone and node not in self._joining]
         ids = {node.id for node in members}
         complete_digests = set()
         """Of those that know all: the others with such a one know the same."""

@@ -30,9 +30,7 @@ class NodesFile:
         try:
             self._lock = os.open(self._lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
         except OSError as error:
-            raise NodesFileError(
-                f"Can't open {self._lock_path} in order to acquire a lock: {error.strerror}"
-            ) from None
+            raise NodesFileError(f"Can't open {self._lock_path} in order to acquire a lock: {error.strerror}") from None
         try:
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError:

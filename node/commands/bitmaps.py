@@ -20,7 +20,6 @@ ALWAYS_FITS = 1 << 23
 """A string may be at least so many bits long: that is the least proto-max-bulk-len."""
 
 
-
 def read_string(client: Client, name: bytes) -> bytes | bytearray | None:
     """read_string(client, key) -> the string, for a reading command, or None; WrongTypeError."""
     value = client.db.read(name)

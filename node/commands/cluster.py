@@ -103,9 +103,7 @@ def replicate(client: Client, args: list[bytes]) -> bytes:
     cluster = client.server.cluster
     has_keys = _has_keys(client)
     cluster.run(
-        lambda: operations.replicate(
-            cluster.core, as_text(args[2]), has_keys=has_keys, now_ms=cluster.bus.now_ms()
-        )
+        lambda: operations.replicate(cluster.core, as_text(args[2]), has_keys=has_keys, now_ms=cluster.bus.now_ms())
     )
     return OK
 
@@ -141,15 +139,11 @@ def reset(client: Client, args: list[bytes]) -> bytes:
     if mode not in (b"hard", b"soft"):
         raise SyntaxError_
     hard, has_keys = mode == b"hard", _has_keys(client)
-    cluster.run(
-        lambda: operations.reset(cluster.core, hard=hard, has_keys=has_keys, now_ms=cluster.bus.now_ms())
-    )
+    cluster.run(lambda: operations.reset(cluster.core, hard=hard, has_keys=has_keys, now_ms=cluster.bus.now_ms()))
     return OK
 
 
-@command(
-    "cluster|bumpepoch", arity=2, flags=CHANGES, since="3.0.0", group=GROUP, tips=("nondeterministic_output",)
-)
+@command("cluster|bumpepoch", arity=2, flags=CHANGES, since="3.0.0", group=GROUP, tips=("nondeterministic_output",))
 def bump_epoch(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER BUMPEPOCH -> BUMPED epoch | STILL epoch
 
@@ -275,9 +269,7 @@ def set_slot(client: Client, args: list[bytes]) -> bytes:
         cluster.run(lambda: operations.set_slot_importing(core, slot, node_id))
     elif action == b"node" and len(args) == 5:
         keys = client.server.keyspace.count_in_slot(slot)
-        cluster.run(
-            lambda: operations.set_slot_node(core, slot, node_id, keys=keys, now_ms=cluster.bus.now_ms())
-        )
+        cluster.run(lambda: operations.set_slot_node(core, slot, node_id, keys=keys, now_ms=cluster.bus.now_ms()))
     else:
         raise CommandError("Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP")
     return OK
@@ -368,9 +360,7 @@ def readonly(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command(
-    "readwrite", arity=1, flags="fast loading stale", categories="connection", since="3.0.0", group=GROUP
-)
+@command("readwrite", arity=1, flags="fast loading stale", categories="connection", since="3.0.0", group=GROUP)
 def readwrite(client: Client, args: list[bytes]) -> bytes:
     """READWRITE -> OK
 

@@ -84,9 +84,7 @@ def slaves(client: Client, args: list[bytes]) -> bytes:
     return _replicas(client, args)
 
 
-@command(
-    "cluster|count-failure-reports", arity=3, flags="admin stale", since="3.0.0", group=GROUP, tips=VARIES
-)
+@command("cluster|count-failure-reports", arity=3, flags="admin stale", since="3.0.0", group=GROUP, tips=VARIES)
 def count_failure_reports(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER COUNT-FAILURE-REPORTS node-id -> integer
 
@@ -110,9 +108,7 @@ def _endpoint(client: Client, node: Node) -> bytes:
     cluster = client.server.cluster
     kind = client.server.config.cluster_preferred_endpoint_type
     ip, hostname = cluster.router.ip(node).encode(), node.record.hostname.encode()
-    endpoint = (
-        client.resp.null if kind == "unknown-endpoint" else bulk(cluster.router.endpoint(node).encode())
-    )
+    endpoint = client.resp.null if kind == "unknown-endpoint" else bulk(cluster.router.endpoint(node).encode())
     more: list[bytes] = []
     if kind != "ip":
         more += [b"ip", ip]

@@ -49,9 +49,7 @@ def command_count(client: Client, args: list[bytes]) -> bytes:
     return integer(len(_everything(client)))
 
 
-@command(
-    "command|info", arity=-2, flags=FLAGS, since="2.8.13", group=GROUP, categories=CATEGORY, tips=ANY_ORDER
-)
+@command("command|info", arity=-2, flags=FLAGS, since="2.8.13", group=GROUP, categories=CATEGORY, tips=ANY_ORDER)
 def command_info(client: Client, args: list[bytes]) -> bytes:
     """COMMAND INFO [command-name [command-name ...]] -> array
 
@@ -61,14 +59,10 @@ def command_info(client: Client, args: list[bytes]) -> bytes:
     if len(args) == 2:
         return command_(client, args)
     found = [_lookup(client.server.dispatcher.table, name) for name in args[2:]]
-    return array(
-        [client.resp.null_array if each is None else info_entry(client.resp, each) for each in found]
-    )
+    return array([client.resp.null_array if each is None else info_entry(client.resp, each) for each in found])
 
 
-@command(
-    "command|docs", arity=-2, flags=FLAGS, since="7.0.0", group=GROUP, categories=CATEGORY, tips=ANY_ORDER
-)
+@command("command|docs", arity=-2, flags=FLAGS, since="7.0.0", group=GROUP, categories=CATEGORY, tips=ANY_ORDER)
 def command_docs(client: Client, args: list[bytes]) -> bytes:
     """COMMAND DOCS [command-name [command-name ...]] -> map
 
@@ -77,15 +71,11 @@ def command_docs(client: Client, args: list[bytes]) -> bytes:
     """
     table = client.server.dispatcher.table
     found = [_lookup(table, name) for name in args[2:]] if len(args) > 2 else _everything(client)
-    entries = [
-        (bulk(each.full_name.encode()), docs_entry(client.resp, each)) for each in found if each is not None
-    ]
+    entries = [(bulk(each.full_name.encode()), docs_entry(client.resp, each)) for each in found if each is not None]
     return client.resp.map([part for entry in entries for part in entry])
 
 
-@command(
-    "command|list", arity=-2, flags=FLAGS, since="7.0.0", group=GROUP, categories=CATEGORY, tips=ANY_ORDER
-)
+@command("command|list", arity=-2, flags=FLAGS, since="7.0.0", group=GROUP, categories=CATEGORY, tips=ANY_ORDER)
 def command_list(client: Client, args: list[bytes]) -> bytes:
     """COMMAND LIST [FILTERBY <MODULE module-name | ACLCAT category | PATTERN pattern>] -> array
 

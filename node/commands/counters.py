@@ -66,9 +66,7 @@ def decr(client: Client, args: list[bytes]) -> bytes:
     return _increment(client, args[1], -1)
 
 
-@command(
-    "incrby", arity=3, flags="write denyoom fast", keys=key("RW access update"), since="1.0.0", group="string"
-)
+@command("incrby", arity=3, flags="write denyoom fast", keys=key("RW access update"), since="1.0.0", group="string")
 def incrby(client: Client, args: list[bytes]) -> bytes:
     """INCRBY key increment -> integer
 

@@ -193,9 +193,7 @@ def _reload(client: Client, args: list[bytes]) -> bytes:
     """Save the data set and load it again. Options: MERGE, NOFLUSH, NOSAVE."""
     options = _ReloadOptions.parse(args, 2)
     before = client.server.keyspace.dirty
-    loaded = client.server.loader.reload(
-        save=not options.no_save, flush=not options.no_flush, merge=options.merge
-    )
+    loaded = client.server.loader.reload(save=not options.no_save, flush=not options.no_flush, merge=options.merge)
     if client.server.keyspace.dirty != before:
         client.propagate_as()
     if not loaded:

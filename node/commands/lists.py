@@ -264,9 +264,7 @@ def take(client: Client, name: bytes, value: List, count: int, *, left: bool) ->
 # -- reading
 
 
-@command(
-    "llen", arity=2, flags="readonly fast", keys=key("RO"), since="1.0.0", group="list", categories="list"
-)
+@command("llen", arity=2, flags="readonly fast", keys=key("RO"), since="1.0.0", group="list", categories="list")
 def llen(client: Client, args: list[bytes]) -> bytes:
     """LLEN key -> the length of the list, 0 without key
 
@@ -277,9 +275,7 @@ def llen(client: Client, args: list[bytes]) -> bytes:
     return ZERO if value is None else integer(len(value))
 
 
-@command(
-    "lindex", arity=3, flags="readonly", keys=key("RO access"), since="1.0.0", group="list", categories="list"
-)
+@command("lindex", arity=3, flags="readonly", keys=key("RO access"), since="1.0.0", group="list", categories="list")
 def lindex(client: Client, args: list[bytes]) -> bytes:
     """LINDEX key index -> bulk or null
 
@@ -296,9 +292,7 @@ def lindex(client: Client, args: list[bytes]) -> bytes:
         return client.resp.null
 
 
-@command(
-    "lrange", arity=4, flags="readonly", keys=key("RO access"), since="1.0.0", group="list", categories="list"
-)
+@command("lrange", arity=4, flags="readonly", keys=key("RO access"), since="1.0.0", group="list", categories="list")
 def lrange(client: Client, args: list[bytes]) -> bytes:
     """LRANGE key start stop -> array of bulks
 
@@ -337,9 +331,7 @@ class _PositionOptions(Options):
     limit: int = option("MAXLEN", partial(parse_non_negative, message="MAXLEN can't be negative"), 0)
 
 
-@command(
-    "lpos", arity=-3, flags="readonly", keys=key("RO access"), since="6.0.6", group="list", categories="list"
-)
+@command("lpos", arity=-3, flags="readonly", keys=key("RO access"), since="6.0.6", group="list", categories="list")
 def lpos(client: Client, args: list[bytes]) -> bytes:
     """LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len] -> integer or null; with COUNT, an array
 
@@ -393,9 +385,7 @@ def lset(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command(
-    "lrem", arity=4, flags="write", keys=key("RW delete"), since="1.0.0", group="list", categories="list"
-)
+@command("lrem", arity=4, flags="write", keys=key("RW delete"), since="1.0.0", group="list", categories="list")
 def lrem(client: Client, args: list[bytes]) -> bytes:
     """LREM key count element -> how many were removed
 
@@ -413,9 +403,7 @@ def lrem(client: Client, args: list[bytes]) -> bytes:
     return integer(removed)
 
 
-@command(
-    "ltrim", arity=4, flags="write", keys=key("RW delete"), since="1.0.0", group="list", categories="list"
-)
+@command("ltrim", arity=4, flags="write", keys=key("RW delete"), since="1.0.0", group="list", categories="list")
 def ltrim(client: Client, args: list[bytes]) -> bytes:
     """LTRIM key start stop -> OK
 

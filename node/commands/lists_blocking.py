@@ -137,9 +137,7 @@ def brpoplpush(client: Client, args: list[bytes]) -> bytes:
     return _move(client, args, [b"RPOPLPUSH", *args[1:3]], from_left=False, to_left=True)
 
 
-def _move(
-    client: Client, args: list[bytes], propagated: list[bytes], *, from_left: bool, to_left: bool
-) -> bytes:
+def _move(client: Client, args: list[bytes], propagated: list[bytes], *, from_left: bool, to_left: bool) -> bytes:
     timeout_ms = parse_timeout_ms(args[-1], client.server.clock.now_ms)
     if find_list(client, args[1]) is None:
         return _wait(client, args, [args[1]], timeout_ms) if client.may_block else client.resp.null

@@ -88,9 +88,7 @@ def lmpop(client: Client, args: list[bytes]) -> bytes:
     return client.resp.null_array if found is None else pop_with_key(client, found, count, left=left)
 
 
-def move(
-    client: Client, source: bytes, destination: bytes, *, from_left: bool, to_left: bool
-) -> bytes | None:
+def move(client: Client, source: bytes, destination: bytes, *, from_left: bool, to_left: bool) -> bytes | None:
     """move(...) -> the element moved from one list's end to another's, or None without source."""
     origin = find_list(client, source)
     if origin is None:

@@ -192,9 +192,7 @@ def _greeting(link: Link, request: _Request) -> list[bytes]:
     return greeting
 
 
-def _judge(
-    replies: list[object], greeting_count: int, names: list[bytes]
-) -> tuple[list[bytes], CommandError | None]:
+def _judge(replies: list[object], greeting_count: int, names: list[bytes]) -> tuple[list[bytes], CommandError | None]:
     """Which keys were taken, and the first error. If AUTH or SELECT failed, no key counts as taken."""
     refusal = None
     for reply in replies:

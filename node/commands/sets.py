@@ -83,9 +83,7 @@ def sadd(client: Client, args: list[bytes]) -> bytes:
     return integer(added)
 
 
-@command(
-    "srem", arity=-3, flags="write fast", keys=key("RW delete"), since="1.0.0", group="set", categories="set"
-)
+@command("srem", arity=-3, flags="write fast", keys=key("RW delete"), since="1.0.0", group="set", categories="set")
 def srem(client: Client, args: list[bytes]) -> bytes:
     """SREM key member [member ...] -> how many were removed
 
@@ -144,9 +142,7 @@ def smove(client: Client, args: list[bytes]) -> bytes:
     return ONE
 
 
-@command(
-    "sismember", arity=3, flags="readonly fast", keys=key("RO"), since="1.0.0", group="set", categories="set"
-)
+@command("sismember", arity=3, flags="readonly fast", keys=key("RO"), since="1.0.0", group="set", categories="set")
 def sismember(client: Client, args: list[bytes]) -> bytes:
     """SISMEMBER key member -> 1 or 0
 
@@ -180,9 +176,7 @@ def smismember(client: Client, args: list[bytes]) -> bytes:
     return array([*map((ZERO, ONE).__getitem__, map(entries.__contains__, args[2:]))])
 
 
-@command(
-    "scard", arity=2, flags="readonly fast", keys=key("RO"), since="1.0.0", group="set", categories="set"
-)
+@command("scard", arity=2, flags="readonly fast", keys=key("RO"), since="1.0.0", group="set", categories="set")
 def scard(client: Client, args: list[bytes]) -> bytes:
     """SCARD key -> how many members the set has
 

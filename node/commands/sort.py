@@ -258,9 +258,7 @@ def _collation(text: bytes | bytearray) -> str:
     return locale.strxfrm(text.partition(b"\0")[0].decode("utf-8", "surrogateescape"))
 
 
-def _by_number(
-    elements: list[bytes], keys: Sequence[bytes | bytearray | None], descending: bool
-) -> list[bytes]:
+def _by_number(elements: list[bytes], keys: Sequence[bytes | bytearray | None], descending: bool) -> list[bytes]:
     if native is not None:
         plain: list[bytes] | None = native.sorted_by_number(elements, keys, descending)
         if plain is not None:

@@ -46,9 +46,7 @@ class Stream:
 
     __slots__ = ("_client", "_dispatcher", "_on_error", "_open", "_server", "_unusual", "ack_wanted", "held_bytes")
 
-    def __init__(
-        self, server: Server, client: Client, on_error: Callable[[bytes, str], None] | None = None
-    ) -> None:
+    def __init__(self, server: Server, client: Client, on_error: Callable[[bytes, str], None] | None = None) -> None:
         self._on_error = on_error
         self._server = server
         self._dispatcher = server.dispatcher

@@ -50,6 +50,7 @@ SLOTS_PER_STEP = 1024
 _NO_KEYS: Mapping[Value] = CompactDict()
 """Stands in every slot that was never written; it is never written itself."""
 
+
 class Database(PackedValues):
     """One numbered database. Keys are bytes; a value's type is its class; strings are bytes or bytearray."""
 

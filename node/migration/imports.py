@@ -49,9 +49,7 @@ CESSION_WAIT_MS = 500
 class SlotImport:
     """One incoming job: reads the source's connection in place of its `Connection`; `on_end(self)` once."""
 
-    def __init__(
-        self, server: Server, connection: Connection, job: Job, on_end: Callable[[SlotImport], None]
-    ) -> None:
+    def __init__(self, server: Server, connection: Connection, job: Job, on_end: Callable[[SlotImport], None]) -> None:
         self.job = job
         self.slots = frozenset(job.slots)
         self._server = server

@@ -166,4 +166,3 @@ class Info:
             for database in keyspace.databases
             if len(database)
         }
-

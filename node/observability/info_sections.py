@@ -111,8 +111,7 @@ def memory_overhead(server: Server) -> dict[str, int]:
     aof_bytes = min(server.append_only.unwritten_bytes, backlog_bytes - behind_bytes)
     sizes = {
         "replication.backlog": backlog_bytes - behind_bytes - aof_bytes,
-        "clients.slaves": sum(memory_bytes(each) for each in clients if client_type(each) == "replica")
-        + behind_bytes,
+        "clients.slaves": sum(memory_bytes(each) for each in clients if client_type(each) == "replica") + behind_bytes,
         "clients.normal": sum(memory_bytes(each) for each in clients if client_type(each) in ("normal", "pubsub")),
         "aof.buffer": aof_bytes,
         "lua.caches": server.scripting.scripts.memory_bytes,

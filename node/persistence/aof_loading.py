@@ -33,7 +33,6 @@ BULK_MAX_BYTES: Final = 1 << 40
 """A value was accepted when it was written, whatever proto-max-bulk-len is now."""
 
 
-
 class AofLoad:
     """Loads the files in steps: `for _ in load.steps(): ...`; counts what it did. `found` is whether there were any."""
 
@@ -58,9 +57,7 @@ class AofLoad:
             try:
                 self.bytes_total += self._files.path(entry).stat().st_size
             except OSError as error:
-                raise LoadError(
-                    f"Unable to obtain the AOF file {entry.name} length. stat: {error.strerror}"
-                ) from None
+                raise LoadError(f"Unable to obtain the AOF file {entry.name} length. stat: {error.strerror}") from None
         if not self.bytes_total:
             return
         for entry in files:

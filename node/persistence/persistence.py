@@ -126,13 +126,17 @@ class Persistence:
         has_history = link is not None or replication.primary.backlog is not None
         # A replica's stream goes on in the database that its primary has selected last.
         database = link.client.db.index if link is not None else self.server.journal.database
-        aux = aux_fields(
-            now_ms=self.server.clock.now_ms,
-            used_memory_bytes=used_bytes(),
-            repl_id=replication.identity.replid if has_history else "",
-            repl_offset=self.server.journal.offset,
-            stream_database=max(0, database),
-        ) | self.more_aux() | {**more_aux}
+        aux = (
+            aux_fields(
+                now_ms=self.server.clock.now_ms,
+                used_memory_bytes=used_bytes(),
+                repl_id=replication.identity.replid if has_history else "",
+                repl_offset=self.server.journal.offset,
+                stream_database=max(0, database),
+            )
+            | self.more_aux()
+            | {**more_aux}
+        )
         checksum = self.server.config.rdbchecksum
         functions = self.server.scripting.functions.codes if with_functions else ()
         return write_snapshot(

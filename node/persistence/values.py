@@ -106,8 +106,7 @@ def build_sorted_set(members: list[bytes], scores: list[float], limits: Limits) 
     if any(map(isnan, scores)):
         raise RdbFormatError("sorted set score that is not a number")
     small = (
-        len(members) <= limits.zset_max_listpack_entries
-        and max(map(len, members)) <= limits.zset_max_listpack_value
+        len(members) <= limits.zset_max_listpack_entries and max(map(len, members)) <= limits.zset_max_listpack_value
     )
     return SortedSet(by_member, ZSET_LISTPACK if small else SKIPLIST)
 
@@ -264,9 +263,7 @@ def _read_text_score(buffer: bytes, position: int) -> tuple[float, int]:
     return parse_score(buffer[position + 1 : stop]), stop
 
 
-def read_value(
-    value_type: int, buffer: bytes, position: int, limits: Limits
-) -> tuple[Value | PartsReader | None, int]:
+def read_value(value_type: int, buffer: bytes, position: int, limits: Limits) -> tuple[Value | PartsReader | None, int]:
     """read_value(type, buffer, position, limits) -> (value, position after it).
 
     For a type that is written element by element, a `PartsReader` and the position of the first

@@ -94,8 +94,10 @@ def disable_huge_pages() -> None:
     if not HUGE_PAGES.exists() or "[always]" not in HUGE_PAGES.read_text():
         return
     if ctypes.CDLL(None, use_errno=True).prctl(PR_SET_THP_DISABLE, 1, 0, 0, 0):
-        log.warning("Transparent huge pages stay enabled (%s): expect latency and memory use while saving.",
-            os.strerror(ctypes.get_errno()))
+        log.warning(
+            "Transparent huge pages stay enabled (%s): expect latency and memory use while saving.",
+            os.strerror(ctypes.get_errno()),
+        )
 
 
 def human_bytes(count: int) -> str:

@@ -158,9 +158,7 @@ class Shutdown:
                 offset - link.ack_offset,
             )
         if links:
-            log.info(
-                "%d of %d replicas are in sync when shutting down.", len(links) - len(lagging), len(links)
-            )
+            log.info("%d of %d replicas are in sync when shutting down.", len(links) - len(lagging), len(links))
 
     def _finish(self, options: ShutdownOptions) -> bool:
         self._log_replicas()

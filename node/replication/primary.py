@@ -117,9 +117,7 @@ class PrimarySide:
         """open_backlog(): from now on the journal's offset moves and replicas can go on from it."""
         if self.backlog is None:
             size_bytes = self.server.config.repl_backlog_size
-            self.backlog = Backlog(
-                size_bytes, self.server.journal.offset + 1, self._needed_from, self._entries_came
-            )
+            self.backlog = Backlog(size_bytes, self.server.journal.offset + 1, self._needed_from, self._entries_came)
             self.server.journal.subscribe(self.backlog)
             if not self.links:
                 self._no_replicas_since_ms = self.server.clock.now_ms

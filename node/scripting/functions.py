@@ -29,9 +29,7 @@ log = logging.getLogger("pyredis")
 ENGINE = b"LUA"
 DELETED_NAMES_MAX = 1024
 _NAME = re.compile(rb"[A-Za-z0-9_]+")
-_BAD_NAME = (
-    "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long"
-)
+_BAD_NAME = "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long"
 
 
 @dataclass(slots=True)

@@ -21,7 +21,6 @@ BLANKS = b" \t\n\v\f\r\0"
 """What names and patterns can't hold: a line of rules could not be read back."""
 
 
-
 class Permission(IntFlag):
     """What may be done with a key."""
 

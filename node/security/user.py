@@ -174,9 +174,7 @@ class User:
         self.databases = selector.databases
         self.reads = _patterns(selector, Permission.READ)
         self.writes = _patterns(selector, _FULL)
-        self.commands = {
-            name: command for name, command in self._table.by_name.items() if _is_plain(selector, command)
-        }
+        self.commands = {name: command for name, command in self._table.by_name.items() if _is_plain(selector, command)}
 
 
 def _hash_in(rule: bytes) -> bytes:

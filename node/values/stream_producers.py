@@ -99,7 +99,6 @@ class Producers:
         return made
 
 
-
 def expire_some(now_ms: int, count: int) -> None:
     """expire_some(now_ms, 64): so many of all `Producers` forget what is too old, in turn. O(count)."""
     for _ in range(min(count, len(_all))):

@@ -54,10 +54,7 @@ V = TypeVar("V")
 def _reverse(bits: int) -> int:
     table = _REVERSED_BYTE
     return (
-        table[bits & 255] << 24
-        | table[bits >> 8 & 255] << 16
-        | table[bits >> 16 & 255] << 8
-        | table[bits >> 24 & 255]
+        table[bits & 255] << 24 | table[bits >> 8 & 255] << 16 | table[bits >> 16 & 255] << 8 | table[bits >> 24 & 255]
     )
 
 

@@ -174,9 +174,7 @@ def test_a_client_that_reaches_no_node_says_so_at_once() -> None:
 
 def test_a_node_without_cluster_support_is_told_by_its_own_words() -> None:
     cluster = FakeCluster()
-    cluster.rules.append(
-        first_times(1, b"CLUSTER", ResponseError("ERR This instance has cluster support disabled"))
-    )
+    cluster.rules.append(first_times(1, b"CLUSTER", ResponseError("ERR This instance has cluster support disabled")))
     with pytest.raises(ResponseError, match="cluster support disabled"):
         cluster.execute("GET", LOW)
 
@@ -323,9 +321,7 @@ def test_errors_of_a_pipeline_stay_with_their_items() -> None:
 def test_a_connection_lost_in_a_pipeline_leaves_the_replies_before_it() -> None:
     cluster = FakeCluster()
     cluster.rules.append(first_times(1, b"INCR", ConnectionLostError("reset", maybe_applied=True)))
-    results = cluster.pipeline(
-        ("SET", LOW, "1"), ("INCR", LOW), ("SET", LOW, "3"), ("GET", LOW), ("SET", HIGH, "1")
-    )
+    results = cluster.pipeline(("SET", LOW, "1"), ("INCR", LOW), ("SET", LOW, "3"), ("GET", LOW), ("SET", HIGH, "1"))
     assert results[0] == results[4] == b"OK"
     assert isinstance(results[1], ConnectionLostError)
     assert isinstance(results[2], ConnectionLostError)
@@ -365,9 +361,7 @@ def test_a_wrong_number_of_arguments_is_for_the_node_to_refuse() -> None:
 def test_a_failed_part_fails_the_whole() -> None:
     cluster = FakeCluster()
     cluster.rules.append(
-        lambda address, command: (
-            reply_error("OOM x") if address == B and command[0] == b"MSET" else NotImplemented
-        )
+        lambda address, command: reply_error("OOM x") if address == B and command[0] == b"MSET" else NotImplemented
     )
     with pytest.raises(ResponseError, match="OOM"):
         cluster.execute("MSET", LOW, "1", HIGH, "2")
@@ -389,9 +383,7 @@ def test_a_failed_part_fails_the_whole() -> None:
 )
 def test_a_command_for_all_is_answered_by_all(command: Any, replies: Any, result: Any) -> None:
     cluster = FakeCluster()
-    cluster.rules.append(
-        lambda address, command: NotImplemented if command[0] == b"CLUSTER" else replies[address]
-    )
+    cluster.rules.append(lambda address, command: NotImplemented if command[0] == b"CLUSTER" else replies[address])
     assert cluster.execute(*command) == result
     assert {address for address, _ in cluster.sent()} == {A, B}
 

@@ -50,9 +50,7 @@ def test_a_slot_that_nobody_serves_is_asked_about_at_any_primary() -> None:
     assert make_router().choose(make_request(slot=500), NOW_MS) in {A, B}
 
 
-@pytest.mark.parametrize(
-    ("policy", "nodes"), [("primary", {A}), ("replica", {A1, A2}), ("any", {A, A1, A2})]
-)
+@pytest.mark.parametrize(("policy", "nodes"), [("primary", {A}), ("replica", {A1, A2}), ("any", {A, A1, A2})])
 def test_reads_go_where_the_policy_says(policy: str, nodes: set[Any]) -> None:
     router = make_router(read_from=policy)
     assert {router.choose(make_request(slot=1, replica=True), NOW_MS) for _ in range(80)} == nodes

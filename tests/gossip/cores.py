@@ -78,9 +78,7 @@ class Bench:
         self.replication = Still()
         self.sequence = FIRST_SEQUENCE
         self.now_ms = 1000.0
-        self.core = ClusterCore(
-            config or ClusterConfig(), myself, Prng(1), self.now_ms, self.replication, saved
-        )
+        self.core = ClusterCore(config or ClusterConfig(), myself, Prng(1), self.now_ms, self.replication, saved)
         for other in others:
             self.core.merge(other)
         self.core.roles.synced()
@@ -100,9 +98,7 @@ class Bench:
             node.boot = boot_of(sender)
         boot = node.boot if node is not None else boot_of(sender)
         self.sequence += 1
-        message = Message(
-            kind, f"{sender:x}" * 40, boot, self.sequence, epoch, self.core.digest, offset, body, rumors
-        )
+        message = Message(kind, f"{sender:x}" * 40, boot, self.sequence, epoch, self.core.digest, offset, body, rumors)
         self.core.receive(message, address(sender), self.now_ms)
 
     def effects(self) -> list[Effect]:

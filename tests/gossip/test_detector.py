@@ -205,9 +205,7 @@ def test_a_cut_off_primary_stops_within_the_node_timeout_and_before_its_peers_ma
 
 
 @pytest.mark.parametrize(("silent", "goes_on"), [((2, 3), True), ((2, 3, 4), False)])
-def test_half_of_the_voters_suffice_to_go_on_for_no_majority_is_left(
-    silent: tuple[int, ...], goes_on: bool
-) -> None:
+def test_half_of_the_voters_suffice_to_go_on_for_no_majority_is_left(silent: tuple[int, ...], goes_on: bool) -> None:
     bench = four(ClusterConfig(require_full_coverage=False))
     for number in silent:
         bench.core.mark_failed(bench.core.nodes[f"{number}" * 40], origin=False)

@@ -133,9 +133,7 @@ def test_cluster_nodes_has_redis_columns() -> None:
     bench.hear_from(3)
     mine, replica = nodes_text(bench.core, int).splitlines()
     assert mine == f"{'1' * 40} 10.0.0.1:7000@17000 myself,master - 0 0 4 connected 0-99 200"
-    assert re.fullmatch(
-        f"{'3' * 40} 10.0.0.3:7000@17000,replica.example slave {'1' * 40} 0 1000 4 connected", replica
-    )
+    assert re.fullmatch(f"{'3' * 40} 10.0.0.3:7000@17000,replica.example slave {'1' * 40} 0 1000 4 connected", replica)
 
 
 def test_a_file_that_ends_in_the_middle_is_refused_wherever_it_ends() -> None:

@@ -18,9 +18,7 @@ def test_no_word_tells_of_the_next() -> None:
     rng = Prng(1)
     words = [rng.draw() for _ in range(200_000)]
     for shift in (0, WORD_BITS - 5):
-        pairs = Counter(
-            (first >> shift & 31, second >> shift & 31) for first, second in pairwise(words)
-        )
+        pairs = Counter((first >> shift & 31, second >> shift & 31) for first, second in pairwise(words))
         expected = len(words) / 1024
         assert sum((count - expected) ** 2 / expected for count in pairs.values()) < 1023 + 5 * 2046**0.5
         assert len(pairs) == 1024

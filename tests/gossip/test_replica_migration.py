@@ -67,9 +67,7 @@ def never_had_one(bench: Bench) -> None:
     bench.core.remove_node(bench.core.nodes["5" * 40])
 
 
-@pytest.mark.parametrize(
-    "reason", [forbid, raise_barrier, lose_the_sibling, replica_comes_back, never_had_one]
-)
+@pytest.mark.parametrize("reason", [forbid, raise_barrier, lose_the_sibling, replica_comes_back, never_had_one])
 def test_nobody_moves_where_the_rules_forbid_it(reason: Callable[[Bench], None]) -> None:
     bench = members(3)
     lose_replica(bench)

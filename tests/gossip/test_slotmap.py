@@ -10,9 +10,7 @@ from pyredis_cluster.gossip.slotmap import HINT_MAX_MS, SlotMap
 
 from .cores import record
 
-CLAIM = st.tuples(
-    st.integers(1, 4), st.integers(0, 5), st.sets(st.integers(0, 30), max_size=12), st.booleans()
-)
+CLAIM = st.tuples(st.integers(1, 4), st.integers(0, 5), st.sets(st.integers(0, 30), max_size=12), st.booleans())
 
 
 def strongest(records: list[NodeRecord], slot: int) -> str | None:

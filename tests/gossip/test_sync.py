@@ -78,9 +78,7 @@ def test_a_recorded_exchange_teaches_nobody_anything() -> None:
 def test_a_stranger_and_a_wrong_secret_are_refused() -> None:
     one, stranger = Bench(record(1), record(2)), Bench(record(7), record(1))
     with pytest.raises(Dropped, match="unknown_sender"):
-        SyncExchange(one.core, RING, initiator=False).feed(
-            SyncExchange(stranger.core, RING, initiator=True).start(), 0
-        )
+        SyncExchange(one.core, RING, initiator=False).feed(SyncExchange(stranger.core, RING, initiator=True).start(), 0)
     foreign = SyncExchange(one.core, Keyring([b"other"]), initiator=True).start()
     with pytest.raises(Dropped, match="tag"):
         SyncExchange(stranger.core, RING, initiator=False).feed(foreign, 0)

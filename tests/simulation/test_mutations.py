@@ -376,4 +376,3 @@ def test_a_broken_core_is_caught(case: Case, monkeypatch: Patch) -> None:
     case.mutation(monkeypatch)
     with pytest.raises(AssertionError, match=case.caught_by):
         run_seeds()
-

@@ -39,9 +39,7 @@ def outage_ms(simulation: Simulation, limit_ms: float) -> float:
 
 @pytest.mark.parametrize(("nodes", "replicas", "primaries_only"), SHAPES)
 @pytest.mark.parametrize("seed", range(6))
-def test_a_cluster_survives_a_minute_of_all_faults(
-    seed: int, nodes: int, replicas: int, primaries_only: bool
-) -> None:
+def test_a_cluster_survives_a_minute_of_all_faults(seed: int, nodes: int, replicas: int, primaries_only: bool) -> None:
     config = ClusterConfig(voters_primaries_only=primaries_only)
     simulation = Simulation(seed, nodes, replicas, config, Faults.all())
     simulation.create()
@@ -51,9 +49,7 @@ def test_a_cluster_survives_a_minute_of_all_faults(
 def test_the_same_seed_gives_the_same_trace_in_another_process_with_another_hash_seed() -> None:
     command = [sys.executable, "-m", "pyredis_cluster.gossip.simulate", "--seed", "11", "--minutes", "0.5"]
     runs = [
-        subprocess.run(
-            command, env={**os.environ, "PYTHONHASHSEED": seed}, capture_output=True, check=True
-        ).stdout
+        subprocess.run(command, env={**os.environ, "PYTHONHASHSEED": seed}, capture_output=True, check=True).stdout
         for seed in ("1", "2")
     ]
     assert b"trace" in runs[0]
@@ -138,9 +134,7 @@ def test_a_manual_failover_loses_no_write(seed: int) -> None:
     simulation = created(seed)
     simulation.run(1000)
     old = primary(simulation)
-    (new,) = [
-        node for node in simulation.nodes if node.core is not None and node.core.myself.primary_id == old.id
-    ]
+    (new,) = [node for node in simulation.nodes if node.core is not None and node.core.myself.primary_id == old.id]
     assert new.core is not None
     operations.failover(new.core, "", new.clock())
     new.apply()

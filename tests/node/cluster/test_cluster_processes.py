@@ -170,9 +170,7 @@ def test_one_shard_with_two_replicas_survives_a_frozen_primary(processes: Proces
     cluster.primaries[0].kill(signal.SIGCONT)
     with pytest.raises(ClientError):
         cluster.primaries[0].call("SET", KEY, 2)
-    wait_until(
-        lambda: cluster.primaries[0].info("replication")["role"] == "slave", "it follows its successor"
-    )
+    wait_until(lambda: cluster.primaries[0].info("replication")["role"] == "slave", "it follows its successor")
 
 
 def test_a_manual_failover_moves_the_role_and_keeps_the_data(processes: Processes) -> None:
@@ -215,9 +213,7 @@ def test_a_node_with_another_secret_does_not_get_in(processes: Processes) -> Non
     member = processes.node(cluster_enabled="yes", cluster_secret="one")
     stranger = processes.node(cluster_enabled="yes", cluster_secret="two")
     stranger.call("CLUSTER", "MEET", "127.0.0.1", member.port)
-    wait_until(
-        lambda: int(info(member).get("cluster_stats_messages_dropped_tag", 0)) > 0, "dropped and counted"
-    )
+    wait_until(lambda: int(info(member).get("cluster_stats_messages_dropped_tag", 0)) > 0, "dropped and counted")
     assert info(member)["cluster_known_nodes"] == info(stranger)["cluster_known_nodes"] == "1"
 
 

@@ -27,14 +27,10 @@ class ClusterNode:
 
     def __init__(self, directory: Path, **values: str) -> None:
         path = str(directory / "nodes.conf")
-        self.server = Server(
-            Config(cluster_enabled="yes", port=str(free_port()), cluster_config_file=path, **values)
-        )
+        self.server = Server(Config(cluster_enabled="yes", port=str(free_port()), cluster_config_file=path, **values))
         self.cluster = self.server.cluster
         self.core = self.cluster.core
-        self.core.merge(
-            NodeRecord(OTHER, 1, "127.0.0.2", 7001, 17001, "b.example", "", "b" * 40, "", 2, THEIRS, 0)
-        )
+        self.core.merge(NodeRecord(OTHER, 1, "127.0.0.2", 7001, 17001, "b.example", "", "b" * 40, "", 2, THEIRS, 0))
         self.core.merge(NodeRecord(REPLICA, 1, "127.0.0.3", 7002, 17002, "", "", "b" * 40, OTHER))
         self.core.change_self(ip="127.0.0.1", slots=MINE, config_epoch=1)
         self.cluster.bus.perform()
@@ -100,9 +96,7 @@ def test_a_migrating_slot_asks_for_what_is_gone_and_tries_again_for_what_is_spli
     assert node.ask("CLUSTER", "SETSLOT", HERE_SLOT, "MIGRATING", OTHER) == b"OK"
     assert node.ask("GET", HERE) == b"v"
     assert node.error("GET", HERE + "gone") == f"ASK {HERE_SLOT} 127.0.0.2:7001"
-    assert node.error("MGET", HERE, HERE + "gone") == (
-        "TRYAGAIN Multiple keys request during rehashing of slot"
-    )
+    assert node.error("MGET", HERE, HERE + "gone") == ("TRYAGAIN Multiple keys request during rehashing of slot")
     assert node.ask("CLUSTER", "SETSLOT", HERE_SLOT, "STABLE") == b"OK"
     assert node.ask("GET", HERE + "gone") is None
 
@@ -147,9 +141,7 @@ def test_a_slot_lost_between_multi_and_exec_is_redirected(node: ClusterNode) -> 
     node.ask("MULTI")
     assert node.ask("SET", HERE, "v") == b"QUEUED"
     node.core.merge(
-        NodeRecord(
-            OTHER, 2, "127.0.0.2", 7001, 17001, "b.example", "", "b" * 40, "", 9, THEIRS | 1 << HERE_SLOT, 0
-        )
+        NodeRecord(OTHER, 2, "127.0.0.2", 7001, 17001, "b.example", "", "b" * 40, "", 9, THEIRS | 1 << HERE_SLOT, 0)
     )
     node.cluster.bus.perform()
     assert node.error("EXEC") == f"MOVED {HERE_SLOT} 127.0.0.2:7001"
@@ -248,9 +240,7 @@ def test_a_replica_reads_for_who_said_readonly(node: ClusterNode) -> None:
 
 def test_a_parked_client_is_redirected_when_its_slot_goes(node: ClusterNode) -> None:
     assert node.ask("BLPOP", HERE, 0) is False
-    node.core.merge(
-        NodeRecord(OTHER, 2, "127.0.0.2", 7001, 17001, "", "", "b" * 40, "", 9, THEIRS | 1 << HERE_SLOT, 0)
-    )
+    node.core.merge(NodeRecord(OTHER, 2, "127.0.0.2", 7001, 17001, "", "", "b" * 40, "", 9, THEIRS | 1 << HERE_SLOT, 0))
     node.cluster.bus.perform()
     assert bytes(node.client.out) == f"-MOVED {HERE_SLOT} 127.0.0.2:7001\r\n".encode()
 

@@ -247,10 +247,7 @@ def test_unblock_ends_a_blocking_command(node: Any, peers: Peers) -> None:
     assert node.ask("CLIENT", "UNBLOCK", client.id, "ERROR") == 1
     assert peers.sockets[0].recv(100) == b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n"
     assert node.ask("CLIENT", "UNBLOCK", client.id) == 0
-    assert (
-        node.error("CLIENT", "UNBLOCK", client.id, "x")
-        == "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"
-    )
+    assert node.error("CLIENT", "UNBLOCK", client.id, "x") == "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"
 
 
 def test_tracking_is_off(node: Any) -> None:

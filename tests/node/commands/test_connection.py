@@ -70,13 +70,9 @@ def test_hello_refuses_bad_options(node: Any, args: tuple[str, ...], text: str) 
 def test_a_password_is_needed_until_it_was_given(node: Any) -> None:
     client = secure(node)
     assert str(node.ask("GET", "k", client=client)) == "NOAUTH Authentication required."
-    assert str(node.ask("AUTH", "wrong", client=client)).startswith(
-        "WRONGPASS invalid username-password pair"
-    )
+    assert str(node.ask("AUTH", "wrong", client=client)).startswith("WRONGPASS invalid username-password pair")
     assert str(node.ask("AUTH", "other", "secret", client=client)).startswith("WRONGPASS")
-    assert str(node.ask("HELLO", 3, client=client)).startswith(
-        "NOAUTH HELLO must be called with the client already"
-    )
+    assert str(node.ask("HELLO", 3, client=client)).startswith("NOAUTH HELLO must be called with the client already")
     assert node.run(b"AUTH", b"secret", client=client) == b"+OK\r\n"
     assert node.ask("GET", "k", client=client) is None
 

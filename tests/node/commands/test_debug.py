@@ -14,9 +14,7 @@ def debug(node: Any) -> Any:
 
 
 def test_debug_is_gated(node: Any) -> None:
-    assert node.error("DEBUG", "JMAP").startswith(
-        "ERR DEBUG command not allowed. If the enable-debug-command option"
-    )
+    assert node.error("DEBUG", "JMAP").startswith("ERR DEBUG command not allowed. If the enable-debug-command option")
     node.server.config.enable_debug_command = "local"
     assert node.run(b"DEBUG", b"SLEEP", b"0") == b"+OK\r\n"
 

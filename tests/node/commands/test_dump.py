@@ -102,9 +102,7 @@ def test_restore_takes_idletime_or_freq(node: Any) -> None:
     assert node.ask("RESTORE", "c", 0, dumped, "FREQ", "100") == b"OK"
 
 
-@pytest.mark.parametrize(
-    "data", [b"", b"foobar", payload(b"\x00\x01a", version=99), payload(b"\x00\x01a")[:-1] + b"?"]
-)
+@pytest.mark.parametrize("data", [b"", b"foobar", payload(b"\x00\x01a", version=99), payload(b"\x00\x01a")[:-1] + b"?"])
 def test_restore_refuses_a_wrong_footer(node: Any, data: bytes) -> None:
     assert node.error("RESTORE", "a", 0, data) == "ERR DUMP payload version or checksum are wrong"
 

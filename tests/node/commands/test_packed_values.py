@@ -55,9 +55,7 @@ def commands_with_keys(node: Node) -> list[Command]:
     every = [each for parent in table for each in (parent, *subcommands_of(parent))]
     # The keys of others are channels.
     return [
-        each
-        for each in every
-        if each.key_specs and each.full_name not in NOT_COMPARED and "pubsub" not in each.flags
+        each for each in every if each.key_specs and each.full_name not in NOT_COMPARED and "pubsub" not in each.flags
     ]
 
 

@@ -189,9 +189,7 @@ def test_shutdown_stops_the_node(node: Any) -> None:
     assert node.server._stop.is_set()
 
 
-def test_shutdown_that_cannot_save_is_refused_unless_forced(
-    node: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_shutdown_that_cannot_save_is_refused_unless_forced(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node.server.persistence, "prepare_shutdown", lambda save: False)
     assert node.error("SHUTDOWN") == "ERR Errors trying to SHUTDOWN. Check logs."
     assert not node.server._stop.is_set()
@@ -230,10 +228,7 @@ def test_a_node_without_functions_says_so(node: Any) -> None:
     assert node.ask("FUNCTION", "STATS") == [b"running_script", None, b"engines", engines]
     assert node.run(b"FUNCTION", b"FLUSH") == b"+OK\r\n"
     assert node.error("FUNCTION", "DELETE", "x") == "ERR Library not found"
-    assert (
-        node.error("FUNCTION", "RESTORE", payload[:-1] + b"x")
-        == "ERR DUMP payload version or checksum are wrong"
-    )
+    assert node.error("FUNCTION", "RESTORE", payload[:-1] + b"x") == "ERR DUMP payload version or checksum are wrong"
     assert node.error("FUNCTION", "LIST", "x") == "ERR Unknown argument x"
     node.ask("SET", "k", "v")
     assert node.error("FUNCTION", "RESTORE", node.ask("DUMP", "k")) == "ERR given type is not a function"

@@ -116,9 +116,7 @@ def command_with(specs: tuple[KeySpec, ...]) -> Command:
         ((KeySpec("OW", 1), KeySpec("RO", 2, keynum=(0, 1, 1))), (1, 1, 1, True)),
     ],
 )
-def test_key_specs_become_a_legacy_range(
-    specs: tuple[KeySpec, ...], expected: tuple[int, int, int, bool]
-) -> None:
+def test_key_specs_become_a_legacy_range(specs: tuple[KeySpec, ...], expected: tuple[int, int, int, bool]) -> None:
     assert legacy_range(command_with(specs)) == expected
 
 

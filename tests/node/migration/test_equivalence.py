@@ -149,9 +149,7 @@ def migrate(source: Node, target: Node, extra_rounds: int) -> Iterator[None]:
     connection.close("the test ends")
 
 
-@pytest.mark.parametrize(
-    "seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 100))]
-)
+@pytest.mark.parametrize("seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 100))])
 def test_target_and_replica_equal_the_source(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng = Random(seed)
     is_forked = seed % 4 != 0

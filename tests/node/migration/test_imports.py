@@ -132,9 +132,7 @@ def test_a_claim_that_is_refused_at_last_is_answered_and_holds_no_write_back(
     assert not node.server.blocking.pauses.active
 
 
-def test_a_claim_waits_for_slots_that_are_being_ceded(
-    node: Node, cluster: FakeCluster, source: ScriptedSource
-) -> None:
+def test_a_claim_waits_for_slots_that_are_being_ceded(node: Node, cluster: FakeCluster, source: ScriptedSource) -> None:
     cluster.ceding = True
     source.finish(11)
     assert cluster.done == []

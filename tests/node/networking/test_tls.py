@@ -200,9 +200,7 @@ def test_the_log_tells_of_a_certificate_before_it_ends_and_when_it_does(
     assert told == [False, False, True, False, "expired", False]
 
 
-def test_a_handshake_that_never_ends_does(
-    make_node: Any, certificates: Any, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_handshake_that_never_ends_does(make_node: Any, certificates: Any, caplog: pytest.LogCaptureFixture) -> None:
     server = in_process(make_node, certificates)
     ours, theirs = socket.socketpair()
     with theirs:

@@ -98,9 +98,7 @@ def test_intset_gives_back_its_members_in_order(members: set[int]) -> None:
 
 @pytest.mark.parametrize("decode", [listpack.decode, ziplist.decode, intset.decode, zipmap.decode])
 @given(st.data())
-def test_garbage_gives_a_typed_error_or_a_list(
-    decode: Callable[[bytes], list[bytes]], data: st.DataObject
-) -> None:
+def test_garbage_gives_a_typed_error_or_a_list(decode: Callable[[bytes], list[bytes]], data: st.DataObject) -> None:
     items = data.draw(st.lists(TEXT, min_size=2, max_size=6))
     valid = data.draw(
         st.sampled_from(
@@ -126,9 +124,7 @@ def test_lzf_copies_may_overlap_what_they_write() -> None:
     assert lzf.decompress(b"\x01ab\x40\x01", 6) == b"ababab"
 
 
-@pytest.mark.parametrize(
-    "data", [b"\x05ab", b"\x00a\x20", b"\x00a\xe0", b"\x00a\x20\x05", b"\x00a", b"\x20\x00"]
-)
+@pytest.mark.parametrize("data", [b"\x05ab", b"\x00a\x20", b"\x00a\xe0", b"\x00a\x20\x05", b"\x00a", b"\x20\x00"])
 def test_broken_lzf_gives_a_typed_error(data: bytes) -> None:
     with pytest.raises(RdbFormatError):
         lzf.decompress(data, 4)

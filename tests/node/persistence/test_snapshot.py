@@ -102,9 +102,7 @@ def record(value_type: int, value: bytes, key: bytes = b"k") -> bytes:
 
 @settings(max_examples=60)
 @given(
-    st.dictionaries(
-        TEXT, st.tuples(VALUE, st.none() | st.integers(1, 1 << 42), st.integers(0, 1)), max_size=8
-    ),
+    st.dictionaries(TEXT, st.tuples(VALUE, st.none() | st.integers(1, 1 << 42), st.integers(0, 1)), max_size=8),
     st.data(),
 )
 def test_a_keyspace_is_read_back_whatever_the_portions(

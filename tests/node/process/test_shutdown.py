@@ -78,9 +78,7 @@ def test_abort_lets_the_node_go_on(lagging: Any) -> None:
     assert not ended(lagging)
 
 
-def test_a_save_that_fails_after_the_wait_tells_the_client(
-    lagging: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_save_that_fails_after_the_wait_tells_the_client(lagging: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     client = lagging.connect()
     lagging.run(b"SHUTDOWN", client=client)
     monkeypatch.setattr(lagging.server.persistence, "prepare_shutdown", lambda save: False)

@@ -23,6 +23,7 @@ def test_a_refused_call_leaves_nothing_behind(node: Any) -> None:
     refusal = dispatcher.refusal(node.client, dispatcher.table.get(b"set"), [b"SET", b"k", b"v"])
     assert refusal.__traceback__ is None
 
+
 def test_a_scripts_writes_reach_replicas_as_one_transaction(node: Any) -> None:
     recorded = node.recorder.commands
     node.ask("EVAL", "redis.call('set', 'a', 1) redis.call('get', 'a') redis.call('incr', 'a')", 0)
