@@ -80,7 +80,7 @@ soak: $(BIN)/.installed $(COMPILED)/.built
 
 # One cluster, as `python -m` does it without the compiled sources; ARGS="--nodes 50 --seed 7 --minutes 10 --faults all".
 simulate: $(BIN)/.installed $(COMPILED)/.built
-	$(RUN_COMPILED) -m pyredis_cluster.gossip.simulate $(ARGS)
+	$(RUN_COMPILED) -m pyredis_cluster.gossip.simulation $(ARGS)
 
 # All of docs/failure-detection.*, as `python -m` does it without the compiled sources; ARGS="--sizes 6 30".
 measure: $(BIN)/.installed $(COMPILED)/.built
@@ -93,17 +93,17 @@ measure: $(BIN)/.installed $(COMPILED)/.built
 COMPILE = cd $(COMPILED) && MYPYC_OPT_LEVEL=3 MYPYC_DEBUG_LEVEL=0 \
 	CFLAGS="$(1) -fno-semantic-interposition -fvisibility=hidden -fno-plt -fno-stack-protector" \
 	../../$(BIN)/mypyc --strict-bytes --ignore-missing-imports \
-	$$(ls pyredis_cluster/gossip/*.py pyredis_cluster/gossip/simulation/*.py | \
-	grep -v -e soak.py -e simulate.py -e measure.py) > mypyc.log
+	$$(find pyredis_cluster/gossip -name '*.py' | \
+	grep -v -e soak.py -e __main__.py -e measure.py) > mypyc.log
 
-$(COMPILED)/.built: $(wildcard gossip/*.py gossip/simulation/*.py)
+$(COMPILED)/.built: $(wildcard gossip/*.py gossip/*/*.py)
 	rm -rf $(COMPILED)
 	mkdir -p $(COMPILED)/pyredis_cluster
 	touch $(COMPILED)/.begun $(COMPILED)/pyredis_cluster/__init__.py
 	cp -r gossip $(COMPILED)/pyredis_cluster/
 	$(call COMPILE,-fprofile-generate)
 	for nodes in 2 4 6 9 50; do \
-		$(RUN_COMPILED) -m pyredis_cluster.gossip.simulate --seed $$nodes --nodes $$nodes --minutes 3 --faults all; \
+		$(RUN_COMPILED) -m pyredis_cluster.gossip.simulation --seed $$nodes --nodes $$nodes --minutes 3 --faults all; \
 	done
 	find $(COMPILED) -name "*.o" -delete -o -name "*.so" -delete
 	$(call COMPILE,-fprofile-use -fprofile-correction -Wno-missing-profile)

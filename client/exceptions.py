@@ -8,7 +8,7 @@ from __future__ import annotations
 from redis import exceptions as redis_exceptions
 from redis.connection import DefaultParser
 
-from .errors import (
+from .protocol.errors import (
     ClientError,
     ClusterUnreachableError,
     NotRoutableError,

@@ -6,17 +6,17 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from .client.asyncio_driver import AsyncioClusterClient as AsyncioClusterClient
-    from .client.blocking_driver import ClusterClient as ClusterClient
+    from .client.aio._asyncio import AsyncioClusterClient as AsyncioClusterClient
+    from .client.aio._trio import TrioClusterClient as TrioClusterClient
     from .client.exceptions import UnansweredError as UnansweredError
-    from .client.options import ReadFrom as ReadFrom
-    from .client.trio_driver import TrioClusterClient as TrioClusterClient
+    from .client.sync.client import ClusterClient as ClusterClient
+    from .client.transport.options import ReadFrom as ReadFrom
 
 _HOMES = {
-    "AsyncioClusterClient": "client.asyncio_driver",
-    "ClusterClient": "client.blocking_driver",
-    "ReadFrom": "client.options",
-    "TrioClusterClient": "client.trio_driver",
+    "AsyncioClusterClient": "client.aio._asyncio",
+    "ClusterClient": "client.sync.client",
+    "ReadFrom": "client.transport.options",
+    "TrioClusterClient": "client.aio._trio",
     "UnansweredError": "client.exceptions",
 }
 __all__ = ["AsyncioClusterClient", "ClusterClient", "ReadFrom", "TrioClusterClient", "UnansweredError"]

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from . import interrupts
+from ._util import interrupts
 
 
 def main() -> None:
     """main(): the console script."""
     # Before the modules that take a moment to be read.
     interrupts.install()
-    from .cli import run
+    from .cli.main import run
 
     run()
 

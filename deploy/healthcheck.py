@@ -12,8 +12,8 @@ import os
 import sys
 import time
 
-from pyredis_cluster.client.connection import Connection
-from pyredis_cluster.client.errors import ClientError, ResponseError
+from pyredis_cluster.client.protocol.errors import ClientError, ResponseError
+from pyredis_cluster.client.transport.connection import Connection
 
 TIMEOUT_MS = 3_000.0
 POLL_INTERVAL_S = 0.1

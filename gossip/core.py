@@ -12,32 +12,32 @@ from itertools import count
 from math import inf
 from typing import Any, Final
 
-from .config import ClusterConfig
-from .deltas import History, record_rumor
-from .detector import Detector
-from .effects import Effect, Log, Persist, Send, SlotMapChanged, Sync
-from .election import Election
-from .errors import Dropped
+from .detection.cluster_state import Health
+from .detection.detector import Detector
+from .failover.election import Election
+from .failover.epoch_reservation import Reservation
+from .failover.replica_migration import ReplicaMigration
+from .failover.roles import Roles
+from .failover.slot_handoff import Handover
+from .failover.voting import Voter
 from .handlers import message_handlers
-from .handover import Handover
-from .health import Health
-from .interfaces import LocalReplication, Rng
-from .membership import Membership
-from .messages import Kind, Message, Rumor, RumorKind
-from .news import on_rumor
-from .nodes import NEVER, Address, Node, NodeRecord
-from .nodesconf import SavedState, snapshot
-from .proofs import FIRST_SEQUENCE, Proofs, new_boot
-from .rediscovery import Rediscovery
-from .replica_migration import ReplicaMigration
-from .reservation import Reservation
-from .roles import Roles
-from .roster import Roster
-from .rumors import EAGER_ALL_MAX, RumorMill
-from .slotmap import SlotMap
-from .stats import BusStats
-from .voting import Voter
-from .whole_databases import WholeDatabases
+from .membership.apply_update import on_rumor
+from .membership.broadcast import EAGER_ALL_MAX, RumorMill
+from .membership.join import Membership
+from .membership.rediscovery import Rediscovery
+from .membership.replay_protection import FIRST_SEQUENCE, Proofs, new_boot
+from .membership.unsharded_databases import WholeDatabases
+from .model.config import ClusterConfig
+from .model.deltas import History, record_rumor
+from .model.effects import Effect, Log, Persist, Send, SlotMapChanged, Sync
+from .model.errors import Dropped
+from .model.interfaces import LocalReplication, Rng
+from .model.member import NEVER, Address, Node, NodeRecord
+from .model.member_index import Roster
+from .model.messages import Kind, Message, Rumor, RumorKind
+from .model.nodes_conf import SavedState, snapshot
+from .model.slot_map import SlotMap
+from .model.stats import BusStats
 
 LATE_MS: Final = 100
 """A tick that comes later than this after its deadline shows that this node was paused or starved."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from .messages import Kind, Message
-from .nodes import Node
+from .model.member import Node
+from .model.messages import Kind, Message
 
 if TYPE_CHECKING:
     from .core import ClusterCore

@@ -72,6 +72,9 @@ class RedirectError(CommandError):
     """The cluster doesn't run the command here, or not now: MOVED, ASK, TRYAGAIN, CROSSSLOT, CLUSTERDOWN."""
 
 
+OOM = CommandError("command not allowed when used memory > 'maxmemory'.", "OOM")
+
+
 def subcommand_error(args: list[bytes]) -> CommandError:
     """subcommand_error(args) -> the error of a container whose subcommand got arguments that fit no form."""
     name = as_text(args[1][:128])

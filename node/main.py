@@ -8,15 +8,15 @@ import sys
 import trio
 
 from .config.config import Config, ConfigFileError
+from .encodings.errors import LoadError
+from .lifecycle.signals import watch_signals
 from .networking.listeners import ListenError
-from .persistence.errors import LoadError
 from .process.affinity import run_on
 from .process.banner import show_banner
 from .process.crash_log import CrashLog
 from .process.logging import configure_logging
 from .process.memory import disable_huge_pages, warn_of_container_limit, warn_of_overcommit
 from .process.open_files import OpenFilesError, watch_open_files
-from .process.signals import watch_signals
 from .process.supervision import Supervision
 from .server import Server
 from .version import REDIS_VERSION

@@ -25,39 +25,40 @@ from .dispatch.command import GATE_ANY, CommandTable, discover
 from .dispatch.dispatcher import Dispatcher
 from .dispatch.faults import Faults
 from .dispatch.pausing import Pauses
+from .encodings.errors import LoadError
 from .errors import CommandError
 from .gateway.gateway import Gateway
 from .gateway.relay import Relay
 from .gateway.sentinel import Sentinel
 from .journal.journal import Journal
 from .keyspace.database import Database
-from .keyspace.eviction import Eviction
 from .keyspace.expiry_rule import ExpiryRule
 from .keyspace.keyspace import Keyspace
-from .keyspace.reclaiming import Reclaimer, seconds_to_tick
+from .lifecycle.shutdown import Shutdown, ShutdownOptions
+from .memory.client_eviction import ClientEviction
+from .memory.eviction import Eviction
+from .memory.heap import Heap
+from .memory.reclaiming import Reclaimer, seconds_to_tick
 from .migration.migrations import Migrations
 from .native.binding import bind, described
 from .networking.client import GUARD_FORWARDING, GUARD_MONITOR, GUARD_PARKED, GUARD_PUBSUB, GUARD_REPLICA, Client
-from .networking.client_eviction import ClientEviction
 from .networking.connection import Connection
+from .networking.cross_protocol import HttpRequests
 from .networking.handshakes import Handshakes
 from .networking.listeners import Listeners
 from .networking.output_limits import OutputLimits
 from .networking.peer_links import MigrateLinks
 from .networking.reactor import Reactor
-from .observability.info import Info
-from .observability.metrics_server import MetricsServer
+from .observability.info.info import Info
+from .observability.metrics.server import MetricsServer
 from .observability.observation import Observation
-from .persistence.append_only import AppendOnlyFile
-from .persistence.errors import LoadError
-from .persistence.loader import Loader
-from .persistence.persistence import Persistence
+from .persistence.aof.manager import AppendOnlyFile
+from .persistence.snapshots import Persistence
+from .persistence.startup import Loader
 from .process.allocated import Allocated
 from .process.garbage import Garbage
-from .process.heap import Heap
 from .process.internal_errors import contained, supervised
 from .process.oom_score import PRIMARY, OomScore
-from .process.shutdown import Shutdown, ShutdownOptions
 from .process.title import ProcessTitle
 from .pubsub.channels import PubSub
 from .pubsub.events import KeyspaceEvents
@@ -66,7 +67,6 @@ from .pubsub.tracking import Tracking
 from .replication.replication import Replication
 from .scripting.scripting import Scripting
 from .security.auth import begin_as_default
-from .security.cross_protocol import HttpRequests
 from .security.tls import Tls
 from .security.users import Users
 

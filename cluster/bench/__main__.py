@@ -18,8 +18,8 @@ from typing import Any
 
 import click
 
+from .._util.terminal import make_console
 from ..errors import OperatorError
-from ..terminal import make_console
 from .chart import chart
 from .interrupts import INTERRUPTS
 from .measure import Repeats

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from functools import partial
 from statistics import median
 
-from pyredis_cluster.client.connection import Connection
-from pyredis_cluster.client.resp import encode_command, encode_commands
+from pyredis_cluster.client.protocol.resp import encode_command, encode_commands
+from pyredis_cluster.client.transport.connection import Connection
 
 from .measure import Repeats
 from .results import Figure, Section

@@ -161,8 +161,8 @@ def measure_client(site: Site, scale: Scale, repeats: Repeats) -> Section:
     from redis.asyncio.cluster import RedisCluster as AsyncioRedisCluster
     from redis.cluster import RedisCluster
 
-    from ..client.asyncio_driver import AsyncioClusterClient
-    from ..client.blocking_driver import ClusterClient
+    from ..client.aio._asyncio import AsyncioClusterClient
+    from ..client.sync.client import ClusterClient
 
     section = Section("client", "The client library", NOTES.format(threads=THREADS), other="redis-py")
     calls = max(scale.requests // CALLS_DIVISOR, PIPELINE)

@@ -13,13 +13,13 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
-from pyredis_cluster.gossip.slots import key_slot
+from pyredis_cluster.gossip.model.slots import key_slot
 
-from ..admin import Access
-from ..create import create_cluster
+from ..admin.bootstrap import create_cluster
+from ..admin.connections import Access
+from ..admin.topology import Topology, read_topology
+from ..admin.waiting import unready, wait_until_members
 from ..errors import OperatorError
-from ..topology import Topology, read_topology
-from ..waiting import unready, wait_until_members
 from .measure import Load, Repeats, load, measure_loads
 from .results import Figure, Section
 from .servers import OURS, BenchServer, Launch, spawned, wait_until_ready

@@ -16,7 +16,7 @@ from itertools import accumulate
 from random import Random
 
 import hiredis
-from pyredis_cluster.client.resp import encode_command
+from pyredis_cluster.client.protocol.resp import encode_command
 
 from ..errors import OperatorError
 from .results import Figure, Section

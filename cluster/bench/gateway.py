@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from ..ports import GATEWAY_PORT_OFFSET
+from ..local.ports import GATEWAY_PORT_OFFSET
 from ..testing import LocalCluster
 from .measure import Repeats, load, run_benchmark
 from .results import Figure, Section

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from pyredis_cluster.client.resp import encode_command, encode_commands
+from pyredis_cluster.client.protocol.resp import encode_command, encode_commands
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.networking.connection import Connection
 from pyredis_cluster.node.resp.reply import bulk, integer

@@ -13,8 +13,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from types import FrameType
 
-from .. import processes
-from ..processes import ProcessHandle
+from ..local import processes
+from ..local.processes import ProcessHandle
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from statistics import quantiles
 from time import perf_counter_ns
 
-from pyredis_cluster.client.resp import encode_command
+from pyredis_cluster.client.protocol.resp import encode_command
 
 from ..errors import OperatorError
 from .inprocess import REQUESTS, STORED_ELEMENTS, VALUE, Request

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from functools import partial
 from threading import Thread
 
-from pyredis_cluster.client.connection import Connection
-from pyredis_cluster.client.resp import encode_command, encode_commands
+from pyredis_cluster.client.protocol.resp import encode_command, encode_commands
+from pyredis_cluster.client.transport.connection import Connection
 
 from .measure import Repeats
 from .results import Figure, Section

@@ -21,7 +21,7 @@ from pyredis_cluster.node.native.binding import data_plane
 from pyredis_cluster.node.resp.parser import RequestParser
 from rich.table import Table
 
-from ..terminal import make_console
+from .._util.terminal import make_console
 from .inprocess import RECEIVE_BYTES, REQUESTS, STORED_ELEMENTS, InProcessNode, Request, in_process_node
 
 DEFAULT_ROUNDS = 400

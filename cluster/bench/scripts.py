@@ -6,8 +6,8 @@ import hashlib
 from dataclasses import dataclass
 from functools import partial
 
-from pyredis_cluster.client.connection import Connection
-from pyredis_cluster.client.resp import encode_commands
+from pyredis_cluster.client.protocol.resp import encode_commands
+from pyredis_cluster.client.transport.connection import Connection
 
 from .measure import Repeats
 from .results import Figure, Section

@@ -11,14 +11,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
-from .. import processes
-from ..admin import Access, NodeLink
+from ..admin.connections import Access, NodeLink
+from ..admin.plan import Address
+from ..admin.topology import parse_info
+from ..admin.waiting import wait_for
 from ..errors import LaunchError, OperatorError
-from ..plan import Address
-from ..ports import BUS_PORT_OFFSET, require_free_ports
-from ..processes import ProcessHandle
-from ..topology import parse_info
-from ..waiting import wait_for
+from ..local import processes
+from ..local.ports import BUS_PORT_OFFSET, require_free_ports
+from ..local.processes import ProcessHandle
 from .interrupts import INTERRUPTS
 
 HOST = "127.0.0.1"

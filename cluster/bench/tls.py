@@ -7,9 +7,9 @@ from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 
-from ..admin import Access, NodeLink, TlsFiles
-from ..authority import Authority
-from ..plan import Address
+from ..admin.connections import Access, NodeLink, TlsFiles
+from ..admin.plan import Address
+from ..local.certificates import Authority
 from .measure import Load, Repeats, measure
 from .results import Figure, Section
 from .servers import CALL_TIMEOUT_MS, HOST, OURS, BenchServer, cpu_time, free_port

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from pyredis_cluster.gossip.slots import SLOT_COUNT
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
-from ..admin import NodeLink
+from ..admin.connections import NodeLink
 
 CLIENTS = 50
 LIST_ELEMENTS = 10_000

@@ -10,14 +10,14 @@ from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field, replace
 
-from pyredis_cluster.gossip.slots import slot_ranges
+from pyredis_cluster.gossip.model.slots import slot_ranges
 
-from .. import processes
-from ..admin import Access, NodeLink
+from ..admin.connections import Access, NodeLink
+from ..admin.topology import Member, Topology, parse_info, read_topology
+from ..admin.waiting import unready, wait_for, wait_until_members
 from ..errors import OperatorError
-from ..launcher import CONFIG_NAME, LocalCluster, LocalNode
-from ..topology import Member, Topology, parse_info, read_topology
-from ..waiting import unready, wait_for, wait_until_members
+from ..local import processes
+from ..local.launcher import CONFIG_NAME, LocalCluster, LocalNode
 from .clients import DirectClient, Request
 from .firewall import Firewall, source_address
 from .history import History, Incident, LossWindow

@@ -8,7 +8,7 @@ from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import zip_longest
 
-from pyredis_cluster.gossip.slots import key_slot
+from pyredis_cluster.gossip.model.slots import key_slot
 
 from .history import History, Incident, LossWindow, Operation, Outcome, Snapshot
 from .linearizability import KeyHistory, Verdict, check_linearizable, minimize

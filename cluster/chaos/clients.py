@@ -11,18 +11,18 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from pyredis_cluster.client import operations
-from pyredis_cluster.client.blocking_driver import ClusterClient
-from pyredis_cluster.client.connection import Connection
-from pyredis_cluster.client.errors import ClientError, ResponseError, TransportError
-from pyredis_cluster.client.plans import Command
-from pyredis_cluster.client.resp import Argument, encode_commands, to_args
-from pyredis_cluster.client.transactions import TransactionState
-from pyredis_cluster.gossip.slots import key_slot
+from pyredis_cluster.client.core import operations
+from pyredis_cluster.client.core.plans import Command
+from pyredis_cluster.client.core.transactions import TransactionState
+from pyredis_cluster.client.protocol.errors import ClientError, ResponseError, TransportError
+from pyredis_cluster.client.protocol.resp import Argument, encode_commands, to_args
+from pyredis_cluster.client.sync.client import ClusterClient
+from pyredis_cluster.client.transport.connection import Connection
+from pyredis_cluster.gossip.model.slots import key_slot
 
-from ..admin import Access
-from ..plan import Address
-from ..ports import GATEWAY_PORT_OFFSET
+from ..admin.connections import Access
+from ..admin.plan import Address
+from ..local.ports import GATEWAY_PORT_OFFSET
 
 Words = Sequence[Argument]
 Seeds = Callable[[], Sequence[Address]]

@@ -8,8 +8,8 @@ from __future__ import annotations
 import shutil
 import subprocess
 
+from ..admin.topology import Topology
 from ..errors import OperatorError
-from ..topology import Topology
 from .workloads import find_tags
 
 PROGRAM = "redis-benchmark"

@@ -18,17 +18,17 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import Any
 
-from ..admin import NodeLink
+from ..admin.connections import NodeLink
+from ..admin.membership import add_node, fail_over, forget_node
+from ..admin.plan import Address, Move
+from ..admin.topology import Member, parse_info
+from ..admin.waiting import wait_for
 from ..errors import OperatorError
-from ..keymover import move_slot
-from ..launcher import CONFIG_NAME, LOG_NAME, NODES_FILE_NAME
-from ..membership import add_node, fail_over, forget_node
-from ..migrations import list_jobs, start_job
-from ..plan import Address, Move
-from ..reshard import Progress, Resharder, goals_of
-from ..rolling import restart_in_turn
-from ..topology import Member, parse_info
-from ..waiting import wait_for
+from ..local.launcher import CONFIG_NAME, LOG_NAME, NODES_FILE_NAME
+from ..local.rolling_restart import restart_in_turn
+from ..resharding.migrate_keys import move_slot
+from ..resharding.migrate_slots import list_jobs, start_job
+from ..resharding.reshard import Progress, Resharder, goals_of
 from .arena import HEAL_TIMEOUT_S, Injection, Shard
 from .firewall import Action
 from .history import Operation, Outcome

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Literal
 
 from ..errors import OperatorError
-from ..ports import BUS_PORT_OFFSET
+from ..local.ports import BUS_PORT_OFFSET
 
 Action = Literal["drop", "reject"]
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import Self
 
-from pyredis_cluster.client.errors import ClientError, ResponseError
+from pyredis_cluster.client.protocol.errors import ClientError, ResponseError
 
 from ..errors import ClusterUnready
 from .clients import Client, Request, Response, is_rejection

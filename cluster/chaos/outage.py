@@ -15,8 +15,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
-from ..bus_status import gather_bus
-from ..topology import Topology
+from ..admin.topology import Topology
+from ..diagnostics.bus_status import gather_bus
 from .arena import Shard
 from .cpu_load import CpuLoad
 from .faults import Fault

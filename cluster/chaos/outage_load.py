@@ -9,13 +9,13 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from itertools import count, cycle, islice, pairwise
 
-from pyredis_cluster.client.errors import ResponseError
-from pyredis_cluster.gossip.slots import key_slot
+from pyredis_cluster.client.protocol.errors import ResponseError
+from pyredis_cluster.gossip.model.slots import key_slot
 
-from ..admin import Access, NodeLink
+from ..admin.connections import Access, NodeLink
+from ..admin.plan import Address
+from ..admin.waiting import wait_for
 from ..errors import ClusterUnready, NodeRefused
-from ..plan import Address
-from ..waiting import wait_for
 from .clients import BundledClient, Request
 from .history import History, Operation, Outcome
 from .load import RETRY_TIMEOUT_S, Load, Recorder, Worker

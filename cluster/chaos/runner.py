@@ -8,11 +8,11 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
-from pyredis_cluster.gossip.slots import key_slot
+from pyredis_cluster.gossip.model.slots import key_slot
 
-from ..check import plan_repairs
+from ..admin.topology import Topology
+from ..diagnostics.check import plan_repairs
 from ..errors import OperatorError
-from ..topology import Topology
 from .arena import Arena, Injection, Shard, list_shards
 from .faults import FAULTS, Fault
 from .outage_load import DEFAULT_RATE_PER_S, Acknowledged, OutageLoad, longest_gap_s, lost_writes

@@ -15,13 +15,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 
-from pyredis_cluster.client.resp import encode_command
-from pyredis_cluster.client.tls import secured
-from pyredis_cluster.client.tls_socket import TlsSocket
-from pyredis_cluster.gossip.slots import key_slot
+from pyredis_cluster.client.protocol.resp import encode_command
+from pyredis_cluster.client.transport.tls import secured
+from pyredis_cluster.client.transport.tls_socket import TlsSocket
+from pyredis_cluster.gossip.model.slots import key_slot
 
-from ..admin import Access
-from ..plan import Address
+from ..admin.connections import Access
+from ..admin.plan import Address
 from .outage_load import Acknowledged
 
 ASK_INTERVAL_S = 0.002

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from ..admin import NodeLink
+from ..admin.connections import NodeLink
 
 TIMEOUT_MS = 30_000.0
 _DIGEST_LENGTH = 12

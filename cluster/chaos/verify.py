@@ -14,19 +14,19 @@ from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from pyredis_cluster.gossip.slots import SLOT_COUNT
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
-from ..admin import Access
-from ..check import plan_repairs
+from ..admin.connections import Access
+from ..admin.plan import Move, plan_layout
+from ..admin.topology import Member
+from ..admin.waiting import wait_for
+from ..diagnostics.check import plan_repairs
 from ..errors import OperatorError
-from ..fix import fix_slots
-from ..fork_server import ForkServer
-from ..launcher import NodeCommand, prepare
-from ..plan import Move, plan_layout
-from ..ports import PortClaims
-from ..reshard import Resharder, goals_of
-from ..topology import Member
-from ..waiting import wait_for
+from ..local.fork_server import ForkServer
+from ..local.launcher import NodeCommand, prepare
+from ..local.ports import PortClaims
+from ..resharding.fix import fix_slots
+from ..resharding.reshard import Resharder, goals_of
 from . import snapshots
 from .arena import Arena, Injection, Shard, list_shards
 from .clients import BundledClient, Client, DirectClient, GatewayClient

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import count
 from typing import Any, ClassVar, Protocol
 
-from pyredis_cluster.client.errors import ResponseError
-from pyredis_cluster.gossip.slots import key_slot
+from pyredis_cluster.client.protocol.errors import ResponseError
+from pyredis_cluster.gossip.model.slots import key_slot
 
 from .clients import Request, Words
 from .history import Operation, Outcome

@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 
-from pyredis_cluster.gossip.slots import home_slot, key_slot
+from pyredis_cluster.gossip.model.slots import home_slot, key_slot
 
-from ..admin import NodeLink
+from ..admin.connections import NodeLink
+from ..admin.membership import fail_over
+from ..admin.plan import Address
+from ..admin.topology import Absentee, Member, Topology, read_member
+from ..admin.waiting import READY_TIMEOUT_S, unready, wait_until_members
 from ..errors import OperatorError
-from ..keymover import finish_slot, migrate, open_slot
-from ..membership import fail_over
-from ..plan import Address
-from ..ports import GATEWAY_PORT_OFFSET
-from ..topology import Absentee, Member, Topology, read_member
-from ..waiting import READY_TIMEOUT_S, unready, wait_until_members
+from ..local.ports import GATEWAY_PORT_OFFSET
+from ..resharding.migrate_keys import finish_slot, migrate, open_slot
 from .ensemble import Ensemble, Managed, Settings
 from .node import Node
 

@@ -12,16 +12,16 @@ from collections.abc import Callable, Iterable, Mapping
 from types import TracebackType
 from typing import Any, Self
 
-from pyredis_cluster.client.errors import ResponseError
-from pyredis_cluster.client.resp import Argument
+from pyredis_cluster.client.protocol.errors import ResponseError
+from pyredis_cluster.client.protocol.resp import Argument
 
-from .. import processes
-from ..admin import Access, NodeLink, command_text
+from ..admin.connections import Access, NodeLink, command_text
+from ..admin.plan import plan_layout
+from ..admin.waiting import READY_TIMEOUT_S, wait_for
 from ..errors import NodeRefused, OperatorError
-from ..launcher import LocalCluster, NodeCommand, prepare
-from ..plan import plan_layout
-from ..ports import PortClaims
-from ..waiting import READY_TIMEOUT_S, wait_for
+from ..local import processes
+from ..local.launcher import LocalCluster, NodeCommand, prepare
+from ..local.ports import PortClaims
 from .workplace import workplace
 
 HOST = "127.0.0.1"

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 from urllib.parse import quote
 
-from pyredis_cluster.client.resp import Argument
+from pyredis_cluster.client.protocol.resp import Argument
 
-from .. import processes
 from ..errors import OperatorError
-from ..launcher import LocalNode as NodeProcess
+from ..local import processes
+from ..local.launcher import LocalNode as NodeProcess
 from .ensemble import HOST, RECORDED_MAX, Ensemble, Managed, Settings
 
 

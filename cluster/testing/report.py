@@ -8,12 +8,12 @@ from collections.abc import Iterable, Sequence
 
 from rich.console import Console
 
-from ..launcher import LocalCluster
-from ..logs import Logs
-from ..render import render_status
-from ..status import gather_status
-from ..terminal import PIPE_WIDTH
-from ..topology import Topology
+from .._util.terminal import PIPE_WIDTH
+from ..admin.topology import Topology
+from ..cli.render import render_status
+from ..diagnostics.status import gather_status
+from ..local.launcher import LocalCluster
+from ..local.logs import Logs
 
 LOG_LINES = 30
 COMMANDS_SHOWN = 10

@@ -12,8 +12,8 @@ import threading
 from itertools import count
 from pathlib import Path
 
-from .. import processes
-from ..fork_server import ForkServer
+from ..local import processes
+from ..local.fork_server import ForkServer
 
 _MEMORY = Path("/dev/shm")
 """Nodes wait for the disk before they vote: where it is memory, a failover takes no longer on a busy machine."""

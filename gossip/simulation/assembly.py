@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from .. import bitmap
-from ..nodes import NodeRecord
-from ..nodesconf import SavedState
-from ..slots import SLOT_COUNT
+from ..model import slot_set
+from ..model.member import NodeRecord
+from ..model.nodes_conf import SavedState
+from ..model.slots import SLOT_COUNT
 
 if TYPE_CHECKING:
     from .hosts import SimNode
@@ -58,7 +58,7 @@ def _records(nodes: Sequence[SimNode], replicas: int) -> dict[str, NodeRecord]:
         ip, bus_port = node.address
         shard = primaries[index % len(primaries)].id
         if index < len(primaries):
-            slots = bitmap.range_mask(bounds[index], bounds[index + 1] - 1)
+            slots = slot_set.range_mask(bounds[index], bounds[index + 1] - 1)
             epoch, primary_id = index + 1, ""
         else:
             slots, epoch, primary_id = 0, 0, shard

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from ..messages import Evidence
-from ..nodes import NOFAILOVER, Node
+from ..model.member import NOFAILOVER, Node
+from ..model.messages import Evidence
 from .network import TAIL_MAX_MS
 
 if TYPE_CHECKING:

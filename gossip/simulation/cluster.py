@@ -15,11 +15,12 @@ from math import inf
 from typing import Any
 from zlib import crc32
 
-from .. import bitmap, operations
-from ..config import ClusterConfig
-from ..effects import Effect, Send
-from ..messages import KIND_NAMES, Kind, Message
-from ..prng import Prng, mixed
+from .. import admin
+from ..model import slot_set
+from ..model.config import ClusterConfig
+from ..model.effects import Effect, Send
+from ..model.messages import KIND_NAMES, Kind, Message
+from ..model.prng import Prng, mixed
 from .assembly import assemble
 from .audits import Audits
 from .faults import Faults, Mishap, draw_schedule
@@ -331,23 +332,23 @@ class Simulation:
         for node in self.nodes:
             node.start()
         primaries = self.nodes[: max(1, len(self.nodes) // (self.replicas + 1))]
-        share = -(-bitmap.ALL_SLOTS.bit_length() // len(primaries))
+        share = -(-slot_set.ALL_SLOTS.bit_length() // len(primaries))
         for index, node in enumerate(self.nodes):
             core = node.core
             assert core is not None
-            operations.set_config_epoch(core, index + 1, node.clock())
+            admin.set_config_epoch(core, index + 1, node.clock())
             if node in primaries:
-                last = min((index + 1) * share, bitmap.ALL_SLOTS.bit_length())
-                operations.add_slots(core, range(index * share, last), node.clock())
+                last = min((index + 1) * share, slot_set.ALL_SLOTS.bit_length())
+                admin.add_slots(core, range(index * share, last), node.clock())
             if index:
-                operations.meet(core, self.nodes[0].ip, 7000, None, node.clock())
+                admin.meet(core, self.nodes[0].ip, 7000, None, node.clock())
             node.apply()
         self.run_until(self.agreed, JOIN_MAX_MS, "joined")
         for index, node in enumerate(self.nodes[len(primaries) :]):
             core = node.core
             assert core is not None
             primary_id = primaries[index % len(primaries)].id
-            operations.replicate(core, primary_id, has_keys=False, now_ms=node.clock())
+            admin.replicate(core, primary_id, has_keys=False, now_ms=node.clock())
             node.apply()
         self.run_until(lambda: self.fed() and self.healthy(), JOIN_MAX_MS, "created")
 

@@ -10,13 +10,13 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from .. import operations
-from ..config import ClusterConfig
+from .. import admin
 from ..core import ClusterCore
-from ..effects import Send
-from ..errors import ClusterError
-from ..messages import Kind, RumorKind
-from ..nodes import NOFAILOVER
+from ..model.config import ClusterConfig
+from ..model.effects import Send
+from ..model.errors import ClusterError
+from ..model.member import NOFAILOVER
+from ..model.messages import Kind, RumorKind
 from .conditions import condition, slots_of
 from .events import DETAILS, MESSAGES
 from .moves import SlotMove
@@ -295,21 +295,21 @@ def failover(stage: Stage, rest: str) -> None:
     node = stage.node(name)
     if mode == "takeover":
         stage.simulation.takeovers.add(node.id)
-    _operate(node, lambda core, now_ms: operations.failover(core, mode or "", now_ms))
+    _operate(node, lambda core, now_ms: admin.failover(core, mode or "", now_ms))
 
 
 def meet(stage: Stage, rest: str) -> None:
     """meet g at a: CLUSTER MEET of g, sent to a."""
     name, at = _match(r"(\w) at (\w)", rest, "meet g at a")
     host, bus_port = stage.node(name).address
-    _operate(stage.node(at), lambda core, now_ms: operations.meet(core, host, 7000, bus_port, now_ms))
+    _operate(stage.node(at), lambda core, now_ms: admin.meet(core, host, 7000, bus_port, now_ms))
 
 
 def forget(stage: Stage, rest: str) -> None:
     """forget g at a: CLUSTER FORGET of g, sent to a."""
     name, at = _match(r"(\w) at (\w)", rest, "forget g at a")
     node_id = stage.node(name).id
-    _operate(stage.node(at), lambda core, now_ms: operations.forget(core, node_id, now_ms))
+    _operate(stage.node(at), lambda core, now_ms: admin.forget(core, node_id, now_ms))
 
 
 def reset(stage: Stage, rest: str) -> None:
@@ -318,7 +318,7 @@ def reset(stage: Stage, rest: str) -> None:
     node = stage.node(name)
 
     def act(core: ClusterCore, now_ms: float) -> None:
-        operations.reset(core, hard=not soft, has_keys=False, now_ms=now_ms)
+        admin.reset(core, hard=not soft, has_keys=False, now_ms=now_ms)
         if not soft:
             node.renamed()
 
@@ -327,7 +327,7 @@ def reset(stage: Stage, rest: str) -> None:
 
 def bump(stage: Stage, rest: str) -> None:
     """bump a: CLUSTER BUMPEPOCH, sent to a."""
-    _operate(stage.node(rest), operations.bump_epoch)
+    _operate(stage.node(rest), admin.bump_epoch)
 
 
 def whole(stage: Stage, rest: str) -> None:
@@ -349,7 +349,7 @@ def replicate(stage: Stage, rest: str) -> None:
     node_id = stage.node(primary).id
     _operate(
         stage.node(name),
-        lambda core, now_ms: operations.replicate(core, node_id, has_keys=False, now_ms=now_ms),
+        lambda core, now_ms: admin.replicate(core, node_id, has_keys=False, now_ms=now_ms),
     )
 
 

@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from .. import bitmap
+from ..model import slot_set
 
 if TYPE_CHECKING:
     from ..core import ClusterCore
@@ -35,7 +35,7 @@ def slots_of(text: str) -> int:
     mask = 0
     for span in text.split(","):
         first, _, last = span.partition("-")
-        mask |= bitmap.range_mask(int(first), int(last or first))
+        mask |= slot_set.range_mask(int(first), int(last or first))
     return mask
 
 

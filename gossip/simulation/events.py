@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from .. import bitmap
 from ..core import ClusterCore
-from ..effects import (
+from ..model import slot_set
+from ..model.effects import (
     BecomePrimary,
     BecomeReplica,
     Effect,
@@ -22,8 +22,8 @@ from ..effects import (
     WholeDatabasesChanged,
     WholeDatabasesDecided,
 )
-from ..messages import KIND_NAMES, Evidence, Kind
-from ..nodes import NEVER
+from ..model.member import NEVER
+from ..model.messages import KIND_NAMES, Evidence, Kind
 
 if TYPE_CHECKING:
     from .hosts import SimNode
@@ -130,7 +130,7 @@ class Observer:
                 self._add(node.id, "takes writes again")
             elif isinstance(effect, WholeDatabasesChanged):
                 found = core.whole_databases
-                numbers = ",".join(str(number) for number in bitmap.slots_of(found.databases)) or "none"
+                numbers = ",".join(str(number) for number in slot_set.slots_of(found.databases)) or "none"
                 self._add(node.id, f"whole databases {numbers} under epoch {found.epoch}")
             elif isinstance(effect, WholeDatabasesDecided) and effect.failure:
                 self._add(node.id, "whole databases stay as they are")
@@ -264,7 +264,7 @@ def _node_at(core: ClusterCore, address: tuple[str, int]) -> str:
 
 def slots_text(slots: int) -> str:
     """slots_text(slots) -> "0-99,200", or "no slots"."""
-    spans = (str(first) if first == last else f"{first}-{last}" for first, last in bitmap.ranges(slots))
+    spans = (str(first) if first == last else f"{first}-{last}" for first, last in slot_set.ranges(slots))
     return ",".join(spans) or "no slots"
 
 

@@ -10,11 +10,12 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from .. import bitmap, operations
-from ..config import ClusterConfig
+from .. import admin
 from ..core import ClusterCore
-from ..effects import Effect, Send
-from ..messages import Keyring, Kind, encode
+from ..model import slot_set
+from ..model.config import ClusterConfig
+from ..model.effects import Effect, Send
+from ..model.messages import Keyring, Kind, encode
 from .cluster import Simulation
 from .faults import Faults
 from .hosts import SimNode
@@ -302,15 +303,15 @@ def _move_slot(simulation: Simulation, turn: int) -> SimNode:
     owners = [node for node in simulation.nodes if node.core is not None and node.core.myself.owned]
     source, target = owners[turn % len(owners)], owners[(turn + 1) % len(owners)]
     assert source.core is not None and target.core is not None
-    slot, _ = next(bitmap.ranges(source.core.myself.owned))
-    while not (epoch := operations.reserve_epoch(source.core, target.id, source.clock())):
+    slot, _ = next(slot_set.ranges(source.core.myself.owned))
+    while not (epoch := admin.reserve_epoch(source.core, target.id, source.clock())):
         source.apply()
         simulation.run(VOTES_MS)
     source.apply()
     simulation.ledger.on_claim(source, target, 1 << slot)
-    operations.claim_slots(target.core, 1 << slot, epoch, target.clock())
+    admin.claim_slots(target.core, 1 << slot, epoch, target.clock())
     target.apply()
-    operations.hear_claim(source.core, target.core.myself.record, source.clock())
+    admin.hear_claim(source.core, target.core.myself.record, source.clock())
     source.apply()
     return target
 
@@ -344,6 +345,6 @@ def _join(simulation: Simulation) -> SimNode:
     node.diskless = True
     node.start()
     assert node.core is not None
-    operations.meet(node.core, contact.ip, 7000, None, node.clock())
+    admin.meet(node.core, contact.ip, 7000, None, node.clock())
     node.apply()
     return node

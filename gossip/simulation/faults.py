@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, fields, replace
 
-from ..prng import Prng
+from ..model.prng import Prng
 
 DATAGRAM_FAULTS = ("loss", "duplication", "reordering", "delay")
 """Probabilities for each datagram."""

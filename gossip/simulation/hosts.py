@@ -10,15 +10,15 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any
 
-from .. import effects
 from ..core import ClusterCore
-from ..effects import Effect, Send
-from ..errors import CorruptedConfig
-from ..interfaces import LocalReplication
-from ..messages import Message
-from ..nodes import Address, NodeRecord
-from ..nodesconf import SavedState, load
-from ..prng import Prng
+from ..model import effects
+from ..model.effects import Effect, Send
+from ..model.errors import CorruptedConfig
+from ..model.interfaces import LocalReplication
+from ..model.member import Address, NodeRecord
+from ..model.messages import Message
+from ..model.nodes_conf import SavedState, load
+from ..model.prng import Prng
 from .dataset import DataSet
 
 if TYPE_CHECKING:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from ..prng import Prng
+from ..model.prng import Prng
 from .faults import Mishap
 from .moves import SlotMove
 

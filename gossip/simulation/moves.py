@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from .. import operations
-from ..errors import ClusterError, StaleEpoch
+from .. import admin
+from ..model.errors import ClusterError, StaleEpoch
 
 if TYPE_CHECKING:
     from ..core import ClusterCore
-    from ..nodes import NodeRecord
+    from ..model.member import NodeRecord
     from .cluster import Simulation
     from .hosts import SimNode
 
@@ -99,7 +99,7 @@ class SlotMove:
         if not core.health.ok or self.source.failover_paused():
             return 0
         try:
-            return operations.reserve_epoch(core, self.target.id, self.source.clock())
+            return admin.reserve_epoch(core, self.target.id, self.source.clock())
         except ClusterError:
             return 0
         finally:
@@ -118,7 +118,7 @@ class SlotMove:
         answer: NodeRecord | ClusterError
         try:
             self._require_claimable()
-            operations.claim_slots(core, self.slots, epoch, target.clock())
+            admin.claim_slots(core, self.slots, epoch, target.clock())
             answer = core.myself.record
             self._simulation.note(target, "claims", f"{self.slots.bit_count()} slots of {self.source.index} in {epoch}")
             self._simulation.ledger.on_claim(self.source, target, self.slots)
@@ -186,7 +186,7 @@ class SlotMove:
     def _cede(self, claim: NodeRecord) -> None:
         core = self._source_core
         assert core is not None
-        operations.hear_claim(core, claim, self.source.clock())
+        admin.hear_claim(core, claim, self.source.clock())
         self._end()
         self.source.apply()
         self._say(self._hear_cession, core.myself.record)
@@ -199,7 +199,7 @@ class SlotMove:
         if target.stopped:
             self._simulation.at(target.paused_until_ms + POLL_MS / 100, self._hear_cession, record)
             return
-        operations.hear_cession(core, record, target.clock())
+        admin.hear_cession(core, record, target.clock())
         target.apply()
 
     def stand_aside(self) -> None:
@@ -217,7 +217,7 @@ class SlotMove:
             self._in_doubt = True
 
     def _take_back(self, core: ClusterCore) -> bool:
-        taken = operations.take_back_slots(core, self.source.clock())
+        taken = admin.take_back_slots(core, self.source.clock())
         if taken:
             for other in list(self._simulation.moves):
                 if other.source is self.source and other.handing_over:

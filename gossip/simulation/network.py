@@ -10,12 +10,12 @@ from heapq import heappush
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from ..effects import Send, Sync
-from ..errors import Dropped
-from ..messages import RUMORS_MAX_BYTES, Keyring, Kind, Message, Rumor, decode, encode, rumor_size
-from ..nodes import Address
-from ..prng import WORD_BITS, Prng
-from ..sync import SyncExchange
+from ..membership.anti_entropy import SyncExchange
+from ..model.effects import Send, Sync
+from ..model.errors import Dropped
+from ..model.member import Address
+from ..model.messages import RUMORS_MAX_BYTES, Keyring, Kind, Message, Rumor, decode, encode, rumor_size
+from ..model.prng import WORD_BITS, Prng
 from .faults import DATAGRAM_FAULTS, Faults
 
 if TYPE_CHECKING:

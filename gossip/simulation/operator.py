@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from .. import bitmap, operations
-from ..errors import ClusterError
+from .. import admin
+from ..model import slot_set
+from ..model.errors import ClusterError
 
 if TYPE_CHECKING:
     from ..core import ClusterCore
@@ -82,7 +83,7 @@ class Operator:
         if mode == "takeover":
             self._simulation.takeovers.add(node.id)
         try:
-            operations.failover(node.core, mode, node.clock())
+            admin.failover(node.core, mode, node.clock())
         except ClusterError:
             self._simulation.takeovers.discard(node.id)
             return False
@@ -135,7 +136,7 @@ class Operator:
                 if node.id == node_id:
                     continue
                 try:
-                    operations.forget(core, node_id, node.clock())
+                    admin.forget(core, node_id, node.clock())
                 except ClusterError:
                     continue  # its replica follows the successor first
                 node.apply()
@@ -158,7 +159,7 @@ class Operator:
             for other in members:
                 if other.core is not None and other.id not in core.nodes:
                     complete = False
-                    operations.meet(core, other.ip, 7000, None, node.clock())
+                    admin.meet(core, other.ip, 7000, None, node.clock())
                     node.apply()
         return complete
 
@@ -176,8 +177,8 @@ class Operator:
         for node, core in knowing:
             gone = core.nodes[node_id]
             if core.myself.serves_slots and core.myself.record.shard_id == gone.record.shard_id:
-                for slot in bitmap.slots_of(gone.owned):
-                    operations.set_slot_node(core, slot, node.id, keys=0, now_ms=node.clock())
+                for slot in slot_set.slots_of(gone.owned):
+                    admin.set_slot_node(core, slot, node.id, keys=0, now_ms=node.clock())
                 node.apply()
                 return
 
@@ -190,7 +191,7 @@ class Operator:
             self._gone.pop(node.id, None)
             self._resets.remove(node)
             return
-        operations.reset(core, hard=True, has_keys=False, now_ms=node.clock())
+        admin.reset(core, hard=True, has_keys=False, now_ms=node.clock())
         node.renamed()
         node.apply()
         self._resets.remove(node)
@@ -208,7 +209,7 @@ class Operator:
         if not members:
             return
         if not any(node.id in theirs.nodes for _, theirs in members):
-            operations.meet(core, members[0][0].ip, 7000, None, node.clock())
+            admin.meet(core, members[0][0].ip, 7000, None, node.clock())
             node.apply()
         elif core.my_primary() is not None or core.myself.owned:
             self._joining.remove(node)
@@ -222,7 +223,7 @@ class Operator:
             return
         least = min(primaries, key=lambda other: (len(core.roster.replicas_of(other.id)), other.id))
         try:
-            operations.replicate(core, least.id, has_keys=False, now_ms=node.clock())
+            admin.replicate(core, least.id, has_keys=False, now_ms=node.clock())
         except ClusterError:
             return
         node.apply()

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from ..config import ClusterConfig
-from ..prng import Prng
+from ..model.config import ClusterConfig
+from ..model.prng import Prng
 from .cluster import Report, Simulation
 from .faults import Mishap, draw_schedule, parse
 from .shrinking import shrink
 
 MINUTE_MS = 60_000.0
-COMMAND = "python -m pyredis_cluster.gossip.simulate"
+COMMAND = "python -m pyredis_cluster.gossip.simulation"
 NODES = (2, 9)
 REPLICAS_MAX = 2
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from ..config import ClusterConfig
-from ..effects import Effect, Send
-from ..messages import Kind
-from ..nodes import WITNESS
+from ..model.config import ClusterConfig
+from ..model.effects import Effect, Send
+from ..model.member import WITNESS
+from ..model.messages import Kind
 from .cluster import Simulation
 from .events import Observer, slots_text
 from .hosts import SimNode

@@ -17,14 +17,14 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import trio
-from pyredis_cluster.gossip import bitmap, effects
-from pyredis_cluster.gossip.config import ClusterConfig
 from pyredis_cluster.gossip.core import LATE_MS, ClusterCore
-from pyredis_cluster.gossip.errors import Dropped
-from pyredis_cluster.gossip.interfaces import LocalReplication
-from pyredis_cluster.gossip.messages import PROTOCOL_VERSION, Keyring, decode, encode
-from pyredis_cluster.gossip.nodes import NOFAILOVER, WITNESS, Address, NodeRecord
-from pyredis_cluster.gossip.nodesconf import BUS_PORT_OFFSET, dump
+from pyredis_cluster.gossip.model import effects, slot_set
+from pyredis_cluster.gossip.model.config import ClusterConfig
+from pyredis_cluster.gossip.model.errors import Dropped
+from pyredis_cluster.gossip.model.interfaces import LocalReplication
+from pyredis_cluster.gossip.model.member import NOFAILOVER, WITNESS, Address, NodeRecord
+from pyredis_cluster.gossip.model.messages import PROTOCOL_VERSION, Keyring, decode, encode
+from pyredis_cluster.gossip.model.nodes_conf import BUS_PORT_OFFSET, dump
 
 from ..config.kinds import ConfigError
 from ..dispatch.pausing import PausePurpose
@@ -41,7 +41,7 @@ from .resolver import Resolver
 from .routing import ClusterRouter
 from .secret_file import read_secrets
 from .streams import BusStreams
-from .whole_databases import WholeDatabases, set_of
+from .unsharded_databases import WholeDatabases, set_of
 
 if TYPE_CHECKING:
     import socket
@@ -415,7 +415,7 @@ class Bus(LocalReplication):
 
     def _delete_slots(self, effect: effects.SlotsLost) -> None:
         """Keys of slots that another primary owns go away, here and on our replicas (Redis: delKeysInSlot)."""
-        self.server.migrations.purge.add([*bitmap.slots_of(effect.slots)])
+        self.server.migrations.purge.add([*slot_set.slots_of(effect.slots)])
 
     def _drop_data(self, effect: effects.DropData) -> None:
         self.server.keyspace.flush()

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from pyredis_cluster.gossip.messages import KIND_NAMES
-from pyredis_cluster.gossip.nodes import NEVER
-from pyredis_cluster.gossip.stats import BusStats, ElectionRecord, Failover
+from pyredis_cluster.gossip.model.member import NEVER
+from pyredis_cluster.gossip.model.messages import KIND_NAMES
+from pyredis_cluster.gossip.model.stats import BusStats, ElectionRecord, Failover
 
 if TYPE_CHECKING:
     from ..journal.journal import Journal

@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, TypeVar
 
-from pyredis_cluster.gossip import bitmap, operations
-from pyredis_cluster.gossip.agreement import Agreement
-from pyredis_cluster.gossip.errors import ClusterError, Dropped, StaleEpoch
-from pyredis_cluster.gossip.nodes import unpack_record
+from pyredis_cluster.gossip import admin
+from pyredis_cluster.gossip.membership.convergence import Agreement
+from pyredis_cluster.gossip.model import slot_set
+from pyredis_cluster.gossip.model.errors import ClusterError, Dropped, StaleEpoch
+from pyredis_cluster.gossip.model.member import unpack_record
 
 from ..dispatch.pausing import PausePurpose
 from ..errors import CommandError
@@ -142,13 +143,13 @@ class Cluster:
         """
         if not self.may_hand_over():
             return 0
-        return self.run(lambda: operations.reserve_epoch(self.core, node_id, self.bus.now_ms()))
+        return self.run(lambda: admin.reserve_epoch(self.core, node_id, self.bus.now_ms()))
 
     def claim_slots(self, slots: Iterable[int], epoch: int) -> None:
         """claim_slots(slots, epoch): this node owns them, under that epoch. CommandError on a replica, and with the
         code STALE_EPOCH.
         """
-        self.run(lambda: operations.claim_slots(self.core, bitmap.mask_of(slots), epoch, self.bus.now_ms()))
+        self.run(lambda: admin.claim_slots(self.core, slot_set.mask_of(slots), epoch, self.bus.now_ms()))
 
     def hear_epoch(self, config_epoch: int) -> None:
         """hear_epoch(config_epoch): our primary has taken that one, it says in the replication stream."""
@@ -166,7 +167,7 @@ class Cluster:
             return False
         if record.id != node_id:
             return False
-        self.run(lambda: operations.hear_claim(self.core, record, self.bus.now_ms()))
+        self.run(lambda: admin.hear_claim(self.core, record, self.bus.now_ms()))
         return self.owned_by(slots, node_id)
 
     def hear_cession(self, data: bytes) -> None:
@@ -175,11 +176,11 @@ class Cluster:
             record = unpack_record(data)
         except Dropped:
             raise CommandError("Invalid node record") from None
-        self.run(lambda: operations.hear_cession(self.core, record, self.bus.now_ms()))
+        self.run(lambda: admin.hear_cession(self.core, record, self.bus.now_ms()))
 
     def take_back_slots(self) -> bool:
         """take_back_slots() -> whether those that a target may have claimed unheard are ours again; ask until then."""
-        return self.run(lambda: operations.take_back_slots(self.core, self.bus.now_ms()))
+        return self.run(lambda: admin.take_back_slots(self.core, self.bus.now_ms()))
 
     def run(self, operation: Callable[[], T]) -> T:
         """run(operation) -> its result; an operator's request, its effects carried out. Raises CommandError."""

@@ -14,7 +14,7 @@ import socket
 import sys
 from collections.abc import Iterator
 
-from pyredis_cluster.gossip.nodes import Address
+from pyredis_cluster.gossip.model.member import Address
 
 DRAIN_MAX = 1024
 """Datagrams taken from a socket before others get their turn: about 3 ms of work if all are forged."""

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from threading import Event, Thread
 
 from pyredis_cluster.gossip.core import ClusterCore
-from pyredis_cluster.gossip.effects import Send
+from pyredis_cluster.gossip.model.effects import Send
 
 from ..config.config import Config
 

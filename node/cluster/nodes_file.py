@@ -8,8 +8,8 @@ import logging
 import os
 from pathlib import Path
 
-from pyredis_cluster.gossip.errors import CorruptedConfig
-from pyredis_cluster.gossip.nodesconf import SavedState, load
+from pyredis_cluster.gossip.model.errors import CorruptedConfig
+from pyredis_cluster.gossip.model.nodes_conf import SavedState, load
 
 log = logging.getLogger("pyredis")
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from pyredis_cluster.gossip import bitmap
-from pyredis_cluster.gossip.nodes import Node
-from pyredis_cluster.gossip.slots import SLOT_COUNT, key_slot
+from pyredis_cluster.gossip.model import slot_set
+from pyredis_cluster.gossip.model.member import Node
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
 from ..dispatch.command import GATE_KEYS, Command
 from ..errors import RedirectError
@@ -58,7 +58,7 @@ class ClusterRouter:
         core = self._core
         if core.health.ok and core.myself.is_primary:
             self._served[:] = core.slot_map.owned
-            for slot in (*core.slot_map.migrating, *bitmap.slots_of(core.slot_map.unceded)):
+            for slot in (*core.slot_map.migrating, *slot_set.slots_of(core.slot_map.unceded)):
                 self._served[slot] = 0
         else:
             self._served[:] = bytes(SLOT_COUNT)
@@ -74,8 +74,8 @@ class ClusterRouter:
         myself, slot_map = self._core.myself, self._core.slot_map
         exclusive = held = 0
         if myself.is_primary:
-            exclusive = myself.owned & ~bitmap.mask_of(slot_map.migrating)
-            held = myself.owned | bitmap.mask_of(slot_map.importing)
+            exclusive = myself.owned & ~slot_set.mask_of(slot_map.migrating)
+            held = myself.owned | slot_set.mask_of(slot_map.importing)
         lost = (self._exclusive & ~exclusive) | (self._held & ~held)
         self._exclusive, self._held = exclusive, held
         if self._was_ok and not self._core.health.ok:
@@ -83,7 +83,7 @@ class ClusterRouter:
         self._was_ok = self._core.health.ok
         if lost:
             has_homes = any(lost >> home & 1 for home in self._served_whole)
-            self._server.tracking.lose_slots(range(SLOT_COUNT) if has_homes else [*bitmap.slots_of(lost)])
+            self._server.tracking.lose_slots(range(SLOT_COUNT) if has_homes else [*slot_set.slots_of(lost)])
             for callback in self.on_slots_lost:
                 callback(lost)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from pathlib import Path
 
-from pyredis_cluster.gossip.messages import Keyring
+from pyredis_cluster.gossip.model.messages import Keyring
 
 from ..networking.listeners import ListenError
 

@@ -16,9 +16,9 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
-from pyredis_cluster.gossip.errors import Dropped
-from pyredis_cluster.gossip.nodes import Address
-from pyredis_cluster.gossip.sync import SyncExchange
+from pyredis_cluster.gossip.membership.anti_entropy import SyncExchange
+from pyredis_cluster.gossip.model.errors import Dropped
+from pyredis_cluster.gossip.model.member import Address
 
 from ..process.internal_errors import report, supervised
 

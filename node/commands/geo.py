@@ -1,19 +1,28 @@
 """Places in sorted sets: GEOADD, GEOPOS, GEODIST, GEOHASH (Redis: geo.c). Searches: `geo_search`.
 
 Law: a place is a member whose score is its geohash of 52 bits; the set is a sorted set like any other.
+
+Places near a place: GEOSEARCH, GEOSEARCHSTORE and the older GEORADIUS family (Redis: geo.c).
+
+Law: a search reads the scores of at most nine cells out of the set's index, never all members.
 """
 
 from __future__ import annotations
 
-from ..arguments.numbers import parse_float
-from ..arguments.options import Options, flag
-from ..dispatch.command import command, key
-from ..errors import CommandError, SyntaxError_
+from collections.abc import Sequence
+from operator import itemgetter
+from typing import TypeVar
+
+from ..arguments.numbers import parse_float, parse_integer
+from ..arguments.options import Options, choice, flag, option
+from ..dispatch.command import KeySpec, command, key
+from ..errors import CommandError, SyntaxError_, as_text
 from ..native.binding import native
 from ..networking.client import Client
-from ..resp.reply import array, bulk
-from ..values.geohash import LATITUDE_MAX, LONGITUDE_MAX, decode, distance_m, encode
-from .sorted_sets import add_one, read_sorted_set, zadd
+from ..resp.reply import EMPTY_ARRAY, array, bulk, bulk_array, integer
+from ..values.geohash import LATITUDE_MAX, LONGITUDE_MAX, Box, Circle, Found, decode, distance_m, encode, inside
+from ..values.sorted_set import SortedSet
+from .zset.basic import add_one, read_sorted_set, store, zadd
 
 _UNITS_M = {b"m": 1.0, b"km": 1000.0, b"ft": 0.3048, b"mi": 1609.34}
 _ALPHABET = "0123456789bcdefghjkmnpqrstuvwxyz"
@@ -142,3 +151,301 @@ def _standard_geohash(score: float) -> bytes:
     bits = encode(*decode(score), latitude_max=90.0)
     characters = [_ALPHABET[bits >> 47 - 5 * at & 31] for at in range(_HASH_CHARS - 1)]
     return ("".join(characters) + _ALPHABET[0]).encode()
+
+
+def _size(text: bytes, name: str) -> float:
+    return parse_float(text, f"need numeric {name}")
+
+
+def _radius(radius: bytes, unit: bytes) -> tuple[float, float]:
+    """(radius, metres in its unit)"""
+    found = _size(radius, "radius")
+    if found < 0:
+        raise CommandError("radius cannot be negative")
+    return found, parse_unit(unit)
+
+
+def _box(width: bytes, height: bytes, unit: bytes) -> tuple[float, float, float]:
+    """(width, height, metres in their unit)"""
+    found = _size(width, "width"), _size(height, "height")
+    if min(found) < 0:
+        raise CommandError("height or width cannot be negative")
+    return *found, parse_unit(unit)
+
+
+def _count(text: bytes) -> int:
+    count = parse_integer(text)
+    if count <= 0:
+        raise CommandError("COUNT must be > 0")
+    return count
+
+
+class _Options(Options):
+    """What all of them take."""
+
+    with_distance: bool = flag("WITHDIST")
+    with_hash: bool = flag("WITHHASH")
+    with_place: bool = flag("WITHCOORD")
+    any: bool = flag("ANY")
+    count: int = option("COUNT", _count, 0)
+    descending: bool | None = choice({"ASC": False, "DESC": True}, default=None)
+
+    def check_storing(self, stores: str) -> None:
+        """check_storing("GEOSEARCHSTORE") raises CommandError if more than scores is asked for; "" stores nothing."""
+        if stores and (self.with_distance or self.with_hash or self.with_place):
+            raise CommandError(f"{stores} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
+
+    def check_any(self) -> None:
+        """check_any() raises CommandError for ANY without COUNT."""
+        if self.any and not self.count:
+            raise CommandError("the ANY argument requires COUNT argument")
+
+
+class _RadiusOptions(_Options):
+    store: bytes | None = option("STORE", bytes, None)
+    store_distances: bytes | None = option("STOREDIST", bytes, None)
+
+
+class _SearchOptions(_Options):
+    member: bytes | None = option("FROMMEMBER", bytes, None, group="from")
+    place: tuple[float, float] | None = option("FROMLONLAT", parse_place, None, takes=2, group="from")
+    radius: tuple[float, float] | None = option("BYRADIUS", _radius, None, takes=2, group="by")
+    box: tuple[float, float, float] | None = option("BYBOX", _box, None, takes=3, group="by")
+
+
+class _SearchStoreOptions(_SearchOptions):
+    distances: bool = flag("STOREDIST")
+
+
+_AnySearch = TypeVar("_AnySearch", bound=_SearchOptions)
+
+
+# -- searching
+
+
+def _place_of(zset: SortedSet, member: bytes) -> tuple[float, float]:
+    score = zset.scores.get(member)
+    if score is None:
+        raise CommandError("could not decode requested zset member")
+    return decode(score)
+
+
+def _search(zset: SortedSet, shape: Circle | Box, options: _Options) -> list[Found]:
+    """What lies inside, as many as COUNT allows: the nearest ones, unless ANY will do. O(n + m log m)."""
+    found = inside(zset.index, shape, options.count if options.any else 0)
+    descending = options.descending
+    if descending is None and options.count and not options.any:
+        descending = False
+    if descending is not None:
+        found.sort(key=itemgetter(0), reverse=descending)
+    return found[: options.count] if options.count else found
+
+
+def _reply(client: Client, found: list[Found], options: _Options, unit_m: float) -> bytes:
+    if not (options.with_distance or options.with_hash or options.with_place):
+        return bulk_array([member for _, member, _ in found])
+    rows = []
+    for meters, member, score in found:
+        row = [bulk(member)]
+        if options.with_distance:
+            row.append(distance_reply(meters / unit_m))
+        if options.with_hash:
+            row.append(integer(int(score)))
+        if options.with_place:
+            row.append(place_reply(client, score))
+        rows.append(array(row))
+    return array(rows)
+
+
+def _stored(client: Client, name: bytes, found: list[Found], unit_m: float | None) -> bytes:
+    """Store what was found, with distances as scores if they have a unit."""
+    scores = {member: score if unit_m is None else distance / unit_m for distance, member, score in found}
+    reply = store(client, name, scores)
+    if scores:
+        client.db.keyspace.dirty += len(scores) - 1
+    return reply
+
+
+# -- GEOSEARCH
+
+
+def _shape(zset: SortedSet, options: _SearchOptions) -> tuple[Circle | Box, float]:
+    """The shape, and how many metres its unit has."""
+    assert options.place is not None or options.member is not None
+    place = options.place or _place_of(zset, options.member or b"")
+    if options.box is not None:
+        width, height, unit_m = options.box
+        return Box(*place, width * unit_m, height * unit_m), unit_m
+    assert options.radius is not None
+    radius, unit_m = options.radius
+    return Circle(*place, radius * unit_m), unit_m
+
+
+def _parsed(kind: type[_AnySearch], args: list[bytes], first: int, zset: SortedSet | None) -> _AnySearch:
+    """The options. Redis looks the member up while it parses: that it is missing is told before what comes later."""
+    try:
+        return kind.parse(args, first)
+    except CommandError:
+        words = [arg.lower() for arg in args[first:-1]]
+        origin = next((at for at, word in enumerate(words) if word in (b"frommember", b"fromlonlat")), None)
+        if zset is not None and origin is not None and words[origin] == b"frommember":
+            _place_of(zset, args[first + origin + 1])
+        raise
+
+
+def _check_search(args: list[bytes], options: _SearchOptions, stores: str) -> None:
+    name = as_text(args[0])
+    options.check_storing(stores)
+    if options.member is None and options.place is None:
+        raise CommandError(f"exactly one of FROMMEMBER or FROMLONLAT can be specified for {name}")
+    if options.radius is None and options.box is None:
+        raise CommandError(f"exactly one of BYRADIUS and BYBOX can be specified for {name}")
+    options.check_any()
+
+
+@command("geosearch", arity=-7, flags="readonly", keys=key("RO access"), since="6.2.0", group="geo")
+def geosearch(client: Client, args: list[bytes]) -> bytes:
+    """GEOSEARCH key <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI>> [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH] -> an array of members, or of what was asked for with each
+
+    Queries a geospatial index for members inside an area of a box or a circle.
+
+    Complexity: O(N+log(M)) where N is the number of elements in the grid-aligned bounding box area around the shape provided as the filter and M is the number of items inside the shape
+    """  # noqa: E501 - lines that COMMAND DOCS shows
+    zset = read_sorted_set(client, args[1])
+    options = _parsed(_SearchOptions, args, 2, zset)
+    _check_search(args, options, "")
+    if zset is None:
+        return EMPTY_ARRAY
+    shape, unit_m = _shape(zset, options)
+    return _reply(client, _search(zset, shape, options), options, unit_m)
+
+
+@command(
+    "geosearchstore",
+    arity=-8,
+    flags="write denyoom",
+    keys=key("OW update") + key("RO access", 2),
+    since="6.2.0",
+    group="geo",
+)
+def geosearchstore(client: Client, args: list[bytes]) -> bytes:
+    """GEOSEARCHSTORE destination source <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI>> [ASC | DESC] [COUNT count [ANY]] [STOREDIST] -> how many were stored
+
+    Queries a geospatial index for members inside an area of a box or a circle, optionally stores the result.
+
+    Complexity: O(N+log(M)) where N is the number of elements in the grid-aligned bounding box area around the shape provided as the filter and M is the number of items inside the shape
+    """  # noqa: E501 - lines that COMMAND DOCS shows
+    zset = read_sorted_set(client, args[2])
+    options = _parsed(_SearchStoreOptions, args, 3, zset)
+    _check_search(args, options, "GEOSEARCHSTORE")
+    if zset is None:
+        return _stored(client, args[1], [], None)
+    shape, unit_m = _shape(zset, options)
+    return _stored(client, args[1], _search(zset, shape, options), unit_m if options.distances else None)
+
+
+# -- GEORADIUS and GEORADIUSBYMEMBER
+
+
+def _store_position(args: Sequence[bytes]) -> int:
+    """Where the last STORE or STOREDIST has its key, or 0 (Redis: georadiusGetKeys)."""
+    found = 0
+    at = 5
+    while at + 1 < len(args):
+        if args[at].lower() in (b"store", b"storedist"):
+            found = at = at + 1
+        at += 1
+    return found
+
+
+def _find_keys(args: list[bytes]) -> list[int]:
+    stored = _store_position(args)
+    return [1, stored] if stored else [1]
+
+
+def _radius_keys(start: int) -> tuple[KeySpec, ...]:
+    targets = [KeySpec("OW update", keyword=(word, start)) for word in (b"STORE", b"STOREDIST")]
+    return (*key("RO access"), *targets)
+
+
+def _near(client: Client, args: list[bytes], first: int, kind: type[_Options]) -> bytes:
+    """All four of them: `first` is where the options begin; the radius and its unit stand before them."""
+    zset = read_sorted_set(client, args[1])
+    place = (0.0, 0.0)
+    radius, unit_m = 0.0, 1.0
+    if first == 6:
+        place = parse_place(args[2], args[3])
+    elif zset is not None:
+        place = _place_of(zset, args[2])
+    if first == 6 or zset is not None:
+        radius, unit_m = _radius(args[first - 2], args[first - 1])
+    options = kind.parse(args, first) if len(args) > first else kind()
+    target = _store_position(args) if isinstance(options, _RadiusOptions) else 0
+    options.check_storing("STORE option in GEORADIUS" if target else "")
+    options.check_any()
+    found = [] if zset is None else _search(zset, Circle(*place, radius * unit_m), options)
+    if not target:
+        return _reply(client, found, options, unit_m) if found else EMPTY_ARRAY
+    return _stored(client, args[target], found, unit_m if args[target - 1].lower() == b"storedist" else None)
+
+
+@command(
+    "georadius",
+    arity=-6,
+    flags="write denyoom movablekeys",
+    keys=_radius_keys(6),
+    find_keys=_find_keys,
+    since="3.2.0",
+    group="geo",
+    event="georadiusstore",
+)
+def georadius(client: Client, args: list[bytes]) -> bytes:
+    """GEORADIUS key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE storekey | STOREDIST storedistkey] -> as GEOSEARCH, or how many were stored
+
+    Queries a geospatial index for members within a distance from a coordinate, optionally stores the result.
+
+    Complexity: O(N+log(M)) where N is the number of elements inside the bounding box of the circular area delimited by center and radius and M is the number of items inside the index.
+    """  # noqa: E501 - lines that COMMAND DOCS shows
+    return _near(client, args, 6, _RadiusOptions)
+
+
+@command(
+    "georadiusbymember",
+    arity=-5,
+    flags="write denyoom movablekeys",
+    keys=_radius_keys(5),
+    find_keys=_find_keys,
+    since="3.2.0",
+    group="geo",
+    event="georadiusstore",
+)
+def georadiusbymember(client: Client, args: list[bytes]) -> bytes:
+    """GEORADIUSBYMEMBER key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE storekey | STOREDIST storedistkey] -> as GEOSEARCH, or how many were stored
+
+    Queries a geospatial index for members within a distance from a member, optionally stores the result.
+
+    Complexity: O(N+log(M)) where N is the number of elements inside the bounding box of the circular area delimited by center and radius and M is the number of items inside the index.
+    """  # noqa: E501 - lines that COMMAND DOCS shows
+    return _near(client, args, 5, _RadiusOptions)
+
+
+@command("georadius_ro", arity=-6, flags="readonly", keys=key("RO access"), since="3.2.10", group="geo")
+def georadius_ro(client: Client, args: list[bytes]) -> bytes:
+    """GEORADIUS_RO key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] -> as GEOSEARCH
+
+    Returns members from a geospatial index that are within a distance from a coordinate.
+
+    Complexity: O(N+log(M)) where N is the number of elements inside the bounding box of the circular area delimited by center and radius and M is the number of items inside the index.
+    """  # noqa: E501 - lines that COMMAND DOCS shows
+    return _near(client, args, 6, _Options)
+
+
+@command("georadiusbymember_ro", arity=-5, flags="readonly", keys=key("RO access"), since="3.2.10", group="geo")
+def georadiusbymember_ro(client: Client, args: list[bytes]) -> bytes:
+    """GEORADIUSBYMEMBER_RO key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] -> as GEOSEARCH
+
+    Returns members from a geospatial index that are within a distance from a member.
+
+    Complexity: O(N+log(M)) where N is the number of elements inside the bounding box of the circular area delimited by center and radius and M is the number of items inside the index.
+    """  # noqa: E501 - lines that COMMAND DOCS shows
+    return _near(client, args, 5, _Options)

@@ -12,7 +12,7 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from pyredis_cluster.gossip.slots import slot_ranges
+from pyredis_cluster.gossip.model.slots import slot_ranges
 
 from ..arguments.numbers import INT_MAX
 from .kinds import (

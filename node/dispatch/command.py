@@ -13,7 +13,7 @@ from functools import wraps
 from typing import TYPE_CHECKING
 
 from ..errors import CommandError, SyntaxError_
-from ..observability.histogram import SCALE, SCALE_BITS, UNTRACKED, bucket_of, new_histogram
+from .histogram import SCALE, SCALE_BITS, UNTRACKED, bucket_of, new_histogram
 
 if TYPE_CHECKING:
     from ..networking.client import Client
@@ -521,6 +521,6 @@ def discover() -> CommandTable:
     if _made_ahead:
         return _made_ahead.pop()
     package = importlib.import_module("..commands", __package__)
-    for module in pkgutil.iter_modules(package.__path__):
-        importlib.import_module(f"{package.__name__}.{module.name}")
+    for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
+        importlib.import_module(module.name)
     return CommandTable(_registered)

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from time import perf_counter_ns
 from typing import TYPE_CHECKING, Protocol
 
-from pyredis_cluster.gossip.slots import key_slot
+from pyredis_cluster.gossip.model.slots import key_slot
 
 from ..arguments.glob import matches
 from ..errors import CommandError, RedirectError
@@ -35,8 +35,8 @@ from ..networking.client import (
     Client,
     Parked,
 )
+from ..networking.cross_protocol import HTTP_WORDS
 from ..resp.reply import NO_REPLY, RESP2
-from ..security.cross_protocol import HTTP_WORDS
 from .command import GATE_KEYS, Command, CommandTable
 
 if TYPE_CHECKING:

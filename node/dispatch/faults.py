@@ -8,8 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from ..errors import CommandError
-from ..keyspace.eviction import OOM
+from ..errors import OOM, CommandError
 from ..networking.client import GUARD_TRUSTED, Client
 from ..networking.outgoing import Outgoing
 from .command import GATE_ANY, GATE_DENYOOM, Command

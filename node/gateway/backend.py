@@ -12,8 +12,8 @@ import secrets
 from typing import Final
 
 import msgpack
-from pyredis_cluster.gossip import bitmap
-from pyredis_cluster.gossip.errors import Dropped
+from pyredis_cluster.gossip.model import slot_set
+from pyredis_cluster.gossip.model.errors import Dropped
 
 from ..dispatch.command import Command
 from ..dispatch.dispatcher import ANSWERED_BY_MESSAGES, NO_MULTI
@@ -31,8 +31,8 @@ from ..networking.client import (
     Client,
     Parked,
 )
+from ..networking.client_info import check_client_name
 from ..networking.connection import Connection
-from ..observability.client_info import check_client_name
 from ..resp.reply import NO_REPLY, OK, RESP2, RESP3
 from ..security.auth import login_delay_ms
 from . import identity
@@ -63,7 +63,7 @@ class Backend:
         self._cluster = connection.server.cluster
         self._is_trusted = is_trusted
         self._done = encode_frame(self.boundary, Frame.DONE)
-        self._lost_slots = bitmap.mask_of(self._cluster.core.slot_map.migrating)
+        self._lost_slots = slot_set.mask_of(self._cluster.core.slot_map.migrating)
         # The rest describes the current batch. All sets of slots are bitmaps.
         self.covered_slots: int | None = None
         """The slots that a keyspace-wide command may see."""
@@ -120,7 +120,7 @@ class Backend:
         if self._rejection is not None:
             self._send(Frame.REJECTED, msgpack.packb(self._rejection._replace(skipped=self._skipped)))
         elif self.covered_slots:
-            self._send(Frame.DONE, bitmap.encode(self.covered_slots))
+            self._send(Frame.DONE, slot_set.encode(self.covered_slots))
         else:
             self._connection.push(self._done)
         self._client.guard &= ~_BATCH_FLAGS
@@ -162,11 +162,11 @@ class Backend:
                 self._is_dry_run = True
             case [b"SCOPE", required, wanted]:
                 # Run only on a primary that serves all of `required`, and cover as much of `wanted` as it serves.
-                self._required_slots, self._wanted_slots = bitmap.decode(required), bitmap.decode(wanted)
+                self._required_slots, self._wanted_slots = slot_set.decode(required), slot_set.decode(wanted)
                 client.guard |= GUARD_SCOPED
             case [b"WRITTEN", slots]:
                 # Run only on a primary that has kept these slots since the connection was opened.
-                self._written_slots = bitmap.decode(slots)
+                self._written_slots = slot_set.decode(slots)
                 client.guard |= GUARD_SCOPED
             case [b"RULES", rules]:
                 # Use undeclared keys, which the gateway cannot check, only if the user has the same permissions here.

@@ -11,9 +11,9 @@ from random import Random
 from typing import Any, Final
 
 import hiredis
-from pyredis_cluster.client.combining import combine_replies, split_by_slot
-from pyredis_cluster.client.command_table import Combine
-from pyredis_cluster.gossip import bitmap
+from pyredis_cluster.client.protocol.command_table import Combine
+from pyredis_cluster.client.protocol.multi_slot import combine_replies, split_by_slot
+from pyredis_cluster.gossip.model import slot_set
 
 from ..clock import Clock
 from ..config.config import Config
@@ -36,7 +36,7 @@ _PARTLY_APPLIED: Final = "a write was applied on only some shards"
 
 def scope(required: int = 0, wanted: int = 0) -> Args:
     """Build the control command that restricts a batch to a primary that serves the `required` slots."""
-    return control(b"SCOPE", bitmap.encode(required), bitmap.encode(wanted))
+    return control(b"SCOPE", slot_set.encode(required), slot_set.encode(wanted))
 
 
 def is_error(reply: bytes) -> bool:
@@ -155,7 +155,7 @@ class Forwarder:
             values = _decode(batch.replies)
             replies.update(zip(slots[:count], values, strict=True))
             if is_write:
-                self.record_writes(batch.node, bitmap.mask_of(slots[:count]))
+                self.record_writes(batch.node, slot_set.mask_of(slots[:count]))
             _raise_first_error(values)
             del pending[:count]
 
@@ -279,7 +279,7 @@ class Forwarder:
             _, batch = yield from self.send(slot, [args], is_repeatable=True, controls=lambda node: [scope()])
             return batch.replies
         batches = [
-            Batch(node, [control(b"WRITTEN", bitmap.encode(slots)), args]) for node, slots in self._written.items()
+            Batch(node, [control(b"WRITTEN", slot_set.encode(slots)), args]) for node, slots in self._written.items()
         ]
         yield batches
         if not all(batch.has_run for batch in batches):
@@ -289,7 +289,7 @@ class Forwarder:
 
 
 def _first(slots: int) -> int:
-    return next(bitmap.slots_of(slots))
+    return next(slot_set.slots_of(slots))
 
 
 def _nodes(batches: Sequence[Batch]) -> set[str]:

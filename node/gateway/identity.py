@@ -13,7 +13,7 @@ from hashlib import sha256
 from ..config.config import Config
 from ..errors import CommandError
 from ..networking.client import Client
-from ..observability.client_info import is_plain_attribute
+from ..networking.client_info import is_plain_attribute
 from ..security.auth import authenticate
 from ..security.user import User
 from ..security.users import DEFAULT_USER, set_authenticated

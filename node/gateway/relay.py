@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import hiredis
 import trio
-from pyredis_cluster.client.errors import ProtocolViolationError
-from pyredis_cluster.client.resp import encode_commands
-from pyredis_cluster.client.tls_socket import TlsSocket
-from pyredis_cluster.client.topology import parse_slots
+from pyredis_cluster.client.core.slot_map import parse_slots
+from pyredis_cluster.client.protocol.errors import ProtocolViolationError
+from pyredis_cluster.client.protocol.resp import encode_commands
+from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
 from ..config.config import ConfigFileError
 from ..networking.client import GUARD_FORWARDING, Client

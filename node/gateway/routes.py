@@ -6,7 +6,7 @@ import enum
 from collections.abc import Sequence
 from typing import Final
 
-from pyredis_cluster.gossip.slots import key_slot
+from pyredis_cluster.gossip.model.slots import key_slot
 
 from ..dispatch.command import Command, CommandTable
 from ..dispatch.dispatcher import ANSWERED_BY_MESSAGES

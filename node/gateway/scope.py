@@ -6,8 +6,8 @@ process. These helpers hide both from gateway clients. They change nothing for d
 
 from __future__ import annotations
 
-from pyredis_cluster.gossip import bitmap
-from pyredis_cluster.gossip.slots import SLOT_COUNT
+from pyredis_cluster.gossip.model import slot_set
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ..errors import CommandError
 from ..keyspace.database import Value
@@ -22,7 +22,7 @@ _SEED_TAG = hash(b"cursor") & 0x7FFF
 
 def database_slots(pinned_slot: int | None) -> int:
     """Return the bitmap of slots that can hold a database's keys. `pinned_slot` is None for a sharded database."""
-    return bitmap.ALL_SLOTS if pinned_slot is None else 1 << pinned_slot
+    return slot_set.ALL_SLOTS if pinned_slot is None else 1 << pinned_slot
 
 
 def check_script_scope(client: Client, pinned_slot: int | None) -> None:
@@ -46,7 +46,7 @@ def visible_slots(client: Client) -> list[Mapping[Value]] | None:
     scope = _scope(client)
     if scope is None:
         return None
-    return [keys for first, last in bitmap.ranges(scope) for keys in client.db.slots[first : last + 1] if keys]
+    return [keys for first, last in slot_set.ranges(scope) for keys in client.db.slots[first : last + 1] if keys]
 
 
 def scan_database(client: Client, cursor: int, count: int) -> tuple[int, list[tuple[bytes, Value]]]:
@@ -54,7 +54,7 @@ def scan_database(client: Client, cursor: int, count: int) -> tuple[int, list[tu
     position, slot = divmod(cursor, SLOT_COUNT)
     scope, stop = _scope(client), SLOT_COUNT
     if scope is not None:
-        stop = next((last + 1 for first, last in bitmap.ranges(scope) if first <= slot <= last), slot)
+        stop = next((last + 1 for first, last in slot_set.ranges(scope) if first <= slot <= last), slot)
     cursor, items = scan_slots(client.db.slots, import_cursor(client, position) * SLOT_COUNT + slot, count, stop)
     position, slot = divmod(cursor, SLOT_COUNT)
     return export_cursor(client, position) * SLOT_COUNT + slot, items

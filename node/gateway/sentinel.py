@@ -10,9 +10,8 @@ from dataclasses import dataclass
 from itertools import count
 from typing import TYPE_CHECKING, Final
 
-from pyredis_cluster.gossip.bitmap import ALL_SLOTS
-from pyredis_cluster.gossip.failover_pause import MANUAL_TIMEOUT_MS
-from pyredis_cluster.gossip.nodes import (
+from pyredis_cluster.gossip.failover.manual import MANUAL_TIMEOUT_MS
+from pyredis_cluster.gossip.model.member import (
     SENTINEL_PORT_MASK,
     SENTINEL_PORT_SHIFT,
     SHARD_NUMBER_MASK,
@@ -20,15 +19,16 @@ from pyredis_cluster.gossip.nodes import (
     Address,
     Node,
 )
+from pyredis_cluster.gossip.model.slot_set import ALL_SLOTS
 
 from ..dispatch.command import Command, CommandTable
 from ..errors import CommandError, as_text
 from ..networking.client import GUARD_CLOSING, GUARD_PARKED, GUARD_REPLICA, GUARD_TRUSTED, Client
 from ..networking.connection import Connection
-from ..observability.info import Fields, format_sections
+from ..networking.cross_protocol import HTTP_WORDS
+from ..observability.info.info import Fields, format_sections
 from ..pubsub.channels import PubSub
 from ..resp.reply import NO_REPLY, OK
-from ..security.cross_protocol import HTTP_WORDS
 
 if TYPE_CHECKING:
     from ..server import Server

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
-from pyredis_cluster.gossip.slots import SLOT_COUNT, key_slot
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
 from ..arguments.numbers import parse_cursor, parse_integer
 from ..cluster.routing import CROSSSLOT

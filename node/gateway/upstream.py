@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, Protocol
 
 import msgpack
-from pyredis_cluster.gossip import bitmap
+from pyredis_cluster.gossip.model import slot_set
 
 from ..errors import as_text
 from ..networking.outgoing import Address, Lost
@@ -145,7 +145,7 @@ class Upstream:
         if kind == Frame.REJECTED:
             batch.rejection = Rejection(*msgpack.unpackb(payload))
         elif payload:
-            batch.covered_slots = bitmap.decode(payload)
+            batch.covered_slots = slot_set.decode(payload)
         self._owner.on_batch_ended()
 
     def on_room(self) -> None:

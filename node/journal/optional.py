@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from ..values.stream_producers import Producers
+    from ..values.stream.idempotency import Producers
 
 _SCRIPT: Final = b"redis.pcall(unpack(ARGV))"
 _HEAD: Final = [b"EVAL", _SCRIPT, b"1"]

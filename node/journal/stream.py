@@ -11,7 +11,7 @@ from collections.abc import Callable
 from time import perf_counter_ns
 from typing import TYPE_CHECKING
 
-from pyredis_cluster.client.resp import encode_command
+from pyredis_cluster.client.protocol.resp import encode_command
 
 from ..arguments.numbers import integer_or_none
 from ..errors import CommandError

@@ -12,7 +12,7 @@ from binascii import crc_hqx
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from pyredis_cluster.gossip.slots import SLOT_COUNT, hash_tag, key_slot
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT, hash_tag, key_slot
 
 from ..errors import WrongTypeError
 from ..values.common import SHARED_MAX_DIGITS, SHARED_STRINGS
@@ -21,7 +21,7 @@ from ..values.expiry_index import ExpiryIndex, FewTimes, Times
 from ..values.hash import Hash
 from ..values.list import List
 from ..values.packed import COLLECTIONS, Packed, has_times, kind_of, packed, unpack
-from ..values.stream import Stream
+from ..values.stream.stream import Stream
 from ..values.table import CompactDict, Mapping, Table, scan_step
 from . import field_expiry
 from .accesses import Accesses

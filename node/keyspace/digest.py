@@ -19,7 +19,7 @@ from ..values.list import List
 from ..values.packed import unpacked
 from ..values.set import Set
 from ..values.sorted_set import SortedSet
-from ..values.stream import Stream
+from ..values.stream.stream import Stream
 
 if TYPE_CHECKING:
     from .database import Database

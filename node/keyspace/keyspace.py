@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from random import Random
 
-from pyredis_cluster.gossip.slots import home_slot
+from pyredis_cluster.gossip.model.slots import home_slot
 
 from ..clock import Clock
 from .accesses import Accesses

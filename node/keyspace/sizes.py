@@ -17,7 +17,7 @@ from ..values.hash import Hash
 from ..values.list import List
 from ..values.set import Set
 from ..values.sorted_set import SortedSet
-from ..values.stream import Stream
+from ..values.stream.stream import Stream
 from ..values.table import Table, spread
 from .slots import some_keys
 

@@ -10,7 +10,7 @@ from itertools import chain, repeat
 from random import Random
 from typing import TypeVar
 
-from pyredis_cluster.gossip.slots import SLOT_COUNT, key_slot
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
 from ..values import table
 from ..values.table import Mapping, scan_step, spread

@@ -13,8 +13,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 import hiredis
-from pyredis_cluster.client.resp import encode_command
-from pyredis_cluster.gossip.slots import slot_ranges
+from pyredis_cluster.client.protocol.resp import encode_command
+from pyredis_cluster.gossip.model.slots import slot_ranges
 
 from ..cluster.cluster import STALE_EPOCH
 from ..errors import CommandError

@@ -8,7 +8,7 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass
 
-from pyredis_cluster.gossip.slots import slot_ranges
+from pyredis_cluster.gossip.model.slots import slot_ranges
 
 
 class JobState(enum.Enum):

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from pyredis_cluster.gossip.slots import SLOT_COUNT
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ..dispatch.pausing import PausePurpose
 from ..errors import CommandError
@@ -23,7 +23,7 @@ from .job import Job, JobState
 from .purge import SlotPurge
 
 if TYPE_CHECKING:
-    from pyredis_cluster.gossip.agreement import Agreement
+    from pyredis_cluster.gossip.membership.convergence import Agreement
 
     from ..server import Server
 

@@ -13,17 +13,17 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from pyredis_cluster.client.resp import encode_command
+from pyredis_cluster.client.protocol.resp import encode_command
 
 from ..journal.optional import plain
 from ..keyspace.database import Database
-from ..persistence.child import Child, Report
 from ..persistence.files import write_pipe
-from ..persistence.rebuild import rebuild
+from ..persistence.fork import Child, Report
+from .key_commands import rebuild
 
 if TYPE_CHECKING:
     from ..networking.reactor import Reactor
-    from ..persistence.persistence import Persistence
+    from ..persistence.snapshots import Persistence
 
 BATCH_BYTES = 64 * 1024
 """A batch is complete once it has this size. Only a single large element makes it much larger."""

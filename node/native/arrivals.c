@@ -1,4 +1,4 @@
-/* Entries of a snapshot as the keyspace holds them (SnapshotReader._read_entries, node/persistence/reader.py).
+/* Entries of a snapshot as the keyspace holds them (SnapshotReader._read_entries, node/persistence/rdb/reader.py).
 
    Plain: strings, and small collections, which come out packed (node/values/packed.py) without ever having been anything
    else. With the first entry that isn't plain, or isn't whole, Python goes on. */

@@ -1,4 +1,4 @@
-/* The time that commands take: the processor's counter, and the histogram of node/observability/histogram.py.
+/* The time that commands take: the processor's counter, and the histogram of node/dispatch/histogram.py.
 
    Reading the counter takes a third of what the system's clock takes. It is used where the kernel trusts it, too; its
    rate is measured once, over the first millisecond. */

@@ -1,4 +1,4 @@
-/* A walk over data that moves their blocks out of sparse slabs (node/keyspace/defrag.py).
+/* A walk over data that moves their blocks out of sparse slabs (node/memory/defrag.py).
 
    Laws: an object moves only if the walk knows each reference to it, and only if it is of a type that nothing else has the address
    of. Nearly always that is a single reference. What has more isn't entered either, so the walk stays inside the data and

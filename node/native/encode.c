@@ -1,5 +1,5 @@
 /* Replies, and the journal's entries: the constructors that formatting in Python makes dear (node/resp/reply.py,
-   client/resp.py). */
+   client/protocol/resp.py). */
 
 #include "native.h"
 #include <math.h>

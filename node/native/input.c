@@ -1,11 +1,11 @@
-/* Lengths and strings of the RDB format, as node/persistence/rdb.py reads them, LZF, and the listpacks of collections.
+/* Lengths and strings of the RDB format, as node/persistence/rdb/format.py reads them, LZF, and the listpacks of collections.
 
    What isn't whole or valid isn't read: then Python looks at it, and says what is wrong. */
 
 #include "rdb.h"
 
 #define ENCODING_LZF 3 /* 0, 1 and 2 are integers of 1, 2 and 4 bytes */
-#define EXPANSION_MAX 88 /* node/persistence/lzf.py */
+#define EXPANSION_MAX 88 /* node/encodings/lzf.py */
 
 /* The length; or, with `encoding`, the special encoding that stands there instead. */
 static bool read_length(Input *in, uint64_t *length, int *encoding) {

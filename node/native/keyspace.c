@@ -37,7 +37,7 @@ static unsigned crc16(const unsigned char *data, Py_ssize_t size) {
     return crc;
 }
 
-/* The part of the key that is hashed (gossip/slots.py: hash_tag). */
+/* The part of the key that is hashed (gossip/model/slots.py: hash_tag). */
 static unsigned key_slot(const char *data, Py_ssize_t size) {
     const char *open = memchr(data, '{', (size_t)size);
     if (open != NULL) {

@@ -1,4 +1,4 @@
-/* LZF, the compression of long strings in RDB files; node/persistence/lzf.py says what the bytes mean. */
+/* LZF, the compression of long strings in RDB files; node/encodings/lzf.py says what the bytes mean. */
 
 #include "native.h"
 #include <stdint.h>

@@ -17,7 +17,7 @@
     X("keyspace.database", Database, database, DATABASE_SLOTS) \
     X("dispatch.dispatcher", Dispatcher, dispatcher, DISPATCHER_SLOTS) \
     X("scripting.engine", Engine, engine, ENGINE_SLOTS) \
-    X("persistence.writer", EntryWriter, entry_writer, ENTRY_WRITER_SLOTS) \
+    X("persistence.rdb.writer", EntryWriter, entry_writer, ENTRY_WRITER_SLOTS) \
     X("values.expiry_index", ExpiryIndex, expiry, EXPIRY_SLOTS) \
     X("values.hash", Hash, hash, HASH_SLOTS) \
     X("journal.journal", Journal, journal, JOURNAL_SLOTS) \
@@ -27,7 +27,7 @@
     X("replication.primary", PrimarySide, primary_side, PRIMARY_SIDE_SLOTS) \
     X("pubsub.channels", PubSub, pubsub, PUBSUB_SLOTS) \
     X("resp.parser", RequestParser, parser, PARSER_SLOTS) \
-    X("persistence.writer", Progress, progress, PROGRESS_SLOTS) \
+    X("persistence.rdb.writer", Progress, progress, PROGRESS_SLOTS) \
     X("networking.outgoing", Outgoing, outgoing, OUTGOING_SLOTS) \
     X("networking.reactor", Reactor, reactor, REACTOR_SLOTS) \
     X("replication.replica_link", ReplicaLink, replica_link, REPLICA_LINK_SLOTS) \
@@ -35,11 +35,11 @@
     X("keyspace.packed_values", PackedValues, packed_values, NO_SLOTS) \
     X("scripting.running", Runner, runner, RUNNER_SLOTS) \
     X("values.score_index", ScoreIndex, score_index, SCORE_INDEX_SLOTS) \
-    X("values.stream_block", OpenBlock, open_block, OPEN_BLOCK_SLOTS) \
-    X("values.stream", Stream, stream_value, STREAM_VALUE_SLOTS) \
+    X("values.stream.block", OpenBlock, open_block, OPEN_BLOCK_SLOTS) \
+    X("values.stream.stream", Stream, stream_value, STREAM_VALUE_SLOTS) \
     X("values.set", Set, set, SET_SLOTS) \
     X("values.sorted_set", SortedSet, sorted_set, SORTED_SET_SLOTS) \
-    X("persistence.reader", SnapshotReader, snapshot_reader, SNAPSHOT_READER_SLOTS) \
+    X("persistence.rdb.reader", SnapshotReader, snapshot_reader, SNAPSHOT_READER_SLOTS) \
     X("server", Stats, stats, STATS_SLOTS) \
     X("journal.stream", Stream, stream, STREAM_SLOTS) \
     X("values.table", Table, table, TABLE_SLOTS) \
@@ -227,7 +227,7 @@
     X("keyspace.accesses", NOTE_BITS) \
     X("keyspace.accesses", NOTE_MAX) \
     X("keyspace.accesses", TICK_SHIFT) \
-    X("keyspace.eviction", LARGE_BYTES) \
+    X("memory.eviction", LARGE_BYTES) \
     X("keyspace.database", SLOT_COUNT) \
     X("keyspace.database", SLOT_DICT_MAX_ENTRIES) \
     X("values.expiry_index", BUCKET_SHIFT) \
@@ -249,24 +249,24 @@
     X("networking.reactor", READABLE) \
     X("networking.reactor", EVENTS_PER_POLL) \
     X("networking.reactor", EVENTS_PER_POLL_MIN) \
-    X("observability.histogram", BUCKETS) \
-    X("observability.histogram", STEP_BITS) \
-    X("observability.histogram", TIME_MAX_NS) \
-    X("persistence.encode", NODE_MAX_BYTES) \
-    X("persistence.rdb", OPCODE_EXPIRETIME_MS) \
-    X("persistence.rdb", OPCODE_RESIZEDB) \
-    X("persistence.rdb", OPCODE_SLOT_INFO) \
-    X("persistence.rdb", QUICKLIST_NODE_PACKED) \
-    X("persistence.rdb", TYPE_HASH) \
-    X("persistence.rdb", TYPE_HASH_LISTPACK) \
-    X("persistence.rdb", TYPE_LIST_QUICKLIST_2) \
-    X("persistence.rdb", TYPE_SET) \
-    X("persistence.rdb", TYPE_SET_INTSET) \
-    X("persistence.rdb", TYPE_SET_LISTPACK) \
-    X("persistence.rdb", TYPE_STRING) \
-    X("persistence.rdb", TYPE_ZSET_2) \
-    X("persistence.rdb", TYPE_ZSET_LISTPACK) \
-    X("persistence.writer", CHUNK_BYTES) \
+    X("dispatch.histogram", BUCKETS) \
+    X("dispatch.histogram", STEP_BITS) \
+    X("dispatch.histogram", TIME_MAX_NS) \
+    X("persistence.rdb.encode_values", NODE_MAX_BYTES) \
+    X("persistence.rdb.format", OPCODE_EXPIRETIME_MS) \
+    X("persistence.rdb.format", OPCODE_RESIZEDB) \
+    X("persistence.rdb.format", OPCODE_SLOT_INFO) \
+    X("persistence.rdb.format", QUICKLIST_NODE_PACKED) \
+    X("persistence.rdb.format", TYPE_HASH) \
+    X("persistence.rdb.format", TYPE_HASH_LISTPACK) \
+    X("persistence.rdb.format", TYPE_LIST_QUICKLIST_2) \
+    X("persistence.rdb.format", TYPE_SET) \
+    X("persistence.rdb.format", TYPE_SET_INTSET) \
+    X("persistence.rdb.format", TYPE_SET_LISTPACK) \
+    X("persistence.rdb.format", TYPE_STRING) \
+    X("persistence.rdb.format", TYPE_ZSET_2) \
+    X("persistence.rdb.format", TYPE_ZSET_LISTPACK) \
+    X("persistence.rdb.writer", CHUNK_BYTES) \
     X("replication.replica_link", STREAM_OUTPUT_HIGH_BYTES) \
     X("resp.parser", INLINE_MAX_BYTES) \
     X("resp.reply", FRACTION_DIGITS_PLAIN) \
@@ -288,11 +288,11 @@
     X("values.score_index", BLOCK_MIN_ENTRIES) \
     X("values.score_index", JOINED_MAX_ENTRIES) \
     X("values.sorted_set", UNORDERED_MAX_ENTRIES) \
-    X("values.stream_block", ENTRY_MAX_BYTES) \
-    X("values.stream_block", LONG_OVERHEAD) \
-    X("values.stream_block", SHORT_MAX_BYTES) \
-    X("values.stream_block", SHORT_OVERHEAD) \
-    X("values.stream_block", TEXT_MAX_BYTES) \
+    X("values.stream.block", ENTRY_MAX_BYTES) \
+    X("values.stream.block", LONG_OVERHEAD) \
+    X("values.stream.block", SHORT_MAX_BYTES) \
+    X("values.stream.block", SHORT_OVERHEAD) \
+    X("values.stream.block", TEXT_MAX_BYTES) \
     X("values.table", DEPTH_MAX) \
     X("values.table", DICT_MAX_ENTRIES) \
     X("values.table", MERGED_MAX_ENTRIES) \

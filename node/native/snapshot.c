@@ -1,4 +1,4 @@
-/* The keys of a snapshot with their times and values, a chunk at a time (EntryWriter.chunks, node/persistence/writer.py).
+/* The keys of a snapshot with their times and values, a chunk at a time (EntryWriter.chunks, node/persistence/rdb/writer.py).
 
    Plain: the slots' mappings are CompactDicts and Tables, and nothing is done after each key. A value that isn't plain is written
    by Python, as a chunk of its own. */

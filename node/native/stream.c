@@ -1,5 +1,5 @@
-/* Blocks of streams to and from Redis's listpacks, and entries as replies (node/values/stream_block.py,
-   node/arguments/stream_ids.py). What isn't plain gives None: then Python looks at it, and says what is wrong. */
+/* Blocks of streams to and from Redis's listpacks, and entries as replies (node/values/stream/block.py,
+   node/values/stream/ids.py). What isn't plain gives None: then Python looks at it, and says what is wrong. */
 
 #include "rdb.h"
 

@@ -1,4 +1,4 @@
-/* TlsSocket.recv and send (client/tls_socket.py).
+/* TlsSocket.recv and send (client/transport/tls_socket.py).
 
    Plain: whole records come, and the socket takes all that is sent. The encryption is Python's ssl, called as Python does. */
 

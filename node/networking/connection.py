@@ -15,7 +15,7 @@ from collections import deque
 from time import perf_counter_ns
 from typing import TYPE_CHECKING, Protocol
 
-from pyredis_cluster.client.tls_socket import TlsSocket
+from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
 from ..resp.parser import RequestParser
 from .client import GUARD_CLOSING, GUARD_FORWARDING, GUARD_PARKED, GUARD_PUSHED, GUARD_REPLICA, GUARD_TRUSTED, Client

@@ -12,7 +12,7 @@ from collections import deque
 from time import perf_counter_ns
 from typing import TYPE_CHECKING
 
-from pyredis_cluster.client.tls_socket import TlsSocket
+from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
 from ..process.internal_errors import report
 from ..security.certificate_login import certificate_names, log_in_by_certificate

@@ -17,8 +17,8 @@ import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from pyredis_cluster.client.resp import encode_command
-from pyredis_cluster.client.tls_socket import TlsSocket
+from pyredis_cluster.client.protocol.resp import encode_command
+from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
 from .listeners import set_keepalive
 from .reactor import READABLE, WRITABLE, Faultable

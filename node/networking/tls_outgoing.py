@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from typing import TYPE_CHECKING, Any
 
-from pyredis_cluster.client.tls_socket import TlsSocket
+from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
 from .outgoing import Address, Outgoing, Owner
 from .reactor import READABLE, WRITABLE

@@ -14,7 +14,15 @@ from ..arguments.numbers import INT64_MAX, integer_or_none, parse_integer, parse
 from ..arguments.options import Options, option
 from ..errors import CommandError, SyntaxError_, as_text
 from ..networking.client import Client
-from .client_info import age_seconds, client_type, flag_letters, host_of, idle_seconds, local_address, parse_client_type
+from ..networking.client_info import (
+    age_seconds,
+    client_type,
+    flag_letters,
+    host_of,
+    idle_seconds,
+    local_address,
+    parse_client_type,
+)
 
 T = TypeVar("T")
 

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 
 from ..dispatch.command import Command
 from ..networking.client import GUARD_SCRIPT, Client
+from ..networking.traffic import request_bytes
 from .heavy_hitters import HeavyHitters
-from .traffic import request_bytes
 
 if TYPE_CHECKING:
     from ..clock import Clock

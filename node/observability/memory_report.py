@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from ..process.memory import container_limit_bytes, human_bytes, resident_bytes
-from .info_sections import memory_overhead
+from .info.sections import memory_overhead
 
 if TYPE_CHECKING:
     from ..server import Server

@@ -10,17 +10,17 @@ from typing import TYPE_CHECKING
 
 from ..dispatch.command import GATE_ANY, Command
 from ..dispatch.dispatcher import UNLIMITED, Observer
+from ..dispatch.histogram import UNTRACKED
 from ..errors import CommandError
 from ..networking.client import GUARD_SCRIPT, Client
+from ..networking.traffic import request_bytes
 from .command_log import CommandLog
-from .histogram import UNTRACKED
 from .hot_keys import HotKeys
 from .latency import LatencyMonitor
 from .monitors import Monitors
 from .recorder import Recorder
 from .secrets import redacted
 from .slot_stats import SlotStats
-from .traffic import request_bytes
 
 if TYPE_CHECKING:
     from ..server import Server

@@ -12,7 +12,7 @@ from heapq import nlargest
 
 from ..dispatch.command import Command
 from ..networking.client import GUARD_SCRIPT, Client
-from .traffic import request_bytes
+from ..networking.traffic import request_bytes
 
 _MULTI_BYTES = request_bytes([b"MULTI"])
 

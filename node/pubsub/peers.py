@@ -14,11 +14,11 @@ from collections import Counter, deque
 from typing import TYPE_CHECKING
 
 import hiredis
-from pyredis_cluster.client.resp import encode_command
-from pyredis_cluster.gossip import bitmap
-from pyredis_cluster.gossip.errors import Dropped
-from pyredis_cluster.gossip.nodes import Node
-from pyredis_cluster.gossip.slots import SLOT_COUNT, key_slot
+from pyredis_cluster.client.protocol.resp import encode_command
+from pyredis_cluster.gossip.model import slot_set
+from pyredis_cluster.gossip.model.errors import Dropped
+from pyredis_cluster.gossip.model.member import Node
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
 from ..errors import CommandError
 from ..networking.client import Client
@@ -86,7 +86,7 @@ class Feed:
         self._asked.append(peers.version)
         self._asked_ms = now_ms
         me = [peers.server.cluster.my_id.encode(), peers.server.run_id.encode()]
-        words = [*me, bitmap.encode(peers.wanted), b"%d" % peers.received[self.node_id]]
+        words = [*me, slot_set.encode(peers.wanted), b"%d" % peers.received[self.node_id]]
         self._connection.send(encode_command([b"CLUSTER", b"SYNCCHANNELS", *words]))
 
     def on_data(self, data: bytes) -> None:
@@ -185,7 +185,7 @@ class Peers:
         """The slots of what is subscribed to now."""
         slots = [slot for slot, count in enumerate(self._channels) if count]
         is_all = len(self._pubsub.patterns) or len(slots) > SLOTS_LISTED_MAX
-        return bitmap.ALL_SLOTS if is_all else bitmap.mask_of(slots)
+        return slot_set.ALL_SLOTS if is_all else slot_set.mask_of(slots)
 
     def subscribe(self, client: Client, args: list[bytes], topic: Topic) -> bytes:
         """subscribe(client, [b"SUBSCRIBE", channel], topic) -> the confirmations, or NO_REPLY while others don't know.
@@ -193,12 +193,12 @@ class Peers:
         So a message that anybody publishes after the confirmation gets here, on whatever node that is.
         """
         self._idle_since_ms = self.server.clock.now_ms  # connections that are made for this are not idle
-        more = bitmap.ALL_SLOTS if topic is self._pubsub.patterns else 0
+        more = slot_set.ALL_SLOTS if topic is self._pubsub.patterns else 0
         if topic is self._pubsub.channels:
-            more = bitmap.mask_of(map(key_slot, args[1:]))
+            more = slot_set.mask_of(map(key_slot, args[1:]))
         if more & ~self.wanted:
             wanted = self.wanted | more
-            self.wanted = wanted if wanted.bit_count() <= SLOTS_LISTED_MAX else bitmap.ALL_SLOTS
+            self.wanted = wanted if wanted.bit_count() <= SLOTS_LISTED_MAX else slot_set.ALL_SLOTS
             self.version += 1
             self._review_at_ms = self.server.clock.now_ms + REVIEW_DELAY_MS  # it may never be subscribed to
         self._connect(only_shard=topic is self._pubsub.shard_channels)
@@ -305,7 +305,7 @@ class Peers:
         `received`: how many its process ever got from here. CommandError for what is no set of slots.
         """
         try:
-            slots = bitmap.decode(wanted)
+            slots = slot_set.decode(wanted)
         except Dropped:
             raise CommandError("Invalid set of slots") from None
         listener = self._listeners.get(node_id)
@@ -325,7 +325,7 @@ class Peers:
                 client.connection.kind = "pubsub"
         listener.received = received
         listener.wants = bytearray(SLOT_COUNT)
-        for slot in bitmap.slots_of(slots):
+        for slot in slot_set.slots_of(slots):
             listener.wants[slot] = 1
 
     def _give_up(self, listener: Listener) -> None:

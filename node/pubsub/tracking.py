@@ -10,7 +10,7 @@ import sys
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from pyredis_cluster.gossip.slots import SLOT_COUNT, key_slot
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
 from ..errors import CommandError, as_text
 from ..keyspace.database import Database

@@ -8,10 +8,10 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
+from ..encodings.errors import RdbFormatError
 from ..keyspace.field_expiry import arrived
 from ..keyspace.keyspace import Keyspace
-from ..persistence.errors import RdbFormatError
-from ..persistence.reader import SnapshotReader
+from ..persistence.rdb.reader import SnapshotReader
 from ..values.expiring_hash import ExpiringHash
 from ..values.packed import packed
 from .identity import ID_LENGTH

@@ -14,7 +14,7 @@ from itertools import chain
 from typing import Any
 
 import hiredis
-from pyredis_cluster.client.resp import encode_command
+from pyredis_cluster.client.protocol.resp import encode_command
 
 from ..errors import ProtocolError
 from .quoting import split_args

@@ -14,13 +14,13 @@ from time import perf_counter_ns
 from typing import TYPE_CHECKING, Any
 
 import hiredis
-from pyredis_cluster.gossip.slots import key_slot
+from pyredis_cluster.gossip.model.slots import key_slot
 
 from ..arguments.numbers import parse_integer
 from ..dispatch.command import GATE_ANY, GATE_DENYOOM, GATE_KEYS, Command
 from ..dispatch.dispatcher import may_use_key
 from ..errors import CommandError, RedirectError
-from ..keyspace.eviction import LARGE_BYTES
+from ..memory.eviction import LARGE_BYTES
 from ..networking.client import (
     GUARD_ASKING,
     GUARD_READONLY,

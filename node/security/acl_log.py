@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from ..dispatch.command import Command
 from ..networking.client import GUARD_SCRIPT, Client
-from ..observability.client_info import info_line
+from ..networking.client_info import info_line
 from .rules import Reason
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ import logging
 
 from ..errors import CommandError
 from ..networking.client import Client
-from ..observability.client_info import host_of
+from ..networking.client_info import host_of
 from .failed_logins import FREE_FAILURES, Place
 from .rules import Reason
 from .users import set_authenticated

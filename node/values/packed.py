@@ -24,7 +24,7 @@ from .hash import Hash
 from .list import List
 from .set import Set
 from .sorted_set import SortedSet
-from .stream import Stream
+from .stream.stream import Stream
 
 Packed = str
 

@@ -14,9 +14,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from random import Random
 
-from ..conftest import ServerProcess, wait_until
+from tests.support.power_cut import cut_power, node_command
+from tests.support.processes import ServerProcess, wait_until
+
 from .aof_load import Load
-from .power import cut_power, node_command
 
 RUN_MAX_S = 0.4
 """A node lives so long at most after its first acknowledged write."""

@@ -10,10 +10,10 @@ import time
 from random import Random
 from threading import Thread
 
-from pyredis_cluster.client.connection import Connection
-from pyredis_cluster.client.errors import ResponseError, TransportError
+from pyredis_cluster.client.protocol.errors import ResponseError, TransportError
+from pyredis_cluster.client.transport.connection import Connection
 
-from ..conftest import POLL_INTERVAL_S
+from tests.support.processes import POLL_INTERVAL_S
 
 WRITERS = 4
 PIPELINES = (1, 1, 1, 8, 50)

@@ -14,14 +14,14 @@ from pathlib import Path
 from random import Random
 from threading import Thread
 
-from pyredis_cluster import processes
-from pyredis_cluster.admin import Access
-from pyredis_cluster.client.blocking_driver import ClusterClient
-from pyredis_cluster.create import create_cluster
-from pyredis_cluster.launcher import LocalCluster, NodeCommand, prepare
+from pyredis_cluster.admin.bootstrap import create_cluster
+from pyredis_cluster.admin.connections import Access
+from pyredis_cluster.client.sync.client import ClusterClient
+from pyredis_cluster.local import processes
+from pyredis_cluster.local.launcher import LocalCluster, NodeCommand, prepare
 from redis.exceptions import RedisError
 
-from ..conftest import free_port, wait_until
+from tests.support.processes import free_port, wait_until
 
 NODES = 6
 WRITERS = 8

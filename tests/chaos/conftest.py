@@ -6,13 +6,13 @@ import random
 from collections.abc import Iterator
 
 import pytest
-from pyredis_cluster.admin import Access
+from pyredis_cluster.admin.bootstrap import create_cluster
+from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.chaos.arena import Arena
 from pyredis_cluster.chaos.runner import Experiment
-from pyredis_cluster.create import create_cluster
-from pyredis_cluster.launcher import NodeCommand, prepare
+from pyredis_cluster.local.launcher import NodeCommand, prepare
 
-from ..conftest import free_port
+from tests.support.processes import free_port
 
 NODES = 6
 RATE_PER_S = 500

@@ -24,7 +24,7 @@ from pyredis_cluster.node.dispatch.command import Command, discover
 from pyredis_cluster.node.dispatch.docs import arguments_of
 from pyredis_cluster.node.dispatch.syntax import Argument
 
-from tests.conftest import free_port
+from tests.support.processes import free_port
 
 BATCH = 200
 BROKEN_EVERY = 10

@@ -18,13 +18,13 @@ from pathlib import Path
 
 import yaml
 from pyredis_cluster import ClusterClient
-from pyredis_cluster.admin import Access
-from pyredis_cluster.fork_server import ForkServer
-from pyredis_cluster.launcher import LocalCluster, NodeCommand, prepare
-from pyredis_cluster.plan import plan_layout
+from pyredis_cluster.admin.connections import Access
+from pyredis_cluster.admin.plan import plan_layout
+from pyredis_cluster.local.fork_server import ForkServer
+from pyredis_cluster.local.launcher import LocalCluster, NodeCommand, prepare
 from redis import RedisError
 
-from ..conftest import free_port
+from tests.support.processes import free_port
 
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
 KEYS = ("a", "b", "c")

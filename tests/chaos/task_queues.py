@@ -23,8 +23,8 @@ from pathlib import Path
 
 import redis
 from pyredis_cluster.errors import OperatorError
-from pyredis_cluster.gossip.slots import home_slot
-from pyredis_cluster.ports import GATEWAY_PORT_OFFSET
+from pyredis_cluster.gossip.model.slots import home_slot
+from pyredis_cluster.local.ports import GATEWAY_PORT_OFFSET
 from pyredis_cluster.testing import LocalCluster, Node
 
 KILL_EVERY_S = 20.0

@@ -8,10 +8,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from pyredis_cluster.client.connection import Connection
-from pyredis_cluster.client.errors import ResponseError, TransportError
+from pyredis_cluster.client.protocol.errors import ResponseError, TransportError
+from pyredis_cluster.client.transport.connection import Connection
 
-from ..conftest import ServerProcess, wait_until
+from tests.support.processes import ServerProcess, wait_until
 
 pytestmark = pytest.mark.requires("unshare", "nsenter", "mount")
 

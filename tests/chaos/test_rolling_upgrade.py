@@ -12,19 +12,19 @@ from io import BytesIO
 from pathlib import Path
 
 import pytest
-from pyredis_cluster.admin import Access
+from pyredis_cluster.admin.connections import Access
+from pyredis_cluster.admin.plan import plan_layout
+from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.chaos.outage_load import OutageLoad, lost_writes
 from pyredis_cluster.errors import OperatorError
-from pyredis_cluster.gossip.slots import key_slot
-from pyredis_cluster.launcher import LocalCluster, NodeCommand, prepare
-from pyredis_cluster.plan import plan_layout
-from pyredis_cluster.processes import log_tail
-from pyredis_cluster.rolling import restart_in_turn
-from pyredis_cluster.topology import read_topology
+from pyredis_cluster.gossip.model.slots import key_slot
+from pyredis_cluster.local.launcher import LocalCluster, NodeCommand, prepare
+from pyredis_cluster.local.processes import log_tail
+from pyredis_cluster.local.rolling_restart import restart_in_turn
 
-from ..clusters import RunningNodes
-from ..conftest import free_port, wait_until
-from ..requirements import require
+from tests.support.clusters import RunningNodes
+from tests.support.processes import free_port, wait_until
+from tests.support.requirements import require
 
 ROOT = Path(__file__).resolve().parents[2]
 PARTS = ("node", "gossip", "client")

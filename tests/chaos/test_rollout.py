@@ -5,7 +5,8 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
-from ..conftest import Processes
+from tests.support.processes import Processes
+
 from .rollout import read_manifest, roll_out
 
 

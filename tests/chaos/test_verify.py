@@ -17,7 +17,7 @@ from pyredis_cluster.chaos.faults import FAULTS
 from pyredis_cluster.chaos.history import FaultEvent, History, Operation, Outcome, Snapshot
 from pyredis_cluster.chaos.models import MODELS
 from pyredis_cluster.chaos.verify import CLIENT_KINDS, VerifyOptions, run_verify
-from pyredis_cluster.cli import cli
+from pyredis_cluster.cli.main import cli
 
 ONE_EPISODE = VerifyOptions(duration_s=0, seed=1, large_key_size=1_000)
 

@@ -16,14 +16,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
-from pyredis_cluster.client.connection import Connection
-from pyredis_cluster.client.errors import ClientError
-from pyredis_cluster.client.wire import Address
-from pyredis_cluster.gossip.slots import SLOT_COUNT
+from pyredis_cluster.client.protocol.errors import ClientError
+from pyredis_cluster.client.transport.connection import Connection
+from pyredis_cluster.client.transport.socket_stream import Address
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
-from ..conftest import free_port
-from ..requirements import find
-from .drivers import CLIENTS, Driver
+from tests.support.clients import CLIENTS, Driver
+from tests.support.processes import free_port
+from tests.support.requirements import find
 
 READY_TIMEOUT_S = 60.0
 NODE_TIMEOUT_MS = 1000

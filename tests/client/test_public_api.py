@@ -9,7 +9,7 @@ from typing import get_type_hints
 
 import pyredis_cluster
 import pytest
-from pyredis_cluster.client.options import ClientOptions, ClientSettings
+from pyredis_cluster.client.transport.options import ClientOptions, ClientSettings
 
 
 @pytest.mark.parametrize("name", pyredis_cluster.__all__)

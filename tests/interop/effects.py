@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any, Self
 
 import hiredis
-from pyredis_cluster.client.connection import Connection
+from pyredis_cluster.client.transport.connection import Connection
 
 STREAM_TIMEOUT_S = 60.0
 MARK = b"mark"

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from pyredis_cluster.client.connection import Connection
+from pyredis_cluster.client.transport.connection import Connection
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from tests.conftest import Processes
+    from tests.support.processes import Processes
 
 pytestmark = pytest.mark.requires("redis-server")
 

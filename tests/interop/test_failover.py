@@ -6,10 +6,10 @@ import threading
 from typing import Any
 
 import pytest
-from pyredis_cluster.client.connection import Connection
-from pyredis_cluster.client.errors import ResponseError
+from pyredis_cluster.client.protocol.errors import ResponseError
+from pyredis_cluster.client.transport.connection import Connection
 
-from ..conftest import wait_until
+from tests.support.processes import wait_until
 
 Processes = Any
 

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from ..conftest import wait_until
+from tests.support.processes import wait_until
 
 if TYPE_CHECKING:
-    from tests.conftest import Processes, ServerProcess
+    from tests.support.processes import Processes, ServerProcess
 
 pytestmark = pytest.mark.requires("redis-server")
 

@@ -28,11 +28,11 @@ from redis.asyncio.cluster import RedisCluster as AsyncRedisCluster
 from redis.cache import CacheConfig
 from redis.cluster import RedisCluster
 
-from ..conftest import wait_until
+from tests.support.processes import wait_until
 
 if TYPE_CHECKING:
-    from ..clusters import RunningNodes
-    from ..conftest import Processes
+    from tests.support.clusters import RunningNodes
+    from tests.support.processes import Processes
 
 # The packages leave connections to the garbage collector.
 pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning")

@@ -7,10 +7,10 @@ import re
 import socket
 from typing import Any
 
-from pyredis_cluster.client.connection import Connection
-from pyredis_cluster.client.errors import ResponseError
+from pyredis_cluster.client.protocol.errors import ResponseError
+from pyredis_cluster.client.transport.connection import Connection
 
-from ..conftest import Processes, ServerProcess
+from tests.support.processes import Processes, ServerProcess
 
 SESSION = (
     ("SET", "k", 'a "quoted"\\ line\n\x00\x7f\xff'),

@@ -14,9 +14,8 @@ from redis.exceptions import LockNotOwnedError
 from redis.lock import Lock
 
 if TYPE_CHECKING:
-    from tests.conftest import Processes
-
-    from ..clusters import RunningNodes
+    from tests.support.clusters import RunningNodes
+    from tests.support.processes import Processes
 
 ADD = "return redis.call('incrby', KEYS[1], ARGV[1])"
 

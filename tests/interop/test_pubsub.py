@@ -13,8 +13,8 @@ import pytest
 import redis
 from redis.cluster import RedisCluster
 
-from ..clusters import RunningNodes
-from ..conftest import wait_until
+from tests.support.clusters import RunningNodes
+from tests.support.processes import wait_until
 
 MESSAGES = 500
 TIMEOUT_S = 5.0

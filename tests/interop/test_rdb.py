@@ -9,24 +9,24 @@ from random import Random
 from typing import Any
 
 import pytest
-from pyredis_cluster.client.connection import Connection
+from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.node.clock import Clock
 from pyredis_cluster.node.keyspace.digest import hexadecimal, value_digest
 from pyredis_cluster.node.keyspace.keyspace import Keyspace
-from pyredis_cluster.node.persistence.encode import dump_value, load_value
 from pyredis_cluster.node.persistence.files import write_file
-from pyredis_cluster.node.persistence.loading import FileLoad
-from pyredis_cluster.node.persistence.values import DefaultLimits
-from pyredis_cluster.node.persistence.writer import aux_fields, write_snapshot
+from pyredis_cluster.node.persistence.rdb.decode_values import DefaultLimits
+from pyredis_cluster.node.persistence.rdb.encode_values import dump_value, load_value
+from pyredis_cluster.node.persistence.rdb.load import FileLoad
+from pyredis_cluster.node.persistence.rdb.writer import aux_fields, write_snapshot
 from pyredis_cluster.node.values.hash import Hash
 from pyredis_cluster.node.values.list import List
 from pyredis_cluster.node.values.packed import unpacked
 from pyredis_cluster.node.values.set import Set
 from pyredis_cluster.node.values.sorted_set import SortedSet
-from pyredis_cluster.node.values.stream import Stream
-from pyredis_cluster.node.values.stream_groups import Group
+from pyredis_cluster.node.values.stream.groups import Group
+from pyredis_cluster.node.values.stream.stream import Stream
 
-from ..conftest import Processes, ServerProcess, wait_until
+from tests.support.processes import Processes, ServerProcess, wait_until
 
 pytestmark = pytest.mark.requires("redis-server")
 

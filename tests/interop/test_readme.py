@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from ..cluster.test_cli import free_ports
+from tests.cluster.cli.test_cli import free_ports
 
 ROOT = Path(__file__).resolve().parents[2]
 README = ROOT / "README.md"

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from ..conftest import wait_until
-from ..requirements import require
+from tests.support.processes import wait_until
+from tests.support.requirements import require
 
 pytestmark = pytest.mark.requires("redis-cli")
 

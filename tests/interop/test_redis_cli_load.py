@@ -9,11 +9,11 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from pyredis_cluster.client.blocking_driver import ClusterClient
-from pyredis_cluster.gossip.slots import key_slot
+from pyredis_cluster.client.sync.client import ClusterClient
+from pyredis_cluster.gossip.model.slots import key_slot
 from redis.cluster import RedisCluster
 
-from ..conftest import wait_until
+from tests.support.processes import wait_until
 
 RunningNodes = Any
 Execute = Callable[..., Any]

@@ -10,7 +10,7 @@ import pytest
 from redis.asyncio.cluster import RedisCluster as AsyncRedisCluster
 from redis.cluster import ClusterNode, LoadBalancingStrategy, RedisCluster
 
-from ..conftest import wait_until
+from tests.support.processes import wait_until
 
 RunningNodes = Any
 Client = Any

@@ -10,10 +10,10 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from pyredis_cluster.client.connection import Connection
-from pyredis_cluster.client.resp import encode_command
+from pyredis_cluster.client.protocol.resp import encode_command
+from pyredis_cluster.client.transport.connection import Connection
 
-from ..conftest import wait_until
+from tests.support.processes import wait_until
 
 Processes = Any
 

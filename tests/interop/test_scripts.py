@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 
 import hiredis
 import pytest
-from pyredis_cluster.client.resp import encode_command
+from pyredis_cluster.client.protocol.resp import encode_command
 
 if TYPE_CHECKING:
-    from tests.conftest import Processes, ServerProcess
+    from tests.support.processes import Processes, ServerProcess
 
 pytestmark = pytest.mark.requires("redis-8")
 

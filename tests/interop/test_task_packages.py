@@ -22,8 +22,8 @@ from taskiq.receiver import Receiver
 from taskiq_redis import ListQueueClusterBroker, RedisAsyncClusterResultBackend, RedisStreamClusterBroker
 
 if TYPE_CHECKING:
-    from ..clusters import RunningNodes
-    from ..conftest import Processes
+    from tests.support.clusters import RunningNodes
+    from tests.support.processes import Processes
 
 # The packages leave connections to the garbage collector.
 pytestmark = pytest.mark.filterwarnings(

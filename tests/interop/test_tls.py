@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 import redis
 
-from ..conftest import wait_until
+from tests.support.processes import wait_until
+
 from .test_replication import DEBUG, in_sync, load_while
 
 Processes = Any

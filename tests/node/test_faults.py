@@ -14,11 +14,11 @@ from random import Random
 from typing import Any
 
 import pytest
-from pyredis_cluster.client.connection import Connection
-from pyredis_cluster.client.errors import ClientError, ResponseError
-from pyredis_cluster.client.resp import encode_command
+from pyredis_cluster.client.protocol.errors import ClientError, ResponseError
+from pyredis_cluster.client.protocol.resp import encode_command
+from pyredis_cluster.client.transport.connection import Connection
 
-from ..conftest import BUS_PORT_OFFSET, free_port, wait_until
+from tests.support.processes import BUS_PORT_OFFSET, free_port, wait_until
 
 Processes = Any
 Node = Any

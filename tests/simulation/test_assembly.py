@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from math import inf
 
-from pyredis_cluster.gossip import operations
+from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.simulation.cluster import Simulation
 from pyredis_cluster.gossip.simulation.faults import Faults
 
@@ -42,7 +42,7 @@ def test_a_replica_that_went_elsewhere_and_back_is_in_step_only_after_its_next_s
     assert replica.core is not None
     assert replica.core.roles.data_age_ms() == 0.0
     for target in (other, primary):
-        operations.replicate(replica.core, target.id, has_keys=False, now_ms=replica.clock())
+        admin.replicate(replica.core, target.id, has_keys=False, now_ms=replica.clock())
         replica.apply()
         assert replica.core.roles.data_age_ms() == inf
     simulation.run(3000)

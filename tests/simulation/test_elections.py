@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 
 import pytest
-from pyredis_cluster.gossip.config import ClusterConfig
+from pyredis_cluster.gossip.model.config import ClusterConfig
 from pyredis_cluster.gossip.simulation.cluster import Simulation
 from pyredis_cluster.gossip.simulation.hosts import SimNode
 

@@ -6,8 +6,8 @@ from dataclasses import fields
 from pathlib import Path
 
 import pytest
-from pyredis_cluster.gossip import simulate
 from pyredis_cluster.gossip.core import ClusterCore
+from pyredis_cluster.gossip.simulation import __main__ as simulate
 from pyredis_cluster.gossip.simulation import soak
 from pyredis_cluster.gossip.simulation.cluster import Report, Simulation
 from pyredis_cluster.gossip.simulation.faults import CONTINUOUS, DATAGRAM_FAULTS, Faults, draw_schedule, parse
@@ -103,4 +103,4 @@ def test_a_soak_reports_each_chunk_and_survives_failures(
     tally = soak.play(range(2), 0.1, "all")
     assert tally.seeds == 2
     assert len(tally.failures) == 2
-    assert "AssertionError: broken\n  python -m pyredis_cluster.gossip.simulate --seed 0" in tally.failures[0]
+    assert "AssertionError: broken\n  python -m pyredis_cluster.gossip.simulation --seed 0" in tally.failures[0]

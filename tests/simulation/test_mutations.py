@@ -12,23 +12,24 @@ from itertools import permutations
 from typing import Any
 
 import pytest
-from pyredis_cluster.gossip import operations, slotmap
-from pyredis_cluster.gossip.agreement import Agreement
-from pyredis_cluster.gossip.config import ClusterConfig
+from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.core import ClusterCore
-from pyredis_cluster.gossip.detector import Detector
-from pyredis_cluster.gossip.effects import Effect, PauseWrites, Persist, Send
-from pyredis_cluster.gossip.election import Election
-from pyredis_cluster.gossip.handover import Handover
-from pyredis_cluster.gossip.membership import Membership
-from pyredis_cluster.gossip.messages import Evidence, Kind
-from pyredis_cluster.gossip.proofs import Proofs
-from pyredis_cluster.gossip.reservation import Reservation
+from pyredis_cluster.gossip.detection.detector import Detector
+from pyredis_cluster.gossip.failover.election import Election
+from pyredis_cluster.gossip.failover.epoch_reservation import Reservation
+from pyredis_cluster.gossip.failover.slot_handoff import Handover
+from pyredis_cluster.gossip.failover.voting import Voter
+from pyredis_cluster.gossip.membership.convergence import Agreement
+from pyredis_cluster.gossip.membership.join import Membership
+from pyredis_cluster.gossip.membership.replay_protection import Proofs
+from pyredis_cluster.gossip.model import slot_map as slotmap
+from pyredis_cluster.gossip.model.config import ClusterConfig
+from pyredis_cluster.gossip.model.effects import Effect, PauseWrites, Persist, Send
+from pyredis_cluster.gossip.model.messages import Evidence, Kind
 from pyredis_cluster.gossip.simulation.cluster import Simulation
 from pyredis_cluster.gossip.simulation.faults import Faults
 from pyredis_cluster.gossip.simulation.hosts import SimNode
 from pyredis_cluster.gossip.simulation.moves import SlotMove
-from pyredis_cluster.gossip.voting import Voter
 
 SEEDS = range(1, 9)
 SLOW_MS = 300.0
@@ -95,7 +96,7 @@ def lone_voter(seed: int) -> None:
         simulation.crash(node)
     for node in simulation.nodes[3:5]:
         assert node.core is not None
-        operations.failover(node.core, "force", node.clock())
+        admin.failover(node.core, "force", node.clock())
         node.apply()
     simulation.run(5000)
     settle(simulation)
@@ -168,7 +169,7 @@ def hand_over(seed: int) -> None:
     simulation.run(1000)
     replica = simulation.nodes[3]
     assert replica.core is not None
-    operations.failover(replica.core, "", replica.clock())
+    admin.failover(replica.core, "", replica.clock())
     replica.apply()
     simulation.run_until(lambda: simulation.report.promotions > 0, 1000, "failed over")
     settle(simulation)
@@ -181,7 +182,7 @@ def forget_one(seed: int) -> None:
     simulation.network.set_faults(Faults(loss=0.05))
     teller, *others, gone = simulation.nodes
     assert teller.core is not None
-    operations.forget(teller.core, gone.id, teller.clock())
+    admin.forget(teller.core, gone.id, teller.clock())
     teller.apply()
     members = [teller, *others]
     simulation.run_until(lambda: not any(knows(node, gone) for node in members), 5000, "forgotten")

@@ -1,6 +1,6 @@
 """Whole clusters under faults: the invariants hold on every seed (test_mutations shows that they can fail).
 
-Replay a failure with `python -m pyredis_cluster.gossip.simulate --seed N --nodes ... --trace`.
+Replay a failure with `python -m pyredis_cluster.gossip.simulation --seed N --nodes ... --trace`.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ import subprocess
 import sys
 
 import pytest
-from pyredis_cluster.gossip import operations
-from pyredis_cluster.gossip.config import ClusterConfig
+from pyredis_cluster.gossip import admin
+from pyredis_cluster.gossip.model.config import ClusterConfig
 from pyredis_cluster.gossip.simulation.cluster import Simulation
 from pyredis_cluster.gossip.simulation.faults import Faults
 from pyredis_cluster.gossip.simulation.hosts import SimNode
@@ -47,7 +47,7 @@ def test_a_cluster_survives_a_minute_of_all_faults(seed: int, nodes: int, replic
 
 
 def test_the_same_seed_gives_the_same_trace_in_another_process_with_another_hash_seed() -> None:
-    command = [sys.executable, "-m", "pyredis_cluster.gossip.simulate", "--seed", "11", "--minutes", "0.5"]
+    command = [sys.executable, "-m", "pyredis_cluster.gossip.simulation", "--seed", "11", "--minutes", "0.5"]
     runs = [
         subprocess.run(command, env={**os.environ, "PYTHONHASHSEED": seed}, capture_output=True, check=True).stdout
         for seed in ("1", "2")
@@ -136,7 +136,7 @@ def test_a_manual_failover_loses_no_write(seed: int) -> None:
     old = primary(simulation)
     (new,) = [node for node in simulation.nodes if node.core is not None and node.core.myself.primary_id == old.id]
     assert new.core is not None
-    operations.failover(new.core, "", new.clock())
+    admin.failover(new.core, "", new.clock())
     new.apply()
     outage_ms(simulation, 500)
     assert new.written >= old.written
@@ -162,7 +162,7 @@ def test_a_forgotten_node_stays_away() -> None:
     gone = simulation.nodes[5]
     for node in simulation.nodes[:1]:
         assert node.core is not None
-        operations.forget(node.core, gone.id, node.clock())
+        admin.forget(node.core, gone.id, node.clock())
         node.apply()
     simulation.run(5000)
     assert all(gone.id not in node.core.nodes for node in simulation.nodes[:5] if node.core is not None)
@@ -185,7 +185,7 @@ def test_a_primary_that_returns_to_an_earlier_primary_counts_as_never_in_step_wi
     for new in (second, first):
         assert new.core is not None
         before = simulation.report.promotions
-        operations.failover(new.core, "", new.clock())
+        admin.failover(new.core, "", new.clock())
         new.apply()
         simulation.run_until(lambda known=before: simulation.report.promotions > known, 1000, "failed over")
         simulation.run_until(lambda: simulation.fed() and simulation.healthy(), 5000, "well again")

@@ -11,12 +11,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from pyredis_cluster.commands_create import create
+from pyredis_cluster.cli.commands.create import create
+from pyredis_cluster.cli.options import Operator
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.native.binding import DISABLED_BY
-from pyredis_cluster.options import Operator
 
-from ..requirements import require
+from tests.support.requirements import require
 
 ROOT = Path(__file__).resolve().parents[2]
 DEPLOY = ROOT / "deploy"

@@ -15,7 +15,7 @@ LAYERS = ["gossip", "client", "node", "cluster"]
 
 PACKAGE_OF = {"gossip": "pyredis_cluster.gossip", "client": "pyredis_cluster.client", "node": "pyredis_cluster.node"}
 SANS_IO_FORBIDDEN = {"trio", "socket", "time", "random", "os", "select", "threading", "asyncio"}
-SIMULATOR_DRIVERS = {"simulate.py", "soak.py"}
+SIMULATOR_DRIVERS = {"__main__.py", "soak.py"}
 """Programs in gossip/ that make the RNG and read a wall clock for their own report."""
 
 CONNECTING = {"connect_ex", "create_connection", "open_connection", "open_tcp_stream"}

@@ -36,6 +36,6 @@ tracemalloc.start = lambda nframe=1: None  # redis-py's suite has it on all the 
 @pytest.hookimpl(trylast=True)
 def pytest_sessionstart() -> None:
     """After the suite's own."""
-    conftest = sys.modules.get("tests.conftest")
+    conftest = sys.modules.get("tests.support.processes")
     if hasattr(conftest, "REDIS_INFO"):
         conftest.REDIS_INFO["version"] = TOLD_VERSION

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import redis
-from pyredis_cluster.ports import GATEWAY_PORT_OFFSET
+from pyredis_cluster.local.ports import GATEWAY_PORT_OFFSET
 from pyredis_cluster.testing import LocalCluster, LocalNode
 
 REDIS_BINARIES = Path(__file__).parents[2] / "build/redis-8/bin"

@@ -8,7 +8,8 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
-from pyredis_cluster.admin import Access, NodeLink
+from pyredis_cluster.admin.connections import Access, NodeLink
+from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.bench.__main__ import write
 from pyredis_cluster.bench.chart import chart
 from pyredis_cluster.bench.measure import Repeats, load, measure_loads, parse_csv
@@ -27,9 +28,8 @@ from pyredis_cluster.bench.sections import SECTIONS
 from pyredis_cluster.bench.servers import BenchServer, Cores, CpuTime, free_port
 from pyredis_cluster.bench.workloads import CLIENTS, COST_MAX, WORKLOADS, find_workloads
 from pyredis_cluster.errors import OperatorError
-from pyredis_cluster.gossip.slots import key_slot
-from pyredis_cluster.plan import Address
-from pyredis_cluster.processes import ProcessHandle
+from pyredis_cluster.gossip.model.slots import key_slot
+from pyredis_cluster.local.processes import ProcessHandle
 from rich.console import Console
 
 HEADER = '"test","rps","avg_latency_ms","min_latency_ms","p50_latency_ms","p95_latency_ms","p99_latency_ms","max"'

@@ -18,7 +18,7 @@ from pyredis_cluster.bench.site import Scale, Site
 from pyredis_cluster.bench.tls import measure_tls
 from pyredis_cluster.bench.workloads import WORKLOADS
 
-from ...requirements import require
+from tests.support.requirements import require
 
 TINY = Scale(
     requests=200,

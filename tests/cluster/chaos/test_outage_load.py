@@ -6,11 +6,11 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 import pytest
-from pyredis_cluster.admin import Access, NodeLink
+from pyredis_cluster.admin.connections import Access, NodeLink
+from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.chaos.outage_load import Acknowledged, UniqueWrites, longest_gap_s, lost_writes
 from pyredis_cluster.chaos.workloads import find_tags
-from pyredis_cluster.gossip.slots import SLOT_COUNT, key_slot
-from pyredis_cluster.plan import Address
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
 
 def test_tags_are_in_distinct_slots_of_their_shard() -> None:

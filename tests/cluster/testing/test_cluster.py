@@ -22,7 +22,7 @@ from redis.exceptions import (
 )
 from redis.exceptions import TimeoutError as RedisTimeoutError
 
-from ...conftest import free_port, wait_until
+from tests.support.processes import free_port, wait_until
 
 
 @pytest.fixture(scope="module")

@@ -9,9 +9,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from pyredis_cluster import processes
+from pyredis_cluster.local import processes
 
-from ...conftest import wait_until
+from tests.support.processes import wait_until
 
 RUN_TIMEOUT_S = 100
 SETTINGS = """
@@ -116,6 +116,6 @@ def test_nodes_end_with_a_pytest_that_is_killed(project: Path) -> None:
 
 def test_what_is_not_used_is_not_started(project: Path) -> None:
     (project / "test_plain.py").write_text(
-        "import sys\ndef test_nothing(): assert 'pyredis_cluster.launcher' not in sys.modules"
+        "import sys\ndef test_nothing(): assert 'pyredis_cluster.local.launcher' not in sys.modules"
     )
     assert run(project, "test_plain.py").returncode == 0

@@ -11,12 +11,13 @@ from contextlib import contextmanager, suppress
 from threading import Event
 
 import pytest
-from pyredis_cluster.client.connection import Connection
-from pyredis_cluster.client.errors import ClientError, ResponseError
-from pyredis_cluster.client.resp import encode_commands
-from pyredis_cluster.gossip.slots import SLOT_COUNT, key_slot
+from pyredis_cluster.client.protocol.errors import ClientError, ResponseError
+from pyredis_cluster.client.protocol.resp import encode_commands
+from pyredis_cluster.client.transport.connection import Connection
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
-from ...conftest import START_TIMEOUT_S, Processes, ServerProcess, wait_until
+from tests.support.processes import START_TIMEOUT_S, Processes, ServerProcess, wait_until
+
 from .test_cluster_processes import in_sync, info
 
 KEY = "counter"

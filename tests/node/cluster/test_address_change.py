@@ -10,15 +10,15 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from pyredis_cluster.admin import Access, NodeLink
-from pyredis_cluster.cli import cli
-from pyredis_cluster.client.blocking_driver import ClusterClient
-from pyredis_cluster.create import create_cluster
-from pyredis_cluster.options import Operator
-from pyredis_cluster.plan import Address
-from pyredis_cluster.waiting import unready, wait_until_members
+from pyredis_cluster.admin.bootstrap import create_cluster
+from pyredis_cluster.admin.connections import Access, NodeLink
+from pyredis_cluster.admin.plan import Address
+from pyredis_cluster.admin.waiting import unready, wait_until_members
+from pyredis_cluster.cli.main import cli
+from pyredis_cluster.cli.options import Operator
+from pyredis_cluster.client.sync.client import ClusterClient
 
-from tests.conftest import START_TIMEOUT_S, free_port
+from tests.support.processes import START_TIMEOUT_S, free_port
 
 pytestmark = pytest.mark.long
 

@@ -11,7 +11,7 @@ import pytest
 from pyredis_cluster.node.cluster.datagrams import BusSockets
 from pyredis_cluster.node.cluster.nodes_file import NodesFile, NodesFileError
 
-from ...conftest import free_port, wait_until
+from tests.support.processes import free_port, wait_until
 
 NODES = f"{'a' * 40} 127.0.0.1:7000@17000,,shard-id={'b' * 40} myself,master - 0 0 1 connected 0-5\n"
 VARS = "vars currentEpoch 1 lastVoteEpoch 0\n"

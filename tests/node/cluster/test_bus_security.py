@@ -13,12 +13,21 @@ from pathlib import Path
 
 import pytest
 from pyredis_cluster import ClusterClient
-from pyredis_cluster.client.errors import ResponseError
-from pyredis_cluster.gossip.messages import MEET_PADDED_BYTES, PING_PADDING, Keyring, Kind, Message, decode, encode
-from pyredis_cluster.gossip.nodes import NodeRecord
+from pyredis_cluster.client.protocol.errors import ResponseError
+from pyredis_cluster.gossip.model.member import NodeRecord
+from pyredis_cluster.gossip.model.messages import (
+    MEET_PADDED_BYTES,
+    PING_PADDING,
+    Keyring,
+    Kind,
+    Message,
+    decode,
+    encode,
+)
 from pyredis_cluster.node.cluster.streams import INBOUND_MAX
 
-from ...conftest import BUS_PORT_OFFSET, Processes, ServerProcess, wait_until
+from tests.support.processes import BUS_PORT_OFFSET, Processes, ServerProcess, wait_until
+
 from .test_cluster_processes import Processed, info
 
 FLOOD_PER_S = 50_000

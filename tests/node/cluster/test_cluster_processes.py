@@ -9,11 +9,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from pyredis_cluster.client.connection import Connection
-from pyredis_cluster.client.errors import ClientError
-from pyredis_cluster.gossip.slots import SLOT_COUNT
+from pyredis_cluster.client.protocol.errors import ClientError
+from pyredis_cluster.client.transport.connection import Connection
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
-from ...conftest import Processes, ServerProcess, wait_until
+from tests.support.processes import Processes, ServerProcess, wait_until
 
 KEY = "{x}key"
 LONG_SCRIPT = "local start = os.clock() while (os.clock() - start) * 1000 < tonumber(ARGV[1]) do end"

@@ -6,11 +6,11 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from pyredis_cluster.client.connection import Connection
-from pyredis_cluster.client.errors import MovedError, ResponseError
-from pyredis_cluster.gossip.slots import SLOT_COUNT, SlotTags, key_slot
+from pyredis_cluster.client.protocol.errors import MovedError, ResponseError
+from pyredis_cluster.client.transport.connection import Connection
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT, SlotTags, key_slot
 
-from ...conftest import Processes, ServerProcess, wait_until
+from tests.support.processes import Processes, ServerProcess, wait_until
 
 HALF = SLOT_COUNT // 2
 KEY = "{x}key"

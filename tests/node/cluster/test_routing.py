@@ -8,18 +8,19 @@ from typing import Any
 
 import hiredis
 import pytest
-from pyredis_cluster.gossip import bitmap, operations
-from pyredis_cluster.gossip.nodes import NodeRecord
-from pyredis_cluster.gossip.slots import home_slot, key_slot
+from pyredis_cluster.gossip import admin
+from pyredis_cluster.gossip.model import slot_set
+from pyredis_cluster.gossip.model.member import NodeRecord
+from pyredis_cluster.gossip.model.slots import home_slot, key_slot
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.networking.client import Client
 from pyredis_cluster.node.server import Server
 
-from ...conftest import free_port
+from tests.support.processes import free_port
 
 OTHER, REPLICA = "b" * 40, "c" * 40
-MINE = bitmap.range_mask(0, 8191)
-THEIRS = bitmap.ALL_SLOTS & ~MINE
+MINE = slot_set.range_mask(0, 8191)
+THEIRS = slot_set.ALL_SLOTS & ~MINE
 
 
 class ClusterNode:
@@ -150,7 +151,7 @@ def test_a_slot_lost_between_multi_and_exec_is_redirected(node: ClusterNode) -> 
 def test_a_transaction_of_a_demoted_primary_is_redirected_not_aborted(node: ClusterNode) -> None:
     node.ask("MULTI")
     assert node.ask("SET", HERE, "v") == b"QUEUED"
-    other = NodeRecord(OTHER, 2, "127.0.0.2", 7001, 17001, "b.example", "", "b" * 40, "", 9, bitmap.ALL_SLOTS, 0)
+    other = NodeRecord(OTHER, 2, "127.0.0.2", 7001, 17001, "b.example", "", "b" * 40, "", 9, slot_set.ALL_SLOTS, 0)
     node.core.merge(other)
     node.cluster.bus.perform()
     assert node.server.is_replica
@@ -204,7 +205,7 @@ def test_an_unassigned_slot_is_down(node: ClusterNode) -> None:
 
 def test_a_claimed_slot_is_read_and_not_written_until_it_was_ceded(node: ClusterNode) -> None:
     slot = key_slot(THERE.encode())
-    operations.claim_slots(node.core, 1 << slot, 9, node.cluster.bus.now_ms())
+    admin.claim_slots(node.core, 1 << slot, 9, node.cluster.bus.now_ms())
     node.cluster.bus.perform()
     assert node.ask("GET", THERE) is None
     assert node.error("SET", THERE, "x") == "CLUSTERDOWN Hash slot not served"
@@ -227,7 +228,7 @@ def test_a_cluster_that_is_down_says_so_and_reads_only_if_allowed(node: ClusterN
 def test_a_replica_reads_for_who_said_readonly(node: ClusterNode) -> None:
     assert node.ask("CLUSTER", "FLUSHSLOTS") == b"OK"
     node.core.merge(
-        NodeRecord(OTHER, 2, "127.0.0.2", 7001, 17001, "b.example", "", "b" * 40, "", 2, bitmap.ALL_SLOTS, 0)
+        NodeRecord(OTHER, 2, "127.0.0.2", 7001, 17001, "b.example", "", "b" * 40, "", 2, slot_set.ALL_SLOTS, 0)
     )
     assert node.ask("CLUSTER", "REPLICATE", OTHER) == b"OK"
     assert node.error("GET", HERE).startswith("MOVED")

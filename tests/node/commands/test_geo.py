@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from pyredis_cluster.node.values.geohash import decode, distance_m, encode
 
 if TYPE_CHECKING:
-    from tests.node.conftest import Node
+    from tests.support.node import Node
 
 SICILY = ("GEOADD", "g", 13.361389, 38.115556, "Palermo", 15.087269, 37.502669, "Catania")
 PLACES = st.tuples(st.floats(-180, 180), st.floats(-85, 85))

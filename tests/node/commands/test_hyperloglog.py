@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from pyredis_cluster.node.values import hyperloglog as hll
 
 if TYPE_CHECKING:
-    from tests.node.conftest import Node
+    from tests.support.node import Node
 
 NOT_ONE = "WRONGTYPE Key is not a valid HyperLogLog string value."
 CORRUPTED = "INVALIDOBJ Corrupted HLL object detected"

@@ -13,7 +13,7 @@ from pyredis_cluster.node.values.common import encoding, type_name
 from pyredis_cluster.node.values.packed import Packed, kind_of, packed, unpacked
 
 if TYPE_CHECKING:
-    from tests.node.conftest import Node
+    from tests.support.node import Node
 
 WRITERS: dict[bytes, list[bytes]] = {
     b"hash": [b"HSET", b"hash", b"1", b"10", b"f", b"v"],

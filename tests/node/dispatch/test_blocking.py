@@ -11,7 +11,7 @@ from pyredis_cluster.node.keyspace.database import ExpiryPolicy
 from pyredis_cluster.node.networking.client import GUARD_PARKED, Client
 
 if TYPE_CHECKING:
-    from ..conftest import Node
+    from tests.support.node import Node
 
 NIL = b"*-1\r\n"
 

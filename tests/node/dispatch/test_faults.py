@@ -8,7 +8,7 @@ from unittest.mock import Mock
 from pyredis_cluster.node.networking.outgoing import Outgoing
 
 if TYPE_CHECKING:
-    from tests.node.conftest import Node
+    from tests.support.node import Node
 
 
 def test_cut_off_ends_when_one_lost_connection_closes_another(node: Node) -> None:

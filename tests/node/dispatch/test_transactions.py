@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from pyredis_cluster.node.errors import CommandError
 from pyredis_cluster.node.keyspace.digest import dataset_digest
-from pyredis_cluster.node.keyspace.reclaiming import Reclaimer
+from pyredis_cluster.node.memory.reclaiming import Reclaimer
 from pyredis_cluster.node.networking.client import Client
 from pyredis_cluster.node.replication.primary_link import LinkState, PrimaryLink
 

@@ -8,12 +8,12 @@ from contextlib import ExitStack
 from typing import Any
 
 import hiredis
-from pyredis_cluster.client.resp import encode_commands
-from pyredis_cluster.gossip.slots import home_slot, key_slot
-from pyredis_cluster.ports import GATEWAY_PORT_OFFSET
+from pyredis_cluster.client.protocol.resp import encode_commands
+from pyredis_cluster.gossip.model.slots import home_slot, key_slot
+from pyredis_cluster.local.ports import GATEWAY_PORT_OFFSET
 from pyredis_cluster.testing import LocalCluster, Node
 
-from ...conftest import wait_until
+from tests.support.processes import wait_until
 
 TIMEOUT_S = 20.0
 CLOSED = "connection closed"

@@ -8,9 +8,10 @@ import struct
 import pytest
 import redis
 from pyredis_cluster.errors import NodeRefused
-from pyredis_cluster.ports import GATEWAY_PORT_OFFSET
+from pyredis_cluster.local.ports import GATEWAY_PORT_OFFSET
 
-from ...conftest import wait_until
+from tests.support.processes import wait_until
+
 from .support import CLOSED, Deployment, codes, info, wait_until_blocked
 
 

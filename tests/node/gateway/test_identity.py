@@ -6,10 +6,11 @@ from hashlib import sha256
 
 import pytest
 import redis
-from pyredis_cluster.client.resp import encode_commands
+from pyredis_cluster.client.protocol.resp import encode_commands
 from pyredis_cluster.node.gateway.protocol import control
 
-from ...conftest import Certificates, Processes, free_port, wait_until
+from tests.support.processes import Certificates, Processes, free_port, wait_until
+
 from .support import CLOSED, Deployment, codes
 
 

@@ -10,15 +10,15 @@ from typing import Any
 import pytest
 import redis
 import redis.asyncio
-from pyredis_cluster.admin import Access
-from pyredis_cluster.client.connection import Connection
-from pyredis_cluster.client.errors import ConnectionLostError, MovedError, ReadOnlyError, ResponseError
-from pyredis_cluster.client.options import ClientOptions
-from pyredis_cluster.plan import Address
-from pyredis_cluster.shell.session import Session
+from pyredis_cluster.admin.connections import Access
+from pyredis_cluster.admin.plan import Address
+from pyredis_cluster.cli.shell.session import Session
+from pyredis_cluster.client.protocol.errors import ConnectionLostError, MovedError, ReadOnlyError, ResponseError
+from pyredis_cluster.client.transport.connection import Connection
+from pyredis_cluster.client.transport.options import ClientOptions
 
-from ...conftest import Certificates, Processes, ServerProcess, free_port, wait_until
-from ..cluster.test_cluster_processes import Processed, in_sync, info
+from tests.node.cluster.test_cluster_processes import Processed, in_sync, info
+from tests.support.processes import Certificates, Processes, ServerProcess, free_port, wait_until
 
 HOST = "127.0.0.1"
 TIMEOUT_S = 30.0

@@ -8,9 +8,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 from pyredis_cluster.errors import NodeRefused
-from pyredis_cluster.gossip.slots import home_slot
+from pyredis_cluster.gossip.model.slots import home_slot
 
-from ...conftest import Processes, free_port, wait_until
+from tests.support.processes import Processes, free_port, wait_until
+
 from .support import CLOSED, Deployment, codes, wait_until_blocked
 
 LIBRARY = "#!lua name=lib\nredis.register_function('one', function() return 1 end)"

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from pyredis_cluster.admin import Access
-from pyredis_cluster.create import create_cluster
+from pyredis_cluster.admin.bootstrap import create_cluster
+from pyredis_cluster.admin.connections import Access
 
-from ...clusters import RunningNodes, start_nodes_in
+from tests.support.clusters import RunningNodes, start_nodes_in
+
 from .lab import Lab
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 import hiredis
-from pyredis_cluster.client.resp import encode_command
+from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.node.cluster.cluster import STALE_EPOCH
 from pyredis_cluster.node.errors import CommandError
 from pyredis_cluster.node.migration.export import SlotExport

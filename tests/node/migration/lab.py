@@ -12,15 +12,15 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from pyredis_cluster.admin import Access
-from pyredis_cluster.client.blocking_driver import ClusterClient
-from pyredis_cluster.gossip.slots import key_slot
+from pyredis_cluster.admin.connections import Access
+from pyredis_cluster.client.sync.client import ClusterClient
+from pyredis_cluster.gossip.model.slots import key_slot
+from pyredis_cluster.local.processes import kill, send_signal
 from pyredis_cluster.node.migration.export import HANDOVER_TIMEOUT_MS
-from pyredis_cluster.processes import kill, send_signal
 from redis.exceptions import RedisError
 
-from ...clusters import RunningNodes
-from ...conftest import wait_until
+from tests.support.clusters import RunningNodes
+from tests.support.processes import wait_until
 
 SLOTS = 40
 KEYS_OF_EACH_TYPE = 60

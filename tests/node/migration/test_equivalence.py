@@ -14,19 +14,20 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from pyredis_cluster.gossip.slots import home_slot, key_slot
+from pyredis_cluster.gossip.model.slots import home_slot, key_slot
 from pyredis_cluster.node.journal.stream import Stream as Replay
 from pyredis_cluster.node.keyspace.digest import value_digest
 from pyredis_cluster.node.migration import export, snapshot
+from pyredis_cluster.node.migration import key_commands as rebuild
 from pyredis_cluster.node.migration.job import JobState
 from pyredis_cluster.node.networking.client import GUARD_PRIMARY
 from pyredis_cluster.node.networking.connection import Connection
-from pyredis_cluster.node.persistence import rebuild
 from pyredis_cluster.node.values.expiring_hash import ExpiringHash
 from pyredis_cluster.node.values.packed import unpacked
-from pyredis_cluster.node.values.stream import Stream
+from pyredis_cluster.node.values.stream.stream import Stream
 
-from ..conftest import Node
+from tests.support.node import Node
+
 from .fakes import ME, OTHER, with_cluster
 
 TAGS = ("{a}", "{b}", "{stays}")

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from pyredis_cluster.gossip.slots import key_slot
+from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.node.dispatch.pausing import PausePurpose
 from pyredis_cluster.node.migration import export as export_module
 from pyredis_cluster.node.migration.export import HANDOVER_TIMEOUT_MS, HOLD_MS, SILENCE_TIMEOUT_MS, VOTES_TIMEOUT_MS

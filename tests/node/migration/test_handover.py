@@ -7,10 +7,11 @@ import threading
 from collections.abc import Callable
 
 import pytest
-from pyredis_cluster.client.errors import ResponseError
+from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.node.migration.export import HANDOVER_TIMEOUT_MS
 
-from ...conftest import wait_until
+from tests.support.processes import wait_until
+
 from .lab import SOCKET_TIMEOUT_S, TAG_OF_SLOT, Lab
 
 ENDED = ("success", "failed", "cancelled")

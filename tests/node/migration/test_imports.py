@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import hiredis
 import pytest
-from pyredis_cluster.gossip.slots import key_slot
+from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.node.errors import CommandError
 from pyredis_cluster.node.migration.imports import CESSION_WAIT_MS, CLAIM_TIMEOUT_MS, REPLICA_SILENCE_MS
 from pyredis_cluster.node.migration.migrations import CLEANING_TIMEOUT_MS

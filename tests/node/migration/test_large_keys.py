@@ -10,10 +10,11 @@ from contextlib import contextmanager
 from typing import Any
 
 import pytest
-from pyredis_cluster.client.blocking_driver import ClusterClient
-from pyredis_cluster.client.connection import Connection
+from pyredis_cluster.client.sync.client import ClusterClient
+from pyredis_cluster.client.transport.connection import Connection
 
-from ...conftest import wait_until
+from tests.support.processes import wait_until
+
 from .lab import TAG_OF_SLOT, Lab
 
 ENDED = ("success", "failed", "cancelled")

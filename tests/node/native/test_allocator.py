@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.node import server  # noqa: F401 - it binds the data plane
-from pyredis_cluster.node.keyspace.lazy_free import LazyFree
+from pyredis_cluster.node.memory.lazy_free import LazyFree
 from pyredis_cluster.node.native.binding import native
 from pyredis_cluster.node.process.allocated import allocator_stats
 from pyredis_cluster.node.process.memory import resident_bytes

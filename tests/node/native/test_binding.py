@@ -15,7 +15,7 @@ from pyredis_cluster import client, gossip, node
 from pyredis_cluster.node.native.binding import DISABLED_BY
 from pyredis_cluster.node.version import VERSION
 
-from ...conftest import free_port
+from tests.support.processes import free_port
 
 FITS = "compiled (C)"
 LINE = "The data plane is "

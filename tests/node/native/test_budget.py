@@ -19,7 +19,7 @@ import pytest
 from pyredis_cluster.bench.inprocess import REQUESTS
 from pyredis_cluster.node.native.binding import DISABLED_BY
 
-from ...requirements import require
+from tests.support.requirements import require
 
 COUNTER = Path(__file__).with_name("budget.py")
 TIMEOUT_S = 60.0

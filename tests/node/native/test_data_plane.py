@@ -18,8 +18,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgpack import Packer
 from pyredis_cluster.bench.inprocess import InProcessNode, in_process_node
-from pyredis_cluster.client.resp import encode_command, encode_commands
-from pyredis_cluster.gossip.slots import key_slot
+from pyredis_cluster.client.protocol.resp import encode_command, encode_commands
+from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.node.clock import Clock
 from pyredis_cluster.node.journal.stream import Stream
 from pyredis_cluster.node.keyspace.database import SLOT_DICT_MAX_ENTRIES, Database, ExpiryPolicy

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyredis_cluster.bench.inprocess import in_process_node
-from pyredis_cluster.client.resp import encode_command
+from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.node.keyspace.digest import dataset_digest
 from pyredis_cluster.node.values.packed import Packed
 

@@ -12,7 +12,7 @@ from contextlib import contextmanager, nullcontext, suppress
 
 import pytest
 from pyredis_cluster.bench.inprocess import InProcessNode, in_process_node
-from pyredis_cluster.client.resp import encode_command
+from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.node.native.binding import native
 from pyredis_cluster.node.networking.connection import Connection
 

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.bench.inprocess import in_process_node
-from pyredis_cluster.client.resp import encode_commands
-from pyredis_cluster.gossip.slots import key_slot
+from pyredis_cluster.client.protocol.resp import encode_commands
+from pyredis_cluster.gossip.model.slots import key_slot
 
 from .planes import python_plane
 

@@ -14,20 +14,20 @@ import pytest
 from pyredis_cluster.node.clock import Clock
 from pyredis_cluster.node.keyspace.digest import dataset_digest
 from pyredis_cluster.node.keyspace.keyspace import Keyspace
-from pyredis_cluster.node.persistence.child import private_dirty_bytes
-from pyredis_cluster.node.persistence.loading import load_entries
-from pyredis_cluster.node.persistence.reader import SnapshotReader
-from pyredis_cluster.node.persistence.values import (
+from pyredis_cluster.node.persistence.fork import private_dirty_bytes
+from pyredis_cluster.node.persistence.rdb.decode_values import (
     DefaultLimits,
     build_hash,
     build_list,
     build_set,
     build_sorted_set,
 )
-from pyredis_cluster.node.persistence.writer import write_snapshot
+from pyredis_cluster.node.persistence.rdb.load import load_entries
+from pyredis_cluster.node.persistence.rdb.reader import SnapshotReader
+from pyredis_cluster.node.persistence.rdb.writer import write_snapshot
 from pyredis_cluster.node.values.expiring_hash import ExpiringHash
 from pyredis_cluster.node.values.packed import packed
-from pyredis_cluster.node.values.stream import Stream
+from pyredis_cluster.node.values.stream.stream import Stream
 
 from .planes import python_plane
 

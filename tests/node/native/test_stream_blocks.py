@@ -10,11 +10,10 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from pyredis_cluster.node.arguments.stream_ids import id_or_none
+from pyredis_cluster.node.encodings.errors import RdbFormatError
 from pyredis_cluster.node.native.binding import native
-from pyredis_cluster.node.persistence.errors import RdbFormatError
 from pyredis_cluster.node.resp.reply import array, bulk, bulk_array
-from pyredis_cluster.node.values.stream_block import (
+from pyredis_cluster.node.values.stream.block import (
     ID_MAX,
     UINT64_MAX,
     Entry,
@@ -22,6 +21,7 @@ from pyredis_cluster.node.values.stream_block import (
     decode_entries,
     encode_entries,
 )
+from pyredis_cluster.node.values.stream.ids import id_or_none
 
 pytestmark = pytest.mark.requires("c-extension")
 

@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from pyredis_cluster.client.connection import Connection
-from pyredis_cluster.client.resp import encode_command
+from pyredis_cluster.client.protocol.resp import encode_command
+from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.node.dispatch.blocking import SERVE_ROUNDS_MAX
 
-from ...conftest import wait_until
+from tests.support.processes import wait_until
 
 Node = Any
 TIMEOUT_S = 10.0

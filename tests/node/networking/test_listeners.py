@@ -9,13 +9,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from pyredis_cluster.client.connection import Connection
+from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.errors import CommandError
 from pyredis_cluster.node.process import open_files
 from pyredis_cluster.node.process.open_files import RESERVED, OpenFilesError, watch_open_files
 
-from ...conftest import wait_until
+from tests.support.processes import wait_until
 
 Processes = Any
 TIMEOUT_S = 5.0

@@ -12,9 +12,10 @@ import pytest
 import trio
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from pyredis_cluster.client.connection import Connection
-from pyredis_cluster.client.resp import encode_command
+from pyredis_cluster.client.protocol.resp import encode_command
+from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.node.clock import Clock
+from pyredis_cluster.node.encodings.errors import LoadError, RdbFormatError
 from pyredis_cluster.node.networking.reactor import (
     DRAIN_TARGET_NS,
     EVENTS_PER_POLL_MIN,
@@ -23,10 +24,9 @@ from pyredis_cluster.node.networking.reactor import (
     YIELD_INTERVAL_NS,
     Reactor,
 )
-from pyredis_cluster.node.persistence.errors import LoadError, RdbFormatError
-from pyredis_cluster.node.persistence.loading import FileLoad
+from pyredis_cluster.node.persistence.rdb.load import FileLoad
 
-from ...conftest import wait_until
+from tests.support.processes import wait_until
 
 Processes = Any
 

@@ -12,14 +12,14 @@ from time import perf_counter_ns
 from typing import Any
 
 import pytest
-from pyredis_cluster.client.connection import Connection
-from pyredis_cluster.client.errors import ConnectionLostError, ResponseError
-from pyredis_cluster.client.tls import make_context
+from pyredis_cluster.client.protocol.errors import ConnectionLostError, ResponseError
+from pyredis_cluster.client.transport.connection import Connection
+from pyredis_cluster.client.transport.tls import make_context
 from pyredis_cluster.node.config.config import ConfigFileError
 from pyredis_cluster.node.networking import handshakes
 from pyredis_cluster.node.networking.reactor import EVENTS_PER_POLL
 
-from ...conftest import wait_until
+from tests.support.processes import wait_until
 
 Node = Any
 TIMEOUT_S = 10.0

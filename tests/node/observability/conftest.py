@@ -9,7 +9,7 @@ from typing import Any
 import hiredis
 import pytest
 from pyredis_cluster.bench.inprocess import InProcessNode, in_process_node
-from pyredis_cluster.client.resp import encode_command
+from pyredis_cluster.client.protocol.resp import encode_command
 
 PIECE_BYTES = 16 * 1024
 ROUNDS_MAX = 100

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 import trio
 
-from ...chaos.power import cut_power, note_fsyncs
-from ..conftest import Node
+from tests.support.node import Node
+from tests.support.power_cut import cut_power, note_fsyncs
 
 CALLS = ("fdatasync", "fsync", "ftruncate", "mkdir", "open", "rename", "truncate", "unlink", "write")
 CRASHED = 9

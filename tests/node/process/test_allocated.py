@@ -7,7 +7,7 @@ from pathlib import Path
 
 from pyredis_cluster.node.process.allocated import described
 
-from tests.conftest import Processes, ServerProcess, wait_until
+from tests.support.processes import Processes, ServerProcess, wait_until
 
 PAGE_BYTES = 4096
 TOLERANCE = 0.1

@@ -10,9 +10,9 @@ import contextlib
 import socket
 
 import pytest
-from pyredis_cluster.client.resp import encode_command
+from pyredis_cluster.client.protocol.resp import encode_command
 
-from tests.conftest import START_TIMEOUT_S, Processes, ServerProcess, wait_until
+from tests.support.processes import START_TIMEOUT_S, Processes, ServerProcess, wait_until
 
 ROUNDS_WARM_UP = 2
 ROUNDS = 20

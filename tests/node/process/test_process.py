@@ -15,7 +15,7 @@ from pyredis_cluster.node.process.affinity import run_on
 from pyredis_cluster.node.process.banner import show_banner
 from pyredis_cluster.node.process.title import ProcessTitle
 
-from ...conftest import wait_until
+from tests.support.processes import wait_until
 
 Processes = Any
 

@@ -10,12 +10,12 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from pyredis_cluster.client.connection import Connection
-from pyredis_cluster.client.errors import ClientError
+from pyredis_cluster.client.protocol.errors import ClientError
+from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.process.supervision import Supervision
 
-from ...conftest import START_TIMEOUT_S, free_port, wait_until
+from tests.support.processes import START_TIMEOUT_S, free_port, wait_until
 
 
 def test_a_supervisor_hears_when_the_node_is_ready_and_when_it_ends(

@@ -8,11 +8,11 @@ from typing import Any
 
 import hiredis
 import pytest
-from pyredis_cluster.gossip.slots import key_slot
+from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.node.journal.stream import Stream
 from pyredis_cluster.node.keyspace.expiry_rule import ExpiryPolicy
 
-from ..migration.fakes import OTHER, with_cluster
+from tests.node.migration.fakes import OTHER, with_cluster
 
 Events = Callable[[], list[str]]
 

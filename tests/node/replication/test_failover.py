@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 import pytest
-from pyredis_cluster.client.resp import encode_command
+from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.node.networking.connection import Connection
 
 Node = Any

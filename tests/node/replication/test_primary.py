@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from pyredis_cluster.client.resp import encode_command
+from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.node.networking.client import Client
 from pyredis_cluster.node.replication.replica_link import STREAM_OUTPUT_HIGH_BYTES, ReplicaLink, SyncState
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from pyredis_cluster.client.resp import encode_commands
+from pyredis_cluster.client.protocol.resp import encode_commands
 from pyredis_cluster.node.keyspace.digest import dataset_digest
 from pyredis_cluster.node.networking.outgoing import Outgoing
 from pyredis_cluster.node.replication.primary_link import LinkState, PrimaryLink

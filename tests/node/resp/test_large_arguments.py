@@ -11,10 +11,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyredis_cluster.bench.inprocess import InProcessNode, in_process_node
-from pyredis_cluster.client.resp import encode_command, encode_commands
+from pyredis_cluster.client.protocol.resp import encode_command, encode_commands
 from pyredis_cluster.node.keyspace.digest import dataset_digest
 
-from ..native.planes import python_plane
+from tests.node.native.planes import python_plane
 
 pytestmark = pytest.mark.requires("c-extension")
 

@@ -9,11 +9,11 @@ from itertools import pairwise
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
-from pyredis_cluster.client.resp import encode_command
+from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.node.resp.parser import RequestParser
 
-from ...requirements import require
-from ..native.planes import python_plane
+from tests.node.native.planes import python_plane
+from tests.support.requirements import require
 
 BULK_MAX_BYTES = 1 << 20
 

@@ -8,13 +8,13 @@ from threading import Thread
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from pyredis_cluster.client.connection import Connection
-from pyredis_cluster.client.errors import ClientError, ResponseError
+from pyredis_cluster.client.protocol.errors import ClientError, ResponseError
+from pyredis_cluster.client.transport.connection import Connection
 
-from ...conftest import wait_until
+from tests.support.processes import wait_until
 
 if TYPE_CHECKING:
-    from tests.conftest import Processes, ServerProcess
+    from tests.support.processes import Processes, ServerProcess
 
 FOREVER = "while true do redis.call('get', 'k') end"
 

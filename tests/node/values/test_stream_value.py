@@ -5,11 +5,11 @@ from __future__ import annotations
 from random import Random
 
 import pytest
-from pyredis_cluster.node.persistence import listpack
-from pyredis_cluster.node.persistence.errors import RdbFormatError
-from pyredis_cluster.node.values.stream import Stream
-from pyredis_cluster.node.values.stream_block import ID_MAX, Entry, OpenBlock, checked, unpack
-from pyredis_cluster.node.values.stream_groups import READ_UNKNOWN, Group
+from pyredis_cluster.node.encodings import listpack
+from pyredis_cluster.node.encodings.errors import RdbFormatError
+from pyredis_cluster.node.values.stream.block import ID_MAX, Entry, OpenBlock, checked, unpack
+from pyredis_cluster.node.values.stream.groups import READ_UNKNOWN, Group
+from pyredis_cluster.node.values.stream.stream import Stream
 
 BLOCK_ENTRIES = 5
 BLOCK_BYTES = 200

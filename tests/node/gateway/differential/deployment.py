@@ -13,18 +13,18 @@ from tempfile import TemporaryDirectory
 from typing import Any
 from unittest.mock import patch
 
-from pyredis_cluster.admin import Access, NodeLink
-from pyredis_cluster.client.connection import Connection
-from pyredis_cluster.client.errors import ClientError
-from pyredis_cluster.gossip.slots import home_slot, key_slot
-from pyredis_cluster.keymover import finish_slot, migrate, open_slot
-from pyredis_cluster.launcher import NodeCommand, prepare
+from pyredis_cluster.admin.connections import Access, NodeLink
+from pyredis_cluster.admin.plan import plan_layout
+from pyredis_cluster.admin.topology import Member, read_member
+from pyredis_cluster.admin.waiting import unready
+from pyredis_cluster.client.protocol.errors import ClientError
+from pyredis_cluster.client.transport.connection import Connection
+from pyredis_cluster.gossip.model.slots import home_slot, key_slot
+from pyredis_cluster.local.launcher import NodeCommand, prepare
+from pyredis_cluster.local.ports import GATEWAY_PORT_OFFSET, PortClaims
 from pyredis_cluster.node.native.binding import DISABLED_BY
-from pyredis_cluster.plan import plan_layout
-from pyredis_cluster.ports import GATEWAY_PORT_OFFSET, PortClaims
-from pyredis_cluster.slot_keys import each_database
-from pyredis_cluster.topology import Member, read_member
-from pyredis_cluster.waiting import unready
+from pyredis_cluster.resharding.migrate_keys import finish_slot, migrate, open_slot
+from pyredis_cluster.resharding.slot_keys import each_database
 
 HOST = "127.0.0.1"
 TIMEOUT_S = 30

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from pyredis_cluster.gossip.slots import home_slot, key_slot
+from pyredis_cluster.gossip.model.slots import home_slot, key_slot
 from pyredis_cluster.node.dispatch.command import Command
 
 from .grammar import CONSTANTS

@@ -22,8 +22,8 @@ from threading import Event
 
 from hypothesis import HealthCheck, Phase, given, seed, settings
 from hypothesis.strategies import SearchStrategy
-from pyredis_cluster.client.connection import Connection
-from pyredis_cluster.gossip.slots import home_slot
+from pyredis_cluster.client.transport.connection import Connection
+from pyredis_cluster.gossip.model.slots import home_slot
 
 from . import differences
 from .deployment import SLOTS, TIMEOUT_S, Cluster, Standalone, list_clients, wait_for

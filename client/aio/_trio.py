@@ -1,0 +1,184 @@
+"""Waiting with Trio.
+
+`TrioClusterClient`: the cluster's client for Trio.
+"""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from typing import Any
+
+import trio
+
+from ..core.effects import Batch
+from ..protocol.errors import ClientError, ConnectionLostError, RequestTimeoutError
+from ..transport.options import ClientOptions
+from ..transport.push_connection import Link
+from ..transport.socket_stream import Address, Wire
+from ..transport.tls_socket import TlsSocket
+from .client import AwaitableClusterClient
+
+
+class TrioWire(Wire):
+    """A wire that tells Trio before its socket is closed."""
+
+    __slots__ = ()
+
+    def close(self) -> None:
+        """close(): wake a task that waits for the socket, and close it. May be called again."""
+        if not self.closed:
+            trio.lowlevel.notify_closing(self.sock)
+        super().close()
+
+
+class TrioPlaces:
+    """Places in order of arrival."""
+
+    def __init__(self, count: int) -> None:
+        self._semaphore = trio.Semaphore(count)
+        self.release = self._semaphore.release
+
+    async def take(self, wait_ms: float) -> bool:
+        """take(wait_ms) -> False if none got free in that time."""
+        try:
+            self._semaphore.acquire_nowait()
+            return True
+        except trio.WouldBlock:
+            with trio.move_on_after(wait_ms / 1000) as scope:
+                await self._semaphore.acquire()
+            return not scope.cancelled_caught
+
+
+class TrioRuntime:
+    """See `Runtime`."""
+
+    places = TrioPlaces
+
+    async def checkpoint(self) -> None:
+        """checkpoint(): give others a turn; here a cancelled task ends."""
+        await trio.lowlevel.checkpoint()
+
+    async def sleep(self, duration_ms: float) -> None:
+        """sleep(duration_ms)."""
+        await trio.sleep(duration_ms / 1000)
+
+    async def open_wire(self, address: Address, options: ClientOptions) -> Wire:
+        """open_wire(address, options) -> a connected wire. Raises RequestTimeoutError, ConnectionLostError."""
+        host, port = address
+        try:
+            with trio.fail_after(options.connect_timeout_ms / 1000):
+                stream = await trio.open_tcp_stream(host, port)
+                sock = await _socket_of(stream, host, options.tls)
+        except trio.TooSlowError as error:
+            raise RequestTimeoutError(
+                f"no connection to {host}:{port} within {options.connect_timeout_ms:.0f} ms"
+            ) from error
+        except OSError as error:
+            raise ConnectionLostError(f"can't connect to {host}:{port}: {error.strerror or error}") from error
+        return TrioWire(sock, address, decode_responses=options.decode_responses)
+
+    async def finish(self, wire: Wire, timeout_ms: float) -> list[Any]:
+        """finish(wire, timeout_ms) -> the replies to what `wire.begin` has sent in part. Raises TransportError."""
+        with trio.move_on_after(timeout_ms / 1000):
+            if wire.wants_write:
+                await _send_and_receive(wire)
+            else:
+                await _receive(wire)
+            return wire.replies
+        raise wire.timed_out(timeout_ms)
+
+    async def finish_all(self, exchanges: Iterable[tuple[Wire, Batch]]) -> None:
+        """finish_all([(wire, batch)]): the same for several at a time; what came of it goes into the batches."""
+
+        async def finish_one(wire: Wire, batch: Batch) -> None:
+            try:
+                batch.replies = await self.finish(wire, batch.timeout_ms)
+            except ClientError as error:
+                batch.error, batch.replies = error, wire.replies
+
+        async with trio.open_nursery() as nursery:
+            for wire, batch in exchanges:
+                nursery.start_soon(finish_one, wire, batch)
+
+    async def listen(self, links: list[Link], timeout_ms: float) -> None:
+        """listen(links, timeout_ms): what the effect `Listen` asks for. Nothing is lost if it's cancelled."""
+        for link in links:
+            link.send()
+        if all(link.error is None for link in links):
+            with trio.move_on_after(timeout_ms / 1000):
+                async with trio.open_nursery() as nursery:
+                    for link in links:
+                        nursery.start_soon(_wait, trio.lowlevel.wait_readable, link, nursery.cancel_scope)
+                        if link.wire.wants_write:
+                            nursery.start_soon(_wait, trio.lowlevel.wait_writable, link, nursery.cancel_scope)
+        for link in links:
+            if link.error is None:
+                link.receive()
+
+
+async def _socket_of(stream: trio.SocketStream, host: str, tls: ssl.SSLContext | None) -> socket.socket | TlsSocket:
+    """The stream's socket; with a context, behind its handshake. Raises OSError."""
+    raw = socket.socket(fileno=stream.socket.detach())
+    if tls is None:
+        return raw
+    raw.setblocking(False)
+    secured = TlsSocket(raw, tls, server_side=False, hostname=host)
+    try:
+        while not secured.shake_hands():
+            await (trio.lowlevel.wait_writable if secured.has_unsent else trio.lowlevel.wait_readable)(raw)
+    except BaseException:
+        secured.close()
+        raise
+    return secured
+
+
+async def _receive(wire: Wire) -> None:
+    while True:
+        await trio.lowlevel.wait_readable(wire.sock)
+        if wire.on_readable():
+            return
+
+
+async def _send_and_receive(wire: Wire) -> None:
+    failures: list[ClientError] = []
+
+    async def send_rest() -> None:
+        try:
+            while wire.wants_write:
+                await trio.lowlevel.wait_writable(wire.sock)
+                wire.on_writable()
+        except ClientError as error:
+            failures.append(error)
+        except trio.ClosedResourceError:
+            return  # the receiving side has met the failure
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(send_rest)
+        try:
+            await _receive(wire)
+        except ClientError as error:
+            failures.append(error)
+        except trio.ClosedResourceError:
+            pass  # the sending side has met the failure
+        nursery.cancel_scope.cancel()
+    if failures:
+        raise failures[0]
+
+
+async def _wait(until: Callable[[Any], Awaitable[None]], link: Link, others: trio.CancelScope) -> None:
+    with suppress(trio.ClosedResourceError):  # closed by another task: `receive` meets it
+        await until(link.wire.sock)
+    others.cancel()
+
+
+class TrioClusterClient(AwaitableClusterClient):
+    """TrioClusterClient(host="127.0.0.1", port=7000, *, startup_nodes=(), **options): `ClusterClient` for Trio."""
+
+    _runtime = TrioRuntime()
+
+    @staticmethod
+    def _clock_ms() -> float:
+        return trio.current_time() * 1000

@@ -1,0 +1,366 @@
+"""The clients whose methods are awaited: all that asyncio's and Trio's have in common."""
+
+from __future__ import annotations
+
+import inspect
+import uuid
+from collections.abc import AsyncIterator, Callable
+from types import TracebackType
+from typing import Any, ClassVar, Literal, Self, TypeVar
+
+from redis.asyncio.lock import Lock
+from redis.cluster import ClusterNode
+from redis.commands import AsyncRedisClusterCommands
+from redis.commands.core import PubSubCommands  # older versions leave it out
+from redis.exceptions import WatchError
+
+from ..api.base import ClientCore
+from ..api.commands import nodes_of
+from ..api.pipeline import CommandQueue
+from ..api.pubsub import SubscriberCore, as_dict
+from ..api.scripts import AwaitableScript
+from ..core.effects import Batch, Close, Effect, Exchange, Lease, Listen, Open, Release, Retain, Send, Sleep
+from ..core.operations import Operation
+from ..core.scan import ScanState, scan_options
+from ..exceptions import visible
+from ..protocol.errors import ClientError
+from ..protocol.resp import Argument
+from .backend import Runtime
+from .pool import TaskConnection, TaskPools
+
+T = TypeVar("T")
+
+
+class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):  # type: ignore[misc]
+    """The methods of `ClusterClient`, to be awaited, and its errors. Any number of tasks may share it.
+
+    An async context manager, which connects. A cancelled request closes its connection; whether it was applied is not
+    known.
+    """
+
+    _is_async_client: Literal[True] = True
+    _runtime: ClassVar[Runtime]
+
+    def _open_pools(self) -> None:
+        self._pools = TaskPools(self.options, self._runtime)
+
+    async def connect(self) -> Self:
+        """connect() -> self: learn the slots."""
+        await self.run(self.operations.connect())
+        return self
+
+    async def execute_command(self, *args: Any, **options: Any) -> Any:
+        """execute_command("SET", "key", "value") -> the result; see `ClientCore.execute_command`."""
+        command = self.commands.make(args, options)
+        begun = self.operations.direct(command)
+        if begun is None:
+            return await self.run(self.operations.execute(command))
+        request, batch = begun
+        await self._exchange_one(batch)
+        if batch.error is not None or isinstance(batch.replies[0], ClientError):
+            return await self.run(self.operations.go_on(command, request, batch))
+        return batch.replies[0] if command.shape is None else command.shape(batch.replies[0])
+
+    def pipeline(self, transaction: bool | None = None, shard_hint: object = None) -> AwaitablePipeline:
+        """pipeline(transaction=False) -> a queue of commands, sent together by its `execute`."""
+        return AwaitablePipeline(self, transaction=bool(transaction))
+
+    async def transaction(
+        self,
+        func: Callable[[AwaitablePipeline], Any],
+        *watches: Argument,
+        shard_hint: object = None,
+        value_from_callable: bool = False,
+        watch_delay: float | None = None,
+    ) -> Any:
+        """transaction(function, "key", ...) -> see `ClusterClient.transaction`; the function may be awaitable."""
+        async with self.pipeline(transaction=True) as pipe:
+            for attempt in range(1, self.options.attempts_max + 1):
+                try:
+                    if watches:
+                        await pipe.watch(*watches)
+                    value = func(pipe)
+                    if inspect.isawaitable(value):
+                        value = await value
+                    results = await pipe.execute()
+                    return value if value_from_callable else results
+                except WatchError:
+                    if attempt == self.options.attempts_max:
+                        raise
+                    await self._runtime.sleep((watch_delay or 0) * 1000)
+        raise AssertionError("attempts_max is at least 1")
+
+    def lock(
+        self,
+        name: str,
+        timeout: float | None = None,
+        sleep: float = 0.1,
+        blocking: bool = True,
+        blocking_timeout: float | None = None,
+        lock_class: type[Lock] | None = None,
+        thread_local: bool = True,
+        **options: Any,
+    ) -> Lock:
+        """lock("name", timeout=10) -> redis-py's Lock on the node that owns the key; times are in seconds."""
+        return (lock_class or AwaitableLock)(
+            self,  # type: ignore[arg-type]
+            name,
+            timeout=timeout,
+            sleep=sleep,
+            blocking=blocking,
+            blocking_timeout=blocking_timeout,
+            thread_local=thread_local,
+            **options,
+        )
+
+    def register_script(self, script: str | bytes | memoryview) -> AwaitableScript:  # type: ignore[override]
+        """register_script(text) -> a callable: await script(keys=["k"], args=[1]) -> its result. Sends nothing yet."""
+        return AwaitableScript(self, script)  # type: ignore[arg-type]
+
+    def pubsub(self, node: ClusterNode | None = None, *, ignore_subscribe_messages: bool = False) -> AwaitablePubSub:
+        """pubsub() -> a PubSub: it subscribes to channels, patterns and shard channels.
+
+        What is published is heard on any node. Events of keys (`__keyspace@0__:...`) are told by the key's node only:
+        pubsub(client.get_node_from_key("key")).
+        """
+        return AwaitablePubSub(self, node, ignore_subscribe_messages=ignore_subscribe_messages)
+
+    async def scan_iter(  # type: ignore[override]
+        self,
+        match: Argument | None = None,
+        count: int | None = None,
+        _type: str | None = None,
+        target_nodes: Any = None,
+    ) -> AsyncIterator[Any]:
+        """scan_iter(match, count, _type) -> the keys of all primaries, as SCAN guarantees them."""
+        nodes = None if target_nodes is None else nodes_of(target_nodes)
+        state = ScanState(self.operations, scan_options(match, count, _type), nodes)
+        while not state.done:
+            for key in await self.run(state.next_page()):
+                yield key
+
+    async def _close(self) -> None:
+        await self.run(self.operations.close_links())
+        self._pools.close()
+
+    async def aclose(self) -> None:
+        """aclose(): close the connections. The client opens new ones if it is used again."""
+        await self._close()
+        await self._runtime.checkpoint()
+
+    async def __aenter__(self) -> Self:
+        return await self.connect()
+
+    async def __aexit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        await self._close()
+
+    async def run(self, operation: Operation[T]) -> T:
+        """run(operation) -> its result: perform its effects in this task. Raises redis-py's exceptions."""
+        try:
+            effect = operation.send(None)
+            while True:
+                await self._perform(effect)
+                effect = operation.send(None)
+        except StopIteration as stop:
+            result: T = stop.value
+            return result
+        except ClientError as error:
+            raise visible(error) from error.__cause__
+        finally:
+            operation.close()  # if interrupted, clean up now rather than at garbage collection
+
+    async def _perform(self, effect: Effect) -> None:
+        if isinstance(effect, Exchange):
+            if len(effect.batches) == 1:
+                await self._exchange_one(effect.batches[0])
+            else:
+                await self._exchange_many(effect.batches)
+        elif isinstance(effect, Sleep):
+            await self._runtime.sleep(effect.duration_ms)
+        elif isinstance(effect, Lease):
+            try:
+                effect.connection = await self._pools.acquire(effect.address)
+            except ClientError as error:
+                effect.error = error
+        elif isinstance(effect, Release):
+            if not effect.reusable:
+                effect.connection.wire.close()
+            self._pools.release(effect.connection)
+        elif isinstance(effect, Retain):
+            self._pools.retain(effect.addresses)
+        elif isinstance(effect, Listen):
+            await self._runtime.listen(effect.links, effect.timeout_ms)
+        elif isinstance(effect, Send):
+            for link in effect.links:
+                link.send()
+        elif isinstance(effect, Open):
+            try:
+                effect.link = await self._pools.open_link(effect.address)
+            except ClientError as error:
+                effect.error = error
+        elif isinstance(effect, Close):
+            effect.link.wire.close()
+
+    async def _exchange_one(self, batch: Batch) -> None:
+        connection = batch.lease
+        if connection is None:
+            try:
+                connection = await self._pools.acquire(batch.address)
+            except ClientError as error:
+                batch.error = error
+                return
+        wire = batch.wire = connection.wire
+        try:
+            wire.begin(batch.payload, batch.count)
+            batch.replies = await self._runtime.finish(wire, batch.timeout_ms)
+        except ClientError as error:
+            batch.error, batch.replies = error, wire.replies
+        except BaseException:
+            wire.close()
+            raise
+        finally:
+            if batch.lease is None or wire.closed:
+                self._pools.release(connection)
+
+    async def _exchange_many(self, batches: list[Batch]) -> None:
+        connections: list[tuple[TaskConnection, Batch]] = []
+        try:
+            # In the order of addresses: two tasks that take them crosswise would wait for each other.
+            for batch in sorted(batches, key=lambda batch: batch.address):
+                try:
+                    connections.append((await self._pools.acquire(batch.address), batch))
+                except ClientError as error:
+                    batch.error = error
+            begun = []
+            for connection, batch in connections:
+                try:
+                    connection.wire.begin(batch.payload, batch.count)
+                    begun.append((connection.wire, batch))
+                except ClientError as error:
+                    batch.error = error
+            await self._runtime.finish_all(begun)
+        except BaseException:
+            for connection, _ in connections:
+                connection.wire.close()
+            raise
+        finally:
+            for connection, _ in connections:
+                self._pools.release(connection)
+
+
+class AwaitablePipeline(CommandQueue, AsyncRedisClusterCommands, PubSubCommands):  # type: ignore[misc]
+    """What `pipeline` returns. Its methods queue their command; `execute`, `watch` and `reset` are awaited."""
+
+    _is_async_client: Literal[True] = True
+
+    async def execute(self, raise_on_error: bool = True) -> list[Any]:
+        """execute() -> the results in the order of the commands; see `CommandQueue.execute`."""
+        results: list[Any] = await super().execute(raise_on_error)
+        return results
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        await self.reset()
+
+
+class AwaitablePubSub(SubscriberCore):
+    """What `pubsub` returns; an async context manager that ends it. For one task at a time, except for `aclose`.
+
+    A cancelled `get_message` loses no message.
+    """
+
+    _client: AwaitableClusterClient
+    _in_use = False
+
+    async def _run(self, operation: Operation[Any]) -> Any:
+        if self._in_use:
+            raise visible(ClientError("another task uses this subscription"))
+        self._in_use = True
+        try:
+            # Before anything is taken, which would be lost if the task were cancelled.
+            await self._client._runtime.checkpoint()
+            return await self._client.run(operation)
+        finally:
+            operation.close()
+            self._in_use = False
+
+    async def get_message(
+        self, ignore_subscribe_messages: bool = False, timeout: float | None = 0.0
+    ) -> dict[str, Any] | None:
+        """get_message(timeout=0.0) -> a message or None; see `PubSub.get_message`. A handler may be awaitable."""
+        message = await self._run(self._next(timeout, ignore_subscribe_messages))
+        handler = None if message is None else self._handler_of(message)
+        if handler is None:
+            return None if message is None else as_dict(message)
+        outcome = handler(as_dict(message))
+        if inspect.isawaitable(outcome):
+            await outcome
+        return None
+
+    get_sharded_message = get_message
+
+    async def listen(self) -> AsyncIterator[dict[str, Any]]:
+        """listen() -> the messages as they come, until it is closed or nothing is subscribed to."""
+        while self.subscribed:
+            message = await self.get_message(timeout=None)
+            if message is not None:
+                yield message
+
+    async def aclose(self) -> None:
+        """aclose(): the end. Another task's iteration ends, too; its `get_message` returns None."""
+        self._listener.closed = True
+        for link in self._listener.links():
+            link.wire.close()
+        await self._client._runtime.checkpoint()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        await self.aclose()
+
+
+class AwaitableLock(Lock):
+    """redis-py's Lock, which waits in the client's own event loop."""
+
+    async def acquire(
+        self,
+        blocking: bool | None = None,
+        blocking_timeout: float | None = None,
+        token: str | bytes | None = None,
+        *,
+        sleep: float | None = None,
+    ) -> bool:
+        """acquire(blocking_timeout=5) -> whether the lock is held now. Times are in seconds."""
+        client: Any = self.redis
+        runtime, clock_ms = client._runtime, client._clock_ms
+        mark = uuid.uuid1().hex.encode() if token is None else client.get_encoder().encode(token)
+        may_wait = self.blocking if blocking is None else blocking
+        limit_s = self.blocking_timeout if blocking_timeout is None else blocking_timeout
+        pause_ms = (self.sleep if sleep is None else sleep) * 1000
+        started_ms = clock_ms()
+        while not await self.do_acquire(mark):
+            if not may_wait:
+                return False
+            if limit_s is not None and clock_ms() + pause_ms > started_ms + limit_s * 1000:
+                return False
+            await runtime.sleep(pause_ms)
+        self.local.token = mark
+        return True

@@ -1,0 +1,1 @@
+"""The redis-py-style interface shared by all clients."""

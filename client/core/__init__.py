@@ -1,0 +1,1 @@
+"""The sans-IO client: routing, retries, transactions, caching and subscriptions."""

@@ -1,0 +1,418 @@
+"""Every cluster operation, written once: generators that yield effects, which either driver performs.
+
+An operation encodes, groups requests by node, settles the replies through the routing core, and repeats what
+has to be repeated until all are answered, or its time or its attempts are used up.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable, Sequence
+from typing import Any, Final, TypeVar
+
+from pyredis_cluster.gossip.model.slots import key_slot
+
+from ..protocol.command_table import (
+    COMMAND_TABLE,
+    PLAIN,
+    Combine,
+    CommandSpec,
+    Keys,
+    Target,
+    block_ms,
+    find_spec,
+    first_key,
+    spec_from_info,
+)
+from ..protocol.errors import (
+    ClientError,
+    ClusterUnreachableError,
+    ConnectionLostError,
+    NotRoutableError,
+    ProtocolViolationError,
+    ResponseError,
+    TransportError,
+)
+from ..protocol.multi_slot import combine_replies, split_by_slot
+from ..protocol.resp import encode_command
+from ..transport.options import ReadFrom
+from ..transport.socket_stream import Address
+from .effects import Batch, Effect, Exchange, Retain, Sleep
+from .multi import ScriptRequest
+from .ordering import select_ready, select_retries
+from .plans import Command, Plan, is_barrier, pin_dependent_reads
+from .routing import ASKING, Next, Nodes, Request, Router
+from .slot_map import parse_slots
+from .streams import TailReadRequest, is_tail_read
+
+T = TypeVar("T")
+Operation = Generator[Effect, None, T]
+
+# A pipeline goes out in rounds of at most this many requests, so that one round fits the request time-out.
+ROUND_REQUESTS_MAX: Final = 10_000
+# Only a node that is alive and idle enough to serve is worth waiting for when the slots are asked for.
+REFRESH_TIMEOUT_MS: Final = 1000.0
+# No further node is asked after this: the request that waits for the slots has its own time limit.
+REFRESH_TOTAL_MS: Final = 3000.0
+LEARNED_COMMANDS_MAX: Final = 1024
+
+CLUSTER_SLOTS: Final = encode_command([b"CLUSTER", b"SLOTS"])
+
+
+class Operations:
+    """The operations of one client. `clock_ms` is the driver's monotonic clock."""
+
+    def __init__(self, router: Router, clock_ms: Callable[[], float]) -> None:
+        self.router = router
+        self.clock_ms = clock_ms
+        self._learned: dict[bytes, CommandSpec] = {}
+        self._can_use_multi = False
+
+    def forget(self, commands: Iterable[Command]) -> None:
+        """forget(commands): they have run; what is kept of earlier replies about their keys goes."""
+
+    def close_links(self) -> Operation[None]:
+        """close_links(): end what was opened to hear of changes."""
+        yield from ()
+
+    # -- topology ------------------------------------------------------------------------------------------
+
+    def connect(self) -> Operation[None]:
+        """connect(): learn the slots. Raises ClusterUnreachableError, or the last node's ResponseError."""
+        error = yield from self._refresh()
+        if error is None:
+            return
+        if isinstance(error, ResponseError):
+            raise error
+        raise ClusterUnreachableError(f"no node told its slots; the last one: {error}") from error
+
+    def refresh_if_due(self) -> Operation[None]:
+        """refresh_if_due(): ask for the slots again if an error has shown that the cache is out of date."""
+        if self.router.refresh_due(self.clock_ms()):
+            yield from self._refresh()
+
+    def refresh_nodes(self) -> Operation[None]:
+        """Fetch the slot map before a command for many nodes. No redirect would reveal that one is missing from it."""
+        yield from self._refresh() if self.router.known else self.connect()
+
+    def _refresh(self) -> Operation[ClientError | None]:
+        """Ask node after node for the slots, until one answers; returns the last failure if none does."""
+        router = self.router
+        failure: ClientError | None = None
+        started_ms = self.clock_ms()
+        for address in router.refresh_candidates(started_ms):
+            if self.clock_ms() - started_ms > REFRESH_TOTAL_MS:
+                break
+            timeout_ms = min(REFRESH_TIMEOUT_MS, router.options.request_timeout_ms)
+            batch = Batch(address, CLUSTER_SLOTS, 1, timeout_ms)
+            yield Exchange([batch])
+            reply = batch.replies[0] if batch.error is None else batch.error
+            if isinstance(reply, TransportError):
+                router.suspect(address, self.clock_ms())
+            if isinstance(reply, ClientError):
+                failure = reply
+                continue
+            try:
+                ranges = parse_slots(reply, address, router.options.address_remap)
+            except ProtocolViolationError as error:
+                failure = error
+                continue
+            if ranges or not router.slots.primaries():  # a node that was reset knows less than we do
+                router.adopt(ranges, self.clock_ms())
+                yield Retain(router.slots.nodes())
+                return None
+        return failure
+
+    # -- planning ------------------------------------------------------------------------------------------
+
+    def plan(self, command: Command) -> Operation[Plan]:
+        """plan(command) -> its Plan. Raises NotRoutableError."""
+        args, nodes = command.args, command.nodes
+        spec = find_spec(args, COMMAND_TABLE) or find_spec(args, self._learned)
+        if spec is None:
+            spec = yield from self._learn(args[0])
+        if spec.target is Target.OWN_CONNECTION and not (nodes is not None and args[0].upper() == b"SCAN"):
+            name = args[0].decode("utf-8", "replace").upper()
+            raise NotRoutableError(f"{name} needs a connection of its own: see pubsub() and pipeline(transaction=True)")
+        if nodes is not None:
+            return (yield from self._on_nodes(command, spec, nodes))
+        if spec.target is Target.SLOT:
+            key = first_key(spec, args)
+            if key is None and spec.keys is Keys.ASK:
+                key = yield from self._ask_first_key(args)
+            elif spec.keys is Keys.CHANNEL and len(args) > 1:
+                key = args[1]
+            slot = None if key is None else key_slot(key)
+            if spec.runs_script:
+                return Plan(command, [ScriptRequest(args, slot, read_only=spec.repeatable)])
+            if spec.keys is Keys.STREAMS and is_tail_read(args) and (extra_ms := block_ms(spec, args)):
+                return Plan(command, [TailReadRequest(args, slot, extra_ms)])
+            return Plan(command, [self._request(args, spec, slot=slot)])
+        if spec.target is Target.SPLIT:
+            return self._split(command, spec)
+        yield from self.refresh_nodes()
+        return self._broadcast(command, spec)
+
+    def _on_nodes(self, command: Command, spec: CommandSpec, nodes: Nodes) -> Operation[Plan]:
+        if isinstance(nodes, str):
+            yield from self.refresh_nodes()
+        addresses = self.router.addresses(nodes)
+
+        def gathered(replies: list[Any]) -> Any:
+            names = [f"{host}:{port}" for host, port in addresses]
+            results = dict(zip(names, map(command.result, replies), strict=True))
+            return results if command.gather is None else command.gather(results)
+
+        requests = [self._request(command.args, spec, fixed=address) for address in addresses]
+        return Plan(command, requests, gathered, is_barrier(command))
+
+    def _request(
+        self, args: Sequence[bytes], spec: CommandSpec, slot: int | None = None, fixed: Address | None = None
+    ) -> Request:
+        return Request(
+            encode_command(args),
+            slot=slot,
+            fixed=fixed,
+            replica=spec.replica,
+            repeatable=spec.repeatable,
+            extra_ms=block_ms(spec, args) if spec.block or spec.keys is Keys.STREAMS else 0.0,
+            args=args,
+        )
+
+    def _split(self, command: Command, spec: CommandSpec) -> Plan:
+        """One request for each slot of the keys: a node takes several keys at once only within one slot."""
+        args = command.args
+        parts, order = split_by_slot(args, spec.step)
+        if len(parts) < 2 or (len(args) - 1) % spec.step:
+            # Wrong numbers of arguments are for the node to refuse.
+            return Plan(command, [self._request(args, spec, slot=next(iter(parts), None))])
+        requests = [self._request(part, spec, slot=slot) for slot, part in parts.items()]
+        return Plan(command, requests, lambda replies: combine_replies(spec.combine, replies, order))
+
+    def _broadcast(self, command: Command, spec: CommandSpec) -> Plan:
+        args, router = command.args, self.router
+        if spec.target is Target.NODES:
+            requests = [self._request(args, spec, fixed=node) for node in router.slots.nodes()]
+        else:
+            # By slot, so that a retry after a failover goes to the shard's new primary.
+            requests = [self._request(args, spec, slot=slot) for slot in router.slots.one_slot_of_each_shard()]
+        if spec.combine is Combine.PICK:
+            router.shuffle(requests)
+        requests = requests or [self._request(args, spec)]
+        return Plan(command, requests, lambda replies: combine_replies(spec.combine, replies, ()), is_barrier(command))
+
+    def _learn(self, name: bytes) -> Operation[CommandSpec]:
+        """Ask a node about a command that is not in the table. One it doesn't know is its to refuse."""
+        name = name.upper()
+        request = Request(encode_command([b"COMMAND", b"INFO", name]), repeatable=True)
+        yield from self.run([request])
+        spec = spec_from_info(request.reply[0]) if isinstance(request.reply, list) and request.reply else None
+        if spec is None:
+            return CommandSpec()
+        if len(self._learned) < LEARNED_COMMANDS_MAX:
+            self._learned[name] = spec
+        return spec
+
+    def _ask_first_key(self, args: Sequence[bytes]) -> Operation[bytes | None]:
+        request = Request(encode_command([b"COMMAND", b"GETKEYS", *args]), repeatable=True)
+        yield from self.run([request])
+        if isinstance(request.reply, list) and request.reply:
+            key = request.reply[0]
+            return key if isinstance(key, bytes) else str(key).encode("utf-8", "surrogateescape")
+        return None
+
+    # -- the short way
+
+    def direct(self, command: Command) -> tuple[Request, Batch] | None:
+        """direct(command) -> its only request, and the batch to exchange; None for all but the most ordinary commands.
+
+        A reply that is no error is the command's; with anything else `go_on` goes on. What `execute` does, for less.
+        """
+        args, router = command.args, self.router
+        spec = PLAIN.get(args[0])
+        if spec is None or len(args) < 2 or command.nodes is not None or router.in_doubt:
+            return None
+        request = Request(
+            encode_command(args), slot=key_slot(args[1]), replica=spec.replica, repeatable=spec.repeatable
+        )
+        target = router.choose(request, self.clock_ms())
+        return request, Batch(target, request.payload, 1, router.options.request_timeout_ms)
+
+    def go_on(self, command: Command, request: Request, batch: Batch) -> Operation[Any]:
+        """go_on(command, request, batch) -> the command's result after an exchange that wasn't enough."""
+        yield from self._run_round([request], ([batch], [[request]]))
+        outcome = command.result(request.reply)
+        if isinstance(outcome, ClientError):
+            raise outcome
+        return outcome
+
+    # -- running -------------------------------------------------------------------------------------------
+
+    def execute(self, command: Command) -> Operation[Any]:
+        """execute(command) -> its result. Raises ClientError."""
+        plan = yield from self.plan(command)
+        yield from self.run(plan.requests)
+        return plan.result()
+
+    def run_script(self, sha: bytes, text: bytes, arguments: Sequence[bytes]) -> Operation[Any]:
+        """Run a script, by its digest where the node has it, and return its result. Raises ClientError."""
+        plan = yield from self.plan(Command([b"EVAL", text, *arguments]))
+        (request,) = plan.requests
+        assert isinstance(request, ScriptRequest)
+        if self._can_use_multi:  # otherwise NOSCRIPT could not be verified
+            request.use_digest(sha)
+        try:
+            yield from self.run(plan.requests)
+        finally:
+            self.forget([plan.command])
+        self._can_use_multi = request.ran_in_multi
+        return plan.result()
+
+    def pipeline(self, commands: Iterable[Command]) -> Operation[list[Any]]:
+        """Run the commands and return one result or ClientError for each, in order."""
+        plans = []
+        stages: list[list[Request]] = [[]]
+        for command in commands:
+            plan = yield from self.plan(command)
+            plans.append(plan)
+            if plan.is_barrier:
+                stages += [plan.requests, []]
+            else:
+                stages[-1] += plan.requests
+        if self.router.options.read_from is not ReadFrom.PRIMARY:
+            pin_dependent_reads(plans)
+        yield from self.run(*stages)
+        return [plan.outcome() for plan in plans]
+
+    def run(self, *stages: list[Request]) -> Operation[None]:
+        """Set each request's `reply`, possibly to a ClientError. A stage starts when the previous one has finished."""
+        if not self.router.known:
+            yield from self.connect()
+        else:
+            # An operation that may have been applied ends with the error: what it showed is for the next one.
+            yield from self.refresh_if_due()
+        previous: list[Request] = []
+        for stage in stages:
+            for start in range(0, len(stage), ROUND_REQUESTS_MAX):
+                requests = stage[start : start + ROUND_REQUESTS_MAX]
+                if previous and any(request.is_lost_write for request in previous):
+                    for request in requests:
+                        request.reply = ConnectionLostError("not sent: the outcome of an earlier write is unknown")
+                else:
+                    yield from self._run_round(requests)
+                    previous = requests
+
+    def _run_round(
+        self, requests: list[Request], begun: tuple[list[Batch], list[list[Request]]] | None = None
+    ) -> Operation[None]:
+        """Exchange until all are answered, or time or attempts are used up. `begun`: the first exchange is done."""
+        router, clock_ms = self.router, self.clock_ms
+        now_ms = clock_ms()
+        allowed_ms = router.options.retry_timeout_ms + sum([request.extra_ms for request in requests])
+        deadline_ms = now_ms + allowed_ms
+        if begun is None:
+            self._route(requests, now_ms)
+        ready = requests
+        held: set[Request] = set()
+        while True:
+            if begun is None:
+                batches, groups = self._group(ready, deadline_ms - now_ms)
+                yield Exchange(batches)
+            else:
+                (batches, groups), begun = begun, None
+            now_ms = clock_ms()
+            pending, later = self._settle(batches, groups, now_ms)
+            if len(requests) > 1 and (pending or held):
+                pending = select_retries(requests, held.union(pending))
+                delayed = set(later)
+                later = [request for request in pending if request in delayed]
+            if not pending:
+                break
+            pause_ms = router.backoff_ms(min(request.failures for request in later)) if later else 0.0
+            if now_ms + pause_ms >= deadline_ms:
+                break
+            if later:
+                yield Sleep(pause_ms)
+            yield from self.refresh_if_due()
+            now_ms = clock_ms()
+            self._route(later, now_ms)
+            ready = select_ready(pending)
+            held = set(pending).difference(ready)
+        for request in requests:
+            if isinstance(request.reply, TransportError) and not request.executed:
+                request.reply = explain(request, request.reply)
+            if request.losses and request.is_lost_write and not getattr(request.reply, "maybe_applied", False):
+                message = f"an unanswered write could not be repeated: {request.reply}"
+                request.reply = ConnectionLostError(message, maybe_applied=True)
+
+    def _route(self, requests: list[Request], now_ms: float) -> None:
+        """Choose each request's node. A slot's primary is chosen once, as another thread may update the slot map."""
+        router = self.router
+        uses_replicas = router.options.read_from is not ReadFrom.PRIMARY
+        primaries: dict[int | None, Address] = {}
+        for request in requests:
+            target = router.choose(request, now_ms)
+            if request.fixed is None and not (uses_replicas and request.replica):
+                request.target = primaries.setdefault(request.slot, target)
+
+    def _group(self, requests: list[Request], left_ms: float) -> tuple[list[Batch], list[list[Request]]]:
+        """A batch for each node, and the requests in it, in their order."""
+        by_node: dict[Address, list[Request]] = {}
+        for request in requests:
+            target = request.target
+            assert target is not None, "a request is routed before it is sent"
+            group = by_node.get(target)
+            if group is None:
+                by_node[target] = [request]
+            else:
+                group.append(request)
+        batches = []
+        limit_ms = min(self.router.options.request_timeout_ms, max(left_ms, 1.0))
+        for target, group in by_node.items():
+            payloads = []
+            count = 0
+            extra_ms = 0.0
+            for request in group:
+                if request.asking:
+                    payloads.append(ASKING)
+                    count += 1
+                payloads.append(request.payload)
+                count += request.count
+                extra_ms += request.extra_ms
+            payload = payloads[0] if len(payloads) == 1 else b"".join(payloads)
+            batches.append(Batch(target, payload, count, limit_ms + extra_ms))
+        return batches, list(by_node.values())
+
+    def _settle(
+        self, batches: list[Batch], groups: list[list[Request]], now_ms: float
+    ) -> tuple[list[Request], list[Request]]:
+        """Hand out the replies; returns what goes out again, and which of that not before a pause."""
+        router = self.router
+        again: list[Request] = []
+        later: list[Request] = []
+        for batch, group in zip(batches, groups, strict=True):
+            replies = batch.replies
+            index = 0
+            for request in group:
+                request.wire = batch.wire
+                start = index + request.asking
+                index = start + request.count
+                if index <= len(replies):
+                    following = request.receive(replies[start:index], router, now_ms)
+                else:
+                    assert batch.error is not None, "a driver gives all replies or an error"
+                    following = request.fail(batch.error, router, now_ms)
+                if following is not Next.DONE:
+                    again.append(request)
+                    if following is Next.LATER:
+                        later.append(request)
+        return again, later
+
+
+def explain(request: Request, error: TransportError) -> ClientError:
+    """explain(request, error) -> the error that the caller sees for a request that no node has answered."""
+    if request.fixed is not None or (error.maybe_applied and not request.repeatable):
+        return error
+    attempts = request.failures + 1
+    unreachable = ClusterUnreachableError(f"no node answered in {attempts} attempts; the last: {error}")
+    unreachable.__cause__ = error
+    return unreachable

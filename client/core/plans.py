@@ -1,0 +1,103 @@
+"""A caller's command, and the plan that turns it into requests and their replies into a result."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from ..protocol.errors import ClientError, ConnectionLostError, ResponseError
+from .routing import Nodes, Request
+
+Shape = Callable[[Any], Any]
+RAISE: Final = object()
+
+
+class Command:
+    """Command(args, shape): one command, and the function that makes the caller's result of its reply.
+
+    With `nodes` each of those nodes is asked, once, without redirects and retries, and `gather` makes the result of
+    {"host:port": a node's result}. `if_refused` is the result in place of an error reply.
+    """
+
+    __slots__ = ("args", "gather", "if_refused", "nodes", "shape")
+
+    def __init__(
+        self,
+        args: Sequence[bytes],
+        shape: Shape | None = None,
+        nodes: Nodes | None = None,
+        gather: Callable[[dict[str, Any]], Any] | None = None,
+        if_refused: Any = RAISE,
+    ) -> None:
+        self.args = args
+        self.shape = shape
+        self.nodes = nodes
+        self.gather = gather
+        self.if_refused = if_refused
+
+    def result(self, reply: Any) -> Any:
+        """result(reply) -> what the caller gets: a ClientError stays one."""
+        if isinstance(reply, ClientError):
+            return self.if_refused if self.if_refused is not RAISE and isinstance(reply, ResponseError) else reply
+        return reply if self.shape is None else self.shape(reply)
+
+
+@dataclass(slots=True)
+class Plan:
+    """The requests that one command turns into, and how their replies become one result.
+
+    A barrier (FLUSHALL, KEYS) may touch any key, so a pipeline runs it after all earlier commands have finished.
+    """
+
+    command: Command
+    requests: list[Request]
+    combine: Callable[[list[Any]], Any] | None = None
+    is_barrier: bool = False
+
+    def outcome(self) -> Any:
+        """outcome() -> the result, or the ClientError that the command has met."""
+        if self.combine is None:
+            reply = self.requests[0].reply
+        else:
+            replies = [request.reply for request in self.requests]
+            failed = self._find_error()
+            if failed is None and self.command.nodes is not None:
+                return self.combine(replies)
+            reply = self.combine(replies) if failed is None else failed
+        return self.command.result(reply)
+
+    def result(self) -> Any:
+        """Return the command's result, or raise its ClientError."""
+        outcome = self.outcome()
+        if isinstance(outcome, ClientError):
+            raise outcome
+        return outcome
+
+    def _find_error(self) -> ClientError | None:
+        """Pick the error to report for several parts, without claiming that a partial write did not run."""
+        failed = [request for request in self.requests if isinstance(request.reply, ClientError)]
+        if not failed:
+            return None
+        first = next((request for request in failed if request.is_lost_write), failed[0])
+        error: ClientError = first.reply
+        is_partial = not first.repeatable and len(failed) < len(self.requests)
+        if is_partial and not first.is_lost_write and not isinstance(error, ResponseError):
+            return ConnectionLostError(f"the command ran on only some nodes: {error}", maybe_applied=True)
+        return error
+
+
+def is_barrier(command: Command) -> bool:
+    """Return whether a command for whole nodes runs alone. WAIT must share a connection with the writes before it."""
+    return command.args[0].upper() not in (b"WAIT", b"WAITAOF")
+
+
+def pin_dependent_reads(plans: list[Plan]) -> None:
+    """Send reads to the primary if the pipeline also writes to their slot."""
+    writes = [(plan, request) for plan in plans for request in plan.requests if not request.repeatable]
+    slots = {request.slot for _, request in writes}
+    writes_everywhere = any(plan.is_barrier for plan, _ in writes)
+    for plan in plans:
+        for request in plan.requests:
+            if writes_everywhere or request.slot in slots or (plan.is_barrier and slots):
+                request.replica = False

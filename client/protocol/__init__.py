@@ -1,0 +1,1 @@
+"""RESP encoding, error replies and static command metadata."""

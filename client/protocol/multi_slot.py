@@ -1,0 +1,66 @@
+"""How a command is split into parts for several slots, and how the replies to the parts become one reply."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from pyredis_cluster.gossip.model.slots import key_slot
+
+from .command_table import Combine
+
+
+def split_by_slot(args: Sequence[bytes], step: int) -> tuple[dict[int, list[bytes]], list[int]]:
+    """split_by_slot([b"MGET", b"a", b"b"], 1) -> ({slot: the command with that slot's keys}, order).
+
+    `step` is the distance from key to key, `order` what `combine_replies` wants.
+    """
+    by_slot: dict[int, list[int]] = {}
+    for index in range(1, len(args), step):
+        by_slot.setdefault(key_slot(args[index]), []).append(index)
+    parts = {
+        slot: [args[0], *(word for index in indexes for word in args[index : index + step])]
+        for slot, indexes in by_slot.items()
+    }
+    return parts, [index - 1 for indexes in by_slot.values() for index in indexes]
+
+
+def _first(replies: list[Any]) -> Any:
+    return replies[0]
+
+
+def _chain(replies: list[Any]) -> list[Any]:
+    return [item for reply in replies for item in reply]
+
+
+def _pick(replies: list[Any]) -> Any:
+    return next((reply for reply in replies if reply is not None), None)
+
+
+def _all_true(replies: list[Any]) -> list[int]:
+    return [min(items) for items in zip(*replies, strict=True)]
+
+
+_COMBINERS: dict[Combine, Callable[[list[Any]], Any]] = {
+    Combine.FIRST: _first,
+    Combine.SUM: sum,
+    Combine.MIN: min,
+    Combine.AND: _all_true,
+    Combine.CHAIN: _chain,
+    Combine.ORDER: _chain,
+    Combine.PICK: _pick,
+}
+
+
+def combine_replies(combine: Combine, replies: list[Any], order: Sequence[int]) -> Any:
+    """combine_replies(combine, replies, order) -> one reply.
+
+    For ORDER, `order[i]` is the place in the result of the i-th item of all replies in a row.
+    """
+    combined = _COMBINERS[combine](replies)
+    if combine is not Combine.ORDER:
+        return combined
+    result = [None] * len(order)
+    for place, item in zip(order, combined, strict=True):
+        result[place] = item
+    return result

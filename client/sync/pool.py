@@ -1,0 +1,191 @@
+"""Connection pools for threads: one for each node, bounded, and talking to several nodes at once."""
+
+from __future__ import annotations
+
+import os
+import select
+import threading
+import time
+from collections.abc import Iterable
+from queue import Empty, SimpleQueue
+
+from ..core.effects import Batch
+from ..protocol.errors import ClientError, PoolExhaustedError, TransportError
+from ..transport.connection import Connection
+from ..transport.options import ClientOptions
+from ..transport.pool import IdleConnections
+from ..transport.push_connection import Link
+from ..transport.socket_stream import Address, Wire, poll_timeout
+
+
+class PooledConnection(Connection):
+    """A connection that knows its pool."""
+
+    __slots__ = ("pool",)
+    pool: NodePool
+
+
+class NodePool(IdleConnections[PooledConnection]):
+    """The connections to one node; `places` counts how many more may be in use."""
+
+    def __init__(self, address: Address, options: ClientOptions) -> None:
+        super().__init__(address)
+        # A semaphore's work, for a tenth of its time.
+        self.places: SimpleQueue[None] = SimpleQueue()
+        for _ in range(options.max_connections):
+            self.places.put(None)
+
+
+class BlockingPools:
+    """The pools of one client, by address. Thread-safe; a forked child starts with none."""
+
+    def __init__(self, options: ClientOptions) -> None:
+        self._options = options
+        self._handshake = options.handshake()
+        self._lock = threading.Lock()
+        self._pools: dict[Address, NodePool] = {}
+        self._pid = os.getpid()
+
+    def acquire(self, address: Address) -> PooledConnection:
+        """acquire(address) -> a connection for the caller alone.
+
+        Raises PoolExhaustedError, TransportError, or the ResponseError with which the node refused it.
+        """
+        if self._pid != os.getpid():
+            self._abandon()
+        pool = self._pools.get(address)
+        if pool is None:
+            pool = self._add_pool(address)
+        options = self._options
+        try:
+            pool.places.get(timeout=options.pool_wait_ms / 1000)
+        except Empty:
+            raise PoolExhaustedError(
+                f"all {options.max_connections} connections to {address[0]}:{address[1]} are in use"
+            ) from None
+        try:
+            connection = pool.take()
+            if connection is None:
+                connection = self._open(address)
+                connection.pool = pool
+        except BaseException:
+            pool.places.put(None)
+            raise
+        return connection
+
+    def open_link(self, address: Address) -> Link:
+        """open_link(address) -> a connection outside of the pools. Raises what `acquire` raises for a new one."""
+        return Link(address, self._open(address).wire)
+
+    def _open(self, address: Address) -> PooledConnection:
+        host, port = address
+        options = self._options
+        try:
+            return PooledConnection(
+                host,
+                port,
+                options.connect_timeout_ms,
+                decode_responses=options.decode_responses,
+                handshake=self._handshake,
+                tls=options.tls,
+            )
+        except TransportError as error:
+            error.maybe_applied = False  # it was the handshake that failed
+            raise
+
+    def _add_pool(self, address: Address) -> NodePool:
+        with self._lock:
+            return self._pools.setdefault(address, NodePool(address, self._options))
+
+    def release(self, connection: PooledConnection) -> None:
+        """release(connection): the caller has done with it; a closed one only frees its place."""
+        connection.pool.put(connection)
+        connection.pool.places.put(None)
+
+    def retain(self, addresses: Iterable[Address]) -> None:
+        """retain(addresses): close the pools of all other nodes."""
+        kept = set(addresses)
+        with self._lock:
+            gone = [pool for address, pool in self._pools.items() if address not in kept]
+            self._pools = {address: pool for address, pool in self._pools.items() if address in kept}
+        for pool in gone:
+            pool.close()
+
+    def close(self) -> None:
+        """close(): close all idle connections now, those in use when they are released."""
+        self.retain(())
+
+    def _abandon(self) -> None:
+        # The sockets belong to the parent process; closing the child's copies leaves them open there.
+        self._pid = os.getpid()
+        self._lock = threading.Lock()
+        pools, self._pools = self._pools, {}
+        for pool in pools.values():
+            pool.close()
+
+
+def listen(links: list[Link], timeout_ms: float) -> None:
+    """listen(links, timeout_ms): what `Listen` asks for, on this thread."""
+    poll = select.poll()
+    for link in links:
+        link.send()
+        if link.error is None:
+            poll.register(link.wire.sock, select.POLLIN | (select.POLLOUT if link.wire.wants_write else 0))
+        else:
+            timeout_ms = 0.0
+    poll.poll(poll_timeout(timeout_ms))
+    for link in links:
+        if link.error is None:
+            link.receive()
+
+
+def exchange_together(pairs: list[tuple[Wire, Batch]]) -> None:
+    """exchange_together([(wire, batch)]): send all batches, then gather all replies, as the wires get ready.
+
+    What fails is put into the batch's `error`; its wire is closed then.
+    """
+    poll = select.poll()
+    active: dict[int, tuple[Wire, Batch, float]] = {}
+    start = time.monotonic()
+    for wire, batch in pairs:
+        descriptor = wire.sock.fileno()
+        try:
+            wire.begin(batch.payload, batch.count)
+        except ClientError as error:
+            batch.error = error
+            continue
+        poll.register(descriptor, select.POLLIN | (select.POLLOUT if wire.wants_write else 0))
+        active[descriptor] = wire, batch, start + batch.timeout_ms / 1000
+    while active:
+        now = time.monotonic()
+        soonest = min(deadline for _, _, deadline in active.values())
+        ready = poll.poll(poll_timeout((soonest - now) * 1000))
+        for descriptor, _ in ready:
+            wire, batch, _ = active[descriptor]
+            if _advance(wire, batch, poll, descriptor):
+                poll.unregister(descriptor)
+                del active[descriptor]
+        if not ready:
+            now = time.monotonic()
+            for descriptor, (wire, batch, deadline) in list(active.items()):
+                if deadline <= now:
+                    poll.unregister(descriptor)
+                    del active[descriptor]
+                    batch.replies = wire.replies
+                    batch.error = wire.timed_out(batch.timeout_ms)
+
+
+def _advance(wire: Wire, batch: Batch, poll: select.poll, descriptor: int) -> bool:
+    """Move what bytes can be moved; True once the batch is answered or has failed."""
+    try:
+        if wire.wants_write:
+            wire.on_writable()
+            if not wire.wants_write:
+                poll.modify(descriptor, select.POLLIN)
+        done = wire.on_readable()
+    except ClientError as error:
+        batch.error = error
+        done = True
+    if done:
+        batch.replies = wire.replies
+    return done

@@ -1,0 +1,1 @@
+"""Create and restore cluster-wide backups."""

@@ -1,0 +1,1 @@
+"""The `pyredis-cluster` command line."""

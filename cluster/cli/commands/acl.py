@@ -1,0 +1,101 @@
+"""The commands for ACL users, which every node needs: acl apply, acl check."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping, Sequence
+from typing import IO
+
+import click
+from rich.text import Text
+
+from ..._util.terminal import counted
+from ...admin.acl import UserLines, changes, differences, read_users, user_lines
+from ...admin.topology import Member, Topology
+from ...errors import NodeRefused, OperatorError
+from ..fan_out import on_each, show_failures
+from ..options import Operator, Target, with_target
+
+_TRIAL = "pyredis-cluster-trial"
+"""A user for a moment."""
+
+
+@click.group()
+def acl() -> None:
+    """ACL users, the same on every node."""
+
+
+def _read(member: Member) -> dict[str, bytes]:
+    return user_lines(member.link.call("ACL", "LIST"))
+
+
+def _check(member: Member, wanted: Mapping[str, Sequence[bytes]]) -> None:
+    """One node has to accept all rules, for a user that is never on, before any user is changed. OperatorError."""
+    try:
+        for name, rules in wanted.items():
+            try:
+                member.link.call("ACL", "SETUSER", _TRIAL, "reset", *rules, "off")
+            except NodeRefused as error:
+                raise OperatorError(f"user {name}: {error.message}") from None
+    finally:
+        member.link.call("ACL", "DELUSER", _TRIAL)
+
+
+def _keep(member: Member) -> None:
+    """The node has its users after a restart, too."""
+    try:
+        member.link.call("ACL", "SAVE")
+    except NodeRefused:  # it has no ACL file
+        member.link.call("CONFIG", "REWRITE")
+
+
+def _compare(operator: Operator, topology: Topology, members: Sequence[Member], found: Sequence[object]) -> int:
+    """How many users or nodes aren't as they should be; each is shown."""
+    nodes: dict[str, UserLines] = {
+        str(member.address): users for member, users in zip(members, found, strict=True) if isinstance(users, dict)
+    }
+    absent = [f"{each.view.address or each.view.node_id}: {each.reason}" for each in topology.absentees.values()]
+    lines = [*differences(nodes), *(f"not known of {text}" for text in absent)]
+    for line in lines:
+        operator.console.print(Text(line, "red"))
+    if nodes and not lines:
+        users = max(map(len, nodes.values()))
+        operator.console.print(f"{counted(users, 'user')}, the same on {counted(len(nodes), 'node')}")
+    return len(lines)
+
+
+@acl.command()
+@click.argument("file", type=click.File("rb"))
+@with_target
+def apply(operator: Operator, target: Target, file: IO[bytes]) -> None:
+    """Give every node the users of FILE, or of the standard input for `-`, and show where they still differ.
+
+    Its lines are those of an ACL file: `user NAME RULE ...`. Users that it lacks are deleted, but for the default one.
+    """
+    wanted = read_users(file.read())
+    with target.read() as topology:
+        members = [*topology.members.values()]
+        _check(members[0], wanted)
+
+        def change(member: Member) -> dict[str, bytes]:
+            for command in changes(wanted, _read(member), target.access.username):
+                member.link.call(*command)
+            _keep(member)
+            return _read(member)
+
+        found = on_each(change, members)
+        failures = show_failures(operator, found) + _compare(operator, topology, members, found)
+    if failures:
+        sys.exit(1)
+
+
+@acl.command()
+@with_target
+def check(operator: Operator, target: Target) -> None:
+    """Show which users aren't the same on all nodes. The exit code is 1 if there are any."""
+    with target.read() as topology:
+        members = [*topology.members.values()]
+        found = on_each(_read, members)
+        failures = show_failures(operator, found) + _compare(operator, topology, members, found)
+    if failures:
+        sys.exit(1)

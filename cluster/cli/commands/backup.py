@@ -1,0 +1,110 @@
+"""The commands backup and restore."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from pathlib import Path
+
+import click
+from rich.progress import BarColumn, DownloadColumn, Progress, TaskID, TextColumn, TransferSpeedColumn
+
+from ..._util.terminal import counted
+from ...backup.create import MANIFEST, read_manifest, take_backup
+from ...backup.restore import newest_backup
+from ...backup.restore import restore as restore_backup
+from ...errors import OperatorError
+from ..options import Operator, Target, with_target
+
+_UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+_TIME_FORMAT = "%Y-%m-%dT%H%M%SZ"
+
+
+def period_value(text: str) -> int:
+    """period_value("90m") -> seconds; units are s, m, h and d. click.BadParameter."""
+    match = re.fullmatch(r"([1-9]\d{0,5})([smhd])", text)
+    if match is None:
+        raise click.BadParameter("a period is 30m, 1h or 1d")
+    return int(match[1]) * _UNITS_S[match[2]]
+
+
+@contextmanager
+def _bar(operator: Operator, what: str) -> Iterator[tuple[Progress, TaskID]]:
+    columns = (TextColumn("{task.description}"), BarColumn(), DownloadColumn(), TransferSpeedColumn())
+    with Progress(*columns, console=operator.console) as bar:
+        yield bar, bar.add_task(what, total=None)
+
+
+@click.command()
+@click.argument("path", metavar="DIRECTORY", type=click.Path(path_type=Path, file_okay=False))
+@click.option("--every", "period_s", type=period_value, metavar="1h", help="Again and again, until Ctrl-C.")
+@click.option("--keep", type=click.IntRange(1), help="With --every: how many; older ones are deleted.")
+@with_target
+def backup(operator: Operator, target: Target, path: Path, period_s: int | None, keep: int | None) -> None:
+    """Write the data of all shards, as they are at one moment, into DIRECTORY.
+
+    With --every, each backup gets a directory of its own in it, named by its time.
+    """
+    if period_s is None:
+        if keep is not None:
+            raise click.UsageError("--keep goes with --every")
+        _back_up(operator, target, path)
+        return
+    due = time.monotonic()
+    while True:
+        try:
+            _back_up(operator, target, path / datetime.now(UTC).strftime(_TIME_FORMAT))
+            if keep is not None:
+                delete_old(path, keep)
+        except OperatorError as error:
+            operator.console.print(f"{datetime.now(UTC):%F %T} {error}", style="red")
+        due = max(due + period_s, time.monotonic())
+        time.sleep(max(0.0, due - time.monotonic()))
+
+
+def _back_up(operator: Operator, target: Target, directory: Path) -> None:
+    with _bar(operator, "saving") as (bar, task):
+        manifest = take_backup(
+            target.running_seeds(),
+            target.access,
+            directory,
+            lambda done, total: bar.update(task, completed=done, total=total),
+        )
+    size = sum(shard.bytes for shard in manifest.shards)
+    operator.console.print(f"{directory}: {counted(len(manifest.shards), 'shard')}, {size:,} bytes", soft_wrap=True)
+
+
+def delete_old(directory: Path, keep: int) -> None:
+    """Only what is named by a time and is a whole backup counts, and goes."""
+    found = sorted(path.parent for path in directory.glob(f"[0-9]*Z/{MANIFEST}"))
+    for old in found[:-keep]:
+        shutil.rmtree(old, ignore_errors=True)
+
+
+@click.command()
+@click.argument("path", metavar="DIRECTORY", type=click.Path(path_type=Path, file_okay=False, exists=True))
+@click.option("--replace", is_flag=True, help="The cluster has keys: write over those that the backup has too.")
+@with_target
+def restore(operator: Operator, target: Target, path: Path, replace: bool) -> None:
+    """Load a backup into the cluster, which may have another shape. Of several in DIRECTORY, the newest."""
+    chosen = newest_backup(path)
+    size = sum(shard.bytes for shard in read_manifest(chosen).shards)
+    keys = 0
+    lock = threading.Lock()
+    started = time.monotonic()
+    with _bar(operator, "loading") as (bar, task):
+        bar.update(task, total=size)
+
+        def tell(read_bytes: int, written: int) -> None:
+            nonlocal keys
+            with lock:
+                keys += written
+            bar.advance(task, read_bytes)
+
+        restore_backup(target.running_seeds(), target.access, chosen, replace=replace, tell=tell)
+    operator.console.print(f"{counted(keys, 'key')} restored from {chosen} in {time.monotonic() - started:.1f} s")

@@ -1,0 +1,83 @@
+"""The commands that only look: status, check."""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+
+import click
+from rich.console import RenderableType
+from rich.live import Live
+from rich.text import Text
+
+from ..._util.invocation import own_command
+from ...diagnostics.check import check_cluster
+from ...diagnostics.hot_keys import find_hot_keys
+from ...diagnostics.status import ClusterStatus, gather_status
+from ...errors import OperatorError
+from ..options import Operator, Target, with_named_target
+from ..render import render_findings, render_status
+
+WATCH_INTERVAL_S = 1.0
+
+
+@click.command()
+@click.option("--watch", is_flag=True, help="Refresh every second until interrupted.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@click.option("--hot-keys/--no-hot-keys", default=True, help="Have busy nodes follow their keys for 0.1 s. [on]")
+@with_named_target
+def status(operator: Operator, target: Target, watch: bool, as_json: bool, hot_keys: bool) -> None:
+    """Show shards, slots, offsets, lag, memory, keys and the slot map. The exit code is 1 if slots aren't served."""
+    if watch and as_json:
+        raise click.UsageError("--watch and --json don't go together")
+    if watch:
+        _watch(operator, target, hot_keys)
+        return
+    current = _read_status(target, hot_keys)
+    if as_json:
+        click.echo(json.dumps(current.to_json(), indent=2))
+    else:
+        operator.console.print(render_status(current))
+        if current.state == "fail" and target.local is not None and not all(n.alive for n in target.local.nodes):
+            operator.console.print(f"`{own_command('start', *target.where)}` starts the nodes that don't run")
+    if current.state == "fail":
+        sys.exit(1)
+
+
+def _read_status(target: Target, hot_keys: bool) -> ClusterStatus:
+    with target.read() as topology:
+        return gather_status(topology, find_hot_keys(topology.members.values()) if hot_keys else ())
+
+
+def _watch(operator: Operator, target: Target, hot_keys: bool) -> None:
+    console = operator.console
+    if not console.is_terminal:
+        while True:
+            console.print(_watched(target, hot_keys))
+            time.sleep(WATCH_INTERVAL_S)
+    with Live(console=console, screen=True, auto_refresh=False) as live:
+        while True:
+            live.update(_watched(target, hot_keys), refresh=True)
+            time.sleep(WATCH_INTERVAL_S)
+
+
+def _watched(target: Target, hot_keys: bool) -> RenderableType:
+    """The status, or why there is none: a cluster that is being killed is worth watching too."""
+    try:
+        return render_status(_read_status(target, hot_keys))
+    except OperatorError as error:
+        return Text(str(error), "bold red")
+
+
+@click.command()
+@with_named_target
+def check(operator: Operator, target: Target) -> None:
+    """Look for what is wrong; the exit code is 1 where something is."""
+    with target.read() as topology, operator.console.status("asking every node about every slot"):
+        findings = check_cluster(topology)
+    operator.console.print(render_findings(findings))
+    if findings.repairs:
+        operator.console.print(f"`{own_command('fix', *target.where)}` can repair the slots")
+    if not findings.ok:
+        sys.exit(1)

@@ -1,0 +1,197 @@
+"""The commands for clusters of this machine: list, logs, start, stop, restart, kill, destroy."""
+
+from __future__ import annotations
+
+import json
+import signal
+from collections import deque
+from collections.abc import Iterable, Sequence
+
+import click
+from pyredis_cluster.gossip.model.slots import slot_ranges
+from rich.table import Table
+
+from ..._util import interrupts
+from ..._util.invocation import own_command
+from ..._util.terminal import counted
+from ...admin.connections import Access
+from ...admin.topology import read_topology
+from ...errors import LaunchError
+from ...local import processes
+from ...local.launcher import LocalCluster, LocalNode
+from ...local.locate import local_clusters, port_of
+from ...local.logs import Entry, Logs
+from ...local.rolling_restart import restart_in_turn
+from ..options import Operator, confirm, with_local
+from ..render import shard_color
+
+# What `logs --follow` begins with.
+FOLLOWED_LINES = 20
+
+
+@click.command("list")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@click.pass_obj
+def list_command(operator: Operator, as_json: bool) -> None:
+    """Show your local clusters, wherever their folders are."""
+    clusters = local_clusters(operator.node_command)
+    if as_json:
+        click.echo(json.dumps([_described(cluster) for cluster in clusters], indent=2))
+        return
+    if not clusters:
+        operator.console.print(f"there is none: `{own_command('create')}` makes one in this folder")
+        return
+    table = Table(box=None, pad_edge=False, header_style="dim")
+    for name in ("directory", "ports", "nodes"):
+        table.add_column(name, overflow="fold")
+    for cluster in clusters:
+        ports = slot_ranges(node.port for node in cluster.nodes)
+        shown = " ".join(f"{first}-{last}" if last > first else str(first) for first, last in ports)
+        table.add_row(str(cluster.directory), shown, _running(cluster))
+    operator.console.print(table)
+
+
+def _described(cluster: LocalCluster) -> dict[str, object]:
+    nodes = [
+        {"address": str(address), "pid": node.process.pid if node.process is not None and node.alive else None}
+        for address, node in zip(cluster.addresses, cluster.nodes, strict=True)
+    ]
+    return {"directory": str(cluster.directory), "nodes": nodes}
+
+
+@click.command()
+@click.argument("nodes", nargs=-1, metavar="[NODE]...")
+@click.option("--follow", "-f", "following", is_flag=True, help="Go on with what the nodes write from now on.")
+@click.option("--lines", "-n", type=click.IntRange(0), help="The last lines only.  [default: all, 20 with --follow]")
+@with_local
+def logs(
+    operator: Operator,
+    cluster: LocalCluster,
+    access: Access,
+    nodes: tuple[str, ...],
+    following: bool,
+    lines: int | None,
+) -> None:
+    """Show the nodes' logs in one, by time: of all nodes, or of those named by port, HOST:PORT or id."""
+    paths = {node.port: cluster.log_path(node.port) for node in _select(cluster, nodes, access)}
+    colors = {port: shard_color(index) for index, port in enumerate(paths)}
+
+    def show(entries: Iterable[Entry]) -> None:
+        for entry in entries:
+            click.echo(f"{click.style(f'{entry.port} |', fg=colors[entry.port])} {entry.text}")
+
+    if lines is None and following:
+        lines = FOLLOWED_LINES
+    source = Logs(paths)
+    written = source.written()
+    show(written if lines is None else deque(written, lines))
+    if following:
+        show(source.follow())
+
+
+@click.command()
+@click.argument("nodes", nargs=-1, metavar="[NODE]...")
+@with_local
+def start(operator: Operator, cluster: LocalCluster, access: Access, nodes: tuple[str, ...]) -> None:
+    """Start the nodes of a local cluster that don't run."""
+    idle = [node for node in _select(cluster, nodes, access) if not node.alive]
+    _start(operator, cluster, idle, access)
+    operator.console.print(f"{counted(len(idle), 'node')} started, {_running(cluster)}")
+
+
+def _start(operator: Operator, cluster: LocalCluster, nodes: Sequence[LocalNode], access: Access) -> None:
+    with operator.console.status(f"starting {counted(len(nodes), 'node')}"):
+        cluster.start(nodes, access)
+    if all(node.alive for node in cluster.nodes):
+        with operator.console.status("waiting until all nodes agree and every replica is in sync"):
+            cluster.wait_until_whole(access)
+
+
+def _running(cluster: LocalCluster) -> str:
+    running = sum(1 for node in cluster.nodes if node.alive)
+    return f"{running} of {len(cluster.nodes)} run"
+
+
+@click.command()
+@click.argument("nodes", nargs=-1, metavar="[NODE]...")
+@with_local
+def stop(operator: Operator, cluster: LocalCluster, access: Access, nodes: tuple[str, ...]) -> None:
+    """Stop nodes of a local cluster; their data stays."""
+    selected = _select(cluster, nodes, access)
+    _stop(operator, cluster, selected)
+    operator.console.print(_running(cluster))
+
+
+def _stop(operator: Operator, cluster: LocalCluster, nodes: Sequence[LocalNode]) -> None:
+    with operator.console.status(f"stopping {counted(len(nodes), 'node')}"):
+        killed = cluster.stop(nodes)
+    for node in killed:
+        operator.console.print(
+            f"node {node.port} did not stop within {processes.STOP_TIMEOUT_S:.0f} s and was killed",
+            style="yellow",
+        )
+
+
+@click.command()
+@click.argument("nodes", nargs=-1, metavar="[NODE]...")
+@click.option("--rolling", is_flag=True, help="One after the other, so that the cluster serves all the time.")
+@with_local
+def restart(operator: Operator, cluster: LocalCluster, access: Access, nodes: tuple[str, ...], rolling: bool) -> None:
+    """Stop nodes of a local cluster and start them again."""
+    if rolling:
+        if nodes:
+            raise click.UsageError("--rolling restarts all nodes")
+        restart_in_turn(cluster, access, operator.console.print)
+        return
+    selected = _select(cluster, nodes, access)
+    _stop(operator, cluster, selected)
+    _start(operator, cluster, selected, access)
+    operator.console.print(f"{counted(len(selected), 'node')} restarted, {_running(cluster)}")
+
+
+@click.command()
+@click.argument("nodes", nargs=-1, required=True, metavar="NODE...")
+@click.option(
+    "--signal",
+    "signal_name",
+    type=click.Choice(["KILL", "TERM", "STOP", "CONT"]),
+    default="KILL",
+    show_default=True,
+    help="What to send; STOP freezes a node, CONT lets it go on.",
+)
+@with_local
+def kill(operator: Operator, cluster: LocalCluster, access: Access, nodes: tuple[str, ...], signal_name: str) -> None:
+    """Send SIGKILL, or another signal, to nodes of a local cluster."""
+    for node in _select(cluster, nodes, access):
+        if node.process is None or not processes.send_signal(node.process, signal.Signals[f"SIG{signal_name}"]):
+            raise LaunchError(f"node {node.port} does not run")
+        operator.console.print(f"SIG{signal_name} sent to node {node.port} (pid {node.process.pid})")
+
+
+@click.command()
+@click.option("--yes", is_flag=True, help="Don't ask.")
+@with_local
+def destroy(operator: Operator, cluster: LocalCluster, access: Access, yes: bool) -> None:
+    """Kill a local cluster's nodes and remove their data."""
+    count = counted(len(cluster.nodes), "node")
+    confirm(f"Remove {count} in {cluster.directory} with all data?", yes)
+    with interrupts.held_back():
+        cluster.destroy()
+    operator.console.print(f"{count} removed")
+
+
+def _select(cluster: LocalCluster, names: Sequence[str], access: Access) -> list[LocalNode]:
+    """The nodes meant by port, HOST:PORT or id; all where none is named."""
+    return [local_node(cluster, name, access) for name in names] if names else list(cluster.nodes)
+
+
+def local_node(cluster: LocalCluster, name: str, access: Access) -> LocalNode:
+    """local_node(cluster, name, access) -> the node with that port, HOST:PORT or id. OperatorError."""
+    port = port_of(name)
+    if port is not None:
+        return cluster.node_at(port)
+    with read_topology(cluster.addresses, access) as topology:
+        for absentee in topology.absentees.values():
+            if absentee.view.node_id.startswith(name) and absentee.view.address is not None:
+                return cluster.node_at(absentee.view.address.port)
+        return cluster.node_at(topology.find(name).address.port)

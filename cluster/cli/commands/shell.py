@@ -1,0 +1,96 @@
+"""The commands that talk to nodes as redis-cli does: call, open."""
+
+from __future__ import annotations
+
+import sys
+
+import click
+from rich.text import Text
+
+from ...admin.connections import Access, in_parallel
+from ...admin.plan import Address
+from ...errors import OperatorError
+from ..options import Operator, Target, with_named_target, with_target
+from ..shell.docs import read_docs
+from ..shell.loop import Shell, both_are_terminals, redirected, show, show_push
+from ..shell.replies import Reply, format_reply, is_text_command
+from ..shell.session import Session
+
+_SHOWN_AT_ONCE = {"ignore_unknown_options": True, "allow_interspersed_args": False}
+
+
+@click.command(context_settings=_SHOWN_AT_ONCE)
+@click.option("--all", "where", flag_value="all", help="On every node.")
+@click.option("--primaries", "where", flag_value="primary", help="On every primary.")
+@click.option("--replicas", "where", flag_value="replica", help="On every replica.")
+@click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
+@with_target
+def call(operator: Operator, target: Target, where: str | None, command: tuple[str, ...]) -> None:
+    """Run a Redis command on the node that has its key: `call get greeting`.
+
+    Without a key, it runs on the first node, or on those that an option names: `call --all config get maxmemory`.
+    Options come before the command. The exit code is 1 for an error reply.
+    """
+    args = [word.encode("utf-8", "surrogateescape") for word in command]
+    if where is not None:
+        _call_nodes(operator, target, where, args)
+        return
+    with Session(target.running_seeds(), target.access) as session:
+        reply = session.run(args)
+    show(reply, args, for_people=sys.stdout.isatty())
+    if reply.is_error:
+        sys.exit(1)
+
+
+def _call_nodes(operator: Operator, target: Target, where: str, args: list[bytes]) -> None:
+    with target.read() as topology:
+        members = sorted(topology.members.values(), key=lambda member: str(member.address))
+        addresses = [
+            member.address for member in members if where == "all" or member.is_primary == (where == "primary")
+        ]
+        absences = [
+            f"{absentee.view.address} did not answer: {absentee.reason}" for absentee in topology.absentees.values()
+        ]
+    replies = in_parallel(lambda address: _ask(address, target.access, args), addresses)
+    for address, reply in zip(addresses, replies, strict=True):
+        text = format_reply(reply, as_text=is_text_command(args))
+        name = f"{address}\n" if "\n" in text else f"{address} "
+        operator.console.print(Text.assemble((name, "cyan"), (text, "red" if reply.is_error else "")))
+    for absence in absences:
+        operator.console.print(Text(absence, "red"))
+    if absences or any(reply.is_error for reply in replies):
+        sys.exit(1)
+
+
+def _ask(address: Address, access: Access, args: list[bytes]) -> Reply:
+    try:
+        with Session([address], access, follow=False) as session:
+            return session.run(args)
+    except OperatorError as error:
+        return Reply("-", str(error).encode())
+
+
+@click.command("open")
+@click.option("--resp3", "-3", is_flag=True, help="Speak RESP3, which tells maps, sets and doubles apart.")
+@with_named_target
+def open_command(operator: Operator, target: Target, resp3: bool) -> None:
+    """Open a shell for Redis commands, like redis-cli; commands may also come through a pipe."""
+    interactive = both_are_terminals()
+    with Session(
+        target.running_seeds(),
+        target.access,
+        resp=3 if resp3 else 2,
+        on_redirect=redirected if interactive else lambda _slot, _address: None,
+        on_push=show_push,
+    ) as session:
+        docs = read_docs(session) if interactive else {}
+        shell = Shell(session, for_people=sys.stdout.isatty(), docs=docs)
+        if interactive:
+            # Takes a tenth of a second to import, which nobody else should pay for.
+            from ..shell.prompt import LineEditor, open_history
+
+            shell.run_prompt(LineEditor(docs, open_history()).read)
+            return
+        shell.run_lines(sys.stdin.buffer)
+    if shell.failures:
+        sys.exit(1)

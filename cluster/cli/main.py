@@ -1,0 +1,103 @@
+"""The command `pyredis-cluster`: its parts put together; a failure is a message and an exit code."""
+
+from __future__ import annotations
+
+import signal
+import sys
+from types import FrameType
+from typing import IO, Any, NoReturn
+
+import click
+
+from .._util import interrupts
+from .._util.terminal import prepare_streams
+from ..errors import OperatorError
+from .commands.acl import acl
+from .commands.backup import backup, restore
+from .commands.chaos import chaos
+from .commands.create import create
+from .commands.functions import functions
+from .commands.inspect import check, status
+from .commands.local import destroy, kill, list_command, logs, restart, start, stop
+from .commands.nodes import add_node_command, del_node_command, failover
+from .commands.shell import call, open_command
+from .commands.slots import fix, rebalance, reshard
+from .commands.verify import verify
+from .options import Operator
+
+
+class Interrupted(click.ClickException):
+    """Ctrl-C: one line, and the exit code that a shell gives to it."""
+
+    exit_code = interrupts.INTERRUPTED_EXIT_CODE
+
+    def __init__(self) -> None:
+        super().__init__("Interrupted")
+
+    def show(self, file: IO[Any] | None = None) -> None:
+        # On a line of its own: the terminal has echoed ^C.
+        click.echo(f"\n{self.message}", file=file or sys.stderr)
+
+
+class OperatorGroup(click.Group):
+    """A group that lists its commands in the order of their life, and prints OperatorErrors as messages."""
+
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        return list(self.commands)
+
+    def invoke(self, ctx: click.Context) -> Any:
+        try:
+            with interrupts.raising():
+                return super().invoke(ctx)
+        except OperatorError as error:
+            raise click.ClickException(str(error)) from error
+        except KeyboardInterrupt:
+            raise Interrupted from None
+
+
+@click.group(cls=OperatorGroup, context_settings={"help_option_names": ["-h", "--help"]})
+@click.version_option(package_name="pyredis-cluster")
+@click.pass_context
+def cli(ctx: click.Context) -> None:
+    """Make, watch and change Redis-compatible clusters."""
+    ctx.ensure_object(Operator)
+
+
+for _command in (
+    create,
+    status,
+    open_command,
+    call,
+    logs,
+    list_command,
+    functions,
+    acl,
+    check,
+    reshard,
+    rebalance,
+    fix,
+    backup,
+    restore,
+    failover,
+    add_node_command,
+    del_node_command,
+    start,
+    stop,
+    restart,
+    kill,
+    destroy,
+    chaos,
+    verify,
+):
+    cli.add_command(_command)
+
+
+def run() -> None:
+    """run(): the command line of this process. SIGTERM ends it in an orderly way: what it started is stopped."""
+    prepare_streams()
+    signal.signal(signal.SIGTERM, _terminate)
+    cli()
+
+
+def _terminate(signal_number: int, _frame: FrameType | None) -> NoReturn:
+    raise SystemExit(128 + signal_number)

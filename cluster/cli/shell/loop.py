@@ -1,0 +1,150 @@
+"""The shell of `open`: reads lines, runs them in one session, shows the replies as redis-cli does."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+
+import click
+from pyredis_cluster.node.resp.quoting import split_args
+
+from ...admin.plan import Address
+from ...errors import NodeRefused, NodeUnreachable
+from .docs import CommandDoc
+from .replies import Reply, format_reply, is_text_command, raw_reply
+from .session import STREAMING, Session
+
+# Longer ones are shown with the time that they took.
+SLOW_COMMAND_S = 0.5
+_HELP = """\
+Type a command, for one `set greeting hello`. Tab completes its name, the arrow keys bring earlier lines back.
+`help COMMAND` explains it, `help @GROUP` lists a group, `5 COMMAND` runs it five times, `exit` leaves."""
+
+
+def show(reply: Reply, args: Sequence[bytes], *, for_people: bool) -> None:
+    """show(reply, args): print it, quoted and numbered for people, or as it is for other programs."""
+    if for_people:
+        click.echo(format_reply(reply, as_text=is_text_command(args)))
+    else:
+        click.echo(raw_reply(reply))
+
+
+def redirected(slot: int, address: Address) -> None:
+    """redirected(slot, address): print what redis-cli prints when it is sent to another node."""
+    click.echo(f"-> Redirected to slot [{slot}] located at {address}")
+
+
+class Shell:
+    """Shell(session, for_people): runs lines; `failures` counts error replies and broken connections."""
+
+    def __init__(self, session: Session, *, for_people: bool, docs: Mapping[str, CommandDoc]) -> None:
+        self._session = session
+        self._for_people = for_people
+        self._docs = docs
+        self.failures = 0
+
+    @property
+    def prompt(self) -> str:
+        """The node, the database unless it is 0, and whether a transaction is open."""
+        session = self._session
+        database = f"[{session.database}]" if session.database else ""
+        transaction = "(TX)" if session.queued is not None else ""
+        return f"{session.address}{database}{transaction}> "
+
+    def run_lines(self, lines: Iterable[bytes]) -> None:
+        """run_lines(lines): what comes through a pipe, up to `exit`; an error doesn't stop it."""
+        for line in lines:
+            if not self.run_line(line):
+                return
+
+    def run_prompt(self, read: Callable[[str], str]) -> None:
+        """run_prompt(read): read lines until the user leaves. Ctrl-C ends a command that waits, not the shell."""
+        while True:
+            try:
+                line = read(self.prompt)
+            except EOFError:
+                return
+            try:
+                if not self.run_line(line.encode("utf-8", "surrogateescape")):
+                    return
+            except KeyboardInterrupt:
+                # Its reply would answer the next command.
+                self._session.close()
+                click.echo()
+
+    def run_line(self, line: bytes) -> bool:
+        """run_line(b"get greeting") -> False if it asks to leave."""
+        args = split_args(line)
+        if args is None:
+            self._fail("Invalid argument(s)")
+            return True
+        if not args:
+            return True
+        name = args[0].lower()
+        if name in (b"exit", b"quit"):
+            return False
+        if name in (b"help", b"?"):
+            self._help(b" ".join(args[1:]).decode(errors="replace").upper())
+        elif name == b"clear" and len(args) == 1:
+            click.clear()
+        elif name.isdigit() and len(args) > 1:
+            for _ in range(int(name)):
+                self._run(args[1:])
+        else:
+            self._run(args)
+        return True
+
+    def _run(self, args: Sequence[bytes]) -> None:
+        started_s = time.monotonic()
+        try:
+            reply = self._session.run(args)
+            self.failures += reply.is_error
+            show(reply, args, for_people=self._for_people)
+            if args[0].upper() in STREAMING and not reply.is_error:
+                self._stream(args)
+        except (NodeUnreachable, NodeRefused) as error:
+            self._fail(f"Error: {error}")
+        elapsed_s = time.monotonic() - started_s
+        if self._for_people and elapsed_s >= SLOW_COMMAND_S:
+            click.echo(f"({elapsed_s:.2f}s)")
+
+    def _stream(self, args: Sequence[bytes]) -> None:
+        if self._for_people:
+            click.echo("Reading messages... (press Ctrl-C to quit)")
+        for message in self._session.messages():
+            show(message, args, for_people=self._for_people)
+
+    def _fail(self, text: str) -> None:
+        self.failures += 1
+        click.echo(text, err=not self._for_people)
+
+    def _help(self, wanted: str) -> None:
+        """Help on a command, on each subcommand of a container, or on a group."""
+        if not wanted:
+            click.echo(_HELP)
+            groups = sorted({doc.group for doc in self._docs.values()})
+            click.echo(f"Groups: {', '.join(f'@{group}' for group in groups)}")
+            return
+        found = [
+            doc
+            for name, doc in self._docs.items()
+            if wanted in (name, f"@{doc.group.upper()}") or name.startswith(f"{wanted} ")
+        ]
+        if not found:
+            self._fail(f"There is no help on '{wanted.lower()}'.")
+        for doc in found:
+            click.echo(
+                f"\n  {click.style(doc.name, bold=True)} {doc.syntax}\n  summary: {doc.summary}\n"
+                f"  since: {doc.since}\n  group: {doc.group}"
+            )
+
+
+def show_push(reply: Reply) -> None:
+    """show_push(reply): print a message that no command asked for, such as the invalidation of a cached key."""
+    click.echo(f"-> {' '.join(format_reply(item) for item in reply.items)}")
+
+
+def both_are_terminals() -> bool:
+    """both_are_terminals() -> whether a person types here and reads the replies."""
+    return sys.stdin.isatty() and sys.stdout.isatty()

@@ -1,0 +1,227 @@
+"""One conversation with a cluster, as `redis-cli -c` has it: a connection that follows redirects from node to node.
+
+What belongs to the connection (login, RESP version, database) is the same after each move; a command is sent again only
+where it has certainly not been carried out.
+"""
+
+from __future__ import annotations
+
+import select
+import socket
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+
+from pyredis_cluster.client.protocol.errors import ClientError
+from pyredis_cluster.client.protocol.resp import encode_command, to_args
+from pyredis_cluster.client.transport.connection import open_socket
+from pyredis_cluster.client.transport.options import handshake_commands
+from pyredis_cluster.client.transport.socket_stream import configure_socket
+
+from ...admin.connections import Access
+from ...admin.plan import Address
+from ...errors import NodeRefused, NodeUnreachable
+from .replies import Reply, ReplyError, read_reply
+
+REDIRECTS_MAX = 16
+CONNECT_TIMEOUT_MS = 3_000.0
+# What starts a stream of messages, and what such a stream is answered with in RESP3: pushes.
+STREAMING = frozenset({b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE", b"MONITOR"})
+_ANSWERED_BY_PUSH = STREAMING | {b"UNSUBSCRIBE", b"PUNSUBSCRIBE", b"SUNSUBSCRIBE"}
+
+
+class Session:
+    """Session(seeds, access): connects when first used, to the first seed that answers; a context manager.
+
+    `on_redirect(slot, address)` and `on_push(reply)` are told what happens besides. With `follow=False` a redirect
+    is a reply like any other.
+    """
+
+    def __init__(
+        self,
+        seeds: Sequence[Address],
+        access: Access,
+        *,
+        resp: int = 2,
+        follow: bool = True,
+        on_redirect: Callable[[int, Address], None] = lambda _slot, _address: None,
+        on_push: Callable[[Reply], None] = lambda _reply: None,
+    ) -> None:
+        self._known = list(seeds)
+        self._username, self._password = access.username, access.password
+        self._tls = access.context
+        self._resp = resp
+        self._follow = follow
+        self._on_redirect = on_redirect
+        self._on_push = on_push
+        self._socket: socket.socket | None = None
+        self.address = seeds[0]
+        self.database = 0
+        # Commands queued since MULTI; None outside of a transaction.
+        self.queued: int | None = None
+
+    def run(self, args: Sequence[bytes]) -> Reply:
+        """run([b"GET", b"key"]) -> its reply, from the node that serves it.
+
+        NodeUnreachable where no node can be reached, or where the connection broke before the reply: the command
+        may have been carried out then. Waits as long as the command does.
+        """
+        name = args[0].upper()
+        if self._socket is not None and self._is_closed():
+            self.close()
+        self._connect_to_any()
+        asking = False
+        for _ in range(REDIRECTS_MAX):
+            if asking:
+                self._exchange([b"ASKING"])
+            reply = self._exchange(args)
+            target = self._redirect(reply)
+            if target is None:
+                break
+            asking = reply.data.startswith(b"ASK ")
+            self._move(*target)
+        self._take_note(name, args, reply)
+        return reply
+
+    def messages(self) -> Iterator[Reply]:
+        """messages() -> what a subscription or MONITOR brings, without end. NodeUnreachable."""
+        while True:
+            yield self._read()
+
+    def close(self) -> None:
+        """close(): the next command connects anew. A transaction, and what was watched or subscribed to, is gone."""
+        if self._socket is not None:
+            self._stream.close()
+            self._socket.close()
+            self._socket = None
+        self.queued = None
+
+    def __enter__(self) -> Session:
+        return self
+
+    def __exit__(self, *_exc: object) -> None:
+        self.close()
+
+    def _connect_to_any(self) -> None:
+        """Where the last node is gone, another one knows who took over."""
+        if self._socket is not None:
+            return
+        failures = []
+        for address in dict.fromkeys([self.address, *self._known]):
+            try:
+                self._connect(address)
+                return
+            except NodeUnreachable as error:
+                failures.append(str(error))
+                if not self._follow:
+                    break
+        raise NodeUnreachable("; ".join(failures[:1] if len(failures) == 1 else ["no node answers", *failures]))
+
+    def _connect(self, address: Address) -> None:
+        try:
+            connected = open_socket(address.host, address.port, CONNECT_TIMEOUT_MS)
+            if self._tls is not None:
+                connected = self._tls.wrap_socket(connected, server_hostname=address.host)
+        except ClientError as error:
+            raise NodeUnreachable(str(error)) from error
+        except OSError as error:
+            raise NodeUnreachable(f"TLS with {address} failed: {error}") from error
+        configure_socket(connected)
+        connected.settimeout(CONNECT_TIMEOUT_MS / 1000)
+        self.close()
+        self._socket, self._stream, self.address = connected, connected.makefile("rb"), address
+        if address not in self._known:
+            self._known.append(address)
+        commands = handshake_commands(
+            username=self._username, password=self._password, resp=self._resp, client_name=None
+        )
+        if self.database:
+            commands.append(("SELECT", self.database))
+        for command in commands:
+            reply = self._exchange(to_args(command))
+            if reply.is_error:
+                self.close()
+                raise NodeRefused(address, str(command[0]), reply.text)
+        # A frozen process's port takes connections too. Whatever it answers, it is there.
+        # READWRITE also keeps redirects coming in a cluster that emulates Sentinel.
+        self._exchange([b"READWRITE"])
+        connected.settimeout(None)
+
+    def _is_closed(self) -> bool:
+        """Whether the other side ended an idle connection. Pushes that have come meanwhile are told."""
+        assert self._socket is not None
+        with suppress(NodeUnreachable):
+            while select.select([self._socket], [], [], 0)[0]:
+                self._on_push(self._read())
+            return False
+        return True
+
+    def _exchange(self, args: Sequence[bytes]) -> Reply:
+        assert self._socket is not None
+        try:
+            self._socket.sendall(encode_command(args))
+        except OSError as error:
+            raise self._lost(str(error.strerror)) from error
+        while (reply := self._read()).kind == ">" and args[0].upper() not in _ANSWERED_BY_PUSH:
+            self._on_push(reply)
+        return reply
+
+    def _read(self) -> Reply:
+        try:
+            return read_reply(self._stream)
+        except ReplyError as error:
+            raise self._lost(str(error)) from error
+        except TimeoutError as error:
+            raise self._lost(f"no answer within {CONNECT_TIMEOUT_MS:.0f} ms") from error
+        except OSError as error:
+            raise self._lost(str(error.strerror)) from error
+
+    def _lost(self, reason: str) -> NodeUnreachable:
+        self.close()
+        return NodeUnreachable(f"connection to {self.address} lost: {reason}")
+
+    def _redirect(self, reply: Reply) -> tuple[int, Address] | None:
+        """Where a MOVED or ASK leads to, if it can be followed: a transaction stays where its first command is."""
+        if not self._follow or not reply.is_error or not reply.data.startswith((b"MOVED ", b"ASK ")) or self.queued:
+            return None
+        try:
+            _, slot, place = reply.text.split(" ")
+            host, _, port = place.rpartition(":")
+            # Without a host the one that answered is meant.
+            return int(slot), Address(host or self.address.host, int(port))
+        except ValueError:
+            return None
+
+    def _move(self, slot: int, address: Address) -> None:
+        in_transaction = self.queued is not None
+        self._on_redirect(slot, address)
+        self._connect(address)
+        if in_transaction:
+            self._exchange([b"MULTI"])
+            self.queued = 0
+
+    def _take_note(self, name: bytes, args: Sequence[bytes], reply: Reply) -> None:
+        """What the next connection must be told too, and whether a transaction is open."""
+        if name in (b"EXEC", b"DISCARD", b"RESET") and (name == b"EXEC" or not reply.is_error):
+            self.queued = None
+        elif self.queued is not None:
+            self.queued += reply.data == b"QUEUED"
+        if reply.is_error:
+            return
+        if name == b"MULTI":
+            self.queued = 0
+        elif name == b"SELECT" and self.queued is None:
+            self.database = int(args[1])
+        elif name == b"RESET":
+            self.database, self._resp = 0, 2
+        elif name == b"AUTH":
+            self._log_in(*args[1:])
+        elif name == b"HELLO" and len(args) > 1:
+            self._resp = int(args[1])
+            words = [arg.upper() for arg in args]
+            if b"AUTH" in words:
+                at = words.index(b"AUTH")
+                self._log_in(*args[at + 1 : at + 3])
+
+    def _log_in(self, *login: bytes) -> None:
+        *user, password = (word.decode("utf-8", "surrogateescape") for word in login)
+        self._username, self._password = user[0] if user else "default", password

@@ -1,0 +1,61 @@
+"""How much memory a plan moves, and whether it fits where it goes.
+
+Law: these are estimates. They are shown and warned of; no plan is refused for them.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+
+from ..admin.plan import Move
+from ..admin.topology import Member, Topology
+from ..errors import NodeRefused
+from ..resharding.slot_keys import count_keys
+from .render import format_bytes
+
+SLOTS_PER_CALL = 512
+"""The node looks at some keys of each, and serves nobody meanwhile."""
+
+
+def slots_bytes(owner: Member, slots: Sequence[int]) -> int:
+    """slots_bytes(owner, [5, 6]) -> what their keys take there. OperatorError.
+
+    By CLUSTER SLOT-STATS where that tells it (cluster-slot-stats-enabled), else by their share of the node's keys.
+    """
+    if not owner.key_count:
+        return 0
+    told = _told_bytes(owner, set(slots))
+    if told is not None:
+        return told
+    return int(owner.info.get("used_memory_dataset", 0)) * sum(count_keys(owner.link, slots)) // owner.key_count
+
+
+def _told_bytes(owner: Member, slots: set[int]) -> int | None:
+    total = 0
+    for first in {slot - slot % SLOTS_PER_CALL for slot in slots}:
+        try:
+            rows = owner.link.call("CLUSTER", "SLOT-STATS", "SLOTSRANGE", first, first + SLOTS_PER_CALL - 1)
+        except NodeRefused:
+            return None
+        for slot, fields in rows:
+            if b"memory-bytes" not in fields:
+                return None
+            total += fields[fields.index(b"memory-bytes") + 1] if slot in slots else 0
+    return total
+
+
+def overfull(topology: Topology, moved: Iterable[tuple[Move, int]]) -> Iterator[str]:
+    """overfull(topology, [(move, its bytes)]) -> a warning for each node that these bring over its limit."""
+    gains: Counter[str] = Counter()
+    for move, size_bytes in moved:
+        gains[move.source] -= size_bytes
+        gains[move.target] += size_bytes
+    for node_id, gain_bytes in (+gains).items():
+        member = topology.members[node_id]
+        use = member.memory_use
+        if use is not None and use.used_bytes + gain_bytes > use.limit_bytes:
+            yield (
+                f"{member.address} would hold about {format_bytes(use.used_bytes + gain_bytes)}, "
+                f"over its {use.limit} of {format_bytes(use.limit_bytes)}"
+            )

@@ -1,0 +1,1 @@
+"""Inspect a running cluster for `status` and `check`."""

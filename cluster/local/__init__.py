@@ -1,0 +1,1 @@
+"""Start and manage clusters on the local machine."""

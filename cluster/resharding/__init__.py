@@ -1,0 +1,1 @@
+"""Move slots between shards and repair interrupted moves."""

@@ -1,0 +1,57 @@
+"""The keys of slots in all databases of a node: Valkey 9's and ours may have more than one (`cluster-databases`).
+
+Law: a link leaves here with database 0 selected, or closed.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator, Sequence
+
+from pyredis_cluster.client.protocol.errors import ResponseError
+from pyredis_cluster.gossip.model.slots import home_slot, key_slot
+from pyredis_cluster.node.config.special import Databases
+
+from ..admin.connections import NodeLink
+from ..errors import NodeRefused
+
+
+def each_database(source: NodeLink, *others: NodeLink) -> Iterator[int]:
+    """each_database(source, target) -> 0, and the source's other databases that have keys.
+
+    Each is selected on all links meanwhile.
+    """
+    found = re.findall(rb"^db(\d+):", source.call("INFO", "keyspace"), re.MULTILINE)
+    filled = [index for index in map(int, found) if index]
+    links = (source, *others)
+    yield 0
+    for index in filled:
+        for link in links:
+            link.call("SELECT", index)
+        yield index
+    if filled:
+        for link in links:
+            link.call("SELECT", 0)
+
+
+def whole_databases(link: NodeLink) -> frozenset[int]:
+    """whole_databases(link) -> those whose keys share a slot (`cluster-whole-databases`); a node of Redis has none."""
+    name = "cluster-whole-databases"
+    found = link.call("CONFIG", "GET", name)
+    return frozenset(Databases(name, ()).parse([found[1].decode()], None) if found else ())
+
+
+def slot_in(database: int, key: bytes, whole: Collection[int]) -> int:
+    """slot_in(1, b"key", {1, 2}) -> the hash slot of a key in that database."""
+    return home_slot(database) if database in whole else key_slot(key)
+
+
+def count_keys(link: NodeLink, slots: Sequence[int]) -> list[int]:
+    """count_keys(link, [5, 6]) -> how many keys each slot has there, in all databases; NodeRefused."""
+    totals = [0] * len(slots)
+    for _ in each_database(link):
+        for at, reply in enumerate(link.pipeline(("CLUSTER", "COUNTKEYSINSLOT", slot) for slot in slots)):
+            if isinstance(reply, ResponseError):
+                raise NodeRefused(link.address, "CLUSTER COUNTKEYSINSLOT", reply.message)
+            totals[at] += reply
+    return totals

@@ -1,0 +1,144 @@
+"""cluster_state: whether this node may serve, and whether a primary may still take writes.
+
+Fail means: a slot without a living owner (cluster-require-full-coverage), or too few voters within reach.
+With more than half of them unreachable, a majority may elect a successor; with half or fewer it cannot, so a
+primary goes on exactly as long as no majority can exist without it. After a start, a pause or an isolation it
+first has to hear a majority again, in agreement about the state, or to have been back for the rejoin delay.
+A primary that was started anew may have lost data that its replicas have. It asks them before it serves.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from ..membership.convergence import Agreement
+from ..model.effects import StateChanged
+from ..model.member import BEHIND, LEARNER, NEVER
+
+if TYPE_CHECKING:
+    from ..core import ClusterCore
+    from ..model.member import Node
+
+
+class Health:
+    """`ok` is the verdict that clients see; `confirmed` whether this node knows to be part of the cluster."""
+
+    def __init__(self, core: ClusterCore, *, confirmed: bool) -> None:
+        self._core = core
+        self.ok = False
+        self.reason = "starting"
+        self.cut_off = False
+        """Whether so many voters are out of reach that it is rather this node that is."""
+        self._agreement = None if confirmed else Agreement(core)
+        """What is missing for `confirmed`."""
+        self.led = confirmed
+        """Whether this node has served as a primary since it was started: then no replica has more of its data."""
+        self._compare_until_ms = core.now_ms + core.config.rejoin_delay_ms
+
+    @property
+    def confirmed(self) -> bool:
+        return self._agreement is None
+
+    def doubt(self) -> None:
+        """This node may have missed something (start, pause, isolation): it has to be confirmed again."""
+        self._agreement = Agreement(self._core)
+
+    def confirm(self) -> None:
+        """This node knows to be part of the cluster; if it has been a learner, it votes from now on."""
+        core = self._core
+        core.stir()
+        self._agreement = None
+        core.voter.confirmed()
+        if core.myself.is_learner:
+            core.change_self(flags=core.myself.record.flags & ~LEARNER)
+
+    def deadline_ms(self) -> float:
+        core = self._core
+        due_ms = core.detector.first_deadline_ms(core.config.quorum_timeout_ms)
+        if not self.led and core.now_ms < self._compare_until_ms:
+            due_ms = min(due_ms, self._compare_until_ms)
+        return due_ms if self._agreement is None else min(due_ms, self._agreement.deadline_ms())
+
+    def update(self) -> None:
+        """Form the verdict anew; O(suspects), for it runs after every input."""
+        reason = self._failure()
+        ok = not reason
+        self.reason = reason
+        core = self._core
+        self.led |= ok and core.myself.is_primary
+        if ok != self.ok:
+            self.ok = ok
+            core.log("notice" if ok else "warning", f"Cluster state changed: {'ok' if ok else 'fail'}")
+            core.emit(StateChanged(ok))
+
+    def _failure(self) -> str:
+        core = self._core
+        voters, learners = self._unreachable()
+        self.cut_off = voters > 0 and len(core.voter_ids()) - voters < core.blocking_quorum(learners)
+        if self.cut_off:
+            self.doubt()
+            return "no quorum"
+        if self._agreement is not None and self._agreement.reached() and core.voter.outbids_heir():
+            self.confirm()
+        if core.myself.is_primary and not self.confirmed:
+            return "not confirmed by a majority yet"
+        if not self.led and core.myself.serves_slots and (lack := self._lack()):
+            return lack
+        if core.config.require_full_coverage:
+            if core.slot_map.unassigned:
+                return "slots not covered"
+            if any(node.owned for node in core.failed.values()):
+                return "slots of failed nodes"
+        return ""
+
+    def _lack(self) -> str:
+        """What speaks against serving what this process has loaded: a replica with more, or one that hasn't said."""
+        core = self._core
+        if core.replication.loading():
+            self._compare_until_ms = core.now_ms + core.config.rejoin_delay_ms
+            return "loading"
+        replicas = [node for node in core.nodes.values() if node.primary_id == core.myself.id]
+        flags, offset = core.myself.record.flags, core.replication.offset()
+        if any(node.offset > offset and not node.failed for node in replicas):
+            # A replica may be elected for as long after this as votes count.
+            self._compare_until_ms = core.now_ms + core.config.rejoin_delay_ms
+            if not flags & BEHIND:
+                core.log("warning", "A replica has more of my data than I have: it has to take my place.")
+                core.change_self(flags=flags | BEHIND)
+            return "a replica has more of this node's data"
+        if self._wait_for_offsets(replicas):
+            return "its replicas have not said how much data they have"
+        if flags & BEHIND:
+            if core.now_ms < self._compare_until_ms:
+                return "a replica had more of this node's data"
+            core.change_self(flags=flags & ~BEHIND)
+        return ""
+
+    def _wait_for_offsets(self, replicas: list[Node]) -> bool:
+        """Return whether to keep waiting for an offset. Replicas that are up but still loading extend the deadline."""
+        core = self._core
+        pending = [node for node in replicas if node.offset_at_ms == NEVER]
+        for node in pending:
+            if node.heard_at_ms != NEVER:
+                self._compare_until_ms = max(self._compare_until_ms, node.heard_at_ms + core.config.rejoin_delay_ms)
+        in_time = core.now_ms < self._compare_until_ms
+        if core.replication.offset():
+            return in_time and any(not node.failed and node.refused_at_ms == NEVER for node in pending)
+        # A replica may hold the only copy, so a timeout is not enough. Nor is FAIL: it may predate the restart.
+        return any(in_time or not node.failed for node in pending)
+
+    def _unreachable(self) -> tuple[int, int]:
+        """How many voters are out of reach, and how many learners."""
+        core = self._core
+        detector = core.detector
+        if not core.failed and not detector.unanswered:
+            return 0, 0
+        silent = [node for node in detector.silent_for(core.config.quorum_timeout_ms) if node.refused_at_ms == NEVER]
+        voters = core.voter_ids()
+        if len(voters) == len(core.nodes):
+            return len(core.failed) + len(detector.refused) + len(silent), 0
+        found = (*core.failed.values(), *detector.refused.values(), *silent)
+        return (
+            sum(node.id in voters for node in found),
+            sum(node.is_learner and node.id not in voters for node in found),
+        )

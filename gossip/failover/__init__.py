@@ -1,0 +1,1 @@
+"""Elections, role changes and slot handoff."""

@@ -1,0 +1,125 @@
+"""Epochs for primaries that stay in office: reserved by votes, so that no successor is elected under an earlier one.
+
+An elected replica acknowledges writes before anybody has heard of it. A later epoch of the primary in whose place it
+was elected, or of who takes slots from that one, would undo them. So whoever needs an epoch asks the voters for it, and
+each that agrees keeps its vote from successors in earlier epochs (see `voting`). It takes a majority: half of the
+voters would do only until one of them dies and is forgotten, for then the other half is a majority.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from ..model.effects import EpochReserved
+from ..model.member import Node
+from ..model.messages import Kind, Message
+from .voting import request_timeout_ms, slot_news, slots_digest, valid_votes, votes_left
+
+if TYPE_CHECKING:
+    from ..core import ClusterCore
+
+REPEAT_MS = 100
+RETRY_BASE_MS = 50
+RETRY_MAX_MS = 1000
+
+
+@dataclass(slots=True)
+class _Ballot:
+    """The votes for one epoch."""
+
+    epoch: int
+    expires_at_ms: float
+    repeat_at_ms: float
+    granted: dict[str, None] = field(default_factory=dict)
+    refused: dict[str, None] = field(default_factory=dict)
+
+
+class Reservation:
+    """The part of a ClusterCore that asks for epochs. Nothing happens but while somebody waits for one."""
+
+    def __init__(self, core: ClusterCore) -> None:
+        self._core = core
+        self._ballots: dict[str, _Ballot] = {}
+        """By the id of the primary that the epoch is for."""
+        self._floor = 0
+        self._attempts = 0
+        self._not_before_ms = 0.0
+
+    def epoch_for(self, node: Node) -> int:
+        """epoch_for(node) -> an epoch for this primary, or for one that is to claim slots of it; 0 while there is none.
+
+        Ask again until there is one, each 200 ms or sooner, and when `EpochReserved` says so; it is given once. Whoever
+        votes for it knows of nobody else that claims slots of this node.
+        """
+        core = self._core
+        ballot = self._ballots.get(node.id)
+        if ballot is None or core.now_ms >= ballot.expires_at_ms:
+            if core.now_ms < self._not_before_ms:
+                return 0
+            ballot = self._begin(node)
+        elif core.now_ms >= ballot.repeat_at_ms:
+            self._ask(node, ballot)
+        if not self._is_won(ballot):
+            return 0
+        del self._ballots[node.id]
+        self._attempts = 0
+        return ballot.epoch
+
+    def _is_won(self, ballot: _Ballot) -> bool:
+        return valid_votes(self._core, ballot.granted) >= self._core.majority()
+
+    def _begin(self, node: Node) -> _Ballot:
+        core, now_ms = self._core, self._core.now_ms
+        self._ballots = {key: ballot for key, ballot in self._ballots.items() if now_ms < ballot.expires_at_ms}
+        # Primaries whose epochs collide need one each: by their ids they don't ask for the same.
+        rivals = sum(
+            other.is_primary and other.config_epoch == core.myself.config_epoch and other.id > core.myself.id
+            for other in core.nodes.values()
+        )
+        core.current_epoch = max(core.roles.max_epoch(), core.voter.floor, self._floor) + max(1, rivals)
+        ballot = _Ballot(core.current_epoch, now_ms + request_timeout_ms(core), now_ms)
+        if core.voter.ready() and core.voter.reserve(ballot.epoch, core.myself, node):
+            ballot.granted[core.myself.id] = None
+        core.persist()
+        self._ballots[node.id] = ballot
+        self._ask(node, ballot)
+        return ballot
+
+    def _ask(self, node: Node, ballot: _Ballot) -> None:
+        core = self._core
+        ballot.repeat_at_ms = core.now_ms + REPEAT_MS
+        body = (ballot.epoch, bytes.fromhex(node.id), slots_digest(core.myself.owned))
+        news = slot_news(core, core.myself)
+        for voter in core.voters():
+            if voter is not core.myself and voter.id not in ballot.granted and voter.id not in ballot.refused:
+                core.send_to(voter, Kind.EPOCH_REQUEST, body, news)
+
+    def _ballot(self, epoch: int) -> _Ballot | None:
+        return next((ballot for ballot in self._ballots.values() if ballot.epoch == epoch), None)
+
+    def on_ack(self, sender: Node, message: Message) -> None:
+        """A vote, for this or for an election, which is a replica's."""
+        ballot = self._ballot(message.body[0])
+        if ballot is not None:
+            ballot.granted[sender.id] = None
+            if self._is_won(ballot):
+                self._core.emit(EpochReserved())
+        else:
+            self._core.election.on_ack(sender, message)
+
+    def on_nack(self, sender: Node, message: Message) -> None:
+        """Where so many refuse that nothing can come of it, a later epoch is asked for, after a while."""
+        core = self._core
+        epoch, floor, _ = message.body
+        ballot = self._ballot(epoch)
+        if ballot is None:
+            core.election.on_nack(sender, message)
+            return
+        self._floor = max(self._floor, floor)
+        ballot.refused[sender.id] = None
+        if votes_left(core, ballot.refused) < core.majority() and core.now_ms < ballot.expires_at_ms:
+            ballot.expires_at_ms = core.now_ms
+            wait_ms = min(RETRY_BASE_MS * 2**self._attempts, RETRY_MAX_MS)
+            self._attempts = min(self._attempts + 1, 16)
+            self._not_before_ms = core.now_ms + wait_ms * (0.5 + core.rng.random())

@@ -1,0 +1,84 @@
+"""Replica migration: a spare replica moves to a primary that has lost all of its own (cluster-migration-barrier).
+
+Redis's rules: only from a primary with the most working replicas, only where enough stay behind, only to a primary
+that used to have replicas and has been without for a while; of those that could move, the one with the smallest id.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from ..model.member import Node
+
+if TYPE_CHECKING:
+    from ..core import ClusterCore
+
+MIGRATION_DELAY_MS = 5000
+"""Redis's CLUSTER_SLAVE_MIGRATION_DELAY: the primary's own replicas have so long to come back."""
+CHECK_PERIOD_MS = 500
+CHECK_PERIOD_PER_MEMBER_MS = 5
+"""With more than a hundred members they are looked through less often, so that the time this takes stays flat."""
+
+
+class ReplicaMigration:
+    """The part of a ClusterCore that looks for a primary in need of this replica."""
+
+    def __init__(self, core: ClusterCore) -> None:
+        self._core = core
+        self._next_check_at_ms = core.now_ms
+        self._orphaned_since_ms: dict[str, float] = {}
+
+    def tick(self) -> None:
+        """Move, if it is this node's turn to. O(suspects), and O(members) where there is an orphan, now and then."""
+        core = self._core
+        if core.now_ms < self._next_check_at_ms or core.myself.is_primary:
+            return
+        period_ms = max(CHECK_PERIOD_MS, CHECK_PERIOD_PER_MEMBER_MS * len(core.nodes))
+        self._next_check_at_ms = core.now_ms + period_ms
+        if not core.config.allow_replica_migration or not core.health.ok or core.election.busy:
+            return
+        orphans = self._orphans()
+        self._orphaned_since_ms = {node.id: self._orphaned_since_ms.get(node.id, core.now_ms) for node in orphans}
+        due_ms = core.now_ms - MIGRATION_DELAY_MS
+        for node in orphans:
+            if self._orphaned_since_ms[node.id] <= due_ms:
+                if self._is_my_turn():
+                    core.log("notice", f"Migrating to orphaned master {node.label}")
+                    core.roles.set_primary(node)
+                return
+
+    def _works(self, replica: Node) -> bool:
+        """Whether it neither failed nor is about to."""
+        return not replica.failed and not self._core.detector.evidence(replica)
+
+    def _has_working_replica(self, primary: Node) -> bool:
+        return any(self._works(replica) for replica in self._core.roster.replicas_of(primary.id))
+
+    def _orphans(self) -> list[Node]:
+        """Primaries that serve, are meant to have replicas (others are or were in their shard), and have none."""
+        core, detector = self._core, self._core.detector
+        suspects = [*core.failed.values(), *detector.refused.values()]
+        suspects += detector.silent_for(core.config.node_timeout_ms)
+        bereft = {core.nodes.get(node.primary_id) for node in suspects}.union(core.roster.without_replicas())
+        orphans = [
+            node
+            for node in bereft
+            if node is not None
+            and node.serves_slots
+            and not node.failed
+            and core.roster.shard_size(node.record.shard_id) > 1
+            and not self._has_working_replica(node)
+        ]
+        return sorted(orphans, key=lambda node: node.id)
+
+    def _is_my_turn(self) -> bool:
+        core = self._core
+        working: dict[str, list[str]] = {}
+        for node in core.nodes.values():
+            if node.primary_id and self._works(node):
+                working.setdefault(node.primary_id, []).append(node.id)
+        mine = working.get(core.myself.primary_id, [])
+        most = max(map(len, working.values()), default=0)
+        if len(mine) < most or len(mine) < 2 or len(mine) <= core.config.migration_barrier:
+            return False
+        return core.myself.id == min(min(ids) for ids in working.values() if len(ids) == most)

@@ -1,0 +1,1 @@
+"""Joining and leaving, and the dissemination of member records."""

@@ -1,0 +1,195 @@
+"""Which databases are whole (`cluster-whole-databases`): one value for the cluster, under an epoch of its own.
+
+Laws: a later epoch wins everywhere. The value changes only when every owner of slots has promised that the databases
+concerned are empty, and that they stay so until it knows what came of it. An owner promises that to one change at a
+time: so no two of them get the same epoch.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from hashlib import blake2b
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+from ..model.effects import KeepEmpty, WholeDatabasesChanged, WholeDatabasesDecided
+from ..model.errors import ClusterError
+from ..model.member import DIGEST_BITS, Node
+from ..model.messages import Kind, Message, RumorKind
+
+if TYPE_CHECKING:
+    from ..core import ClusterCore
+    from ..model.nodes_conf import SavedState
+
+DATABASES_MAX: Final = 4096
+"""Numbers above that can't be agreed on: the set has to fit into a datagram."""
+CHANGE_MAX_MS: Final = 1000
+"""A change that not all owners have agreed to by then has failed."""
+PROMISE_MS: Final = 3000
+"""An owner that hears no more of a change keeps its promise for so long."""
+REPEAT_MS: Final = 100
+
+
+def pack_databases(databases: int) -> bytes:
+    """pack_databases(0b110) -> b"\\x06": databases 1 and 2."""
+    return databases.to_bytes((databases.bit_length() + 7) // 8, "little")
+
+
+@dataclass(slots=True)
+class _Change:
+    epoch: int
+    databases: int
+    ends_at_ms: float
+    repeat_at_ms: float
+    promised: dict[str, None] = field(default_factory=dict)
+
+
+class WholeDatabases:
+    """The part of a ClusterCore that knows them: `databases` is a set, a bit for each number.
+
+    Under epoch 0 nothing was agreed: it is what this node was configured with, or what the owners of slots have.
+    """
+
+    def __init__(self, core: ClusterCore, saved: SavedState | None) -> None:
+        self._core = core
+        self.epoch = 0
+        self.databases = core.config.whole_databases
+        self.digest = 0
+        """Its part in the core's digest."""
+        self._change: _Change | None = None
+        self._promised_to = (0, "")
+        self._promised_until_ms = -inf
+        if saved is not None and saved.whole_databases is not None:
+            self._set(*saved.whole_databases)
+        elif core.myself.record.slots:
+            self.found()
+
+    def found(self) -> None:
+        """found(): this node has slots that nobody had. What it was configured with holds for the cluster."""
+        if not self.epoch and 0 < self.databases < 1 << DATABASES_MAX:
+            self._adopt(1, self.databases, origin=True)
+
+    def forget(self) -> None:
+        """forget(): CLUSTER RESET; this node is in no cluster."""
+        self._set(0, self.databases)
+
+    def hear(self, epoch: int, databases: int, sender: Node) -> None:
+        """hear(epoch, databases, sender): what another member knows."""
+        is_later = epoch > 0 and (epoch, databases) > (self.epoch, self.databases)
+        is_owners = not epoch and not self.epoch and bool(sender.owned) and not self._core.myself.owned
+        if is_later or (is_owners and databases != self.databases):
+            self._adopt(epoch, databases, origin=False)
+
+    def _set(self, epoch: int, databases: int) -> None:
+        core = self._core
+        core.digest ^= self.digest
+        self.epoch, self.databases = epoch, databases
+        text = b"%d %x" % (epoch, databases)
+        hashed = int.from_bytes(blake2b(text, digest_size=8, person=b"whole").digest(), "big")
+        self.digest = hashed >> 64 - DIGEST_BITS if epoch else 0
+        core.digest ^= self.digest
+
+    def _adopt(self, epoch: int, databases: int, *, origin: bool) -> None:
+        core, before = self._core, self.databases
+        self._set(epoch, databases)
+        core.persist()
+        if epoch:
+            rumor = (int(RumorKind.WHOLE_DATABASES), pack_databases(databases), epoch)
+            core.tell(rumor, b"", origin=origin)
+        self._promised_until_ms = -inf
+        if databases != before:
+            core.emit(WholeDatabasesChanged())
+
+    # A change
+
+    def change(self, databases: int, now_ms: float) -> None:
+        """change(databases, now): CONFIG SET. `WholeDatabasesDecided` says what came of it, within CHANGE_MAX_MS.
+
+        Raises ClusterError where it can't even begin.
+        """
+        core = self._core
+        core.advance(now_ms)
+        if self._change is not None:
+            raise ClusterError("another change of cluster-whole-databases is under way")
+        if databases >= 1 << DATABASES_MAX:
+            raise ClusterError(f"databases from {DATABASES_MAX} on can't be whole")
+        self._change = _Change(self.epoch + 1, databases, now_ms + CHANGE_MAX_MS, now_ms)
+
+    def tick(self) -> None:
+        """tick(): after each input."""
+        core, change = self._core, self._change
+        if change is None:
+            return
+        owners = [node for node in core.nodes.values() if node.owned]
+        if core.myself in owners and core.myself.id not in change.promised:
+            self._hear_answer(core.myself, *self._promise(change.epoch, core.myself.id, change.databases))
+        waiting = [node for node in owners if node.id not in change.promised]
+        if self._change is None:
+            return
+        if not waiting:
+            self._adopt(change.epoch if owners else 0, change.databases, origin=True)
+            self._end("")
+        elif core.now_ms >= change.ends_at_ms:
+            self._end(f"{waiting[0].label} doesn't answer")
+        elif core.now_ms >= change.repeat_at_ms:
+            change.repeat_at_ms = core.now_ms + REPEAT_MS
+            for node in waiting:
+                core.send_to(node, Kind.WHOLE_REQUEST, (change.epoch, pack_databases(change.databases), True))
+
+    def deadline_ms(self) -> float:
+        """deadline_ms() -> when `tick` has something to do."""
+        return inf if self._change is None else min(self._change.ends_at_ms, self._change.repeat_at_ms)
+
+    def _end(self, failure: str) -> None:
+        core, change = self._core, self._change
+        assert change is not None
+        self._change = None
+        core.emit(WholeDatabasesDecided(failure))
+        if not failure:
+            return
+        for node in core.nodes.values():
+            if node is core.myself:
+                self._release((change.epoch, node.id))
+            elif node.owned:
+                core.send_to(node, Kind.WHOLE_REQUEST, (change.epoch, pack_databases(change.databases), False))
+
+    def _promise(self, epoch: int, asker: str, databases: int) -> tuple[bool, int]:
+        """Whether the databases concerned are empty and stay so; and those that aren't."""
+        core, concerned = self._core, databases ^ self.databases
+        in_use = core.replication.databases_in_use() & concerned
+        is_free = core.now_ms >= self._promised_until_ms or self._promised_to == (epoch, asker)
+        if epoch != self.epoch + 1 or in_use or not is_free:
+            return False, in_use
+        self._promised_to, self._promised_until_ms = (epoch, asker), core.now_ms + PROMISE_MS
+        core.emit(KeepEmpty(concerned, self._promised_until_ms))
+        return True, 0
+
+    def _release(self, promised_to: tuple[int, str]) -> None:
+        if self._promised_to == promised_to and self._core.now_ms < self._promised_until_ms:
+            self._promised_until_ms = -inf
+            self._core.emit(KeepEmpty(0, self._core.now_ms))
+
+    def on_request(self, sender: Node, message: Message) -> None:
+        """Another node wants to change it, or has given that up."""
+        epoch, packed, is_wanted = message.body
+        if not is_wanted:
+            self._release((epoch, sender.id))
+            return
+        promised, in_use = self._promise(epoch, sender.id, int.from_bytes(packed, "little"))
+        self._core.send_to(sender, Kind.WHOLE_ANSWER, (epoch, promised, pack_databases(in_use)))
+
+    def on_answer(self, sender: Node, message: Message) -> None:
+        """An owner of slots has promised, or not."""
+        epoch, promised, in_use = message.body
+        if self._change is not None and self._change.epoch == epoch:
+            self._hear_answer(sender, promised, int.from_bytes(in_use, "little"))
+
+    def _hear_answer(self, sender: Node, promised: bool, in_use: int) -> None:
+        assert self._change is not None
+        if promised:
+            self._change.promised[sender.id] = None
+        elif in_use:
+            number = (in_use & -in_use).bit_length() - 1
+            self._end(f"database {number} has keys at {sender.label}")
+        else:
+            self._end(f"{sender.label} takes part in another change")

@@ -1,0 +1,1 @@
+"""The data of the cluster core: members, slots, messages and effects."""

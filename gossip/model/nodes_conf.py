@@ -1,0 +1,328 @@
+"""The text of CLUSTER NODES and of nodes.conf, in Redis's format.
+
+nodes.conf adds, as Redis does, auxiliary fields to the address and a `vars` line. That line also carries
+`versions`, the record versions, the ids of `witnesses` and `learners`, and `wholeDatabases`, the epoch and the set (in
+hexadecimal digits), `sentinelFlags`, the Sentinel ports and shard numbers, and `zones`. Redis skips unknown variables.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from functools import lru_cache, partial
+from typing import TYPE_CHECKING
+
+from . import slot_set
+from .errors import CorruptedConfig
+from .member import (
+    LEARNER,
+    NEVER,
+    NOFAILOVER,
+    SENTINEL_PORT_MASK,
+    SHARD_NUMBER_MASK,
+    WITNESS,
+    ZONE_SEPARATOR,
+    Node,
+    NodeRecord,
+    SavedLine,
+)
+from .slots import SLOT_COUNT
+
+if TYPE_CHECKING:
+    from ..core import ClusterCore
+
+BUS_PORT_OFFSET = 10_000
+_FLAGS_IN_VARS = {"witnesses": WITNESS, "learners": LEARNER}
+_SENTINEL_FLAGS = SENTINEL_PORT_MASK | SHARD_NUMBER_MASK
+RANGES_CACHED_MAX = 64
+"""Sets of slots whose text is kept: they change far less often than what is said of their owners."""
+
+
+def describe(core: ClusterCore, node: Node, wall: Callable[[float], int], *, tls: bool = False) -> str:
+    """describe(core, node, wall) -> one line of CLUSTER NODES, without its end.
+
+    `wall(ms)` turns a time of the core into Unix milliseconds; `tls`: with the port for clients that use TLS.
+    """
+    record = node.record
+    port = record.client_port(tls)
+    address = f"{record.ip}:{port}@{record.bus_port}{record.hostname and f',{record.hostname}'}"
+    is_own = node is core.myself
+    flags = _flags(record, is_own, _state(core, node), no_address=not record.ip and not node.source[0])
+    flags += ",witness" * node.is_witness + ",learner" * node.is_learner
+    ping_ms = wall(node.ping_sent_ms) if node.ping_sent_ms != NEVER else 0
+    pong_ms = wall(node.contact_at_ms) if node.contact_at_ms != NEVER else 0
+    link = "connected" if is_own or is_connected(node) else "disconnected"
+    primary = core.nodes.get(node.primary_id) if node.primary_id else None
+    epoch = node.config_epoch if primary is None else primary.config_epoch
+    who = f"{node.id} {address} {flags} {node.primary_id or '-'} {ping_ms} {pong_ms}"
+    return f"{who} {epoch} {link}{_ranges_text(node.owned)}{_moves_text(core) if is_own else ''}"
+
+
+def _state(core: ClusterCore, node: Node) -> str:
+    if node.failed:
+        return "fail"
+    return "fail?" if node is not core.myself and core.detector.evidence(node) else ""
+
+
+def _flags(record: NodeRecord, is_own: bool, state: str, *, no_address: bool) -> str:
+    """Redis's flags in Redis's order."""
+    names = ["myself"] if is_own else []
+    names.append("slave" if record.primary_id else "master")
+    if state:
+        names.append(state)
+    if no_address and not is_own:
+        names.append("noaddr")
+    if record.flags & NOFAILOVER:
+        names.append("nofailover")
+    return ",".join(names)
+
+
+@lru_cache(maxsize=RANGES_CACHED_MAX)
+def _ranges_text(slots: int) -> str:
+    return "".join(f" {first}" if first == last else f" {first}-{last}" for first, last in slot_set.ranges(slots))
+
+
+def _moves_text(core: ClusterCore) -> str:
+    """The operator's SETSLOT states, which stand in this node's own line."""
+    migrating, importing = core.slot_map.migrating, core.slot_map.importing
+    return "".join(
+        f" [{slot}->-{migrating[slot].id}]" if slot in migrating else f" [{slot}-<-{importing[slot].id}]"
+        for slot in sorted({**migrating, **importing})
+    )
+
+
+def is_connected(node: Node) -> bool:
+    """Whether the last thing known about the way to `node` is an answer (Redis's link state)."""
+    return not node.failed and node.refused_at_ms == NEVER and node.contact_at_ms != NEVER
+
+
+def nodes_text(core: ClusterCore, wall: Callable[[float], int], *, tls: bool = False) -> str:
+    """nodes_text(core, wall) -> CLUSTER NODES."""
+    return "".join(describe(core, node, wall, tls=tls) + "\n" for node in core.nodes.values())
+
+
+def dump(core: ClusterCore) -> str:
+    """dump(core) -> the text of nodes.conf."""
+    return snapshot(core)()
+
+
+def snapshot(core: ClusterCore) -> Callable[[], str]:
+    """snapshot(core) -> a function that gives the text of nodes.conf as of now, whenever it is called."""
+    lines = [_saved_line(core, node) for node in core.nodes.values()]
+    whole = core.whole_databases
+    is_agreed = whole.epoch > 0 or whole.databases != core.config.whole_databases
+    epochs = core.current_epoch, core.last_vote_epoch, core.voter.ceded_epoch
+    return partial(_render, lines, _moves_text(core), epochs, (whole.epoch, whole.databases) if is_agreed else None)
+
+
+def initial_text(records: Iterable[NodeRecord], my_id: str) -> str:
+    """initial_text(records, id) -> the nodes.conf with which that node of a new cluster starts as a member of it."""
+    lines = [SavedLine(record, record.id == my_id, False, record.slots) for record in records]
+    return _render(lines, "", (max(line.record.config_epoch for line in lines), 0, 0), None)
+
+
+def _render(lines: list[SavedLine], moves: str, its_epochs: tuple[int, int, int], whole: tuple[int, int] | None) -> str:
+    current_epoch, last_vote_epoch, ceded_epoch = its_epochs
+    epochs = {line.record.id: line.record.config_epoch for line in lines}
+    text = ""
+    for line in lines:
+        before, after = line.text = line.text or _line_text(line)
+        epoch = epochs.get(line.record.primary_id, line.record.config_epoch)
+        text += f"{before} {epoch} {after}{moves if line.is_own else ''}\n"
+    versions = ",".join(f"{line.record.id}:{line.record.version}" for line in lines)
+    text += f"vars currentEpoch {current_epoch} lastVoteEpoch {last_vote_epoch} versions {versions}"
+    for name, flag in _FLAGS_IN_VARS.items():
+        ids = ",".join(line.record.id for line in lines if line.record.flags & flag)
+        if ids:
+            text += f" {name} {ids}"
+    sentinel_flags = [(line.record.id, line.record.flags & _SENTINEL_FLAGS) for line in lines]
+    if entries := ",".join(f"{node_id}:{flags:x}" for node_id, flags in sentinel_flags if flags):
+        text += f" sentinelFlags {entries}"
+    if zones := ",".join(f"{line.record.id}:{line.record.zone}" for line in lines if line.record.zone):
+        text += f" zones {zones}"
+    if ceded_epoch:
+        text += f" cededEpoch {ceded_epoch}"
+    if whole is not None:
+        text += f" wholeDatabases {whole[0]}:{whole[1]:x}"
+    return text + "\n"
+
+
+def _saved_line(core: ClusterCore, node: Node) -> SavedLine:
+    line = node.saved_line
+    if line is None or line.record is not node.record or line.failed != node.failed or line.owned != node.owned:
+        node.saved_line = line = SavedLine(node.record, node is core.myself, node.failed, node.owned)
+    return line
+
+
+def _line_text(line: SavedLine) -> tuple[str, str]:
+    """What stands before the epoch, which for a replica is its primary's, and after it.
+
+    Without the times of pings and pongs, which mean nothing to the next process.
+    """
+    record = line.record
+    address = f"{record.ip}:{record.port}@{record.bus_port},{record.hostname}"
+    if record.tls_port:
+        address += f",tls-port={record.tls_port}"
+    if record.human_nodename:
+        address += f",nodename={record.human_nodename}"
+    flags = _flags(record, line.is_own, "fail" if line.failed else "", no_address=not record.ip)
+    link = "disconnected" if line.failed else "connected"
+    who = f"{record.id} {address},shard-id={record.shard_id} {flags} {record.primary_id or '-'} 0 0"
+    return who, link + _ranges_text(line.owned)
+
+
+@dataclass(slots=True)
+class SavedState:
+    """What nodes.conf held. `records` has this node's own as well, under `my_id`."""
+
+    my_id: str
+    records: dict[str, NodeRecord]
+    failed: set[str] = field(default_factory=set)
+    flags: dict[str, int] = field(default_factory=dict)
+    """Those that Redis's format has no word for."""
+    migrating: dict[int, str] = field(default_factory=dict)
+    importing: dict[int, str] = field(default_factory=dict)
+    current_epoch: int = 0
+    last_vote_epoch: int = 0
+    ceded_epoch: int = 0
+    whole_databases: tuple[int, int] | None = None
+    """(the epoch, the set); None: nothing has been agreed on, or the file is older than that."""
+
+
+def load(text: str) -> SavedState:
+    """load(text) -> SavedState. Raises CorruptedConfig with the line that cannot be read, or for a torn end.
+
+    The `vars` line is written last: without it the node would not know in which epochs it has voted.
+    """
+    lines = text.splitlines()
+    if not text.endswith("\n") or not lines[-1].startswith("vars "):
+        raise CorruptedConfig(lines[-1][:200] if lines else "")
+    state = SavedState("", {})
+    versions: Mapping[str, int] = {}
+    for line in lines:
+        words = line.split()
+        if not words:
+            continue
+        try:
+            if words[0].lower() == "vars":
+                versions = _read_vars(words, state)
+            else:
+                _read_node(words, state)
+        except (ValueError, IndexError) as error:
+            raise CorruptedConfig(line) from error
+    if not state.my_id:
+        raise CorruptedConfig(text[:200])
+    for node_id, record in state.records.items():
+        version = versions.get(node_id, 0) + (node_id == state.my_id)  # its own is announced anew
+        flags = record.flags | state.flags.get(node_id, 0)
+        state.records[node_id] = replace(record, version=version, flags=flags)
+        state.current_epoch = max(state.current_epoch, record.config_epoch)
+    return state
+
+
+def _read_vars(words: list[str], state: SavedState) -> dict[str, int]:
+    versions: dict[str, int] = {}
+    if len(words) % 2 == 0:
+        raise ValueError("an odd number of words was expected")
+    for name, value in zip(words[1::2], words[2::2], strict=True):
+        if name.lower() == "currentepoch":
+            state.current_epoch = int(value)
+        elif name.lower() == "lastvoteepoch":
+            state.last_vote_epoch = int(value)
+        elif name.lower() == "cededepoch":
+            state.ceded_epoch = int(value)
+        elif name.lower() == "wholedatabases":
+            epoch, _, databases = value.partition(":")
+            state.whole_databases = int(epoch), int(databases, 16)
+        elif name.lower() in _FLAGS_IN_VARS:
+            for node_id in map(_node_id, value.split(",")):
+                state.flags[node_id] = state.flags.get(node_id, 0) | _FLAGS_IN_VARS[name.lower()]
+        elif name.lower() == "sentinelflags":
+            for entry in value.split(","):
+                node_id, flags = entry.split(":")
+                state.flags[_node_id(node_id)] = state.flags.get(node_id, 0) | int(flags, 16) & _SENTINEL_FLAGS
+        elif name.lower() == "zones":
+            for entry in value.split(","):
+                node_id, _, zone = entry.partition(":")
+                if node_id in state.records:
+                    state.records[node_id] = replace(state.records[node_id], zone=zone)
+        elif name.lower() == "versions":
+            pairs = (entry.split(":") for entry in value.split(","))
+            versions = {node_id: int(version) for node_id, version in pairs}
+    return versions
+
+
+def _read_node(words: list[str], state: SavedState) -> None:
+    if len(words) < 8:
+        raise ValueError("a node has at least eight fields")
+    node_id = _node_id(words[0])
+    where, *rest = words[1].split(",")
+    host, _, ports = where.rpartition(":")
+    port, _, bus_port = ports.partition("@")
+    aux = dict(entry.split("=", 1) for entry in rest[1:])
+    flags = set(words[2].split(","))
+    unknown = flags - {
+        "myself",
+        "master",
+        "slave",
+        "fail?",
+        "fail",
+        "handshake",
+        "noaddr",
+        "nofailover",
+        "noflags",
+    }
+    if unknown or set(aux) - {"shard-id", "nodename", "tcp-port", "tls-port"}:
+        raise ValueError("unknown flag or field")
+    if "myself" in flags:
+        if state.my_id:
+            raise ValueError("only one node is this one")
+        state.my_id = node_id
+    if "fail" in flags:
+        state.failed.add(node_id)
+    primary_id = "" if words[3] == "-" else _node_id(words[3])
+    nodename, _, zone = aux.get("nodename", "").partition(ZONE_SEPARATOR)  # version 0.1.0 saves both as the name
+    state.records[node_id] = NodeRecord(
+        id=node_id,
+        ip=host,
+        port=int(aux.get("tcp-port", port)),
+        tls_port=int(port if "tcp-port" in aux else aux.get("tls-port", 0)),
+        bus_port=int(bus_port) if bus_port else int(port) + BUS_PORT_OFFSET,
+        hostname=rest[0] if rest else "",
+        human_nodename=nodename,
+        zone=zone,
+        shard_id=_node_id(aux["shard-id"]) if "shard-id" in aux else node_id,
+        primary_id=primary_id,
+        config_epoch=0 if primary_id else int(words[6]),
+        slots=_read_slots(words[8:], state),
+        flags=NOFAILOVER if "nofailover" in flags else 0,
+    )
+
+
+def _read_slots(words: Iterable[str], state: SavedState) -> int:
+    mask = 0
+    for word in words:
+        if word.startswith("["):
+            slot, arrow, other = word.strip("[]").partition("->-")
+            moves = state.migrating
+            if not arrow:
+                slot, arrow, other = word.strip("[]").partition("-<-")
+                moves = state.importing
+            moves[_slot(slot)] = _node_id(other)
+            continue
+        first, dash, last = word.partition("-")
+        mask |= slot_set.range_mask(_slot(first), _slot(last if dash else first))
+    return mask
+
+
+def _slot(text: str) -> int:
+    slot = int(text)
+    if not 0 <= slot < SLOT_COUNT:
+        raise ValueError("slot out of range")
+    return slot
+
+
+def _node_id(text: str) -> str:
+    if len(text) != 40 or not set(text) <= set("0123456789abcdef"):
+        raise ValueError("not a node id")
+    return text

@@ -1,0 +1,127 @@
+"""`cluster-whole-databases` on this node: keyspace, router and CONFIG GET have what the cluster has agreed on.
+
+Law: the gossip core decides; here its word is carried out, and CONFIG SET waits for it.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final
+
+from pyredis_cluster.gossip.model import slot_set
+from pyredis_cluster.gossip.model.effects import KeepEmpty, WholeDatabasesDecided
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT
+
+from ..config.kinds import ConfigError
+from ..dispatch.command import GATE_WRITE, Command
+from ..errors import CommandError, as_text
+from ..networking.client import Client
+from ..resp.reply import OK
+
+if TYPE_CHECKING:
+    from ..server import Server
+    from .bus import Bus
+
+log = logging.getLogger("pyredis")
+
+DIRECTIVE: Final = "cluster-whole-databases"
+DECIDED_WITHIN_MS: Final = 5000
+_GATE = "whole-databases"
+_RANK = 45
+
+
+def set_of(databases: Iterable[int]) -> int:
+    """set_of([1, 2]) -> 0b110"""
+    return sum(1 << number for number in databases)
+
+
+class WholeDatabases:
+    """`change` is CONFIG SET; the rest are the core's effects."""
+
+    def __init__(self, server: Server, bus: Bus) -> None:
+        self._server = server
+        self._bus = bus
+        self._failure: str | None = None
+        """What came of the change that was asked for here; "": it was made, None: nothing yet."""
+        self._kept_empty = KeepEmpty(0, 0.0)
+        server.cron.append(self._open_gate)
+        self.apply()
+
+    def apply(self) -> None:
+        """apply(): the keyspace is as the cluster wants it. O(databases)."""
+        server, agreed = self._server, self._bus.core.whole_databases.databases
+        whole = tuple(slot_set.slots_of(agreed))
+        server.config.cluster_whole_databases = whole
+        changed = server.keyspace.set_whole(frozenset(whole))
+        for database in changed:
+            database.served = self._bus.router.served_in(database)
+            if database.size:
+                log.warning(
+                    "Database %d is whole, or no longer, and has keys: they may be out of reach", database.index
+                )
+        self._kept_empty = KeepEmpty(0, 0.0)
+        self._open_gate()
+        if changed:
+            self._bus.router.refresh()
+            self._invalidate_observers(set_of(database.index for database in changed))
+
+    def _invalidate_observers(self, databases: int) -> None:
+        """Fail watches and invalidate caches: the keys of these databases may now be written on another node."""
+        self._server.tracking.lose_slots(range(SLOT_COUNT))
+        for client in self._server.clients.values():
+            if client.watch is not None and any(databases >> database.index & 1 for database, _ in client.watch.keys):
+                client.watch.failed = True
+
+    def keep_empty(self, effect: KeepEmpty) -> None:
+        """keep_empty(effect): this node has promised that."""
+        self._kept_empty = effect
+        if effect.databases:
+            self._server.dispatcher.close_gate(_GATE, GATE_WRITE, _RANK, self._refuse)
+        self._open_gate()
+
+    def _open_gate(self) -> None:
+        if self._kept_empty.databases and self._bus.now_ms() >= self._kept_empty.until_ms:
+            self._kept_empty = KeepEmpty(0, 0.0)
+        if not self._kept_empty.databases:
+            self._server.dispatcher.open_gate(_GATE)
+
+    def _refuse(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
+        if self._kept_empty.databases >> client.db.index & 1:
+            return CommandError("cluster-whole-databases is being changed", "TRYAGAIN")
+        return None
+
+    # CONFIG SET
+
+    def change(self, client: Client, args: list[bytes]) -> bytes:
+        """change(client, [b"CONFIG", b"SET", name, value]) -> the reply, once all owners of slots have agreed."""
+        server = self._server
+        try:
+            wanted = server.config.table[DIRECTIVE].parse([as_text(args[3])], None)
+        except ConfigError as error:
+            raise _error(str(error)) from None
+        if wanted and wanted[-1] >= len(server.keyspace.databases):
+            raise _error("there is no such database")
+        if not client.may_block:
+            raise _error("not possible in a transaction or a script")
+        core, self._failure = self._bus.core, None
+        server.cluster.run(lambda: core.whole_databases.change(set_of(wanted), self._bus.now_ms()))
+        reply = self._reply()
+        if reply is not None:
+            return reply
+        late = _error("the other nodes don't answer").encode()
+        return server.blocking.park_until(client, args, DECIDED_WITHIN_MS, self._reply, lambda client: late)
+
+    def _reply(self) -> bytes | None:
+        if self._failure is None:
+            return None
+        return _error(self._failure).encode() if self._failure else OK
+
+    def decided(self, effect: WholeDatabasesDecided) -> None:
+        """decided(effect): who waits for it goes on."""
+        self._failure = effect.failure
+        self._server.blocking.check_conditions()
+
+
+def _error(reason: str) -> CommandError:
+    return CommandError(f"CONFIG SET failed (possibly related to argument '{DIRECTIVE}') - {reason}")

@@ -1,0 +1,398 @@
+"""Strings as arrays of bits: GETBIT, SETBIT, BITCOUNT, BITPOS, BITOP (Redis: bitops.c). BITFIELD: `bitfields`.
+
+Law: bit 0 is the highest bit of the first byte. A string that grows or changes here becomes a `bytearray` once, and is
+changed in place from then on.
+
+BITFIELD and BITFIELD_RO: integers of 1 to 64 bits anywhere in a string (Redis: bitops.c).
+
+Law: all operations are parsed before the first is carried out, and a string grows only when something is written.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import lru_cache
+
+from ..arguments.numbers import UINT64_MAX, integer_or_none, parse_integer
+from ..dispatch.command import KeySpec, command, key, keys
+from ..errors import CommandError, SyntaxError_, WrongTypeError
+from ..networking.client import GUARD_TRUSTED, Client
+from ..resp.reply import MINUS_ONE, ONE, ZERO, array, integer
+from ..values.bits import OPERATIONS, combined_bits, count_ones, find_bit
+
+BAD_OFFSET = "bit offset is not an integer or out of range"
+BAD_BIT = "bit is not an integer or out of range"
+
+ALWAYS_FITS = 1 << 23
+"""A string may be at least so many bits long: that is the least proto-max-bulk-len."""
+
+
+def read_string(client: Client, name: bytes) -> bytes | bytearray | None:
+    """read_string(client, key) -> the string, for a reading command, or None; WrongTypeError."""
+    value = client.db.read(name)
+    if value is None or type(value) is bytes or type(value) is bytearray:
+        return value
+    raise WrongTypeError
+
+
+def parse_offset(client: Client, text: bytes, width: int = 1) -> int:
+    """parse_offset(client, b"7") -> 7, the place of a bit; `width` multiplies it. Redis: getBitOffsetFromArgument.
+
+    CommandError where a string can't be so long; a primary's stream is believed.
+    """
+    offset = integer_or_none(text)
+    if offset is not None:
+        offset *= width
+        if 0 <= offset >> 3 < client.server.config.proto_max_bulk_len or (client.guard & GUARD_TRUSTED and offset >= 0):
+            return offset
+    raise CommandError(BAD_OFFSET)
+
+
+def writable(client: Client, value: bytes | bytearray | None, size: int) -> bytearray:
+    """writable(client, value, 3) -> the string of a key (None: there is none) as a bytearray of at least 3 bytes.
+
+    The value itself if it is one already: then it has grown in place. CommandError (OOM). Amortized O(bytes added).
+    """
+    if (more := size - len(value or b"")) > 0:
+        client.server.eviction.admit(client, size, more)
+    if type(value) is not bytearray:
+        value = bytearray(value) if value else bytearray(size)
+    if len(value) < size:
+        value += bytes(size - len(value))
+    return value
+
+
+@command("getbit", arity=3, flags="readonly fast", keys=key("RO access"), since="2.2.0", group="bitmap")
+def getbit(client: Client, args: list[bytes]) -> bytes:
+    """GETBIT key offset -> 1 | 0
+
+    Returns a bit value by offset.
+    Complexity: O(1)
+    """
+    offset = parse_offset(client, args[2])
+    value = read_string(client, args[1])
+    at = offset >> 3
+    return ONE if value is not None and at < len(value) and value[at] & 128 >> (offset & 7) else ZERO
+
+
+@command("setbit", arity=4, flags="write denyoom", keys=key("RW access update"), since="2.2.0", group="bitmap")
+def setbit(client: Client, args: list[bytes]) -> bytes:
+    """SETBIT key offset value -> the bit that was there: 1 | 0
+
+    Sets or clears the bit at offset of the string value. Creates the key if it doesn't exist.
+    Complexity: O(1)
+    """
+    name = args[1]
+    offset = integer_or_none(args[2])
+    if offset is None or not 0 <= offset < ALWAYS_FITS:
+        offset = parse_offset(client, args[2])
+    on = args[3] == b"1"
+    if not on and args[3] != b"0":
+        raise CommandError(BAD_BIT)
+    db = client.db
+    found = db.find(name)
+    if found is not None and type(found) is not bytearray and type(found) is not bytes:
+        raise WrongTypeError
+    at = offset >> 3
+    mask = 128 >> (offset & 7)
+    before = ZERO
+    if found is not None and at < len(found):
+        before = ONE if found[at] & mask else ZERO
+        if on is (before is ONE):
+            return before
+    value = found if type(found) is bytearray and at < len(found) else writable(client, found, at + 1)
+    if on:
+        value[at] |= mask
+    else:
+        value[at] &= ~mask
+    if value is found:
+        db.modified(name)
+    else:
+        db.put(name, value)
+    return before
+
+
+# -- BITCOUNT and BITPOS
+
+
+def _unit_is_bit(text: bytes) -> bool:
+    unit = text.lower()
+    if unit not in (b"bit", b"byte"):
+        raise SyntaxError_
+    return unit == b"bit"
+
+
+def _bits(start: int, end: int, size: int, *, in_bits: bool) -> tuple[int, int]:
+    """The range as bits from the first to before the second; `start` and `end` count from the end if negative."""
+    total = size * 8 if in_bits else size
+    start = max(0, start + total) if start < 0 else start
+    end = max(0, end + total) if end < 0 else end
+    end = min(end, total - 1)
+    return (start, end + 1) if in_bits else (start * 8, (end + 1) * 8)
+
+
+@command("bitcount", arity=-2, flags="readonly", keys=key("RO access"), since="2.6.0", group="bitmap")
+def bitcount(client: Client, args: list[bytes]) -> bytes:
+    """BITCOUNT key [start end [BYTE | BIT]] -> how many bits are set
+
+    Counts the number of set bits (population counting) in a string.
+    Complexity: O(N)
+    """
+    if len(args) == 2:
+        value = read_string(client, args[1])
+        return ZERO if value is None else integer(count_ones(value))
+    if len(args) not in (4, 5):
+        raise SyntaxError_
+    start, end = parse_integer(args[2]), parse_integer(args[3])
+    in_bits = len(args) == 5 and _unit_is_bit(args[4])
+    value = read_string(client, args[1])
+    if value is None:
+        return ZERO
+    if start < 0 and end < 0 and start > end:
+        return ZERO
+    start, stop = _bits(start, end, len(value), in_bits=in_bits)
+    if start >= stop:
+        return ZERO
+    count = count_ones(memoryview(value)[start >> 3 : (stop + 7) >> 3])
+    if start & 7:
+        count -= (value[start >> 3] >> 8 - (start & 7)).bit_count()
+    if stop & 7:
+        count -= (value[stop >> 3] & 255 >> (stop & 7)).bit_count()
+    return integer(count)
+
+
+@command("bitpos", arity=-3, flags="readonly", keys=key("RO access"), since="2.8.7", group="bitmap")
+def bitpos(client: Client, args: list[bytes]) -> bytes:
+    """BITPOS key bit [start [end [BYTE | BIT]]] -> the place of the first such bit, or -1
+
+    Finds the first set (1) or clear (0) bit in a string.
+    Complexity: O(N)
+    """
+    bit = parse_integer(args[2])
+    if bit not in (0, 1):
+        raise CommandError("The bit argument must be 1 or 0.")
+    if len(args) > 6:
+        raise SyntaxError_
+    start = parse_integer(args[3]) if len(args) > 3 else 0
+    in_bits = len(args) == 6 and _unit_is_bit(args[5])
+    end = parse_integer(args[4]) if len(args) > 4 else None
+    value = read_string(client, args[1])
+    if value is None:
+        return MINUS_ONE if bit else ZERO
+    start, stop = _bits(start, len(value) if end is None else end, len(value), in_bits=in_bits)
+    if start >= stop:
+        return MINUS_ONE
+    found = find_bit(value, bit, start, stop)
+    if found < 0 and not bit and end is None:
+        return integer(stop)  # without an end, zeros follow the string
+    return integer(found)
+
+
+# -- BITOP
+
+
+_OF_TWO = (b"diff", b"diff1", b"andor")
+
+
+@command(
+    "bitop",
+    arity=-4,
+    flags="write denyoom",
+    keys=key("OW update", 2) + keys("RO access", 3),
+    since="2.6.0",
+    group="bitmap",
+    event="set",
+)
+def bitop(client: Client, args: list[bytes]) -> bytes:
+    """BITOP <AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE> destkey key [key ...] -> the length of the result
+
+    Performs bitwise operations on multiple strings, and stores the result.
+
+    DIFF: bits of the first key that no other has. DIFF1: bits of others that the first hasn't. ANDOR: bits of the first
+    that another has, too. ONE: bits that exactly one key has.
+    Complexity: O(N)
+    """
+    operation = args[1].lower()
+    if operation not in OPERATIONS:
+        raise SyntaxError_
+    if operation == b"not" and len(args) != 4:
+        raise CommandError("BITOP NOT must be called with a single source key.")
+    if operation in _OF_TWO and len(args) < 5:
+        raise CommandError(f"BITOP {operation.decode().upper()} must be called with at least two source keys.")
+    values = [read_string(client, name) or b"" for name in args[3:]]
+    size = max(map(len, values))
+    db = client.db
+    if not size:
+        if db.peek(args[2]) is not None:
+            db.drop(args[2])
+        return ZERO
+    db.set(args[2], combined_bits(OPERATIONS.index(operation), values, size))
+    return integer(size)
+
+
+BAD_TYPE = "Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."
+_WINDOW_BYTES = 9
+"""64 bits that don't begin with a byte reach into so many."""
+
+TYPES = 127
+"""So many there are: i1 to i64, u1 to u63."""
+
+_OVERFLOWS = (b"wrap", b"sat", b"fail")
+_ARGUMENTS = {b"get": 2, b"set": 3, b"incrby": 3}
+
+
+@dataclass(slots=True)
+class _Operation:
+    """GET, SET or INCRBY of one integer; `number` is what to set or to add."""
+
+    name: bytes
+    signed: bool
+    bits: int
+    offset: int
+    number: int
+    overflow: bytes
+
+    def read(self, data: bytes | bytearray) -> int:
+        """read(data) -> the integer there; behind the string are zeros."""
+        at = self.offset >> 3
+        window = int.from_bytes(data[at : at + _WINDOW_BYTES].ljust(_WINDOW_BYTES, b"\0"), "big")
+        found = window >> _WINDOW_BYTES * 8 - (self.offset & 7) - self.bits & (1 << self.bits) - 1
+        return found - (1 << self.bits) if self.signed and found >> self.bits - 1 else found
+
+    def write(self, data: bytearray, number: int) -> None:
+        """write(data, number) stores its lowest `bits`; the string is long enough for them."""
+        at = self.offset >> 3
+        size = ((self.offset & 7) + self.bits + 7) >> 3
+        shift = size * 8 - (self.offset & 7) - self.bits
+        mask = (1 << self.bits) - 1
+        window = int.from_bytes(data[at : at + size], "big") & ~(mask << shift)
+        data[at : at + size] = (window | (number & mask) << shift).to_bytes(size, "big")
+
+    def result(self, before: int) -> int | None:
+        """result(before) -> what is to be stored in its place; None if it overflows and that fails."""
+        number = before + self.number if self.name == b"incrby" else self.number
+        if self.name == b"set" and not self.signed:
+            number &= UINT64_MAX  # a negative one is a huge one
+        least = -(1 << self.bits - 1) if self.signed else 0
+        most = least + (1 << self.bits) - 1
+        if least <= number <= most:
+            return number
+        if self.overflow == b"sat":
+            return most if number > most else least
+        return (number - least) % (1 << self.bits) + least if self.overflow == b"wrap" else None
+
+
+@lru_cache(TYPES)
+def _type(text: bytes) -> tuple[bool, int]:
+    """_type(b"i16") -> (signed, bits)."""
+    signed = text.startswith(b"i")
+    bits = integer_or_none(text[1:]) if text[:1] in (b"i", b"u") else None
+    if bits is None or not 1 <= bits <= (64 if signed else 63):
+        raise CommandError(BAD_TYPE)
+    return signed, bits
+
+
+def _operations(client: Client, args: list[bytes]) -> list[_Operation]:
+    found = []
+    overflow = b"wrap"
+    at = 2
+    while at < len(args):
+        name = args[at].lower()
+        left = len(args) - at - 1
+        if name == b"overflow" and left:
+            overflow = args[at + 1].lower()
+            if overflow not in _OVERFLOWS:
+                raise CommandError("Invalid OVERFLOW type specified")
+            at += 2
+            continue
+        taken = _ARGUMENTS.get(name)
+        if taken is None or left < taken:
+            raise SyntaxError_
+        signed, bits = _type(args[at + 1])
+        place = args[at + 2]
+        offset = parse_offset(client, place[1:], bits) if place.startswith(b"#") else parse_offset(client, place)
+        number = parse_integer(args[at + 3]) if taken == 3 else 0
+        found.append(_Operation(name, signed, bits, offset, number, overflow))
+        at += taken + 1
+    return found
+
+
+def _flags(args: Sequence[bytes]) -> str:
+    """What BITFIELD does to its key in this call (Redis: bitfieldGetKeys)."""
+    at = 2
+    while at < len(args):
+        name = args[at].lower()
+        if name != b"get" and name != b"overflow":
+            return "RW access update"
+        at += 3 if name == b"get" else 2
+    return "RO access"
+
+
+@command(
+    "bitfield",
+    arity=-2,
+    flags="write denyoom",
+    keys=(KeySpec("RW access update variable_flags", flags_of=_flags),),
+    since="3.2.0",
+    group="bitmap",
+    event="setbit",
+)
+def bitfield(client: Client, args: list[bytes]) -> bytes:
+    """BITFIELD key [GET encoding offset | [OVERFLOW <WRAP | SAT | FAIL>] <SET encoding offset value | INCRBY encoding offset increment> [GET encoding offset | [OVERFLOW <WRAP | SAT | FAIL>] <SET encoding offset value | INCRBY encoding offset increment> ...]] -> array of integer | null
+
+    Performs arbitrary bitfield integer operations on strings.
+    Complexity: O(1) for each subcommand specified
+    """  # noqa: E501 - the first line is the syntax that COMMAND DOCS shows
+    operations = _operations(client, args)
+    writes = [operation for operation in operations if operation.name != b"get"]
+    if not writes:
+        return _read(client, args[1], operations)
+    db = client.db
+    found = db.find(args[1])
+    size = max((operation.offset + operation.bits + 7) >> 3 for operation in writes)
+    if found is not None and type(found) is not bytes and type(found) is not bytearray:
+        raise WrongTypeError
+    longer = found is None or len(found) < size
+    value = found if found is not None else b""
+    replies = []
+    changes = 0
+    for operation in operations:
+        before = operation.read(value)
+        if operation.name == b"get":
+            replies.append(integer(before))
+            continue
+        number = operation.result(before)
+        if number is None:
+            replies.append(client.resp.null)
+            continue
+        replies.append(integer(before if operation.name == b"set" else number))
+        if longer or number != before:
+            value = writable(client, value, size)
+            operation.write(value, number)
+            changes += 1
+    if changes:
+        if value is found:
+            db.modified(args[1])
+        else:
+            db.put(args[1], value)
+        db.keyspace.dirty += changes - 1
+    return array(replies)
+
+
+def _read(client: Client, name: bytes, operations: list[_Operation]) -> bytes:
+    value = read_string(client, name) or b""
+    return array([integer(operation.read(value)) for operation in operations])
+
+
+@command("bitfield_ro", arity=-2, flags="readonly fast", keys=key("RO access"), since="6.0.0", group="bitmap")
+def bitfield_ro(client: Client, args: list[bytes]) -> bytes:
+    """BITFIELD_RO key [GET encoding offset [GET encoding offset ...]] -> array of integer
+
+    Performs arbitrary read-only bitfield integer operations on strings.
+    Complexity: O(1) for each subcommand specified
+    """
+    operations = _operations(client, args)
+    if any(operation.name != b"get" for operation in operations):
+        raise CommandError("BITFIELD_RO only supports the GET subcommand")
+    return _read(client, args[1], operations)

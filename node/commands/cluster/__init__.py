@@ -1,0 +1,1 @@
+"""Cluster, gateway and Sentinel commands."""

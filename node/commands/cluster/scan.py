@@ -1,0 +1,89 @@
+"""CLUSTERSCAN: the keys of a whole cluster, slot by slot (Valkey 9.1: cluster.c).
+
+Law: a cursor names its slot by a hash tag, so that any client and any node routes it like a key; where it stands
+within the slot counts only for a node that hashes alike.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT, SlotTags, key_slot
+
+from ...arguments.options import option
+from ...dispatch.command import KeySpec, command
+from ...errors import CommandError
+from ...networking.client import Client
+from ...resp.reply import array, bulk, bulk_array
+from ..server.databases import KeyScanOptions
+from .admin import require_cluster, slot_number
+
+START: Final = b"0"
+"""The cursor that begins a scan, and that ends it."""
+
+FINGERPRINT: Final = b"%x" % (hash(b"slots") & 0xFFFFFF)
+"""Tells how this process hashes: the cursor of another one may mean another place in the slot."""
+
+_CURSOR: Final = re.compile(rb"(\w+)-(\{[^{}]+\})-(\d{1,20})")
+_tags: Final = SlotTags()
+
+
+class _Options(KeyScanOptions):
+    slot: int | None = option("SLOT", slot_number, None)
+
+
+def _cursor(slot: int, position: int = 0) -> bytes:
+    return b"%b-{%b}-%d" % (FINGERPRINT if position else START, _tags[slot], position)
+
+
+def _reply(cursor: bytes, names: list[bytes]) -> bytes:
+    return array([bulk(cursor), bulk_array(names)])
+
+
+def _position(args: list[bytes]) -> list[int]:
+    """Where the key to route by stands: any node may begin a scan."""
+    return [] if args[1] == START else [1]
+
+
+@command(
+    "clusterscan",
+    arity=-2,
+    flags="readonly",
+    keys=(KeySpec("not_key"),),
+    categories="keyspace",
+    since="9.1.0",
+    group="cluster",
+    tips=("nondeterministic_output", "request_policy:special", "response_policy:special"),
+    find_keys=_position,
+)
+def cluster_scan(client: Client, args: list[bytes]) -> bytes:
+    """CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot] -> [cursor, [key, ...]]
+
+    Iterates over the keys in the cluster.
+    Complexity: O(N) where N is the number of elements returned.
+    """
+    cluster = require_cluster(client)
+    options = _Options.parse(args, 2)
+    if args[1] == START:
+        return _reply(_cursor(options.slot or 0), [])
+    found = _CURSOR.fullmatch(args[1])
+    if found is None:
+        raise CommandError("Invalid cursor")
+    fingerprint, tag, digits = found.groups()
+    slot = key_slot(tag)
+    if options.slot not in (None, slot):
+        raise CommandError("Cursor slot mismatch with SLOT argument")
+    position = int(digits) if fingerprint == FINGERPRINT else 0
+    names: list[bytes] = []
+    while len(names) < options.count:
+        position, items = client.db.scan_slot(slot, position, options.count - len(names))
+        names += options.names(client.db, items)
+        if position:
+            continue
+        if options.slot is not None or slot + 1 == SLOT_COUNT:
+            return _reply(START, names)
+        slot += 1
+        if not cluster.router.in_shard(slot):
+            break
+    return _reply(_cursor(slot, position), names)

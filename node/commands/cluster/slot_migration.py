@@ -1,0 +1,129 @@
+"""CLUSTER MIGRATESLOTS, GETSLOTMIGRATIONS, CANCELSLOTMIGRATIONS and SYNCSLOTS: atomic slot migration.
+
+The first three are Valkey 9's; SYNCSLOTS is what the two nodes of a migration say to each other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT
+
+from ...arguments.numbers import integer_or_none, parse_integer
+from ...arguments.options import Options, repeated
+from ...dispatch.command import command
+from ...errors import CommandError, SyntaxError_
+from ...migration.job import Job
+from ...networking.client import Client
+from ...resp.reply import OK, array, bulk, integer
+from .admin import require_cluster
+
+FLAGS = "admin stale no_async_loading noscript"
+
+
+def _ranges(words: Sequence[bytes]) -> list[int]:
+    """Slots of `start end [start end ...]`; CommandError for what is none."""
+    if not words or len(words) % 2:
+        raise SyntaxError_
+    slots: dict[int, None] = {}
+    for first_text, last_text in zip(words[::2], words[1::2], strict=True):
+        first, last = integer_or_none(first_text), integer_or_none(last_text)
+        if first is None or last is None or not 0 <= first < SLOT_COUNT or not 0 <= last < SLOT_COUNT:
+            raise CommandError("Invalid or out of range slot")
+        if first > last:
+            raise CommandError(f"start slot number {first} is greater than end slot number {last}")
+        for slot in range(first, last + 1):
+            if slot in slots:
+                raise CommandError(f"Slot {slot} specified multiple times")
+            slots[slot] = None
+    return [*slots]
+
+
+def _plan_length(args: list[bytes], first: int) -> int:
+    """Slots up to NODE and its ID."""
+    words = [word.upper() for word in args[first:]]
+    return words.index(b"NODE") + 2 if b"NODE" in words else len(args)
+
+
+def _plan(*words: bytes) -> tuple[list[int], str]:
+    return _ranges(words[:-2]), words[-1].decode("ascii", "replace")
+
+
+class _MigrateOptions(Options):
+    plans: Sequence[tuple[list[int], str]] = repeated("SLOTSRANGE", _plan, takes=_plan_length)
+
+
+@command("cluster|migrateslots", arity=-7, flags=FLAGS, since="9.0.0", group="cluster", categories="dangerous")
+def migrate_slots(client: Client, args: list[bytes]) -> bytes:
+    """CLUSTER MIGRATESLOTS SLOTSRANGE start-slot end-slot [start-slot end-slot ...] NODE node-id -> OK
+
+    Begins to move slots of this node to another primary, with their keys, all at once at the end.
+    Complexity: O(N) where N is the number of slots; the transfer runs in the background
+    """
+    require_cluster(client)
+    for slots, target_id in _MigrateOptions.parse(args, 2).plans:
+        client.server.migrations.start(slots, target_id)
+    return OK
+
+
+@command("cluster|cancelslotmigrations", arity=2, flags=FLAGS, since="9.0.0", group="cluster", categories="dangerous")
+def cancel_slot_migrations(client: Client, args: list[bytes]) -> bytes:
+    """CLUSTER CANCELSLOTMIGRATIONS -> OK
+
+    Ends the slot migrations that leave this node; the slots stay.
+    Complexity: O(N) where N is the number of migrations
+    """
+    require_cluster(client)
+    client.server.migrations.cancel_all()
+    return OK
+
+
+def _describe(client: Client, job: Job) -> bytes:
+    fields: list[tuple[bytes, bytes]] = [
+        (b"name", bulk(job.name.encode())),
+        (b"operation", bulk(b"EXPORT" if job.exporting else b"IMPORT")),
+        (b"slot_ranges", bulk(job.slot_ranges.encode())),
+        (b"target_node", bulk(job.target_id.encode())),
+        (b"source_node", bulk(job.source_id.encode())),
+        (b"create_time", integer(job.created_ms // 1000)),
+        (b"last_update_time", integer(job.updated_ms // 1000)),
+        (b"state", bulk(job.state.value.encode())),
+        (b"message", bulk(job.message.encode())),
+        (b"keys_moved", integer(job.keys_moved)),
+        (b"write_pause_ms", integer(job.paused_ms)),
+    ]
+    return client.resp.map([item for name, value in fields for item in (bulk(name), value)])
+
+
+@command("cluster|getslotmigrations", arity=2, flags="admin stale", since="9.0.0", group="cluster")
+def get_slot_migrations(client: Client, args: list[bytes]) -> bytes:
+    """CLUSTER GETSLOTMIGRATIONS -> array of maps
+
+    Lists the running and the recent slot migrations of this node, the newest first.
+    Complexity: O(N) where N is the number of migrations
+    """
+    require_cluster(client)
+    return array([_describe(client, job) for job in client.server.migrations.jobs()])
+
+
+@command("cluster|syncslots", arity=-4, flags=FLAGS, since="9.0.0", group="cluster", categories="dangerous")
+def sync_slots(client: Client, args: list[bytes]) -> bytes:
+    """CLUSTER SYNCSLOTS <ESTABLISH id name SLOTSRANGE start end [start end ...] | FINISH name epoch | CEDED node> -> OK
+
+    An internal command: the source of a slot migration speaks to its target, which answers FINISH with its record.
+    Complexity: O(N) where N is the number of slots
+    """
+    cluster = require_cluster(client)
+    migrations = client.server.migrations
+    verb = args[2].upper()
+    if verb == b"FINISH" and len(args) == 5:
+        return migrations.finish(client, args, args[3].decode("ascii", "replace"), parse_integer(args[4]))
+    if verb == b"CEDED" and len(args) == 4:
+        cluster.hear_cession(args[3])
+        return OK
+    if verb != b"ESTABLISH" or len(args) < 8 or args[5].upper() != b"SLOTSRANGE":
+        raise SyntaxError_
+    source_id, name = (word.decode("ascii", "replace") for word in args[3:5])
+    now_ms = client.server.clock.now_ms
+    job = Job(name, False, tuple(sorted(_ranges(args[6:]))), source_id, cluster.my_id, now_ms, now_ms)
+    return migrations.establish(client, args, job)

@@ -1,0 +1,114 @@
+"""CLUSTER SLOT-STATS: what the slots of this node's shard hold and cost (Valkey 8: cluster_slot_stats.c)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache
+
+from pyredis_cluster.gossip.model import slot_set
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT
+
+from ...arguments.numbers import parse_integer_between
+from ...arguments.options import Options, choice, option
+from ...dispatch.command import command
+from ...errors import CommandError, SyntaxError_, subcommand_error
+from ...keyspace.sizes import slot_bytes
+from ...networking.client import Client
+from ...observability.slot_stats import SlotCost
+from ...resp.reply import array, bulk, integer
+from .admin import slot_number
+
+Measure = Callable[[int], int]
+_UNUSED = SlotCost()
+
+SAMPLES_ALL = 1024
+SAMPLES_MAX = 64
+"""What a slot takes is estimated from up to so many of its keys, fewer where many slots are asked about."""
+
+
+def _limit(word: bytes) -> int:
+    error = f"Limit has to lie in between 1 and {SLOT_COUNT} (maximum number of slots)."
+    return parse_integer_between(word, 1, SLOT_COUNT, error)
+
+
+class _Order(Options):
+    limit: int = option("LIMIT", _limit, SLOT_COUNT, once=True)
+    ascending: bool = choice({"ASC": True, "DESC": False}, default=False, once=True)
+
+
+def _order(args: list[bytes]) -> _Order:
+    """The options of ORDERBY; Valkey has words of its own for one that was given twice."""
+    try:
+        return _Order.parse(args, 4)
+    except SyntaxError_:
+        words = [word.upper() for word in args[4:]]
+        if words.count(b"LIMIT") > 1 or words.count(b"ASC") + words.count(b"DESC") > 1:
+            raise CommandError("Multiple filters of the same type are disallowed.") from None
+        raise
+
+
+def _shards_slots(client: Client) -> list[int]:
+    core = client.server.cluster.core
+    primary = core.myself if core.myself.is_primary else core.nodes.get(core.myself.primary_id)
+    return [*slot_set.slots_of(primary.owned if primary is not None else 0)]
+
+
+def _measures(client: Client, slots: int) -> dict[bytes, Measure]:
+    """What there is to tell of each of so many slots, by name."""
+    server = client.server
+    samples = min(SAMPLES_MAX, max(1, SAMPLES_ALL // max(1, slots)))
+    databases = server.keyspace.databases
+
+    @cache
+    def memory(slot: int) -> int:
+        return sum(slot_bytes(database, slot, samples) for database in databases)
+
+    costs = server.observation.slot_stats.costs
+    found: dict[bytes, Measure] = {b"key-count": server.keyspace.count_in_slot}
+    if server.config.cluster_slot_stats_enabled:
+        found[b"cpu-usec"] = lambda slot: costs.get(slot, _UNUSED).cpu_ns // 1000
+        found[b"memory-bytes"] = memory
+        found[b"network-bytes-in"] = lambda slot: costs.get(slot, _UNUSED).input_bytes
+        found[b"network-bytes-out"] = lambda slot: costs.get(slot, _UNUSED).output_bytes
+    return found
+
+
+@command(
+    "cluster|slot-stats",
+    arity=-4,
+    flags="loading stale",
+    since="8.0.0",
+    group="cluster",
+    tips=("nondeterministic_output", "request_policy:all_shards"),
+)
+def slot_stats(client: Client, args: list[bytes]) -> bytes:
+    """CLUSTER SLOT-STATS <SLOTSRANGE start-slot end-slot | ORDERBY metric [LIMIT limit] [ASC | DESC]> -> array
+
+    Returns how many keys each slot of the shard has; with cluster-slot-stats-enabled also what its commands cost.
+    Complexity: O(N) where N is the number of slots; O(N*log(N)) with ORDERBY
+    """
+    owned = _shards_slots(client)
+    client.server.observation.slot_stats.keep(owned)
+    word = args[2].upper()
+    if word == b"SLOTSRANGE" and len(args) == 5:
+        first, last = slot_number(args[3]), slot_number(args[4])
+        if first > last:
+            raise CommandError(f"Start slot number {first} is greater than end slot number {last}")
+        chosen = [slot for slot in owned if first <= slot <= last]
+        measures = _measures(client, len(chosen))
+    elif word == b"ORDERBY":
+        measures = _measures(client, len(owned))
+        measure = measures.get(args[3].lower())
+        if measure is None:
+            raise CommandError("Unrecognized sort metric for ORDERBY.")
+        order = _order(args)
+        sign = 1 if order.ascending else -1
+        chosen = sorted(owned, key=lambda slot: (sign * measure(slot), slot))[: order.limit]
+    else:
+        raise subcommand_error(args)
+    return array([_described(client, slot, measures) for slot in chosen])
+
+
+def _described(client: Client, slot: int, measures: dict[bytes, Measure]) -> bytes:
+    fields = [part for name, measure in measures.items() for part in (bulk(name), integer(measure(slot)))]
+    return array([integer(slot), client.resp.map(fields)])

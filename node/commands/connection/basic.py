@@ -1,0 +1,189 @@
+"""Connection commands: PING, ECHO, SELECT, QUIT, RESET, HELLO, AUTH (Redis: server.c, networking.c, acl.c)."""
+
+from __future__ import annotations
+
+from ...arguments.numbers import INT_MAX, parse_integer, parse_integer_between
+from ...arguments.options import Options, option
+from ...dispatch.command import command
+from ...errors import CommandError, SyntaxError_, as_text
+from ...networking.client import GUARD_ASKING, GUARD_NO_TOUCH, GUARD_PUBSUB, GUARD_READONLY, GUARD_REPLY, Client
+from ...networking.client_info import check_client_name
+from ...resp.reply import EMPTY_ARRAY, NO_REPLY, OK, PONG, RESP2, RESP3, bulk, bulk_array, integer, simple
+from ...security.auth import authenticate, begin_as_default, has_to_wait
+from ...security.users import DEFAULT_USER
+from ...version import REDIS_VERSION
+
+HANDSHAKE = "noscript loading stale fast no_auth allow_busy"
+CONNECTION = "connection"
+
+
+@command(
+    "ping",
+    arity=-1,
+    flags="fast",
+    since="1.0.0",
+    group=CONNECTION,
+    tips=("request_policy:all_shards", "response_policy:all_succeeded"),
+)
+def ping(client: Client, args: list[bytes]) -> bytes:
+    """PING [message] -> PONG | message
+
+    Tells that the server answers.
+    Complexity: O(1)
+    """
+    if len(args) == 1 and not client.guard:
+        return PONG
+    if len(args) > 2:
+        raise CommandError("wrong number of arguments for 'ping' command")
+    if client.guard & GUARD_PUBSUB and client.resp is RESP2:
+        return bulk_array([b"pong", args[-1] if len(args) > 1 else b""])  # in the form of a message
+    return bulk(args[1]) if len(args) > 1 else PONG
+
+
+@command("echo", arity=2, flags="loading stale fast", since="1.0.0", group=CONNECTION)
+def echo(client: Client, args: list[bytes]) -> bytes:
+    """ECHO message -> message
+
+    Returns the message.
+    Complexity: O(1)
+    """
+    return bulk(args[1])
+
+
+@command("select", arity=2, flags="loading stale fast", since="1.0.0", group=CONNECTION)
+def select(client: Client, args: list[bytes]) -> bytes:
+    """SELECT index -> OK
+
+    Chooses the database of the commands that follow.
+    Complexity: O(1)
+    """
+    index = parse_integer_between(args[1], -INT_MAX - 1, INT_MAX)
+    if client.server.config.cluster_enabled and index and client.server.config.cluster_databases == 1:
+        raise CommandError("SELECT is not allowed in cluster mode")
+    if not 0 <= index < len(client.server.keyspace.databases):
+        raise CommandError("DB index is out of range")
+    client.select(index)
+    client.waiting_offset = client.server.journal.offset  # as in Redis after any command
+    return OK
+
+
+@command("quit", arity=-1, flags=HANDSHAKE, since="1.0.0", group=CONNECTION)
+def quit_(client: Client, args: list[bytes]) -> bytes:
+    """QUIT -> OK
+
+    Closes the connection after the replies that are due.
+    Complexity: O(1)
+    """
+    if client.connection is not None:
+        client.connection.finish("QUIT")
+    return OK
+
+
+@command("reset", arity=1, flags=HANDSHAKE, since="6.2.0", group=CONNECTION)
+def reset(client: Client, args: list[bytes]) -> bytes:
+    """RESET -> RESET
+
+    Puts the connection into the state of a new one: database, protocol, user, name, MULTI, WATCH and modes.
+    Complexity: O(1)
+    """
+    client.end_transaction()
+    client.server.observation.monitors.remove(client)
+    client.pubsub.forget(client)
+    client.server.tracking.disable(client)
+    client.select(0)
+    client.resp = RESP2
+    client.name = b""
+    is_skipped, client.reply_mode = client.reply_mode == b"skipped", b"on"
+    client.no_evict = False
+    client.flags.clear()
+    client.guard &= ~(GUARD_REPLY | GUARD_ASKING | GUARD_READONLY | GUARD_NO_TOUCH)
+    begin_as_default(client)
+    return NO_REPLY if is_skipped else simple(b"RESET")
+
+
+@command("auth", arity=-2, flags=HANDSHAKE, since="1.0.0", group=CONNECTION)
+def auth(client: Client, args: list[bytes]) -> bytes:
+    """AUTH [username] password -> OK
+
+    Authenticates the connection.
+    Complexity: O(1)
+    """
+    if len(args) > 3:
+        raise SyntaxError_
+    if len(args) == 2 and client.server.users.default.nopass:
+        raise CommandError(
+            "AUTH <password> called without any password configured for the default user. "
+            "Are you sure your configuration is correct?"
+        )
+    name = DEFAULT_USER if len(args) == 2 else args[1]
+    if has_to_wait(client, args, name):
+        return NO_REPLY
+    authenticate(client, args, name, args[-1])
+    return OK
+
+
+def _login(username: bytes, password: bytes) -> tuple[bytes, bytes]:
+    return username, password
+
+
+def _client_name(name: bytes) -> bytes:
+    check_client_name(name)
+    return name
+
+
+class _HelloOptions(Options):
+    login: tuple[bytes, bytes] | None = option("AUTH", _login, None, takes=2)
+    name: bytes | None = option("SETNAME", _client_name, None)
+
+    @classmethod
+    def refusal(cls, word: bytes) -> CommandError:
+        """As `Options.refusal`, with the word."""
+        return CommandError(f"Syntax error in HELLO option '{as_text(word)}'")
+
+
+@command("hello", arity=-1, flags=HANDSHAKE, since="6.0.0", group=CONNECTION)
+def hello(client: Client, args: list[bytes]) -> bytes:
+    """HELLO [protover [AUTH username password] [SETNAME clientname]] -> map
+
+    Agrees on the protocol, logs in and names the connection in one step, and tells about the server.
+    Complexity: O(1)
+    """
+    version = 0
+    if len(args) > 1:
+        version = parse_integer(args[1], "Protocol version is not an integer or out of range")
+        if version not in (2, 3):
+            raise CommandError("unsupported protocol version", "NOPROTO")
+    options = _HelloOptions.parse(args, 2) if len(args) > 2 else _HelloOptions()
+    if options.login is not None:
+        if has_to_wait(client, args, options.login[0]):
+            return NO_REPLY
+        authenticate(client, args, *options.login)
+    if not client.authenticated:
+        raise CommandError(
+            "HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> "
+            "<pass> option can be used to authenticate the client and select the RESP protocol version at the "
+            "same time",
+            "NOAUTH",
+        )
+    if options.name is not None:
+        client.name = options.name
+    if version:
+        client.resp = RESP3 if version == 3 else RESP2
+    server = client.server
+    is_direct = client.frontend is None
+    mode = b"cluster" if server.config.cluster_enabled and is_direct else b"standalone"
+    role = [(b"role", bulk(b"replica" if server.replication.is_replica and is_direct else b"master"))]
+    if client.sentinel is not None:
+        mode, role = b"sentinel", []
+    facts = [
+        (b"server", bulk(b"redis")),
+        (b"version", bulk(REDIS_VERSION.encode())),
+        (b"proto", integer(client.resp.version)),
+        (b"id", integer(client.id)),
+        (b"mode", bulk(mode)),
+        *role,
+        (b"modules", EMPTY_ARRAY),
+    ]
+    if server.config.availability_zone:
+        facts.append((b"availability_zone", bulk(server.config.availability_zone.encode())))
+    return client.resp.map([part for field, value in facts for part in (bulk(field), value)])

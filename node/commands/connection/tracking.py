@@ -1,0 +1,121 @@
+"""CLIENT TRACKING and its kin: client-side caching with the server's help (Redis: networking.c, tracking.c)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ...arguments.numbers import parse_integer
+from ...arguments.options import Options, flag, repeated
+from ...dispatch.command import command
+from ...errors import CommandError, SyntaxError_
+from ...networking.client import GUARD_CACHING, Client
+from ...pubsub.tracking import Tracked, check_prefixes
+from ...resp.reply import MINUS_ONE, OK, bulk, bulk_array, integer
+
+QUERY = "noscript loading stale"
+GROUP = "connection"
+
+
+class _TrackingOptions(Options):
+    redirects: Sequence[int] = repeated("REDIRECT", parse_integer)
+    is_broadcast: bool = flag("BCAST")
+    prefixes: Sequence[bytes] = repeated("PREFIX", bytes)
+    opt_in: bool = flag("OPTIN")
+    opt_out: bool = flag("OPTOUT")
+    no_loop: bool = flag("NOLOOP")
+
+
+def _check(options: _TrackingOptions, present: Tracked | None) -> None:
+    """CommandError where the options don't go with each other, or with what the client has."""
+    if options.prefixes and not options.is_broadcast:
+        raise CommandError("PREFIX option requires BCAST mode to be enabled")
+    again = "before disabling tracking for this client, and then re-enabling it with a different mode."
+    if present is not None and present.is_broadcast != options.is_broadcast:
+        raise CommandError(f"You can't switch BCAST mode on/off {again}")
+    if options.is_broadcast and (options.opt_in or options.opt_out):
+        raise CommandError("OPTIN and OPTOUT are not compatible with BCAST")
+    if options.opt_in and options.opt_out:
+        raise CommandError("You can't specify both OPTIN mode and OPTOUT mode")
+    if present is not None and ((options.opt_in and present.opt_out) or (options.opt_out and present.opt_in)):
+        raise CommandError(f"You can't switch OPTIN/OPTOUT mode {again}")
+    if options.is_broadcast:
+        check_prefixes(present.prefixes if present is not None else (), options.prefixes)
+
+
+@command("client|tracking", arity=-3, flags=QUERY, since="6.0.0", group=GROUP)
+def client_tracking(client: Client, args: list[bytes]) -> bytes:
+    """CLIENT TRACKING <ON | OFF> [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] [OPTOUT] [NOLOOP] -> OK
+
+    Controls server-assisted client-side caching for the connection.
+    Complexity: O(1). Some options may introduce additional complexity.
+    """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
+    options = _TrackingOptions.parse(args, 3) if len(args) > 3 else _TrackingOptions()
+    if len(options.redirects) > 1:
+        raise CommandError("A client can only redirect to a single other client")
+    target = client.server.clients.get(options.redirects[0]) if options.redirects else client
+    if target is None or target.sentinel is not None:
+        raise CommandError("The client ID you want redirect to does not exist")
+    mode = args[2].lower()
+    if mode == b"off":
+        client.server.tracking.disable(client)
+        return OK
+    if mode != b"on":
+        raise SyntaxError_
+    _check(options, client.tracking)
+    wanted = Tracked(client)
+    wanted.redirect_id = options.redirects[0] if options.redirects else 0
+    wanted.is_broadcast, wanted.no_loop = options.is_broadcast, options.no_loop
+    wanted.opt_in, wanted.opt_out = options.opt_in, options.opt_out
+    wanted.prefixes = dict.fromkeys(options.prefixes or [b""]) if options.is_broadcast else {}
+    client.server.tracking.enable(wanted)
+    return OK
+
+
+@command("client|caching", arity=3, flags=QUERY, since="6.0.0", group=GROUP)
+def client_caching(client: Client, args: list[bytes]) -> bytes:
+    """CLIENT CACHING <YES | NO> -> OK
+
+    Instructs the server whether to track the keys in the next request.
+    Complexity: O(1)
+    """
+    tracked = client.tracking
+    if tracked is None:
+        raise CommandError(
+            "CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled"
+        )
+    word = args[2].lower()
+    if word == b"yes" and not tracked.opt_in:
+        raise CommandError("CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.")
+    if word == b"no" and not tracked.opt_out:
+        raise CommandError("CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.")
+    if word not in (b"yes", b"no"):
+        raise SyntaxError_
+    client.guard |= GUARD_CACHING
+    return OK
+
+
+@command("client|getredir", arity=2, flags=QUERY, since="6.0.0", group=GROUP)
+def client_getredir(client: Client, args: list[bytes]) -> bytes:
+    """CLIENT GETREDIR -> integer
+
+    Returns the client ID to which the connection's tracking notifications are redirected: 0 for none, -1 without
+    tracking.
+    Complexity: O(1)
+    """
+    return MINUS_ONE if client.tracking is None else integer(client.tracking.redirect_id)
+
+
+@command("client|trackinginfo", arity=2, flags=QUERY, since="6.2.0", group=GROUP)
+def client_trackinginfo(client: Client, args: list[bytes]) -> bytes:
+    """CLIENT TRACKINGINFO -> map
+
+    Returns information about server-assisted client-side caching for the connection.
+    Complexity: O(1)
+    """
+    tracked, resp = client.tracking, client.resp
+    facts = [
+        (b"flags", resp.bulk_set(tracked.flags if tracked is not None else [b"off"])),
+        (b"redirect", client_getredir(client, args)),
+        (b"prefixes", bulk_array([*tracked.prefixes] if tracked is not None else [])),
+    ]
+    return resp.map([part for name, value in facts for part in (bulk(name), value)])

@@ -1,0 +1,160 @@
+"""DUMP, RESTORE and RESTORE-ASKING: one key's value as a payload that any Redis node takes."""
+
+from __future__ import annotations
+
+import logging
+
+from ...arguments.numbers import INT64_MAX, parse_integer
+from ...arguments.options import Options, flag, option
+from ...dispatch.command import command, key
+from ...encodings.errors import RdbFormatError
+from ...errors import CommandError
+from ...keyspace.accesses import Noted
+from ...keyspace.expiry_rule import ExpiryPolicy
+from ...keyspace.sizes import value_bytes
+from ...networking.client import Client
+from ...persistence.rdb.encode_values import PayloadFooterError, dump_value, load_value
+from ...persistence.rdb.format import ENCODING_NAMES
+from ...process.logging import VERBOSE
+from ...resp.reply import OK, bulk
+from ...values.packed import packed
+
+log = logging.getLogger("pyredis")
+
+_FREQUENCY_MAX = 255
+SAMPLES = 256
+"""A restored collection's size is taken from so many of its elements."""
+
+
+@command(
+    "dump",
+    arity=2,
+    flags="readonly",
+    keys=key("RO access"),
+    categories="keyspace",
+    since="2.6.0",
+    group="generic",
+    tips=("nondeterministic_output",),
+)
+def dump(client: Client, args: list[bytes]) -> bytes:
+    """DUMP key -> bulk or null
+
+    Returns the value in a form that RESTORE takes, with a version and a checksum.
+
+    Complexity: O(n) in the size of the value.
+    """
+    value = client.db.read(args[1])
+    return client.resp.null if value is None else bulk(dump_value(value))
+
+
+def _idle_seconds(text: bytes) -> int:
+    seconds = parse_integer(text)
+    if seconds < 0:
+        raise CommandError("Invalid IDLETIME value, must be >= 0")
+    return seconds
+
+
+def _frequency(text: bytes) -> int:
+    frequency = parse_integer(text)
+    if not 0 <= frequency <= _FREQUENCY_MAX:
+        raise CommandError("Invalid FREQ value, must be >= 0 and <= 255")
+    return frequency
+
+
+class _RestoreOptions(Options):
+    """Idle time and frequency are kept if the policy goes by them, or somebody asked."""
+
+    replace: bool = flag("REPLACE")
+    absolute: bool = flag("ABSTTL")
+    idle_seconds: int | None = option("IDLETIME", _idle_seconds, None, group="access")
+    frequency: int | None = option("FREQ", _frequency, None, group="access")
+
+
+def _note_uses(client: Client, name: bytes, options: _RestoreOptions) -> None:
+    if options.idle_seconds is None and options.frequency is None:
+        return
+    uses = client.server.eviction.uses()
+    if uses.noted is Noted.FREQUENCY and options.frequency is not None:
+        uses.set_frequency(client.db, name, options.frequency)
+    elif uses.noted is not Noted.FREQUENCY and options.idle_seconds is not None:
+        uses.set_idle(client.db, name, options.idle_seconds * 1000)
+
+
+def _restore(client: Client, args: list[bytes]) -> bytes:
+    database = client.db
+    name = args[1]
+    options = _RestoreOptions.parse(args, 4) if len(args) > 4 else _RestoreOptions()
+    if not options.replace and database.find(name) is not None:
+        raise CommandError("Target key name already exists.", "BUSYKEY")
+    ttl_ms = parse_integer(args[2])
+    if ttl_ms < 0:
+        raise CommandError("Invalid TTL value, must be >= 0")
+    try:
+        server = client.server
+        value = load_value(args[3], server.config, verify_checksum=server.loader.verify_checksums)
+    except PayloadFooterError:
+        raise CommandError("DUMP payload version or checksum are wrong") from None
+    except RdbFormatError as error:
+        encoding = ENCODING_NAMES.get(args[3][0], "Value")
+        log.log(VERBOSE, "RESTORE: %s integrity check failed: %s", encoding, error)
+        raise CommandError("Bad data format") from None
+    if server.config.maxmemory:  # the payload is compressed
+        size_bytes = value_bytes(name, value, SAMPLES)
+        server.eviction.admit(client, size_bytes, 0)
+    if not ttl_ms:
+        database.replace(name, packed(value))
+        _note_uses(client, name, options)
+        return OK
+    now_ms = client.server.clock.now_ms
+    when_ms = ttl_ms if options.absolute else min(ttl_ms + now_ms, INT64_MAX)
+    if when_ms <= now_ms and database.keyspace.expiry_policy is ExpiryPolicy.DELETE:
+        if options.replace and database.peek(name) is not None:
+            database.drop(name)
+            client.propagate_as([b"UNLINK" if client.server.config.lazyfree_lazy_server_del else b"DEL", name])
+        return OK
+    database.replace(name, packed(value))
+    database.set_expiry(name, when_ms)
+    _note_uses(client, name, options)
+    if not options.absolute:
+        client.propagate_as([*args[:2], b"%d" % when_ms, *args[3:], b"ABSTTL"])
+    return OK
+
+
+@command(
+    "restore",
+    arity=-4,
+    flags="write denyoom",
+    keys=key("OW update"),
+    categories="keyspace dangerous",
+    since="2.6.0",
+    group="generic",
+)
+def restore(client: Client, args: list[bytes]) -> bytes:
+    """RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency] -> OK
+
+    Creates a key from what DUMP returned. `ttl` is in milliseconds, or with ABSTTL the Unix time of its end; 0 is
+    none.
+
+    Complexity: O(n) in the size of the value, O(n log n) for sorted sets.
+    """
+    return _restore(client, args)
+
+
+@command(
+    "restore-asking",
+    arity=-4,
+    flags="write denyoom asking",
+    keys=key("OW update"),
+    categories="keyspace dangerous",
+    since="3.0.0",
+    group="server",
+    event="restore",
+)
+def restore_asking(client: Client, args: list[bytes]) -> bytes:
+    """RESTORE-ASKING key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency] -> OK
+
+    RESTORE into a slot that is being imported: what MIGRATE sends between the nodes of a cluster.
+
+    Complexity: O(n) in the size of the value, O(n log n) for sorted sets.
+    """
+    return _restore(client, args)

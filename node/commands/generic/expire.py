@@ -1,0 +1,302 @@
+"""The time-to-live commands: the EXPIRE and TTL families and PERSIST (Redis: expire.c).
+
+Law: times are propagated as absolute (PEXPIREAT), and a time that has passed as the deletion that it is.
+"""
+
+from __future__ import annotations
+
+from ...arguments.numbers import INT64_MAX, INT64_MIN, integer_or_none
+from ...arguments.options import Options, flag, option
+from ...dispatch.command import command, key
+from ...errors import CommandError, NotIntegerError, as_text
+from ...keyspace.expiry_rule import ExpiryPolicy
+from ...networking.client import Client
+from ...resp.reply import MINUS_ONE, MINUS_TWO, ONE, ZERO, integer
+
+
+def _invalid_time(client: Client) -> CommandError:
+    assert client.command is not None
+    return CommandError(f"invalid expire time in '{client.command.full_name}' command")
+
+
+def expiry_ms(client: Client, text: bytes, unit_ms: int, relative: bool) -> int:
+    """expiry_ms(client, b"10", 1000, relative=True) -> the Unix time in ms; an error names the command.
+
+    For SET and its kin, which take no time of zero or less (Redis: getExpireMillisecondsOrReply).
+    """
+    when = integer_or_none(text)
+    if when is None:
+        raise NotIntegerError
+    when_ms = when * unit_ms
+    if 0 < when_ms <= INT64_MAX:
+        if relative:
+            when_ms += client.server.clock.now_ms
+        if when_ms <= INT64_MAX:
+            return when_ms
+    raise _invalid_time(client)
+
+
+class TimeOptions(Options):
+    """One of EX, PX, EXAT and PXAT, which SET, GETEX and their kin have in common; given twice, the last counts."""
+
+    ex: bytes | None = option("EX", bytes, None, group="time")
+    px: bytes | None = option("PX", bytes, None, group="time")
+    exat: bytes | None = option("EXAT", bytes, None, group="time")
+    pxat: bytes | None = option("PXAT", bytes, None, group="time")
+
+    def when_ms(self, client: Client) -> int | None:
+        """when_ms(client) -> the Unix time in ms that was given, or None; `expiry_ms`'s errors."""
+        if self.px is not None:
+            return expiry_ms(client, self.px, 1, relative=True)
+        if self.ex is not None:
+            return expiry_ms(client, self.ex, 1000, relative=True)
+        if self.pxat is not None:
+            return expiry_ms(client, self.pxat, 1, relative=False)
+        return None if self.exat is None else expiry_ms(client, self.exat, 1000, relative=False)
+
+
+def expire_at(client: Client, name: bytes, when_ms: int) -> None:
+    """expire_at(client, key, when_ms) sets an existing key's time, or deletes it if that has passed.
+
+    Only a primary that serves deletes; a replica and a loading node keep the key and wait for the DEL
+    (Redis: checkAlreadyExpired). Propagated as PEXPIREAT, DEL or UNLINK.
+    """
+    db = client.db
+    if when_ms <= client.server.clock.now_ms and db.keyspace.expiry_policy is ExpiryPolicy.DELETE:
+        db.drop(name)
+        client.propagate_as([b"UNLINK" if client.server.config.lazyfree_lazy_expire else b"DEL", name])
+        return
+    db.set_expiry(name, when_ms)
+    db.modified(name)
+    client.propagated = [[b"PEXPIREAT", name, b"%d" % when_ms]]
+
+
+class Conditions(Options):
+    """NX, XX, GT and LT: when the new time may take the place of the old one."""
+
+    nx: bool = flag("NX")
+    xx: bool = flag("XX")
+    gt: bool = flag("GT")
+    lt: bool = flag("LT")
+
+    @classmethod
+    def refusal(cls, word: bytes) -> CommandError:
+        """As `Options.refusal`, with the word."""
+        return CommandError(f"Unsupported option {as_text(word)}")
+
+    def check(self) -> None:
+        """check() raises CommandError for conditions that don't go together."""
+        if self.nx and (self.xx or self.gt or self.lt):
+            raise CommandError("NX and XX, GT or LT options at the same time are not compatible")
+        if self.gt and self.lt:
+            raise CommandError("GT and LT options at the same time are not compatible")
+
+    def permit(self, current_ms: int | None, when_ms: int) -> bool:
+        """permit(current_ms, when_ms) -> whether the key gets the new time; no time is the longest of all."""
+        if current_ms is None:
+            return not (self.xx or self.gt)
+        return not (self.nx or (self.gt and when_ms <= current_ms) or (self.lt and when_ms >= current_ms))
+
+
+def _expire(client: Client, args: list[bytes], unit_ms: int, base_ms: int) -> bytes:
+    conditions = None
+    if len(args) > 3:
+        conditions = Conditions.parse(args, 3)
+        conditions.check()
+    when = integer_or_none(args[2])  # not parse_integer: a call less on a hot path
+    if when is None:
+        raise NotIntegerError
+    when_ms = when * unit_ms
+    if not INT64_MIN <= when_ms <= INT64_MAX - base_ms:
+        raise _invalid_time(client)
+    when_ms += base_ms
+    name = args[1]
+    db = client.db
+    if db.find(name) is None:
+        return ZERO
+    if conditions is not None and not conditions.permit(db.expiry_ms(name), when_ms):
+        return ZERO
+    expire_at(client, name, when_ms)
+    return ONE
+
+
+@command(
+    "expire",
+    arity=-3,
+    flags="write fast",
+    keys=key("RW update"),
+    categories="keyspace",
+    since="1.0.0",
+    group="generic",
+)
+def expire(client: Client, args: list[bytes]) -> bytes:
+    """EXPIRE key seconds [NX | XX | GT | LT] -> 1 | 0
+
+    Sets the expiration time of a key in seconds.
+    Complexity: O(1)
+    """
+    return _expire(client, args, 1000, client.server.clock.now_ms)
+
+
+@command(
+    "pexpire",
+    arity=-3,
+    flags="write fast",
+    keys=key("RW update"),
+    categories="keyspace",
+    since="2.6.0",
+    group="generic",
+    event="expire",
+)
+def pexpire(client: Client, args: list[bytes]) -> bytes:
+    """PEXPIRE key milliseconds [NX | XX | GT | LT] -> 1 | 0
+
+    Sets the expiration time of a key in milliseconds.
+    Complexity: O(1)
+    """
+    return _expire(client, args, 1, client.server.clock.now_ms)
+
+
+@command(
+    "expireat",
+    arity=-3,
+    flags="write fast",
+    keys=key("RW update"),
+    categories="keyspace",
+    since="1.2.0",
+    group="generic",
+    event="expire",
+)
+def expireat(client: Client, args: list[bytes]) -> bytes:
+    """EXPIREAT key unix-time-seconds [NX | XX | GT | LT] -> 1 | 0
+
+    Sets the expiration time of a key to a Unix timestamp.
+    Complexity: O(1)
+    """
+    return _expire(client, args, 1000, 0)
+
+
+@command(
+    "pexpireat",
+    arity=-3,
+    flags="write fast",
+    keys=key("RW update"),
+    categories="keyspace",
+    since="2.6.0",
+    group="generic",
+    event="expire",
+)
+def pexpireat(client: Client, args: list[bytes]) -> bytes:
+    """PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT] -> 1 | 0
+
+    Sets the expiration time of a key to a Unix milliseconds timestamp.
+    Complexity: O(1)
+    """
+    return _expire(client, args, 1, 0)
+
+
+def _time_left(client: Client, name: bytes, unit_ms: int, since_ms: int) -> bytes:
+    db = client.db
+    if db.look(name) is None:
+        return MINUS_TWO
+    when_ms = db.expiry_ms(name)
+    if when_ms is None:
+        return MINUS_ONE
+    left_ms = max(0, when_ms - since_ms)
+    return integer(left_ms if unit_ms == 1 else (left_ms + 500) // 1000)
+
+
+@command(
+    "ttl",
+    arity=2,
+    flags="readonly fast",
+    keys=key("RO access"),
+    categories="keyspace",
+    since="1.0.0",
+    group="generic",
+    tips=("nondeterministic_output",),
+)
+def ttl(client: Client, args: list[bytes]) -> bytes:
+    """TTL key -> seconds | -1 | -2
+
+    Returns the expiration time in seconds of a key.
+    Complexity: O(1)
+    """
+    return _time_left(client, args[1], 1000, client.server.clock.now_ms)
+
+
+@command(
+    "pttl",
+    arity=2,
+    flags="readonly fast",
+    keys=key("RO access"),
+    categories="keyspace",
+    since="2.6.0",
+    group="generic",
+    tips=("nondeterministic_output",),
+)
+def pttl(client: Client, args: list[bytes]) -> bytes:
+    """PTTL key -> milliseconds | -1 | -2
+
+    Returns the expiration time in milliseconds of a key.
+    Complexity: O(1)
+    """
+    return _time_left(client, args[1], 1, client.server.clock.now_ms)
+
+
+@command(
+    "expiretime",
+    arity=2,
+    flags="readonly fast",
+    keys=key("RO access"),
+    categories="keyspace",
+    since="7.0.0",
+    group="generic",
+)
+def expiretime(client: Client, args: list[bytes]) -> bytes:
+    """EXPIRETIME key -> unix-time-seconds | -1 | -2
+
+    Returns the expiration time of a key as a Unix timestamp.
+    Complexity: O(1)
+    """
+    return _time_left(client, args[1], 1000, 0)
+
+
+@command(
+    "pexpiretime",
+    arity=2,
+    flags="readonly fast",
+    keys=key("RO access"),
+    categories="keyspace",
+    since="7.0.0",
+    group="generic",
+)
+def pexpiretime(client: Client, args: list[bytes]) -> bytes:
+    """PEXPIRETIME key -> unix-time-milliseconds | -1 | -2
+
+    Returns the expiration time of a key as a Unix milliseconds timestamp.
+    Complexity: O(1)
+    """
+    return _time_left(client, args[1], 1, 0)
+
+
+@command(
+    "persist",
+    arity=2,
+    flags="write fast",
+    keys=key("RW update"),
+    categories="keyspace",
+    since="2.2.0",
+    group="generic",
+)
+def persist(client: Client, args: list[bytes]) -> bytes:
+    """PERSIST key -> 1 | 0
+
+    Removes the expiration time of a key.
+    Complexity: O(1)
+    """
+    db = client.db
+    if db.find(args[1]) is None or not db.clear_expiry(args[1]):
+        return ZERO
+    db.modified(args[1])
+    return ONE

@@ -1,0 +1,309 @@
+"""Commands on keys of any type: DEL, EXISTS, TYPE, RENAME, COPY, MOVE and their kin (Redis: db.c).
+
+Law: a value moves or is copied with its time to live; large values that go are freed in small steps if the
+command or a lazyfree directive says so.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import repeat
+
+from ...arguments.numbers import INT_MAX, parse_integer_between
+from ...arguments.options import Options, flag, option
+from ...dispatch.command import KeySpec, command, key, keys
+from ...errors import CommandError, NoSuchKeyError, RedirectError
+from ...gateway.scope import visible_slots
+from ...keyspace.database import Database
+from ...keyspace.slots import random_key
+from ...networking.client import Client
+from ...resp.reply import OK, ONE, ZERO, bulk, integer, simple
+from ...values.common import copied, type_name
+
+RANDOM_KEY_TRIES_MAX = 100
+"""RANDOMKEY draws again when it met an expired key, so many times at most (Redis: dbRandomKey)."""
+
+_TWO_KEYS = (KeySpec("RW access delete", 1), KeySpec("OW update", 2))
+
+
+@command(
+    "del",
+    arity=-2,
+    flags="write",
+    keys=keys("RM delete"),
+    categories="keyspace",
+    since="1.0.0",
+    group="generic",
+    tips=("request_policy:multi_shard", "response_policy:agg_sum"),
+)
+def del_(client: Client, args: list[bytes]) -> bytes:
+    """DEL key [key ...] -> number of keys that were removed
+
+    Deletes one or more keys.
+    Complexity: O(N) where N is the number of keys, and for a key that holds a collection the number of its
+    elements.
+    """
+    if client.server.config.lazyfree_lazy_user_del:
+        return unlink(client, args)
+    return integer(sum(map(client.db.delete, args[1:])))
+
+
+@command(
+    "unlink",
+    arity=-2,
+    flags="write fast",
+    keys=keys("RM delete"),
+    categories="keyspace",
+    since="4.0.0",
+    group="generic",
+    event="del",
+    tips=("request_policy:multi_shard", "response_policy:agg_sum"),
+)
+def unlink(client: Client, args: list[bytes]) -> bytes:
+    """UNLINK key [key ...] -> number of keys that were removed
+
+    Asynchronously deletes one or more keys.
+    Complexity: O(1) for each key removed regardless of its size. Then the node does O(N) work in small steps
+    in order to reclaim memory, where N is the number of elements of the deleted values.
+    """
+    return integer(sum(map(client.db.delete, args[1:], repeat(1))))
+
+
+@command(
+    "exists",
+    arity=-2,
+    flags="readonly fast",
+    keys=keys("RO"),
+    categories="keyspace",
+    since="1.0.0",
+    group="generic",
+    tips=("request_policy:multi_shard", "response_policy:agg_sum"),
+)
+def exists(client: Client, args: list[bytes]) -> bytes:
+    """EXISTS key [key ...] -> number of keys that exist, a key named twice counted twice
+
+    Determines whether one or more keys exist.
+    Complexity: O(N) where N is the number of keys to check.
+    """
+    look = client.db.look
+    found = 0
+    for name in args[1:]:
+        found += look(name) is not None
+    return integer(found)
+
+
+@command(
+    "touch",
+    arity=-2,
+    flags="readonly fast",
+    keys=keys("RO"),
+    categories="keyspace",
+    since="3.2.1",
+    group="generic",
+    tips=("request_policy:multi_shard", "response_policy:agg_sum"),
+)
+def touch(client: Client, args: list[bytes]) -> bytes:
+    """TOUCH key [key ...] -> number of keys that exist
+
+    Returns the number of existing keys out of those specified after updating the time they were last accessed.
+    Complexity: O(N) where N is the number of keys that will be touched.
+    """
+    read = client.db.read
+    return integer(sum(read(name) is not None for name in args[1:]))
+
+
+@command(
+    "type",
+    arity=2,
+    flags="readonly fast",
+    keys=key("RO"),
+    categories="keyspace",
+    since="1.0.0",
+    group="generic",
+)
+def type_(client: Client, args: list[bytes]) -> bytes:
+    """TYPE key -> string | list | set | zset | hash | none
+
+    Determines the type of value stored at a key.
+    Complexity: O(1)
+    """
+    value = client.db.look(args[1])
+    return simple(b"none" if value is None else type_name(value))
+
+
+@command(
+    "randomkey",
+    arity=1,
+    flags="readonly",
+    categories="keyspace",
+    since="1.0.0",
+    group="generic",
+    tips=("request_policy:all_shards", "response_policy:special", "nondeterministic_output"),
+)
+def randomkey(client: Client, args: list[bytes]) -> bytes:
+    """RANDOMKEY -> bulk | null
+
+    Returns a random key name from the database.
+    Complexity: O(1)
+    """
+    db, slots = client.db, visible_slots(client)
+    for _ in range(RANDOM_KEY_TRIES_MAX):
+        name = db.random_key() if slots is None else random_key(slots, sum(map(len, slots)), db.keyspace.rng)
+        if name is None:
+            break
+        if db.exists(name):
+            return bulk(name)
+    return client.resp.null
+
+
+def _move(source: Database, name: bytes, target: Database, new_name: bytes, word: bytes) -> None:
+    """Move an existing key's value and time to live, in place of what the target held. Counts as one change.
+
+    The events are word_from and word_to.
+    """
+    keyspace = source.keyspace
+    before = keyspace.dirty
+    when_ms = source.expiry_ms(name)
+    value = source.remove(name, b"")
+    target.replace(new_name, value)
+    if when_ms is not None:
+        target.set_expiry(new_name, when_ms)
+    source.tell(name, word + b"_from")
+    target.tell(new_name, word + b"_to")
+    keyspace.dirty = before + 1
+
+
+@command(
+    "rename",
+    arity=3,
+    flags="write",
+    keys=_TWO_KEYS,
+    categories="keyspace",
+    since="1.0.0",
+    group="generic",
+    event="",
+)
+def rename(client: Client, args: list[bytes]) -> bytes:
+    """RENAME key newkey -> OK
+
+    Renames a key and overwrites the destination.
+    Complexity: O(1)
+    """
+    db = client.db
+    if db.find(args[1]) is None:
+        raise NoSuchKeyError
+    if args[1] != args[2]:
+        db.find(args[2])  # if it has expired, that is told first
+        _move(db, args[1], db, args[2], b"rename")
+    return OK
+
+
+@command(
+    "renamenx",
+    arity=3,
+    flags="write fast",
+    keys=(KeySpec("RW access delete", 1), KeySpec("OW insert", 2)),
+    categories="keyspace",
+    since="1.0.0",
+    group="generic",
+    event="",
+)
+def renamenx(client: Client, args: list[bytes]) -> bytes:
+    """RENAMENX key newkey -> 1 | 0
+
+    Renames a key only when the target key name doesn't exist.
+    Complexity: O(1)
+    """
+    db = client.db
+    if db.find(args[1]) is None:
+        raise NoSuchKeyError
+    if db.find(args[2]) is not None:
+        return ZERO
+    _move(db, args[1], db, args[2], b"rename")
+    return ONE
+
+
+_index = partial(parse_integer_between, low=-INT_MAX - 1, high=INT_MAX)
+
+
+def _database(client: Client, index: int) -> Database:
+    """The database of that number."""
+    databases = client.db.keyspace.databases
+    if not 0 <= index < len(databases):
+        raise CommandError("DB index is out of range")
+    return databases[index]
+
+
+def _check_slot(database: Database, name: bytes, target: Database, new_name: bytes) -> None:
+    """In a cluster a key of a whole database lives elsewhere than one of that name in another database."""
+    if database.served is not None and database.slot_of(name) != target.slot_of(new_name):
+        raise RedirectError("Keys in request don't hash to the same slot", "CROSSSLOT")
+
+
+@command(
+    "move",
+    arity=3,
+    flags="write fast",
+    keys=key("RW access update"),
+    categories="keyspace",
+    since="1.0.0",
+    group="generic",
+    event="",
+)
+def move(client: Client, args: list[bytes]) -> bytes:
+    """MOVE key db -> 1 | 0
+
+    Moves a key to another database.
+    Complexity: O(1)
+    """
+    if client.server.config.cluster_enabled and client.server.config.cluster_databases == 1:
+        raise CommandError("MOVE is not allowed in cluster mode")
+    target = _database(client, _index(args[2]))
+    if target is client.db:
+        raise CommandError("source and destination objects are the same")
+    _check_slot(client.db, args[1], target, args[1])
+    if client.db.find(args[1]) is None or target.find(args[1]) is not None:
+        return ZERO
+    _move(client.db, args[1], target, args[1], b"move")
+    return ONE
+
+
+class _CopyOptions(Options):
+    database: int | None = option("DB", _index, None)
+    replace: bool = flag("REPLACE")
+
+
+@command(
+    "copy",
+    arity=-3,
+    flags="write denyoom",
+    keys=(KeySpec("RO access", 1), KeySpec("OW update", 2)),
+    categories="keyspace",
+    since="6.2.0",
+    group="generic",
+    event="copy_to",
+)
+def copy(client: Client, args: list[bytes]) -> bytes:
+    """COPY source destination [DB destination-db] [REPLACE] -> 1 | 0
+
+    Copies the value of a key to a new key.
+    Complexity: O(N) worst case for collections, where N is the number of nested items. O(1) for strings.
+    """
+    db = target = client.db
+    options, end = _CopyOptions.leading(args, 3)
+    if options.database is not None:
+        target = _database(client, options.database)
+    if end < len(args):
+        raise options.refusal(args[end])
+    name, new_name = args[1], args[2]
+    if target is db and name == new_name:
+        raise CommandError("source and destination objects are the same")
+    _check_slot(db, name, target, new_name)
+    value = db.read(name)
+    if value is None or (target.find(new_name) is not None and not options.replace):
+        return ZERO
+    when_ms = db.expiry_ms(name)
+    target.replace(new_name, copied(value))
+    if when_ms is not None:
+        target.set_expiry(new_name, when_ms)
+    return ONE

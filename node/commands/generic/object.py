@@ -1,0 +1,139 @@
+"""OBJECT: how a value is represented (Redis: objectCommand in object.c).
+
+Law: it tells what is true of this node, and none of it is a use of the key.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ...dispatch.command import command, key
+from ...dispatch.docs import container_help
+from ...errors import CommandError
+from ...keyspace.accesses import Noted
+from ...networking.client import Client
+from ...resp.reply import bulk, integer
+from ...values.common import encoding, references
+
+
+def _value(client: Client, args: list[bytes]) -> Any:
+    return client.db.look(args[2])
+
+
+@command("object", arity=-2, flags="", since="2.2.3", group="generic")
+def object_(client: Client, args: list[bytes]) -> bytes:
+    """OBJECT subcommand [arg ...] -> depends on the subcommand
+
+    A container for object introspection commands.
+    Complexity: Depends on subcommand.
+    """
+    raise AssertionError("a container is not run")
+
+
+@command(
+    "object|encoding",
+    arity=3,
+    flags="readonly",
+    keys=key("RO", 2),
+    categories="keyspace",
+    since="2.2.3",
+    group="generic",
+    tips=("nondeterministic_output",),
+)
+def object_encoding(client: Client, args: list[bytes]) -> bytes:
+    """OBJECT ENCODING key -> bulk | null
+
+    Returns the internal encoding of a Redis object.
+    Complexity: O(1)
+    """
+    value = _value(client, args)
+    return client.resp.null if value is None else bulk(encoding(value))
+
+
+@command(
+    "object|refcount",
+    arity=3,
+    flags="readonly",
+    keys=key("RO", 2),
+    categories="keyspace",
+    since="2.2.3",
+    group="generic",
+    tips=("nondeterministic_output",),
+)
+def object_refcount(client: Client, args: list[bytes]) -> bytes:
+    """OBJECT REFCOUNT key -> integer | null
+
+    Returns the reference count of a value of a key. It is 1, or 2147483647 for a small integer that keys
+    share. While maxmemory goes by the uses of each key, they don't share any as far as clients can tell.
+    Complexity: O(1)
+    """
+    value = _value(client, args)
+    if value is None:
+        return client.resp.null
+    return integer(references(value) if client.server.eviction.shares_integers else 1)
+
+
+@command(
+    "object|idletime",
+    arity=3,
+    flags="readonly",
+    keys=key("RO", 2),
+    categories="keyspace",
+    since="2.2.3",
+    group="generic",
+    tips=("nondeterministic_output",),
+)
+def object_idletime(client: Client, args: list[bytes]) -> bytes:
+    """OBJECT IDLETIME key -> integer | null
+
+    Returns the seconds since the last access to a Redis object; with an lrm policy, since it was modified. Uses are
+    noted from the first time on that somebody asks, or that a policy does: the time since the server's start stands
+    for what was before.
+    Complexity: O(1)
+    """
+    if _value(client, args) is None:
+        return client.resp.null
+    uses = client.server.eviction.uses()
+    if uses.noted is Noted.FREQUENCY:
+        raise CommandError(
+            "An LFU maxmemory policy is selected, idle time not tracked. Please note that when switching between "
+            "policies at runtime LRU and LFU data will take some time to adjust."
+        )
+    return integer(uses.idle_ms(client.db, args[2]) // 1000)
+
+
+@command(
+    "object|freq",
+    arity=3,
+    flags="readonly",
+    keys=key("RO", 2),
+    categories="keyspace",
+    since="4.0.0",
+    group="generic",
+    tips=("nondeterministic_output",),
+)
+def object_freq(client: Client, args: list[bytes]) -> bytes:
+    """OBJECT FREQ key -> integer | null
+
+    Returns the logarithmic access frequency counter of a Redis object, from 0 to 255. Only with an LFU policy.
+    Complexity: O(1)
+    """
+    if _value(client, args) is None:
+        return client.resp.null
+    accesses = client.server.eviction.accesses
+    if accesses is not None and accesses.noted is Noted.FREQUENCY:
+        return integer(accesses.frequency(client.db, args[2]))
+    raise CommandError(
+        "An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching "
+        "between policies at runtime LRU and LFU data will take some time to adjust."
+    )
+
+
+@command("object|help", arity=2, flags="loading stale", categories="keyspace", since="6.2.0", group="generic")
+def object_help(client: Client, args: list[bytes]) -> bytes:
+    """OBJECT HELP -> array of simple strings
+
+    Returns helpful text about the different subcommands.
+    Complexity: O(1)
+    """
+    return container_help(client)

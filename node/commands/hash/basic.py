@@ -1,0 +1,484 @@
+"""Hash commands (Redis: t_hash.c).
+
+Law: a hash that lost its last field is gone; HINCRBYFLOAT is propagated as its result. Fields that expire look like any
+others here (`ExpiringHash`), but what changes a number keeps its time.
+
+HRANDFIELD: random fields of a hash (Redis: t_hash.c).
+
+Law: every field is as likely as any other, whatever the hash's size; the randomness is the keyspace's.
+"""
+
+from __future__ import annotations
+
+from itertools import chain
+from random import Random
+
+from ...arguments.long_double import add, format_long_double, overflows, parse_long_double
+from ...arguments.numbers import (
+    INT64_MAX,
+    INT64_MIN,
+    integer_or_none,
+    parse_cursor,
+    parse_integer,
+    parse_integer_between,
+)
+from ...arguments.options import flag
+from ...arguments.scan_options import ScanOptions, scan_reply
+from ...dispatch.command import command, key
+from ...errors import CommandError, SyntaxError_
+from ...gateway.scope import export_cursor, import_cursor
+from ...keyspace.database import Value
+from ...networking.client import Client
+from ...resp.reply import EMPTY_ARRAY, ONE, ZERO, array, bulk, bulk_array, integer
+from ...values.expiring_hash import ExpiringHash
+from ...values.hash import Hash
+from ...values.packed import Packed, find_in, has_times, kind_of
+from ...values.table import Mapping, random_key, scan_step
+
+
+def read_hash(client: Client, name: bytes) -> Hash | None:
+    """read_hash(client, key) -> the hash, for a reading command, or None; WrongTypeError."""
+    value = client.db.read(name)
+    if value is None or type(value) is Hash:
+        return value
+    return client.db.opened_to_read(name, value, Hash)
+
+
+def writable_hash(client: Client, name: bytes) -> Hash:
+    """writable_hash(client, key) -> the hash to write to; a new one, not stored, if there is none; WrongTypeError."""
+    value = client.db.find(name)
+    if value is None:
+        return Hash()
+    if type(value) is not Hash:
+        return client.db.opened(name, value, Hash)
+    return value
+
+
+def _in_value(client: Client, name: bytes, value: Value | None, field: bytes) -> bytes | None:
+    """The field's value in what `read` or `find` gave; a small hash stays packed."""
+    if value is None or type(value) is Hash:
+        return None if value is None else value.fields.get(field)
+    if type(value) is Packed and kind_of(value) is Hash and not has_times(value):
+        found: bytes | None = find_in(value, field)
+        return found
+    return client.db.opened(name, value, Hash).fields.get(field)
+
+
+def _field(client: Client, name: bytes, field: bytes) -> bytes | None:
+    """The value of one field, for a reading command."""
+    return _in_value(client, name, client.db.read(name), field)
+
+
+def _set_one(client: Client, name: bytes, field: bytes, text: bytes, *, keeps_time: bool = False) -> bool:
+    """Set one field of the key's hash -> whether the field is new. If it has a time, that goes or is kept."""
+    db = client.db
+    value = db.find(name)
+    config = client.server.config
+    if type(value) is Hash:
+        created = value.set(field, text, config.hash_max_listpack_entries, config.hash_max_listpack_value)
+        db.modified(name)
+        return created
+    entries_max, value_max_bytes = config.hash_max_listpack_entries, config.hash_max_listpack_value
+    if (added := db.put_fields(name, [field, text], entries_max, value_max_bytes)) is not None:
+        return bool(added)
+    if value is not None:
+        value = db.opened(name, value, Hash)
+        put = value.update if keeps_time and type(value) is ExpiringHash else value.set
+        created = put(field, text, entries_max, value_max_bytes)
+        db.modified(name)
+        return created
+    value = Hash()
+    value.set(field, text, entries_max, value_max_bytes)
+    db.put(name, value)
+    return True
+
+
+def _set_pairs(client: Client, args: list[bytes]) -> int:
+    """HSET and HMSET -> how many fields are new."""
+    count = len(args)
+    name = args[1]
+    if count % 2:
+        assert client.command is not None
+        raise client.command.arity_error()
+    config = client.server.config
+    entries_max, value_max_bytes = config.hash_max_listpack_entries, config.hash_max_listpack_value
+    value = client.db.find(name)
+    if type(value) is not Hash:
+        if (added := client.db.put_fields(name, args[2:], entries_max, value_max_bytes)) is not None:
+            return added
+        value = Hash() if value is None else client.db.opened(name, value, Hash)
+    is_new_key = not value.fields
+    if count // 2 - 1 > entries_max:
+        value.convert()
+    created = 0
+    for index in range(2, count, 2):
+        created += value.set(args[index], args[index + 1], entries_max, value_max_bytes)
+    if is_new_key:
+        client.db.put(name, value)
+    else:
+        client.db.modified(name)
+    client.db.keyspace.dirty += count // 2 - 2
+    return created
+
+
+@command("hset", arity=-4, flags="write denyoom fast", keys=key("RW update"), since="2.0.0", group="hash")
+def hset(client: Client, args: list[bytes]) -> bytes:
+    """HSET key field value [field value ...] -> number of fields that were added
+
+    Creates or modifies the value of a field in a hash.
+    Complexity: O(1) for each field/value pair added.
+    """
+    if len(args) == 4:
+        return ONE if _set_one(client, args[1], args[2], args[3]) else ZERO
+    return integer(_set_pairs(client, args))
+
+
+@command(
+    "hmset",
+    arity=-4,
+    flags="write denyoom fast",
+    keys=key("RW update"),
+    since="2.0.0",
+    group="hash",
+    event="hset",
+)
+def hmset(client: Client, args: list[bytes]) -> bytes:
+    """HMSET key field value [field value ...] -> OK
+
+    Sets the values of multiple fields.
+    Complexity: O(N) where N is the number of fields being set.
+    """
+    _set_pairs(client, args)
+    return b"+OK\r\n"
+
+
+@command(
+    "hsetnx",
+    arity=4,
+    flags="write denyoom fast",
+    keys=key("RW insert"),
+    since="2.0.0",
+    group="hash",
+    event="hset",
+)
+def hsetnx(client: Client, args: list[bytes]) -> bytes:
+    """HSETNX key field value -> 1 | 0
+
+    Sets the value of a field in a hash only when the field doesn't exist.
+    Complexity: O(1)
+    """
+    value = writable_hash(client, args[1])
+    if args[2] in value.fields:
+        return ZERO
+    _set_one(client, args[1], args[2], args[3])
+    return ONE
+
+
+@command("hincrby", arity=4, flags="write denyoom fast", keys=key("RW access update"), since="2.0.0", group="hash")
+def hincrby(client: Client, args: list[bytes]) -> bytes:
+    """HINCRBY key field increment -> integer
+
+    Increments the integer value of a field in a hash by a number. Uses 0 as initial value if the field
+    doesn't exist.
+    Complexity: O(1)
+    """
+    delta = parse_integer(args[3])
+    before = _in_value(client, args[1], client.db.find(args[1]), args[2])
+    number = 0 if before is None else integer_or_none(before)
+    if number is None:
+        raise CommandError("hash value is not an integer")
+    number += delta
+    if not INT64_MIN <= number <= INT64_MAX:
+        raise CommandError("increment or decrement would overflow")
+    _set_one(client, args[1], args[2], b"%d" % number, keeps_time=True)
+    return integer(number)
+
+
+@command(
+    "hincrbyfloat",
+    arity=4,
+    flags="write denyoom fast",
+    keys=key("RW access update"),
+    since="2.6.0",
+    group="hash",
+)
+def hincrbyfloat(client: Client, args: list[bytes]) -> bytes:
+    """HINCRBYFLOAT key field increment -> bulk
+
+    Increments the floating point value of a field by a number. Uses 0 as initial value if the field doesn't
+    exist.
+    Complexity: O(1)
+    """
+    name, field = args[1], args[2]
+    delta = parse_long_double(args[3])
+    if delta is None:
+        raise CommandError("value is NaN or Infinity")
+    value = writable_hash(client, name)
+    before = parse_long_double(value.fields.get(field, b"0") or b"", "hash value is not a float")
+    if before is None or overflows(total := add(before, delta)):
+        raise CommandError("increment would produce NaN or Infinity")
+    text = format_long_double(total)
+    has_time = type(value) is ExpiringHash and field in value.fields.times
+    _set_one(client, name, field, text, keeps_time=True)
+    if has_time:
+        client.propagate_as([b"HSETEX", name, b"KEEPTTL", b"FIELDS", b"1", field, text])
+    else:
+        client.propagate_as([b"HSET", name, field, text])
+    return bulk(text)
+
+
+@command("hget", arity=3, flags="readonly fast", keys=key("RO access"), since="2.0.0", group="hash")
+def hget(client: Client, args: list[bytes]) -> bytes:
+    """HGET key field -> bulk | null
+
+    Returns the value of a field in a hash.
+    Complexity: O(1)
+    """
+    text = _field(client, args[1], args[2])
+    if text is None:
+        return client.resp.null
+    return bulk(text)
+
+
+@command("hmget", arity=-3, flags="readonly fast", keys=key("RO access"), since="2.0.0", group="hash")
+def hmget(client: Client, args: list[bytes]) -> bytes:
+    """HMGET key field [field ...] -> array of bulk | null
+
+    Returns the values of all fields in a hash.
+    Complexity: O(N) where N is the number of fields being requested.
+    """
+    value = read_hash(client, args[1])
+    if value is None:
+        return client.resp.bulks([None] * (len(args) - 2))
+    return client.resp.bulks([*map(value.fields.get, args[2:])])
+
+
+@command("hdel", arity=-3, flags="write fast", keys=key("RW delete"), since="2.0.0", group="hash")
+def hdel(client: Client, args: list[bytes]) -> bytes:
+    """HDEL key field [field ...] -> number of fields that were removed
+
+    Deletes one or more fields and their values from a hash. Deletes the hash if no fields remain.
+    Complexity: O(N) where N is the number of fields to be removed.
+    """
+    value = client.db.find(args[1])
+    if value is None:
+        return ZERO
+    if type(value) is not Hash:
+        value = client.db.opened(args[1], value, Hash)
+    pop = value.fields.pop
+    deleted = 0
+    for field in args[2:]:
+        deleted += pop(field, None) is not None
+    if deleted:
+        client.db.shrunk(args[1], value)
+        client.db.keyspace.dirty += deleted - 1
+    return integer(deleted)
+
+
+@command("hlen", arity=2, flags="readonly fast", keys=key("RO"), since="2.0.0", group="hash")
+def hlen(client: Client, args: list[bytes]) -> bytes:
+    """HLEN key -> number of fields
+
+    Returns the number of fields in a hash.
+    Complexity: O(1)
+    """
+    value = read_hash(client, args[1])
+    return ZERO if value is None else integer(len(value))
+
+
+@command("hstrlen", arity=3, flags="readonly fast", keys=key("RO"), since="3.2.0", group="hash")
+def hstrlen(client: Client, args: list[bytes]) -> bytes:
+    """HSTRLEN key field -> length
+
+    Returns the length of the value of a field.
+    Complexity: O(1)
+    """
+    return integer(len(_field(client, args[1], args[2]) or b""))
+
+
+@command("hexists", arity=3, flags="readonly fast", keys=key("RO"), since="2.0.0", group="hash")
+def hexists(client: Client, args: list[bytes]) -> bytes:
+    """HEXISTS key field -> 1 | 0
+
+    Determines whether a field exists in a hash.
+    Complexity: O(1)
+    """
+    return ZERO if _field(client, args[1], args[2]) is None else ONE
+
+
+@command(
+    "hkeys",
+    arity=2,
+    flags="readonly",
+    keys=key("RO access"),
+    since="2.0.0",
+    group="hash",
+    tips=("nondeterministic_output_order",),
+)
+def hkeys(client: Client, args: list[bytes]) -> bytes:
+    """HKEYS key -> array of bulk
+
+    Returns all fields in a hash.
+    Complexity: O(N) where N is the size of the hash.
+    """
+    value = read_hash(client, args[1])
+    return EMPTY_ARRAY if value is None else bulk_array([*value.fields])
+
+
+@command(
+    "hvals",
+    arity=2,
+    flags="readonly",
+    keys=key("RO access"),
+    since="2.0.0",
+    group="hash",
+    tips=("nondeterministic_output_order",),
+)
+def hvals(client: Client, args: list[bytes]) -> bytes:
+    """HVALS key -> array of bulk
+
+    Returns all values in a hash.
+    Complexity: O(N) where N is the size of the hash.
+    """
+    value = read_hash(client, args[1])
+    return EMPTY_ARRAY if value is None else bulk_array([*value.fields.values()])
+
+
+@command(
+    "hgetall",
+    arity=2,
+    flags="readonly",
+    keys=key("RO access"),
+    since="2.0.0",
+    group="hash",
+    tips=("nondeterministic_output_order",),
+)
+def hgetall(client: Client, args: list[bytes]) -> bytes:
+    """HGETALL key -> map of bulk to bulk
+
+    Returns all fields and values in a hash.
+    Complexity: O(N) where N is the size of the hash.
+    """
+    value = read_hash(client, args[1])
+    if value is None:
+        return client.resp.map([])
+    return client.resp.bulk_map([text for item in value.fields.items() for text in item])
+
+
+class _HashScanOptions(ScanOptions):
+    fields_only: bool = flag("NOVALUES")
+
+
+@command(
+    "hscan",
+    arity=-3,
+    flags="readonly",
+    keys=key("RO access"),
+    since="2.8.0",
+    group="hash",
+    tips=("nondeterministic_output",),
+)
+def hscan(client: Client, args: list[bytes]) -> bytes:
+    """HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES] -> [cursor, [field, value, ...]]
+
+    Iterates over fields and values of a hash.
+    Complexity: O(1) for every call. O(N) for a complete iteration, including enough command calls for the
+    cursor to return back to 0. N is the number of elements inside the collection.
+    """
+    cursor = parse_cursor(args[2])
+    value = read_hash(client, args[1])
+    if value is None:
+        return scan_reply(0, [])
+    options = _HashScanOptions.parse(args, 3) if len(args) > 3 else _HashScanOptions()
+    cursor, items = scan_step(value.fields, import_cursor(client, cursor), options.count)
+    cursor = export_cursor(client, cursor)
+    if options.match is not None:
+        items = [item for item in items if options.match(item[0])]
+    return scan_reply(cursor, [item[0] for item in items] if options.fields_only else [*chain.from_iterable(items)])
+
+
+SAMPLE_ALL_FACTOR = 3
+"""Asked for more than a third of the fields, a sample of all is drawn instead of one after the other."""
+
+DRAWS_MAX = 64
+"""Of a large hash of which so many fields have expired at once that this doesn't do, fewer are given for a moment."""
+
+
+def _drawn(value: Hash, count: int, rng: Random) -> list[bytes]:
+    """|count| fields, as `_chosen` takes them, of those that haven't expired."""
+    if type(value) is not ExpiringHash:
+        return _chosen(value.fields, count, rng)
+    fields = value.fields
+    fields.delete_due()
+    entries = fields.entries
+    if entries and not fields.may_hide():
+        return _chosen(entries, count, rng)
+    if type(entries) is dict or abs(count) * SAMPLE_ALL_FACTOR > len(entries):
+        living = dict(fields.items())
+        return _chosen(living, count, rng) if living else []
+    found: list[bytes] = []
+    for _ in range(DRAWS_MAX):
+        found += [name for name in _chosen(entries, count, rng) if not fields.hides(name)]
+        found = [*dict.fromkeys(found)] if count > 0 else found
+        if len(found) >= abs(count):
+            break
+    return found[: abs(count)]
+
+
+def _chosen(fields: Mapping[bytes], count: int, rng: Random) -> list[bytes]:
+    """|count| fields: distinct ones if positive (all, if there are fewer), with repetition if negative."""
+    size = len(fields)
+    if count < 0:
+        if -count * SAMPLE_ALL_FACTOR > size:
+            return rng.choices([*fields], k=-count)
+        return [random_key(fields, rng) for _ in range(-count)]
+    if count >= size:
+        return [*fields]
+    if count * SAMPLE_ALL_FACTOR > size:
+        return rng.sample([*fields], count)
+    chosen: dict[bytes, None] = {}
+    while len(chosen) < count:
+        chosen[random_key(fields, rng)] = None
+    return [*chosen]
+
+
+@command(
+    "hrandfield",
+    arity=-2,
+    flags="readonly",
+    keys=key("RO access"),
+    since="6.2.0",
+    group="hash",
+    tips=("nondeterministic_output",),
+)
+def hrandfield(client: Client, args: list[bytes]) -> bytes:
+    """HRANDFIELD key [count [WITHVALUES]] -> bulk | null | array
+
+    Returns one or more random fields from a hash.
+    Complexity: O(N) where N is the number of fields returned
+    """
+    if len(args) == 2:
+        value = read_hash(client, args[1])
+        if value is None:
+            return client.resp.null
+        if type(value) is Hash:
+            return bulk(random_key(value.fields, client.server.keyspace.rng))
+        names = _drawn(value, 1, client.server.keyspace.rng)
+        return bulk(names[0]) if names else client.resp.null
+    count = parse_integer_between(args[2], -INT64_MAX, INT64_MAX)
+    with_values = len(args) == 4
+    if len(args) > 4 or (with_values and args[3].upper() != b"WITHVALUES"):
+        raise SyntaxError_
+    if with_values and abs(count) > INT64_MAX // 2:
+        raise CommandError("value is out of range")
+    value = read_hash(client, args[1])
+    if value is None or count == 0:
+        return EMPTY_ARRAY
+    client.server.output_limits.admit_repeats(client, -count)
+    names = _drawn(value, count, client.server.keyspace.rng)
+    if not with_values:
+        return bulk_array(names)
+    fields = value.fields
+    if client.resp.version == 2:
+        return bulk_array([text for name in names for text in (name, fields[name])])
+    return array([bulk_array([name, fields[name]]) for name in names])

@@ -1,0 +1,694 @@
+"""Commands of a single list (Redis: t_list.c); see also `lists_moving` and `lists_blocking`.
+
+Law: a list is never empty: the command that takes its last element deletes the key.
+
+List commands of several keys: LMPOP, LMOVE, RPOPLPUSH, and what their blocking forms share.
+
+Law: the first key that holds a list is the one that is used, in the order of the arguments.
+
+List commands that wait for an element: BLPOP, BRPOP, BLMPOP, BLMOVE, BRPOPLPUSH (Redis: t_list.c).
+
+Law: each is propagated as its non-blocking form; inside a transaction none waits.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from ..arguments.numbers import INT64_MAX, parse_integer, parse_integer_between, parse_non_negative, parse_timeout_ms
+from ..arguments.options import Options, option
+from ..dispatch.command import KeySpec, command, key, keys, numkeys
+from ..errors import CommandError, NoSuchKeyError, OutOfRangeError, SyntaxError_
+from ..networking.client import Client
+from ..resp.reply import EMPTY_ARRAY, MINUS_ONE, OK, ZERO, array, bulk, bulk_array, integer
+from ..values.list import List
+
+
+def find_list(client: Client, name: bytes) -> List | None:
+    """find_list(client, key) -> the list for a writing command, or None; WrongTypeError for another type."""
+    value = client.db.find(name)
+    if value is None or type(value) is List:
+        return value
+    return client.db.opened(name, value, List)
+
+
+def read_list(client: Client, name: bytes) -> List | None:
+    """read_list(client, key) -> the list for a reading command, or None; WrongTypeError for another type."""
+    value = client.db.read(name)
+    if value is None or type(value) is List:
+        return value
+    return client.db.opened_to_read(name, value, List)
+
+
+# -- pushing
+
+
+@command(
+    "lpush",
+    arity=-3,
+    flags="write denyoom fast",
+    keys=key("RW insert"),
+    since="1.0.0",
+    group="list",
+    categories="list",
+)
+def lpush(client: Client, args: list[bytes]) -> bytes:
+    """LPUSH key element [element ...] -> the length of the list
+
+    Prepends one or more elements to a list. Creates the key if it doesn't exist.
+    Complexity: O(1) for each element added
+    """
+    db = client.db
+    name = args[1]
+    value = db.find(name)
+    fill = client.server.config.list_max_listpack_size
+    if type(value) is not List:
+        length = db.push(name, args[2:], True, fill)
+        if length is not None:
+            return integer(length)
+    if value is None:
+        value = List()
+        db.put(name, value)
+    else:
+        if type(value) is not List:
+            value = db.opened(name, value, List)
+        db.modified(name)
+    if len(args) == 3:
+        return integer(value.appendleft(args[2], fill))
+    value.extendleft(args[2:], fill)
+    db.keyspace.dirty += len(args) - 3
+    return integer(len(value))
+
+
+@command(
+    "rpush",
+    arity=-3,
+    flags="write denyoom fast",
+    keys=key("RW insert"),
+    since="1.0.0",
+    group="list",
+    categories="list",
+)
+def rpush(client: Client, args: list[bytes]) -> bytes:
+    """RPUSH key element [element ...] -> the length of the list
+
+    Appends one or more elements to a list. Creates the key if it doesn't exist.
+    Complexity: O(1) for each element added
+    """
+    db = client.db
+    name = args[1]
+    value = db.find(name)
+    fill = client.server.config.list_max_listpack_size
+    if type(value) is not List:
+        length = db.push(name, args[2:], False, fill)
+        if length is not None:
+            return integer(length)
+    if value is None:
+        value = List()
+        db.put(name, value)
+    else:
+        if type(value) is not List:
+            value = db.opened(name, value, List)
+        db.modified(name)
+    if len(args) == 3:
+        return integer(value.append(args[2], fill))
+    value.extend(args[2:], fill)
+    db.keyspace.dirty += len(args) - 3
+    return integer(len(value))
+
+
+@command(
+    "lpushx",
+    arity=-3,
+    flags="write denyoom fast",
+    keys=key("RW insert"),
+    since="2.2.0",
+    group="list",
+    event="lpush",
+    categories="list",
+)
+def lpushx(client: Client, args: list[bytes]) -> bytes:
+    """LPUSHX key element [element ...] -> the length of the list, 0 if there is none
+
+    Prepends one or more elements to a list only when the list exists.
+    Complexity: O(1) for each element added
+    """
+    return ZERO if find_list(client, args[1]) is None else lpush(client, args)
+
+
+@command(
+    "rpushx",
+    arity=-3,
+    flags="write denyoom fast",
+    keys=key("RW insert"),
+    since="2.2.0",
+    group="list",
+    event="rpush",
+    categories="list",
+)
+def rpushx(client: Client, args: list[bytes]) -> bytes:
+    """RPUSHX key element [element ...] -> the length of the list, 0 if there is none
+
+    Appends one or more elements to a list only when the list exists.
+    Complexity: O(1) for each element added
+    """
+    return ZERO if find_list(client, args[1]) is None else rpush(client, args)
+
+
+@command(
+    "linsert",
+    arity=5,
+    flags="write denyoom",
+    keys=key("RW insert"),
+    since="2.2.0",
+    group="list",
+    categories="list",
+)
+def linsert(client: Client, args: list[bytes]) -> bytes:
+    """LINSERT key <BEFORE | AFTER> pivot element -> the length of the list, 0 without list, -1 without pivot
+
+    Inserts an element before or after another element in a list.
+    Complexity: O(N) where N is the number of elements to traverse before seeing the value pivot
+    """
+    where = args[2].lower()
+    if where not in (b"before", b"after"):
+        raise SyntaxError_
+    value = find_list(client, args[1])
+    if value is None:
+        return ZERO
+    fill = client.server.config.list_max_listpack_size
+    if not value.insert(args[3], args[4], fill, after=where == b"after"):
+        return MINUS_ONE
+    client.db.modified(args[1])
+    return integer(len(value))
+
+
+# -- popping
+
+
+@command(
+    "lpop",
+    arity=-2,
+    flags="write fast",
+    keys=key("RW access delete"),
+    since="1.0.0",
+    group="list",
+    categories="list",
+)
+def lpop(client: Client, args: list[bytes]) -> bytes:
+    """LPOP key [count] -> bulk or null; with a count, an array of bulks or null
+
+    Returns the first elements in a list after removing it. Deletes the list if the last element was popped.
+    Complexity: O(N) where N is the number of elements returned
+    """
+    if len(args) != 2:
+        return _pop_count(client, args, left=True)
+    db = client.db
+    name = args[1]
+    value = db.find(name)
+    if value is None:
+        return client.resp.null
+    if type(value) is not List:
+        value = db.opened(name, value, List)
+    element = value.popleft(client.server.config.list_max_listpack_size)
+    if value.items:
+        db.modified(name)
+    else:
+        db.shrunk(name, value)
+    return bulk(element)
+
+
+@command(
+    "rpop",
+    arity=-2,
+    flags="write fast",
+    keys=key("RW access delete"),
+    since="1.0.0",
+    group="list",
+    categories="list",
+)
+def rpop(client: Client, args: list[bytes]) -> bytes:
+    """RPOP key [count] -> bulk or null; with a count, an array of bulks or null
+
+    Returns and removes the last elements of a list. Deletes the list if the last element was popped.
+    Complexity: O(N) where N is the number of elements returned
+    """
+    if len(args) != 2:
+        return _pop_count(client, args, left=False)
+    db = client.db
+    name = args[1]
+    value = db.find(name)
+    if value is None:
+        return client.resp.null
+    if type(value) is not List:
+        value = db.opened(name, value, List)
+    element = value.pop(client.server.config.list_max_listpack_size)
+    if value.items:
+        db.modified(name)
+    else:
+        db.shrunk(name, value)
+    return bulk(element)
+
+
+def _pop_count(client: Client, args: list[bytes], *, left: bool) -> bytes:
+    if len(args) > 3:
+        assert client.command is not None
+        raise client.command.arity_error()
+    count = parse_non_negative(args[2])
+    value = find_list(client, args[1])
+    if value is None:
+        return client.resp.null_array
+    return bulk_array(take(client, args[1], value, count, left=left)) if count else EMPTY_ARRAY
+
+
+def take(client: Client, name: bytes, value: List, count: int, *, left: bool) -> list[bytes]:
+    """take(client, key, list, 3, left=True) -> up to 3 elements taken off; an empty list's key goes."""
+    taken = value.take(count, client.server.config.list_max_listpack_size, left=left)
+    client.db.shrunk(name, value, b"lpop" if left else b"rpop")
+    client.db.keyspace.dirty += len(taken) - 1
+    return taken
+
+
+# -- reading
+
+
+@command("llen", arity=2, flags="readonly fast", keys=key("RO"), since="1.0.0", group="list", categories="list")
+def llen(client: Client, args: list[bytes]) -> bytes:
+    """LLEN key -> the length of the list, 0 without key
+
+    Returns the length of a list.
+    Complexity: O(1)
+    """
+    value = read_list(client, args[1])
+    return ZERO if value is None else integer(len(value))
+
+
+@command("lindex", arity=3, flags="readonly", keys=key("RO access"), since="1.0.0", group="list", categories="list")
+def lindex(client: Client, args: list[bytes]) -> bytes:
+    """LINDEX key index -> bulk or null
+
+    Returns an element from a list by its index.
+    Complexity: O(N) where N is the number of elements between it and the nearer end
+    """
+    value = read_list(client, args[1])
+    if value is None:
+        return client.resp.null
+    index = parse_integer(args[2])
+    try:
+        return bulk(value[index])
+    except IndexError:
+        return client.resp.null
+
+
+@command("lrange", arity=4, flags="readonly", keys=key("RO access"), since="1.0.0", group="list", categories="list")
+def lrange(client: Client, args: list[bytes]) -> bytes:
+    """LRANGE key start stop -> array of bulks
+
+    Returns a range of elements from a list.
+    Complexity: O(S+N) where S is the distance of start from the nearer end and N the number of elements
+    """
+    start, stop = parse_integer(args[2]), parse_integer(args[3])
+    value = read_list(client, args[1])
+    if value is None:
+        return EMPTY_ARRAY
+    start, stop = _bounds(start, stop, len(value))
+    return bulk_array(value.slice(start, stop)) if start < stop else EMPTY_ARRAY
+
+
+def _bounds(start: int, stop: int, length: int) -> tuple[int, int]:
+    """_bounds(0, -1, 5) -> (0, 5): Redis's inclusive range, negative from the end, as a half-open one."""
+    if start < 0:
+        start = max(start + length, 0)
+    stop = stop + length + 1 if stop < 0 else min(stop + 1, length)
+    return (start, stop) if start < stop else (0, 0)
+
+
+def _rank(text: bytes) -> int:
+    rank = parse_integer_between(text, -INT64_MAX, INT64_MAX)
+    if rank == 0:
+        raise CommandError(
+            "RANK can't be zero: use 1 to start from the first match, 2 from the second ... "
+            "or use negative to start from the end of the list"
+        )
+    return rank
+
+
+class _PositionOptions(Options):
+    rank: int = option("RANK", _rank, 1)
+    count: int | None = option("COUNT", partial(parse_non_negative, message="COUNT can't be negative"), None)
+    limit: int = option("MAXLEN", partial(parse_non_negative, message="MAXLEN can't be negative"), 0)
+
+
+@command("lpos", arity=-3, flags="readonly", keys=key("RO access"), since="6.0.6", group="list", categories="list")
+def lpos(client: Client, args: list[bytes]) -> bytes:
+    """LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len] -> integer or null; with COUNT, an array
+
+    Returns the index of matching elements in a list.
+    Complexity: O(N) where N is the number of elements compared, at most MAXLEN
+    """
+    options = _PositionOptions.parse(args, 3) if len(args) > 3 else _PositionOptions()
+    value = read_list(client, args[1])
+    found = []
+    if value is not None:
+        size = len(value)
+        found = value.positions(
+            args[2],
+            backward=options.rank < 0,
+            skip=abs(options.rank) - 1,
+            count=1 if options.count is None else options.count or size,
+            limit=min(options.limit, size) if options.limit else size,
+        )
+    if options.count is not None:
+        return array([integer(index) for index in found])
+    return integer(found[0]) if found else client.resp.null
+
+
+# -- changing in place
+
+
+@command(
+    "lset",
+    arity=4,
+    flags="write denyoom",
+    keys=key("RW update"),
+    since="1.0.0",
+    group="list",
+    categories="list",
+)
+def lset(client: Client, args: list[bytes]) -> bytes:
+    """LSET key index element -> OK
+
+    Sets the value of an element in a list by its index.
+    Complexity: O(N) where N is the distance from the nearer end
+    """
+    value = find_list(client, args[1])
+    if value is None:
+        raise NoSuchKeyError
+    index = parse_integer(args[2])
+    try:
+        value.replace(index, args[3], client.server.config.list_max_listpack_size)
+    except IndexError:
+        raise OutOfRangeError from None
+    client.db.modified(args[1])
+    return OK
+
+
+@command("lrem", arity=4, flags="write", keys=key("RW delete"), since="1.0.0", group="list", categories="list")
+def lrem(client: Client, args: list[bytes]) -> bytes:
+    """LREM key count element -> how many were removed
+
+    Removes elements from a list. Deletes the list if the last element was removed.
+    Complexity: O(N) where N is the length of the list
+    """
+    count = parse_integer_between(args[2], -INT64_MAX, INT64_MAX)
+    value = find_list(client, args[1])
+    if value is None:
+        return ZERO
+    removed = value.remove(args[3], count, client.server.config.list_max_listpack_size)
+    if removed:
+        client.db.shrunk(args[1], value)
+        client.db.keyspace.dirty += removed - 1
+    return integer(removed)
+
+
+@command("ltrim", arity=4, flags="write", keys=key("RW delete"), since="1.0.0", group="list", categories="list")
+def ltrim(client: Client, args: list[bytes]) -> bytes:
+    """LTRIM key start stop -> OK
+
+    Removes elements from both ends a list. Deletes the list if all elements were trimmed.
+    Complexity: O(N) where N is the number of elements to be removed by the operation
+    """
+    start, stop = parse_integer(args[2]), parse_integer(args[3])
+    value = find_list(client, args[1])
+    if value is None:
+        return OK
+    start, stop = _bounds(start, stop, len(value))
+    removed = value.trim(start, stop, client.server.config.list_max_listpack_size)
+    client.db.shrunk(args[1], value)
+    client.db.keyspace.dirty += removed - 1  # none removed: WATCH fails all the same
+    return OK
+
+
+LEFT_RIGHT = (b"left", b"right")
+
+
+_positive = partial(parse_integer_between, low=1, high=INT64_MAX)
+
+
+class _PopOptions(Options):
+    count: int = option("COUNT", partial(_positive, message="count should be greater than 0"), 1, once=True)
+
+
+def first_list(client: Client, names: list[bytes]) -> tuple[bytes, List] | None:
+    """first_list(client, keys) -> the first key that holds a list, and the list; None if none exists."""
+    for name in names:
+        value = find_list(client, name)
+        if value is not None:
+            return name, value
+    return None
+
+
+def parse_multi_pop(
+    args: list[bytes], at: int, sides: tuple[bytes, bytes] = LEFT_RIGHT
+) -> tuple[list[bytes], bool, int]:
+    """parse_multi_pop(args, 1) -> (keys, left, count) of `numkeys key [key ...] <LEFT | RIGHT> [COUNT count]`.
+
+    ZMPOP gives (b"min", b"max") for `sides`; the second result says whether the first of them was given.
+    """
+    number = _positive(args[at], message="numkeys should be greater than 0")
+    side_at = at + 1 + number
+    if side_at >= len(args):
+        raise SyntaxError_
+    left = parse_side(args[side_at], sides)
+    count = _PopOptions.parse(args, side_at + 1).count if len(args) > side_at + 1 else 1
+    return args[at + 1 : side_at], left, count
+
+
+def parse_side(text: bytes, sides: tuple[bytes, bytes] = LEFT_RIGHT) -> bool:
+    """parse_side(b"LEFT") -> True; False for RIGHT; SyntaxError_ for anything else."""
+    side = text.lower()
+    if side not in sides:
+        raise SyntaxError_
+    return side == sides[0]
+
+
+def pop_with_key(client: Client, found: tuple[bytes, List], count: int, *, left: bool) -> bytes:
+    """pop_with_key(...) -> LMPOP's reply, [key, [elements]]; propagated as LPOP or RPOP."""
+    name, value = found
+    taken = take(client, name, value, count, left=left)
+    client.propagate_as([b"LPOP" if left else b"RPOP", name, b"%d" % len(taken)])
+    return array([bulk(name), bulk_array(taken)])
+
+
+@command(
+    "lmpop",
+    arity=-4,
+    flags="write movablekeys",
+    keys=numkeys("RW access delete"),
+    since="7.0.0",
+    group="list",
+    event="",
+    categories="list",
+)
+def lmpop(client: Client, args: list[bytes]) -> bytes:
+    """LMPOP numkeys key [key ...] <LEFT | RIGHT> [COUNT count] -> [key, [element ...]] or null
+
+    Returns multiple elements from a list after removing them. Deletes the list if the last one was popped.
+    Complexity: O(N+M) where N is the number of provided keys and M is the number of elements returned
+    """
+    names, left, count = parse_multi_pop(args, 1)
+    found = first_list(client, names)
+    return client.resp.null_array if found is None else pop_with_key(client, found, count, left=left)
+
+
+def move(client: Client, source: bytes, destination: bytes, *, from_left: bool, to_left: bool) -> bytes | None:
+    """move(...) -> the element moved from one list's end to another's, or None without source."""
+    origin = find_list(client, source)
+    if origin is None:
+        return None
+    target = find_list(client, destination)
+    db = client.db
+    fill = client.server.config.list_max_listpack_size
+    element = origin.popleft(fill) if from_left else origin.pop(fill)
+    before = db.keyspace.dirty
+    pushed = b"lpush" if to_left else b"rpush"
+    if target is None:
+        target = List()
+        db.put(destination, target, pushed)
+    else:
+        db.modified(destination, pushed)
+    if to_left:
+        target.appendleft(element, fill)
+    else:
+        target.append(element, fill)
+    db.shrunk(source, origin, b"lpop" if from_left else b"rpop")
+    db.keyspace.dirty = before + 1  # a move counts as one change
+    return element
+
+
+MOVE_KEYS = key("RW access delete") + key("RW insert", 2)
+
+
+@command(
+    "lmove", arity=5, flags="write denyoom", keys=MOVE_KEYS, since="6.2.0", group="list", event="", categories="list"
+)
+def lmove(client: Client, args: list[bytes]) -> bytes:
+    """LMOVE source destination <LEFT | RIGHT> <LEFT | RIGHT> -> bulk or null
+
+    Returns an element after popping it from one list and pushing it to another.
+    Complexity: O(1)
+    """
+    from_left, to_left = parse_side(args[3]), parse_side(args[4])
+    return client.resp.bulk_or_null(move(client, args[1], args[2], from_left=from_left, to_left=to_left))
+
+
+@command(
+    "rpoplpush",
+    arity=3,
+    flags="write denyoom",
+    keys=MOVE_KEYS,
+    since="1.2.0",
+    group="list",
+    event="",
+    categories="list",
+)
+def rpoplpush(client: Client, args: list[bytes]) -> bytes:
+    """RPOPLPUSH source destination -> bulk or null
+
+    Returns the last element of a list after removing and pushing it to another list.
+    Complexity: O(1)
+    """
+    return client.resp.bulk_or_null(move(client, args[1], args[2], from_left=False, to_left=True))
+
+
+def _timed_out(client: Client) -> bytes:
+    return client.resp.null_array
+
+
+def _wait(client: Client, args: list[bytes], names: list[bytes], timeout_ms: int) -> bytes:
+    return client.server.blocking.park(client, args, names, timeout_ms, _timed_out, value_type=List)
+
+
+def _pop(client: Client, args: list[bytes], *, left: bool) -> bytes:
+    timeout_ms = parse_timeout_ms(args[-1], client.server.clock.now_ms)
+    names = args[1:-1]
+    found = first_list(client, names)
+    if found is None:
+        return _wait(client, args, names, timeout_ms) if client.may_block else client.resp.null_array
+    name, value = found
+    fill = client.server.config.list_max_listpack_size
+    element = value.popleft(fill) if left else value.pop(fill)
+    client.db.shrunk(name, value)
+    client.propagate_as([b"LPOP" if left else b"RPOP", name])
+    return b"*2\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(name), name, len(element), element)
+
+
+@command(
+    "blpop",
+    arity=-3,
+    flags="write blocking",
+    keys=keys("RW access delete", 1, -2),
+    since="2.0.0",
+    group="list",
+    event="lpop",
+    categories="list",
+)
+def blpop(client: Client, args: list[bytes]) -> bytes:
+    """BLPOP key [key ...] timeout -> [key, element], or null at the timeout
+
+    Removes and returns the first element in a list. Blocks until an element is available otherwise.
+    Complexity: O(N) where N is the number of provided keys
+    """
+    return _pop(client, args, left=True)
+
+
+@command(
+    "brpop",
+    arity=-3,
+    flags="write blocking",
+    keys=keys("RW access delete", 1, -2),
+    since="2.0.0",
+    group="list",
+    event="rpop",
+    categories="list",
+)
+def brpop(client: Client, args: list[bytes]) -> bytes:
+    """BRPOP key [key ...] timeout -> [key, element], or null at the timeout
+
+    Removes and returns the last element in a list. Blocks until an element is available otherwise.
+    Complexity: O(N) where N is the number of provided keys
+    """
+    return _pop(client, args, left=False)
+
+
+@command(
+    "blmpop",
+    arity=-5,
+    flags="write blocking movablekeys",
+    keys=(KeySpec("RW access delete", 2, keynum=(0, 1, 1)),),
+    since="7.0.0",
+    group="list",
+    event="",
+    categories="list",
+)
+def blmpop(client: Client, args: list[bytes]) -> bytes:
+    """BLMPOP timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count] -> [key, [element ...]], or null
+
+    Pops the first element from one of multiple lists. Blocks until an element is available otherwise.
+    Complexity: O(N+M) where N is the number of provided keys and M is the number of elements returned
+    """
+    names, left, count = parse_multi_pop(args, 2)
+    timeout_ms = parse_timeout_ms(args[1], client.server.clock.now_ms)
+    found = first_list(client, names)
+    if found is None:
+        return _wait(client, args, names, timeout_ms) if client.may_block else client.resp.null_array
+    return pop_with_key(client, found, count, left=left)
+
+
+@command(
+    "blmove",
+    arity=6,
+    flags="write denyoom blocking",
+    keys=MOVE_KEYS,
+    since="6.2.0",
+    group="list",
+    event="",
+    categories="list",
+)
+def blmove(client: Client, args: list[bytes]) -> bytes:
+    """BLMOVE source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout -> bulk, or null at the timeout
+
+    Pops an element from a list, pushes it to another list and returns it. Blocks until there is one.
+    Complexity: O(1)
+    """
+    from_left, to_left = parse_side(args[3]), parse_side(args[4])
+    return _move(client, args, [b"LMOVE", *args[1:5]], from_left=from_left, to_left=to_left)
+
+
+@command(
+    "brpoplpush",
+    arity=4,
+    flags="write denyoom blocking",
+    keys=MOVE_KEYS,
+    since="2.2.0",
+    group="list",
+    event="",
+    categories="list",
+)
+def brpoplpush(client: Client, args: list[bytes]) -> bytes:
+    """BRPOPLPUSH source destination timeout -> bulk, or null at the timeout
+
+    Pops an element from a list, pushes it to another list and returns it. Blocks until there is one.
+    Complexity: O(1)
+    """
+    return _move(client, args, [b"RPOPLPUSH", *args[1:3]], from_left=False, to_left=True)
+
+
+def _move(client: Client, args: list[bytes], propagated: list[bytes], *, from_left: bool, to_left: bool) -> bytes:
+    timeout_ms = parse_timeout_ms(args[-1], client.server.clock.now_ms)
+    if find_list(client, args[1]) is None:
+        return _wait(client, args, [args[1]], timeout_ms) if client.may_block else client.resp.null
+    element = move(client, args[1], args[2], from_left=from_left, to_left=to_left)
+    assert element is not None
+    client.propagate_as(propagated)
+    return bulk(element)

@@ -1,0 +1,1 @@
+"""Lua script and function commands."""

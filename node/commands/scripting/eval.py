@@ -1,0 +1,170 @@
+"""Lua scripts: EVAL and its like, and the SCRIPT container (Redis: eval.c)."""
+
+from __future__ import annotations
+
+from ...dispatch.command import Command, command, numkeys
+from ...dispatch.docs import container_help
+from ...errors import CommandError
+from ...networking.client import Client
+from ...resp.reply import OK, ONE, ZERO, array, bulk
+
+GROUP = "scripting"
+FLAGS = "noscript stale skip_monitor no_mandatory_keys"
+KEYS = numkeys("RW access update", 2)
+KEYS_READ = numkeys("RO access", 2)
+EVERYWHERE = ("request_policy:all_nodes", "response_policy:all_succeeded")
+
+
+def _judge(client: Client, command: Command, args: list[bytes]) -> Command:
+    scripting = client.server.scripting
+    return scripting.judged(command, scripting.scripts.flags_of(args[1]))
+
+
+def _eval(client: Client, args: list[bytes], *, read_only: bool = False) -> bytes:
+    scripting = client.server.scripting
+    script = scripting.scripts.by_text(args[1])
+    return scripting.evals.run(client, args, script.function, script.sha1, script.flags, read_only, True)
+
+
+def _evalsha(client: Client, args: list[bytes], *, read_only: bool = False) -> bytes:
+    scripting = client.server.scripting
+    script = scripting.scripts.by_sha1(args[1])
+    return scripting.evals.run(client, args, script.function, script.sha1, script.flags, read_only, True)
+
+
+@command("eval", arity=-3, flags=f"{FLAGS} may_replicate", keys=KEYS, since="2.6.0", group=GROUP,
+         judge=_judge)  # fmt: skip
+def eval_(client: Client, args: list[bytes]) -> bytes:
+    """EVAL script numkeys [key [key ...]] [arg [arg ...]] -> what the script returns
+
+    Executes a server-side Lua script.
+    Complexity: Depends on the script that is executed.
+    """
+    return _eval(client, args)
+
+
+@command("eval_ro", arity=-3, flags=f"{FLAGS} readonly", keys=KEYS_READ, since="7.0.0", group=GROUP,
+         judge=_judge)  # fmt: skip
+def eval_ro(client: Client, args: list[bytes]) -> bytes:
+    """EVAL_RO script numkeys [key [key ...]] [arg [arg ...]] -> what the script returns
+
+    Executes a read-only server-side Lua script.
+    Complexity: Depends on the script that is executed.
+    """
+    return _eval(client, args, read_only=True)
+
+
+@command("evalsha", arity=-3, flags=f"{FLAGS} may_replicate", keys=KEYS, since="2.6.0", group=GROUP,
+         judge=_judge)  # fmt: skip
+def evalsha(client: Client, args: list[bytes]) -> bytes:
+    """EVALSHA sha1 numkeys [key [key ...]] [arg [arg ...]] -> what the script returns
+
+    Executes a server-side Lua script by SHA1 digest.
+    Complexity: Depends on the script that is executed.
+    """
+    return _evalsha(client, args)
+
+
+@command("evalsha_ro", arity=-3, flags=f"{FLAGS} readonly", keys=KEYS_READ, since="7.0.0", group=GROUP,
+         judge=_judge)  # fmt: skip
+def evalsha_ro(client: Client, args: list[bytes]) -> bytes:
+    """EVALSHA_RO sha1 numkeys [key [key ...]] [arg [arg ...]] -> what the script returns
+
+    Executes a read-only server-side Lua script by SHA1 digest.
+    Complexity: Depends on the script that is executed.
+    """
+    return _evalsha(client, args, read_only=True)
+
+
+@command("script|load", arity=3, flags="noscript stale", since="2.6.0", group=GROUP, tips=EVERYWHERE)
+def script_load(client: Client, args: list[bytes]) -> bytes:
+    """SCRIPT LOAD script -> its SHA1 digest
+
+    Loads a server-side Lua script to the script cache.
+    Complexity: O(N) with N being the length in bytes of the script body.
+    """
+    return bulk(client.server.scripting.scripts.load(args[2]).sha1)
+
+
+@command(
+    "script|exists",
+    arity=-3,
+    flags="noscript",
+    since="2.6.0",
+    group=GROUP,
+    tips=("request_policy:all_shards", "response_policy:agg_logical_and"),
+)
+def script_exists(client: Client, args: list[bytes]) -> bytes:
+    """SCRIPT EXISTS sha1 [sha1 ...] -> array of 1 and 0
+
+    Determines whether server-side Lua scripts exist in the script cache.
+    Complexity: O(N) with N being the number of scripts to check.
+    """
+    scripts = client.server.scripting.scripts
+    return array([ONE if sha1 in scripts else ZERO for sha1 in args[2:]])
+
+
+@command("script|show", arity=3, flags="noscript", since="8.0.0", group=GROUP)
+def script_show(client: Client, args: list[bytes]) -> bytes:
+    """SCRIPT SHOW sha1 -> the script
+
+    Shows a server-side Lua script in the script cache (Valkey 8).
+    Complexity: O(1)
+    """
+    return bulk(client.server.scripting.scripts.by_sha1(args[2]).body)
+
+
+@command("script|flush", arity=-2, flags="noscript", since="2.6.0", group=GROUP, tips=EVERYWHERE)
+def script_flush(client: Client, args: list[bytes]) -> bytes:
+    """SCRIPT FLUSH [ASYNC | SYNC] -> OK
+
+    Removes all server-side Lua scripts from the script cache.
+    Complexity: O(N) with N being the number of scripts in cache
+    """
+    if len(args) > 3 or (len(args) == 3 and args[2].lower() not in (b"async", b"sync")):
+        raise CommandError("SCRIPT FLUSH only support SYNC|ASYNC option")
+    client.server.scripting.scripts.flush()
+    return OK
+
+
+@command(
+    "script|kill",
+    arity=2,
+    flags="noscript allow_busy",
+    since="2.6.0",
+    group=GROUP,
+    tips=("request_policy:all_shards", "response_policy:one_succeeded"),
+)
+def script_kill(client: Client, args: list[bytes]) -> bytes:
+    """SCRIPT KILL -> OK
+
+    Terminates a server-side Lua script during execution.
+    Complexity: O(1)
+    """
+    scripting = client.server.scripting
+    scripting.kill(scripting.evals)
+    return OK
+
+
+@command("script|debug", arity=3, flags="noscript", since="3.2.0", group=GROUP)
+def script_debug(client: Client, args: list[bytes]) -> bytes:
+    """SCRIPT DEBUG <YES | SYNC | NO> -> OK for NO
+
+    Sets the debug mode of server-side Lua scripts. There is no debugger here, so it can only be off.
+    Complexity: O(1)
+    """
+    if args[2].lower() == b"no":
+        return OK
+    if args[2].lower() not in (b"yes", b"sync"):
+        raise CommandError("Use SCRIPT DEBUG YES/SYNC/NO")
+    raise CommandError("this server has no Lua debugger")
+
+
+@command("script|help", arity=2, flags="loading stale", since="5.0.0", group=GROUP)
+def script_help(client: Client, args: list[bytes]) -> bytes:
+    """SCRIPT HELP -> array
+
+    Returns a text about the subcommands.
+    Complexity: O(1)
+    """
+    return container_help(client)

@@ -1,0 +1,234 @@
+"""Functions: FCALL and the FUNCTION container (Redis: functions.c)."""
+
+from __future__ import annotations
+
+from ...arguments.glob import matches
+from ...arguments.options import Options, flag, option
+from ...dispatch.command import Command, command, numkeys
+from ...dispatch.docs import container_help
+from ...errors import CommandError, as_text, subcommand_error
+from ...networking.client import GUARD_IMPORT, GUARD_TRUSTED, Client
+from ...resp.reply import OK, array, bulk, integer, simple
+from ...scripting.functions import ENGINE, Function, Library, Policy
+
+GROUP = "scripting"
+FLAGS = "noscript stale skip_monitor no_mandatory_keys"
+EVERYWHERE = ("request_policy:all_shards", "response_policy:all_succeeded")
+FROM_EACH_SHARD = ("nondeterministic_output", "request_policy:all_shards", "response_policy:special")
+
+
+def _judge(client: Client, command: Command, args: list[bytes]) -> Command:
+    scripting = client.server.scripting
+    try:
+        return scripting.judged(command, scripting.functions.get(args[1]).flags)
+    except CommandError:
+        return command  # it will be the command's error
+
+
+def _fcall(client: Client, args: list[bytes], *, read_only: bool = False) -> bytes:
+    scripting = client.server.scripting
+    function = scripting.functions.get(args[1])
+    return scripting.calls.run(client, args, function.callback, function.name, function.flags, read_only, False)
+
+
+@command("fcall", arity=-3, flags=f"{FLAGS} may_replicate", keys=numkeys("RW access update", 2), since="7.0.0",
+         group=GROUP, judge=_judge)  # fmt: skip
+def fcall(client: Client, args: list[bytes]) -> bytes:
+    """FCALL function numkeys [key [key ...]] [arg [arg ...]] -> what the function returns
+
+    Invokes a function.
+    Complexity: Depends on the function that is executed.
+    """
+    return _fcall(client, args)
+
+
+@command("fcall_ro", arity=-3, flags=f"{FLAGS} readonly", keys=numkeys("RO access", 2), since="7.0.0",
+         group=GROUP, judge=_judge)  # fmt: skip
+def fcall_ro(client: Client, args: list[bytes]) -> bytes:
+    """FCALL_RO function numkeys [key [key ...]] [arg [arg ...]] -> what the function returns
+
+    Invokes a read-only function.
+    Complexity: Depends on the function that is executed.
+    """
+    return _fcall(client, args, read_only=True)
+
+
+@command("function|load", arity=-3, flags="noscript write denyoom", since="7.0.0", group=GROUP, tips=EVERYWHERE)
+def function_load(client: Client, args: list[bytes]) -> bytes:
+    """FUNCTION LOAD [REPLACE] function-code -> the library's name
+
+    Creates a library.
+    Complexity: O(1) (considering compilation time is redundant)
+    """
+    for word in args[2:-1]:
+        if word.lower() != b"replace":
+            raise CommandError(f"Unknown option given: {as_text(word)}")
+    functions = client.server.scripting.functions
+    if client.guard & GUARD_IMPORT:
+        client.server.keyspace.dirty += functions.adopt(args[-1])
+        return OK
+    name = functions.load(args[-1], replace=len(args) > 3, limited=not client.guard & GUARD_TRUSTED)
+    client.server.keyspace.dirty += 1
+    return bulk(name)
+
+
+def _described(client: Client, function: Function) -> bytes:
+    resp = client.resp
+    return resp.map(
+        [
+            bulk(b"name"),
+            bulk(function.name),
+            bulk(b"description"),
+            resp.bulk_or_null(function.description),
+            bulk(b"flags"),
+            resp.set([simple(name) for name in function.flags.names]),
+        ]
+    )
+
+
+def _listed(client: Client, library: Library, *, with_code: bool) -> bytes:
+    functions = [_described(client, function) for function in library.functions.values()]
+    fields = [bulk(b"library_name"), bulk(library.name), bulk(b"engine"), bulk(ENGINE), bulk(b"functions")]
+    code = [bulk(b"library_code"), bulk(library.code)] if with_code else []
+    return client.resp.map([*fields, array(functions), *code])
+
+
+def _library_name(args: list[bytes], first: int) -> int:
+    if first == len(args):
+        raise CommandError("library name argument was not given")
+    return 1
+
+
+class _ListOptions(Options):
+    library: bytes | None = option("LIBRARYNAME", bytes, None, takes=_library_name, once=True)
+    with_code: bool = flag("WITHCODE", once=True)
+
+    @classmethod
+    def refusal(cls, word: bytes) -> CommandError:
+        """As `Options.refusal`, with the word."""
+        return CommandError(f"Unknown argument {as_text(word)}")
+
+
+@command(
+    "function|list", arity=-2, flags="noscript", since="7.0.0", group=GROUP, tips=("nondeterministic_output_order",)
+)
+def function_list(client: Client, args: list[bytes]) -> bytes:
+    """FUNCTION LIST [LIBRARYNAME library-name-pattern] [WITHCODE] -> array
+
+    Returns information about all libraries.
+    Complexity: O(N) where N is the number of functions
+    """
+    options = _ListOptions.parse(args, 2) if len(args) > 2 else _ListOptions()
+    return array(
+        [
+            _listed(client, library, with_code=options.with_code)
+            for library in client.server.scripting.functions.libraries.values()
+            if options.library is None or matches(options.library, library.name, nocase=True)
+        ]
+    )
+
+
+@command("function|dump", arity=2, flags="noscript", since="7.0.0", group=GROUP)
+def function_dump(client: Client, args: list[bytes]) -> bytes:
+    """FUNCTION DUMP -> bulk
+
+    Dumps all libraries into a serialized binary payload.
+    Complexity: O(N) where N is the number of functions
+    """
+    return bulk(client.server.scripting.functions.dump())
+
+
+@command("function|restore", arity=-3, flags="noscript write denyoom", since="7.0.0", group=GROUP, tips=EVERYWHERE)
+def function_restore(client: Client, args: list[bytes]) -> bytes:
+    """FUNCTION RESTORE serialized-value [FLUSH | APPEND | REPLACE] -> OK
+
+    Restores all libraries from a payload.
+    Complexity: O(N) where N is the number of functions on the payload
+    """
+    if len(args) > 4:
+        raise subcommand_error(args)
+    try:
+        policy = Policy(args[3].lower()) if len(args) == 4 else Policy.APPEND
+    except ValueError:
+        raise CommandError("Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.") from None
+    client.server.scripting.functions.restore(args[2], policy)
+    client.server.keyspace.dirty += 1
+    return OK
+
+
+@command("function|delete", arity=3, flags="noscript write", since="7.0.0", group=GROUP, tips=EVERYWHERE)
+def function_delete(client: Client, args: list[bytes]) -> bytes:
+    """FUNCTION DELETE library-name -> OK
+
+    Deletes a library and its functions.
+    Complexity: O(1)
+    """
+    client.server.scripting.functions.delete(args[2])
+    client.server.keyspace.dirty += 1
+    return OK
+
+
+@command("function|flush", arity=-2, flags="noscript write", since="7.0.0", group=GROUP, tips=EVERYWHERE)
+def function_flush(client: Client, args: list[bytes]) -> bytes:
+    """FUNCTION FLUSH [ASYNC | SYNC] -> OK
+
+    Deletes all libraries and functions.
+    Complexity: O(N) where N is the number of functions deleted
+    """
+    if len(args) > 3:
+        raise subcommand_error(args)
+    if len(args) == 3 and args[2].lower() not in (b"async", b"sync"):
+        raise CommandError("FUNCTION FLUSH only supports SYNC|ASYNC option")
+    client.server.scripting.functions.flush()
+    client.server.keyspace.dirty += 1
+    return OK
+
+
+@command(
+    "function|kill",
+    arity=2,
+    flags="noscript allow_busy",
+    since="7.0.0",
+    group=GROUP,
+    tips=("request_policy:all_shards", "response_policy:one_succeeded"),
+)
+def function_kill(client: Client, args: list[bytes]) -> bytes:
+    """FUNCTION KILL -> OK
+
+    Terminates a function during execution.
+    Complexity: O(1)
+    """
+    scripting = client.server.scripting
+    scripting.kill(scripting.calls)
+    return OK
+
+
+@command("function|stats", arity=2, flags="noscript allow_busy", since="7.0.0", group=GROUP, tips=FROM_EACH_SHARD)
+def function_stats(client: Client, args: list[bytes]) -> bytes:
+    """FUNCTION STATS -> map
+
+    Returns information about a function during execution.
+    Complexity: O(1)
+    """
+    scripting, resp = client.server.scripting, client.resp
+    running = scripting.running
+    if running is scripting.evals:
+        raise running.busy_error
+    shown = resp.null
+    if running is not None:
+        fields = [bulk(b"name"), bulk(running.name), bulk(b"command"), array([bulk(arg) for arg in running.args])]
+        shown = resp.map([*fields, bulk(b"duration_ms"), integer(running.duration_ms)])
+    libraries = integer(len(scripting.functions.libraries))
+    functions = integer(len(scripting.functions))
+    counts = resp.map([bulk(b"libraries_count"), libraries, bulk(b"functions_count"), functions])
+    return resp.map([bulk(b"running_script"), shown, bulk(b"engines"), resp.map([bulk(ENGINE), counts])])
+
+
+@command("function|help", arity=2, flags="loading stale", since="7.0.0", group=GROUP)
+def function_help(client: Client, args: list[bytes]) -> bytes:
+    """FUNCTION HELP -> array
+
+    Returns a text about the subcommands.
+    Complexity: O(1)
+    """
+    return container_help(client)

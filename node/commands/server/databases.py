@@ -1,0 +1,187 @@
+"""Commands on whole databases: KEYS, SCAN, DBSIZE, FLUSHDB, FLUSHALL, SWAPDB (Redis: db.c).
+
+Law: SCAN does bounded work a call and never misses a key that was there all the time; FLUSHDB and FLUSHALL
+are always propagated, even when they met no key.
+"""
+
+from __future__ import annotations
+
+from itertools import chain
+
+from ...arguments.glob import matcher
+from ...arguments.numbers import INT_MAX, parse_cursor, parse_integer_between
+from ...arguments.options import option
+from ...arguments.scan_options import ScanOptions, scan_reply
+from ...dispatch.command import command
+from ...errors import CommandError, SyntaxError_
+from ...gateway.scope import check_script_scope, scan_database, visible_slots
+from ...keyspace.database import Database, Value
+from ...networking.client import Client
+from ...resp.reply import OK, bulk_array, integer
+from ...values.common import type_name
+
+
+@command(
+    "dbsize",
+    arity=1,
+    flags="readonly fast",
+    categories="keyspace",
+    since="1.0.0",
+    group="server",
+    tips=("request_policy:all_shards", "response_policy:agg_sum"),
+)
+def dbsize(client: Client, args: list[bytes]) -> bytes:
+    """DBSIZE -> number of keys
+
+    Returns the number of keys in the database.
+    Complexity: O(1)
+    """
+    slots = visible_slots(client)
+    return integer(len(client.db) if slots is None else sum(map(len, slots)))
+
+
+@command(
+    "keys",
+    arity=2,
+    flags="readonly",
+    categories="keyspace dangerous",
+    since="1.0.0",
+    group="generic",
+    tips=("request_policy:all_shards", "nondeterministic_output_order"),
+)
+def keys_(client: Client, args: list[bytes]) -> bytes:
+    """KEYS pattern -> array of bulk
+
+    Returns all key names that match a pattern.
+    Complexity: O(N) with N being the number of keys in the database.
+    """
+    db, slots = client.db, visible_slots(client)
+    keys = db.keys() if slots is None else chain.from_iterable(slots)
+    names = [*keys] if args[1] == b"*" else [*filter(matcher(args[1]), keys)]
+    if db.expires.count:
+        names = [name for name in names if not db.is_expired(name)]
+    return bulk_array(names)
+
+
+class KeyScanOptions(ScanOptions):
+    """MATCH, COUNT and TYPE, for SCAN and CLUSTERSCAN."""
+
+    type: bytes | None = option("TYPE", bytes.lower, None)
+
+    def names(self, db: Database, items: list[tuple[bytes, Value]]) -> list[bytes]:
+        """names(db, [(key, value), ...]) -> the keys that are wanted, without those that have expired."""
+        if self.match is not None:
+            items = [item for item in items if self.match(item[0])]
+        if db.expires.count:
+            items = [item for item in items if db.exists(item[0])]
+        if self.type is not None:
+            items = [item for item in items if type_name(item[1]) == self.type]
+        return [name for name, _ in items]
+
+
+@command(
+    "scan",
+    arity=-2,
+    flags="readonly",
+    categories="keyspace",
+    since="2.8.0",
+    group="generic",
+    tips=("nondeterministic_output", "request_policy:special", "response_policy:special"),
+)
+def scan(client: Client, args: list[bytes]) -> bytes:
+    """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type] -> [cursor, [key, ...]]
+
+    Iterates over the key names in the database.
+    Complexity: O(1) for every call. O(N) for a complete iteration, including enough command calls for the
+    cursor to return back to 0. N is the number of elements inside the collection.
+    """
+    db = client.db
+    cursor = parse_cursor(args[1])
+    options = KeyScanOptions.parse(args, 2) if len(args) > 2 else KeyScanOptions()
+    cursor, items = scan_database(client, cursor, options.count)
+    return scan_reply(cursor, options.names(db, items))
+
+
+def _counts_as_lazy(client: Client, args: list[bytes]) -> bool:
+    """Whether what FLUSHDB or FLUSHALL removes counts as lazily freed: its option, or the lazyfree directive.
+
+    It is freed in small steps anyway: SYNC must not stop a node for the time that a million keys take.
+    """
+    if len(args) == 1:
+        lazily: bool = client.server.config.lazyfree_lazy_user_flush
+        return lazily
+    word = args[1].upper()
+    if len(args) > 2 or word not in (b"SYNC", b"ASYNC"):
+        raise SyntaxError_
+    return word == b"ASYNC"
+
+
+@command(
+    "flushdb",
+    arity=-1,
+    flags="write",
+    categories="keyspace dangerous",
+    since="1.0.0",
+    group="server",
+    tips=("request_policy:all_shards", "response_policy:all_succeeded"),
+)
+def flushdb(client: Client, args: list[bytes]) -> bytes:
+    """FLUSHDB [ASYNC | SYNC] -> OK
+
+    Remove all keys from the current database.
+    Complexity: O(N) where N is the number of keys in the selected database
+    """
+    check_script_scope(client, client.db.home)
+    if not client.db.flush(lazily=True, counted=_counts_as_lazy(client, args)):
+        client.db.keyspace.dirty += 1  # replicas may hold more than we do
+    return OK
+
+
+@command(
+    "flushall",
+    arity=-1,
+    flags="write",
+    categories="keyspace dangerous",
+    since="1.0.0",
+    group="server",
+    tips=("request_policy:all_shards", "response_policy:all_succeeded"),
+)
+def flushall(client: Client, args: list[bytes]) -> bytes:
+    """FLUSHALL [ASYNC | SYNC] -> OK
+
+    Removes all keys from all databases.
+    Complexity: O(N) where N is the total number of keys in all databases
+    """
+    check_script_scope(client, None)
+    if not client.db.keyspace.flush(lazily=True, counted=_counts_as_lazy(client, args)):
+        client.db.keyspace.dirty += 1  # replicas may hold more than we do
+    client.server.persistence.flushed_all()
+    return OK
+
+
+@command(
+    "swapdb",
+    arity=3,
+    flags="write fast",
+    categories="keyspace dangerous",
+    since="4.0.0",
+    group="server",
+)
+def swapdb(client: Client, args: list[bytes]) -> bytes:
+    """SWAPDB index1 index2 -> OK
+
+    Swaps two Redis databases.
+    Complexity: O(N) where N is the count of clients watching or blocking on keys from both databases.
+    """
+    if client.server.config.cluster_enabled:
+        raise CommandError("SWAPDB is not allowed in cluster mode")
+    keyspace = client.db.keyspace
+    first = parse_integer_between(args[1], -INT_MAX - 1, INT_MAX, "invalid first DB index")
+    second = parse_integer_between(args[2], -INT_MAX - 1, INT_MAX, "invalid second DB index")
+    if not all(0 <= index < len(keyspace.databases) for index in (first, second)):
+        raise CommandError("DB index is out of range")
+    if first == second:
+        keyspace.dirty += 1
+    else:
+        keyspace.swap(first, second)
+    return OK

@@ -1,0 +1,503 @@
+"""DEBUG: looking into the node and provoking what tests need (Redis: debug.c). Gated by enable-debug-command.
+
+Law: one function for each subcommand, registered with the numbers of arguments it takes; none can crash the node but
+SEGFAULT, which is there for that.
+
+DEBUG's subcommands for tests of applications: a node fails, dawdles, is cut off, forgets. Redis has none of them.
+
+pyredis_cluster.testing gives them names that a test's author understands.
+"""
+
+from __future__ import annotations
+
+import logging
+import signal
+import time
+from collections.abc import Callable
+
+from pyredis_cluster.gossip.model.messages import Kind
+
+from ...arguments.glob import matches
+from ...arguments.numbers import parse_integer, parse_non_negative
+from ...arguments.options import Options, flag
+from ...config.kinds import parse_memory
+from ...config.rewrite import rewrite
+from ...dispatch.command import command
+from ...errors import CommandError, NoSuchKeyError, SyntaxError_, as_text, subcommand_error
+from ...keyspace.accesses import Noted
+from ...keyspace.digest import dataset_digest, hexadecimal, value_digest
+from ...keyspace.field_expiry import shift_times
+from ...networking.client import GUARD_SCRIPT, Client
+from ...observability.info.sections import LRU_CLOCK_MASK
+from ...persistence.rdb.encode_values import dump_value
+from ...resp.reply import OK, array, bulk, help_lines, integer, simple
+from ...security.protected import is_allowed
+from ...values.common import encoding
+from ...values.hash import Hash
+from ...values.packed import unpacked
+from ...values.sorted_set import SortedSet
+
+log = logging.getLogger("pyredis")
+
+Function = Callable[[Client, list[bytes]], bytes]
+subcommands: dict[bytes, tuple[int, int, str, Function]] = {}
+
+ARGUMENTS_MAX = 1 << 31
+QUICKLIST_PACKED_THRESHOLD_MAX = (1 << 32) - (1 << 20)
+FOOTER_AND_TYPE_BYTES = 11
+NOT_ALLOWED = (
+    '{} command not allowed. If the {} option is set to "local", you can run it from a local connection, '
+    "otherwise you need to set this option in the configuration file, and then restart the server."
+)
+_PACKET_TYPES = {
+    0: frozenset({Kind.PING, Kind.PING_REQ, Kind.RELAY}),
+    1: frozenset({Kind.PONG, Kind.MEET_PONG}),
+    2: frozenset({Kind.MEET}),
+    3: frozenset({Kind.REPORT}),
+    5: frozenset({Kind.AUTH_REQUEST}),
+    6: frozenset({Kind.AUTH_ACK, Kind.AUTH_NACK}),
+    7: frozenset({Kind.GOSSIP}),
+    8: frozenset({Kind.MF_START}),
+}
+"""The numbers of Redis's packet types (CLUSTERMSG_TYPE_PING and so on), and the datagrams that do the same here."""
+_PROTOCOL_TYPES = "string|integer|double|bignum|null|array|set|map|attrib|push|verbatim|true|false"
+
+
+def subcommand(syntax: str, least: int, most: int | None = None) -> Callable[[Function], Function]:
+    """@subcommand("SLEEP seconds", 3): with DEBUG and the subcommand, it takes `least` to `most` arguments."""
+
+    def register(function: Function) -> Function:
+        name = syntax.split(" ", 1)[0].lower().encode()
+        subcommands[name] = (least, least if most is None else most, syntax, function)
+        return function
+
+    return register
+
+
+@command("debug", arity=-2, flags="admin noscript loading stale", since="1.0.0", group="server")
+def debug(client: Client, args: list[bytes]) -> bytes:
+    """DEBUG subcommand [arg [arg ...]] -> depends on the subcommand
+
+    Looks into the server; see DEBUG HELP.
+    Complexity: Depends on subcommand.
+    """
+    if not is_allowed(client, client.server.config.enable_debug_command):
+        raise CommandError(NOT_ALLOWED.format("DEBUG", "enable-debug-command"))
+    found = subcommands.get(args[1].lower())
+    if found is None or not found[0] <= len(args) <= found[1]:
+        raise subcommand_error(args)
+    return found[3](client, args)
+
+
+@subcommand("HELP", 2)
+def _help(client: Client, args: list[bytes]) -> bytes:
+    """Print this help."""
+    lines = ["DEBUG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
+    for _, _, syntax, function in subcommands.values():
+        if function is not _help:
+            lines += [syntax, f"    {function.__doc__}"]
+    return help_lines([*lines, "HELP", f"    {_help.__doc__}"])
+
+
+# -- the data set
+
+
+@subcommand("DIGEST", 2)
+def _digest(client: Client, args: list[bytes]) -> bytes:
+    """Return a signature of the whole data set."""
+    return simple(hexadecimal(dataset_digest(client.server.keyspace)))
+
+
+@subcommand("DIGEST-VALUE key [key ...]", 2, ARGUMENTS_MAX)
+def _digest_value(client: Client, args: list[bytes]) -> bytes:
+    """Return signatures of the values of the keys."""
+    return array([simple(hexadecimal(value_digest(client.db, name))) for name in args[2:]])
+
+
+@subcommand("OBJECT key", 3)
+def _object(client: Client, args: list[bytes]) -> bytes:
+    """Show what is known about a key's value."""
+    value = client.db.peek(args[2])
+    if value is None:
+        raise NoSuchKeyError
+    name = encoding(value).decode()
+    length = len(dump_value(value)) - FOOTER_AND_TYPE_BYTES
+    uses = client.server.eviction.uses()
+    if uses.noted is Noted.FREQUENCY:
+        used = f"lfu_freq:{uses.frequency(client.db, args[2])}"
+    else:
+        last_s = uses.last_ms(client.db, args[2]) // 1000
+        used = f"lru:{last_s & LRU_CLOCK_MASK} lru_seconds_idle:{uses.idle_ms(client.db, args[2]) // 1000}"
+    return simple(f"Value at:{id(value):#x} refcount:1 encoding:{name} serializedlength:{length} {used}".encode())
+
+
+@subcommand("LISTPACK key", 3)
+def _listpack(client: Client, args: list[bytes]) -> bytes:
+    """Write the elements of a listpack encoded value to the log."""
+    value = client.db.read(args[2])
+    if value is None:
+        raise NoSuchKeyError
+    if encoding(value) not in (b"listpack", b"listpackex"):
+        raise CommandError("Not a listpack encoded object.")
+    value = unpacked(value)
+    if isinstance(value, Hash):
+        elements: list[object] = [part for pair in value.fields.items() for part in pair]
+    elif isinstance(value, SortedSet):
+        elements = [part for pair in value.items() for part in pair]
+    else:
+        elements = [*value]
+    log.info("listpack of %d elements: %r", len(elements), elements)
+    return simple(b"Listpack structure printed on stdout")
+
+
+@subcommand("HTSTATS dbid [full]", 3, 4)
+def _htstats(client: Client, args: list[bytes]) -> bytes:
+    """Return statistics of a database's slot tables and of its expiry index."""
+    index = parse_integer(args[2])
+    databases = client.server.keyspace.databases
+    if not 0 <= index < len(databases):
+        raise CommandError("Out of range database")
+    database = databases[index]
+    sizes = [len(keys) for keys in database.slots if len(keys)]
+    lines = ["[Dictionary HT]", "Hash table stats:", f" slots in use: {len(sizes)}"]
+    lines += [f" number of elements: {len(database)}", f" max slot size: {max(sizes, default=0)}"]
+    lines += ["[Expires HT]", "Hash table stats:", f" number of elements: {len(database.expires)}"]
+    return client.resp.verbatim("\n".join([*lines, ""]).encode())
+
+
+@subcommand("POPULATE count [prefix] [size]", 3, 5)
+def _populate(client: Client, args: list[bytes]) -> bytes:
+    """Create count string keys prefix:0, prefix:1 ... where there are none; they aren't propagated."""
+    count = parse_non_negative(args[2])
+    prefix = args[3] if len(args) > 3 else b"key"
+    size = parse_non_negative(args[4]) if len(args) > 4 else 0
+    database, keyspace = client.db, client.server.keyspace
+    before = keyspace.dirty
+    for number in range(count):
+        name = b"%b:%d" % (prefix, number)
+        if database.find(name) is None:
+            value = b"value:%d" % number
+            database.set(name, value[:size].ljust(size, b"\0") if size else value)
+    keyspace.dirty = before
+    return OK
+
+
+class _ReloadOptions(Options):
+    merge: bool = flag("MERGE")
+    no_flush: bool = flag("NOFLUSH")
+    no_save: bool = flag("NOSAVE")
+
+    @classmethod
+    def refusal(cls, word: bytes) -> CommandError:
+        """As `Options.refusal`, with what there is."""
+        return CommandError("DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options.")
+
+
+@subcommand("RELOAD [option ...]", 2, ARGUMENTS_MAX)
+def _reload(client: Client, args: list[bytes]) -> bytes:
+    """Save the data set and load it again. Options: MERGE, NOFLUSH, NOSAVE."""
+    options = _ReloadOptions.parse(args, 2)
+    before = client.server.keyspace.dirty
+    loaded = client.server.loader.reload(save=not options.no_save, flush=not options.no_flush, merge=options.merge)
+    if client.server.keyspace.dirty != before:
+        client.propagate_as()
+    if not loaded:
+        raise CommandError("Error trying to load the RDB dump, check server logs.")
+    return OK
+
+
+@subcommand("LOADAOF", 2)
+def _load_aof(client: Client, args: list[bytes]) -> bytes:
+    """Put all writes into the append-only file, empty the data set and load it again from there."""
+    if not client.server.loader.reload_append_only():
+        raise CommandError("Error trying to load the AOF files, check server logs.")
+    client.propagate_as()
+    return OK
+
+
+@subcommand("AOF-FLUSH-SLEEP microseconds", 3)
+def _aof_flush_sleep(client: Client, args: list[bytes]) -> bytes:
+    """Hold each write to the append-only file up for so long."""
+    client.server.append_only.flush_sleep_us = parse_non_negative(args[2])
+    return OK
+
+
+@subcommand("SET-ACTIVE-EXPIRE <0|1>", 3)
+def _set_active_expire(client: Client, args: list[bytes]) -> bytes:
+    """Switch the background deletion of expired keys off and on."""
+    client.server.reclaimer.active_expiry = parse_flag(args[2])
+    return OK
+
+
+@subcommand("SET-DISABLE-DENY-SCRIPTS <0|1>", 3)
+def _set_disable_deny_scripts(client: Client, args: list[bytes]) -> bytes:
+    """Let scripts call what they may not."""
+    client.server.scripting.allow_noscript = parse_flag(args[2])
+    return OK
+
+
+@subcommand("SET-SKIP-CHECKSUM-VALIDATION <0|1>", 3)
+def _set_skip_checksum_validation(client: Client, args: list[bytes]) -> bytes:
+    """Load RDB files and RESTORE payloads whatever their checksums are."""
+    client.server.loader.verify_checksums = not parse_flag(args[2])
+    return OK
+
+
+@subcommand("QUICKLIST-PACKED-THRESHOLD size", 3)
+def _quicklist_packed_threshold(client: Client, args: list[bytes]) -> bytes:
+    """Check a size as Redis does for its plain list nodes; lists here have none, so that nothing changes."""
+    size = parse_memory(args[2].decode("utf-8", "surrogateescape"))
+    if size is None or size > QUICKLIST_PACKED_THRESHOLD_MAX:
+        raise CommandError("argument must be a memory value bigger than 1 and smaller than 4gb")
+    return OK
+
+
+@subcommand("REPLYBUFFER <PEAK-RESET-TIME <NEVER|RESET|milliseconds>|RESIZING <0|1>>", 4)
+def _reply_buffer(client: Client, args: list[bytes]) -> bytes:
+    """Say how Redis's reply buffers adapt; clients have none of a fixed size here, so that nothing changes."""
+    if args[2].lower() not in (b"peak-reset-time", b"resizing"):
+        raise subcommand_error(args)
+    return OK
+
+
+@subcommand("STRINGMATCH-LEN count pattern", 4)
+def _stringmatch_len(client: Client, args: list[bytes]) -> bytes:
+    """Match a text of count times "a" against a glob pattern."""
+    return integer(int(matches(args[3], b"a" * parse_non_negative(args[2]))))
+
+
+# -- the process
+
+
+@subcommand("SLEEP seconds", 3)
+def _sleep(client: Client, args: list[bytes]) -> bytes:
+    """Stop the server for that long; fractions are allowed."""
+    try:
+        seconds = float(args[2])
+    except ValueError:
+        seconds = 0.0
+    # Nothing else is served meanwhile: that is what this is for.
+    time.sleep(max(0.0, seconds))
+    if not client.guard & GUARD_SCRIPT:  # time stands still for a script
+        client.server.clock.update()
+    return OK
+
+
+@subcommand("SEGFAULT", 2)
+def _segfault(client: Client, args: list[bytes]) -> bytes:
+    """Crash the server, to see what its log says then."""
+    signal.raise_signal(signal.SIGSEGV)
+    return OK
+
+
+@subcommand("PAUSE-CRON <0|1>", 3)
+def _pause_cron(client: Client, args: list[bytes]) -> bytes:
+    """Stop the periodic jobs, and let them run again."""
+    client.server.cron_paused = parse_flag(args[2])
+    return OK
+
+
+@subcommand("DROP-CLUSTER-PACKET-FILTER packet-type", 3)
+def _drop_cluster_packet_filter(client: Client, args: list[bytes]) -> bytes:
+    """Lose what comes on the cluster bus and answers to this type of Redis's packets (0: PING); -1: nothing."""
+    client.server.cluster.bus.filtered = _PACKET_TYPES.get(parse_integer(args[2]), frozenset())
+    return OK
+
+
+@subcommand("REPLICATE command [arg ...]", 3, ARGUMENTS_MAX)
+def _replicate(client: Client, args: list[bytes]) -> bytes:
+    """Put a command into the replication stream that isn't executed here."""
+    client.server.journal.append(client.db.index, args[2:])
+    return OK
+
+
+@subcommand("COLLECT-GARBAGE", 2)
+def _collect_garbage(client: Client, args: list[bytes]) -> bytes:
+    """Look for objects that only refer to each other, and return how many were found; the node stops meanwhile."""
+    return integer(client.server.garbage.collect())
+
+
+@subcommand("CHANGE-REPL-ID", 2)
+def _change_repl_id(client: Client, args: list[bytes]) -> bytes:
+    """Take a new replication ID; replicas need a full synchronization then."""
+    log.info("Changing replication IDs after receiving DEBUG change-repl-id")
+    client.server.replication.identity.renew()
+    return OK
+
+
+@subcommand("JMAP", 2)
+def _jmap(client: Client, args: list[bytes]) -> bytes:
+    """Return how many keys of each type and encoding there are."""
+    counts: dict[bytes, int] = {}
+    for database in client.server.keyspace.databases:
+        for name in database.keys():  # noqa: SIM118 - a database isn't a mapping
+            value = database.peek(name)
+            kind = encoding(value)
+            counts[kind] = counts.get(kind, 0) + 1
+    return client.resp.map([part for kind in sorted(counts) for part in (bulk(kind), integer(counts[kind]))])
+
+
+@subcommand("CONFIG-REWRITE-FORCE-ALL", 2)
+def _config_rewrite_force_all(client: Client, args: list[bytes]) -> bytes:
+    """Write all directives into the config file, those at their defaults too."""
+    config = client.server.config
+    if config.path is None:
+        raise CommandError("The server is running without a config file")
+    try:
+        rewrite(config, config.path, everything=True)
+    except OSError as error:
+        raise CommandError(f"CONFIG-REWRITE-FORCE-ALL failed: {error.strerror}") from error
+    return OK
+
+
+@subcommand("LOG message", 3)
+def _log(client: Client, args: list[bytes]) -> bytes:
+    """Write a message to the log."""
+    log.warning("DEBUG LOG: %s", args[2].decode("utf-8", "replace"))
+    return OK
+
+
+# -- replies
+
+
+@subcommand("ERROR text", 3)
+def _error(client: Client, args: list[bytes]) -> bytes:
+    """Return an error reply with that text."""
+    return b"-%b\r\n" % args[2].replace(b"\r", b" ").replace(b"\n", b" ")
+
+
+@subcommand(f"PROTOCOL <{_PROTOCOL_TYPES}>", 3)
+def _protocol(client: Client, args: list[bytes]) -> bytes:
+    """Return an example of that reply type."""
+    resp = client.resp
+    numbers = [integer(number) for number in range(3)]
+    kind = args[2].lower()
+    if kind == b"push" and resp.version < 3:
+        raise CommandError("RESP2 is not supported by this command")
+    popularity = b"|1\r\n" + bulk(b"key-popularity") + array([bulk(b"key:123"), integer(90)])
+    examples: dict[bytes, Callable[[], bytes]] = {
+        b"string": lambda: bulk(b"Hello World"),
+        b"integer": lambda: integer(12345),
+        b"double": lambda: resp.double(3.141),
+        b"bignum": lambda: resp.big_number(b"1234567999999999999999999999999999999"),
+        b"null": lambda: resp.null,
+        b"array": lambda: array(numbers),
+        b"set": lambda: resp.set(numbers),
+        b"map": lambda: resp.map([part for n in range(3) for part in (numbers[n], resp.boolean(n == 1))]),
+        b"attrib": lambda: (popularity if resp.version > 2 else b"") + bulk(b"Some real reply following the attribute"),
+        b"push": lambda: (
+            resp.push([bulk(b"server-cpu-usage"), integer(42)]) + bulk(b"Some real reply following the push reply")
+        ),
+        b"true": lambda: resp.boolean(True),
+        b"false": lambda: resp.boolean(False),
+        b"verbatim": lambda: resp.verbatim(b"This is a verbatim\nstring"),
+    }
+    if kind not in examples:
+        text = "Wrong protocol type name. Please use one of the following: "
+        raise CommandError(text + _PROTOCOL_TYPES)
+    return examples[kind]()
+
+
+def parse_flag(text: bytes) -> bool:
+    """parse_flag(b"1") -> True, of b"0" and b"1"."""
+    if text not in (b"0", b"1"):
+        raise SyntaxError_
+    return text == b"1"
+
+
+ERROR_CODE = "ERR"
+
+
+@subcommand("FAIL-NEXT command error [count]", 4, 5)
+def _fail_next(client: Client, args: list[bytes]) -> bytes:
+    """Answer the next count calls of the command, or of `command|subcommand`, with that error; they aren't run."""
+    command = client.server.dispatcher.table.resolve(args[2].split(b"|"))
+    code, _, message = as_text(args[3]).partition(" ")
+    if not (code.isupper() and message):
+        code, message = ERROR_CODE, as_text(args[3])
+    count = parse_non_negative(args[4]) if len(args) > 4 else 1
+    client.server.faults.fail_next(command, CommandError(message, code), count)
+    return OK
+
+
+@subcommand("FULL-MEMORY <0|1>", 3)
+def _full_memory(client: Client, args: list[bytes]) -> bytes:
+    """Refuse commands that may need memory, as if maxmemory were reached and nothing could be evicted."""
+    client.server.faults.fill_memory(full=parse_flag(args[2]))
+    return OK
+
+
+@subcommand("DELAY milliseconds", 3)
+def _delay(client: Client, args: list[bytes]) -> bytes:
+    """Let each command on data wait so long before it runs, while other clients are served; 0 ends that."""
+    client.server.faults.delay(parse_non_negative(args[2]))
+    return OK
+
+
+@subcommand("CUT-OFF [INBOUND|OUTBOUND] [port ...]", 2, ARGUMENTS_MAX)
+def _cut_off(client: Client, args: list[bytes]) -> bytes:
+    """Drop all traffic with the nodes on these ports, or one direction of it. Without ports, drop nothing."""
+    direction = args[2].upper() if len(args) > 2 else b""
+    inbound, outbound = direction != b"OUTBOUND", direction != b"INBOUND"
+    ports = args[2:] if inbound and outbound else args[3:]
+    client.server.faults.cut_off(map(parse_non_negative, ports), inbound=inbound, outbound=outbound)
+    return OK
+
+
+@subcommand("ELAPSE milliseconds", 3)
+def _elapse(client: Client, args: list[bytes]) -> bytes:
+    """Shorten every time to live, as if so much time had passed. It isn't propagated: replicas need it, too."""
+    elapsed_ms = parse_non_negative(args[2])
+    for database in client.server.keyspace.databases:
+        shift_times(database, -elapsed_ms)
+    return OK
+
+
+@subcommand("EXPIRE key [key ...]", 3, ARGUMENTS_MAX)
+def _expire(client: Client, args: list[bytes]) -> bytes:
+    """Delete keys as if their time to live had just ended, and return how many there were."""
+    found = [key for key in args[2:] if client.db.peek(key) is not None]
+    for key in found:
+        client.db.expire(key)
+    return integer(len(found))
+
+
+@subcommand("RECORD count", 3)
+def _record(client: Client, args: list[bytes]) -> bytes:
+    """Keep the last count commands of the other clients for DEBUG RECORDED, and forget earlier ones; 0 ends that."""
+    client.server.observation.recorder.record(parse_non_negative(args[2]), client)
+    return OK
+
+
+@subcommand("RECORDED", 2)
+def _recorded(client: Client, args: list[bytes]) -> bytes:
+    """Return what DEBUG RECORD has kept: for each command the time in microseconds, and its arguments."""
+    entries = client.server.observation.recorder.entries
+    return array([array([integer(at_us), *map(bulk, words)]) for at_us, words in entries])
+
+
+@subcommand("EMPTY", 2)
+def _empty(client: Client, args: list[bytes]) -> bytes:
+    """Remove data, functions, scripts, faults and counts, and return the names of the commands that have run."""
+    server = client.server
+    keyspace, scripting = server.keyspace, server.scripting
+    ran = [command.full_name.encode() for command in server.dispatcher.table.original.values() if command.calls]
+    before = keyspace.dirty
+    propagated = [[b"FLUSHALL"]]
+    keyspace.flush(lazily=True)
+    server.persistence.flushed_all()
+    if scripting.functions.libraries:
+        scripting.functions.flush()
+        propagated.append([b"FUNCTION", b"FLUSH"])
+    scripting.functions.deleted_names.clear()
+    if len(scripting.scripts):
+        scripting.scripts.flush()
+    if server.is_replica:
+        keyspace.dirty = before
+    else:
+        keyspace.dirty += 1
+        client.propagate_as(*propagated)
+    server.faults.end()
+    server.info.reset()
+    server.observation.recorder.entries.clear()
+    return array([*map(bulk, ran)])

@@ -1,0 +1,72 @@
+"""INFO, TIME and SHUTDOWN: the server's state, its clock and its end (Redis: server.c, db.c)."""
+
+from __future__ import annotations
+
+from ...dispatch.command import command
+from ...errors import CommandError, SyntaxError_
+from ...lifecycle.shutdown import FAILED, ShutdownOptions
+from ...networking.client import GUARD_SCRIPT, Client
+from ...resp.reply import OK, bulk_array
+
+GROUP = "server"
+
+
+@command(
+    "info",
+    arity=-1,
+    flags="loading stale",
+    since="1.0.0",
+    group=GROUP,
+    categories="dangerous",
+    tips=("nondeterministic_output", "request_policy:all_shards", "response_policy:special"),
+)
+def info(client: Client, args: list[bytes]) -> bytes:
+    """INFO [section [section ...]] -> text
+
+    Returns facts and statistics about the server, by section; `all` and `everything` are all sections.
+    Complexity: O(1)
+    """
+    names = [arg.decode("utf-8", "surrogateescape") for arg in args[1:]]
+    text = client.server.info.text(names) if client.sentinel is None else client.sentinel.info_text(names)
+    if client.origin.backend is not None:
+        text = text.replace("\nredis_mode:cluster", "\nredis_mode:standalone")
+        text = text.replace("\ncluster_enabled:1", "\ncluster_enabled:0")
+    return client.resp.verbatim(text.encode("utf-8", "surrogateescape"))
+
+
+@command("time", arity=1, flags="loading stale fast", since="2.6.0", group=GROUP, tips=("nondeterministic_output",))
+def time(client: Client, args: list[bytes]) -> bytes:
+    """TIME -> array
+
+    Returns the server's Unix time: seconds, and microseconds within the second. It stands still for a script.
+    Complexity: O(1)
+    """
+    server = client.server
+    running = server.scripting.running if client.guard & GUARD_SCRIPT else None
+    microseconds = server.clock.present_us() if running is None else running.started_us
+    return bulk_array([b"%d" % (microseconds // 1_000_000), b"%d" % (microseconds % 1_000_000)])
+
+
+@command("shutdown", arity=-1, flags="admin noscript loading stale no_multi allow_busy", since="1.0.0", group=GROUP)
+def shutdown(client: Client, args: list[bytes]) -> bytes:
+    """SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [FAILOVER] [ABORT] -> nothing, or an error
+
+    Stops the server: fails over if asked to, waits for replicas, saves if save points are set or SAVE is given.
+    Complexity: O(N) when saving, where N is the number of keys, else O(1)
+    """
+    options = ShutdownOptions.parse(args, 1)
+    ending = client.server.shutdown
+    if options.abort:
+        if options.save or options.no_save or options.now or options.force or options.failover:
+            raise SyntaxError_
+        if not ending.abort():
+            raise CommandError("No shutdown in progress.")
+        return OK
+    if options.failover and not client.server.config.cluster_enabled:
+        raise CommandError("SHUTDOWN FAILOVER is only supported in cluster mode.")
+    busy = client.server.scripting.running
+    if busy is not None and not options.no_save:
+        raise busy.busy_error
+    if not ending.request(options):
+        raise FAILED
+    return ending.wait(client)

@@ -1,0 +1,126 @@
+"""The LATENCY container: what held the server up, and how long commands take (Redis: latency.c)."""
+
+from __future__ import annotations
+
+from ...dispatch.command import Command, command, subcommands_of
+from ...dispatch.docs import container_help
+from ...dispatch.histogram import cumulative_us
+from ...errors import CommandError, as_text
+from ...networking.client import Client
+from ...observability.latency_report import doctors_report, graph
+from ...resp.reply import array, bulk, integer
+
+ADMIN = "admin noscript loading stale"
+GROUP = "server"
+SUMMED = ("request_policy:all_nodes", "response_policy:agg_sum")
+SPECIAL = ("nondeterministic_output", "request_policy:all_nodes", "response_policy:special")
+
+
+def _now_s(client: Client) -> int:
+    return client.server.clock.present_us() // 1_000_000
+
+
+@command("latency|latest", arity=2, flags=ADMIN, since="2.8.13", group=GROUP, tips=SPECIAL)
+def latency_latest(client: Client, args: list[bytes]) -> bytes:
+    """LATENCY LATEST -> array
+
+    Returns the newest sample of each latency event, and its worst one.
+    Complexity: O(1)
+    """
+    events = client.server.observation.latency.events
+    return array(
+        [
+            array([bulk(name.encode()), *map(integer, (*event.samples[-1], event.worst_ms))])
+            for name, event in events.items()
+        ]
+    )
+
+
+@command("latency|history", arity=3, flags=ADMIN, since="2.8.13", group=GROUP, tips=SPECIAL)
+def latency_history(client: Client, args: list[bytes]) -> bytes:
+    """LATENCY HISTORY event -> array
+
+    Returns the samples of a latency event: Unix time and milliseconds.
+    Complexity: O(1)
+    """
+    event = client.server.observation.latency.events.get(as_text(args[2]))
+    return array([array([*map(integer, sample)]) for sample in event.samples] if event is not None else [])
+
+
+@command("latency|reset", arity=-2, flags=ADMIN, since="2.8.13", group=GROUP, tips=SUMMED)
+def latency_reset(client: Client, args: list[bytes]) -> bytes:
+    """LATENCY RESET [event [event ...]] -> integer
+
+    Forgets the samples of one or more latency events, or of all.
+    Complexity: O(1)
+    """
+    return integer(client.server.observation.latency.reset([*map(as_text, args[2:])]))
+
+
+@command("latency|graph", arity=3, flags=ADMIN, since="2.8.13", group=GROUP, tips=SPECIAL)
+def latency_graph(client: Client, args: list[bytes]) -> bytes:
+    """LATENCY GRAPH event -> text
+
+    Draws the samples of a latency event.
+    Complexity: O(1)
+    """
+    name = as_text(args[2])
+    event = client.server.observation.latency.events.get(name)
+    if event is None:
+        raise CommandError(f"No samples available for event '{name}'")
+    return client.resp.verbatim(graph(name, event, _now_s(client)).encode())
+
+
+@command("latency|doctor", arity=2, flags=ADMIN, since="2.8.13", group=GROUP, tips=SPECIAL)
+def latency_doctor(client: Client, args: list[bytes]) -> bytes:
+    """LATENCY DOCTOR -> text
+
+    Returns a report on the latency events, with advice.
+    Complexity: O(1)
+    """
+    server = client.server
+    return client.resp.verbatim(
+        doctors_report(server.observation.latency.events, server.config, _now_s(client)).encode()
+    )
+
+
+def _distribution(client: Client, found: Command) -> list[bytes]:
+    """A command's name and what is known of its times, if anything is."""
+    latencies = found.tracked
+    if latencies is None:
+        return []
+    buckets = [integer(number) for pair in cumulative_us(latencies) for number in pair]
+    fields = [bulk(b"calls"), integer(sum(latencies)), bulk(b"histogram_usec"), client.resp.map(buckets)]
+    return [bulk(found.full_name.encode()), client.resp.map(fields)]
+
+
+def _named(client: Client, name: bytes) -> list[Command]:
+    """The command and its subcommands, or the one subcommand of `config|get`; none if there is none."""
+    container, _, sub = name.partition(b"|")
+    try:
+        found = client.server.dispatcher.table.resolve([container, sub] if sub else [container])
+    except CommandError:
+        return []
+    return [found, *subcommands_of(found)]
+
+
+@command("latency|histogram", arity=-2, flags=ADMIN, since="7.0.0", group=GROUP, tips=SPECIAL)
+def latency_histogram(client: Client, args: list[bytes]) -> bytes:
+    """LATENCY HISTOGRAM [command [command ...]] -> map
+
+    Returns how many calls of each command took no longer than 1, 2, 4, 8 ... microseconds.
+    Complexity: O(N) where N is the number of commands with latency information being retrieved.
+    """
+    table = client.server.dispatcher.table
+    chosen = [found for name in args[2:] for found in _named(client, name)] if len(args) > 2 else table.each()
+    return client.resp.map([part for found in chosen for part in _distribution(client, found)])
+
+
+@command("latency|help", arity=2, flags="loading stale", since="2.8.13", group=GROUP)
+def latency_help(client: Client, args: list[bytes]) -> bytes:
+    """LATENCY HELP -> array
+
+    Returns a text about the subcommands.
+    Complexity: O(1)
+    """
+    return container_help(client)

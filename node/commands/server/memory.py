@@ -1,0 +1,139 @@
+"""The MEMORY container: USAGE, STATS and DOCTOR (Redis: object.c, memoryCommand)."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from ...arguments.numbers import parse_integer
+from ...arguments.options import Options, option
+from ...dispatch.command import command, key
+from ...dispatch.docs import container_help
+from ...errors import SyntaxError_
+from ...keyspace.sizes import key_bytes
+from ...networking.client import Client
+from ...observability.info.sections import memory_overhead
+from ...observability.memory_report import doctors_report
+from ...process.allocated import allocator_stats, described
+from ...process.memory import resident_bytes
+from ...resp.reply import OK, bulk, integer
+
+GROUP = "server"
+SAMPLES_DEFAULT = 5
+
+ALL_SHARDS = ("request_policy:all_shards", "response_policy:all_succeeded")
+FROM_EACH_SHARD = ("nondeterministic_output", "request_policy:all_shards", "response_policy:special")
+
+
+def _samples(text: bytes) -> int:
+    samples = parse_integer(text)
+    if samples < 0:
+        raise SyntaxError_
+    return samples
+
+
+class _UsageOptions(Options):
+    samples: int = option("SAMPLES", _samples, SAMPLES_DEFAULT)
+
+
+@command("memory|usage", arity=-3, flags="readonly", keys=key("RO", 2), categories="read", since="4.0.0", group=GROUP)
+def memory_usage(client: Client, args: list[bytes]) -> bytes:
+    """MEMORY USAGE key [SAMPLES count] -> integer | null
+
+    Estimates the bytes that a key and its value occupy; elements of a collection are sampled, all of them for 0.
+    Complexity: O(N) where N is the number of samples
+    """
+    samples = _UsageOptions.parse(args, 3).samples if len(args) > 3 else SAMPLES_DEFAULT
+    database = client.db
+    if database.peek(args[2]) is None or database.is_expired(args[2]):
+        return client.resp.null
+    return integer(key_bytes(database, args[2], samples))
+
+
+@command("memory|stats", arity=2, flags="", since="4.0.0", group=GROUP, tips=FROM_EACH_SHARD)
+def memory_stats(client: Client, args: list[bytes]) -> bytes:
+    """MEMORY STATS -> map
+
+    Returns where the server's memory goes.
+    Complexity: O(N) where N is the number of connections
+    """
+    server, resp = client.server, client.resp
+    server.reclaimer.free_now()
+    used = server.info.note_peak()
+    peak = server.info.peak_bytes
+    resident = resident_bytes()
+    overhead = memory_overhead(server)
+    keys = sum(map(len, server.keyspace.databases))
+    dataset = max(0, used - overhead["overhead.total"])
+    fields: list[tuple[str, int | float]] = [
+        ("peak.allocated", peak),
+        ("total.allocated", used),
+        ("startup.allocated", 0),
+        *overhead.items(),
+        ("keys.count", keys),
+        ("keys.bytes-per-key", dataset // keys if keys else 0),
+        ("dataset.bytes", dataset),
+        ("dataset.percentage", dataset * 100 / used),
+        ("peak.percentage", used * 100 / peak),
+        ("rss-overhead.ratio", resident / used),
+        ("rss-overhead.bytes", resident - used),
+        ("fragmentation", resident / used),
+        ("fragmentation.bytes", resident - used),
+    ]
+    parts = []
+    for name, value in fields:
+        parts += [bulk(name.encode()), integer(value) if isinstance(value, int) else resp.double(value)]
+    return resp.map(parts)
+
+
+@command("memory|purge", arity=2, flags="", since="4.0.0", group=GROUP, tips=ALL_SHARDS)
+def memory_purge(client: Client, args: list[bytes]) -> bytes:
+    """MEMORY PURGE -> OK
+
+    Gives the memory that is free back to the system, now. Without it that happens by and by.
+    Complexity: O(N) where N is the memory to give back
+    """
+    client.server.heap.purge()
+    return OK
+
+
+@command(
+    "memory|malloc-stats",
+    arity=2,
+    flags="",
+    since="4.0.0",
+    group=GROUP,
+    tips=("nondeterministic_output", *ALL_SHARDS[:1], "response_policy:special"),
+)
+def memory_malloc_stats(client: Client, args: list[bytes]) -> bytes:
+    """MEMORY MALLOC-STATS -> text
+
+    Returns what the allocator tells of itself.
+    Complexity: O(N) where N is the memory in use
+    """
+    allocated = client.server.allocated
+    if allocated.is_current:
+        fields = {"allocated_bytes": allocated.look(), **allocator_stats()._asdict()}
+        return client.resp.verbatim("".join(f"{name}: {value}\n" for name, value in fields.items()).encode())
+    with suppress(AttributeError):
+        return client.resp.verbatim(described())
+    return client.resp.verbatim(b"Stats not supported for the current allocator")
+
+
+@command("memory|doctor", arity=2, flags="", since="4.0.0", group=GROUP, tips=FROM_EACH_SHARD)
+def memory_doctor(client: Client, args: list[bytes]) -> bytes:
+    """MEMORY DOCTOR -> text
+
+    Reports what is unusual about the server's memory, and what can be done.
+    Complexity: O(N) where N is the number of connections
+    """
+    return client.resp.verbatim(doctors_report(client.server).encode())
+
+
+@command("memory|help", arity=2, flags="loading stale", since="4.0.0", group=GROUP)
+def memory_help(client: Client, args: list[bytes]) -> bytes:
+    """MEMORY HELP -> array
+
+    Returns a text about the subcommands.
+    Complexity: O(1)
+    """
+    return container_help(client)

@@ -1,0 +1,23 @@
+"""MONITOR: everything that happens, as it happens (Redis: replication.c, monitorCommand)."""
+
+from __future__ import annotations
+
+from ...dispatch.command import command
+from ...errors import CommandError
+from ...networking.client import GUARD_MONITOR, GUARD_REPLICA, Client
+from ...resp.reply import NO_REPLY, OK
+
+
+@command("monitor", arity=1, flags="admin noscript loading stale", since="1.0.0", group="server")
+def monitor(client: Client, args: list[bytes]) -> bytes:
+    """MONITOR -> OK, and then every command that the server runs
+
+    Streams the commands of all clients until the connection is closed or RESET.
+    Complexity: O(1)
+    """
+    if client.guard & (GUARD_MONITOR | GUARD_REPLICA):
+        return NO_REPLY
+    if not client.may_block:
+        raise CommandError("MONITOR isn't allowed for DENY BLOCKING client")
+    client.server.observation.monitors.add(client)
+    return OK

@@ -1,0 +1,280 @@
+"""Replication's commands: REPLICAOF, FAILOVER, PSYNC, SYNC, REPLCONF, ROLE, WAIT (Redis: replication.c)."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from functools import partial
+
+from ...arguments.numbers import parse_integer, parse_integer_between
+from ...arguments.options import Options, as_given, everything, flag, option, repeated
+from ...dispatch.command import command
+from ...errors import CommandError, SyntaxError_
+from ...networking.client import GUARD_PRIMARY, GUARD_REPLICA, Client
+from ...replication.failover import FailoverState
+from ...replication.primary_link import LinkState
+from ...replication.replica_link import SyncState
+from ...resp.quoting import split_args
+from ...resp.reply import NO_REPLY, OK, array, bulk, integer, simple
+
+log = logging.getLogger("pyredis")
+
+_PORT_MAX = 65535
+_ADDRESS_BYTES_MAX = 255
+"""Redis: NET_HOST_STR_LEN, less the byte that ends it."""
+ACK_DIGITS_MAX = 19
+
+
+def _replicaof(client: Client, args: list[bytes]) -> bytes:
+    server = client.server
+    if server.config.cluster_enabled:
+        raise CommandError("REPLICAOF not allowed in cluster mode.")
+    replication = server.replication
+    if replication.failover.state is not FailoverState.NONE:
+        raise CommandError("REPLICAOF not allowed while failing over.")
+    if args[1].lower() == b"no" and args[2].lower() == b"one":
+        replication.promote()
+        return OK
+    if client.guard & GUARD_REPLICA:
+        raise CommandError("Command is not valid when client is a replica.")
+    port = parse_integer(args[2])
+    if not 0 <= port <= _PORT_MAX:
+        raise CommandError("Invalid master port")
+    host = args[1].decode("utf-8", "surrogateescape")
+    link = replication.link
+    if link is not None and (link.host, link.port) == (host, port):
+        return simple(b"OK Already connected to specified master")
+    replication.follow(host, port)
+    return OK
+
+
+@command("replicaof", arity=3, flags="admin noscript stale no_async_loading", since="5.0.0", group="server",
+         categories="dangerous")  # fmt: skip
+def replicaof(client: Client, args: list[bytes]) -> bytes:
+    """REPLICAOF <host port | NO ONE> -> OK
+
+    Configures a server as replica of another, or promotes it to a master.
+    Complexity: O(1)
+    """
+    return _replicaof(client, args)
+
+
+@command("slaveof", arity=3, flags="admin noscript stale no_async_loading", since="1.0.0", group="server",
+         categories="dangerous")  # fmt: skip
+def slaveof(client: Client, args: list[bytes]) -> bytes:
+    """SLAVEOF <host port | NO ONE> -> OK
+
+    Sets a Redis server as a replica of another, or promotes it to being a master.
+    Complexity: O(1)
+    """
+    return _replicaof(client, args)
+
+
+def _timeout_ms(text: bytes) -> int:
+    timeout_ms = parse_integer(text)
+    if timeout_ms <= 0:
+        raise CommandError("FAILOVER timeout must be greater than 0")
+    return timeout_ms
+
+
+def _address(host: bytes, port: bytes) -> tuple[str, int]:
+    return host.decode("utf-8", "surrogateescape"), parse_integer(port)
+
+
+class _FailoverOptions(Options):
+    timeout_ms: int = option("TIMEOUT", _timeout_ms, 0, once=True)
+    target: tuple[str, int] | None = option("TO", _address, None, takes=2, once=True)
+    force: bool = flag("FORCE", once=True)
+
+
+@command("failover", arity=-1, flags="admin noscript stale", since="6.2.0", group="server",
+         categories="dangerous")  # fmt: skip
+def failover(client: Client, args: list[bytes]) -> bytes:
+    """FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds] -> OK
+
+    Starts a coordinated failover from a server to one of its replicas.
+    Complexity: O(1)
+    """
+    server = client.server
+    if server.config.cluster_enabled:
+        raise CommandError("FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.")
+    failover = server.replication.failover
+    if len(args) == 2 and args[1].lower() == b"abort":
+        if failover.state is FailoverState.NONE:
+            raise CommandError("No failover in progress.")
+        failover.abort("Failover manually aborted")
+        return OK
+    options = _FailoverOptions.parse(args, 1) if len(args) > 1 else _FailoverOptions()
+    failover.begin(options.target, options.timeout_ms, force=options.force)
+    return OK
+
+
+def _refuse_sync(client: Client) -> None:
+    replication = client.server.replication
+    if replication.failover.state is not FailoverState.NONE:
+        raise CommandError("Can't SYNC while failing over", "NOMASTERLINK")
+    if client.out:
+        raise CommandError("SYNC and PSYNC are invalid with pending output")
+    if replication.link is not None and not replication.link_up:
+        raise CommandError("Can't SYNC while not connected with my master", "NOMASTERLINK")
+
+
+def _take_over(client: Client, replid: str) -> None:
+    """Our primary asks us to take its place, and to be its primary from now on."""
+    server = client.server
+    log.info("Failover request received from %s for replid %s.", client.peer.decode(), replid)
+    if not server.is_replica:
+        raise CommandError("PSYNC FAILOVER can't be sent to a master.")
+    if server.config.cluster_enabled:
+        raise CommandError("PSYNC FAILOVER is not allowed in cluster mode.")
+    if replid.lower() != server.replication.identity.replid:
+        raise CommandError("PSYNC FAILOVER replid must match my replid.")
+    server.replication.promote()
+
+
+@command("psync", arity=-3, flags="admin noscript no_async_loading no_multi", since="2.8.0", group="server",
+         categories="dangerous")  # fmt: skip
+def psync(client: Client, args: list[bytes]) -> bytes:
+    """PSYNC replicationid offset -> the stream
+
+    An internal command used in replication.
+    Complexity: O(N) where N is the size of what is sent
+    """
+    if client.connection is None or client.guard & (GUARD_PRIMARY | GUARD_REPLICA):
+        return NO_REPLY
+    if len(args) > 3 and args[3].lower() == b"failover":
+        _take_over(client, args[1].decode("ascii", "replace"))
+    _refuse_sync(client)
+    try:
+        offset = parse_integer(args[2])
+    except CommandError:
+        log.warning("Replica %s asks for synchronization but with a wrong offset", client.peer.decode())
+        raise
+    log.info("Replica %s asks for synchronization", client.peer.decode())
+    return client.server.replication.primary.psync(client, args[1].decode("ascii", "replace"), offset)
+
+
+@command("sync", arity=1, flags="admin noscript no_async_loading no_multi", since="1.0.0", group="server",
+         categories="dangerous")  # fmt: skip
+def sync(client: Client, args: list[bytes]) -> bytes:
+    """SYNC -> the snapshot and the stream
+
+    An internal command used in replication.
+    Complexity: O(N) where N is the size of what is sent
+    """
+    if client.connection is None or client.guard & GUARD_PRIMARY:
+        return NO_REPLY
+    _refuse_sync(client)
+    log.info("Replica %s asks for synchronization", client.peer.decode())
+    return client.server.replication.primary.sync(client)
+
+
+def _announced_ip(address: bytes) -> bytes:
+    if len(address) > _ADDRESS_BYTES_MAX:
+        raise CommandError(f"REPLCONF ip-address provided by replica instance is too long: {len(address)} bytes")
+    return address
+
+
+def _parts(words: bytes) -> frozenset[bytes]:
+    parts = split_args(words)
+    if parts is None:
+        raise CommandError("Missing rdb-filter-only values")
+    for part in parts:
+        if part.lower() != b"functions":
+            raise CommandError(f"Unsupported rdb-filter-only option: {part.decode(errors='replace')}")
+    return frozenset(map(bytes.lower, parts))
+
+
+class _ReplconfOptions(Options):
+    """What a replica tells of itself. ACK and GETACK are messages of their own: nothing after them is looked at."""
+
+    listening_port: int | None = option("LISTENING-PORT", parse_integer, None)
+    ip_address: bytes | None = option("IP-ADDRESS", _announced_ip, None)
+    capabilities: Sequence[bytes] = repeated("CAPA", bytes.lower)
+    snapshot_only: int | None = option("RDB-ONLY", partial(parse_integer_between, low=0, high=1), None)
+    snapshot_parts: frozenset[bytes] | None = option("RDB-FILTER-ONLY", _parts, None)
+    version: bytes | None = option("VERSION", bytes, None)
+    node_id: bytes | None = option("CLUSTER-NODE-ID", bytes, None)
+    """Whom a replica in our cluster takes this node for."""
+    acknowledged: Sequence[bytes] = option("ACK", as_given, (), takes=everything)
+    """The offset that it has, and after FACK, if it has an append-only file, the one that is on its disk."""
+    asks: Sequence[bytes] = option("GETACK", as_given, (), takes=everything)
+
+    @classmethod
+    def refusal(cls, word: bytes) -> CommandError:
+        """As `Options.refusal`, with the word."""
+        return CommandError(f"Unrecognized REPLCONF option: {word.decode(errors='replace')}")
+
+
+@command("replconf", arity=-1, flags="admin noscript loading stale allow_busy", since="3.0.0", group="server",
+         categories="dangerous")  # fmt: skip
+def replconf(client: Client, args: list[bytes]) -> bytes:
+    """REPLCONF [option value ...] -> OK, or nothing for ACK
+
+    An internal configuration command for replication.
+    Complexity: O(1)
+    """
+    if len(args) % 2 == 0:
+        raise SyntaxError_
+    if client.guard & GUARD_PRIMARY or client.connection is None:
+        return NO_REPLY
+    options = _ReplconfOptions.parse(args, 1)
+    primary = client.server.replication.primary
+    link = primary.link_of(client)
+    if options.acknowledged:
+        if options.acknowledged[0].isdigit():
+            offset, *more = options.acknowledged
+            synced = more[1] if len(more) == 2 and more[0].upper() == b"FACK" and more[1].isdigit() else b"0"
+            primary.acknowledge(client, int(offset[:ACK_DIGITS_MAX]), int(synced[:ACK_DIGITS_MAX]))
+            client.server.blocking.check_conditions()
+            client.server.migrations.release_replies()
+            client.server.replication.failover.check()
+        return NO_REPLY
+    if options.asks:
+        return NO_REPLY
+    if options.node_id is not None:
+        _require_node(client, options.node_id)
+    if options.listening_port is not None:
+        link.listening_port = options.listening_port
+    if options.ip_address is not None:
+        link.announced_ip = options.ip_address
+    if options.snapshot_only is not None:
+        link.snapshot_only = options.snapshot_only == 1
+    if options.snapshot_parts is not None:
+        link.snapshot_parts = options.snapshot_parts
+    if options.version is not None:
+        link.version = options.version
+    link.accepts_eof |= b"eof" in options.capabilities
+    link.accepts_psync2 |= b"psync2" in options.capabilities
+    return OK
+
+
+def _require_node(client: Client, node_id: bytes) -> None:
+    server = client.server
+    mine = server.cluster.my_id.encode() if server.config.cluster_enabled else b""
+    if node_id != mine:
+        raise CommandError(f"I am node {mine.decode()}")
+
+
+@command("role", arity=1, flags="noscript loading stale fast", since="2.8.12", group="server",
+         categories="admin dangerous")  # fmt: skip
+def role(client: Client, args: list[bytes]) -> bytes:
+    """ROLE -> array
+
+    Returns the replication role.
+    Complexity: O(1)
+    """
+    if client.sentinel is not None:
+        return array([bulk(b"sentinel"), array([bulk(name.encode()) for name in client.sentinel.primaries()])])
+    replication = client.server.replication
+    link = replication.link
+    if link is not None:
+        offset = replication.offset if link.state is LinkState.CONNECTED else -1
+        fields = [bulk(b"slave"), bulk(link.host.encode()), integer(link.port), bulk(link.state.value.encode())]
+        return array([*fields, integer(offset)])
+    replicas = []
+    for item in replication.primary.links.values():
+        if item.state is SyncState.ONLINE:
+            host, port = item.address
+            replicas.append(array([bulk(host.encode()), bulk(b"%d" % port), bulk(b"%d" % item.ack_offset)]))
+    return array([bulk(b"master"), integer(replication.offset), array(replicas)])

@@ -1,0 +1,535 @@
+"""Set commands on members: adding, removing, testing, random choice, iteration (Redis: t_set.c).
+
+Law: a set is never empty: the command that takes its last member deletes the key.
+
+Set commands on several sets: intersection, union, difference, replied or stored (Redis: t_set.c).
+
+Law: a key that does not exist is an empty set; one of another type is an error, wherever it stands.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+from itertools import islice, repeat
+
+from ..arguments.numbers import INT64_MAX, parse_cursor, parse_integer_between, parse_non_negative
+from ..arguments.options import Options, option
+from ..arguments.scan_options import ScanOptions, scan_reply
+from ..dispatch.command import command, key, keys, numkeys
+from ..errors import CommandError, SyntaxError_, WrongTypeError
+from ..gateway.scope import export_cursor, import_cursor
+from ..networking.client import Client
+from ..resp.reply import EMPTY_ARRAY, ONE, ZERO, array, bulk, bulk_array, integer
+from ..values.packed import Packed, find_in, kind_of
+from ..values.set import Set
+
+POP_BATCH_MEMBERS = 1024
+"""SPOP with a count is propagated as SREMs of no more members than this."""
+
+
+def find_set(client: Client, name: bytes) -> Set | None:
+    """find_set(client, key) -> the set for a writing command, or None; WrongTypeError for another type."""
+    value = client.db.find(name)
+    if value is None or type(value) is Set:
+        return value
+    return client.db.opened(name, value, Set)
+
+
+def read_set(client: Client, name: bytes) -> Set | None:
+    """read_set(client, key) -> the set for a reading command, or None; WrongTypeError for another type."""
+    value = client.db.read(name)
+    if value is None or type(value) is Set:
+        return value
+    return client.db.opened_to_read(name, value, Set)
+
+
+@command(
+    "sadd",
+    arity=-3,
+    flags="write denyoom fast",
+    keys=key("RW insert"),
+    since="1.0.0",
+    group="set",
+    categories="set",
+)
+def sadd(client: Client, args: list[bytes]) -> bytes:
+    """SADD key member [member ...] -> how many are new
+
+    Adds one or more members to a set. Creates the key if it doesn't exist.
+    Complexity: O(1) for each element added
+    """
+    db = client.db
+    name = args[1]
+    value = db.find(name)
+    limits = client.server.config
+    count = len(args) - 2
+    if type(value) is not Set:
+        intset_max, entries_max = limits.set_max_intset_entries, limits.set_max_listpack_entries
+        added = db.add_members(name, args[2:], intset_max, entries_max, limits.set_max_listpack_value)
+        if added is not None:
+            return integer(added)
+    if value is None:
+        value = Set.for_adding(args[2], count, limits)
+        added = sum(map(value.add, args[2:], repeat(limits)))
+        db.put(name, value)
+        db.keyspace.dirty += added - 1
+        return integer(added)
+    if type(value) is not Set:
+        value = db.opened(name, value, Set)
+    if count == 1:
+        if not value.add(args[2], limits):
+            return ZERO
+        db.modified(name)
+        return ONE
+    value.expect(count, limits)
+    added = sum(map(value.add, args[2:], repeat(limits)))
+    if added:
+        db.modified(name)
+        db.keyspace.dirty += added - 1
+    return integer(added)
+
+
+@command("srem", arity=-3, flags="write fast", keys=key("RW delete"), since="1.0.0", group="set", categories="set")
+def srem(client: Client, args: list[bytes]) -> bytes:
+    """SREM key member [member ...] -> how many were removed
+
+    Removes one or more members from a set. Deletes the set if the last member was removed.
+    Complexity: O(N) where N is the number of members to be removed
+    """
+    value = find_set(client, args[1])
+    if value is None:
+        return ZERO
+    entries = value.entries
+    before = len(entries)
+    for member in args[2:]:
+        entries.pop(member, None)
+    removed = before - len(entries)
+    if removed:
+        client.db.shrunk(args[1], value)
+        client.db.keyspace.dirty += removed - 1
+    return integer(removed)
+
+
+@command(
+    "smove",
+    arity=4,
+    flags="write fast",
+    keys=key("RW access delete") + key("RW insert", 2),
+    since="1.0.0",
+    group="set",
+    event="",
+    categories="set",
+)
+def smove(client: Client, args: list[bytes]) -> bytes:
+    """SMOVE source destination member -> 1 if it was moved, 0 if it was not in the source
+
+    Moves a member from one set to another.
+    Complexity: O(1)
+    """
+    _, source, destination, member = args
+    db = client.db
+    if db.find(source) is None:
+        return ZERO
+    origin, target = find_set(client, source), find_set(client, destination)
+    assert origin is not None
+    if member not in origin:
+        return ZERO
+    if origin is target:
+        return ONE
+    origin.remove(member)
+    db.shrunk(source, origin, b"srem")
+    limits = client.server.config
+    if target is None:
+        target = Set.for_adding(member, 1, limits)
+        target.add(member, limits)
+        db.put(destination, target, b"sadd")
+    elif target.add(member, limits):
+        db.modified(destination, b"sadd")
+    return ONE
+
+
+@command("sismember", arity=3, flags="readonly fast", keys=key("RO"), since="1.0.0", group="set", categories="set")
+def sismember(client: Client, args: list[bytes]) -> bytes:
+    """SISMEMBER key member -> 1 or 0
+
+    Determines whether a member belongs to a set.
+    Complexity: O(1)
+    """
+    value = client.db.read(args[1])
+    if value is not None and kind_of(value) is not Set:
+        raise WrongTypeError
+    found = value is not None and (find_in(value, args[2]) if type(value) is Packed else args[2] in value.entries)
+    return ONE if found else ZERO
+
+
+@command(
+    "smismember",
+    arity=-3,
+    flags="readonly fast",
+    keys=key("RO access"),
+    since="6.2.0",
+    group="set",
+    categories="set",
+)
+def smismember(client: Client, args: list[bytes]) -> bytes:
+    """SMISMEMBER key member [member ...] -> array of 1 and 0
+
+    Determines whether multiple members belong to a set.
+    Complexity: O(N) where N is the number of elements being checked for membership
+    """
+    value = read_set(client, args[1])
+    entries = {} if value is None else value.entries
+    return array([*map((ZERO, ONE).__getitem__, map(entries.__contains__, args[2:]))])
+
+
+@command("scard", arity=2, flags="readonly fast", keys=key("RO"), since="1.0.0", group="set", categories="set")
+def scard(client: Client, args: list[bytes]) -> bytes:
+    """SCARD key -> how many members the set has
+
+    Returns the number of members in a set.
+    Complexity: O(1)
+    """
+    value = read_set(client, args[1])
+    return ZERO if value is None else integer(len(value.entries))
+
+
+@command(
+    "smembers",
+    arity=2,
+    flags="readonly",
+    keys=key("RO access"),
+    since="1.0.0",
+    group="set",
+    categories="set",
+    tips=("nondeterministic_output_order",),
+)
+def smembers(client: Client, args: list[bytes]) -> bytes:
+    """SMEMBERS key -> set of bulks
+
+    Returns all members of a set.
+    Complexity: O(N) where N is the set cardinality
+    """
+    value = read_set(client, args[1])
+    return client.resp.bulk_set([] if value is None else [*value])
+
+
+@command(
+    "spop",
+    arity=-2,
+    flags="write fast",
+    keys=key("RW access delete"),
+    since="1.0.0",
+    group="set",
+    categories="set",
+    tips=("nondeterministic_output",),
+)
+def spop(client: Client, args: list[bytes]) -> bytes:
+    """SPOP key [count] -> bulk or null; with a count, a set of bulks
+
+    Returns one or more random members from a set after removing them. Deletes the set with the last member.
+    Complexity: Without the count argument O(1), otherwise O(N) where N is the value of the passed count
+    """
+    if len(args) != 2:
+        return _pop_count(client, args)
+    db = client.db
+    name = args[1]
+    value = db.find(name)
+    if value is None:
+        return client.resp.null
+    if type(value) is not Set:
+        value = db.opened(name, value, Set)
+    member = value.pop(db.keyspace.rng)
+    db.shrunk(name, value)
+    client.propagated = [[b"SREM", name, member]]
+    return bulk(member)
+
+
+def _pop_count(client: Client, args: list[bytes]) -> bytes:
+    if len(args) > 3:
+        raise SyntaxError_
+    count = parse_non_negative(args[2])
+    name = args[1]
+    value = find_set(client, name)
+    if value is None or count == 0:
+        return client.resp.bulk_set([])
+    db = client.db
+    if count >= len(value):
+        members = [*value]
+        db.tell(name, b"spop")
+        db.drop(name)
+        word = b"UNLINK" if client.server.config.lazyfree_lazy_server_del else b"DEL"
+        client.propagate_as([word, name])
+    else:
+        members = value.sample(count, db.keyspace.rng)
+        for member in members:
+            value.remove(member)
+        db.modified(name)
+        batches = range(0, count, POP_BATCH_MEMBERS)
+        client.propagate_as(*([b"SREM", name, *members[at : at + POP_BATCH_MEMBERS]] for at in batches))
+    db.keyspace.dirty += len(members) - 1
+    return client.resp.bulk_set(members)
+
+
+@command(
+    "srandmember",
+    arity=-2,
+    flags="readonly",
+    keys=key("RO access"),
+    since="1.0.0",
+    group="set",
+    categories="set",
+    tips=("nondeterministic_output",),
+)
+def srandmember(client: Client, args: list[bytes]) -> bytes:
+    """SRANDMEMBER key [count] -> bulk or null; with a count, an array of bulks, which repeats if negative
+
+    Get one or multiple random members from a set.
+    Complexity: Without the count argument O(1), otherwise O(N) where N is its absolute value
+    """
+    rng = client.db.keyspace.rng
+    if len(args) == 2:
+        value = read_set(client, args[1])
+        return client.resp.null if value is None else bulk(value.random(rng))
+    if len(args) > 3:
+        raise SyntaxError_
+    count = parse_integer_between(args[2], -INT64_MAX, INT64_MAX)
+    value = read_set(client, args[1])
+    if value is None or count == 0:
+        return EMPTY_ARRAY
+    if count >= len(value):
+        return bulk_array([*value])
+    if count > 0:
+        return bulk_array(value.sample(count, rng))
+    client.server.output_limits.admit_repeats(client, -count)
+    return bulk_array(value.choices(-count, rng))
+
+
+@command(
+    "sscan",
+    arity=-3,
+    flags="readonly",
+    keys=key("RO access"),
+    since="2.8.0",
+    group="set",
+    categories="set",
+    tips=("nondeterministic_output",),
+)
+def sscan(client: Client, args: list[bytes]) -> bytes:
+    """SSCAN key cursor [MATCH pattern] [COUNT count] -> [cursor, [member ...]]
+
+    Iterates over members of a set.
+    Complexity: O(1) for every call. O(N) for a complete iteration
+    """
+    cursor = parse_cursor(args[2])
+    value = read_set(client, args[1])
+    if value is None:
+        return scan_reply(0, [])
+    options = ScanOptions.parse(args, 3) if len(args) > 3 else ScanOptions()
+    cursor, members = value.scan(import_cursor(client, cursor), options.count)
+    cursor = export_cursor(client, cursor)
+    return scan_reply(cursor, members if options.match is None else [*filter(options.match, members)])
+
+
+_TIPS = ("nondeterministic_output_order",)
+_STORE_KEYS = key("RW update") + keys("RO access", 2)
+_STORE_OVERWRITES = key("OW update") + keys("RO access", 2)
+
+
+def _sets(client: Client, names: list[bytes]) -> list[Set | None]:
+    return [read_set(client, name) for name in names]
+
+
+def _intersection(found: list[Set | None]) -> list[bytes]:
+    """The members of all sets, in the order of the smallest one. O(N*M), N being its size."""
+    present = [value for value in found if value is not None]
+    if len(present) < len(found):
+        return []
+    present.sort(key=len)
+    members = [*present[0]]
+    for other in present[1:]:
+        entries = other.entries
+        members = [member for member in members if member in entries]
+    return members
+
+
+def _union(found: list[Set | None]) -> dict[bytes, None]:
+    members: dict[bytes, None] = {}
+    for value in found:
+        if value is not None:
+            members.update(dict.fromkeys(value))
+    return members
+
+
+def _difference(found: list[Set | None]) -> dict[bytes, None]:
+    """The first set without the members of the others. Each costs the lesser of its size and what is left."""
+    first = found[0]
+    members: dict[bytes, None] = dict.fromkeys(first or ())
+    for other in found[1:]:
+        if other is None:
+            continue
+        entries = other.entries
+        if len(other) < len(members):
+            for member in entries:
+                members.pop(member, None)
+        else:
+            members = {member: None for member in members if member not in entries}
+    return members
+
+
+def _store(client: Client, name: bytes, members: Iterable[bytes]) -> bytes:
+    """Store the result, whatever was there; an empty one deletes the key."""
+    value = Set.of(members, client.server.config)
+    if not len(value):
+        if client.db.peek(name) is not None:
+            client.db.drop(name)
+        return ZERO
+    client.db.store(name, value)
+    return integer(len(value))
+
+
+@command(
+    "sinter",
+    arity=-2,
+    flags="readonly",
+    keys=keys("RO access"),
+    since="1.0.0",
+    group="set",
+    categories="set",
+    tips=_TIPS,
+)
+def sinter(client: Client, args: list[bytes]) -> bytes:
+    """SINTER key [key ...] -> set of bulks
+
+    Returns the intersect of multiple sets.
+    Complexity: O(N*M) where N is the cardinality of the smallest set and M is the number of sets
+    """
+    return client.resp.bulk_set(_intersection(_sets(client, args[1:])))
+
+
+@command(
+    "sinterstore",
+    arity=-3,
+    flags="write denyoom",
+    keys=_STORE_KEYS,
+    since="1.0.0",
+    group="set",
+    categories="set",
+)
+def sinterstore(client: Client, args: list[bytes]) -> bytes:
+    """SINTERSTORE destination key [key ...] -> how many members the result has
+
+    Stores the intersect of multiple sets in a key.
+    Complexity: O(N*M) where N is the cardinality of the smallest set and M is the number of sets
+    """
+    return _store(client, args[1], _intersection(_sets(client, args[2:])))
+
+
+class CardinalityOptions(Options):
+    """SINTERCARD's and ZINTERCARD's: where to stop counting; 0 is nowhere."""
+
+    limit: int = option("LIMIT", partial(parse_non_negative, message="LIMIT can't be negative"), 0)
+
+
+@command(
+    "sintercard",
+    arity=-3,
+    flags="readonly movablekeys",
+    keys=numkeys("RO access"),
+    since="7.0.0",
+    group="set",
+    categories="set",
+)
+def sintercard(client: Client, args: list[bytes]) -> bytes:
+    """SINTERCARD numkeys key [key ...] [LIMIT limit] -> how many members the intersect has, at most the limit
+
+    Returns the number of members of the intersect of multiple sets.
+    Complexity: O(N*M) where N is the cardinality of the smallest set and M is the number of sets
+    """
+    number = parse_integer_between(args[1], 1, INT64_MAX, "numkeys should be greater than 0")
+    if number > len(args) - 2:
+        raise CommandError("Number of keys can't be greater than number of args")
+    limit = CardinalityOptions.parse(args, 2 + number).limit if len(args) > 2 + number else 0
+    found = _sets(client, args[2 : 2 + number])
+    if not limit:
+        return integer(len(_intersection(found)))
+    present = sorted((value for value in found if value is not None), key=len)
+    if len(present) < len(found):
+        return ZERO
+    others = [value.entries for value in present[1:]]
+    common = (1 for member in present[0].entries if all(member in entries for entries in others))
+    return integer(sum(islice(common, limit)))
+
+
+@command(
+    "sunion",
+    arity=-2,
+    flags="readonly",
+    keys=keys("RO access"),
+    since="1.0.0",
+    group="set",
+    categories="set",
+    tips=_TIPS,
+)
+def sunion(client: Client, args: list[bytes]) -> bytes:
+    """SUNION key [key ...] -> set of bulks
+
+    Returns the union of multiple sets.
+    Complexity: O(N) where N is the total number of elements in all given sets
+    """
+    return client.resp.bulk_set([*_union(_sets(client, args[1:]))])
+
+
+@command(
+    "sunionstore",
+    arity=-3,
+    flags="write denyoom",
+    keys=_STORE_OVERWRITES,
+    since="1.0.0",
+    group="set",
+    categories="set",
+)
+def sunionstore(client: Client, args: list[bytes]) -> bytes:
+    """SUNIONSTORE destination key [key ...] -> how many members the result has
+
+    Stores the union of multiple sets in a key.
+    Complexity: O(N) where N is the total number of elements in all given sets
+    """
+    return _store(client, args[1], _union(_sets(client, args[2:])))
+
+
+@command(
+    "sdiff",
+    arity=-2,
+    flags="readonly",
+    keys=keys("RO access"),
+    since="1.0.0",
+    group="set",
+    categories="set",
+    tips=_TIPS,
+)
+def sdiff(client: Client, args: list[bytes]) -> bytes:
+    """SDIFF key [key ...] -> set of bulks
+
+    Returns the difference of multiple sets.
+    Complexity: O(N) where N is the total number of elements in all given sets
+    """
+    return client.resp.bulk_set([*_difference(_sets(client, args[1:]))])
+
+
+@command(
+    "sdiffstore",
+    arity=-3,
+    flags="write denyoom",
+    keys=_STORE_OVERWRITES,
+    since="1.0.0",
+    group="set",
+    categories="set",
+)
+def sdiffstore(client: Client, args: list[bytes]) -> bytes:
+    """SDIFFSTORE destination key [key ...] -> how many members the result has
+
+    Stores the difference of multiple sets in a key.
+    Complexity: O(N) where N is the total number of elements in all given sets
+    """
+    return _store(client, args[1], _difference(_sets(client, args[2:])))

@@ -1,0 +1,332 @@
+"""Commands of a stream's entries (Redis: t_stream.c); see also `stream_deletion`, `streams_reading`, `stream_groups`.
+
+Law: the journal gets what leads to the same stream elsewhere and later: the ID that an entry got, and what trimming
+came to.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from ...arguments.numbers import parse_integer
+from ...arguments.options import Options, option
+from ...dispatch.command import command, key
+from ...errors import CommandError, NoSuchKeyError, WrongTypeError
+from ...networking.client import GUARD_TRUSTED, Client
+from ...resp.reply import OK, ZERO, bulk, integer
+from ...values.stream.block import ID_MAX, SEQUENCE_BITS, TEXT_MAX_BYTES, UINT64_MAX
+from ...values.stream.ids import format_id, parse_end, parse_id, parse_start
+from ...values.stream.stream import Stream
+from ._lookup import entries_array, find_stream, read_stream, tell
+from .delete import Trimming
+from .idempotency import Idempotence, idempotence_end, record
+
+REMEMBERED_OPTIONS: Final = 256
+REMEMBERED_MAX_BYTES: Final = 256
+REMEMBERED_MAX_ARGUMENTS: Final = 12
+"""So many XADDs' options, if there are no more, are kept as they were read."""
+
+
+# -- adding
+
+
+class _Addition:
+    """XADD's options, up to the ID."""
+
+    __slots__ = ("creates", "id", "id_at", "idempotence", "is_plain", "next_in_ms", "trimming")
+
+    def __init__(self, args: Sequence[bytes], client: Client | None = None) -> None:
+        self.trimming = Trimming()
+        self.idempotence: Idempotence | None = None
+        self.creates = True
+        self.id: int | None = None
+        """None for `*`."""
+        self.next_in_ms = False
+        """Whether the ID is `ms-*`."""
+        at = 2
+        while at < len(args) and args[at] != b"*":
+            after = self.trimming.parse(args, at)
+            if after != at:
+                at = after
+            elif args[at].upper() == b"NOMKSTREAM":
+                self.creates = False
+                at += 1
+            elif (after := idempotence_end(args, at)) != at:
+                if self.idempotence is not None:
+                    raise CommandError("syntax error, IDMP/IDMPAUTO specified multiple times")
+                self.idempotence = Idempotence(args[at:after])
+                at = after
+            else:
+                ms = args[at].removesuffix(b"-*")
+                self.next_in_ms = ms != args[at] and b"-" not in ms
+                self.id = parse_id(ms if self.next_in_ms else args[at])
+                if self.idempotence is not None and client is not None and not client.guard & GUARD_TRUSTED:
+                    raise CommandError("syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs")
+                break
+        self.id_at = at
+        self.trimming.check(client)
+        self.is_plain = self.idempotence is None and self.trimming.references is None
+        """Whether there is no option that Redis 7 doesn't know."""
+
+
+_remembered: dict[Sequence[bytes], _Addition] = {}
+_PLAIN = _Addition((b"XADD", b"", b"*"))
+
+
+def _addition(client: Client, args: list[bytes]) -> _Addition:
+    """The options of one that has any. With `*` for an ID they are the same again and again."""
+    try:
+        words = (b"", b"", *args[2 : args.index(b"*", 3, REMEMBERED_MAX_ARGUMENTS) + 1])
+    except ValueError:
+        return _Addition(args, client)
+    options = _remembered.get(words)
+    if options is None:
+        options = _Addition(args)
+        if options.idempotence is None and sum(map(len, words)) <= REMEMBERED_MAX_BYTES:
+            if len(_remembered) == REMEMBERED_OPTIONS:
+                _remembered.clear()
+            _remembered[words] = options
+    return options
+
+
+def _next_id(last_id: int, options: _Addition, now_ms: int) -> int:
+    """The ID of a stream's next entry; CommandError if there is none as wanted."""
+    wanted = options.id
+    if last_id == ID_MAX:
+        raise CommandError("The stream has exhausted the last possible ID, unable to add more items")
+    if wanted is None:
+        return max(now_ms << SEQUENCE_BITS, last_id + 1)
+    same_ms = options.next_in_ms and wanted >> SEQUENCE_BITS == last_id >> SEQUENCE_BITS
+    if same_ms and last_id & UINT64_MAX != UINT64_MAX:
+        return last_id + 1
+    if wanted <= last_id:
+        raise CommandError("The ID specified in XADD is equal or smaller than the target stream top item")
+    return wanted
+
+
+def _add(client: Client, stream: Stream, args: list[bytes], options: _Addition) -> int:
+    """Append the entry, whatever it takes -> its ID."""
+    entry_id = _next_id(stream.last_id, options, client.server.clock.now_ms)
+    entry = (*args[options.id_at + 1 :],)
+    text_bytes = sum(map(len, entry))
+    if text_bytes > TEXT_MAX_BYTES:
+        raise CommandError("Elements are too large to be stored")
+    config = client.server.config
+    if stream.append(entry_id, entry, text_bytes, config.stream_node_max_entries, config.stream_node_max_bytes):
+        client.db.unpacked.noted[args[1]] = None
+    return entry_id
+
+
+def _add_with_care(client: Client, args: list[bytes], options: _Addition) -> bytes:
+    """XADD that adds nothing twice, or trims with regard to groups. The journal gets each effect by itself."""
+    name, now_ms = args[1], client.server.clock.now_ms
+    idempotence = options.idempotence
+    stream = find_stream(client, name)
+    is_new = stream is None
+    if stream is None:
+        if not options.creates:
+            return client.resp.null
+        stream = Stream()
+    entry = args[options.id_at + 1 :]
+    idempotent_id = b"" if idempotence is None else idempotence.id_of(entry)
+    if idempotence is not None and stream.producers is not None:
+        known = stream.producers.find(idempotence.producer, idempotent_id, now_ms)
+        if known is not None:
+            stream.producers.duplicates += 1
+            return bulk(format_id(known))
+    entry_id = _add(client, stream, args, options)
+    text = format_id(entry_id)
+    effects = [[b"XADD", name, text, *entry]]
+    if idempotence is not None:
+        effects += record(client, name, stream, (idempotence.producer, idempotent_id, entry_id))
+    if is_new:
+        client.db.put(name, stream)
+    else:
+        client.db.modified(name)
+    if options.trimming.threshold_at:
+        trimmed, its_effects = options.trimming.trim_referenced(client, name, stream)
+        effects += its_effects
+        if trimmed:
+            client.db.tell(name, b"xtrim")
+    client.propagate_as(*effects)
+    return bulk(text)
+
+
+@command(
+    "xadd",
+    arity=-5,
+    flags="write denyoom fast",
+    keys=key("RW update"),
+    since="5.0.0",
+    group="stream",
+    categories="stream",
+    tips=("nondeterministic_output",),
+)
+def xadd(client: Client, args: list[bytes]) -> bytes:
+    """XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO producer-id | IDMP producer-id idempotent-id] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...] -> bulk | null
+
+    Appends a new message to a stream. Creates the key if it doesn't exist.
+    Complexity: O(1) when adding a new entry, O(N) when trimming where N being the number of entries evicted.
+    """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
+    options = _PLAIN if args[2] == b"*" else _addition(client, args)
+    first = options.id_at + 1
+    if len(args) - first < 2 or (len(args) - first) % 2:
+        raise CommandError("wrong number of arguments for 'xadd' command")
+    if options.id == 0 and not options.next_in_ms:
+        raise CommandError("The ID specified in XADD must be greater than 0-0")
+    if not options.is_plain:
+        return _add_with_care(client, args, options)
+    name = args[1]
+    db, server = client.db, client.server
+    stream = db.find(name)
+    if type(stream) is Stream:
+        config = server.config
+        entry_id = options.id is None and stream.add(
+            args, first, server.clock.now_ms, config.stream_node_max_entries, config.stream_node_max_bytes
+        )
+        if not entry_id:
+            entry_id = _add(client, stream, args, options)
+        db.modified(name)
+    elif stream is not None:
+        raise WrongTypeError
+    elif options.creates:
+        stream = Stream()
+        entry_id = _add(client, stream, args, options)
+        db.put(name, stream)
+    else:
+        return client.resp.null
+    trimming = options.trimming
+    if trimming.threshold_at and trimming.trim(client, stream):
+        db.tell(name, b"xtrim")
+    text = format_id(entry_id)
+    if server.journal.active:
+        propagated = [*trimming.propagated(args, stream)]
+        propagated[first - 1] = text
+        client.propagated = [propagated]
+    return bulk(text)
+
+
+def _entries_added(text: bytes) -> int:
+    value = parse_integer(text)
+    if value < 0:
+        raise CommandError("entries_added must be positive")
+    return value
+
+
+class _SetIdOptions(Options):
+    entries_added: int | None = option("ENTRIESADDED", _entries_added, None)
+    max_deleted_id: int = option("MAXDELETEDID", parse_id, 0)
+
+
+@command(
+    "xsetid",
+    arity=-3,
+    flags="write denyoom fast",
+    keys=key("RW update"),
+    since="5.0.0",
+    group="stream",
+    categories="stream",
+)
+def xsetid(client: Client, args: list[bytes]) -> bytes:
+    """XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id] -> OK
+
+    An internal command for replicating stream values.
+    Complexity: O(1)
+    """
+    last_id = parse_id(args[2])
+    options = _SetIdOptions.parse(args, 3)
+    entries_added = options.entries_added
+    if last_id < options.max_deleted_id:
+        raise CommandError("The ID specified in XSETID is smaller than the provided max_deleted_entry_id")
+    stream = find_stream(client, args[1])
+    if stream is None:
+        raise NoSuchKeyError
+    if last_id < stream.max_deleted_id:
+        raise CommandError("The ID specified in XSETID is smaller than current max_deleted_entry_id")
+    if stream.length:
+        if last_id < stream.last_entry_id():
+            raise CommandError("The ID specified in XSETID is smaller than the target stream top item")
+        if entries_added is not None and entries_added < stream.length:
+            raise CommandError("The entries_added specified in XSETID is smaller than the target stream length")
+    stream.last_id = last_id
+    if entries_added is not None:
+        stream.entries_added = entries_added
+    stream.max_deleted_id = options.max_deleted_id or stream.max_deleted_id
+    tell(client, args[1], b"xsetid")
+    return OK
+
+
+# -- reading
+
+
+@command(
+    "xlen",
+    arity=2,
+    flags="readonly fast",
+    keys=key("RO"),
+    since="5.0.0",
+    group="stream",
+    categories="stream",
+)
+def xlen(client: Client, args: list[bytes]) -> bytes:
+    """XLEN key -> how many entries the stream has
+
+    Return the number of messages in a stream.
+    Complexity: O(1)
+    """
+    stream = read_stream(client, args[1])
+    return ZERO if stream is None else integer(stream.length)
+
+
+class _RangeOptions(Options):
+    count: int | None = option("COUNT", parse_integer, None)
+
+
+def _range(client: Client, args: list[bytes], first: int, last: int, *, backwards: bool) -> bytes:
+    count = _RangeOptions.parse(args, 4).count if len(args) > 4 else None
+    stream = read_stream(client, args[1])
+    if stream is None:
+        return b"*0\r\n"
+    if count is not None and count <= 0:
+        return client.resp.null_array
+    read = stream.reversed_range if backwards else stream.range
+    return entries_array(read(first, last, count or 0))
+
+
+@command(
+    "xrange",
+    arity=-4,
+    flags="readonly",
+    keys=key("RO access"),
+    since="5.0.0",
+    group="stream",
+    categories="stream",
+)
+def xrange(client: Client, args: list[bytes]) -> bytes:
+    """XRANGE key start end [COUNT count] -> [[ID, [field, value, ...]], ...]
+
+    Returns the messages from a stream within a range of IDs.
+    Complexity: O(N) with N being the number of elements being returned.
+    """
+    first, last = parse_start(args[2]), parse_end(args[3])
+    return _range(client, args, first, last, backwards=False)
+
+
+@command(
+    "xrevrange",
+    arity=-4,
+    flags="readonly",
+    keys=key("RO access"),
+    since="5.0.0",
+    group="stream",
+    categories="stream",
+)
+def xrevrange(client: Client, args: list[bytes]) -> bytes:
+    """XREVRANGE key end start [COUNT count] -> [[ID, [field, value, ...]], ...]
+
+    Returns the messages from a stream within a range of IDs in reverse order.
+    Complexity: O(N) with N being the number of elements returned.
+    """
+    first, last = parse_start(args[3]), parse_end(args[2])
+    return _range(client, args, first, last, backwards=True)

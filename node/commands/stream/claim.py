@@ -1,0 +1,322 @@
+"""XCLAIM and XAUTOCLAIM: a consumer takes over what another one didn't acknowledge; XNACK: it gives back what it can't
+use (Redis: t_stream.c).
+
+Law: claims are propagated entry by entry, each as what it came to.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from ...arguments.numbers import INT64_MAX, parse_integer, parse_integer_between
+from ...arguments.options import Options, as_given, flag, option
+from ...dispatch.command import command, key
+from ...errors import CommandError, as_text
+from ...journal.optional import if_known
+from ...networking.client import GUARD_TRUSTED, Client
+from ...resp.reply import array, bulk, integer
+from ...values.stream.groups import DELIVERIES_MAX
+from ...values.stream.ids import claimed, format_entries, format_id, id_or_none, parse_id, parse_start
+from ._lookup import find_stream, tell
+from .delete import with_ids
+from .groups import read_group
+from .read import consumer_of, group_moved, with_new_consumer
+
+CLAIMED_DEFAULT: Final = 100
+INT_MAX: Final = (1 << 31) - 1
+ATTEMPTS_PER_CLAIM: Final = 10
+"""XAUTOCLAIM looks at so many pending entries for each that it may claim."""
+
+
+class _Claims:
+    """What one command claims for a consumer: the replies, and what the journal gets."""
+
+    __slots__ = (
+        "_active_ms",
+        "_client",
+        "_consumer",
+        "_group",
+        "_idle_ms",
+        "_is_new",
+        "_just_ids",
+        "_names",
+        "_stream",
+        "changed",
+        "propagated",
+        "replies",
+    )
+
+    def __init__(self, client: Client, args: list[bytes], idle_ms: int, active_ms: int, *, just_ids: bool) -> None:
+        self._client = client
+        self._names = args[1], args[2]
+        self._stream, self._group = read_group(client, args)
+        self._consumer, self._is_new = consumer_of(client, args[1], self._group, args[3], active_ms)
+        self._active_ms = active_ms
+        self._idle_ms = idle_ms
+        self._just_ids = just_ids
+        self.replies: list[bytes] = []
+        self.changed = False
+        self.propagated: list[list[bytes]] = []
+
+    def journal_entries(self) -> list[list[bytes]]:
+        """Return the commands that reproduce the claims on a replica."""
+        if not self._is_new:
+            return self.propagated
+        return with_new_consumer(self.propagated, *self._names, self._consumer.name)
+
+    def _propagate(self, entry_id: int) -> None:
+        self.changed = True
+        self._client.db.keyspace.dirty += 1
+        group = self._group
+        if group.pending[entry_id][0] is group.released:
+            self.propagated.append([b"XACK", *self._names, format_id(entry_id)])
+        elif self._client.server.journal.active:
+            self.propagated.append(claimed(*self._names, group, entry_id, group.last_id))
+
+    def dropped(self, entry_id: int) -> bool:
+        """dropped(id) -> whether it isn't in the stream; then it isn't pending any more either."""
+        if self._stream.get(entry_id) is not None:
+            return False
+        if entry_id in self._group.pending:
+            self._propagate(entry_id)
+            self._group.acknowledge(entry_id)
+        return True
+
+    def claim(self, entry_id: int, when_ms: int, deliveries: int | None = None, *, force: bool = False) -> bool:
+        """claim(id, when_ms) -> whether the consumer has the entry now, delivered at that time.
+
+        Not if it isn't pending, unless `force`, or was delivered too recently. Without `deliveries`, they are one more.
+        """
+        before = self._group.pending.get(entry_id)
+        if before is None:
+            if not force:
+                return False
+            # A pending entry made by force begins with one delivery (Redis: streamCreateNACK).
+            count = 1
+        else:
+            if self._idle_ms and self._client.server.clock.now_ms - before[1] < self._idle_ms:
+                return False
+            count = before[2]
+        if deliveries is None:
+            deliveries = min(count + (not self._just_ids), DELIVERIES_MAX)
+        self._group.deliver(entry_id, self._consumer, when_ms, deliveries)
+        self._consumer.active_ms = max(self._consumer.active_ms, self._active_ms)
+        if self._just_ids:
+            self.replies.append(bulk(format_id(entry_id)))
+        else:
+            self.replies.append(format_entries(*self._stream.range(entry_id, entry_id, 1)))
+        self._propagate(entry_id)
+        return True
+
+
+class _ClaimOptions(Options):
+    force: bool = flag("FORCE")
+    just_ids: bool = flag("JUSTID")
+    idle_ms: int | None = option(
+        "IDLE", lambda text: parse_integer(text, "Invalid IDLE option argument for XCLAIM"), None
+    )
+    time_ms: int | None = option(
+        "TIME", lambda text: parse_integer(text, "Invalid TIME option argument for XCLAIM"), None
+    )
+    deliveries: int = option(
+        "RETRYCOUNT", lambda text: parse_integer(text, "Invalid RETRYCOUNT option argument for XCLAIM"), -1
+    )
+    last_id: int = option("LASTID", parse_id, 0)
+
+    @classmethod
+    def refusal(cls, word: bytes) -> CommandError:
+        return CommandError(f"Unrecognized XCLAIM option '{as_text(word)}'")
+
+
+@command(
+    "xclaim",
+    arity=-6,
+    flags="write fast",
+    keys=key("RW update"),
+    since="5.0.0",
+    group="stream",
+    event="",
+    categories="stream",
+    tips=("nondeterministic_output",),
+)
+def xclaim(client: Client, args: list[bytes]) -> bytes:
+    """XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid] -> the claimed entries, or their IDs
+
+    Changes, or acquires, ownership of a message in a consumer group, as if the message was delivered a consumer group
+    member.
+    Complexity: O(log N) with N being the number of messages in the PEL of the consumer group.
+    """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
+    stream, group = read_group(client, args)
+    min_idle_ms = parse_integer(args[4], "Invalid min-idle-time argument for XCLAIM")
+    ids = []
+    at = 5
+    while at < len(args) and (entry_id := id_or_none(args[at])) is not None:
+        ids.append(entry_id)
+        at += 1
+    options = _ClaimOptions.parse(args, at) if at < len(args) else _ClaimOptions()
+    now_ms = client.server.clock.now_ms
+    when_ms = options.time_ms
+    if options.idle_ms is not None:
+        when_ms = now_ms - options.idle_ms
+    # A replayed claim keeps its time even if this node's clock is behind, and does not count as activity now.
+    is_replayed = bool(client.guard & GUARD_TRUSTED) and options.time_ms is not None
+    if when_ms is None or when_ms < 0 or (when_ms > now_ms and not is_replayed):
+        when_ms = now_ms
+    moved = options.last_id > group.last_id
+    if moved and client.guard & GUARD_TRUSTED:
+        stream.advance(group, [options.last_id])  # the next entry was read on the primary
+    elif moved:
+        group.last_id = options.last_id
+    before = client.db.keyspace.dirty
+    claims = _Claims(client, args, max(0, min_idle_ms), when_ms if is_replayed else now_ms, just_ids=options.just_ids)
+    deliveries = options.deliveries if options.deliveries >= 0 else None
+    for entry_id in ids:
+        if not claims.dropped(entry_id):
+            claims.claim(entry_id, when_ms, deliveries, force=options.force)
+    if moved and not claims.changed:
+        client.db.keyspace.dirty += 1
+        claims.propagated.append(group_moved(args[1], args[2], group))
+    if client.db.keyspace.dirty != before:
+        client.propagate_as(*claims.journal_entries())
+    return array(claims.replies)
+
+
+class _AutoClaimOptions(Options):
+    count: int = option(
+        "COUNT",
+        lambda text: parse_integer_between(text, 1, INT64_MAX // 16, "COUNT must be > 0"),
+        CLAIMED_DEFAULT,
+    )
+    just_ids: bool = flag("JUSTID")
+
+
+@command(
+    "xautoclaim",
+    arity=-6,
+    flags="write fast",
+    keys=key("RW delete"),
+    since="6.2.0",
+    group="stream",
+    event="",
+    categories="stream",
+    tips=("nondeterministic_output",),
+)
+def xautoclaim(client: Client, args: list[bytes]) -> bytes:
+    """XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID] -> [next start, entries, deleted IDs]
+
+    Changes, or acquires, ownership of messages in a consumer group, as if the messages were delivered to as consumer
+    group member.
+    Complexity: O(1) if COUNT is small.
+    """
+    min_idle_ms = parse_integer(args[4], "Invalid min-idle-time argument for XAUTOCLAIM")
+    first = parse_start(args[5])
+    options = _AutoClaimOptions.parse(args, 6)
+    now_ms = client.server.clock.now_ms
+    before = client.db.keyspace.dirty
+    claims = _Claims(client, args, max(0, min_idle_ms), now_ms, just_ids=options.just_ids)
+    _, group = read_group(client, args)
+    rest = options.count
+    attempts = rest * ATTEMPTS_PER_CLAIM
+    deleted: list[bytes] = []
+    next_id = 0
+    for entry_id in group.since(first):
+        if not (attempts and rest):
+            next_id = entry_id
+            break
+        attempts -= 1
+        if claims.dropped(entry_id):
+            deleted.append(bulk(format_id(entry_id)))
+            rest -= 1
+        elif claims.claim(entry_id, now_ms):
+            rest -= 1
+    if client.db.keyspace.dirty != before:
+        client.propagate_as(*claims.journal_entries())
+    return array([bulk(format_id(next_id)), array(claims.replies), array(deleted)])
+
+
+_FATAL: Final = b"FATAL"
+_MODES: Final = (b"SILENT", b"FAIL", _FATAL)
+
+
+def _ids_follow(args: list[bytes], first: int) -> int:
+    """How many arguments belong to XNACK's IDS: the number, and so many IDs."""
+    if first == len(args):
+        raise CommandError("syntax error, missing numids after IDS")
+    count = parse_integer_between(args[first], 1, INT_MAX, "numids must be a positive integer")
+    if count > len(args) - first - 1:
+        raise CommandError("number of IDs doesn't match numids")
+    return 1 + count
+
+
+def _retry_count(text: bytes) -> int:
+    value = parse_integer(text)
+    if value < 0:
+        raise CommandError("Invalid RETRYCOUNT value, must be >= 0")
+    return value
+
+
+class _ReleaseOptions(Options):
+    ids: Sequence[bytes] = option("IDS", as_given, (), takes=_ids_follow)
+    deliveries: int | None = option("RETRYCOUNT", _retry_count, None)
+    force: bool = flag("FORCE")
+
+    @classmethod
+    def refusal(cls, word: bytes) -> CommandError:
+        if word.upper() == b"RETRYCOUNT":
+            return CommandError("syntax error, missing value after RETRYCOUNT")
+        return CommandError(f"Unrecognized XNACK option '{as_text(word)}'")
+
+
+@command(
+    "xnack",
+    arity=-7,
+    flags="write fast",
+    keys=key("RW update"),
+    since="8.8.0",
+    group="stream",
+    event="",
+    categories="stream",
+)
+def xnack(client: Client, args: list[bytes]) -> bytes:
+    """XNACK key group <SILENT | FAIL | FATAL> IDS numids id [id ...] [RETRYCOUNT count] [FORCE] -> how many were released
+
+    Releases pending messages back to the group's PEL without acknowledging them, making them available for re-delivery.
+    Complexity: O(1) for each message ID processed.
+    """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
+    stream, group = read_group(client, args, find_stream)
+    mode = args[3].upper()
+    if mode not in _MODES:
+        raise CommandError("mode must be SILENT, FAIL, or FATAL")
+    options = _ReleaseOptions.parse(args, 4)
+    if not options.ids:
+        raise CommandError("syntax error, expected IDS keyword")
+    released = []
+    for entry_id in [*map(parse_id, options.ids[1:])]:
+        before = group.pending.get(entry_id)
+        if before is None and (not options.force or stream.get(entry_id) is None):
+            continue
+        deliveries = 0 if before is None else before[2]
+        if options.deliveries is not None:
+            deliveries = options.deliveries
+        elif mode == _FATAL:
+            deliveries = DELIVERIES_MAX
+        elif mode == b"SILENT":
+            deliveries = max(0, deliveries - 1)
+        group.release(entry_id, deliveries)
+        released.append(entry_id)
+    if released:
+        tell(client, args[1], b"")
+        keyspace = client.db.keyspace
+        keyspace.ready[client.db.index, args[1]] = None  # for who waits with CLAIM
+        keyspace.dirty += len(released) - 1
+        rest = [b"FORCE"] if options.force else []
+        if options.deliveries is not None:
+            rest += [b"RETRYCOUNT", b"%d" % options.deliveries]
+        client.propagate_as(
+            *(
+                if_known(args[1], *args[:4], b"IDS", b"%d" % len(texts), *texts, *rest)
+                for texts in with_ids([], released)
+            )
+        )
+    return integer(len(released))

@@ -1,0 +1,358 @@
+"""Deleting entries of streams, and what becomes of the groups' references to them: XDEL, XDELEX, XACKDEL, XTRIM and the
+trimming of XADD (Redis: t_stream.c).
+
+Law: the journal gets what Redis 5 knows: which entries were deleted and acknowledged, and the length or the ID that a
+stream was trimmed to.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from ...arguments.numbers import INT64_MAX, parse_integer, parse_integer_between
+from ...arguments.options import Options, as_given, choice, option
+from ...dispatch.command import command, key
+from ...errors import CommandError, SyntaxError_
+from ...networking.client import GUARD_TRUSTED, Client
+from ...resp.reply import ZERO, array, integer
+from ...values.stream.block import ID_MAX
+from ...values.stream.ids import format_id, parse_id
+from ...values.stream.stream import Stream
+from ._lookup import find_stream, read_stream
+
+BLOCKS_TRIMMED_MAX: Final = 100
+"""Approximate trimming stops after so many blocks unless LIMIT says otherwise."""
+LIMIT_IF_UNBOUNDED: Final = 10_000
+LIMIT_MAX: Final = 1_000_000
+
+PROPAGATED_MAX_IDS: Final = 1000
+"""The journal gets so many IDs in a command."""
+
+KEEPREF, DELREF, ACKED = REFERENCES = (b"KEEPREF", b"DELREF", b"ACKED")
+"""An entry is deleted: whatever groups say of it; and they forget it; or only if all have acknowledged it."""
+
+NOT_THERE, DELETED, REFERENCED = -1, 1, 2
+"""What XDELEX and XACKDEL say of an ID."""
+
+
+def with_ids(words: list[bytes], ids: Iterable[int]) -> Iterator[list[bytes]]:
+    """with_ids([b"XDEL", key], ids) -> the command for these IDs, or several, for the journal."""
+    texts = [*map(format_id, ids)]
+    for first in range(0, len(texts), PROPAGATED_MAX_IDS):
+        yield [*words, *texts[first : first + PROPAGATED_MAX_IDS]]
+
+
+class Deletion:
+    """Deletion(b"DELREF", key, stream): one command's; `effects` is what the journal gets."""
+
+    __slots__ = ("_name", "_references", "_stream", "effects")
+
+    def __init__(self, references: bytes, name: bytes, stream: Stream) -> None:
+        self._references = references
+        self._name = name
+        self._stream = stream
+        self.effects: list[list[bytes]] = []
+
+    def choose(self, ids: list[int], count: int) -> list[int]:
+        """choose(ids, 10) -> the first ten of them, at most, that may be deleted; with DELREF groups forget those."""
+        if self._references == ACKED:
+            return self._stream.unreferenced(ids)[:count]
+        chosen = ids[:count]
+        if self._references == DELREF:
+            for group_name, group in self._stream.groups.items():
+                if not group.pending.keys().isdisjoint(chosen):
+                    known = [entry_id for entry_id in chosen if group.acknowledge(entry_id)]
+                    self.effects += with_ids([b"XACK", self._name, group_name], known)
+        return chosen
+
+    def delete(self, ids: list[int]) -> set[int]:
+        """delete(ids) -> those that were there."""
+        deleted = self._stream.delete(ids)
+        self.effects += with_ids([b"XDEL", self._name], sorted(deleted))
+        return deleted
+
+    def trim(self, length: int | None, first_id: int, limit: int) -> int:
+        """trim(1000, 0, 0) -> how many entries were deleted, so that 1000 are left if those may go."""
+        stream = self._stream
+        # Most of what goes concerns no group any more, and goes in whole blocks.
+        free_id = stream.first_referenced(unread=self._references == ACKED)
+        free_id = min(free_id, first_id) if length is None else free_id
+        deleted = stream.trim(length, free_id, whole_blocks=True, limit=limit)
+        apart: list[int] = []
+        if not limit or deleted < limit:
+            more, apart = stream.trim_chosen(length, first_id, limit and limit - deleted, self.choose)
+            deleted += more
+        if apart:
+            # XDEL notes the highest ID, trimming doesn't; 0-0 would say that nothing is to be set.
+            self.effects += with_ids([b"XDEL", self._name], apart)
+            highest = format_id(max(1, stream.max_deleted_id))
+            self.effects.append([b"XSETID", self._name, format_id(stream.last_id), b"MAXDELETEDID", highest])
+        if deleted > len(apart):
+            self.effects.append([b"XTRIM", self._name, b"MAXLEN", b"=", b"%d" % stream.length])
+        return deleted
+
+
+# -- trimming
+
+
+class Trimming:
+    """MAXLEN, MINID, LIMIT and what is said of references, as XADD and XTRIM have them."""
+
+    __slots__ = ("approximate", "first_id", "length", "limit", "references", "threshold_at")
+
+    def __init__(self) -> None:
+        self.length: int | None = None
+        self.first_id: int | None = None
+        self.approximate = False
+        self.limit: int | None = None
+        self.references: bytes | None = None
+        self.threshold_at = 0
+        """The argument that is the length or the ID; 0 if nothing is trimmed."""
+
+    def parse(self, args: Sequence[bytes], at: int) -> int:
+        """parse(args, at) -> the position after the option that begins there; `at` itself if none does."""
+        word = args[at].upper()
+        rest = len(args) - at - 1
+        if word in (b"MAXLEN", b"MINID") and rest:
+            if self.threshold_at:
+                raise CommandError("syntax error, MAXLEN and MINID options at the same time are not compatible")
+            self.approximate = rest >= 2 and args[at + 1] == b"~"
+            at += 2 if rest >= 2 and args[at + 1] in (b"~", b"=") else 1
+            if word == b"MINID":
+                self.first_id = parse_id(args[at])
+            else:
+                self.length = parse_integer(args[at])
+                if self.length < 0:
+                    raise CommandError("The MAXLEN argument must be >= 0.")
+            self.threshold_at = at
+            return at + 1
+        if word == b"LIMIT" and rest:
+            self.limit = parse_integer(args[at + 1])
+            if self.limit < 0:
+                raise CommandError("The LIMIT argument must be >= 0.")
+            return at + 2
+        if word in REFERENCES and self.references is None:
+            self.references = word
+            return at + 1
+        return at
+
+    def check(self, client: Client | None = None) -> None:
+        """check(client): whether the options fit each other. A primary's exact trimming may still have its LIMIT."""
+        if self.limit and not self.threshold_at:
+            raise CommandError("syntax error, LIMIT cannot be used without specifying a trimming strategy")
+        is_trusted = client is not None and client.guard & GUARD_TRUSTED
+        if self.limit is not None and not self.approximate and not is_trusted:
+            raise CommandError("syntax error, LIMIT cannot be used without the special ~ option")
+
+    def _limit(self, client: Client) -> int:
+        """How many entries may be deleted at a time; 0: any number. What a primary did is done whole."""
+        if not self.approximate or client.guard & GUARD_TRUSTED:
+            return 0
+        if self.limit is not None:
+            return self.limit
+        limit: int = BLOCKS_TRIMMED_MAX * client.server.config.stream_node_max_entries
+        return min(limit, LIMIT_MAX) if limit else LIMIT_IF_UNBOUNDED
+
+    def trim(self, client: Client, stream: Stream) -> int:
+        """trim(client, stream) -> how many entries were deleted, whatever groups say of them."""
+        if self.length is not None and stream.length <= self.length:
+            return 0
+        return stream.trim(self.length, self.first_id or 0, whole_blocks=self.approximate, limit=self._limit(client))
+
+    def trim_referenced(self, client: Client, name: bytes, stream: Stream) -> tuple[int, list[list[bytes]]]:
+        """trim_referenced(client, key, stream) -> how many entries were deleted, and what the journal gets of it."""
+        if self.references in (None, KEEPREF):
+            deleted = self.trim(client, stream)
+            return deleted, [[b"XTRIM", name, b"MAXLEN", b"=", b"%d" % stream.length]] if deleted else []
+        assert self.references is not None
+        deletion = Deletion(self.references, name, stream)
+        deleted = deletion.trim(self.length, self.first_id or 0, self._limit(client))
+        return deleted, deletion.effects
+
+    def propagated(self, args: list[bytes], stream: Stream) -> list[bytes]:
+        """propagated(args, stream) -> the arguments with what an approximate trimming came to, exactly."""
+        if not self.approximate:
+            return args
+        changed = [*args]
+        changed[self.threshold_at - 1] = b"="
+        if self.length is not None:
+            changed[self.threshold_at] = b"%d" % stream.length
+        else:
+            changed[self.threshold_at] = format_id(stream.first_id if stream.length else ID_MAX)
+        return changed
+
+
+@command(
+    "xtrim",
+    arity=-4,
+    flags="write",
+    keys=key("RW delete"),
+    since="5.0.0",
+    group="stream",
+    categories="stream",
+    tips=("nondeterministic_output",),
+)
+def xtrim(client: Client, args: list[bytes]) -> bytes:
+    """XTRIM key <MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED] -> how many entries were deleted
+
+    Deletes messages from the beginning of a stream.
+    Complexity: O(N), with N being the number of evicted entries; a hundred at a time, as they are stored.
+    """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
+    trimming = Trimming()
+    at = 2
+    while at < len(args):
+        after = trimming.parse(args, at)
+        if after == at:
+            raise SyntaxError_
+        at = after
+    if not trimming.threshold_at and not trimming.limit:
+        raise CommandError("syntax error, XTRIM must be called with a trimming strategy")
+    trimming.check(client)
+    stream = find_stream(client, args[1])
+    if stream is None:
+        return ZERO
+    if trimming.references is None:
+        deleted = trimming.trim(client, stream)
+        effects = [trimming.propagated(args, stream)]
+    else:
+        deleted, effects = trimming.trim_referenced(client, args[1], stream)
+    if deleted:
+        _deleted(client, args[1], deleted)
+        client.propagate_as(*effects)
+    return integer(deleted)
+
+
+# -- deleting
+
+
+def _deleted(client: Client, name: bytes, count: int) -> None:
+    client.db.modified(name)
+    client.db.keyspace.dirty += count - 1
+    client.db.unpacked.noted[name] = None
+
+
+@command(
+    "xdel",
+    arity=-3,
+    flags="write fast",
+    keys=key("RW delete"),
+    since="5.0.0",
+    group="stream",
+    categories="stream",
+)
+def xdel(client: Client, args: list[bytes]) -> bytes:
+    """XDEL key id [id ...] -> how many of them were there
+
+    Returns the number of messages after removing them from a stream.
+    Complexity: O(1) for each single item to delete in the stream, regardless of the stream size.
+    """
+    stream = find_stream(client, args[1])
+    if stream is None:
+        return ZERO
+    deleted = stream.delete([*map(parse_id, args[2:])])
+    if deleted:
+        _deleted(client, args[1], len(deleted))
+    return integer(len(deleted))
+
+
+def _ids_follow(args: list[bytes], first: int) -> int:
+    """How many arguments belong to IDS: the number, and so many IDs."""
+    if first == len(args):
+        return 1
+    count = parse_integer_between(args[first], 1, INT64_MAX, "Number of IDs must be a positive integer")
+    if count > len(args) - first - 1:
+        raise CommandError("The `numids` parameter must match the number of arguments")
+    return 1 + count
+
+
+class _DeletionOptions(Options):
+    references: bytes = choice({word.decode(): word for word in REFERENCES}, KEEPREF, once=True)
+    ids: Sequence[bytes] = option("IDS", as_given, (), takes=_ids_follow)
+
+
+def _deletion_options(args: list[bytes], first: int) -> tuple[bytes, Sequence[bytes]]:
+    """What is to become of references, and the IDs."""
+    options = _DeletionOptions.parse(args, first)
+    if not options.ids:
+        raise CommandError("IDS option is required")
+    return options.references, options.ids[1:]
+
+
+def _told(client: Client, name: bytes, deletion: Deletion, deleted: set[int]) -> None:
+    """After a command that deleted or acknowledged something, or nothing."""
+    if deleted:
+        _deleted(client, name, len(deleted))
+    elif deletion.effects:
+        client.db.keyspace.dirty += 1
+    if deletion.effects:
+        client.propagate_as(*deletion.effects)
+
+
+@command(
+    "xdelex",
+    arity=-5,
+    flags="write fast",
+    keys=key("RW delete"),
+    since="8.2.0",
+    group="stream",
+    event="xdel",
+    categories="stream",
+)
+def xdelex(client: Client, args: list[bytes]) -> bytes:
+    """XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id ...] -> for each ID 1, -1 if it isn't there, 2 if a group needs it
+
+    Deletes one or multiple entries from the stream.
+    Complexity: O(1) for each single item to delete in the stream, regardless of the stream size.
+    """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
+    stream = find_stream(client, args[1])
+    references, texts = _deletion_options(args, 2)
+    if stream is None:
+        return array([integer(NOT_THERE)] * len(texts))
+    ids = [*map(parse_id, texts)]
+    deletion = Deletion(references, args[1], stream)
+    chosen = {*deletion.choose(ids, len(ids))}
+    deleted = deletion.delete([*chosen])
+    _told(client, args[1], deletion, deleted)
+    replies = []
+    left = {*deleted}
+    for entry_id in ids:
+        # An ID that is named twice isn't there the second time.
+        replies.append(DELETED if entry_id in left else NOT_THERE if entry_id in chosen else REFERENCED)
+        left.discard(entry_id)
+    return array([*map(integer, replies)])
+
+
+@command(
+    "xackdel",
+    arity=-6,
+    flags="write fast",
+    keys=key("RW update delete"),
+    since="8.2.0",
+    group="stream",
+    event="xdel",
+    categories="stream",
+)
+def xackdel(client: Client, args: list[bytes]) -> bytes:
+    """XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...] -> for each ID 1, -1 if it wasn't pending, 2 if another group needs it
+
+    Acknowledges and deletes one or multiple messages for a stream consumer group.
+    Complexity: O(1) for each message ID processed.
+    """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
+    stream = read_stream(client, args[1])
+    references, texts = _deletion_options(args, 3)
+    group = None if stream is None else stream.groups.get(args[2])
+    if stream is None or group is None:
+        return array([integer(NOT_THERE)] * len(texts))
+    ids = [*map(parse_id, texts)]
+    deletion = Deletion(references, args[1], stream)
+    acknowledged = [group.acknowledge(entry_id) for entry_id in ids]
+    own = [entry_id for entry_id, was_pending in zip(ids, acknowledged, strict=True) if was_pending]
+    deletion.effects += with_ids([b"XACK", args[1], args[2]], own)
+    chosen = {*deletion.choose(own, len(own))}
+    _told(client, args[1], deletion, deletion.delete([*chosen]))
+    replies = [
+        NOT_THERE if not was_pending else DELETED if entry_id in chosen else REFERENCED
+        for entry_id, was_pending in zip(ids, acknowledged, strict=True)
+    ]
+    return array([*map(integer, replies)])

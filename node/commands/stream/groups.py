@@ -1,0 +1,311 @@
+"""Commands of consumer groups: XGROUP, XACK, XPENDING (Redis: t_stream.c); see also `stream_claims`.
+
+Law: what concerns groups only is no change to who watches the key, as in Redis.
+"""
+
+from __future__ import annotations
+
+from ...arguments.numbers import parse_integer
+from ...arguments.options import Options, flag, option
+from ...dispatch.command import command, key
+from ...dispatch.docs import container_help
+from ...errors import CommandError, SyntaxError_, as_text, subcommand_error
+from ...networking.client import Client
+from ...resp.reply import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, integer
+from ...values.stream.groups import READ_UNKNOWN, Group
+from ...values.stream.ids import format_id, parse_any_id, parse_end, parse_id, parse_start
+from ...values.stream.stream import Stream
+from ._lookup import StreamOfKey, find_stream, read_stream, tell
+from .read import consumer_of
+
+
+def _no_group(name: bytes, group_name: bytes) -> CommandError:
+    return CommandError(f"No such key '{as_text(name)}' or consumer group '{as_text(group_name)}'", "NOGROUP")
+
+
+def no_group_for_key(name: bytes, group_name: bytes) -> CommandError:
+    """no_group_for_key(key, b"group") -> the error where the key exists, but not the group."""
+    return CommandError(f"No such consumer group '{as_text(group_name)}' for key name '{as_text(name)}'", "NOGROUP")
+
+
+def read_group(client: Client, args: list[bytes], of_key: StreamOfKey = read_stream) -> tuple[Stream, Group]:
+    """read_group(client, args) -> the stream and the group that a command's first arguments name; or NOGROUP.
+
+    With `find_stream` a missing key isn't counted as a miss.
+    """
+    stream = of_key(client, args[1])
+    group = None if stream is None else stream.groups.get(args[2])
+    if stream is None or group is None:
+        raise _no_group(args[1], args[2])
+    return stream, group
+
+
+# -- XGROUP
+
+
+def _entries_read(text: bytes) -> int:
+    value = parse_integer(text)
+    if value < 0 and value != READ_UNKNOWN:
+        raise CommandError("value for ENTRIESREAD must be positive or -1")
+    return value
+
+
+class _SetIdOptions(Options):
+    entries_read: int = option("ENTRIESREAD", _entries_read, READ_UNKNOWN)
+
+
+class _CreateOptions(_SetIdOptions):
+    makes_stream: bool = flag("MKSTREAM")
+
+
+def _options(client: Client, args: list[bytes], kind: type[_SetIdOptions]) -> _SetIdOptions:
+    options, stopped = kind.leading(args, 5)
+    if stopped < len(args):
+        raise subcommand_error(args)
+    return options
+
+
+def _existing(client: Client, args: list[bytes]) -> Stream:
+    stream = find_stream(client, args[2])
+    if stream is None:
+        raise CommandError(
+            "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM "
+            "option to create an empty stream automatically."
+        )
+    return stream
+
+
+def _existing_group(client: Client, args: list[bytes]) -> tuple[Stream, Group]:
+    stream = _existing(client, args)
+    group = stream.groups.get(args[3])
+    if group is None:
+        raise no_group_for_key(args[2], args[3])
+    return stream, group
+
+
+@command(
+    "xgroup|create",
+    arity=-5,
+    flags="write denyoom",
+    keys=key("RW insert", 2),
+    since="5.0.0",
+    group="stream",
+    categories="stream",
+)
+def xgroup_create(client: Client, args: list[bytes]) -> bytes:
+    """XGROUP CREATE key group <id | $> [MKSTREAM] [ENTRIESREAD entries-read] -> OK
+
+    Creates a consumer group.
+    Complexity: O(1)
+    """
+    options = _options(client, args, _CreateOptions)
+    assert isinstance(options, _CreateOptions)
+    stream = find_stream(client, args[2]) if options.makes_stream else _existing(client, args)
+    if args[4] == b"$":
+        last_id = 0 if stream is None else stream.last_id
+    else:
+        last_id = parse_id(args[4])
+    if stream is None:
+        stream = Stream()
+        client.db.put(args[2], stream)
+    elif args[3] in stream.groups:
+        raise CommandError("Consumer Group name already exists", "BUSYGROUP")
+    else:
+        tell(client, args[2], b"xgroup-create")
+    stream.groups[args[3]] = Group(last_id, min(options.entries_read, stream.entries_added))
+    return OK
+
+
+@command(
+    "xgroup|setid",
+    arity=-5,
+    flags="write",
+    keys=key("RW update", 2),
+    since="5.0.0",
+    group="stream",
+    categories="stream",
+)
+def xgroup_setid(client: Client, args: list[bytes]) -> bytes:
+    """XGROUP SETID key group <id | $> [ENTRIESREAD entries-read] -> OK
+
+    Sets the last-delivered ID of a consumer group.
+    Complexity: O(1)
+    """
+    options = _options(client, args, _SetIdOptions)
+    stream, group = _existing_group(client, args)
+    group.last_id = stream.last_id if args[4] == b"$" else parse_any_id(args[4])
+    group.entries_read = min(options.entries_read, stream.entries_added)
+    tell(client, args[2], b"xgroup-setid")
+    return OK
+
+
+@command(
+    "xgroup|destroy",
+    arity=4,
+    flags="write",
+    keys=key("RW delete", 2),
+    since="5.0.0",
+    group="stream",
+    categories="stream",
+)
+def xgroup_destroy(client: Client, args: list[bytes]) -> bytes:
+    """XGROUP DESTROY key group -> 1, or 0 if there is no such group
+
+    Destroys a consumer group.
+    Complexity: O(N) where N is the number of entries in the group's pending entries list (PEL).
+    """
+    stream = _existing(client, args)
+    group = stream.groups.pop(args[3], None)
+    if group is None:
+        return ZERO
+    db = client.db
+    if db.keyspace.free_later is not None:
+        db.keyspace.free_later(group, 0)
+    tell(client, args[2], b"xgroup-destroy")
+    if args[2] in db.blocked:
+        db.keyspace.ready[db.index, args[2]] = None
+    return ONE
+
+
+@command(
+    "xgroup|createconsumer",
+    arity=5,
+    flags="write denyoom",
+    keys=key("RW insert", 2),
+    since="6.2.0",
+    group="stream",
+    categories="stream",
+)
+def xgroup_createconsumer(client: Client, args: list[bytes]) -> bytes:
+    """XGROUP CREATECONSUMER key group consumer -> 1, or 0 if there is one of that name
+
+    Creates a consumer in a consumer group.
+    Complexity: O(1)
+    """
+    _, group = _existing_group(client, args)
+    if args[4] in group.consumers:
+        return ZERO
+    consumer_of(client, args[2], group, args[4], client.server.clock.now_ms)
+    return ONE
+
+
+@command(
+    "xgroup|delconsumer",
+    arity=5,
+    flags="write",
+    keys=key("RW delete", 2),
+    since="5.0.0",
+    group="stream",
+    categories="stream",
+)
+def xgroup_delconsumer(client: Client, args: list[bytes]) -> bytes:
+    """XGROUP DELCONSUMER key group consumer -> how many entries were pending with it
+
+    Deletes a consumer from a consumer group.
+    Complexity: O(1)
+    """
+    _, group = _existing_group(client, args)
+    if args[4] not in group.consumers:
+        return ZERO
+    pending = group.remove_consumer(args[4])
+    tell(client, args[2], b"xgroup-delconsumer")
+    return integer(pending)
+
+
+@command("xgroup|help", arity=2, flags="loading stale", since="5.0.0", group="stream", categories="stream")
+def xgroup_help(client: Client, args: list[bytes]) -> bytes:
+    """XGROUP HELP -> array of simple strings
+
+    Returns helpful text about the different subcommands.
+    Complexity: O(1)
+    """
+    return container_help(client)
+
+
+# -- XACK, XPENDING
+
+
+@command(
+    "xack",
+    arity=-4,
+    flags="write fast",
+    keys=key("RW update"),
+    since="5.0.0",
+    group="stream",
+    event="",
+    categories="stream",
+)
+def xack(client: Client, args: list[bytes]) -> bytes:
+    """XACK key group id [id ...] -> how many of them were pending
+
+    Returns the number of messages that were successfully acknowledged by the consumer group member of a stream.
+    Complexity: O(1) for each message ID processed.
+    """
+    stream = read_stream(client, args[1])
+    group = None if stream is None else stream.groups.get(args[2])
+    if group is None:
+        return ZERO
+    ids = [*map(parse_id, args[3:])]
+    acknowledged = sum(map(group.acknowledge, ids))
+    client.db.keyspace.dirty += acknowledged
+    return integer(acknowledged)
+
+
+def _summary(client: Client, group: Group) -> bytes:
+    null = client.resp.null
+    if not group.pending:
+        return array([ZERO, null, null, client.resp.null_array])
+    owners = [
+        array([bulk(consumer.name), bulk(b"%d" % len(consumer))]) for consumer in group.by_name() if len(consumer)
+    ]
+    ends = bulk(format_id(next(group.since(0)))), bulk(format_id(group.last_pending()))
+    return array([integer(len(group)), *ends, array(owners)])
+
+
+@command(
+    "xpending",
+    arity=-3,
+    flags="readonly",
+    keys=key("RO access"),
+    since="5.0.0",
+    group="stream",
+    categories="stream",
+    tips=("nondeterministic_output",),
+)
+def xpending(client: Client, args: list[bytes]) -> bytes:
+    """XPENDING key group [[IDLE min-idle-time] start end count [consumer]] -> summary or entries
+
+    Returns the information and entries from a stream consumer group's pending entries list.
+    Complexity: O(N) with N being the number of elements returned, or looked at with IDLE; O(consumers) for the summary.
+    """
+    if len(args) == 3:
+        return _summary(client, read_group(client, args)[1])
+    if not 6 <= len(args) <= 9:
+        raise SyntaxError_
+    at = 3
+    idle_ms = 0
+    if args[3].upper() == b"IDLE":
+        idle_ms = parse_integer(args[4])
+        if len(args) < 8:
+            raise SyntaxError_
+        at = 5
+    count = parse_integer(args[at + 2])
+    first, last = parse_start(args[at]), parse_end(args[at + 1])
+    _, group = read_group(client, args)
+    owner = None
+    if len(args) > at + 3:
+        owner = group.consumers.get(args[at + 3])
+        if owner is None:
+            return EMPTY_ARRAY
+    now_ms = client.server.clock.now_ms
+    replies: list[bytes] = []
+    for entry_id in group.since(first, owner) if count > 0 else ():
+        if entry_id > last:
+            break
+        consumer, when_ms, deliveries = group.pending[entry_id]
+        if not idle_ms or now_ms - when_ms >= idle_ms:
+            age = integer(-1 if consumer is group.released else max(0, now_ms - when_ms))
+            replies.append(array([bulk(format_id(entry_id)), bulk(consumer.name), age, integer(deliveries)]))
+            if len(replies) == count:
+                break
+    return array(replies)

@@ -1,0 +1,174 @@
+"""XADD's IDMP and IDMPAUTO, XCFGSET and XIDMPRECORD: what a producer sends again is added once (Redis 8.6: t_stream.c).
+
+Law: the journal gets an entry without these options, and its idempotent ID by itself, for those who know such.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from struct import pack
+from typing import Final
+
+import xxhash
+
+from ...arguments.numbers import parse_integer
+from ...arguments.options import Options, repeated
+from ...dispatch.command import command, key
+from ...errors import CommandError, NoSuchKeyError
+from ...journal.optional import configuration_entry, if_known
+from ...networking.client import GUARD_TRUSTED, Client
+from ...resp.reply import OK
+from ...values.stream.block import UINT64_MAX
+from ...values.stream.idempotency import DURATION_MAX_SECONDS, ENTRIES_MAX, Producers
+from ...values.stream.ids import format_id, parse_id
+from ...values.stream.stream import Stream
+from ._lookup import find_stream, tell
+
+_ARGUMENTS_OF: Final = {b"IDMPAUTO": 1, b"IDMP": 2}
+
+
+def idempotence_end(args: Sequence[bytes], at: int) -> int:
+    """idempotence_end(args, at) -> the position after IDMP or IDMPAUTO, if it begins there; else `at`."""
+    after = at + 1 + _ARGUMENTS_OF.get(args[at].upper(), len(args))
+    return after if after <= len(args) else at
+
+
+def _rotated(value: int) -> int:
+    return (value << 1 | value >> 63) & UINT64_MAX
+
+
+def content_id(entry: Sequence[bytes]) -> bytes:
+    """content_id([field, value, ...]) -> 16 bytes, the same for the same pairs in any order, and the same as Redis's.
+
+    Redis: createIdempotencyHash.
+    """
+    sum_low = sum_high = xor_low = xor_high = 0
+    for field, value in zip(entry[::2], entry[1::2], strict=True):
+        digest = xxhash.xxh3_128_intdigest(b"%b%b%b" % (field, pack("<q", len(field)), value))
+        low, high = digest & UINT64_MAX, digest >> 64
+        sum_low, sum_high = sum_low + low, sum_high + high
+        xor_low, xor_high = xor_low ^ low, xor_high ^ high
+    return pack("<QQ", sum_low & UINT64_MAX ^ _rotated(xor_high), sum_high & UINT64_MAX ^ _rotated(xor_low))
+
+
+class Idempotence:
+    """Idempotence([b"IDMP", producer, id]), or of b"IDMPAUTO" and the producer."""
+
+    __slots__ = ("_id", "producer")
+
+    def __init__(self, args: Sequence[bytes]) -> None:
+        word = args[0].decode().upper()
+        self.producer = args[1]
+        self._id = args[2] if len(args) > 2 else None
+        if not self.producer:
+            raise CommandError(f"syntax error, {word} requires a non-empty producer ID")
+        if self._id == b"":
+            raise CommandError(f"syntax error, {word} requires a non-empty idempotent ID")
+
+    def id_of(self, entry: Sequence[bytes]) -> bytes:
+        """id_of([field, value, ...]) -> the entry's idempotent ID."""
+        return content_id(entry) if self._id is None else self._id
+
+
+def producers_of(client: Client, stream: Stream) -> Producers:
+    """producers_of(client, stream) -> its producers; from now on it has some."""
+    if stream.producers is None:
+        config = client.server.config
+        stream.producers = Producers(config.stream_idmp_duration, config.stream_idmp_maxsize)
+    return stream.producers
+
+
+def record(client: Client, name: bytes, stream: Stream, ids: tuple[bytes, bytes, int]) -> list[list[bytes]]:
+    """Record (producer ID, idempotent ID, entry ID) in a stream, and return the journal entries for that."""
+    producer, idempotent_id, entry_id = ids
+    producers = producers_of(client, stream)
+    entries = [] if producers.added else [configuration_entry(name, producers)]
+    producers.record(producer, idempotent_id, entry_id, client.server.clock.now_ms)
+    return [*entries, if_known(name, b"XIDMPRECORD", name, producer, idempotent_id, format_id(entry_id))]
+
+
+def _between(name: str, most: int, unit: str) -> Callable[[bytes], int]:
+    def parse(text: bytes) -> int:
+        value = parse_integer(text)
+        if not 1 <= value <= most:
+            raise CommandError(f"{name} must be between 1 and {most} {unit}")
+        return value
+
+    return parse
+
+
+class _Configuration(Options):
+    durations: Sequence[int] = repeated("IDMP-DURATION", _between("IDMP-DURATION", DURATION_MAX_SECONDS, "seconds"))
+    sizes: Sequence[int] = repeated("IDMP-MAXSIZE", _between("IDMP-MAXSIZE", ENTRIES_MAX, "entries"))
+
+
+@command(
+    "xcfgset",
+    arity=-2,
+    flags="write fast",
+    keys=key("RW update"),
+    since="8.6.0",
+    group="stream",
+    event="",
+    categories="stream",
+)
+def xcfgset(client: Client, args: list[bytes]) -> bytes:
+    """XCFGSET key [IDMP-DURATION idmp-duration] [IDMP-MAXSIZE idmp-maxsize] -> OK
+
+    Sets the IDMP configuration parameters for a stream.
+    Complexity: O(1)
+    """
+    stream = find_stream(client, args[1])
+    if stream is None:
+        raise NoSuchKeyError
+    options = _Configuration.parse(args, 2)
+    for name, given in (("IDMP-DURATION", options.durations), ("IDMP-MAXSIZE", options.sizes)):
+        if len(given) > 1:
+            raise CommandError(f"{name} specified multiple times")
+    if not options.durations and not options.sizes:
+        raise CommandError("At least one parameter must be specified")
+    is_new = stream.producers is None
+    producers = producers_of(client, stream)
+    duration_seconds = options.durations[0] if options.durations else producers.duration_seconds
+    if producers.configure(duration_seconds, options.sizes[0] if options.sizes else producers.entries_max) or is_new:
+        tell(client, args[1], b"")
+        client.propagate_as(configuration_entry(args[1], producers))
+    return OK
+
+
+@command(
+    "xidmprecord",
+    arity=5,
+    flags="write denyoom fast",
+    keys=key("RW update"),
+    since="8.8.0",
+    group="stream",
+    event="",
+    categories="stream",
+)
+def xidmprecord(client: Client, args: list[bytes]) -> bytes:
+    """XIDMPRECORD key producer-id idempotent-id stream-id -> OK
+
+    An internal command for setting IDMP metadata on an existing stream message.
+    Complexity: O(1)
+    """
+    name, producer, idempotent_id = args[1:4]
+    entry_id = parse_id(args[4])
+    if not producer:
+        raise CommandError("producer ID must be non-empty")
+    if not idempotent_id:
+        raise CommandError("idempotent ID must be non-empty")
+    stream = find_stream(client, name)
+    if stream is None:
+        raise NoSuchKeyError
+    # What a primary recorded may have been deleted since.
+    if not client.guard & GUARD_TRUSTED and stream.get(entry_id) is None:
+        raise CommandError("No such message in stream")
+    known = producers_of(client, stream).find(producer, idempotent_id, client.server.clock.now_ms)
+    # An ID that has expired on the primary may still be known here, if this node's clock is behind.
+    if known not in (None, entry_id) and not client.guard & GUARD_TRUSTED:
+        raise CommandError("IID already exists for this producer with a different stream ID")
+    if known != entry_id:
+        client.propagate_as(*record(client, name, stream, (producer, idempotent_id, entry_id)))
+        tell(client, name, b"")
+    return OK

@@ -1,0 +1,403 @@
+"""XREAD and XREADGROUP: what is new in several streams, or the wait for it (Redis: xreadCommand in t_stream.c).
+
+Law: XREADGROUP is never propagated itself, but as what it came to: XCLAIM for each entry that is pending now, XGROUP
+SETID where none is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import lru_cache
+from typing import Final
+
+from ...arguments.numbers import INT64_MAX, parse_integer
+from ...dispatch.command import KeySpec, command
+from ...errors import CommandError, SyntaxError_, as_text
+from ...networking.client import GUARD_SCRIPT, Client
+from ...resp.reply import NO_REPLY, array, bulk, integer
+from ...values.stream.block import ID_MAX, Entries, Entry
+from ...values.stream.groups import DELIVERIES_MAX, Consumer, Group
+from ...values.stream.ids import claimed, format_entries, format_id, parse_id
+from ...values.stream.stream import Stream
+from ._lookup import entries_array, read_stream, tell
+
+REMEMBERED_REQUESTS: Final = 256
+REMEMBERED_MAX_BYTES: Final = 512
+REMEMBERED_MAX_ARGUMENTS: Final = 24
+"""So many requests, if they are no longer, are kept as they were read."""
+
+_ARGUMENTS_OF = {b"BLOCK": 1, b"CLAIM": 1, b"COUNT": 1, b"GROUP": 2, b"NOACK": 0}
+"""How many arguments belong to each option that may stand before STREAMS."""
+
+CLAIMS_INTERVAL_MIN_MS: Final = 10
+"""Who waits for what others don't acknowledge looks again after so much time at the earliest."""
+
+
+def _find_keys(args: list[bytes]) -> list[int]:
+    """The positions of the keys. STREAMS may also be the name of a group, a consumer or a key."""
+    at = 1
+    while at < len(args) and (word := args[at].upper()) != b"STREAMS":
+        if word not in _ARGUMENTS_OF:
+            return []
+        at += 1 + _ARGUMENTS_OF[word]
+    count = len(args) - at - 1
+    return [] if count <= 0 or count % 2 else [*range(at + 1, at + 1 + count // 2)]
+
+
+class _Request:
+    """The arguments of one call, as far as they don't depend on anything else."""
+
+    __slots__ = ("consumer", "count", "group", "ids_at", "keeps", "min_idle_ms", "names", "streams", "timeout_ms")
+
+    def __init__(self, args: Sequence[bytes], grouped: bool) -> None:
+        self.timeout_ms: int | None = None
+        """None: it doesn't wait."""
+        self.count = 0
+        self.group = b""
+        self.consumer = b""
+        self.keeps = True
+        """Whether what it reads is pending then: there is no NOACK."""
+        self.min_idle_ms: int | None = None
+        """It also takes what others haven't acknowledged for so long; None: it doesn't."""
+        has_group = False
+        at = 1
+        end = len(args)
+        while at < end:
+            word = args[at].upper()
+            rest = end - at - 1
+            if word == b"STREAMS" and rest:
+                break
+            if word == b"BLOCK" and rest:
+                self.timeout_ms = parse_integer(args[at + 1], "timeout is not an integer or out of range")
+                if self.timeout_ms < 0:
+                    raise CommandError("timeout is negative")
+            elif word == b"COUNT" and rest:
+                self.count = max(0, parse_integer(args[at + 1]))
+            elif word == b"GROUP" and rest >= 2:
+                if not grouped:
+                    raise CommandError("The GROUP option is only supported by XREADGROUP. You called XREAD instead.")
+                self.group, self.consumer = args[at + 1], args[at + 2]
+                has_group = True
+            elif word == b"CLAIM" and rest:
+                if not grouped:
+                    raise CommandError("The CLAIM option is only supported by XREADGROUP. You called XREAD instead.")
+                self.min_idle_ms = parse_integer(args[at + 1], "min-idle-time is not an integer or out of range")
+                if self.min_idle_ms < 0:
+                    raise CommandError("min-idle-time must be a positive integer")
+            elif word == b"NOACK":
+                if not grouped:
+                    raise CommandError("The NOACK option is only supported by XREADGROUP. You called XREAD instead.")
+                self.keeps = False
+            else:
+                raise SyntaxError_
+            at += 1 + _ARGUMENTS_OF[word]
+        else:
+            raise SyntaxError_
+        if rest % 2:
+            name, symbol = ("xreadgroup", ">") if grouped else ("xread", "$")
+            raise CommandError(
+                f"Unbalanced '{name}' list of streams: for each stream key an ID or '{symbol}' must be specified."
+            )
+        if grouped and not has_group:
+            raise CommandError("Missing GROUP option for XREADGROUP")
+        self.ids_at = at + 1 + rest // 2
+        self.names = [*args[at + 1 : self.ids_at]]
+        self.streams = [*zip(self.names, args[self.ids_at :], strict=True)]
+        """Each key with its ID, which may be a symbol."""
+
+
+_remembered = lru_cache(REMEMBERED_REQUESTS)(_Request)
+
+
+def _request(client: Client, args: list[bytes], *, grouped: bool) -> _Request:
+    """What the arguments say: who reads what is new says the same again and again."""
+    if len(args) <= REMEMBERED_MAX_ARGUMENTS and sum(map(len, args)) <= REMEMBERED_MAX_BYTES:
+        request = _remembered((*args,), grouped)
+    else:
+        request = _Request(args, grouped)
+    if request.timeout_ms is not None:
+        if client.guard & GUARD_SCRIPT:
+            raise CommandError(f"{as_text(args[0])} command is not allowed with BLOCK option from scripts")
+        if request.timeout_ms > INT64_MAX - client.server.clock.now_ms:
+            raise CommandError("timeout is out of range")
+    return request
+
+
+def _reply(client: Client, found: list[tuple[bytes, bytes]]) -> bytes:
+    if client.resp.version == 2:
+        if len(found) == 1:
+            return b"*1\r\n*2\r\n%b%b" % (bulk(found[0][0]), found[0][1])
+        return array([b"*2\r\n%b%b" % (bulk(name), entries) for name, entries in found])
+    return client.resp.map([part for name, entries in found for part in (bulk(name), entries)])
+
+
+def _timed_out(client: Client) -> bytes:
+    return client.resp.null_array
+
+
+# -- XREAD
+
+
+def _start_after(text: bytes, stream: Stream | None) -> int:
+    """The ID behind which reading begins."""
+    if text == b"$" or (text == b"+" and (stream is None or not stream.length)):
+        return 0 if stream is None else stream.last_id
+    if text == b"+" and stream is not None and stream.length:
+        return stream.last_entry_id() - 1
+    if text == b">":
+        raise CommandError(
+            "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."
+        )
+    return parse_id(text)
+
+
+@command(
+    "xread",
+    arity=-4,
+    flags="readonly blocking movablekeys",
+    keys=(KeySpec("RO access", keyword=(b"STREAMS", 1), last=-1, limit=2),),
+    find_keys=_find_keys,
+    since="5.0.0",
+    group="stream",
+    categories="stream",
+)
+def xread(client: Client, args: list[bytes]) -> bytes:
+    """XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...] -> [[key, entries], ...] | null
+
+    Returns messages from multiple streams with IDs greater than the ones requested. Blocks until a message is available
+    otherwise.
+    Complexity: O(N) with N being the number of elements returned.
+    """
+    request = _request(client, args, grouped=False)
+    streams = []
+    for name, position in request.streams:
+        stream = read_stream(client, name)
+        streams.append((name, stream, _start_after(position, stream)))
+    found = [
+        (name, entries_array(stream.range(after + 1, ID_MAX, request.count)))
+        for name, stream, after in streams
+        if stream is not None and stream.last_entry_id() > after
+    ]
+    if found:
+        return _reply(client, found)
+    if request.timeout_ms is None or not client.may_block:
+        return client.resp.null_array
+    # `$` means what it means now, not when the command runs again.
+    parked = args[: request.ids_at] + [
+        format_id(after) if position in (b"$", b"+") else position
+        for (_, position), (_, _, after) in zip(request.streams, streams, strict=True)
+    ]
+    return client.server.blocking.park(client, parked, request.names, request.timeout_ms, _timed_out, value_type=Stream)
+
+
+# -- XREADGROUP
+
+
+def group_moved(name: bytes, group_name: bytes, group: Group) -> list[bytes]:
+    """group_moved(key, b"group", group) -> the XGROUP SETID that tells a replica how far the group is."""
+    at = [format_id(group.last_id), b"ENTRIESREAD", b"%d" % group.entries_read]
+    return [b"XGROUP", b"SETID", name, group_name, *at]
+
+
+def consumer_of(client: Client, name: bytes, group: Group, consumer_name: bytes, now_ms: int) -> tuple[Consumer, bool]:
+    """Find or create a consumer, mark it as seen at `now_ms`, and return it and whether it is new."""
+    consumer = group.consumers.get(consumer_name)
+    if consumer is not None:
+        consumer.seen_ms = max(consumer.seen_ms, now_ms)
+        return consumer, False
+    tell(client, name, b"xgroup-createconsumer")
+    return group.add_consumer(consumer_name, now_ms), True
+
+
+def with_new_consumer(effects: list[list[bytes]], key: bytes, group: bytes, consumer: bytes) -> list[list[bytes]]:
+    """Prepend XGROUP CREATECONSUMER to journal entries, unless an XCLAIM among them creates the consumer anyway."""
+    if any(args[:4] == [b"XCLAIM", key, group, consumer] for args in effects):
+        return effects
+    return [[b"XGROUP", b"CREATECONSUMER", key, group, consumer], *effects]
+
+
+_Groups = list[tuple[bytes, Stream, Group, int | None]]
+"""Each key, its stream and group, and the ID behind which the consumer's history is read; None for what is new."""
+
+
+def _group(client: Client, name: bytes, request: _Request, position: bytes) -> tuple[Stream, Group, int | None]:
+    """The stream, its group, and the ID behind which the consumer's history is read; None for what is new."""
+    stream = read_stream(client, name)
+    group = None if stream is None else stream.groups.get(request.group)
+    if stream is None or group is None:
+        raise CommandError(
+            f"No such key '{as_text(name)}' or consumer group '{as_text(request.group)}' in XREADGROUP with GROUP "
+            "option",
+            "NOGROUP",
+        )
+    if position == b">":
+        return stream, group, None
+    if position in (b"$", b"+"):
+        raise CommandError(
+            f"The {position.decode()} ID is meaningless in the context of XREADGROUP: you want to read the history of "
+            "this consumer by specifying a proper ID, or use the > ID to get new messages. The "
+            f"{position.decode()} ID would just return an empty result set."
+        )
+    after = parse_id(position)
+    return stream, group, None if after == ID_MAX else after
+
+
+def _told(entry_id: int, entry: Entry, idle_ms: int, deliveries: int) -> bytes:
+    """An entry as CLAIM has it: with the time since its last delivery, and how many there were."""
+    return b"*4%b%b%b" % (format_entries([entry_id], [entry])[2:], integer(idle_ms), integer(deliveries))
+
+
+def _claim(
+    client: Client,
+    name: bytes,
+    stream: Stream,
+    group: Group,
+    consumer: Consumer,
+    request: _Request,
+    propagated: list[list[bytes]],
+) -> list[bytes]:
+    """What others got and haven't acknowledged is the consumer's now."""
+    assert request.min_idle_ms is not None
+    now_ms = client.server.clock.now_ms
+    replies = []
+    for entry_id in stream.idle(group, now_ms - request.min_idle_ms, request.count):
+        entry = stream.get(entry_id)
+        assert entry is not None
+        _, when_ms, deliveries = group.delivery(entry_id)
+        replies.append(_told(entry_id, entry, now_ms - when_ms, deliveries))
+        group.deliver(entry_id, consumer, now_ms, min(deliveries + 1, DELIVERIES_MAX))
+        propagated.append(claimed(name, request.group, group, entry_id, group.last_id))
+        consumer.active_ms = now_ms
+    client.db.keyspace.dirty += len(replies)
+    return replies
+
+
+def _read_new(
+    client: Client, stream: Stream, group: Group, consumer: Consumer, request: _Request, count: int
+) -> Entries | None:
+    """What no consumer has got yet, None if there is nothing."""
+    if stream.last_id <= group.last_id:
+        return None
+    entries = stream.range(group.last_id + 1, ID_MAX, count)
+    ids = entries[0]
+    if not ids:
+        return None
+    stream.advance(group, ids)
+    if request.keeps:
+        consumer.active_ms = client.server.clock.now_ms
+        group.deliver_all(ids, consumer, consumer.active_ms)
+    client.db.keyspace.dirty += 1
+    return entries
+
+
+def _read_live(
+    client: Client,
+    name: bytes,
+    stream: Stream,
+    group: Group,
+    consumer: Consumer,
+    request: _Request,
+    propagated: list[list[bytes]],
+) -> bytes | None:
+    """What the consumer claims, then what is new; None if there is nothing. `propagated` gets what the journal gets."""
+    claims = None
+    count = request.count
+    if request.min_idle_ms is not None:
+        claims = _claim(client, name, stream, group, consumer, request, propagated)
+        if claims and len(claims) == count:
+            return array(claims)
+        count = count and count - len(claims)
+    entries = _read_new(client, stream, group, consumer, request, count)
+    if entries is None:
+        return array(claims) if claims else None
+    if client.server.journal.active:
+        if request.keeps:
+            propagated += [claimed(name, request.group, group, entry_id, entry_id) for entry_id in entries[0]]
+        else:
+            propagated.append(group_moved(name, request.group, group))
+    if claims is None:
+        return entries_array(entries)
+    return array(claims + [_told(*entry, 0, 0) for entry in zip(*entries, strict=True)])
+
+
+def _read_history(
+    client: Client,
+    name: bytes,
+    stream: Stream,
+    group: Group,
+    consumer: Consumer,
+    after: int,
+    request: _Request,
+    propagated: list[list[bytes]],
+) -> bytes:
+    """What the consumer hasn't acknowledged, with null for what was deleted meanwhile."""
+    now_ms = client.server.clock.now_ms
+    replies = []
+    for entry_id in group.since(after + 1, consumer):
+        entry = stream.get(entry_id)
+        if entry is None:
+            replies.append(b"*2\r\n%b%b" % (bulk(format_id(entry_id)), client.resp.null_array))
+        else:
+            group.deliver(entry_id, consumer, now_ms, min(group.pending[entry_id][2] + 1, DELIVERIES_MAX))
+            if client.server.journal.active:
+                propagated.append(claimed(name, request.group, group, entry_id, group.last_id))
+            replies.append(format_entries([entry_id], [entry]))
+        if len(replies) == request.count:
+            break
+    return array(replies)
+
+
+def _next_claim_ms(client: Client, groups: _Groups, min_idle_ms: int) -> int:
+    """When something may be claimed that nobody acknowledges until then."""
+    now_ms = client.server.clock.now_ms
+    oldest_ms = now_ms
+    for _, stream, group, _ in groups:
+        for entry_id in stream.idle(group, now_ms, 1):
+            oldest_ms = min(oldest_ms, group.delivery(entry_id)[1])
+    return max(oldest_ms + min_idle_ms, now_ms + CLAIMS_INTERVAL_MIN_MS)
+
+
+@command(
+    "xreadgroup",
+    arity=-7,
+    flags="write blocking movablekeys",
+    keys=(KeySpec("RO access", keyword=(b"STREAMS", 4), last=-1, limit=2),),
+    find_keys=_find_keys,
+    since="5.0.0",
+    group="stream",
+    event="",
+    categories="stream",
+)
+def xreadgroup(client: Client, args: list[bytes]) -> bytes:
+    """XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] STREAMS key [key ...] id [id ...] -> [[key, entries], ...] | null
+
+    Returns new or historical messages from a stream for a consumer in a group. Blocks until a message is available
+    otherwise.
+    Complexity: For each stream mentioned: O(M) with M being the number of elements returned.
+    """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
+    request = _request(client, args, grouped=True)
+    groups = [(name, *_group(client, name, request, position)) for name, position in request.streams]
+    before = client.db.keyspace.dirty
+    propagated: list[list[bytes]] = []
+    found = []
+    for name, stream, group, after in groups:
+        consumer, is_new = consumer_of(client, name, group, request.consumer, client.server.clock.now_ms)
+        effects: list[list[bytes]] = []
+        if after is not None:
+            found.append((name, _read_history(client, name, stream, group, consumer, after, request, effects)))
+            client.db.keyspace.dirty += 1
+        elif (reply := _read_live(client, name, stream, group, consumer, request, effects)) is not None:
+            found.append((name, reply))
+        propagated += with_new_consumer(effects, name, request.group, consumer.name) if is_new else effects
+    if client.server.journal.active and client.db.keyspace.dirty != before:
+        client.propagated = propagated
+    if found:
+        return _reply(client, found)
+    if request.timeout_ms is None or not client.may_block:
+        return client.resp.null_array
+    client.server.blocking.park(
+        client, args, request.names, request.timeout_ms, _timed_out, value_type=Stream, until_gone=True
+    )
+    if request.min_idle_ms is not None:
+        client.server.blocking.run_again_at(client, _next_claim_ms(client, groups, request.min_idle_ms))
+    return NO_REPLY

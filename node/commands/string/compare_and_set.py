@@ -1,0 +1,114 @@
+"""What depends on a string's value: the conditions of SET, and DIGEST, DELEX, DELIFEQ (Redis 8.4: t_string.c, db.c).
+
+Law: a condition is judged here alone and never propagated: a replica gets what was done.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from xxhash import xxh3_64_hexdigest
+
+from ...arguments.options import Options, option
+from ...dispatch.command import command, key
+from ...errors import CommandError, WrongTypeError
+from ...networking.client import Client
+from ...resp.reply import ONE, ZERO, bulk
+
+DIGEST_CHARS = 16
+
+
+class Comparison(Options):
+    """IFEQ, IFNE, IFDEQ and IFDNE: what the value, or its digest, must or mustn't be."""
+
+    ifeq: bytes | None = option("IFEQ", bytes, None, group="condition")
+    ifne: bytes | None = option("IFNE", bytes, None, group="condition")
+    ifdeq: bytes | None = option("IFDEQ", bytes, None, group="condition")
+    ifdne: bytes | None = option("IFDNE", bytes, None, group="condition")
+
+    @property
+    def compares(self) -> bool:
+        """Whether there is a condition of this kind."""
+        return not self.ifeq is self.ifne is self.ifdeq is self.ifdne is None
+
+    def holds(self, value: Any | None) -> bool:
+        """holds(value, or None for no key) -> whether the condition is met; WrongTypeError, CommandError.
+
+        What isn't there equals nothing. O(n) for a digest.
+        """
+        if value is None:
+            return self.ifne is not None or self.ifdne is not None
+        if type(value) is not bytes and type(value) is not bytearray:
+            raise WrongTypeError
+        if self.ifeq is not None:
+            return bool(value == self.ifeq)
+        if self.ifne is not None:
+            return bool(value != self.ifne)
+        wanted = self.ifdeq if self.ifdeq is not None else self.ifdne
+        assert wanted is not None
+        if len(wanted) != DIGEST_CHARS:
+            raise CommandError(f"must be exactly {DIGEST_CHARS} hexadecimal characters")
+        return (digest_of(value) == wanted.lower()) is (self.ifdeq is not None)
+
+
+def digest_of(value: bytes | bytearray) -> bytes:
+    """digest_of(b"hello") -> b"9555e8555c62dcfd": XXH3 of 64 bits, as DIGEST prints it. O(n)."""
+    return xxh3_64_hexdigest(value).encode()
+
+
+@command("digest", arity=2, flags="readonly fast", keys=key("RO access"), since="8.4.0", group="string")
+def digest(client: Client, args: list[bytes]) -> bytes:
+    """DIGEST key -> bulk | null
+
+    Returns the XXH3 hash of a string value.
+    Complexity: O(N) where N is the length of the string value.
+    """
+    value = client.db.read(args[1])
+    if value is None:
+        return client.resp.null
+    if type(value) is not bytes and type(value) is not bytearray:
+        raise WrongTypeError
+    return bulk(digest_of(value))
+
+
+def _delete(client: Client, name: bytes) -> bytes:
+    client.db.drop(name)
+    client.propagate_as([b"DEL", name])
+    return ONE
+
+
+@command("delex", arity=-2, flags="write fast", keys=key("RW delete"), since="8.4.0", group="string", event="del")
+def delex(client: Client, args: list[bytes]) -> bytes:
+    """DELEX key [IFEQ ifeq-value | IFNE ifne-value | IFDEQ ifdeq-digest | IFDNE ifdne-digest] -> 1 | 0
+
+    Conditionally removes the specified key based on value or digest comparison.
+    Complexity: O(1) for IFEQ/IFNE, O(N) for IFDEQ/IFDNE where N is the length of the string value.
+    """
+    if len(args) not in (2, 4):
+        assert client.command is not None
+        raise client.command.arity_error()
+    comparison, stopped = Comparison.leading(args, 2)
+    if stopped < len(args):
+        raise CommandError("Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")
+    value = client.db.read(args[1]) if comparison.compares else client.db.find(args[1])
+    if value is None:
+        return ZERO
+    if comparison.compares:
+        try:
+            if not comparison.holds(value):
+                return ZERO
+        except WrongTypeError:
+            raise CommandError("Key should be of string type if conditions are specified") from None
+    return _delete(client, args[1])
+
+
+@command("delifeq", arity=3, flags="write fast", keys=key("RM delete"), since="9.0.0", group="string", event="del")
+def delifeq(client: Client, args: list[bytes]) -> bytes:
+    """DELIFEQ key value -> 1 | 0
+
+    Deletes a key if its value matches a string (Valkey's name of DELEX with IFEQ).
+    Complexity: O(1)
+    """
+    comparison = Comparison()
+    comparison.ifeq = args[2]
+    return _delete(client, args[1]) if comparison.holds(client.db.find(args[1])) else ZERO

@@ -1,0 +1,182 @@
+"""INCREX: a counter with bounds and a time to live in one step (Redis 8.8: t_string.c).
+
+Law: an increment that is declined changes neither the value nor its time; what is propagated is the SET of the result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from fractions import Fraction
+from math import inf
+
+from ...arguments.long_double import BITS_MAX, format_long_double, parse_long_double, rounded
+from ...arguments.numbers import INT64_MAX, INT64_MIN, parse_integer
+from ...arguments.options import flag, option
+from ...dispatch.command import command, key
+from ...errors import CommandError, SyntaxError_, WrongTypeError
+from ...keyspace.expiry_rule import ExpiryPolicy
+from ...networking.client import Client
+from ...resp.reply import array
+from ..generic.expire import TimeOptions, expire_at
+
+Number = int | Fraction | float
+"""Exact; a float is an infinity."""
+
+LONG_DOUBLE_MAX = (1 << BITS_MAX) - 1
+
+
+@dataclass(frozen=True, slots=True)
+class _Arithmetic:
+    """How INCREX counts: in integers, or in long doubles."""
+
+    read: Callable[[bytes | bytearray, str], Number]
+    """read(text, error) -> the number; a CommandError with that text for what is none."""
+    kind: str
+    """What the error says that a text isn't."""
+    rounded: Callable[[Number], Number]
+    text: Callable[[Number], bytes]
+    lowest: int
+    highest: int
+    overflow: str
+    event: bytes
+
+
+def _read_float(text: bytes | bytearray, error: str) -> Number:
+    try:
+        value = parse_long_double(text)
+    except CommandError:
+        raise CommandError(error) from None
+    if value is None:
+        return -inf if text.startswith(b"-") else inf
+    return value[0] * Fraction(2) ** value[1]
+
+
+def _rounded(value: Number) -> Number:
+    mantissa, exponent = rounded(*value.as_integer_ratio())
+    return mantissa * Fraction(2) ** exponent
+
+
+_INTEGERS = _Arithmetic(
+    parse_integer,
+    "not an integer or out of range",
+    int,
+    b"%d".__mod__,
+    INT64_MIN,
+    INT64_MAX,
+    "applied increment would overflow",
+    b"incrby",
+)
+_LONG_DOUBLES = _Arithmetic(
+    _read_float,
+    "not a valid float",
+    _rounded,
+    lambda value: format_long_double(rounded(*value.as_integer_ratio())),
+    -LONG_DOUBLE_MAX,
+    LONG_DOUBLE_MAX,
+    "applied increment would be Infinity",
+    b"incrbyfloat",
+)
+
+
+class _IncrexOptions(TimeOptions):
+    nx: bool = flag("NX", group="condition")
+    xx: bool = flag("XX", group="condition")
+    by_integer: bytes = option("BYINT", bytes, b"1", group="increment")
+    by_float: bytes | None = option("BYFLOAT", bytes, None, group="increment")
+    lower: bytes | None = option("LBOUND", bytes, None, once=True)
+    upper: bytes | None = option("UBOUND", bytes, None, once=True)
+    saturate: bool = flag("SATURATE")
+    persist: bool = flag("PERSIST", group="time")
+    enx: bool = flag("ENX")
+
+    def change(self, arithmetic: _Arithmetic) -> tuple[Number, Number, Number]:
+        """change(arithmetic) -> (increment, lower bound, upper bound), without a look at the key."""
+        kind = arithmetic.kind
+        delta = arithmetic.read(self.by_integer if self.by_float is None else self.by_float, f"Increment is {kind}")
+        if isinstance(delta, float):
+            raise CommandError("BYFLOAT increment cannot be Infinity")
+        low = arithmetic.lowest if self.lower is None else arithmetic.read(self.lower, f"LBOUND is {kind}")
+        high = arithmetic.highest if self.upper is None else arithmetic.read(self.upper, f"UBOUND is {kind}")
+        if low > high:
+            raise CommandError("LBOUND can't be greater than UBOUND")
+        return delta, low, high
+
+    def result(
+        self, arithmetic: _Arithmetic, value: bytes | bytearray | None, change: tuple[Number, Number, Number]
+    ) -> tuple[Number, Number | None]:
+        """result(arithmetic, value, or None for no key, change) -> (the number so far, the new one; None: declined)."""
+        delta, low, high = change
+        before = arithmetic.read(b"0" if value is None else value, f"value is {arithmetic.kind}")
+        if isinstance(before, float):
+            raise CommandError("value or increment would produce Infinity")
+        if (self.nx and value is not None) or (self.xx and value is None):
+            return before, None
+        after = arithmetic.rounded(before + delta)
+        low, high = max(low, arithmetic.lowest), min(high, arithmetic.highest)
+        if not low <= after <= high:
+            if not self.saturate:
+                return before, None
+            after = min(max(after, low), high)
+        if not arithmetic.lowest <= after - before <= arithmetic.highest:
+            raise CommandError(arithmetic.overflow)
+        return before, after
+
+
+@command(
+    "increx",
+    arity=-2,
+    flags="write denyoom fast",
+    keys=key("RW access update"),
+    since="8.8.0",
+    group="string",
+)
+def increx(client: Client, args: list[bytes]) -> bytes:
+    """INCREX key [BYFLOAT float | BYINT integer] [SATURATE] [LBOUND lowerbound] [UBOUND upperbound] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [ENX] [NX | XX] -> array of the new value and what was added
+
+    Increments the numeric value of a key by a number and sets its expiration time. Uses 0 as initial value if the key
+    doesn't exist. A result out of bounds is declined, or with SATURATE the bound. (NX and XX are Valkey's.)
+    Complexity: O(1)
+    """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
+    options = _IncrexOptions.parse(args, 2)
+    if options.enx and options.persist:
+        raise SyntaxError_
+    arithmetic = _INTEGERS if options.by_float is None else _LONG_DOUBLES
+    change = options.change(arithmetic)
+    when_ms = options.when_ms(client)
+    if options.enx and when_ms is None:
+        raise CommandError("ENX flag requires an expiration")
+    name = args[1]
+    value = client.db.find(name)
+    if value is not None and type(value) is not bytes and type(value) is not bytearray:
+        raise WrongTypeError
+    before, after = options.result(arithmetic, value, change)
+    if after is None:
+        after = before
+    else:
+        _store(client, name, arithmetic.text(after), arithmetic.event, options, when_ms)
+    texts = [arithmetic.text(after), arithmetic.text(after - before)]
+    return array([*map(b":%b\r\n".__mod__ if options.by_float is None else client.resp.decimal, texts)])
+
+
+def _store(
+    client: Client, name: bytes, text: bytes, event: bytes, options: _IncrexOptions, when_ms: int | None
+) -> None:
+    """Set the key to the result, and its time to live as the options say."""
+    db = client.db
+    if options.enx and db.expiry_ms(name) is not None:
+        when_ms = None
+    deletes = db.keyspace.expiry_policy is ExpiryPolicy.DELETE
+    if when_ms is not None and when_ms <= client.server.clock.now_ms and deletes:
+        if db.exists(name):
+            expire_at(client, name, when_ms)
+        return
+    db.put(name, text, event)
+    client.propagate_as([b"SET", name, text, b"KEEPTTL"])
+    if when_ms is not None:
+        db.set_expiry(name, when_ms)
+        db.tell(name, b"expire")
+        client.propagate_as([b"SET", name, text, b"PXAT", b"%d" % when_ms])
+    elif options.persist and db.clear_expiry(name):
+        db.tell(name, b"persist")
+        client.propagate_as([b"SET", name, text])

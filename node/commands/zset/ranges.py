@@ -1,0 +1,479 @@
+"""Sorted sets by range: ZRANGE and its older forms, ZRANGESTORE, counting and removing by rank, score or lex.
+
+Law: a range is parsed before the key is looked up, and turned into ranks (start, stop) of the set found.
+"""
+
+from __future__ import annotations
+
+import enum
+from math import inf, isnan
+from typing import Protocol
+
+from ...arguments.numbers import float_or_none, parse_integer
+from ...arguments.options import Options, choice, flag, option
+from ...dispatch.command import command, key
+from ...errors import CommandError
+from ...networking.client import Client
+from ...resp.reply import EMPTY_ARRAY, ZERO, bulk_array, integer
+from ...values.sorted_set import SortedSet
+from .basic import find_sorted_set, pairs_reply, read_sorted_set, store
+
+NOT_A_FLOAT = "min or max is not a float"
+NOT_A_LEX_ITEM = "min or max not valid string range item"
+LIMIT_NEEDS_BY = "syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX"
+NO_SCORES_BY_LEX = "syntax error, WITHSCORES not supported in combination with BYLEX"
+
+
+class By(enum.Enum):
+    """What a range is made of."""
+
+    RANK = "rank"
+    SCORE = "score"
+    LEX = "lex"
+
+
+class Range(Protocol):
+    """A parsed range."""
+
+    def ranks(self, zset: SortedSet) -> tuple[int, int]:
+        """ranks(zset) -> (start, stop): what of the set is in the range; empty if start >= stop. O(log n)."""
+
+
+class RankRange:
+    """RankRange(b"0", b"-1"): positions, negative ones from the end; in reverse, the last one is 0."""
+
+    __slots__ = ("first", "last", "reverse")
+
+    def __init__(self, first: bytes, last: bytes, reverse: bool = False) -> None:
+        self.first = parse_integer(first)
+        self.last = parse_integer(last)
+        self.reverse = reverse
+
+    def ranks(self, zset: SortedSet) -> tuple[int, int]:
+        """As `Range.ranks`. O(1)."""
+        size = len(zset)
+        first = self.first if self.first >= 0 else max(0, size + self.first)
+        last = min(self.last if self.last >= 0 else size + self.last, size - 1)
+        if first > last:
+            return 0, 0
+        return (size - 1 - last, size - first) if self.reverse else (first, last + 1)
+
+
+class ScoreRange:
+    """ScoreRange(b"(1", b"+inf"): scores between the two, exclusive after `(` (Redis: zslParseRange)."""
+
+    __slots__ = ("high", "high_open", "low", "low_open")
+
+    def __init__(self, low: bytes, high: bytes) -> None:
+        self.low_open = low[:1] == b"("
+        self.high_open = high[:1] == b"("
+        self.low = _bound(low[1:] if self.low_open else low)
+        self.high = _bound(high[1:] if self.high_open else high)
+
+    def ranks(self, zset: SortedSet) -> tuple[int, int]:
+        """As `Range.ranks`."""
+        index = zset.index
+        low, high = self.low, self.high
+        start = index.after_score(low) if self.low_open else index.before_score(low)
+        stop = index.before_score(high) if self.high_open else index.after_score(high)
+        return index.rank(start), index.rank(stop)
+
+
+_ENDS = {b"-inf": -inf, b"+inf": inf}
+
+
+def _bound(text: bytes) -> float:
+    """A bound as C's strtod reads it: what a score may be, nothing at all (0), and an overflow (infinite)."""
+    if text in _ENDS:
+        return _ENDS[text]
+    value = float_or_none(text.lstrip(b" \t\n\v\f\r"))
+    if value is not None:
+        return value
+    if not text:
+        return 0.0
+    try:
+        value = float(text)
+    except ValueError:
+        raise CommandError(NOT_A_FLOAT) from None
+    if isnan(value) or b"_" in text or text[-1:].isspace():
+        raise CommandError(NOT_A_FLOAT)
+    return value
+
+
+class LexRange:
+    """LexRange(b"[a", b"(b"): members between the two in the order of bytes; `-` and `+` are the ends."""
+
+    __slots__ = ("high", "low")
+
+    def __init__(self, low: bytes, high: bytes) -> None:
+        for item in (low, high):
+            if item not in (b"-", b"+") and item[:1] not in (b"[", b"("):
+                raise CommandError(NOT_A_LEX_ITEM)
+        self.low = low
+        self.high = high
+
+    def ranks(self, zset: SortedSet) -> tuple[int, int]:
+        """As `Range.ranks`; the members' scores should all be the same."""
+        return self._rank(zset, self.low, b"("), self._rank(zset, self.high, b"[")
+
+    @staticmethod
+    def _rank(zset: SortedSet, item: bytes, after: bytes) -> int:
+        if item == b"-":
+            return 0
+        if item == b"+":
+            return len(zset)
+        index = zset.index
+        return index.rank(index.after_member(item[1:]) if item[:1] == after else index.before_member(item[1:]))
+
+
+def _limit(offset: bytes, count: bytes) -> tuple[int, int]:
+    return parse_integer(offset), parse_integer(count)
+
+
+class _RangeOptions(Options):
+    limit: tuple[int, int] = option("LIMIT", _limit, (0, -1), takes=2)
+    """(offset, count); a negative offset gives nothing, a negative count all."""
+    with_scores: bool = False
+
+
+class _ReplyOptions(_RangeOptions):
+    """Of ZREVRANGE and the ZRANGEBY... commands, whose names say the rest."""
+
+    with_scores: bool = flag("WITHSCORES")
+
+
+class _StoreOptions(_RangeOptions):
+    """Of ZRANGESTORE."""
+
+    by: By = choice({"BYSCORE": By.SCORE, "BYLEX": By.LEX}, By.RANK, once=True)
+    reverse: bool = flag("REV", once=True)
+
+
+class _ZrangeOptions(_StoreOptions, _ReplyOptions):
+    """Of ZRANGE: all there are."""
+
+
+_PLAIN = _RangeOptions()
+
+
+def _wanted(low: bytes, high: bytes, by: By, reverse: bool, options: _RangeOptions) -> Range:
+    """The range between two arguments; CommandError for what doesn't go together (Redis: zrangeGenericCommand)."""
+    if by is By.RANK:
+        if options.limit[1] != -1:
+            raise CommandError(LIMIT_NEEDS_BY)
+        return RankRange(low, high, reverse)
+    if reverse:
+        low, high = high, low
+    if by is By.SCORE:
+        return ScoreRange(low, high)
+    if options.with_scores:
+        raise CommandError(NO_SCORES_BY_LEX)
+    return LexRange(low, high)
+
+
+def _limited(start: int, stop: int, limit: tuple[int, int], reverse: bool) -> tuple[int, int]:
+    """What LIMIT leaves of the ranks from start to stop."""
+    offset, count = limit
+    if offset < 0:
+        return 0, 0
+    if reverse:
+        stop -= offset
+        return (max(start, stop - count) if count >= 0 else start), stop
+    start += offset
+    return start, (min(stop, start + count) if count >= 0 else stop)
+
+
+def _answer(client: Client, args: list[bytes], by: By, reverse: bool, options: _RangeOptions) -> bytes:
+    """The reply of ZRANGE and its relatives."""
+    wanted = _wanted(args[2], args[3], by, reverse, options)
+    zset = read_sorted_set(client, args[1])
+    if zset is None:
+        return EMPTY_ARRAY
+    start, stop = wanted.ranks(zset)
+    if by is not By.RANK:
+        start, stop = _limited(start, stop, options.limit, reverse)
+    members = zset.members(start, stop)
+    if reverse:
+        members.reverse()
+    if not options.with_scores:
+        return bulk_array(members)
+    scores = zset.ordered_scores(start, stop)
+    if reverse:
+        scores.reverse()
+    return pairs_reply(client, members, scores)
+
+
+def _named(client: Client, args: list[bytes], by: By, *, reverse: bool) -> bytes:
+    """The reply of the commands whose names say what the range is made of."""
+    return _answer(client, args, by, reverse, _ReplyOptions.parse(args, 4) if len(args) > 4 else _PLAIN)
+
+
+@command(
+    "zrange",
+    arity=-4,
+    flags="readonly",
+    keys=key("RO access"),
+    categories="sortedset",
+    since="1.2.0",
+    group="sorted-set",
+)
+def zrange(client: Client, args: list[bytes]) -> bytes:
+    """ZRANGE key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES] -> array of members
+
+    Returns members in a sorted set within a range of indexes.
+
+    Complexity: O(log(N)+M), N members of which M are returned
+    """
+    if len(args) == 4:
+        return _answer(client, args, By.RANK, False, _PLAIN)
+    options = _ZrangeOptions.parse(args, 4)
+    return _answer(client, args, options.by, options.reverse, options)
+
+
+@command(
+    "zrevrange",
+    arity=-4,
+    flags="readonly",
+    keys=key("RO access"),
+    categories="sortedset",
+    since="1.2.0",
+    group="sorted-set",
+)
+def zrevrange(client: Client, args: list[bytes]) -> bytes:
+    """ZREVRANGE key start stop [WITHSCORES] -> array of members
+
+    Returns members in a sorted set within a range of indexes in reverse order.
+
+    Complexity: O(log(N)+M), N members of which M are returned
+    """
+    return _named(client, args, By.RANK, reverse=True)
+
+
+@command(
+    "zrangebyscore",
+    arity=-4,
+    flags="readonly",
+    keys=key("RO access"),
+    categories="sortedset",
+    since="1.0.5",
+    group="sorted-set",
+)
+def zrangebyscore(client: Client, args: list[bytes]) -> bytes:
+    """ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count] -> array of members
+
+    Returns members in a sorted set within a range of scores.
+
+    Complexity: O(log(N)+M), N members of which M are returned
+    """
+    return _named(client, args, By.SCORE, reverse=False)
+
+
+@command(
+    "zrevrangebyscore",
+    arity=-4,
+    flags="readonly",
+    keys=key("RO access"),
+    categories="sortedset",
+    since="2.2.0",
+    group="sorted-set",
+)
+def zrevrangebyscore(client: Client, args: list[bytes]) -> bytes:
+    """ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count] -> array of members
+
+    Returns members in a sorted set within a range of scores in reverse order.
+
+    Complexity: O(log(N)+M), N members of which M are returned
+    """
+    return _named(client, args, By.SCORE, reverse=True)
+
+
+@command(
+    "zrangebylex",
+    arity=-4,
+    flags="readonly",
+    keys=key("RO access"),
+    categories="sortedset",
+    since="2.8.9",
+    group="sorted-set",
+)
+def zrangebylex(client: Client, args: list[bytes]) -> bytes:
+    """ZRANGEBYLEX key min max [LIMIT offset count] -> array of members
+
+    Returns members in a sorted set within a lexicographical range.
+
+    Complexity: O(log(N)+M), N members of which M are returned
+    """
+    return _named(client, args, By.LEX, reverse=False)
+
+
+@command(
+    "zrevrangebylex",
+    arity=-4,
+    flags="readonly",
+    keys=key("RO access"),
+    categories="sortedset",
+    since="2.8.9",
+    group="sorted-set",
+)
+def zrevrangebylex(client: Client, args: list[bytes]) -> bytes:
+    """ZREVRANGEBYLEX key max min [LIMIT offset count] -> array of members
+
+    Returns members in a sorted set within a lexicographical range in reverse order.
+
+    Complexity: O(log(N)+M), N members of which M are returned
+    """
+    return _named(client, args, By.LEX, reverse=True)
+
+
+@command(
+    "zrangestore",
+    arity=-5,
+    flags="write denyoom",
+    keys=key("OW update") + key("RO access", 2),
+    categories="sortedset",
+    since="6.2.0",
+    group="sorted-set",
+)
+def zrangestore(client: Client, args: list[bytes]) -> bytes:
+    """ZRANGESTORE dst src min max [BYSCORE|BYLEX] [REV] [LIMIT offset count] -> how many were stored
+
+    Stores a range of members from sorted set in a key.
+
+    Complexity: O(log(N)+M), N members of which M are stored
+    """
+    options = _StoreOptions.parse(args, 5) if len(args) > 5 else _StoreOptions()
+    wanted = _wanted(args[3], args[4], options.by, options.reverse, options)
+    zset = read_sorted_set(client, args[2])
+    if zset is None:
+        return store(client, args[1], {})
+    start, stop = wanted.ranks(zset)
+    if options.by is not By.RANK:
+        start, stop = _limited(start, stop, options.limit, options.reverse)
+    return store(client, args[1], dict(zset.items(start, stop)))
+
+
+# -- counting
+
+
+def _count(client: Client, name: bytes, wanted: Range) -> bytes:
+    zset = read_sorted_set(client, name)
+    if zset is None:
+        return ZERO
+    start, stop = wanted.ranks(zset)
+    return integer(max(0, stop - start))
+
+
+@command(
+    "zcount",
+    arity=4,
+    flags="readonly fast",
+    keys=key("RO access"),
+    categories="sortedset",
+    since="2.0.0",
+    group="sorted-set",
+)
+def zcount(client: Client, args: list[bytes]) -> bytes:
+    """ZCOUNT key min max -> how many members
+
+    Returns the count of members in a sorted set that have scores within a range.
+
+    Complexity: O(log(N)) for N members
+    """
+    return _count(client, args[1], ScoreRange(args[2], args[3]))
+
+
+@command(
+    "zlexcount",
+    arity=4,
+    flags="readonly fast",
+    keys=key("RO access"),
+    categories="sortedset",
+    since="2.8.9",
+    group="sorted-set",
+)
+def zlexcount(client: Client, args: list[bytes]) -> bytes:
+    """ZLEXCOUNT key min max -> how many members
+
+    Returns the number of members in a sorted set within a lexicographical range.
+
+    Complexity: O(log(N)) for N members
+    """
+    return _count(client, args[1], LexRange(args[2], args[3]))
+
+
+# -- removing
+
+
+def _remove(client: Client, name: bytes, wanted: Range) -> bytes:
+    """ZREMRANGEBY... (Redis: zremrangeGenericCommand)."""
+    db = client.db
+    zset = find_sorted_set(client, name)
+    if zset is None:
+        return ZERO
+    start, stop = wanted.ranks(zset)
+    if start >= stop:
+        return ZERO
+    removed = len(zset.remove_ranks(start, stop))
+    db.shrunk(name, zset)
+    db.keyspace.dirty += removed - 1
+    return integer(removed)
+
+
+@command(
+    "zremrangebyrank",
+    arity=4,
+    flags="write",
+    keys=key("RW delete"),
+    categories="sortedset",
+    since="2.0.0",
+    group="sorted-set",
+)
+def zremrangebyrank(client: Client, args: list[bytes]) -> bytes:
+    """ZREMRANGEBYRANK key start stop -> how many were removed
+
+    Removes members in a sorted set within a range of indexes. Deletes the sorted set if all members were
+    removed.
+
+    Complexity: O(log(N)+M), N members of which M are removed
+    """
+    return _remove(client, args[1], RankRange(args[2], args[3]))
+
+
+@command(
+    "zremrangebyscore",
+    arity=4,
+    flags="write",
+    keys=key("RW delete"),
+    categories="sortedset",
+    since="1.2.0",
+    group="sorted-set",
+)
+def zremrangebyscore(client: Client, args: list[bytes]) -> bytes:
+    """ZREMRANGEBYSCORE key min max -> how many were removed
+
+    Removes members in a sorted set within a range of scores. Deletes the sorted set if all members were
+    removed.
+
+    Complexity: O(log(N)+M), N members of which M are removed
+    """
+    return _remove(client, args[1], ScoreRange(args[2], args[3]))
+
+
+@command(
+    "zremrangebylex",
+    arity=4,
+    flags="write",
+    keys=key("RW delete"),
+    categories="sortedset",
+    since="2.8.9",
+    group="sorted-set",
+)
+def zremrangebylex(client: Client, args: list[bytes]) -> bytes:
+    """ZREMRANGEBYLEX key min max -> how many were removed
+
+    Removes members in a sorted set within a lexicographical range. Deletes the sorted set if all members were
+    removed.
+
+    Complexity: O(log(N)+M), N members of which M are removed
+    """
+    return _remove(client, args[1], LexRange(args[2], args[3]))

@@ -1,0 +1,1 @@
+"""Redis's compact binary encodings, compression and checksums."""

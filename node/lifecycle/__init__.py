@@ -1,0 +1,1 @@
+"""Signal handling and shutdown."""

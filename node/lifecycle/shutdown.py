@@ -1,0 +1,186 @@
+"""SHUTDOWN and its signals: the failover, the wait for replicas and the final save (Redis: prepareForShutdown).
+
+No write is acknowledged once the wait for replicas has begun, so the replicas and the final save miss none.
+"""
+
+from __future__ import annotations
+
+import enum
+import logging
+from typing import TYPE_CHECKING
+
+from pyredis_cluster.gossip.failover.manual import MANUAL_TIMEOUT_MS
+
+from ..arguments.numbers import INT64_MAX
+from ..arguments.options import Options, flag
+from ..dispatch.pausing import PausePurpose
+from ..errors import CommandError
+from ..networking.client import Client
+from ..resp.reply import NO_REPLY
+
+if TYPE_CHECKING:
+    from ..server import Server
+
+log = logging.getLogger("pyredis")
+
+FAILED = CommandError("Errors trying to SHUTDOWN. Check logs.")
+
+REDIRECT_GRACE_MS = 200
+"""How long a demoted node keeps redirecting its clients before the final save makes it unresponsive."""
+
+
+class _Phase(enum.Enum):
+    FAILOVER = "a replica has been asked to take over"
+    REDIRECTING = "a replica has taken over"
+    CATCH_UP = "writes are paused until the replicas have acknowledged them all"
+
+
+class ShutdownOptions(Options):
+    """SHUTDOWN's, and the words of shutdown-on-sigterm. Without SAVE and NOSAVE the save points decide."""
+
+    save: bool = flag("SAVE", group="save")
+    no_save: bool = flag("NOSAVE", group="save")
+    now: bool = flag("NOW")
+    """Not to wait for replicas."""
+    force: bool = flag("FORCE")
+    failover: bool = flag("FAILOVER")
+    """To let a replica take over first, if this is a primary in a cluster."""
+    abort: bool = flag("ABORT")
+
+
+class Shutdown:
+    """`request(options)` begins it; `abort()` ends the wait for replicas and lets the node go on."""
+
+    def __init__(self, server: Server) -> None:
+        self._server = server
+        self._options: ShutdownOptions | None = None
+        self._phase = _Phase.CATCH_UP
+        self.deadline_ms = 0
+        """When the current phase ends at the latest."""
+        self._waiting: list[Client] = []
+        server.cron.append(self._check)
+
+    @property
+    def in_progress(self) -> bool:
+        """Whether a shutdown is waiting for replicas."""
+        return self._options is not None
+
+    def request(self, options: ShutdownOptions) -> bool:
+        """Shut down, at once or after waiting for replicas. Return False if that has already failed."""
+        server = self._server
+        if self.in_progress or server.stopping:
+            return True
+        log.info("User requested shutdown...")
+        self._options = options
+        if options.failover and server.scripting.running is None and self._ask_replica_to_take_over():
+            log.info("Failing over to a replica before shutting down.")
+            self._enter(_Phase.FAILOVER, MANUAL_TIMEOUT_MS)
+            return True
+        return self._catch_up(options)
+
+    def _enter(self, phase: _Phase, timeout_ms: int) -> None:
+        self._phase, self.deadline_ms = phase, self._server.clock.now_ms + timeout_ms
+
+    def _ask_replica_to_take_over(self) -> bool:
+        server = self._server
+        has_replica = any(link.in_sync for link in server.replication.primary.links.values())
+        return server.config.cluster_enabled and has_replica and server.cluster.request_failover()
+
+    def _catch_up(self, options: ShutdownOptions) -> bool:
+        server = self._server
+        server.blocking.pause(PausePurpose.SHUTDOWN, INT64_MAX, writes_only=True)
+        timeout_ms = server.config.shutdown_timeout * 1000
+        if options.now or not timeout_ms or self._replicas_have_all():
+            return self._finish(options)
+        self._enter(_Phase.CATCH_UP, timeout_ms)
+        server.replication.primary.ask_for_acks()
+        log.info("Waiting for replicas before shutting down.")
+        return True
+
+    def wait(self, client: Client) -> bytes:
+        """wait(client) -> no reply: SHUTDOWN's client hears only if it fails or is aborted."""
+        if self.in_progress and client.may_block:
+            self._waiting.append(client)
+            return self._server.blocking.park(client, [], [], 0, lambda _: NO_REPLY, kind="shutdown")
+        return NO_REPLY
+
+    def abort(self) -> bool:
+        """abort() -> whether there was a shutdown to abort (SHUTDOWN ABORT); clients that asked for it get an error."""
+        if self._options is None:
+            return False
+        self._give_up()
+        log.info("Shutdown manually aborted.")
+        return True
+
+    def _give_up(self) -> None:
+        self._options = None
+        self._announce_stop(is_stopped=False)
+        self._server.blocking.unpause(PausePurpose.SHUTDOWN)
+        waiting, self._waiting = self._waiting, []
+        for client in waiting:
+            if client.parked is not None:
+                self._server.blocking.complete(client, FAILED.encode())
+
+    def _replicas_have_all(self) -> bool:
+        offset = self._server.journal.offset
+        return all(link.ack_offset >= offset for link in self._server.replication.primary.links.values())
+
+    def _check(self) -> None:
+        options = self._options
+        if options is None:
+            return
+        is_late = self._server.clock.now_ms >= self.deadline_ms
+        match self._phase:
+            case _Phase.FAILOVER if self._server.is_replica:
+                self._enter(_Phase.REDIRECTING, REDIRECT_GRACE_MS)
+            case _Phase.FAILOVER if is_late or not self._ask_replica_to_take_over():
+                log.warning("No replica took over%s. Shutting down anyway.", " (timed out)" if is_late else "")
+                self._catch_up(options)
+            case _Phase.REDIRECTING if is_late:
+                self._catch_up(options)
+            case _Phase.CATCH_UP if is_late or self._replicas_have_all():
+                self._finish(options)
+
+    def _announce_stop(self, *, is_stopped: bool) -> None:
+        if self._server.config.cluster_enabled:
+            self._server.cluster.set_stopped(is_stopped=is_stopped)
+
+    def _log_replicas(self) -> None:
+        links = [*self._server.replication.primary.links.values()]
+        offset = self._server.journal.offset
+        lagging = [link for link in links if link.ack_offset != offset]
+        for link in lagging:
+            host, port = link.address
+            log.info(
+                "Lagging replica %s:%d reported offset %d behind master.",
+                host,
+                port,
+                offset - link.ack_offset,
+            )
+        if links:
+            log.info("%d of %d replicas are in sync when shutting down.", len(links) - len(lagging), len(links))
+
+    def _finish(self, options: ShutdownOptions) -> bool:
+        self._log_replicas()
+        if not self._save(options) and not options.force:
+            log.warning("Errors trying to shut down the server. Check the logs for more information.")
+            self._give_up()
+            return False
+        self._options = None
+        self._server.stop(0)
+        return True
+
+    def _save(self, options: ShutdownOptions) -> bool:
+        server = self._server
+        if server.append_only.is_waiting and server.append_only.rewriting.active:
+            # What it writes is all that the disk will have.
+            log.warning("Writing initial AOF. Exit anyway." if options.force else "Writing initial AOF, can't exit.")
+            if not options.force:
+                return False
+        save = False if options.no_save else options.save or None
+        is_replicated = server.replication.primary.count_acknowledged(server.journal.offset) > 0
+        if server.replication.link is not None:
+            server.replication.link.lost("")  # The primary may be shutting down too, and must not wait for this node.
+        elif is_replicated or server.persistence.saves_on_shutdown(save) or server.append_only.is_on:
+            self._announce_stop(is_stopped=True)
+        return server.persistence.prepare_shutdown(save)

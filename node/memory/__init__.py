@@ -1,0 +1,1 @@
+"""Memory management: eviction, active expiry, lazy freeing and defragmentation."""

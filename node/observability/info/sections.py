@@ -1,0 +1,268 @@
+"""The fields of INFO's sections that no other part of the node owns.
+
+Law: as in info: Redis's names, true values. Fields that describe tracking or pub/sub are zero where there is none.
+Python's own allocator doesn't tell its fragmentation: that shows in `rss_overhead_bytes` then.
+"""
+
+from __future__ import annotations
+
+import os
+import platform
+import resource
+import sys
+from typing import TYPE_CHECKING
+
+from ...native.binding import SENDS_BY, data_plane, why_python
+from ...networking.client_info import client_type, memory_bytes, query_bytes
+from ...process.allocated import allocator_stats
+from ...process.memory import container_limit_bytes, human_bytes, resident_bytes, system_memory_bytes
+from ...version import REDIS_VERSION, VERSION
+
+if TYPE_CHECKING:
+    from ...server import Server
+
+Fields = dict[str, object]
+
+SECONDS_PER_DAY = 86400
+LRU_CLOCK_MASK = (1 << 24) - 1
+
+
+def server_fields(server: Server) -> Fields:
+    """server_fields(server) -> the section `server`."""
+    config = server.config
+    uptime_seconds = (server.clock.now_ms - server.started_ms) // 1000
+    system = platform.uname()
+    fields: Fields = {
+        "redis_version": REDIS_VERSION,
+        "redis_git_sha1": "00000000",
+        "redis_git_dirty": 0,
+        "redis_build_id": 0,
+        "redis_mode": "cluster" if config.cluster_enabled else "standalone",
+        "os": f"{system.system} {system.release} {system.machine}",
+        "arch_bits": 64 if sys.maxsize > 2**32 else 32,
+        "monotonic_clock": "POSIX clock_gettime",
+        "multiplexing_api": "epoll",
+        "atomicvar_api": "none",
+        "gcc_version": "0.0.0",
+        "process_id": os.getpid(),
+        "process_supervised": "no",
+        "run_id": server.run_id,
+        "tcp_port": config.port or config.tls_port,
+        "server_time_usec": server.clock.now_ms * 1000,
+        "uptime_in_seconds": uptime_seconds,
+        "uptime_in_days": uptime_seconds // SECONDS_PER_DAY,
+        "hz": config.hz,
+        "configured_hz": config.hz,
+        "lru_clock": server.clock.now_ms // 1000 & LRU_CLOCK_MASK,
+        "pyredis_version": VERSION,
+        "data_plane": data_plane(),
+        "data_plane_why_python": why_python(),
+        "data_plane_sends_by": SENDS_BY,
+        "executable": os.path.abspath(sys.argv[0]),
+        "config_file": config.path or "",
+        "io_threads_active": 0,
+        "availability_zone": config.availability_zone,
+        "python_version": platform.python_version(),
+    }
+    if server.shutdown.in_progress:
+        fields["shutdown_in_milliseconds"] = max(0, server.shutdown.deadline_ms - server.clock.now_ms)
+    ports = (("tcp", config.port), ("tls", config.tls_port))
+    listeners = []
+    addresses = "".join(f",bind={address}" for address in config.bind)
+    listeners += [f"name={name}{addresses},port={port}" for name, port in ports if port]
+    if config.unixsocket:
+        listeners.append(f"name=unix,bind={config.unixsocket}")
+    fields.update({f"listener{number}": text for number, text in enumerate(listeners)})
+    return fields
+
+
+def clients_fields(server: Server) -> Fields:
+    """clients_fields(server) -> the section `clients`."""
+    clients = [*server.clients.values()]
+    pauses = server.blocking.pauses
+    parked = [client for client in clients if client.parked is not None]
+    unsent_bytes = [client.connection.unsent_bytes for client in clients if client.connection is not None]
+    return {
+        "connected_clients": sum(client_type(client) != "replica" for client in clients),
+        "cluster_connections": 0,
+        "maxclients": server.config.maxclients,
+        "client_recent_max_input_buffer": max(map(query_bytes, clients), default=0),
+        "client_recent_max_output_buffer": max(unsent_bytes, default=0),
+        "blocked_clients": len(parked),
+        "clients_in_timeout_table": sum(client.parked.deadline_ms is not None for client in parked if client.parked),
+        "total_blocking_keys": sum(len(database.blocked) for database in server.keyspace.databases),
+        "total_blocking_keys_on_nokey": server.blocking.keys_until_gone,
+        "paused_reason": pauses.reason,
+        "paused_actions": ("write" if pauses.writes_only else "all") if pauses.active else "none",
+        "paused_timeout_milliseconds": max(0, pauses.until_ms - server.clock.now_ms) if pauses.active else 0,
+    }
+
+
+def memory_overhead(server: Server) -> dict[str, int]:
+    """memory_overhead(server) -> bytes in use that aren't data, by what they are for, and the total.
+
+    What the backlog has beyond its size is there for replicas that are behind, and counts as theirs. Of the rest,
+    what the AOF has yet to write counts as its buffer.
+    """
+    clients = [*server.clients.values()]
+    primary = server.replication.primary
+    backlog_bytes = 0 if primary.backlog is None else primary.backlog.allocated_bytes
+    behind_bytes = 0 if primary.backlog is None or not primary.links else primary.backlog.behind_bytes
+    aof_bytes = min(server.append_only.unwritten_bytes, backlog_bytes - behind_bytes)
+    sizes = {
+        "replication.backlog": backlog_bytes - behind_bytes - aof_bytes,
+        "clients.slaves": sum(memory_bytes(each) for each in clients if client_type(each) == "replica") + behind_bytes,
+        "clients.normal": sum(memory_bytes(each) for each in clients if client_type(each) in ("normal", "pubsub")),
+        "aof.buffer": aof_bytes,
+        "lua.caches": server.scripting.scripts.memory_bytes,
+        "functions.caches": sum(map(len, server.scripting.functions.codes)),
+    }
+    return {**sizes, "overhead.total": sum(sizes.values())}
+
+
+def _script_fields(server: Server) -> Fields:
+    """What the section `memory` says of scripts and functions."""
+    scripting = server.scripting
+    evals, calls = scripting.evals.memory_bytes, scripting.calls.memory_bytes
+    scripts, functions = scripting.scripts.memory_bytes, sum(map(len, scripting.functions.codes))
+    return {
+        "used_memory_lua": evals,
+        "used_memory_vm_eval": evals,
+        "used_memory_lua_human": human_bytes(evals),
+        "used_memory_scripts_eval": scripts,
+        "number_of_cached_scripts": len(scripting.scripts),
+        "number_of_functions": len(scripting.functions),
+        "number_of_libraries": len(scripting.functions.libraries),
+        "used_memory_vm_functions": calls,
+        "used_memory_vm_total": evals + calls,
+        "used_memory_vm_total_human": human_bytes(evals + calls),
+        "used_memory_functions": functions,
+        "used_memory_scripts": scripts + functions,
+        "used_memory_scripts_human": human_bytes(scripts + functions),
+    }
+
+
+def memory_fields(server: Server) -> Fields:
+    """memory_fields(server) -> the section `memory`."""
+    config = server.config
+    server.reclaimer.free_now()
+    used = server.info.note_peak()
+    peak = server.info.peak_bytes
+    resident = resident_bytes()
+    overhead = memory_overhead(server)
+    dataset = max(0, used - overhead["overhead.total"])
+    stats = allocator_stats()
+    active = used + stats.fragmented_bytes
+    held = active + stats.dirty_bytes
+    return {
+        "used_memory": used,
+        "used_memory_human": human_bytes(used),
+        "used_memory_rss": resident,
+        "used_memory_rss_human": human_bytes(resident),
+        "used_memory_peak": peak,
+        "used_memory_peak_human": human_bytes(peak),
+        "used_memory_peak_perc": f"{used * 100 / peak:.2f}%",
+        "used_memory_overhead": overhead["overhead.total"],
+        "used_memory_startup": 0,
+        "used_memory_dataset": dataset,
+        "used_memory_dataset_perc": f"{dataset * 100 / used:.2f}%",
+        "allocator_allocated": used,
+        "allocator_active": active,
+        "allocator_resident": held,
+        "total_system_memory": system_memory_bytes(),
+        "total_system_memory_human": human_bytes(system_memory_bytes()),
+        "container_memory_limit": container_limit_bytes(),
+        **_script_fields(server),
+        "maxmemory": config.maxmemory,
+        "maxmemory_human": human_bytes(config.maxmemory),
+        "maxmemory_policy": config.maxmemory_policy,
+        "allocator_frag_ratio": f"{active / used:.2f}",
+        "allocator_frag_bytes": active - used,
+        "allocator_rss_ratio": f"{held / active:.2f}",
+        "allocator_rss_bytes": held - active,
+        "rss_overhead_ratio": f"{resident / held:.2f}",
+        "rss_overhead_bytes": resident - held,
+        "mem_fragmentation_ratio": f"{resident / used:.2f}",
+        "mem_fragmentation_bytes": resident - used,
+        "mem_not_counted_for_evict": server.eviction.not_counted_bytes(),
+        "mem_replication_backlog": 0,
+        "mem_total_replication_buffers": 0,
+        "mem_clients_slaves": overhead["clients.slaves"],
+        "mem_clients_normal": overhead["clients.normal"],
+        "mem_cluster_links": 0,
+        "mem_aof_buffer": overhead["aof.buffer"],
+        "mem_allocator": "pyredis" if server.allocated.is_current else "python",
+        "lazyfree_pending_objects": server.reclaimer.lazy_free.pending,
+        "lazyfreed_objects": server.reclaimer.lazy_free.freed,
+    }
+
+
+_ZERO_STATS_BEFORE = ("sync_full", "sync_partial_ok", "sync_partial_err")
+_ZERO_STATS_AFTER = ("slave_expires_tracked_keys", "unexpected_error_replies")
+
+
+def stats_fields(server: Server) -> Fields:
+    """stats_fields(server) -> the section `stats`; replication and persistence contribute theirs."""
+    stats, info, keyspace = server.stats, server.info, server.keyspace
+    fields: Fields = {
+        "total_connections_received": stats.connections_received,
+        "total_commands_processed": server.dispatcher.commands_processed,
+        "instantaneous_ops_per_sec": round(info.commands_rate.per_second()),
+        "total_net_input_bytes": stats.net_input_bytes,
+        "total_net_output_bytes": stats.net_output_bytes,
+        "total_net_repl_input_bytes": stats.net_repl_input_bytes,
+        "total_net_repl_output_bytes": stats.net_repl_output_bytes,
+        "instantaneous_input_kbps": f"{info.input_rate.per_second() / 1024:.2f}",
+        "instantaneous_output_kbps": f"{info.output_rate.per_second() / 1024:.2f}",
+        "rejected_connections": stats.connections_rejected,
+    }
+    fields |= dict.fromkeys(_ZERO_STATS_BEFORE, 0)
+    fields |= {
+        "expired_subkeys": keyspace.expired_subkeys,
+        "expired_keys": keyspace.expired_keys,
+        "evicted_scripts": server.scripting.scripts.evicted,
+        "keyspace_hits": keyspace.hits,
+        "keyspace_misses": keyspace.misses,
+    }
+    fields |= {"latest_fork_usec": server.persistence.last_fork_us, "total_forks": server.persistence.forks}
+    fields |= dict.fromkeys(_ZERO_STATS_AFTER, 0)
+    fields["migrate_cached_sockets"] = len(server.migrate_links)
+    return fields | {
+        "total_error_replies": sum(server.dispatcher.errors.values()),
+        "dump_payload_sanitizations": 0,
+        "total_reads_processed": stats.reads_processed,
+        **_event_loop_fields(server),
+        "client_query_buffer_limit_disconnections": stats.query_limit_disconnections,
+        "client_output_buffer_limit_disconnections": stats.output_limit_disconnections,
+    }
+
+
+def _event_loop_fields(server: Server) -> Fields:
+    """What the reactor did: rounds with ready sockets, and the microseconds they and their commands took."""
+    cycles_per_second = server.info.cycles_rate.per_second()
+    busy_us_per_second = server.info.busy_rate.per_second() / 1000
+    command_ns = sum([command.nanoseconds for command in server.dispatcher.table.original.values()])
+    return {
+        "eventloop_cycles": server.reactor.cycles,
+        "eventloop_duration_sum": server.reactor.busy_ns // 1000,
+        "eventloop_duration_cmd_sum": command_ns // 1000,
+        "instantaneous_eventloop_cycles_per_sec": round(cycles_per_second),
+        "instantaneous_eventloop_duration_usec": round(busy_us_per_second / cycles_per_second)
+        if cycles_per_second
+        else 0,
+    }
+
+
+def cpu_fields() -> Fields:
+    """cpu_fields() -> the section `cpu`."""
+    own = resource.getrusage(resource.RUSAGE_SELF)
+    children = resource.getrusage(resource.RUSAGE_CHILDREN)
+    thread = resource.getrusage(resource.RUSAGE_THREAD)
+    return {
+        "used_cpu_sys": f"{own.ru_stime:.6f}",
+        "used_cpu_user": f"{own.ru_utime:.6f}",
+        "used_cpu_sys_children": f"{children.ru_stime:.6f}",
+        "used_cpu_user_children": f"{children.ru_utime:.6f}",
+        "used_cpu_sys_main_thread": f"{thread.ru_stime:.6f}",
+        "used_cpu_user_main_thread": f"{thread.ru_utime:.6f}",
+    }

@@ -1,0 +1,226 @@
+"""The node's metrics for Prometheus, in families: what INFO says, the commands' times, and the cluster's own.
+
+Law: what is computed at once takes well under a millisecond, so that others have their turn in between.
+Imported only where metrics-port is set.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from prometheus_client.metrics_core import Metric
+from prometheus_client.openmetrics.exposition import CONTENT_TYPE_LATEST, generate_latest
+
+from ...cluster.bus_report import info_fields
+from ...dispatch.command import Command
+from ...dispatch.histogram import cumulative_us, percentiles_us
+from .names import COUNTERS, GAUGES, WORDS
+
+if TYPE_CHECKING:
+    from ...server import Server
+
+CONTENT_TYPE: str = CONTENT_TYPE_LATEST
+END = b"# EOF\n"
+_generate: Callable[..., bytes] = generate_latest
+COMMANDS_AT_ONCE = 8
+"""A part of a family is about so many commands."""
+
+_HEADER_LINES = 2
+Samples = Iterable[tuple[Mapping[str, str], float]]
+
+_SECTIONS = ("server", "clients", "memory", "persistence", "stats", "replication", "cpu")
+_INSTANCE = (
+    *("role", "redis_version", "redis_build_id", "redis_mode", "os", "maxmemory_policy", "tcp_port", "run_id"),
+    *("process_id", "master_replid"),
+)
+
+
+class _One:
+    """What `generate_latest` takes: a registry, of one family."""
+
+    def __init__(self, family: Metric) -> None:
+        self._family = family
+
+    def collect(self) -> list[Metric]:
+        """collect() -> its families."""
+        return [self._family]
+
+
+def encoded(family: Metric, *, goes_on: bool = False) -> bytes:
+    """encoded(family) -> its lines; END follows the last family. `goes_on`: what it is has been said before."""
+    text = _generate(_One(family)).removesuffix(END)
+    return text.split(b"\n", _HEADER_LINES)[_HEADER_LINES] if goes_on else text
+
+
+def _family(name: str, text: str, samples: Samples) -> Metric:
+    """A gauge, or a counter if its name says so."""
+    full_name = f"redis_{name}"
+    is_counter = name.endswith("_total")
+    family = Metric(full_name.removesuffix("_total"), text, "counter" if is_counter else "gauge")
+    for labels, value in samples:
+        family.add_sample(full_name, dict(labels), value)
+    return family
+
+
+def _number(value: object) -> float | None:
+    """What a field's value counts as; None if it is none."""
+    if isinstance(value, int | float):
+        return value
+    try:
+        return WORDS[str(value)] if str(value) in WORDS else float(str(value))
+    except ValueError:
+        return None
+
+
+def _pairs(value: object) -> dict[str, str]:
+    """`keys=1,expires=0` as a dict."""
+    return dict(part.split("=", 1) for part in str(value).split(",") if "=" in part)
+
+
+def _info(server: Server) -> Iterator[Metric]:
+    """The fields of INFO that have a name of their own."""
+    fields: dict[str, object] = {}
+    for section in _SECTIONS:
+        found = server.info.fields(section)
+        fields |= found
+        for field, value in found.items():
+            name = GAUGES.get(field) or COUNTERS.get(field)
+            number = _number(value)
+            if name is not None and number is not None:
+                yield _family(name, f"{field} of INFO", [({}, number)])
+    labels = {name: str(fields.get(name, "")) for name in _INSTANCE}
+    yield _family("instance_info", "Which server this is", [(labels, 1)])
+    yield _family("start_time_seconds", "When it started, in Unix time", [({}, server.started_ms // 1000)])
+    yield _family("latest_fork_seconds", "How long the last fork took", [({}, server.persistence.last_fork_us / 1e6)])
+    yield from _replication(fields)
+
+
+def _replication(fields: Mapping[str, object]) -> Iterator[Metric]:
+    replicas = [_pairs(value) for name, value in fields.items() if name.startswith("slave") and name[5:].isdigit()]
+    for name, key in (("connected_slave_offset_bytes", "offset"), ("connected_slave_lag_seconds", "lag")):
+        where = [{f"slave_{word}": found[word] for word in ("ip", "port", "state")} for found in replicas]
+        values = [float(found[key]) for found in replicas]
+        yield _family(name, f"{key} of each replica", zip(where, values, strict=True))
+    if "master_host" in fields:
+        primary = {name: str(fields[name]) for name in ("master_host", "master_port")}
+        is_up = fields.get("master_link_status") == "up"
+        yield _family("master_link_up", "Whether the link to the primary works", [(primary, is_up)])
+        for name in ("master_last_io_seconds_ago", "master_sync_in_progress", "slave_repl_offset"):
+            yield _family(name, f"{name} of INFO", [(primary, _number(fields.get(name, 0)) or 0)])
+        labels = primary | {"read_only": str(fields.get("slave_read_only", ""))}
+        yield _family("slave_info", "Whose replica it is", [(labels, 1)])
+
+
+def _databases(server: Server) -> Iterator[Metric]:
+    databases = {name: _pairs(value) for name, value in server.info.fields("keyspace").items()}
+    for name, key, unit in (
+        ("db_keys", "keys", 1),
+        ("db_keys_expiring", "expires", 1),
+        ("db_avg_ttl_seconds", "avg_ttl", 1000),
+    ):
+        samples = [({"db": database}, float(found[key]) / unit) for database, found in databases.items()]
+        yield _family(name, f"{key} of each database", samples)
+
+
+def _commands(server: Server) -> Iterator[Metric]:
+    """What INFO commandstats and latencystats, and LATENCY HISTOGRAM, tell."""
+    used = [each for each in server.dispatcher.table.each() if each.calls or each.rejected or each.failed]
+    measures: dict[str, Callable[[Command], float]] = {
+        "commands_total": lambda each: each.calls,
+        "commands_duration_seconds_total": lambda each: each.nanoseconds / 1e9,
+        "commands_rejected_calls_total": lambda each: each.rejected,
+        "commands_failed_calls_total": lambda each: each.failed,
+    }
+    parts = [used[first : first + COMMANDS_AT_ONCE] for first in range(0, len(used), COMMANDS_AT_ONCE)]
+    for name, measure in measures.items():
+        for part in parts:
+            yield _family(name, f"{name} of each command", [({"cmd": each.full_name}, measure(each)) for each in part])
+    yield from map(_histograms, parts)
+    for part in parts:
+        yield _percentiles(part, server.config.latency_tracking_info_percentiles)
+
+
+def _timed(commands: Iterable[Command]) -> Iterator[tuple[Command, memoryview]]:
+    for each in commands:
+        if each.tracked is not None:
+            yield each, each.tracked
+
+
+def _histograms(commands: Iterable[Command]) -> Metric:
+    family = Metric("redis_commands_latencies_usec", "How many calls took no longer", "histogram")
+    for each, latencies in _timed(commands):
+        labels, calls = {"cmd": each.full_name}, 0
+        for limit_us, calls in cumulative_us(latencies):
+            family.add_sample(f"{family.name}_bucket", labels | {"le": f"{limit_us}.0"}, calls)
+        family.add_sample(f"{family.name}_bucket", labels | {"le": "+Inf"}, calls)
+        family.add_sample(f"{family.name}_count", labels, calls)
+        family.add_sample(f"{family.name}_sum", labels, each.nanoseconds / 1000)
+    return family
+
+
+def _percentiles(commands: Iterable[Command], percentiles: Sequence[float]) -> Metric:
+    samples = [
+        ({"cmd": each.full_name, "quantile": f"{percentile:g}"}, time_us)
+        for each, latencies in _timed(commands)
+        for percentile, time_us in zip(percentiles, percentiles_us(latencies, percentiles), strict=False)
+    ]
+    return _family("latency_percentiles_usec", "What so many percent of the calls took at most", samples)
+
+
+def _events(server: Server) -> Iterator[Metric]:
+    """Errors, the command logs and the latency monitor."""
+    errors = [({"err": code}, count) for code, count in server.dispatcher.errors.items()]
+    yield _family("errors_total", "Error replies by code", errors)
+    observation = server.observation
+    newest = observation.slow.newest(1)
+    yield _family("slowlog_length", "Entries of the slow log", [({}, len(observation.slow))])
+    yield _family("slowlog_last_id", "Number of its newest entry", [({}, newest[0].id if newest else 0)])
+    last_seconds = newest[0].value / 1e6 if newest else 0
+    yield _family("last_slow_execution_duration_seconds", "How long that command took", [({}, last_seconds)])
+    for kind, log in (
+        ("slow", observation.slow),
+        ("large_request", observation.large_requests),
+        ("large_reply", observation.large_replies),
+    ):
+        yield _family(f"commandlog_{kind}_length", "Entries of that command log", [({}, len(log))])
+    samples = {name: event.samples[-1] for name, event in observation.latency.events.items()}
+    last = [({"event_name": name}, when_s) for name, (when_s, _) in samples.items()]
+    yield _family("latency_spike_last", "When the event happened last, in Unix time", last)
+    took = [({"event_name": name}, took_ms / 1000) for name, (_, took_ms) in samples.items()]
+    yield _family("latency_spike_duration_seconds", "How long it took", took)
+
+
+def _cluster(server: Server) -> Iterator[Metric]:
+    """CLUSTER INFO, with this node's elections and failovers, and its slot migrations by state."""
+    for field, value in info_fields(server.cluster).items():
+        number = _number(value)
+        if number is not None:
+            yield _family(COUNTERS.get(field, field), f"{field} of CLUSTER INFO", [({}, number)])
+    states: dict[str, int] = {}
+    for job in server.migrations.jobs():
+        states[job.state.value] = states.get(job.state.value, 0) + 1
+    samples = [({"state": state}, count) for state, count in states.items()]
+    yield _family("cluster_slot_migrations", "Slot migrations that CLUSTER GETSLOTMIGRATIONS knows", samples)
+
+
+def families(server: Server) -> Iterator[Metric]:
+    """families(server) -> all that there is to tell. A large family comes in several parts, one after the other."""
+    yield _family("up", "Whether the server answers", [({}, 1)])
+    yield from _info(server)
+    for name in ("maxmemory", "maxclients"):
+        yield _family(f"config_{name}", f"The directive {name}", [({}, getattr(server.config, name))])
+    yield from _databases(server)
+    yield from _commands(server)
+    yield from _events(server)
+    if server.config.cluster_enabled:
+        yield from _cluster(server)
+
+
+def text(server: Server) -> Iterator[bytes]:
+    """text(server) -> the same as OpenMetrics, in small parts."""
+    before = ""
+    for family in families(server):
+        yield encoded(family, goes_on=family.name == before)
+        before = family.name
+    yield END

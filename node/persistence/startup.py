@@ -1,0 +1,201 @@
+"""Loading the data set at the start, from an RDB file or the append-only files, and anew for DEBUG RELOAD.
+
+Law: commands that need the data are refused until all of it is there; a file that can't be read ends the start.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from ..dispatch.command import GATE_NOT_LOADING, Command
+from ..encodings.errors import LoadError, RdbFormatError
+from ..errors import CommandError
+from ..networking.client import GUARD_PRIMARY, Client
+from .aof.load import AofLoad
+from .rdb.load import FileLoad, log_metadata
+
+if TYPE_CHECKING:
+    from ..server import Server
+
+log = logging.getLogger("pyredis")
+
+_LOADING_RANK: Final = 70
+_LOADING = CommandError("Redis is loading the dataset in memory", "LOADING")
+
+
+class Loader:
+    """`prepare()` before the first client is served, then `await load()`; `reload()` later."""
+
+    def __init__(self, server: Server) -> None:
+        self.loading: FileLoad | AofLoad | None = None
+        self.loaded_aux: dict[bytes, bytes] = {}
+        self.keys_loaded = 0
+        self.keys_expired = 0
+        self.verify_checksums = True
+        """DEBUG SET-SKIP-CHECKSUM-VALIDATION clears it, for files and RESTORE alike."""
+        self._server = server
+        self._persistence = server.persistence
+        server.before_serving.append(self.prepare)
+
+    def prepare(self) -> None:
+        """prepare(): if there is a file, commands that need the data are refused until `load`. LoadError."""
+        if self._server.config.appendonly:
+            self.loading = AofLoad(self._server, self._server.append_only.files)
+        elif self._has_file():
+            self.loading = self._file_load()
+        if self.loading is not None:
+            self._refuse()
+
+    def _refuse(self) -> None:
+        def refuse(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
+            return None if client.guard & GUARD_PRIMARY else _LOADING  # a script in the file calls commands
+
+        self._server.dispatcher.close_gate("loading", GATE_NOT_LOADING, _LOADING_RANK, refuse)
+
+    def _has_file(self) -> bool:
+        return bool(self._server.config.dbfilename) and self._persistence.rdb_path.exists()
+
+    async def load(self) -> None:
+        """load(): the files into the empty keyspace; others get their turn meanwhile. Raises LoadError.
+
+        `prepare` comes before it, and before the first client is served.
+        """
+        load = self.loading
+        if load is None:
+            return
+        started_ns = time.monotonic_ns()
+        try:
+            await self._run(load)
+            if isinstance(load, AofLoad) and not load.found and self._has_file():
+                log.warning("There is no append-only file yet: the data set is that of the RDB file.")
+                load = self.loading = self._file_load()
+                await self._run(load)
+        except (OSError, RdbFormatError) as error:
+            log.warning("%s: %s. Terminating server after rdb file reading failure.", self._persistence.rdb_path, error)
+            raise LoadError("Fatal error loading the DB, check server logs. Exiting.") from error
+        finally:
+            self.loading = None
+        self._server.dispatcher.open_gate("loading")
+        if isinstance(load, FileLoad):
+            self._loaded(load)
+        self._persistence.reloaded(0)
+        source = "append only file" if isinstance(load, AofLoad) else "disk"
+        log.info("DB loaded from %s: %.3f seconds", source, (time.monotonic_ns() - started_ns) / 1e9)
+        self._restore_history(load)
+
+    async def _run(self, load: FileLoad | AofLoad) -> None:
+        with self._server.reactor.without_lingering():
+            for keys in load.steps():
+                await trio.sleep(max(0, keys * self._server.config.key_load_delay) / 1e6)
+
+    def _file_load(self, *, may_replace: bool = False) -> FileLoad:
+        config = self._server.config
+        # A replica waits for its primary's DEL.
+        expired_before_ms = None if self._server.replication.is_replica else self._server.clock.now_ms
+        return FileLoad(
+            self._persistence.rdb_path,
+            self._server.keyspace,
+            config,
+            expired_before_ms=expired_before_ms,
+            may_replace=may_replace,
+            verify_checksum=config.rdbchecksum and self.verify_checksums,
+        )
+
+    def load_functions(self, codes: list[bytes], *, replace: bool = False) -> None:
+        """load_functions(codes): those of a file. Raises LoadError."""
+        try:
+            self._server.scripting.functions.load_all(codes, replace=replace)
+        except CommandError as error:
+            raise LoadError(f"Failed loading the functions of the RDB: {error.message}") from None
+
+    def _loaded(self, load: FileLoad, *, may_replace: bool = False) -> None:
+        self.keys_loaded = load.keys_loaded
+        self.keys_expired = len(load.expired)
+        self.load_functions(load.reader.functions, replace=may_replace)
+        log_metadata(load.reader, self._server.clock.now_ms)
+        skipped = load.reader.empty_keys_skipped
+        text = f"Done loading RDB, keys loaded: {load.keys_loaded}, keys expired: {self.keys_expired}"
+        log.info("%s%s.", text, f", empty keys skipped: {skipped}" if skipped else "")
+
+    def _restore_history(self, load: FileLoad | AofLoad) -> None:
+        """A file that names the history it belongs to lets this node, or its replicas, go on from there.
+
+        The replicas still hold the keys that expired meanwhile: they are deleted in the journal.
+        """
+        self.loaded_aux = aux = load.aux
+        replid = aux.get(b"repl-id", b"")
+        offset = aux.get(b"repl-offset", b"")
+        database = aux.get(b"repl-stream-db", b"0")
+        in_range = database.isdigit() and int(database) < len(self._server.keyspace.databases)
+        if len(replid) == 40 and replid.isalnum() and offset.isdigit() and in_range:
+            self._server.replication.restore(replid.decode(), int(offset), int(database))
+            for index, key in load.expired:
+                self._server.journal.append(index, [b"DEL", key])
+
+    def reload(self, *, save: bool = True, flush: bool = True, merge: bool = False) -> bool:
+        """reload() -> whether saving the data set, emptying it and loading the file worked (DEBUG RELOAD)."""
+        if save and not self._persistence.save():
+            return False
+        changes = self._persistence.changes
+        if flush:
+            self._server.keyspace.flush()
+            self._server.scripting.functions.flush()
+        load = self._file_load(may_replace=merge)
+        try:
+            load.run()
+            self._loaded(load, may_replace=merge)
+        except (OSError, RdbFormatError, LoadError) as error:
+            log.warning("DEBUG RELOAD failed: %s", error)
+            return False
+        self._persistence.reloaded(changes)
+        log.info("DB reloaded by DEBUG RELOAD")
+        return True
+
+    def reload_append_only(self) -> bool:
+        """reload_append_only() -> whether emptying the data set and loading those files worked (DEBUG LOADAOF)."""
+        server = self._server
+        server.append_only.flush(force=True)
+        if server.append_only.error is not None:
+            return False
+        journal, subscribers = server.journal, server.journal.subscribers
+        for subscriber in subscribers:  # what is loaded is no news to them
+            journal.unsubscribe(subscriber)
+        self.loading = load = AofLoad(server, server.append_only.files)
+        self._refuse()
+        try:
+            server.keyspace.flush()
+            server.scripting.functions.flush()
+            for _ in load.steps():
+                pass
+        except LoadError as error:
+            log.warning("%s", error)
+            return False
+        finally:
+            self.loading = None
+            server.dispatcher.open_gate("loading")
+            for subscriber in subscribers:
+                journal.subscribe(subscriber)
+            self._persistence.reloaded(0)
+        return True
+
+    def info(self) -> dict[str, str | int]:
+        """info() -> the first fields of INFO's persistence section."""
+        load = self.loading
+        fields: dict[str, str | int] = {"loading": int(load is not None), "async_loading": 0}
+        if load is None:
+            return fields
+        elapsed_seconds = max(0, self._server.clock.now_ms - load.started_ms) // 1000
+        left_bytes = load.bytes_total - load.bytes_loaded
+        memory = load.aux.get(b"used-mem", b"")
+        return fields | {
+            "loading_start_time": load.started_ms // 1000,
+            "loading_total_bytes": load.bytes_total,
+            "loading_rdb_used_mem": int(memory) if memory.isdigit() else 0,
+            "loading_loaded_bytes": load.bytes_loaded,
+            "loading_loaded_perc": f"{load.bytes_loaded * 100 / max(1, load.bytes_total):.2f}",
+            "loading_eta_seconds": elapsed_seconds * left_bytes // (load.bytes_loaded + 1),
+        }

@@ -1,0 +1,257 @@
+"""Subscriptions on real clusters: each test runs with the blocking driver and with the Trio driver."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import pytest
+import trio
+from pyredis_cluster import ClusterClient, TrioClusterClient
+from pyredis_cluster.client.aio.client import AwaitablePubSub
+from pyredis_cluster.client.sync.pubsub import PubSub
+from redis.exceptions import RedisError
+
+from tests.client.conftest import TestCluster
+from tests.support.clients import Awaited, Driver
+
+TIMEOUT_S = 10.0
+
+Subscribe = Callable[..., Awaitable[Any]]
+
+on_two_drivers = pytest.mark.parametrize("driver", ["blocking", "asyncio"], indirect=True)
+"""What the core does when nodes are lost is the same with Trio, and these take their time."""
+
+
+@pytest.fixture
+async def subscribe(driver: Driver) -> AsyncIterator[Subscribe]:
+    """await subscribe(cluster, "news", shard=["orders"]) -> the subscriber; its methods are to be awaited."""
+    opened = []
+
+    async def start(nodes: TestCluster, *channels: str, shard: Sequence[str] = (), **options: Any) -> Any:
+        client = driver.client(startup_nodes=nodes.addresses, decode_responses=True, **options)
+        subscriber = Awaited(client.wrapped.pubsub(ignore_subscribe_messages=True), driver.call)
+        opened.append(subscriber.wrapped)
+        if shard:
+            await subscriber.ssubscribe(*shard)
+        if channels:
+            await subscriber.subscribe(*channels)
+        return subscriber
+
+    yield start
+    for subscriber in opened:
+        await driver.call(subscriber.close if driver.kind == "blocking" else subscriber.aclose)
+
+
+@pytest.fixture
+def publisher(our_nodes: TestCluster) -> Iterator[ClusterClient]:
+    """A client whose cluster is healthy again afterwards."""
+    with ClusterClient(startup_nodes=our_nodes.addresses) as client:
+        yield client
+        for port, process in our_nodes.processes.items():
+            if process.poll() is not None:
+                our_nodes.start_node(port)
+                our_nodes.wait_until(lambda port=port: our_nodes.answers(port), f"{port} answers")  # type: ignore[misc]
+        our_nodes.wait_until(our_nodes.is_ok, "the cluster is healthy again")
+
+
+def links(subscriber: Any) -> list[int]:
+    """links(subscriber) -> the ports that it is connected to."""
+    return [link.address[1] for link in subscriber.wrapped._listener.links()]
+
+
+def heard(kind: str, channel: str, data: Any, pattern: str | None = None) -> dict[str, Any]:
+    """heard("message", "news", "1") -> what `get_message` gives for it."""
+    return {"type": kind, "pattern": pattern, "channel": channel, "data": data}
+
+
+async def hear_again(subscriber: Any, publish: Callable[[], Any]) -> Any:
+    """hear_again(subscriber, publish) -> the data of the first message heard; it's published until then."""
+    with trio.fail_after(TIMEOUT_S):
+        while True:
+            with suppress(RedisError):  # in the middle of a failover
+                await trio.to_thread.run_sync(publish)
+            message = await subscriber.get_message(timeout=0.05)
+            if message is not None:
+                return message["data"]
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+async def test_messages_of_redis_nodes(subscribe: Subscribe, cluster: TestCluster, protocol: int) -> None:
+    await hears_every_node(subscribe, cluster, protocol)
+
+
+async def test_messages_of_our_nodes(subscribe: Subscribe, our_nodes: TestCluster) -> None:
+    await hears_every_node(subscribe, our_nodes, 3)
+
+
+async def hears(messages: Any, publish: Callable[[], Any], expected: dict[str, Any]) -> None:
+    """It is published until it is heard: nodes of redis-server lose messages while they still connect to each other."""
+    with trio.fail_after(TIMEOUT_S):
+        message = None
+        while message != expected:
+            if message is None:
+                publish()
+            message = await messages.get_message(timeout=0.5)
+            assert message is None or message["data"] != "unheard"
+
+
+async def hears_every_node(subscribe: Subscribe, nodes: TestCluster, protocol: int) -> None:
+    messages = await subscribe(nodes, "news", shard=["orders", "bills", "sales"], protocol=protocol)
+    await messages.psubscribe("user:*")
+    for port in nodes.ports:
+        with nodes.node(port) as node:
+            text = str(port)
+            await hears(messages, partial(node.call, "PUBLISH", "news", port), heard("message", "news", text))
+            by_pattern = heard("pmessage", "user:7", text, "user:*")
+            await hears(messages, partial(node.call, "PUBLISH", "user:7", port), by_pattern)
+    with ClusterClient(startup_nodes=nodes.addresses) as client:
+        for channel in ("orders", "bills", "sales"):
+            await hears(messages, partial(client.spublish, channel, "new"), heard("smessage", channel, "new"))
+        await messages.unsubscribe("news")
+        client.publish("news", "unheard")
+        expected = heard("pmessage", "user:8", "heard", "user:*")
+        await hears(messages, partial(client.publish, "user:8", "heard"), expected)
+    assert messages.wrapped.gaps == 0
+
+
+@on_two_drivers
+async def test_a_killed_primary(subscribe: Subscribe, our_nodes: TestCluster, publisher: ClusterClient) -> None:
+    """Another node takes the channel over at once, and the shard's channel after the failover."""
+    messages = await subscribe(our_nodes, "news", shard=["orders"])
+    (port,) = links(messages)
+    our_nodes.kill(port)
+    with trio.fail_after(TIMEOUT_S):
+        while messages.wrapped.gaps < 2:
+            assert await messages.get_message(timeout=0.05) is None
+    assert port not in links(messages)
+    publisher.publish("news", "1")
+    assert await messages.get_message(timeout=TIMEOUT_S) == heard("message", "news", "1")
+    publisher.spublish("orders", "2")
+    assert await messages.get_message(timeout=TIMEOUT_S) == heard("smessage", "orders", "2")
+
+
+@on_two_drivers
+async def test_a_planned_failover(subscribe: Subscribe, our_nodes: TestCluster, publisher: ClusterClient) -> None:
+    messages = await subscribe(our_nodes, shard=["orders"])
+    (port,) = links(messages)
+    replica = publisher.get_node_from_key("orders", replica=True)
+    publisher.cluster_failover(replica)
+    our_nodes.wait_until(
+        lambda: publisher.execute_command("ROLE", target_nodes=replica)[0] == b"master", "it is promoted"
+    )
+    assert port not in [node.port for node in publisher.get_primaries()] or port != replica.port
+    assert await hear_again(messages, lambda: publisher.spublish("orders", "1")) == "1"
+
+
+@on_two_drivers
+async def test_a_slot_that_moves(subscribe: Subscribe, our_nodes: TestCluster, publisher: ClusterClient) -> None:
+    messages = await subscribe(our_nodes, shard=["moving"])
+    (port,) = links(messages)
+    source = publisher.get_node("127.0.0.1", port)
+    target = next(node for node in publisher.get_primaries() if node != source)
+    slot = publisher.keyslot("moving")
+    moved = ["SLOTSRANGE", slot, slot, "NODE", publisher.cluster_myid(target)]
+    publisher.execute_command("CLUSTER MIGRATESLOTS", *moved, target_nodes=source)
+    with trio.fail_after(TIMEOUT_S):
+        while not messages.wrapped.gaps:
+            await messages.get_message(timeout=0.05)
+    assert links(messages) == [target.port]
+    publisher.spublish("moving", "here")
+    assert await messages.get_message(timeout=TIMEOUT_S) == heard("smessage", "moving", "here")
+
+
+@on_two_drivers
+async def test_a_frozen_node_is_left(subscribe: Subscribe, our_nodes: TestCluster, publisher: ClusterClient) -> None:
+    messages = await subscribe(our_nodes, "news", socket_timeout=0.3)
+    (port,) = links(messages)
+    our_nodes.processes[port].send_signal(19)
+    try:
+        assert await hear_again(messages, lambda: publisher.publish("news", "1")) == "1"
+    finally:
+        our_nodes.processes[port].send_signal(18)
+
+
+@on_two_drivers
+async def test_what_nobody_fetches_stays_with_the_node(
+    subscribe: Subscribe, our_nodes: TestCluster, publisher: ClusterClient
+) -> None:
+    messages = await subscribe(our_nodes, "many")
+    payload = "x" * 5000
+    pipe = publisher.pipeline()
+    for number in range(300):
+        pipe.publish("many", f"{number}:{payload}")
+    await trio.to_thread.run_sync(pipe.execute)
+    state = messages.wrapped._listener.state
+    for number in range(300):
+        message = await messages.get_message(timeout=TIMEOUT_S)
+        assert message["data"] == f"{number}:{payload}"
+        assert state.waiting < 100
+    assert messages.wrapped.gaps == 0
+
+
+def test_both_kinds_of_subscribers_have_the_same_public_methods() -> None:
+    def public(kind: type) -> set[str]:
+        return {name for name in dir(kind) if not name.startswith("_")} - {"close", "aclose"}
+
+    assert public(PubSub) - {"run_in_thread"} == public(AwaitablePubSub)
+
+
+def test_closing_ends_another_threads_iteration(cluster: TestCluster) -> None:
+    found: list[Any] = []
+    with ClusterClient(startup_nodes=cluster.addresses) as client:
+        messages = client.pubsub()
+        messages.subscribe("news")
+
+        def listen() -> None:
+            for message in messages.listen():
+                found.append(message)  # noqa: PERF402
+
+        thread = threading.Thread(target=listen)
+        thread.start()
+        client.publish("news", "1")
+        cluster.wait_until(lambda: len(found) == 2 and messages._in_use.locked(), "it waits for the next one")
+        with pytest.raises(RedisError, match="another thread"):
+            messages.get_message()
+        messages.close()
+        thread.join(TIMEOUT_S)
+        assert not thread.is_alive()
+        assert messages.get_message() is None
+
+
+async def test_closing_ends_another_tasks_iteration(cluster: TestCluster) -> None:
+    async with TrioClusterClient(startup_nodes=cluster.addresses) as client, trio.open_nursery() as nursery:
+        messages = client.pubsub()
+        await messages.subscribe("news")
+
+        async def listen() -> None:
+            async for _ in messages.listen():
+                pass
+
+        nursery.start_soon(listen)
+        await trio.sleep(0.1)
+        with trio.fail_after(TIMEOUT_S):
+            await messages.aclose()
+
+
+async def test_a_cancelled_wait_loses_no_message(cluster: TestCluster) -> None:
+    async with TrioClusterClient(startup_nodes=cluster.addresses) as client, client.pubsub() as messages:
+        await messages.subscribe("news")
+        assert (await messages.get_message(timeout=None) or {})["type"] == "subscribe"
+        found: list[Any] = []
+        async with trio.open_nursery() as nursery:
+
+            async def publish() -> None:
+                for number in range(300):
+                    await client.publish("news", number)
+
+            nursery.start_soon(publish)
+            with trio.fail_after(TIMEOUT_S):
+                while len(found) < 300:
+                    with trio.move_on_after(0.0005):
+                        while True:
+                            found.append((await messages.get_message(timeout=None) or {})["data"])
+        assert found == [b"%d" % number for number in range(300)]

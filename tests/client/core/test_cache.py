@@ -1,0 +1,143 @@
+"""The cache on a cluster of dictionaries: when a reply is served from it, and when the node is asked again."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from pyredis_cluster.client.core.cache import INVALIDATIONS, SILENCE_MAX_MS, CachingOperations
+from pyredis_cluster.client.core.plans import Command
+from pyredis_cluster.client.protocol.errors import ClusterUnreachableError, ConnectionLostError, RequestTimeoutError
+from pyredis_cluster.client.transport.push_connection import Link
+from pyredis_cluster.client.transport.socket_stream import Address
+from pyredis_cluster.gossip.model.slots import key_slot
+
+from .test_operations import HIGH, LOW, A, B, first_times
+from .test_pubsub_operations import FakeNodes
+
+
+class Settings:
+    """What redis-py's CacheConfig says."""
+
+    def get_max_size(self) -> int:
+        return 2
+
+    def is_allowed_to_cache(self, command: str) -> bool:
+        return command != "TTL"
+
+
+class CachingNodes(FakeNodes):
+    """Nodes whose client has a cache; `reads` counts what they were asked."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.caching = CachingOperations(self.router, lambda: self.now_ms, Settings())
+        self.operations = self.caching
+        self.rules.append(lambda _, command: 7 if command == [b"CLIENT", b"ID"] else NotImplemented)
+
+    @property
+    def reads(self) -> int:
+        return sum(command[0] == b"GET" for _, command in self.log)
+
+    def tell(self, address: Address, *keys: bytes) -> None:
+        """The node says that these have changed."""
+        self.push(self.at(address), [b"message", INVALIDATIONS, [*keys]])
+
+
+@pytest.fixture
+def nodes(monkeypatch: pytest.MonkeyPatch) -> CachingNodes:
+    monkeypatch.setattr(Link, "receive", lambda link: None)
+    nodes = CachingNodes()
+    nodes.data |= {LOW: b"1", HIGH: b"1"}
+    return nodes
+
+
+def test_a_node_is_asked_once_until_it_says_that_the_key_has_changed(nodes: CachingNodes) -> None:
+    assert [nodes.execute("GET", key) for key in (LOW, HIGH) * 3] == [b"1"] * 6
+    assert nodes.reads == 2
+    nodes.data[LOW] = b"2"
+    nodes.tell(A, LOW)
+    assert [nodes.execute("GET", key) for key in (LOW, HIGH)] == [b"2", b"1"]
+    assert nodes.reads == 3
+
+
+def test_a_reply_that_was_overtaken_is_not_kept(nodes: CachingNodes) -> None:
+    def changed_meanwhile(_: Address, command: list[bytes]) -> Any:
+        if command[0] == b"GET":
+            nodes.caching.cache.drop_keys([command[1]])
+        return NotImplemented
+
+    nodes.rules.append(changed_meanwhile)
+    assert [nodes.execute("GET", LOW) for _ in range(2)] == [b"1"] * 2
+    assert nodes.reads == 2
+
+
+def test_a_lost_link_ends_what_its_node_has_told(nodes: CachingNodes) -> None:
+    for key in (LOW, HIGH):
+        nodes.execute("GET", key)
+    nodes.at(A).error = ConnectionLostError("reset")
+    for key in (LOW, HIGH):
+        nodes.execute("GET", key)
+    assert nodes.reads == 3
+
+
+def test_a_slot_that_has_moved_is_read_at_its_new_owner(nodes: CachingNodes) -> None:
+    nodes.execute("GET", LOW)
+    nodes.router.slots.move(key_slot(LOW), B)
+    assert [nodes.execute("GET", LOW) for _ in range(2)] == [b"1"] * 2
+    assert [address for address, command in nodes.log if command[0] == b"GET"] == [A, B]
+
+
+def test_the_least_recently_used_reply_goes(nodes: CachingNodes) -> None:
+    for key in (b"x", LOW, b"x", HIGH, b"x"):
+        nodes.execute("GET", key)
+    assert nodes.caching.cache.size == 2
+    assert nodes.reads == 3
+
+
+def test_what_may_not_be_kept_is_asked_each_time(nodes: CachingNodes) -> None:
+    for _ in range(2):
+        nodes.execute("TTL", LOW)
+    assert [command[0] for _, command in nodes.sent()] == [b"TTL"] * 2
+
+
+def test_cancelled_read_caches_nothing(nodes: CachingNodes) -> None:
+    nodes.execute("STRLEN", LOW)
+    read = nodes.operations.execute(Command([b"GET", LOW]))
+    next(read)
+    read.close()
+    assert nodes.execute("GET", LOW) == b"1"
+
+
+def test_lost_read_is_retried_only_once(nodes: CachingNodes) -> None:
+    nodes.rules.append(first_times(9, b"GET", ConnectionLostError("reset", maybe_applied=True)))
+    with pytest.raises(ClusterUnreachableError):
+        nodes.execute("GET", LOW)
+    assert nodes.reads == 2
+
+
+@pytest.mark.parametrize(("read", "write"), [("GET a", "FLUSHALL"), ("SUNION a {a}b", "SADD {a}b 1")])
+def test_read_after_own_write_is_not_served_from_the_cache(nodes: CachingNodes, read: str, write: str) -> None:
+    for line in (read, write, read):
+        nodes.execute(*line.split())
+    assert nodes.caching.cache.hits == 0
+
+
+def test_entries_of_a_silent_primary_stop_being_served(nodes: CachingNodes) -> None:
+    nodes.execute("GET", LOW)
+    nodes.slots = [[0, 16383, [b"b", 2]]]
+    nodes.data[LOW] = b"2"
+    nodes.now_ms += SILENCE_MAX_MS - 1
+    assert [nodes.execute("GET", key) for key in (LOW, HIGH)] == [b"1"] * 2
+    nodes.rules.append(first_times(1, b"GET", RequestTimeoutError("frozen", maybe_applied=True)))
+    nodes.now_ms += 1
+    assert nodes.execute("GET", LOW) == b"2"
+    assert nodes.log[-1] == (B, [b"GET", LOW])
+
+
+def test_one_read_renews_all_entries_of_its_node(nodes: CachingNodes) -> None:
+    for _ in range(2):
+        for key in (LOW, b"{%b}sibling" % LOW):
+            nodes.execute("GET", key)
+        nodes.now_ms += SILENCE_MAX_MS
+    assert nodes.reads == 3

@@ -1,0 +1,338 @@
+"""Subscribers on a cluster of dictionaries: no sockets, and a clock that moves while they wait."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from pyredis_cluster.client.core.effects import Close, Listen, Open, Send
+from pyredis_cluster.client.core.pubsub_operations import MESSAGES_WAITING_MAX, Listener
+from pyredis_cluster.client.core.pubsub_state import CHANNEL, PATTERN, SHARD_CHANNEL, Message, to_topics
+from pyredis_cluster.client.protocol.errors import (
+    ClientError,
+    ClusterUnreachableError,
+    ConnectionLostError,
+    ResponseError,
+    reply_error,
+)
+from pyredis_cluster.client.protocol.resp import INCOMPLETE, ReplyDecoder
+from pyredis_cluster.client.transport.push_connection import Link
+from pyredis_cluster.client.transport.socket_stream import Address
+
+from .test_operations import HALF, A, B, FakeCluster, key_in
+
+LOW, HIGH = key_in(True).decode(), key_in(False).decode()
+
+
+class FakeNodes(FakeCluster):
+    """Two nodes that know subscriptions. `down` are dead, `frozen` silent; `later` happens while someone listens."""
+
+    def __init__(self, *, tell_confirmations: bool = False, **options: Any) -> None:
+        super().__init__(**options)
+        self.down: set[Address] = set()
+        self.frozen: set[Address] = set()
+        self.links: list[Link] = []
+        self.later: list[Callable[[], None]] = []
+        self.listener = Listener(self.operations, tell_confirmations=tell_confirmations)
+
+    def perform(self, effect: Any) -> None:
+        if isinstance(effect, Open):
+            if effect.address in self.down:
+                effect.error = ConnectionLostError("can't connect")
+            else:
+                effect.link = Link(effect.address, wire=None)  # type: ignore[arg-type]
+                self.links.append(effect.link)
+        elif isinstance(effect, Send):
+            self.serve(effect.links)
+        elif isinstance(effect, Close):
+            self.links.remove(effect.link)
+        elif isinstance(effect, Listen):
+            assert all(link in self.links for link in effect.links)
+            self.serve(effect.links)
+            if not any(link.incoming or link.error for link in effect.links):
+                if self.later:
+                    self.later.pop(0)()
+                else:
+                    assert effect.timeout_ms < float("inf"), "it would wait for ever"
+                    self.now_ms += effect.timeout_ms
+        else:
+            super().perform(effect)
+
+    def serve(self, links: list[Link]) -> None:
+        for link in links:
+            if link.address in self.down:
+                link.error = ConnectionLostError("reset")
+            decoder = ReplyDecoder()
+            decoder.feed(link.outgoing)
+            link.outgoing = b""
+            while link.address not in self.frozen | self.down and (command := decoder.next_reply()) is not INCOMPLETE:
+                reply = self.reply(link.address, command)
+                word, *names = command
+                if reply != b"OK":
+                    self.push(link, reply)
+                elif word == b"PING":
+                    self.push(link, [b"pong", b""])
+                else:
+                    for name in names:
+                        self.push(link, [word.lower(), name, 1])
+
+    def answer(self, batch: Any) -> None:
+        if batch.address in self.down:
+            batch.error = ConnectionLostError("can't connect")
+        else:
+            super().answer(batch)
+
+    def push(self, link: Link, reply: Any) -> None:
+        link.incoming.append(reply)
+        link.heard = True
+
+    def subscribe(self, *channels: str, patterns: tuple[str, ...] = (), shard: tuple[str, ...] = ()) -> None:
+        topics = to_topics(CHANNEL, channels) + to_topics(PATTERN, patterns) + to_topics(SHARD_CHANNEL, shard)
+        self.run(self.listener.subscribe(topics))
+
+    def unsubscribe(self, *channels: str) -> None:
+        self.run(self.listener.unsubscribe(to_topics(CHANNEL, channels), CHANNEL, PATTERN))
+
+    def next(self, timeout_ms: float = 0) -> Message | None:
+        message: Message | None = self.run(self.listener.next_message(timeout_ms))
+        return message
+
+    def at(self, address: Address) -> Link:
+        """at(A) -> the one link to that node."""
+        (link,) = [link for link in self.links if link.address == address]
+        return link
+
+    def commands(self) -> list[tuple[Address, list[bytes]]]:
+        sent, self.log = self.sent(), []
+        return sent
+
+
+def node_of(nodes: FakeNodes) -> Address:
+    (link,) = nodes.links
+    return link.address
+
+
+def test_channels_and_patterns_share_a_connection() -> None:
+    nodes = FakeNodes()
+    nodes.subscribe("news", "sports", patterns=("user:*",))
+    (link,) = nodes.links
+    assert nodes.commands() == [
+        (link.address, [b"SUBSCRIBE", b"news", b"sports"]),
+        (link.address, [b"PSUBSCRIBE", b"user:*"]),
+    ]
+    nodes.push(link, [b"message", b"news", b"1"])
+    nodes.push(link, [b"pmessage", b"user:*", b"user:7", b"2"])
+    assert nodes.next() == Message("message", b"news", b"1")
+    assert nodes.next() == Message("pmessage", b"user:7", b"2", b"user:*")
+    assert nodes.next(50) is None
+    assert nodes.now_ms == 50
+
+
+def test_many_channels_are_asked_for_in_parts() -> None:
+    nodes = FakeNodes()
+    nodes.subscribe(*[str(number) for number in range(2500)])
+    assert [len(command) - 1 for _, command in nodes.commands()] == [1000, 1000, 500]
+
+
+def test_shard_channels_are_asked_for_where_their_slots_are() -> None:
+    nodes = FakeNodes()
+    nodes.subscribe("news", shard=(LOW, HIGH, f"{{{LOW}}}2"))
+    by_node = {address: command for address, command in nodes.commands() if command[0] == b"SSUBSCRIBE"}
+    assert by_node == {
+        A: [b"SSUBSCRIBE", LOW.encode(), f"{{{LOW}}}2".encode()],
+        B: [b"SSUBSCRIBE", HIGH.encode()],
+    }
+    assert len(nodes.links) == 2, "the channel shares one of them"
+    nodes.push(nodes.at(B), [b"smessage", HIGH.encode(), b"1"])
+    assert nodes.next() == Message("smessage", HIGH.encode(), b"1")
+
+
+def test_another_node_takes_over_when_the_connection_is_lost() -> None:
+    nodes = FakeNodes(tell_confirmations=True)
+    nodes.subscribe("news", patterns=("user:*",))
+    first = node_of(nodes)
+    nodes.push(nodes.at(first), [b"message", b"news", b"last"])
+    nodes.down.add(first)
+    confirmations = [Message("subscribe", b"news", 1), Message("psubscribe", b"user:*", 1)]
+    assert [nodes.next(), nodes.next()] == confirmations
+    assert nodes.next() == Message("message", b"news", b"last")
+    assert [nodes.next(1000), nodes.next(1000)] == confirmations
+    assert nodes.listener.state.gaps == 2
+    assert node_of(nodes) != first
+    assert nodes.now_ms < 100
+
+
+def test_gaps_are_counted() -> None:
+    nodes = FakeNodes()
+    nodes.subscribe("news")
+    nodes.down.add(node_of(nodes))
+    assert nodes.next(1000) is None
+    assert nodes.listener.state.gaps == 1
+
+
+def test_a_shard_channel_waits_for_the_failover() -> None:
+    nodes = FakeNodes()
+    nodes.subscribe(shard=(LOW,))
+    nodes.down.add(A)
+    assert nodes.next(500) is None, "B has other slots"
+    assert nodes.links == []
+    nodes.slots = [[0, 16383, [b"b", 2]]]
+    assert nodes.next(500) is None
+    assert node_of(nodes) == B
+    assert nodes.listener.state.gaps == 1
+
+
+def test_a_slot_that_moves_takes_its_channels_along() -> None:
+    nodes = FakeNodes()
+    channels = (LOW, f"{{{LOW}}}2")
+    nodes.subscribe(shard=channels)
+    nodes.commands()
+    slot = nodes.operations.router.slots.one_slot_of_each_shard()[0]
+    assert slot < HALF
+    nodes.rules.append(
+        lambda address, command: (
+            reply_error("MOVED 0 b:2") if address == A and command[0] == b"SSUBSCRIBE" else NotImplemented
+        )
+    )
+    for channel in channels:
+        nodes.push(nodes.at(A), [b"sunsubscribe", channel.encode(), 0])
+    assert nodes.next(100) is None
+    names = [channel.encode() for channel in channels]
+    assert nodes.commands() == [(A, [b"SSUBSCRIBE", *names]), (B, [b"SSUBSCRIBE", *names])]
+    assert node_of(nodes) == B, "the other connection has no use any more"
+    assert nodes.listener.state.gaps == 2
+
+
+def test_a_node_that_is_silent_is_asked_and_then_left() -> None:
+    nodes = FakeNodes(socket_timeout=0.1)
+    nodes.subscribe("news")
+    first = node_of(nodes)
+    assert nodes.next(350) is None
+    assert nodes.commands()[1:] == [(first, [b"PING"])] * 3
+    assert nodes.listener.state.gaps == 0
+    nodes.frozen.add(first)
+    assert nodes.next(250) is None
+    assert node_of(nodes) != first
+    assert nodes.listener.state.gaps == 1
+
+
+def test_a_command_after_a_silence_has_its_whole_time() -> None:
+    nodes = FakeNodes(socket_timeout=0.1)
+    nodes.subscribe("news")
+    (link,) = nodes.links
+    nodes.next(90)
+    nodes.frozen.add(link.address)
+    nodes.later = [
+        lambda: setattr(nodes, "now_ms", nodes.now_ms + 50),
+        lambda: nodes.push(link, [b"subscribe", b"sports", 2]),
+    ]
+    nodes.subscribe("sports")
+    assert nodes.links == [link]
+
+
+def test_nobody_subscribes_with_a_closed_subscriber() -> None:
+    nodes = FakeNodes()
+    nodes.listener.closed = True
+    with pytest.raises(ClientError, match="closed"):
+        nodes.subscribe("news")
+
+
+def test_a_node_that_was_removed_is_left() -> None:
+    nodes = FakeNodes()
+    nodes.subscribe("news")
+    first = node_of(nodes)
+    other = B if first == A else A
+    nodes.slots = [[0, 16383, [other[0].encode(), other[1]]]]
+    assert nodes.next(40_000) is None
+    assert node_of(nodes) == other
+    assert nodes.listener.state.gaps == 1
+
+
+def test_who_comes_back_after_a_long_time_finds_the_answer_and_goes_on() -> None:
+    nodes = FakeNodes(socket_timeout=0.1)
+    nodes.subscribe("news")
+    (link,) = nodes.links
+    nodes.next(100)
+    assert nodes.next(1) is None  # it has asked
+    nodes.now_ms += 10_000
+    nodes.push(link, [b"message", b"news", b"1"])
+    assert nodes.next(1) == Message("message", b"news", b"1")
+    assert nodes.links == [link]
+
+
+def test_no_node_at_all_is_an_error_and_the_next_call_tries_again() -> None:
+    nodes = FakeNodes(retry_timeout_ms=2000)
+    nodes.subscribe("news", shard=(LOW,))
+    nodes.down |= {A, B}
+    assert nodes.next(500) is None, "it goes on with it later"
+    with pytest.raises(ClusterUnreachableError):
+        nodes.next(10_000)
+    assert 1000 < nodes.now_ms < 3000
+    nodes.down.clear()
+    assert nodes.next(1000) is None
+    assert nodes.listener.state.gaps == 2
+
+
+def test_what_can_t_be_subscribed_to_is_not_wanted() -> None:
+    nodes = FakeNodes(retry_timeout_ms=100)
+    nodes.run(nodes.operations.connect())
+    nodes.down |= {A, B}
+    with pytest.raises(ClusterUnreachableError):
+        nodes.subscribe("news")
+    assert nodes.next(float("inf")) is None
+
+
+def test_a_refused_channel_leaves_the_others_alone() -> None:
+    nodes = FakeNodes()
+    nodes.rules.append(lambda _, command: reply_error("NOPERM no") if b"secret" in command else NotImplemented)
+    nodes.subscribe("news")
+    with pytest.raises(ResponseError, match="NOPERM"):
+        nodes.subscribe("secret")
+    nodes.push(nodes.links[0], [b"message", b"news", b"1"])
+    assert nodes.next() == Message("message", b"news", b"1")
+    assert nodes.listener.state.gaps == 0
+
+
+def test_unsubscribing_ends_the_messages_at_once() -> None:
+    nodes = FakeNodes()
+    nodes.subscribe("news", "sports")
+    (link,) = nodes.links
+    nodes.push(link, [b"message", b"news", b"1"])
+    nodes.push(link, [b"message", b"sports", b"2"])
+    nodes.unsubscribe("news")
+    assert nodes.next() == Message("message", b"sports", b"2")
+    nodes.unsubscribe()
+    assert nodes.next(float("inf")) is None, "nothing to wait for"
+    nodes.subscribe("news")
+    nodes.push(link, [b"message", b"news", b"3"])
+    assert nodes.next() == Message("message", b"news", b"3")
+
+
+def test_subscribing_to_more_keeps_what_comes_meanwhile() -> None:
+    nodes = FakeNodes()
+    nodes.subscribe("news")
+    (link,) = nodes.links
+    nodes.push(link, [b"message", b"news", b"1"])
+    nodes.subscribe("sports")
+    assert nodes.next() == Message("message", b"news", b"1")
+
+
+def test_subscribing_to_more_does_not_pile_messages_up() -> None:
+    nodes = FakeNodes()
+    nodes.subscribe("news")
+    (link,) = nodes.links
+    nodes.frozen.add(link.address)
+    read_at_once = 1000
+    nodes.later = [
+        lambda: [nodes.push(link, [b"message", b"news", b"1"]) for _ in range(read_at_once)]  # type: ignore[func-returns-value]
+    ] * (2 * MESSAGES_WAITING_MAX // read_at_once)
+    nodes.subscribe("sports")
+    assert nodes.listener.state.waiting == MESSAGES_WAITING_MAX
+
+
+def test_a_closed_subscriber_waits_for_nothing() -> None:
+    nodes = FakeNodes()
+    nodes.subscribe("news")
+    nodes.later = [lambda: setattr(nodes.listener, "closed", True)]
+    assert nodes.next(float("inf")) is None

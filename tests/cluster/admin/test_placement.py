@@ -1,0 +1,100 @@
+"""Placement of shards across zones and hosts."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from pyredis_cluster import testing
+from pyredis_cluster.admin.bootstrap import create_cluster
+from pyredis_cluster.admin.connections import Access
+from pyredis_cluster.admin.placement import Location, assign_shards, find_placement_warnings, place_replica
+from pyredis_cluster.admin.plan import Address, plan_layout
+from pyredis_cluster.admin.topology import read_topology
+from pyredis_cluster.diagnostics.check import check_cluster
+
+from tests.support.processes import Processes, wait_until
+
+LOCATIONS = st.builds(lambda zone, host: Location(zone, f"{zone}{host}"), st.sampled_from("abcd"), st.integers(0, 3))
+
+
+def at(*names: str) -> list[Location]:
+    """Return locations for names such as "a1": host 1 of zone a."""
+    return [Location(name[:-1], name) for name in names]
+
+
+def test_three_hosts_with_three_nodes_each_hold_one_node_of_every_shard() -> None:
+    nodes = [Address(f"10.0.0.{host}", port) for host in range(3) for port in (7000, 7001, 7002)]
+    shards = plan_layout(nodes, 2)
+    assert [len({node.host for node in (shard.primary, *shard.replicas)}) for shard in shards] == [3, 3, 3]
+    assert len({shard.primary.host for shard in shards}) == 3
+
+
+@given(st.lists(LOCATIONS, min_size=4, max_size=40), st.integers(0, 3))
+def test_every_zone_and_host_is_divided_evenly_among_the_shards(locations: list[Location], replicas: int) -> None:
+    shards = assign_shards(locations, len(locations) // (replicas + 1))
+    assert sorted(node for shard in shards for node in shard) == list(range(len(locations)))
+    for domain in {location[:depth] for location in locations for depth in (0, 1, 2)}:
+        shares = [sum(locations[node][: len(domain)] == domain for node in shard) for shard in shards]
+        assert max(shares) - min(shares) <= 1, domain
+    layout = {str(shard): [locations[node] for node in shard] for shard in shards}
+    assert not [warning for warning in find_placement_warnings(layout) if "swap" in warning]
+
+
+@given(st.lists(LOCATIONS, min_size=4, max_size=40), st.integers(0, 3))
+def test_primaries_are_spread_over_the_zones(locations: list[Location], replicas: int) -> None:
+    shards = assign_shards(locations, len(locations) // (replicas + 1))
+    primaries = Counter(locations[shard[0]].zone for shard in shards)
+    for zone, size in Counter(location.zone for location in locations).items():
+        assert primaries[zone] >= min(size, max(primaries.values()) - 1)
+
+
+def test_new_replica_joins_the_smallest_shard_then_avoids_its_zone_and_host() -> None:
+    (new,) = at("a1")
+    assert place_replica({"x": at("b1", "c1"), "y": at("a1")}, new) == "y"
+    assert place_replica({"x": at("b1", "a2"), "y": at("b1", "c1")}, new) == "y"
+    assert place_replica({"x": at("b1", "a1"), "y": at("b1", "a2")}, new) == "y"
+
+
+def test_warnings_name_the_crowded_host_or_zone() -> None:
+    assert find_placement_warnings({"x": at("1", "2", "2"), "y": at("1", "3", "4")}) == [
+        "2 of the 3 nodes of shard x are on host 2: swap a replica with another shard (CLUSTER REPLICATE)"
+    ]
+    assert find_placement_warnings({"x": at("a1", "a2"), "y": at("b1", "b1")}) == [
+        "all 2 nodes of shard x are in zone a: add a replica elsewhere",
+        "all 2 nodes of shard y are in zone b: add a replica elsewhere",
+    ]
+
+
+def test_cluster_on_one_host_gets_no_placement_warning() -> None:
+    assert find_placement_warnings({"x": at("a1", "a1"), "y": at("a1", "a1")}) == []
+
+
+def test_zones_are_shown_to_clients_and_checked() -> None:
+    with testing.LocalCluster(shards=2, replicas=1, settings={"availability-zone": "a"}) as cluster:
+        addresses = [Address("127.0.0.1", node.port) for node in cluster.nodes]
+        with read_topology(addresses, Access()) as topology:
+            first, second = topology.primaries
+            second.link.call("CONFIG", "SET", "availability-zone", "b")
+
+            def read_zones() -> list[list[bytes]]:
+                return sorted([node[-1] for node in shard[3]] for shard in first.link.call("CLUSTER", "SHARDS"))
+
+            wait_until(lambda: read_zones() == [[b"a", b"a"], [b"b", b"a"]], "the new zone is gossiped")
+            assert first.link.call("CLUSTER", "SLOTS")[1][2][3] == [b"availability-zone", b"b"]
+            assert first.link.call("HELLO", 2)[-2:] == [b"availability_zone", b"a"]
+        with read_topology(addresses, Access()) as topology:
+            assert check_cluster(topology).warnings == [
+                f"all 2 nodes of shard {first.address} are in zone a: add a replica elsewhere"
+            ]
+
+
+@pytest.mark.long
+def test_create_reads_the_zones_from_the_nodes(processes: Processes) -> None:
+    nodes = [processes.node(cluster_enabled="yes", availability_zone=zone) for zone in ("a", "b", "a", "b")]
+    addresses = [Address("127.0.0.1", node.port) for node in nodes]
+    create_cluster(addresses, 1, Access(), lambda _: None)
+    with read_topology(addresses, Access()) as topology:
+        assert [{node.zone for node in shard} for shard in topology.locate_shards().values()] == [{"a", "b"}] * 2

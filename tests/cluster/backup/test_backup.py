@@ -1,0 +1,159 @@
+"""backup and restore: one moment for all shards, checksums, and a cluster of another shape."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import closing
+from functools import reduce
+from pathlib import Path
+
+import pytest
+from pyredis_cluster import testing
+from pyredis_cluster.admin.bootstrap import create_cluster
+from pyredis_cluster.admin.connections import Access, NodeLink
+from pyredis_cluster.admin.plan import Address
+from pyredis_cluster.admin.topology import read_topology
+from pyredis_cluster.backup.create import take_backup
+from pyredis_cluster.backup.restore import check_files, newest_backup, restore
+from pyredis_cluster.cli.commands.backup import delete_old
+from pyredis_cluster.client.sync.client import ClusterClient
+from pyredis_cluster.errors import OperatorError
+from pyredis_cluster.local.launcher import LocalCluster, NodeCommand, prepare
+
+from tests.support.processes import Processes, free_port, wait_until
+
+ACCESS = Access()
+FIRST, SECOND = "{a}", "{b}"
+"""Keys of two shards in either cluster."""
+
+
+def tell(_done: int, _total: int) -> None:
+    """Nobody looks at the progress."""
+
+
+@pytest.fixture(scope="module")
+def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LocalCluster, LocalCluster]]:
+    """Two shards with a replica each, and four shards without."""
+    directory = tmp_path_factory.mktemp("backup")
+    made = []
+    try:
+        for name, count, replicas in (("old", 4, 1), ("new", 4, 0)):
+            ports = [free_port() for _ in range(count)]
+            cluster = prepare(directory / name, ports, "127.0.0.1", [("enable-debug-command", "yes")], NodeCommand())
+            made.append(cluster)
+            cluster.start(cluster.nodes, ACCESS)
+            create_cluster(cluster.addresses, replicas, ACCESS, lambda _: None)
+        old, new = made
+        yield old, new
+    finally:
+        for cluster in made:
+            cluster.destroy()
+
+
+def digest(cluster: LocalCluster) -> int:
+    """Of all keys: DEBUG DIGEST is the xor of what each gives, and of a constant, which an even number cancels."""
+    with read_topology(cluster.addresses, ACCESS) as topology:
+        digests = [int(member.link.call("DEBUG", "DIGEST"), 16) for member in topology.primaries]
+    return reduce(int.__xor__, digests)
+
+
+def client_of(cluster: LocalCluster) -> ClusterClient:
+    address = cluster.addresses[0]
+    return ClusterClient(address.host, address.port)
+
+
+def test_a_backup_is_of_one_moment_and_fits_another_cluster(
+    clusters: tuple[LocalCluster, LocalCluster], tmp_path: Path
+) -> None:
+    old, new = clusters
+    with client_of(old) as client, client_of(new) as other:
+        client.function_load("#!lua name=lib\nredis.register_function('f', function() return 1 end)")
+        for number in range(200):
+            client.execute_command("HSET", f"h{number}", "f", number)
+            client.execute_command("SET", f"s{number}", number, "EX", 10_000)
+        ended = threading.Event()
+
+        def count() -> None:
+            with client_of(old) as writer:
+                while not ended.is_set():
+                    writer.execute_command("INCR", FIRST)
+                    writer.execute_command("INCR", SECOND)
+
+        counting = threading.Thread(target=count)
+        counting.start()
+        try:
+            for number in range(3):
+                take_backup(old.addresses, ACCESS, tmp_path / str(number), tell)
+        finally:
+            ended.set()
+            counting.join()
+        for number in range(3):
+            restore(new.addresses, ACCESS, tmp_path / str(number), replace=True, tell=tell)
+            first, second = (int(other.execute_command("GET", key)) for key in (FIRST, SECOND))
+            assert first - second in (0, 1), "what was written later isn't there without what was written before"
+        with pytest.raises(OperatorError, match="the cluster has keys"):
+            restore(new.addresses, ACCESS, tmp_path / "0", replace=False, tell=tell)
+        take_backup(old.addresses, ACCESS, tmp_path / "last", tell)
+        restore(new.addresses, ACCESS, tmp_path / "last", replace=True, tell=tell)
+        assert digest(new) == digest(old) != 0
+        assert other.execute_command("FCALL", "f", 0) == 1
+
+
+def test_a_damaged_file_is_found_before_anything_is_written(
+    clusters: tuple[LocalCluster, LocalCluster], tmp_path: Path
+) -> None:
+    old, new = clusters
+    manifest = take_backup(old.addresses, ACCESS, tmp_path / "b", tell)
+    with pytest.raises(OperatorError, match="is not empty"):
+        take_backup(old.addresses, ACCESS, tmp_path / "b", tell)
+    check_files(tmp_path / "b", manifest.shards)
+    path = tmp_path / "b" / manifest.shards[1].file
+    data = bytearray(path.read_bytes())
+    data[len(data) // 2] ^= 1
+    path.write_bytes(data)
+    with pytest.raises(OperatorError, match=r"shard-1\.rdb is damaged"):
+        restore(new.addresses, ACCESS, tmp_path / "b", replace=True, tell=tell)
+
+
+def test_of_backups_by_their_time_the_newest_are_kept_and_the_last_one_is_restored(tmp_path: Path) -> None:
+    names = [f"2026-12-{day:02}T000000Z" for day in range(1, 6)]
+    for name in [*names, "other"]:
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "manifest.json").touch()
+    delete_old(tmp_path, 2)
+    assert sorted(path.name for path in tmp_path.iterdir()) == [*names[-2:], "other"]
+    (tmp_path / "other" / "manifest.json").unlink()
+    assert newest_backup(tmp_path).name == names[-1]
+
+
+@pytest.mark.requires("redis-server")
+@pytest.mark.parametrize(
+    ("database", "write", "reason"),
+    [
+        (1, ("SET", "key", "from database 1"), "keys in database 1"),
+        (0, ("HSETEX", "hash", "EX", 10_000, "FIELDS", 1, "f", "v"), "cannot restore key 'hash'"),
+    ],
+)
+def test_restore_writes_nothing_if_the_target_rejects_part_of_the_backup(
+    processes: Processes, tmp_path: Path, database: int, write: tuple[str | int, ...], reason: str
+) -> None:
+    redis = processes.redis(cluster_enabled="yes")
+    redis.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    with testing.LocalCluster(shards=1, replicas=0) as source:
+        address = Address("127.0.0.1", source.nodes[0].port)
+        with closing(NodeLink(address, ACCESS)) as link:
+            link.call("FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('f', function() return 1 end)")
+            link.call("SET", "key", "from database 0")
+            link.call("SELECT", database)
+            link.call(*write)
+        take_backup([address], ACCESS, tmp_path / "backup", tell)
+    wait_until(lambda: b"cluster_state:ok" in redis.call("CLUSTER", "INFO"), "Redis serves its slots")
+    redis.call("SET", "key", "untouched")
+
+    with pytest.raises(OperatorError, match=reason):
+        restore([Address("127.0.0.1", redis.port)], ACCESS, tmp_path / "backup", replace=True, tell=tell)
+
+    assert redis.call("GET", "key") == b"untouched"
+    assert redis.call("DBSIZE") == 1
+    assert redis.call("FUNCTION", "LIST") == []

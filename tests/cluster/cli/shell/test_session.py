@@ -1,0 +1,109 @@
+"""A conversation that goes from node to node: redirects, transactions, what is told to the next connection, faults."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+from pyredis_cluster.admin.bootstrap import create_cluster
+from pyredis_cluster.admin.connections import Access
+from pyredis_cluster.admin.plan import Address
+from pyredis_cluster.cli.shell.session import Session
+from pyredis_cluster.errors import NodeRefused, NodeUnreachable
+
+from tests.support.clusters import RunningNodes, start_nodes_in
+from tests.support.processes import Processes, free_port
+
+# Their slots, 15495 and 3300, are on different halves of the cluster.
+HIGH, LOW = b"a", b"b"
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNodes]:
+    """Two primaries; the first has the low slots."""
+    nodes = start_nodes_in(tmp_path_factory.mktemp("session") / "nodes", [("save", '""')], 2)
+    create_cluster(nodes.local.addresses, 0, Access(), lambda _: None)
+    yield nodes
+    nodes.local.destroy()
+
+
+@pytest.fixture
+def moves() -> list[Address]:
+    return []
+
+
+@pytest.fixture
+def session(cluster: RunningNodes, moves: list[Address]) -> Iterator[Session]:
+    with Session(cluster.local.addresses, Access(), on_redirect=lambda _slot, address: moves.append(address)) as made:
+        yield made
+
+
+def test_a_redirect_is_followed_and_told(cluster: RunningNodes, session: Session, moves: list[Address]) -> None:
+    assert session.run([b"SET", HIGH, b"1"]).data == b"OK"
+    assert moves == [cluster.local.addresses[1]]
+    assert session.run([b"GET", HIGH]).data == b"1"
+    assert len(moves) == 1
+
+
+def test_a_redirect_is_a_reply_where_none_is_to_be_followed(cluster: RunningNodes) -> None:
+    with Session(cluster.local.addresses, Access(), follow=False) as session:
+        assert session.run([b"GET", HIGH]).text.startswith("MOVED 15495 ")
+
+
+def test_a_transaction_begins_where_its_first_key_is(session: Session, moves: list[Address]) -> None:
+    session.run([b"DEL", HIGH])
+    session.run([b"GET", LOW])
+    moves.clear()
+    session.run([b"MULTI"])
+    assert session.run([b"INCR", HIGH]).data == b"QUEUED"
+    assert (len(moves), session.queued) == (1, 1)
+    # One with a key of another node is refused by the node, as it must be.
+    assert session.run([b"INCR", LOW]).text.startswith("MOVED")
+    assert session.run([b"EXEC"]).text.startswith("EXECABORT")
+    assert session.queued is None
+
+
+def test_an_ask_is_followed_for_one_command(cluster: RunningNodes, session: Session) -> None:
+    first, second = cluster.ports
+    cluster.call(second, "CLUSTER", "SETSLOT", 3300, "IMPORTING", cluster.node_id(first))
+    cluster.call(first, "CLUSTER", "SETSLOT", 3300, "MIGRATING", cluster.node_id(second))
+    try:
+        assert session.run([b"SET", LOW, b"moved"]).data == b"OK"
+        assert cluster.pipeline(second, [("ASKING",), ("GET", LOW)])[1] == b"moved"
+    finally:
+        cluster.pipeline(second, [("ASKING",), ("DEL", LOW)])
+        cluster.call(first, "CLUSTER", "SETSLOT", 3300, "STABLE")
+        cluster.call(second, "CLUSTER", "SETSLOT", 3300, "STABLE")
+
+
+def test_the_next_connection_has_the_same_login_resp_version_and_database(processes: Processes) -> None:
+    node = processes.node()
+    node.call("CONFIG", "SET", "requirepass", "secret")
+    address = Address("127.0.0.1", node.port)
+    with Session([address], Access()) as session:
+        assert session.run([b"GET", b"k"]).text.startswith("NOAUTH")
+        session.run([b"HELLO", b"3", b"AUTH", b"default", b"secret"])
+        session.run([b"SELECT", b"5"])
+        session.close()
+        assert session.run([b"CONFIG", b"GET", b"port"]).kind == "%"
+        assert b" db=5 " in session.run([b"CLIENT", b"INFO"]).data
+    with Session([address], Access(password="wrong")) as session, pytest.raises(NodeRefused, match="WRONGPASS"):
+        session.run([b"PING"])
+
+
+def test_a_node_that_was_started_again_is_asked_again(processes: Processes) -> None:
+    node = processes.node()
+    with Session([Address("127.0.0.1", node.port)], Access()) as session:
+        session.run([b"PING"])
+        node.kill()
+        node.start()
+        assert session.run([b"PING"]).data == b"PONG"
+
+
+def test_where_a_node_is_gone_another_one_is_asked(cluster: RunningNodes) -> None:
+    seeds = [Address("127.0.0.1", free_port()), *cluster.local.addresses]
+    with Session(seeds, Access()) as session:
+        assert session.run([b"PING"]).data == b"PONG"
+        assert session.address == seeds[1]
+    with Session(seeds[:1], Access()) as session, pytest.raises(NodeUnreachable, match="Connection refused"):
+        session.run([b"PING"])

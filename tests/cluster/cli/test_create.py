@@ -1,0 +1,82 @@
+"""`create HOST:PORT ...` again and again, as compose files and Kubernetes jobs run it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+from click.testing import Result
+
+from tests.support.clusters import RunningNodes, start_nodes_in
+
+from .test_cli import run
+
+NODES = 4
+
+
+@pytest.fixture(scope="module")
+def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNodes]:
+    nodes = start_nodes_in(tmp_path_factory.mktemp("create") / "nodes", [("save", '""')], NODES)
+    yield nodes
+    nodes.local.destroy()
+
+
+@pytest.fixture
+def nodes(running: RunningNodes) -> RunningNodes:
+    """Four nodes that hold nothing and know nobody."""
+    for port in running.ports:
+        running.pipeline(port, [("FLUSHALL",), ("CLUSTER", "RESET", "HARD")])
+    return running
+
+
+def create(nodes: RunningNodes, *ports: int) -> Result:
+    return run("create", *(f"127.0.0.1:{port}" for port in ports or nodes.ports), "--replicas", 1)
+
+
+def layout(nodes: RunningNodes) -> list[int]:
+    return [nodes.slot_count(port) for port in nodes.ports]
+
+
+def test_the_second_run_finds_the_cluster_whole_and_changes_nothing(nodes: RunningNodes) -> None:
+    assert create(nodes).exit_code == 0
+    assert layout(nodes) == [8192, 8192, 0, 0]
+    nodes.call(nodes.replica_of(nodes.ports[0]), "CLUSTER", "FAILOVER", "TAKEOVER")
+    nodes.wait_until_agreed()
+    before = nodes.owners(nodes.port)
+    again = create(nodes)
+    assert (again.exit_code, "4 nodes, which are a whole cluster already" in again.output) == (0, True)
+    assert nodes.owners(nodes.port) == before
+
+
+def test_a_cluster_that_is_half_made_is_finished(nodes: RunningNodes) -> None:
+    first, second, third, _ = nodes.ports
+    nodes.call(first, "CLUSTER", "ADDSLOTSRANGE", 0, 8191)
+    nodes.call(second, "CLUSTER", "ADDSLOTSRANGE", 8192, 9000)
+    nodes.call(first, "CLUSTER", "MEET", "127.0.0.1", third)
+    result = create(nodes)
+    assert result.exit_code == 0, result.output
+    assert layout(nodes) == [8192, 8192, 0, 0]
+    nodes.wait_until_agreed()
+
+
+def test_nodes_of_another_cluster_are_refused_and_left_alone(nodes: RunningNodes) -> None:
+    first, second, third, fourth = nodes.ports
+    assert create(nodes, first, second).exit_code == 0
+    refused = create(nodes, second, third, fourth)
+    assert refused.exit_code == 1
+    assert f"127.0.0.1:{second} belongs to another cluster, with 127.0.0.1:{first}" in refused.output
+    assert len(nodes.nodes(third)) == 1
+
+
+def test_a_node_with_keys_is_refused(nodes: RunningNodes) -> None:
+    last = nodes.ports[-1]
+    nodes.call(last, "CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    nodes.call(last, "SET", "precious", 1)
+    refused = create(nodes)
+    assert refused.exit_code == 1
+    assert f"127.0.0.1:{last} owns other slots than it would get" in refused.output
+    assert nodes.call(last, "GET", "precious") == b"1"
+
+
+def test_two_nodes_are_told_that_they_cannot_fail_over(nodes: RunningNodes) -> None:
+    assert "2 nodes can't fail over" in create(nodes, *nodes.ports[:2]).output

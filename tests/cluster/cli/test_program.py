@@ -1,0 +1,118 @@
+"""The program as a shell starts it: Ctrl-C, terminals without Unicode, two of them at once."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from pyredis_cluster._util.invocation import own_command
+from pyredis_cluster.local.launcher import IGNORE_NAME, LocalCluster
+
+from tests.support.processes import free_port, wait_until
+
+PROGRAM = [sys.executable, "-m", "pyredis_cluster"]
+TIMEOUT_S = 30.0
+
+
+def start(*args: object, cwd: Path, **environment: str) -> subprocess.Popen[str]:
+    return subprocess.Popen(
+        [*PROGRAM, *map(str, args)],
+        cwd=cwd,
+        env={**os.environ, **environment},
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    )
+
+
+def finish(program: subprocess.Popen[str]) -> tuple[int, str]:
+    """finish(program) -> its exit code and what it printed."""
+    output, _ = program.communicate(timeout=TIMEOUT_S)
+    return program.returncode, output
+
+
+def test_ctrl_c_while_nodes_start_leaves_one_line_and_nothing_else(tmp_path: Path) -> None:
+    program = start("create", "--port", free_port(), "--nodes", 1, cwd=tmp_path)
+    log = wait_until(lambda: list(tmp_path.glob(".pyredis-cluster/*/node.log")), "the node is started")
+    program.send_signal(signal.SIGINT)
+    assert finish(program) == (130, "\nInterrupted\n")
+    assert log
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_ctrl_c_before_any_command_runs_is_one_line_too(tmp_path: Path) -> None:
+    code = "from pyredis_cluster import interrupts; interrupts.install(); print('ready', flush=True); input()"
+    with subprocess.Popen(
+        [sys.executable, "-c", code],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+    ) as program:
+        assert program.stdout is not None
+        assert program.stdout.readline() == "ready\n"
+        program.send_signal(signal.SIGINT)
+        assert program.wait(TIMEOUT_S) == 130
+        assert program.stderr is not None
+        assert program.stderr.read() == "\nInterrupted\n"
+
+
+def test_of_two_creates_on_one_port_one_succeeds_and_the_other_says_why(tmp_path: Path) -> None:
+    port = free_port()
+    places = [tmp_path / "a", tmp_path / "b"]
+    for place in places:
+        place.mkdir()
+    programs = [start("create", "--port", port, "--nodes", 1, cwd=place) for place in places]
+    results = [finish(program) for program in programs]
+    winner, loser = sorted(zip(results, places, strict=True))
+    try:
+        assert (winner[0][0], loser[0][0]) == (0, 1), results
+        assert f"port {port}" in loser[0][1]
+        assert "`--port 0` finds free ports" in loser[0][1]
+        assert loser[0][1].count("\n") == 1
+        assert list(loser[1].iterdir()) == []
+        # What Git must not see: the whole folder.
+        assert (winner[1] / ".pyredis-cluster" / IGNORE_NAME).read_text().endswith("\n*\n")
+    finally:
+        assert finish(start("destroy", "--yes", cwd=winner[1]))[0] == 0
+    assert list(winner[1].iterdir()) == []
+
+
+def test_port_0_finds_free_ports_and_a_plain_terminal_gets_plain_signs(tmp_path: Path) -> None:
+    code, output = finish(start("create", "--port", 0, "--nodes", 1, cwd=tmp_path, PYTHONIOENCODING="ascii"))
+    try:
+        assert code == 0, output
+        (node,) = LocalCluster.load(tmp_path / ".pyredis-cluster").nodes
+        assert f"# 127.0.0.1:{node.port}" in output
+        # One shard has nobody to move slots to.
+        assert "reshard" not in output
+        code, output = finish(start("status", cwd=tmp_path, PYTHONIOENCODING="ascii"))
+        assert (code, "####" in output) == (0, True)
+    finally:
+        assert finish(start("destroy", "--yes", cwd=tmp_path))[0] == 0
+
+
+@pytest.mark.parametrize(
+    ("started_as", "typed"),
+    [
+        ("{home}/bin/pyredis-cluster", "bin/pyredis-cluster"),
+        ("{home}/pyredis-cluster", "./pyredis-cluster"),
+        ("/elsewhere/pyredis-cluster", "/elsewhere/pyredis-cluster"),
+        ("{home}/on path/pyredis-cluster", "pyredis-cluster"),
+        ("/usr/bin/pytest", "pyredis-cluster"),
+    ],
+)
+def test_hints_name_the_program_as_it_can_be_typed(
+    started_as: str, typed: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    on_path = tmp_path / "on path" / "pyredis-cluster"
+    on_path.parent.mkdir()
+    on_path.touch(mode=0o755)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PATH", str(on_path.parent))
+    monkeypatch.setattr(sys, "argv", [started_as.format(home=tmp_path)])
+    assert own_command("open", "--dir", "a b") == f"{typed} open --dir 'a b'"

@@ -1,0 +1,64 @@
+"""Ports for local nodes: what can be listened on, and what somebody else is about to."""
+
+from __future__ import annotations
+
+import socket
+
+import pytest
+from pyredis_cluster.errors import LaunchError
+from pyredis_cluster.local.ports import BUS_PORT_OFFSET, PORT_MAX, PortClaims, PortTaken, require_free_ports
+
+from tests.support.processes import free_port
+
+HOST = "127.0.0.1"
+
+
+@pytest.mark.parametrize("offset", [0, BUS_PORT_OFFSET])
+def test_a_taken_port_or_bus_port_is_named(offset: int) -> None:
+    port = free_port()
+    text = f"port {port + offset} on 127.0.0.1 can't be used: Address already"
+    with socket.create_server((HOST, port + offset)), pytest.raises(PortTaken, match=text) as caught:
+        require_free_ports(HOST, port)
+    assert caught.value.port == port
+
+
+@pytest.mark.parametrize("port", [0, PORT_MAX + 1, 70_000])
+def test_a_port_without_room_for_the_bus_is_refused(port: int) -> None:
+    with pytest.raises(LaunchError, match="needs a port between 1 and 55535"):
+        require_free_ports(HOST, port)
+
+
+def test_an_optional_address_that_this_machine_lacks_is_no_obstacle() -> None:
+    require_free_ports("127.0.0.1 -192.0.2.1", free_port())
+    with pytest.raises(LaunchError, match=r"192\.0\.2\.1"):
+        require_free_ports("127.0.0.1 192.0.2.1", free_port())
+
+
+def test_of_two_who_want_the_same_ports_one_gets_them() -> None:
+    one, other = free_port(), free_port()
+    with PortClaims(HOST) as first, PortClaims(HOST) as second:
+        first.claim([one])
+        with pytest.raises(PortTaken, match=f"another `pyredis-cluster` is starting a node on port {one}"):
+            second.claim([other, one])
+        # What the loser had claimed on the way is free again.
+        first.claim([other])
+    with PortClaims(HOST) as third:
+        third.claim([one, other])
+
+
+def test_a_nodes_bus_port_is_nobody_elses_port() -> None:
+    port = free_port()
+    with PortClaims(HOST) as one, PortClaims(HOST) as other:
+        one.claim([port])
+        with pytest.raises(PortTaken, match=f"port {port + BUS_PORT_OFFSET}"):
+            other.claim([port + BUS_PORT_OFFSET])
+
+
+def test_chosen_ports_are_in_a_row_free_and_claimed() -> None:
+    with PortClaims(HOST) as claims, PortClaims(HOST) as others:
+        ports = claims.choose(6)
+        assert len(ports) == 6
+        for port in ports:
+            require_free_ports(HOST, port)
+            with pytest.raises(PortTaken):
+                others.claim([port])

@@ -1,0 +1,77 @@
+"""A restarted primary must not serve, or allow a full sync, while a replica may have more data."""
+
+from __future__ import annotations
+
+import pytest
+from pyredis_cluster.gossip.model.messages import PING_PADDING, Keyring, Kind, decode, encode
+from pyredis_cluster.gossip.model.nodes_conf import SavedState
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT
+
+from tests.support.cores import Bench, record
+
+PRIMARY = record(1, slots=(1 << SLOT_COUNT) - 1, config_epoch=1)
+REPLICA = record(2, primary_id=PRIMARY.id)
+VOTER = record(3)
+
+
+def restart_primary(offset: int, *failed: str) -> Bench:
+    records = {one.id: one for one in (PRIMARY, REPLICA, VOTER)}
+    bench = Bench(PRIMARY, saved=SavedState(PRIMARY.id, records, set(failed)))
+    bench.replication.position = offset
+    bench.hear_from(3)
+    assert bench.core.health.confirmed
+    return bench
+
+
+def run_for(bench: Bench, duration_ms: int) -> None:
+    for _ in range(duration_ms // 100):
+        bench.pass_time(100)
+        bench.hear_from(3)
+
+
+def assert_yields_to_replica(bench: Bench) -> None:
+    bench.effects()
+    assert not bench.core.health.led
+    bench.receive(2, Kind.GOSSIP, offset=100)
+    bench.effects()
+    assert bench.core.myself.is_behind
+
+
+def test_empty_primary_waits_for_replica_that_starts_late() -> None:
+    bench = restart_primary(0)
+    run_for(bench, 10_000)
+    assert_yields_to_replica(bench)
+
+
+def test_empty_primary_waits_only_the_rejoin_delay_for_failed_replica() -> None:
+    bench = restart_primary(0, REPLICA.id)
+    assert not bench.core.health.led
+    run_for(bench, 3000)
+    assert bench.core.health.ok
+
+
+def test_primary_with_data_serves_without_silent_replica() -> None:
+    bench = restart_primary(50)
+    run_for(bench, 3000)
+    assert bench.core.health.ok
+
+
+@pytest.mark.parametrize(("kind", "body"), [(Kind.PONG, (1, 77)), (Kind.CHALLENGE, (77, False)), (Kind.PROOF, (77,))])
+def test_bare_datagram_does_not_report_an_offset(kind: Kind, body: tuple[int, ...]) -> None:
+    bench = restart_primary(0)
+    bench.receive(2, kind, *body)
+    assert_yields_to_replica(bench)
+
+
+@pytest.mark.parametrize("offset", [0, 50])
+def test_primary_waits_for_loading_replica(offset: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    bench, replica = restart_primary(offset), Bench(REPLICA, PRIMARY, VOTER)
+    replica.replication.position = 0
+    monkeypatch.setattr(replica.replication, "loading", lambda: True)
+    replica.receive(1, Kind.PING, 1, PING_PADDING)
+    (sent,) = replica.sent(Kind.PONG)
+    pong = decode(encode(sent.message, Keyring()), Keyring())
+    for _ in range(10):
+        bench.receive(2, Kind.PONG, *pong.body, offset=pong.offset, rumors=pong.rumors)
+        run_for(bench, 500)
+    assert_yields_to_replica(bench)

@@ -1,0 +1,127 @@
+"""Epochs by votes: no successor is elected under an earlier one, and whoever may be elected already comes first."""
+
+from __future__ import annotations
+
+from pyredis_cluster.gossip.failover.voting import request_timeout_ms, slots_digest
+from pyredis_cluster.gossip.model import slot_set
+from pyredis_cluster.gossip.model.effects import EpochReserved, Persist, Send
+from pyredis_cluster.gossip.model.messages import Kind, RumorKind
+
+from tests.support.cores import Bench, address, of_type, record
+
+SLOTS = [slot_set.range_mask(100 * number, 100 * number + 99) for number in range(5)]
+PRIMARIES = [record(number, slots=SLOTS[number], config_epoch=number) for number in (1, 2, 3, 4)]
+HEIR = PRIMARIES[1].id
+
+
+def primary() -> Bench:
+    """Node 1 of four primaries and a replica of it."""
+    return Bench(PRIMARIES[0], *PRIMARIES[1:], record(5, primary_id=PRIMARIES[0].id))
+
+
+def voter() -> Bench:
+    """Node 4 of them."""
+    return Bench(PRIMARIES[3], *PRIMARIES[:3], record(5, primary_id=PRIMARIES[0].id))
+
+
+def ask_for_epoch(bench: Bench, epoch: int, *, heir: str = HEIR, slots: int = SLOTS[1]) -> list[Send]:
+    """Node 1 asks -> the answer, if that is a vote."""
+    bench.receive(1, Kind.EPOCH_REQUEST, epoch, bytes.fromhex(heir), slots_digest(slots), epoch=epoch)
+    return bench.sent(Kind.AUTH_ACK)
+
+
+def ask_to_succeed(bench: Bench, epoch: int) -> list[Send]:
+    """Node 5 wants the place of node 1 -> the answer, if that is a vote."""
+    body = (epoch, bytes.fromhex(PRIMARIES[0].id), 1, slots_digest(SLOTS[1]), True)
+    bench.receive(5, Kind.AUTH_REQUEST, *body, epoch=epoch)
+    return bench.sent(Kind.AUTH_ACK)
+
+
+def test_an_epoch_takes_the_votes_of_a_majority_and_is_given_once() -> None:
+    bench = primary()
+    heir = bench.core.nodes[HEIR]
+    assert not bench.core.reservation.epoch_for(heir)
+    effects = bench.effects()
+    assert isinstance(effects[0], Persist) and effects[0].durable, "its own vote"
+    assert {send.address for send in of_type(effects, Send, Kind.EPOCH_REQUEST)} == {*map(address, (2, 3, 4, 5))}
+    epoch = bench.core.current_epoch
+    assert epoch == 5
+    bench.receive(2, Kind.AUTH_ACK, epoch)
+    assert not of_type(bench.effects(), EpochReserved)
+    assert not bench.core.reservation.epoch_for(heir)
+    bench.receive(3, Kind.AUTH_ACK, epoch)
+    assert of_type(bench.effects(), EpochReserved)
+    assert bench.core.reservation.epoch_for(heir) == epoch
+    assert not bench.core.reservation.epoch_for(heir)
+
+
+def test_half_of_the_votes_are_too_few() -> None:
+    """Without one of that half, the other one is a majority, and may elect a successor in an earlier epoch."""
+    bench = Bench(PRIMARIES[0], record(5, primary_id=PRIMARIES[0].id))
+    reservation, mine = bench.core.reservation, bench.core.myself
+    assert not reservation.epoch_for(mine)
+    bench.receive(5, Kind.AUTH_ACK, bench.core.current_epoch)
+    assert reservation.epoch_for(mine)
+
+
+def test_who_does_not_answer_is_asked_again() -> None:
+    bench = primary()
+    heir = bench.core.nodes[HEIR]
+    bench.core.reservation.epoch_for(heir)
+    bench.receive(2, Kind.AUTH_ACK, bench.core.current_epoch)
+    bench.effects()
+    bench.core.now_ms += 100
+    bench.core.reservation.epoch_for(heir)
+    assert {send.address for send in bench.sent(Kind.EPOCH_REQUEST)} == {*map(address, (3, 4, 5))}
+
+
+def test_an_epoch_that_too_many_refuse_is_given_up_for_a_later_one() -> None:
+    bench = primary()
+    heir = bench.core.nodes[HEIR]
+    bench.core.reservation.epoch_for(heir)
+    epoch = bench.core.current_epoch
+    for number in (2, 3, 4):
+        bench.receive(number, Kind.AUTH_NACK, epoch, 20, False)
+    bench.effects()
+    assert not bench.core.reservation.epoch_for(heir)
+    assert not bench.sent(Kind.EPOCH_REQUEST), "not at once"
+    bench.core.now_ms += 100
+    bench.core.reservation.epoch_for(heir)
+    assert {send.message.body[0] for send in bench.sent(Kind.EPOCH_REQUEST)} == {21}
+
+
+def test_who_votes_for_an_epoch_votes_for_no_successor_in_an_earlier_one() -> None:
+    bench = voter()
+    assert ask_for_epoch(bench, 9)
+    assert ask_for_epoch(bench, 9), "the answer may have been lost"
+    assert not ask_to_succeed(bench, 8)
+    assert ask_to_succeed(bench, 10)
+
+
+def test_who_has_voted_for_a_successor_gives_no_epoch_until_that_one_has_been_heard_of_or_has_lost() -> None:
+    for heir, slots in ((HEIR, SLOTS[1]), (PRIMARIES[0].id, SLOTS[1])):
+        bench = voter()
+        assert ask_to_succeed(bench, 8)
+        assert not ask_for_epoch(bench, 9, heir=heir, slots=slots)
+        bench.now_ms += 2 * request_timeout_ms(bench.core)
+        assert ask_for_epoch(bench, 10, heir=heir, slots=slots)
+
+
+def test_no_epoch_is_given_for_slots_that_another_one_has_claimed() -> None:
+    bench = voter()
+    taker = record(3, version=2, slots=SLOTS[3] | 1 << 100, config_epoch=7)
+    bench.core.merge(taker)
+    bench.effects()
+    bench.receive(1, Kind.EPOCH_REQUEST, 9, bytes.fromhex(HEIR), slots_digest(SLOTS[1]), epoch=9)
+    (refusal,) = bench.sent(Kind.AUTH_NACK)
+    assert (int(RumorKind.RECORD), taker.packed) in refusal.message.rumors
+
+
+def test_primaries_whose_epochs_collide_ask_for_different_ones() -> None:
+    epochs = []
+    for mine in range(3):
+        records = [record(number, slots=SLOTS[number]) for number in (1, 2, 3)]
+        bench = Bench(records.pop(mine), *records)
+        bench.core.tick(bench.now_ms)
+        epochs += {send.message.body[0] for send in bench.sent(Kind.EPOCH_REQUEST)}
+    assert epochs == [2, 1], "the one with the greatest id keeps its own"

@@ -1,0 +1,149 @@
+"""Slots between two owners: who may serve them, whatever was lost of what they said."""
+
+from __future__ import annotations
+
+import pytest
+from pyredis_cluster.gossip import admin
+from pyredis_cluster.gossip.failover.voting import VOTE_HOLD_MS
+from pyredis_cluster.gossip.membership.convergence import Agreement
+from pyredis_cluster.gossip.model import slot_set
+from pyredis_cluster.gossip.model.config import ClusterConfig
+from pyredis_cluster.gossip.model.effects import SlotMapChanged
+from pyredis_cluster.gossip.model.errors import ClusterError
+from pyredis_cluster.gossip.model.messages import Kind
+from pyredis_cluster.gossip.model.nodes_conf import SavedState
+
+from tests.support.cores import Bench, of_type, record
+
+THEIRS, MOVED, LEFT = slot_set.range_mask(100, 199), slot_set.range_mask(100, 109), slot_set.range_mask(110, 199)
+SOURCE, CEDED = record(2, slots=THEIRS, config_epoch=2), record(2, version=2, slots=LEFT, config_epoch=2)
+THIRD = record(3, slots=slot_set.range_mask(200, 299), config_epoch=3)
+
+
+@pytest.fixture
+def target() -> Bench:
+    """Node 1 has just claimed 100-109 of node 2."""
+    bench = Bench(record(1, slots=slot_set.range_mask(0, 99), config_epoch=1), SOURCE, THIRD)
+    admin.claim_slots(bench.core, MOVED, 9, bench.now_ms)
+    bench.effects()
+    return bench
+
+
+def test_claimed_slots_are_not_served_until_the_source_has_ceded_them(target: Bench) -> None:
+    assert target.core.myself.owned & MOVED == MOVED
+    assert target.core.slot_map.unceded == MOVED
+    target.core.merge(CEDED)
+    assert target.core.slot_map.unceded == 0
+    assert of_type(target.effects(), SlotMapChanged)
+
+
+def test_the_source_may_say_so_itself_and_nobody_else(target: Bench) -> None:
+    admin.hear_cession(target.core, record(3, version=2), target.now_ms)
+    assert target.core.nodes[THIRD.id].record.slots == THIRD.slots
+    admin.hear_cession(target.core, CEDED, target.now_ms)
+    assert target.core.slot_map.unceded == 0
+
+
+def test_a_dead_source_is_waited_for_until_a_majority_knows_of_the_claim(target: Bench) -> None:
+    target.core.mark_failed(target.core.nodes[SOURCE.id], origin=True)
+    target.core.roles.tick()
+    assert target.core.slot_map.unceded == MOVED
+    target.now_ms += 1
+    target.hear_from(3)
+    target.core.roles.tick()
+    assert target.core.slot_map.unceded == 0
+
+
+def test_a_source_that_was_forgotten_is_not_waited_for(target: Bench) -> None:
+    admin.forget(target.core, SOURCE.id, target.now_ms)
+    target.core.roles.tick()
+    assert target.core.slot_map.unceded == 0
+
+
+def test_a_source_that_takes_the_slots_back_has_them(target: Bench) -> None:
+    target.core.merge(record(2, version=2, slots=THEIRS, config_epoch=11))
+    assert target.core.slot_map.unceded == 0
+    assert not target.core.myself.owned & MOVED
+
+
+def test_no_epoch_is_raised_while_slots_are_to_be_ceded(target: Bench) -> None:
+    with pytest.raises(ClusterError, match="try again later"):
+        admin.bump_epoch(target.core, target.now_ms)
+
+
+@pytest.mark.parametrize("whose", [1, 2])
+def test_no_slots_are_claimed_by_or_from_a_primary_whose_place_a_replica_asks_for(whose: int) -> None:
+    bench = Bench(record(1, slots=slot_set.range_mask(0, 99), config_epoch=1), SOURCE, THIRD)
+    ask_to_replace(bench, whose)
+    with pytest.raises(ClusterError, match="asks for votes"):
+        admin.claim_slots(bench.core, MOVED, 9, bench.now_ms)
+    admin.claim_slots(bench.core, MOVED, 9, bench.now_ms + VOTE_HOLD_MS)
+
+
+def test_an_operator_gives_no_epoch_to_a_primary_whose_place_a_replica_asks_for() -> None:
+    """Under a later one than its successor's it would undo what that one acknowledges."""
+    bench = Bench(record(1, slots=slot_set.range_mask(0, 99), config_epoch=1), SOURCE, THIRD)
+    ask_to_replace(bench, 1)
+    with pytest.raises(ClusterError, match="asks for votes"):
+        admin.bump_epoch(bench.core, bench.now_ms)
+    assert admin.bump_epoch(bench.core, bench.now_ms + VOTE_HOLD_MS)
+
+
+def ask_to_replace(bench: Bench, number: int) -> None:
+    """A replica of that primary, which node 3 speaks for, wants a vote."""
+    bench.receive(3, Kind.AUTH_REQUEST, 5, bytes.fromhex(record(number).id), 3, 0, False, epoch=3)
+
+
+def test_a_restart_does_not_make_unceded_slots_served(target: Bench) -> None:
+    records = {node.id: node.record for node in target.core.nodes.values()}
+    saved = SavedState(target.core.myself.id, records, current_epoch=9)
+    again = Bench(target.core.myself.record, saved=saved)
+    assert again.core.slot_map.unceded == MOVED
+
+
+def test_a_majority_agrees_when_it_has_told_so_since() -> None:
+    bench = Bench(record(1, slots=slot_set.range_mask(0, 99), config_epoch=1), SOURCE, THIRD)
+    bench.hear_from(2)
+    bench.now_ms += 1
+    bench.core.advance(bench.now_ms)
+    agreement = Agreement(bench.core)
+    assert not agreement.reached()
+    bench.hear_from(2)
+    assert agreement.reached()
+
+
+def test_what_a_majority_was_asked_before_says_nothing_about_now() -> None:
+    """A stopped process finds such answers in its socket, from before its successor was elected."""
+    bench = Bench(record(1, slots=slot_set.range_mask(0, 99), config_epoch=1), SOURCE, THIRD)
+    bench.core.detector.probe(bench.core.nodes[SOURCE.id])
+    (ping,) = bench.sent(Kind.PING)
+    bench.now_ms += 5000
+    bench.receive(2, Kind.PONG, ping.message.body[0], 0)
+    bench.effects()
+    assert not bench.core.health.confirmed
+    bench.hear_from(2)
+    assert bench.core.health.confirmed
+
+
+def test_a_lone_voter_agrees_with_itself_only_when_another_member_does() -> None:
+    replica = record(2, primary_id=record(1).id)
+    config = ClusterConfig(voters_primaries_only=True)
+    bench = Bench(record(1, slots=THEIRS, config_epoch=1), replica, config=config)
+    agreement = Agreement(bench.core)
+    assert not agreement.reached()
+    bench.hear_from(2)
+    assert agreement.reached()
+    assert Agreement(Bench(record(1, slots=THEIRS), config=config).core).reached(), "there is nobody to ask"
+
+
+def test_being_in_reach_for_the_rejoin_delay_will_do() -> None:
+    """In a large cluster it takes long until a majority has told what it knows."""
+    others = [record(number, slots=1 << number, config_epoch=number) for number in range(2, 6)]
+    bench = Bench(record(1, slots=1, config_epoch=1), *others)
+    agreement = Agreement(bench.core)
+    for node in bench.core.nodes.values():
+        node.answered = bench.core.detector.last_probe + 1
+    assert not agreement.reached()
+    assert agreement.deadline_ms() == bench.now_ms + bench.core.config.rejoin_delay_ms
+    bench.core.now_ms = agreement.deadline_ms()
+    assert agreement.reached()

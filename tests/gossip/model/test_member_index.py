@@ -1,0 +1,83 @@
+"""Views of the members: picked at random, in the order of ids, by address."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from pyredis_cluster.gossip.model.member import LEARNER, Node
+from pyredis_cluster.gossip.model.member_index import Roster
+from pyredis_cluster.gossip.model.prng import Prng
+
+from tests.support.cores import address, record
+
+
+def made(count: int) -> tuple[dict[str, Node], Roster]:
+    nodes = {node.id: node for node in (Node(record(number)) for number in range(1, count + 1))}
+    return nodes, Roster(nodes)
+
+
+def test_members_are_picked_once_each_and_only_if_wanted() -> None:
+    nodes, roster = made(15)
+    wanted = set(list(nodes)[:5])
+    for seed in range(50):
+        picked = [node.id for node in roster.pick(Prng(seed), 3, lambda node: node.id in wanted)]
+        assert len(set(picked)) == 3
+        assert wanted.issuperset(picked)
+
+
+def test_all_that_are_wanted_are_picked_where_there_are_not_more() -> None:
+    nodes, roster = made(15)
+    assert {node.id for node in roster.pick(Prng(1), 20, lambda node: True)} == set(nodes)
+    assert roster.pick(Prng(1), 3, lambda node: False) == []
+
+
+def test_successors_go_round_in_the_order_of_ids() -> None:
+    _, roster = made(4)
+    assert [node.id[0] for node in roster.successors("3" * 40)] == ["4", "1", "2"]
+
+
+def change(roster: Roster, node: Node, **fields: Any) -> None:
+    before, node.record = node.record, replace(node.record, **fields)
+    roster.changed(node, before)
+
+
+def test_learners_do_not_vote_unless_there_is_nobody_else() -> None:
+    nodes, roster = made(2)
+    first, second = nodes.values()
+    assert roster.voter_ids() is nodes
+    change(roster, second, flags=LEARNER)
+    assert roster.voters() == [first]
+    assert roster.voter_ids() == {first.id: first}
+    change(roster, first, flags=LEARNER)
+    assert roster.voters() == [first, second]
+
+
+def test_replicas_are_found_by_their_primary_wherever_they_go() -> None:
+    nodes, roster = made(4)
+    moving, leaving = nodes["3" * 40], nodes["4" * 40]
+    for node, primary in ((moving, 1), (leaving, 1)):
+        change(roster, node, primary_id=record(primary).id)
+    assert roster.replicas_of("1" * 40) == [moving, leaving]
+    assert [node.id[0] for node in roster.without_replicas()] == ["2"]
+    roster.left(nodes.pop("4" * 40))
+    change(roster, moving, primary_id="2" * 40)
+    assert roster.replicas_of("1" * 40) == []
+    assert [node.id[0] for node in roster.without_replicas()] == ["1"]
+    assert roster.replicas_of("2" * 40) == [moving]
+
+
+def test_a_member_that_went_is_not_seen_any_more() -> None:
+    nodes, roster = made(3)
+    assert len(roster.members()) == 3
+    roster.left(nodes.pop("2" * 40))
+    assert [node.id[0] for node in roster.members()] == ["1", "3"]
+    assert [node.id[0] for node in roster.successors("1" * 40)] == ["3"]
+
+
+def test_a_member_is_found_by_its_address_even_after_that_changed() -> None:
+    nodes, roster = made(3)
+    assert roster.at(address(2)) is nodes["2" * 40]
+    nodes["2" * 40].record = record(2, ip="10.9.9.9")
+    assert roster.at(address(2)) is None
+    assert roster.at(("10.9.9.9", 17000)) is nodes["2" * 40]

@@ -1,0 +1,167 @@
+"""Fields of hashes that expire: what commands see of them, what is propagated, and what becomes of the hash."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+from pyredis_cluster.node.keyspace.expiry_rule import ExpiryPolicy
+from pyredis_cluster.node.values.expiring_hash import ExpiringHash
+from pyredis_cluster.node.values.hash import Hash
+from pyredis_cluster.node.values.packed import unpacked
+
+if TYPE_CHECKING:
+    from tests.support.node import Node
+
+FAR = 1000
+"""Seconds that no test waits."""
+
+
+def half_expired(node: Node) -> None:
+    """A hash h of a, b, c, d, of which a and b are due, and c has a later time."""
+    node.ask("HSET", "h", "a", 1, "b", 2, "c", 3, "d", 4)
+    node.ask("HPEXPIRE", "h", 10, "FIELDS", 2, "a", "b")
+    node.ask("HEXPIRE", "h", FAR, "FIELDS", 1, "c")
+    node.advance(20)
+    node.propagated()
+
+
+def test_times_are_set_under_conditions_told_and_removed(node: Node) -> None:
+    node.ask("HSET", "h", "a", 1, "b", 2)
+    assert node.ask("HEXPIRE", "h", 10, "FIELDS", 2, "a", "none") == [1, -2]
+    assert node.ask("HEXPIRE", "h", 20, "NX", "FIELDS", 2, "a", "b") == [0, 1]
+    assert node.ask("HPEXPIRE", "h", 15_001, "GT", "FIELDS", 2, "a", "b") == [1, 0]
+    assert node.ask("HTTL", "h", "FIELDS", 3, "a", "b", "none") == [16, 20, -2]
+    assert node.ask("HPTTL", "h", "FIELDS", 1, "a") == [15_001]
+    assert node.ask("HPERSIST", "h", "FIELDS", 3, "a", "a", "none") == [1, -1, -2]
+    assert node.ask("HTTL", "h", "FIELDS", 2, "a", "b") == [-1, 20]
+    assert node.ask("HEXPIREAT", "h", 1, "FIELDS", 2, "b", "b") == [2, -2]
+    assert node.ask("HGETALL", "h") == [b"a", b"1"]
+
+
+def test_options_may_follow_the_fields(node: Node) -> None:
+    assert node.ask("HSETEX", "h", "FIELDS", 1, "a", 1, "FNX", "EX", 10) == 1
+    assert node.ask("HGETEX", "h", "FIELDS", 1, "a", "EX", 20) == [b"1"]
+    assert node.ask("HEXPIRE", "h", 10, "FIELDS", 1, "a", "GT") == [0]
+    assert node.ask("HTTL", "h", "FIELDS", 1, "a") == [20]
+
+
+@pytest.mark.parametrize(
+    ("request_", "error"),
+    [
+        ("HEXPIRE h -1 FIELDS 1 a", "ERR invalid expire time, must be >= 0"),
+        ("HEXPIRE h 70368744178 FIELDS 1 a", "ERR invalid expire time in 'hexpire' command"),
+        ("HEXPIRE h 1 NX XX FIELDS 1 a", "ERR Multiple condition flags specified"),
+        ("HEXPIRE h 1 FIELDS 0 a", "ERR Parameter `numFields` should be greater than 0"),
+        ("HTTL h FIELDS x a", "ERR Number of fields must be a positive integer"),
+        ("HTTL h FIELDS 2 a", "ERR The `numfields` parameter must match the number of arguments"),
+        ("HGETEX h EX 1 PERSIST", "ERR Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified"),
+        ("HSETEX h EX 1 PX 1 FIELDS 1 a 1", "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified"),
+        ("HSETEX h FXX FNX FIELDS 1 a 1", "ERR Only one of FXX or FNX arguments can be specified"),
+        ("HSETEX h NX FIELDS 1 a 1", "ERR unknown argument: NX"),
+        ("HSETEX h FIELDS 2 a 1", "ERR wrong number of arguments"),
+        ("HEXPIRE h 1 FIELDS 1 a b", "ERR unknown argument: b"),
+        ("HEXPIRE h 1 FIELDS 1 a FIELDS 1 b", "ERR FIELDS keyword specified multiple times"),
+        ("HGETEX h EX 10 FIELDS", "ERR FIELDS requires at least numfields and one field argument"),
+        ("HTTL s FIELDS 1 a", "WRONGTYPE Operation against a key holding the wrong kind of value"),
+    ],
+)
+def test_errors_are_redis_s(node: Node, request_: str, error: str) -> None:
+    node.ask("SET", "s", 1)
+    assert node.error(*request_.split()) == error
+
+
+def test_due_fields_are_hidden_deleted_when_asked_for_and_propagated(node: Node) -> None:
+    half_expired(node)
+    assert node.ask("HGETALL", "h") == [b"c", b"3", b"d", b"4"]
+    assert node.ask("HKEYS", "h") == [b"c", b"d"]
+    assert node.ask("HVALS", "h") == [b"3", b"4"]
+    assert node.ask("HSCAN", "h", 0) == [b"0", [b"c", b"3", b"d", b"4"]]
+    assert (node.ask("HLEN", "h"), node.propagated()) == (4, [])
+    assert node.ask("HMGET", "h", "a", "c") == [None, b"3"]
+    assert (node.ask("HLEN", "h"), node.propagated()) == (3, [[b"HDEL", b"h", b"a"]])
+    assert node.ask("HINCRBY", "h", "b", 5) == 5
+    assert node.propagated() == [[b"HDEL", b"h", b"b"], [b"HINCRBY", b"h", b"b", b"5"]]
+    assert node.server.keyspace.expired_subkeys == 2
+
+
+def test_random_fields_are_living_ones(node: Node) -> None:
+    half_expired(node)
+    assert sorted(node.ask("HRANDFIELD", "h", 4)) == [b"c", b"d"]
+    node.ask("HSETEX", "large", "PX", 10, "FIELDS", 3000, *[word for n in range(3000) for word in (n, n)])
+    node.ask("HSET", "large", *[word for n in range(3000, 5000) for word in (n, n)])
+    node.advance(20)
+    assert all(int(field) >= 3000 for field in node.ask("HRANDFIELD", "large", 100))
+    assert len(node.ask("HRANDFIELD", "large", 10_000)) == 2000
+    node.server.keyspace.expiry_policy = ExpiryPolicy.HIDE
+    node.ask("HSETEX", "gone", "PX", 10, "FIELDS", 1, "f", "v")
+    node.advance(20)
+    assert node.ask("HRANDFIELD", "gone") is None
+
+
+def test_a_new_value_has_no_time_and_a_changed_number_keeps_its_time(node: Node) -> None:
+    node.ask("HSETEX", "h", "EX", FAR, "FIELDS", 4, "a", 1, "b", 1, "c", 1, "d", 1)
+    node.propagated()
+    node.ask("HSET", "h", "a", 2)
+    node.ask("HINCRBY", "h", "b", 2)
+    node.ask("HINCRBYFLOAT", "h", "c", "0.5")
+    node.ask("HSETEX", "h", "KEEPTTL", "FIELDS", 2, "d", 2, "e", 2)
+    assert node.ask("HTTL", "h", "FIELDS", 5, "a", "b", "c", "d", "e") == [-1, FAR, FAR, FAR, -1]
+    assert node.propagated()[2] == [b"HSETEX", b"h", b"KEEPTTL", b"FIELDS", b"1", b"c", b"1.5"]
+
+
+def test_a_hash_is_a_plain_one_whenever_no_field_has_a_time(node: Node) -> None:
+    def value(key: bytes) -> object:
+        return unpacked(node.client.db.peek(key))
+
+    node.ask("HSET", "h", "a", 1, "b", 2)
+    assert type(value(b"h")) is Hash
+    for end in (("HPERSIST", "h", "FIELDS", 1, "a"), ("HSET", "h", "a", 2), ("HDEL", "h", "a")):
+        node.ask("HEXPIRE", "h", FAR, "FIELDS", 1, "a")
+        assert (type(value(b"h")), node.ask("OBJECT", "ENCODING", "h")) == (ExpiringHash, b"listpackex")
+        assert b"subexpiry=1" in node.ask("INFO", "keyspace")
+        node.ask(*end)
+        assert (type(value(b"h")), node.ask("OBJECT", "ENCODING", "h")) == (Hash, b"listpack")
+        assert b"subexpiry=0" in node.ask("INFO", "keyspace")
+
+
+def test_times_go_where_their_hash_goes(node: Node) -> None:
+    node.ask("HSETEX", "h", "EX", FAR, "FIELDS", 1, "a", 1)
+    node.ask("COPY", "h", "copy")
+    node.ask("RENAME", "h", "renamed")
+    node.ask("MOVE", "renamed", 1)
+    node.ask("SET", "copy2", "v")
+    node.ask("COPY", "copy", "copy2", "REPLACE")
+    node.client.db.pack(b"copy2")
+    node.ask("RESTORE", "restored", 0, node.ask("DUMP", "copy2"))
+    node.ask("SET", "copy", "v")
+    assert len(node.client.db.subexpires) == 2
+    node.ask("SWAPDB", 0, 1)
+    assert node.ask("HTTL", "renamed", "FIELDS", 1, "a") == [FAR]
+    node.ask("SELECT", 1)
+    assert node.ask("HTTL", "copy2", "FIELDS", 1, "a") == node.ask("HTTL", "restored", "FIELDS", 1, "a") == [FAR]
+    node.ask("FLUSHALL")
+    assert not node.client.db.subexpires
+
+
+def test_a_replica_hides_what_is_due_and_waits_for_its_primary(node: Node) -> None:
+    half_expired(node)
+    keyspace = node.server.keyspace
+    keyspace.expiry_policy = ExpiryPolicy.HIDE
+    assert node.ask("HMGET", "h", "a", "c") == [None, b"3"]
+    assert node.ask("HRANDFIELD", "h", -9, "WITHVALUES")[0] in (b"c", b"d")
+    node.reclaim()
+    assert (node.ask("HLEN", "h"), node.propagated()) == (4, [])
+    keyspace.expiry_policy = ExpiryPolicy.IGNORE
+    assert node.ask("HGET", "h", "a") == b"1"
+    assert node.ask("HPEXPIREAT", "h", 5, "FIELDS", 1, "d") == [1]
+    assert node.ask("HDEL", "h", "a", "b") == 2
+
+
+def test_sort_sees_no_expired_field(node: Node) -> None:
+    node.ask("RPUSH", "l", 1, 2)
+    node.ask("HSETEX", "h1", "PX", 10, "FIELDS", 1, "f", "gone")
+    node.ask("HSET", "h2", "f", "there")
+    node.advance(20)
+    assert node.ask("SORT", "l", "GET", "h*->f") == [None, b"there"]
+    assert node.ask("EXISTS", "h1") == 0

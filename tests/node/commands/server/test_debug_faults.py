@@ -1,0 +1,95 @@
+"""What DEBUG has a node do wrong, command by command. tests/cluster/testing does it to real nodes with real clients."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from tests.support.node import START_MS, Node
+
+
+@pytest.fixture
+def debug(plane: str, make_node: Callable[..., Node]) -> Node:
+    return make_node(enable_debug_command="yes")
+
+
+def test_so_many_calls_fail_without_an_effect(debug: Node) -> None:
+    debug.ask("DEBUG", "FAIL-NEXT", "incr", "LOADING please wait", 2)
+    assert debug.error("INCR", "n") == "LOADING please wait"
+    assert debug.ask("SET", "other", 1) == b"OK"
+    assert debug.error("INCR", "n") == "LOADING please wait"
+    assert debug.ask("INCR", "n") == 1
+    assert debug.server.dispatcher.gates == 0, "nothing is left that would cost time"
+
+
+def test_an_error_without_a_code_is_err_and_a_subcommand_has_a_name(debug: Node) -> None:
+    debug.ask("DEBUG", "FAIL-NEXT", "CLIENT|ID", "no")
+    assert debug.error("CLIENT", "ID") == "ERR no"
+    assert debug.error("DEBUG", "FAIL-NEXT", "nothing", "no").startswith("ERR unknown command")
+
+
+def test_a_transaction_with_the_command_fails(debug: Node) -> None:
+    debug.ask("DEBUG", "FAIL-NEXT", "GET", "OOM no")
+    debug.ask("MULTI")
+    assert debug.error("GET", "a") == "OOM no"
+    assert debug.error("EXEC").startswith("EXECABORT")
+
+
+def test_full_memory_refuses_what_may_need_some(debug: Node) -> None:
+    debug.ask("SET", "a", 1)
+    debug.ask("DEBUG", "FULL-MEMORY", 1)
+    assert debug.error("SET", "a", 2).startswith("OOM command not allowed")
+    assert debug.ask("GET", "a") == b"1"
+    assert debug.ask("DEL", "a") == 1
+    debug.ask("DEBUG", "FULL-MEMORY", 0)
+    assert debug.ask("SET", "a", 2) == b"OK"
+
+
+def test_time_passes_for_keys_and_fields_alone(debug: Node) -> None:
+    debug.ask("SET", "soon", 1, "PX", 1000)
+    debug.ask("SET", "late", 1, "PX", 5000)
+    debug.ask("HSET", "hash", "soon", 1, "late", 1, "ever", 1)
+    debug.ask("HPEXPIRE", "hash", 1000, "FIELDS", 1, "soon")
+    debug.ask("HPEXPIRE", "hash", 5000, "FIELDS", 1, "late")
+    debug.ask("DEBUG", "ELAPSE", 1000)
+    assert debug.server.clock.now_ms == START_MS
+    assert debug.ask("MGET", "soon", "late") == [None, b"1"]
+    assert debug.ask("PTTL", "late") == 4000
+    assert debug.ask("HPTTL", "hash", "FIELDS", 3, "soon", "late", "ever") == [-2, 4000, -1]
+    debug.server.keyspace.databases[0]._check()
+
+
+def test_a_key_expires_when_it_is_told_to(debug: Node) -> None:
+    debug.ask("MSET", "a", 1, "b", 2)
+    debug.propagated()
+    assert debug.ask("DEBUG", "EXPIRE", "a", "none") == 1
+    assert debug.ask("KEYS", "*") == [b"b"]
+    assert debug.server.keyspace.expired_keys == 1
+    assert debug.propagated() == [[b"DEL", b"a"]]
+
+
+def test_the_last_commands_of_others_are_recorded(debug: Node) -> None:
+    other = debug.connect()
+    debug.ask("DEBUG", "RECORD", 2)
+    debug.ask("SET", "mine", 1)
+    for name in "abc":
+        debug.ask("SET", name, 1, client=other)
+    debug.ask("PING", client=other)
+    assert [words[1:] for words in debug.ask("DEBUG", "RECORDED")] == [[b"SET", b"b", b"1"], [b"SET", b"c", b"1"]]
+    debug.ask("DEBUG", "RECORD", 0)
+    assert debug.ask("DEBUG", "RECORDED") == []
+    assert debug.server.dispatcher.gates == 0
+
+
+def test_emptying_takes_everything_and_tells_what_ran(debug: Node) -> None:
+    debug.ask("SET", "a", 1)
+    debug.ask("FUNCTION", "LOAD", "#!lua name=mine\nredis.register_function('one', function() return 1 end)")
+    debug.ask("SCRIPT", "LOAD", "return 1")
+    debug.ask("DEBUG", "FULL-MEMORY", 1)
+    debug.propagated()
+    assert sorted(debug.ask("DEBUG", "EMPTY")) == [b"debug", b"function|load", b"script|load", b"set"]
+    assert debug.propagated() == [[b"FLUSHALL"], [b"FUNCTION", b"FLUSH"]]
+    assert (debug.ask("DBSIZE"), debug.ask("FUNCTION", "LIST")) == (0, [])
+    assert debug.ask("SET", "a", 1) == b"OK"
+    assert sorted(debug.ask("DEBUG", "EMPTY")) == [b"dbsize", b"debug", b"function|list", b"set"]

@@ -1,0 +1,165 @@
+"""maxmemory: which keys go, what is refused, and who is told. How much is in use is the test's doing."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+import pytest
+from pyredis_cluster.node.keyspace.database import SLOT_DICT_MAX_ENTRIES
+
+if TYPE_CHECKING:
+    from tests.support.node import Node
+
+KEY_BYTES = 1000
+KEYS = 10
+
+
+class FakeMemory:
+    """In use is what `measure` says."""
+
+    is_current = False
+
+    def __init__(self, measure: Callable[[], int]) -> None:
+        self.look = self.latest = measure
+
+
+@pytest.fixture
+def full(node: Node) -> Node:
+    """full -> ten keys of equal size, the even ones with a time to live, used in order; there is room for one more."""
+    database = node.client.db
+    node.server.started_ms = node.server.clock.now_ms
+    node.server.allocated = FakeMemory(lambda: KEY_BYTES * len(database))  # type: ignore[assignment]
+    node.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+    for number in range(KEYS):
+        node.advance(1000)
+        node.ask("SET", f"key:{number}", "v" * 900)
+        if number % 2 == 0:
+            node.ask("PEXPIRE", f"key:{number}", 10_000_000 - 2000 * number)
+    node.propagated()
+    return node
+
+
+def evicted(node: Node, policy: str, room_for: int) -> set[int]:
+    """evicted(full, "allkeys-lru", 8) -> the numbers of the keys that went when there was room for so many."""
+    node.ask("CONFIG", "SET", "maxmemory-policy", policy, "maxmemory", KEY_BYTES * room_for)
+    for _ in range(KEYS):
+        node.server.eviction.relieve()
+    node.ask("CONFIG", "SET", "maxmemory", 0)
+    return {number for number in range(KEYS) if not node.ask("EXISTS", f"key:{number}")}
+
+
+def test_the_least_recently_used_keys_go_and_replicas_are_told(full: Node) -> None:
+    full.ask("GET", "key:0")
+    full.ask("EXISTS", "key:1")
+    assert evicted(full, "allkeys-lru", 8) == {1, 2}
+    assert sorted(full.propagated()) == [[b"DEL", b"key:1"], [b"DEL", b"key:2"]]
+    assert full.server.info.fields("stats")["evicted_keys"] == 2
+
+
+def test_volatile_policies_spare_what_has_no_time_to_live(full: Node) -> None:
+    assert evicted(full, "volatile-ttl", 8) == {8, 6}
+    assert evicted(full, "volatile-lru", 7) == {8, 6, 0}
+    assert evicted(full, "volatile-random", 1) == {0, 2, 4, 6, 8}
+
+
+def test_lfu_and_lrm_go_by_reads_and_by_writes(full: Node) -> None:
+    full.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lfu")
+    for number in range(KEYS):
+        for _ in range(100 if number != 4 else 1):
+            full.ask("GET", f"key:{number}")
+    assert full.ask("OBJECT", "FREQ", "key:4") == 6
+    assert evicted(full, "allkeys-lfu", 9) == {4}
+    full.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lrm")
+    for number in (*range(6), 7, 8, 9):
+        full.advance(1000)
+        full.ask("APPEND", f"key:{number}", "x")
+    full.ask("GET", "key:6")
+    assert evicted(full, "allkeys-lrm", 9) == {6}
+
+
+def test_what_does_not_fit_is_refused_before_anything_changed(full: Node) -> None:
+    full.ask("CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", KEY_BYTES * 9)
+    assert full.error("SET", "key:0", "w").startswith("OOM command not allowed")
+    assert full.ask("GET", "key:0") == b"v" * 900
+    assert full.ask("DEL", "key:1", "key:2") == 2
+    full.server.eviction.relieve()
+    assert full.ask("SET", "key:0", "w") == b"OK"
+
+
+def test_a_value_larger_than_the_limit_empties_no_cache(full: Node) -> None:
+    full.ask("CONFIG", "SET", "maxmemory", KEY_BYTES * 9)
+    assert full.error("SET", "large", "v" * KEY_BYTES * 9).startswith("OOM")
+    assert full.ask("DBSIZE") == KEYS
+
+
+def test_a_note_survives_new_values_and_its_slot_s_growth(node: Node) -> None:
+    node.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lfu", "lfu-log-factor", 0)
+    for size in (1, 100, 1000, 2):
+        node.ask("SET", "{a}", "v" * size)
+    others = [f"{{a}}{number}" for number in range(3 * SLOT_DICT_MAX_ENTRIES)]
+    node.ask("MSET", *(word for name in others for word in (name, "v")))
+    assert node.ask("OBJECT", "FREQ", "{a}") == 8
+    node.ask("DEL", *others)
+    assert node.ask("OBJECT", "FREQ", "{a}") == 8
+    assert node.ask("GET", "{a}") == b"vv"
+
+
+@pytest.mark.parametrize("ending", [("DEL", "k"), ("FLUSHALL",), ("SELECT", 1), ("SWAPDB", 0, 1)])
+def test_another_key_of_the_same_name_inherits_no_frequency(node: Node, ending: tuple[str, ...]) -> None:
+    node.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lfu", "lfu-log-factor", 0)
+    for _ in range(10):
+        node.ask("SET", "k", "v")
+    node.ask(*ending)
+    node.ask("SET", "k", "v")
+    assert node.ask("OBJECT", "FREQ", "k") == 5
+
+
+def test_a_frequency_decays_and_is_not_taken_for_a_time(node: Node) -> None:
+    node.server.started_ms = node.server.clock.now_ms
+    node.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lfu")
+    node.ask("SET", "k", "v")
+    node.advance(180_000)
+    assert node.ask("OBJECT", "FREQ", "k") == 2
+    node.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+    assert node.ask("OBJECT", "IDLETIME", "k") == 180
+
+
+@pytest.mark.parametrize(
+    "write",
+    [("SETRANGE", "key:1", 5 << 20, "x"), ("SETBIT", "k", 40 << 20, 1), ("BITFIELD", "k", "SET", "u8", 40 << 20, 1)],
+)
+def test_a_string_does_not_grow_past_the_limit_by_an_offset(full: Node, write: tuple[str, ...]) -> None:
+    full.ask("CONFIG", "SET", "maxmemory", "4mb")
+    assert full.error(*write).startswith("OOM")
+    assert (full.ask("DBSIZE"), full.ask("STRLEN", "key:1"), full.propagated()) == (KEYS, 900, [])
+
+
+def test_a_script_s_first_write_is_refused_and_what_it_began_it_ends(full: Node) -> None:
+    full.ask("CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", KEY_BYTES * KEYS - 1)
+    assert full.error("EVAL", "return redis.call('SET', KEYS[1], 1)", 1, "new").startswith("OOM command not allowed")
+    assert full.ask("EVAL", "#!lua flags=allow-oom\nreturn redis.call('SETNX', KEYS[1], 1)", 1, "key:0") == 0
+    full.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+    assert full.ask("EVAL", "return redis.call('SET', KEYS[1], 1)", 1, "new") == b"OK"
+
+
+@pytest.mark.parametrize(("policy", "asked", "told"), [("allkeys-lru", "IDLETIME", 0), ("allkeys-lfu", "FREQ", 5)])
+def test_a_clock_that_is_set_back_ages_no_key(node: Node, policy: str, asked: str, told: int) -> None:
+    node.ask("CONFIG", "SET", "maxmemory-policy", policy)
+    node.ask("SET", "k", "v")
+    node.advance(-120_000)
+    assert node.ask("OBJECT", asked, "k") == told
+
+
+def test_under_no_touch_a_new_key_is_new_and_an_old_one_stays_old(full: Node) -> None:
+    full.ask("CLIENT", "NO-TOUCH", "ON")
+    full.ask("MSET", "new", "v", "key:0", "v")
+    assert [full.ask("OBJECT", "IDLETIME", name) for name in ("new", "key:0")] == [0, KEYS - 1]
+
+
+@pytest.mark.parametrize("write", ["SET k v", "SET k v EX 9", "SETEX k 9 v", "ZADD k 1 a 2 b", "HSET k a 1 b 2"])
+def test_a_write_is_one_use(node: Node, write: str) -> None:
+    node.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lfu", "lfu-log-factor", 0)
+    for _ in range(4):
+        node.ask(*write.split())
+    assert node.ask("OBJECT", "FREQ", "k") == 8

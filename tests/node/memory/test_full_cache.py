@@ -1,0 +1,44 @@
+"""A running node at its maxmemory: what can't fit, or only passes through, costs it no key."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+import pytest
+import redis
+
+from tests.support.processes import Processes
+
+KEYS = 6000
+MB = 1 << 20
+
+
+@pytest.fixture(scope="module")
+def cache(module_processes: Processes) -> Iterator[redis.Redis]:
+    node = module_processes.node(enable_debug_command="yes", maxmemory="10mb", maxmemory_policy="allkeys-lru")
+    node.call("DEBUG", "POPULATE", KEYS, "key", 1000)
+    with redis.Redis(port=node.port) as client:
+        yield client
+
+
+def _restore(cache: redis.Redis) -> None:
+    cache.config_set("maxmemory", 0)
+    payload = cache.pipeline().setrange("large", 20 * MB, "x").dump("large").delete("large").execute()[1]
+    cache.config_set("maxmemory", "10mb")
+    cache.restore("large", 0, payload)
+
+
+WRITES: dict[str, Callable[[redis.Redis], object]] = {
+    "one argument": lambda cache: cache.set("large", bytes(60 * MB)),
+    "many arguments": lambda cache: cache.rpush("large", *[bytes(1000)] * 20_000),
+    "an offset": lambda cache: cache.setrange("large", 20 * MB, "x"),
+    "a script": lambda cache: cache.eval("redis.call('SET', KEYS[1], string.rep('x', 11e6))", 1, "large"),
+    "a compressed payload": _restore,
+}
+
+
+@pytest.mark.parametrize("way", WRITES)
+def test_a_value_larger_than_the_limit_is_refused(cache: redis.Redis, way: str) -> None:
+    with pytest.raises(redis.OutOfMemoryError):
+        WRITES[way](cache)
+    assert (cache.exists("large"), cache.dbsize()) == (0, KEYS)

@@ -1,0 +1,44 @@
+"""Free memory goes back to the system: by and by after a flush, and at once with MEMORY PURGE."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.support.processes import wait_until
+
+KEYS = 60_000
+VALUE_BYTES = 1000
+KEPT_MAX_BYTES = KEYS * VALUE_BYTES // 3
+
+
+def resident_bytes(server: Any) -> int:
+    with open(f"/proc/{server.process.pid}/status") as status:
+        return 1024 * next(int(line.split()[1]) for line in status if line.startswith("VmRSS"))
+
+
+@pytest.fixture
+def full(processes: Any) -> Any:
+    """A node with 60 MB of data; `full.empty_bytes` is what it held before."""
+    server = processes.node(enable_debug_command="yes")
+    server.empty_bytes = resident_bytes(server)
+    server.call("DEBUG", "POPULATE", KEYS, "key", VALUE_BYTES)
+    assert resident_bytes(server) > server.empty_bytes + 2 * KEPT_MAX_BYTES
+    return server
+
+
+def test_memory_that_was_flushed_goes_back_by_and_by(full: Any) -> None:
+    full.call("FLUSHALL")
+    wait_until(lambda: resident_bytes(full) < full.empty_bytes + KEPT_MAX_BYTES, "the memory is given back")
+
+
+def test_memory_purge_gives_it_back_at_once(full: Any) -> None:
+    full.call("CONFIG", "SET", "jemalloc-bg-thread", "no")
+    full.call("FLUSHALL", "SYNC")
+
+    def purged() -> bool:
+        assert full.call("MEMORY", "PURGE") == b"OK"
+        return resident_bytes(full) < full.empty_bytes + KEPT_MAX_BYTES
+
+    wait_until(purged, "what was flushed is free")

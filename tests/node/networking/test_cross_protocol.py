@@ -1,0 +1,41 @@
+"""A browser that a web page sends here: nothing of its request is carried out."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+
+import pytest
+from pyredis_cluster.bench.inprocess import in_process_node
+from pyredis_cluster.client.protocol.resp import encode_commands
+from pyredis_cluster.node.networking.cross_protocol import LOG_INTERVAL_MS
+
+from tests.node.native.planes import python_plane
+
+ATTACK = b"SET pwned yes\r\n"
+REQUESTS = {
+    "post": b"POST / HTTP/1.1\r\nHost: 127.0.0.1:7000\r\nContent-Length: 15\r\n\r\n" + ATTACK,
+    "host": b"GET / HTTP/1.1\r\nhost: 127.0.0.1:7000\r\n\r\n" + ATTACK,
+    "array": encode_commands([[b"Post", b"/"], [b"SET", b"pwned", b"yes"]]),
+    "in a transaction": b"MULTI\r\nHost: x\r\n" + ATTACK + b"EXEC\r\n",
+}
+
+
+@pytest.mark.parametrize("name", REQUESTS)
+@pytest.mark.parametrize("plane", [nullcontext, python_plane], ids=["as built", "python"])
+def test_an_http_request_ends_its_connection_and_nothing_of_it_runs(plane: type, name: str) -> None:
+    with plane(), in_process_node() as node:
+        assert node.exchange(REQUESTS[name]) == b""
+        assert node.connection.closed
+        assert not node.server.clients
+        assert node.server.keyspace.databases[0].peek(b"pwned") is None
+
+
+def test_one_attempt_a_minute_is_logged_with_its_address(caplog: pytest.LogCaptureFixture) -> None:
+    with in_process_node() as node:
+        client, clock, guard = node.connection.client, node.server.clock, node.server.http_requests
+        for wait_ms, logged in ((0, 1), (LOG_INTERVAL_MS - 1, 1), (1, 2)):
+            clock.now_ms += wait_ms
+            guard.abort(client)
+            assert len(caplog.records) == logged
+    assert "SECURITY ATTACK" in caplog.text
+    assert "in-process:0" in caplog.text

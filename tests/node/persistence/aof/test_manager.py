@@ -1,0 +1,421 @@
+"""The append-only file: what it holds after each kind of end, and what becomes of clients while the disk fails."""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from select import select
+from threading import Event
+from typing import Any
+
+import pytest
+import trio
+from pyredis_cluster.client.protocol.resp import encode_command
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT
+from pyredis_cluster.node.encodings.errors import LoadError
+from pyredis_cluster.node.networking.connection import Connection
+from pyredis_cluster.node.networking.reactor import READABLE, WRITABLE
+from pyredis_cluster.node.persistence.aof import writer as aof_writer
+from pyredis_cluster.node.persistence.aof.manager import POSTPONED_MAX_MS
+
+DIRECTORY = Path("appendonlydir")
+INCREMENT = DIRECTORY / "appendonly.aof.1.incr.aof"
+MANIFEST = DIRECTORY / "appendonly.aof.manifest"
+
+Start = Callable[..., Any]
+
+
+@pytest.fixture
+def start(make_node: Any) -> Iterator[Start]:
+    """start() -> a node as it is after its start; started again, it loads what the former one left."""
+    nodes = []
+
+    def make(before_loading: Callable[[Any], None] = lambda node: None, **directives: str) -> Any:
+        node = make_node(**{"appendonly": "yes", "appendfsync": "no"} | directives)
+        nodes.append(node)
+        before_loading(node)
+        node.server.loader.prepare()
+        trio.run(node.server.loader.load)
+        node.server.append_only.open()
+        return node
+
+    yield make
+    for node in nodes:
+        node.server.append_only.close()
+
+
+def flush(node: Any) -> None:
+    """What the reactor does before it sends replies."""
+    node.server.append_only.flush()
+
+
+def write(node: Any, *args: object) -> Any:
+    """One round of the reactor: the reply, once it may be sent."""
+    reply = node.server.reactor.batch(lambda: node.ask(*args))
+    flush(node)
+    return reply
+
+
+def rewrite(node: Any) -> None:
+    assert node.ask("BGREWRITEAOF") == b"Background append only file rewriting started"
+    node.server.persistence.child.wait()
+
+
+def failing(monkeypatch: pytest.MonkeyPatch, function: str, code: int) -> None:
+    def fail(*args: object) -> int:
+        raise OSError(code, os.strerror(code))
+
+    monkeypatch.setattr(aof_writer.os, function, fail)
+
+
+@pytest.mark.parametrize("preamble", [None, "yes", "no"], ids=["journal", "rdb base", "command base"])
+@pytest.mark.parametrize("is_default_user_off", [False, True])
+def test_loading_does_not_depend_on_renamed_commands_users_or_defaults(
+    start: Start, preamble: str | None, is_default_user_off: bool
+) -> None:
+    node = start(aof_use_rdb_preamble=preamble or "yes")
+    node.server.clock.update()
+    node.server.dispatcher.table.rename(b"INCR", b"SECRET")
+    write(node, "SECRET", "n")
+    entry_id = write(node, "XADD", "t", "IDMP", "p", "i", "*", "a", "b")
+    write(node, "XADD", "limited", "*", "a", "b")
+    write(node, "XCFGSET", "limited", "IDMP-MAXSIZE", 7)
+    if preamble is not None:
+        rewrite(node)
+
+    def reconfigure(again: Any) -> None:
+        again.server.clock.update()
+        again.ask("CONFIG", "SET", "stream-idmp-duration", 5)
+        if is_default_user_off:
+            again.ask("ACL", "SETUSER", "default", "off", "-@all")
+        else:
+            for name in (b"EVAL", b"SET", b"RESTORE", b"XIDMPRECORD"):
+                again.server.dispatcher.table.rename(name, b"")
+        again.client.user = again.server.users.superuser
+
+    again = start(reconfigure)
+    assert again.ask("GET", "n") == b"1"
+    assert again.ask("XINFO", "STREAM", "limited") == node.ask("XINFO", "STREAM", "limited")
+    assert again.ask("XINFO", "STREAM", "t") == node.ask("XINFO", "STREAM", "t")
+    assert again.ask("XADD", "t", "IDMP", "p", "i", "*", "a", "b") == entry_id
+
+
+def test_what_was_written_is_there_after_a_crash(start: Start) -> None:
+    node = start()
+    write(node, "SET", "a", "1")
+    write(node, "SELECT", 3)
+    write(node, "RPUSH", "l", "1", "2")
+    again = start()
+    assert again.ask("GET", "a") == b"1"
+    again.ask("SELECT", 3)
+    assert again.ask("LRANGE", "l", 0, -1) == [b"1", b"2"]
+    write(again, "RPUSH", "l", "3")
+    assert start().ask("DBSIZE") == 1
+
+
+def test_after_a_crash_replicas_go_on_from_their_offset(start: Start) -> None:
+    node = start()
+    primary = node.server.replication.primary
+    primary.psync(node.connect(), node.server.replication.identity.replid, 1)
+    assert len(primary.links) == 1
+    for number in range(9):
+        write(node, "SET", f"k{number}", "v")
+    replid, end = node.server.replication.identity.replid, node.server.journal.offset
+    again = start().server
+    assert again.journal.offset == end
+    assert again.replication.identity.continues(replid, end + 1)
+    assert again.replication.primary.backlog.holds(end + 1)
+
+
+def test_an_rdb_file_is_the_beginning_where_there_is_no_append_only_file(start: Start, make_node: Any) -> None:
+    before = make_node()
+    before.ask("SET", "a", "1")
+    assert before.ask("SAVE") == b"OK"
+    assert start().ask("GET", "a") == b"1"
+    Path("dump.rdb").unlink()
+    assert start().ask("GET", "a") == b"1"
+
+
+def test_a_torn_tail_is_cut_off(start: Start) -> None:
+    write(start(), "SET", "a", "1")
+    whole = INCREMENT.read_bytes()
+    INCREMENT.write_bytes(whole + encode_command([b"SET", b"a", b"2"])[:-1])
+    with pytest.raises(LoadError, match="Unexpected end of file"):
+        start(aof_load_truncated="no")
+    assert start().ask("GET", "a") == b"1"
+    assert INCREMENT.read_bytes() == whole
+
+
+def test_a_transaction_without_its_end_is_taken_back(start: Start) -> None:
+    write(start(), "SET", "a", "1")
+    whole = INCREMENT.read_bytes()
+    commands = ([b"multi"], [b"SET", b"a", b"2"], [b"SET", b"b", b"*1\r\n$5\r\nMULTI"])
+    INCREMENT.write_bytes(whole + b"#TS:1700000000\r\n" + b"".join(map(encode_command, commands)))
+    again = start()
+    assert (again.ask("GET", "a"), again.ask("GET", "b")) == (b"1", None)
+    assert INCREMENT.read_bytes() == whole + b"#TS:1700000000\r\n"
+
+
+@pytest.mark.parametrize("damage", [b"!!!", b"PING\r\n", b"*1\r\n:1\r\n"])
+def test_damage_in_the_middle_ends_the_start_with_its_offset(start: Start, damage: bytes) -> None:
+    write(start(), "SET", "a", "1")
+    whole = INCREMENT.read_bytes()
+    INCREMENT.write_bytes(whole + damage + whole)
+    with pytest.raises(LoadError, match=f"Bad file format .* after offset {len(whole)}.*redis-check-aof --fix"):
+        start()
+    assert INCREMENT.read_bytes() == whole + damage + whole
+
+
+def test_an_unknown_command_ends_the_start(start: Start) -> None:
+    start()
+    INCREMENT.write_bytes(encode_command([b"bla", b"1"]))
+    with pytest.raises(LoadError, match="Unknown command 'bla' reading the append only file"):
+        start()
+
+
+@pytest.mark.parametrize("preamble", ["yes", "no"])
+def test_a_rewrite_takes_the_place_of_what_came_before(start: Start, preamble: str) -> None:
+    node = start(aof_use_rdb_preamble=preamble)
+    for _ in range(100):
+        write(node, "INCR", "n")
+    node.ask("FUNCTION", "LOAD", "#!lua name=f\nredis.register_function('f', function() return 7 end)")
+    rewrite(node)
+    write(node, "INCR", "n")
+    suffix = "rdb" if preamble == "yes" else "aof"
+    assert sorted(path.name for path in DIRECTORY.iterdir()) == [
+        f"appendonly.aof.2.base.{suffix}",
+        "appendonly.aof.2.incr.aof",
+        "appendonly.aof.manifest",
+    ]
+    again = start()
+    assert (again.ask("GET", "n"), again.ask("FCALL", "f", 0)) == (b"101", 7)
+
+
+def test_a_rewrite_that_fails_leaves_all_files_in_use(start: Start) -> None:
+    node = start()
+    write(node, "INCR", "n")
+    assert node.ask("BGREWRITEAOF")
+    write(node, "INCR", "n")
+    os.kill(node.server.persistence.child.pid, 9)
+    node.server.persistence.child.wait()
+    write(node, "INCR", "n")
+    assert MANIFEST.read_bytes().count(b"type i") == 2
+    assert start().ask("GET", "n") == b"3"
+
+
+def test_it_is_switched_on_and_off_while_running(make_node: Any, start: Start) -> None:
+    node = make_node()
+    node.ask("SET", "a", "1")
+    assert node.ask("CONFIG", "SET", "appendonly", "yes") == b"OK"
+    write(node, "SET", "b", "2")
+    assert not MANIFEST.exists(), "until there is a base, the files are no data set"
+    node.server.persistence.child.wait()
+    write(node, "SET", "c", "3")
+    assert start().ask("MGET", "a", "b", "c") == [b"1", b"2", b"3"]
+    assert node.ask("CONFIG", "SET", "appendonly", "no") == b"OK"
+    write(node, "SET", "d", "4")
+    assert start().ask("GET", "d") is None
+    node.server.append_only.close()
+
+
+def test_it_is_not_switched_on_where_it_cannot_be(node: Any) -> None:
+    DIRECTORY.write_bytes(b"no directory")
+    assert "Unable to turn on AOF" in node.error("CONFIG", "SET", "appendonly", "yes")
+    assert node.ask("INFO", "persistence").count(b"aof_enabled:0")
+
+
+def test_while_the_disk_is_full_writes_are_refused_and_nothing_is_lost(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = start()
+    with monkeypatch.context() as patch:
+        failing(patch, "write", errno.ENOSPC)
+        assert write(node, "SET", "a", "1") == b"OK"
+        assert node.error("SET", "b", "2") == "MISCONF Errors writing to the AOF file: No space left on device"
+        assert node.ask("GET", "a") == b"1"
+        node.server.append_only.cron()
+        assert node.error("SET", "b", "2").startswith("MISCONF")
+    node.server.append_only.cron()
+    assert write(node, "SET", "b", "2") == b"OK"
+    assert start().ask("MGET", "a", "b") == [b"1", b"2"]
+
+
+@pytest.mark.parametrize("function", ["write", "fdatasync"])
+def test_no_rewrite_begins_while_the_file_lacks_something(
+    start: Start, monkeypatch: pytest.MonkeyPatch, function: str
+) -> None:
+    """Only the last file may be cut short. Where a large write doesn't fit, a manifest may."""
+    node = start()
+    works = os.write
+
+    def fail(fd: int, data: bytes = bytes(4096)) -> int:
+        if len(data) >= 4096:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        return works(fd, data)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(aof_writer.os, function, fail)
+        assert write(node, "SET", "a", "1" * 4096) == b"OK"
+        assert node.error("BGREWRITEAOF").startswith("ERR Can't execute an AOF background rewriting")
+    assert MANIFEST.read_bytes().count(b"type i") == 1
+    rewrite(node)
+    assert write(node, "INCR", "b") == 1
+    assert start().ask("MGET", "a", "b") == [b"1" * 4096, b"1"]
+
+
+def test_a_first_rewrite_that_fails_on_a_full_disk_leaves_no_error_behind(
+    make_node: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = make_node()
+    assert node.ask("CONFIG", "SET", "appendonly", "yes") == b"OK"
+    with monkeypatch.context() as patch:
+        failing(patch, "write", errno.ENOSPC)
+        assert write(node, "SET", "a", "1") == b"OK"
+        assert node.error("SET", "a", "2").startswith("MISCONF")
+    os.kill(node.server.persistence.child.pid, 9)
+    node.server.persistence.child.wait()
+    assert write(node, "SET", "a", "2") == b"OK"
+    node.server.append_only.close()
+
+
+def test_what_an_fsync_failed_for_is_written_again(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The kernel may have dropped those pages, and the next fsync says nothing of it."""
+    node = start(appendfsync="always")
+    write(node, "SET", "a", "1")
+    before = INCREMENT.read_bytes()
+    with monkeypatch.context() as patch:
+        failing(patch, "fdatasync", errno.EIO)
+        write(node, "SET", "b", "2")
+        assert INCREMENT.read_bytes() == before
+        assert node.error("SET", "c", "3").startswith("MISCONF")
+    node.server.append_only.cron()
+    assert INCREMENT.read_bytes() == before + encode_command([b"SET", b"b", b"2"])
+
+
+class Peer:
+    """A client's connection."""
+
+    closed = ""
+
+    def __init__(self, client: Any) -> None:
+        self._client = client
+
+    @property
+    def has_pending_replies(self) -> bool:
+        return bool(self._client.out)
+
+    def close(self, reason: str) -> None:
+        self.closed = reason
+
+
+def test_with_always_no_reply_leaves_whose_write_is_not_on_disk(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    node = start(appendfsync="always")
+    writer, reader = node.connect(), node.connect()
+    for client in (writer, reader):
+        client.connection = Peer(client)
+        node.server.clients[client.id] = client
+    with monkeypatch.context() as patch:
+        failing(patch, "write", errno.EIO)
+        node.server.reactor.batch(lambda: node.server.dispatcher.run(writer, [[b"SET", b"a", b"1"]]))
+    assert (bool(writer.connection.closed), bool(reader.connection.closed)) == (True, False)
+    node.server.append_only.cron()
+    assert start().ask("GET", "a") == b"1"
+
+
+def test_a_slow_disk_holds_up_writes_to_the_file_for_two_seconds_only(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    slow = Event()
+    real = os.fdatasync
+    monkeypatch.setattr(aof_writer.os, "fdatasync", lambda fd: (slow.wait(10), real(fd)))
+    node = start(appendfsync="everysec")
+    write(node, "SET", "a", "1")
+    size = INCREMENT.stat().st_size
+    write(node, "SET", "b", "2")
+    assert INCREMENT.stat().st_size == size, "the write would wait for the fsync"
+    node.advance(POSTPONED_MAX_MS)
+    write(node, "SET", "c", "3")
+    assert INCREMENT.stat().st_size > size
+    assert b"aof_delayed_fsync:1" in node.ask("INFO", "persistence")
+    slow.set()
+
+
+def test_timestamps_stand_before_the_commands_of_their_second(start: Start) -> None:
+    node = start(aof_timestamp_enabled="yes")
+    write(node, "SET", "a", "1")
+    write(node, "SET", "a", "2")
+    node.advance(1000)
+    write(node, "SET", "a", "3")
+    seconds = node.server.clock.now_ms // 1000
+    data = INCREMENT.read_bytes()
+    assert data.count(b"#TS:") == 2
+    assert data.endswith(b"#TS:%d\r\n" % seconds + encode_command([b"SET", b"a", b"3"]))
+    assert start().ask("GET", "a") == b"3"
+
+
+def test_waitaof_waits_for_the_disk(start: Start) -> None:
+    node = start(appendfsync="everysec")
+    assert write(node, "SET", "a", "1") == b"OK"
+    assert node.run(b"WAITAOF", b"1", b"0", b"0") == b""
+    flush(node)
+    node.server.append_only._writer.wait()
+    flush(node)
+    assert bytes(node.client.out) == b"*2\r\n:1\r\n:0\r\n"
+
+
+@pytest.mark.parametrize(("policy", "sync"), [("always", flush), ("everysec", rewrite)])
+def test_waitaof_hears_of_an_fsync_that_the_node_waits_for(
+    start: Start, policy: str, sync: Callable[[Any], None]
+) -> None:
+    node = start(appendfsync=policy)
+    waiting = node.connect()
+    commands = [[b"SET", b"a", b"1"], [b"WAITAOF", b"1", b"0", b"0"]]
+    node.server.reactor.batch(lambda: node.server.dispatcher.run(waiting, commands))
+    sync(node)
+    assert bytes(waiting.out) == b"+OK\r\n*2\r\n:1\r\n:0\r\n"
+
+
+@pytest.mark.parametrize("path", ["reply", "writable", "invalidation"])
+def test_no_output_leaves_before_the_fsync(start: Start, monkeypatch: pytest.MonkeyPatch, path: str) -> None:
+    server = start(appendfsync="always").server
+    with ExitStack() as stack:
+
+        def connect(*commands: list[bytes]) -> tuple[Connection, socket.socket]:
+            ours, theirs = map(stack.enter_context, socket.socketpair())
+            ours.setblocking(False)
+            connection = Connection(server, ours, next(server.client_ids))
+            server.accept(connection, b"127.0.0.1:1")
+            stack.callback(connection.close, "end of test")
+            theirs.sendall(b"".join(map(encode_command, commands)))
+            return connection, theirs
+
+        tracking = [b"HELLO", b"3"], [b"CLIENT", b"TRACKING", b"ON"], [b"GET", b"k"]
+        worker, worker_sock = connect(*tracking, [b"BLPOP", b"jobs", b"0"])
+        server.reactor._drain([(worker.fd, READABLE)])
+        worker_sock.recv(4096)
+        producer, _ = connect([b"LPUSH", b"jobs", b"job"])
+        events = [(producer.fd, READABLE)]
+        if path == "writable":
+            events.append((worker.fd, WRITABLE))
+        elif path == "invalidation":
+            server.reactor.before_send.append(lambda: server.tracking.lose_slots(range(SLOT_COUNT)))
+        was_readable = []
+        monkeypatch.setattr(os, "fdatasync", lambda fd: was_readable.append(bool(select([worker_sock], [], [], 0)[0])))
+        server.reactor._drain(events)
+        assert was_readable == [False]
+        assert b"job\r\n" in worker_sock.recv(4096)
+
+
+@pytest.mark.parametrize("policy", ["always", "everysec"])
+def test_always_rejects_writes_until_the_file_is_rebuilt_after_a_full_sync(start: Start, policy: str) -> None:
+    node = start(appendfsync=policy)
+    node.server.append_only.data_replaced()
+    assert node.run(b"SET", b"a", b"1").startswith(b"-TRYAGAIN" if policy == "always" else b"+OK")
+    assert node.ask("GET", "b") is None
+    node.server.persistence.child.wait()
+    assert write(node, "SET", "a", "2") == b"OK"
+    assert start().ask("GET", "a") == b"2"

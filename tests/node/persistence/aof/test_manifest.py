@@ -1,0 +1,47 @@
+"""The manifest of the append-only directory: Redis's format, its errors, and what a rewrite makes of it."""
+
+from __future__ import annotations
+
+import pytest
+from pyredis_cluster.node.persistence.aof.manifest import LINE_MAX_BYTES, Manifest, ManifestError
+
+LINE = b"file appendonly.aof.1.incr.aof seq 1 type i\n"
+
+
+def test_a_rewrite_turns_what_came_before_it_into_history() -> None:
+    manifest = Manifest().with_base("a b", is_rdb=True, kept=0).with_increment("a b").with_increment("a b")
+    assert [entry.number for entry in manifest.files] == [1, 1, 2]
+    rewritten = manifest.with_base("a b", is_rdb=False, kept=1)
+    assert rewritten.text() == (
+        b'file "a b.2.base.aof" seq 2 type b\n'
+        b'file "a b.1.incr.aof" seq 1 type h\nfile "a b.1.base.rdb" seq 1 type h\n'
+        b'file "a b.2.incr.aof" seq 2 type i\n'
+    )
+    assert Manifest.parse(rewritten.text()) == rewritten
+    assert [entry.name for entry in rewritten.without_history().files] == ["a b.2.base.aof", "a b.2.incr.aof"]
+
+
+def test_comments_and_unknown_keys_are_passed_over() -> None:
+    manifest = Manifest.parse(b"# by hand\n" + LINE.replace(b"\n", b" startoffset 17\n"))
+    assert manifest.text() == LINE
+
+
+@pytest.mark.parametrize(
+    ("data", "reason", "line"),
+    [
+        (b"", "Found an empty AOF manifest", 0),
+        (LINE + b"\n" + LINE, "Invalid AOF manifest file format", 2),
+        (LINE[:-1], "The AOF manifest file contains too long line", 1),
+        (b"file " + b"a" * LINE_MAX_BYTES + b" seq 1 type i\n", "The AOF manifest file contains too long line", 1),
+        (LINE.replace(b"type i", b"type x"), "Unknown AOF file type", 1),
+        (LINE.replace(b"file ", b"filx "), "Invalid AOF manifest file format", 1),
+        (LINE.replace(b"seq 1", b"seq 0"), "Invalid AOF manifest file format", 1),
+        (LINE.replace(b"file ", b"file ../"), "File can't be a path, just a filename", 1),
+        (LINE + LINE, "Found a non-monotonic sequence number", 2),
+        (LINE.replace(b"type i", b"type b") * 2, "Found duplicate base file information", 2),
+    ],
+)
+def test_errors_have_redis_texts_and_the_line(data: bytes, reason: str, line: int) -> None:
+    with pytest.raises(ManifestError) as error:
+        Manifest.parse(data)
+    assert (error.value.reason, error.value.line) == (reason, line)
