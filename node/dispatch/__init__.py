@@ -1,1 +1,1 @@
-"""From a command's name to its function: the table, admission, documentation, blocking and pauses."""
+"""Command definitions and execution: lookup, admission checks, blocking and pauses."""

@@ -1,8 +1,8 @@
-"""Parked clients: commands that wait for keys, for an offset or for the end of a pause, and their time-outs.
+"""Blocked clients: commands that wait for keys, for a replication offset or for the end of a pause.
 
-Laws: a parked client runs nothing else until it is served, timed out or unblocked; clients that wait for
-the same key are served in the order in which they came; a parked command is simply run again when a key it
-waits for changed, and stays parked if it parks again. Deadlines are Unix milliseconds of the node's clock.
+A blocked client runs nothing else until it is served, times out or is unblocked. When a key changes, the commands that
+wait for it are simply run again, in order of arrival, and stay blocked if they block again. Deadlines are Unix
+milliseconds on the node's clock.
 """
 
 from __future__ import annotations
@@ -25,19 +25,19 @@ if TYPE_CHECKING:
 
 UNBLOCKED = CommandError("client unblocked via CLIENT UNBLOCK", "UNBLOCKED")
 Condition = Callable[[], bytes | None]
-"""Looked at again when something happened: the reply, or None to go on waiting."""
+"""Returns the reply once the wait is over, and None until then."""
 
 _NEVER_PAUSED = frozenset({"client|unpause", "cluster|gateway"})
 
-SERVE_ROUNDS_MAX = 1000
-"""Serving a key may make others ready (BLMOVE chains); a round for each, so this many at a time."""
+SERVED_KEYS_MAX = 1000
+"""The most keys served in one go. Serving one key can make others ready, as in a chain of BLMOVEs."""
 
 DEADLINES_SPARE = 64
-"""Deadlines of clients that were served may lie about until they outnumber the parked clients and so many."""
+"""The heap may keep this many stale deadlines, plus one per blocked client."""
 
 
 class Blocking:
-    """The registry of parked clients of one node."""
+    """The blocked clients of a node."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
@@ -46,26 +46,26 @@ class Blocking:
         self._writers: list[Client] = []
         self._serving = False
         self._served: list[Client] = []
-        """Clients that go on, in this order, when the ready keys have been dealt with."""
+        """The clients to resume, in order, once all ready keys have been served."""
         self.clients: dict[Client, None] = {}
         self.pauses = Pauses()
         self.holds_back = False
-        """Whether `postpone` has to be asked before a command runs."""
+        """Whether `postpone` must be called before each command."""
         self._postponed: dict[Client, None] = {}
         self._delay_ms = 0
         self._delayed: set[Client] = set()
-        """Clients whose next command has waited for the delay."""
+        """The clients whose next command has already waited for the injected delay."""
         self._conditions: dict[Client, Condition] = {}
         self.on_deadline: Callable[[], None] = lambda: None
-        """Called when the next deadline may have moved closer: the timer task sleeps anew."""
+        """Called when the next deadline may have moved closer."""
 
     @property
     def keys_until_gone(self) -> int:
-        """keys_until_gone -> how many keys some client waits for that wants to know, too, when they go. O(waits)."""
+        """The number of keys on which a client is blocked that also wakes when the key is deleted."""
         waits = (client.parked for client in self.clients)
         return len({(parked.database, key) for parked in waits if parked and parked.until_gone for key in parked.keys})
 
-    # -- parking
+    # Blocking and unblocking
 
     def park(
         self,
@@ -78,12 +78,15 @@ class Blocking:
         value_type: type | None = None,
         until_gone: bool = False,
     ) -> bytes:
-        """park(client, args, keys, timeout_ms, on_timeout) -> NO_REPLY; `args` runs again when a key changes.
+        """Block the client until one of `keys` changes, then run `args` again. Return `NO_REPLY`.
 
-        `timeout_ms` 0 waits for ever. `on_timeout(client)` gives the reply at the deadline. With a
-        `value_type` only a value of that class wakes the client; with `until_gone` also that there is none any more. A
-        command that parks again while it is being served keeps its place and its deadline. The caller checked
-        `client.may_block`. O(keys).
+        The caller must have checked `client.may_block`. A command that blocks again keeps its place and its deadline.
+
+        Args:
+            timeout_ms: How long to wait, or 0 for no limit.
+            on_timeout: Returns the reply if the time runs out.
+            value_type: If set, only a value of this class wakes the client.
+            until_gone: Also wake the client when the key is deleted or changes its type.
         """
         if client.parked is not None:
             return NO_REPLY
@@ -114,16 +117,13 @@ class Blocking:
         condition: Condition,
         on_timeout: Callable[[Client], bytes],
     ) -> bytes:
-        """park_until(client, args, timeout_ms, condition, on_timeout) -> NO_REPLY; for WAIT and its like.
-
-        The client waits until `condition()` gives a reply; `check_conditions` looks. O(1).
-        """
+        """Block the client until `condition` returns a reply, as for WAIT. See `check_conditions`."""
         self.park(client, args, [], timeout_ms, on_timeout, kind="wait")
         self._conditions[client] = condition
         return NO_REPLY
 
     def check_conditions(self) -> None:
-        """check_conditions(): end the waits whose condition holds now. O(clients in WAIT)."""
+        """Complete the waits whose condition now holds."""
         for client, condition in [*self._conditions.items()]:
             reply = condition()
             if reply is not None:
@@ -134,9 +134,9 @@ class Blocking:
         client.guard |= GUARD_PARKED
         self.clients[client] = None
         if parked.deadline_ms is not None:
-            self._remind(parked.deadline_ms, client, parked)
+            self._add_deadline(parked.deadline_ms, client, parked)
 
-    def _remind(self, when_ms: int, client: Client, parked: Parked) -> None:
+    def _add_deadline(self, when_ms: int, client: Client, parked: Parked) -> None:
         deadlines = self._deadlines
         if len(deadlines) > 2 * len(self.clients) + DEADLINES_SPARE:
             deadlines[:] = [entry for entry in deadlines if entry[2].parked is entry[3]]
@@ -147,18 +147,15 @@ class Blocking:
             self.on_deadline()
 
     def run_again_at(self, client: Client, when_ms: int) -> None:
-        """run_again_at(client, when_ms): the command that the client is parked with is run then, if it still waits.
-
-        Of several times the earliest holds; the command that finds nothing says the next one. O(log parked clients).
-        """
+        """Run a blocked client's command again at `when_ms`, unless an earlier retry is already scheduled."""
         parked = client.parked
         assert parked is not None
         if parked.again_ms is None or when_ms < parked.again_ms:
             parked.again_ms = when_ms
-            self._remind(when_ms, client, parked)
+            self._add_deadline(when_ms, client, parked)
 
     def release(self, client: Client) -> None:
-        """release(client): it waits no longer, whatever the reason. Nothing is sent. O(keys)."""
+        """Remove a client's blocked state without sending a reply. O(keys)."""
         self._delayed.discard(client)
         parked = client.parked
         if parked is None:
@@ -172,7 +169,7 @@ class Blocking:
             parked.database.stop_waiting(key, client)
 
     def complete(self, client: Client, reply: bytes) -> None:
-        """complete(client, reply): the parked command ends with this reply and the client goes on."""
+        """End a blocked command with `reply`, and resume the client."""
         args = client.parked.args if client.parked is not None else []
         self.release(client)
         if client.frontend is not None:
@@ -186,7 +183,7 @@ class Blocking:
             self._server.resume(client)
 
     def unblock(self, client: Client, with_error: bool) -> bool:
-        """unblock(client, with_error) -> whether it was parked; ends it as timed out or with an error."""
+        """End a blocked command with a timeout or an error (CLIENT UNBLOCK). Return whether there was one."""
         parked = client.parked
         if parked is None or parked.kind == "pause":
             return False
@@ -197,23 +194,23 @@ class Blocking:
         return True
 
     def abort_all(self, error: CommandError, keep: Callable[[Client], bool] = lambda client: False) -> None:
-        """abort_all(error): every parked client gets the error, as after a demotion to replica."""
+        """Fail the commands of all blocked clients except those for which `keep` is true."""
         for client in [*self.clients]:
             parked = client.parked
             if parked is not None and parked.kind not in ("pause", "shutdown") and not keep(client):
                 self._server.dispatcher.ended(client, parked)
                 self.complete(client, self._server.dispatcher.failed(parked.command, error))
 
-    # -- serving
+    # Serving ready keys
 
     def serve_ready(self) -> None:
-        """serve_ready(): run again the commands that wait for changed keys. O(their parked clients)."""
+        """Run the blocked commands whose keys have changed."""
         if self._serving:
             return
         self._serving = True
         ready = self._server.keyspace.ready
         try:
-            for _ in range(SERVE_ROUNDS_MAX):
+            for _ in range(SERVED_KEYS_MAX):
                 if not ready:
                     break
                 index, key = next(iter(ready))
@@ -255,7 +252,7 @@ class Blocking:
                 self._rerun(client, parked)
 
     def _rerun(self, client: Client, parked: Parked) -> None:
-        client.running = True  # what is pushed to it meanwhile comes behind the reply
+        client.running = True  # so that pushes are queued behind the reply
         try:
             reply = self._server.dispatcher.run_again(client, parked.command, parked.args)
         finally:
@@ -265,10 +262,10 @@ class Blocking:
         elif client.pushed:
             client.answer(NO_REPLY)
 
-    # -- time
+    # Timeouts
 
     def next_deadline_ms(self) -> int | None:
-        """next_deadline_ms() -> when `expire` has something to do, or None."""
+        """Return the time at which `expire` must next be called, or None."""
         deadlines = self._deadlines
         while deadlines and deadlines[0][2].parked is not deadlines[0][3]:
             heapq.heappop(deadlines)
@@ -278,7 +275,7 @@ class Blocking:
         return deadlines[0][0] if pause_ms is None else min(pause_ms, deadlines[0][0])
 
     def expire(self, now_ms: int) -> None:
-        """expire(now_ms): answer the parked clients whose deadline passed, and end a pause that is over."""
+        """Time out the blocked clients and end the pauses whose deadlines have passed."""
         if self.pauses.active:
             self.pauses.drop_ended(now_ms)
             self._pauses_changed()
@@ -291,7 +288,7 @@ class Blocking:
                 parked.again_ms = None
                 self._rerun(client, parked)
                 continue
-            if parked.kind == "pause":  # only a delay has an end of its own
+            if parked.kind == "pause":  # an injected delay; pauses have no per-client deadline
                 self.release(client)
                 self._delayed.add(client)
                 self._server.resume(client, [parked.args])
@@ -299,21 +296,21 @@ class Blocking:
             self._server.dispatcher.ended(client, parked)
             self.complete(client, parked.on_timeout(client))
 
-    # -- CLIENT PAUSE
+    # Pauses
 
     def pause(self, purpose: PausePurpose, until_ms: int, writes_only: bool) -> None:
-        """pause(purpose, until_ms, writes_only): hold back commands, besides what other purposes hold back."""
+        """Hold back all commands, or only writes, until `until_ms`."""
         self.pauses.set(purpose, until_ms, writes_only)
         self._pauses_changed()
         self.on_deadline()
 
     def unpause(self, purpose: PausePurpose) -> None:
-        """unpause(purpose): that reason is gone; with the last one the commands held back run, in order."""
+        """End one pause. Once none applies, the postponed commands run in order."""
         self.pauses.drop(purpose)
         self._pauses_changed()
 
     def delay(self, delay_ms: int) -> None:
-        """delay(50): each command on data waits so long before it runs; 0: those that wait now are the last."""
+        """Delay each data command by `delay_ms`, or stop doing so if it is 0."""
         self._delay_ms = delay_ms
         self.holds_back = self.pauses.active or delay_ms > 0
 
@@ -322,35 +319,35 @@ class Blocking:
         self._server.pauses_changed(self.pauses)
         for client in [*self._postponed]:
             parked = client.parked
-            if parked is not None and not self._holds(client, parked.command.judged(client, parked.args)):
+            if parked is not None and not self._is_paused(client, parked.command.judged(client, parked.args)):
                 self.release(client)
                 self._server.resume(client, [parked.args])
 
-    def _holds(self, client: Client, command: Command) -> bool:
+    def _is_paused(self, client: Client, command: Command) -> bool:
         pauses = self.pauses
-        return pauses.active and (not pauses.writes_only or self._writes(client, command))
+        return pauses.active and (not pauses.writes_only or self._may_write(client, command))
 
     def postpone(self, client: Client, command: Command, args: list[bytes]) -> bool:
-        """postpone(client, command, args) -> True if a pause or a delay holds the command back; it runs afterwards."""
+        """Block the client if a pause or an injected delay applies to the command. Return whether it was blocked."""
         if client.guard & (GUARD_TRUSTED | GUARD_REPLICA):
             return False
         if client in self._delayed:
             self._delayed.discard(client)
         elif self._delay_ms and command.is_about_data:
-            self._hold(client, command, args, self._server.clock.now_ms + self._delay_ms)
+            self._block_for_pause(client, command, args, self._server.clock.now_ms + self._delay_ms)
             return True
-        if not self._holds(client, command.judged(client, args)) or command.full_name in _NEVER_PAUSED:
+        if not self._is_paused(client, command.judged(client, args)) or command.full_name in _NEVER_PAUSED:
             return False
-        self._hold(client, command, args, None)
+        self._block_for_pause(client, command, args, None)
         self._postponed[client] = None
         return True
 
-    def _hold(self, client: Client, command: Command, args: list[bytes], until_ms: int | None) -> None:
+    def _block_for_pause(self, client: Client, command: Command, args: list[bytes], until_ms: int | None) -> None:
         began_ns = perf_counter_ns()
         self._enter(client, Parked("pause", command, args, client.db, [], until_ms, lambda _: NO_REPLY, began_ns))
 
     @staticmethod
-    def _writes(client: Client, command: Command) -> bool:
+    def _may_write(client: Client, command: Command) -> bool:
         if command.name == "exec":
             return client.transaction is not None and client.transaction.may_write
         return command.may_write

@@ -1,6 +1,7 @@
-"""The definition of a command: one decorator carries what dispatch, COMMAND, ACL, routing and docs need.
+"""Command definitions and the command table.
 
-Law: a command is defined in one place, its function under node/commands/; modules there are discovered.
+A command is one function under node/commands/ with the `command` decorator. Dispatch, COMMAND, ACL, routing and the
+documentation are all derived from that definition.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
     from ..networking.client import Client
 
 Function = Callable[["Client", list[bytes]], bytes]
-"""(client, arguments with the command's name first) -> the encoded reply; raises CommandError."""
+"""A command handler. It takes the client and all arguments, and returns the encoded reply or raises `CommandError`."""
 
 GATE_WRITE = 1
 GATE_DENYOOM = 2
@@ -27,7 +28,7 @@ GATE_NOT_LOADING = 4
 GATE_NOT_STALE = 8
 GATE_ANY = 16
 GATE_KEYS = 32
-"""A command's gates; a server state closes some of them (`Server.gates`), which sends it on the slow path."""
+"""The bits of `Command.check_mask`, by which an admission check selects the commands that it applies to."""
 
 FLAGS = (
     "write",
@@ -51,16 +52,19 @@ FLAGS = (
     "movablekeys",
     "allow_busy",
 )
-"""What a command's `flags` may hold, in the order in which COMMAND INFO lists them."""
+"""The valid command flags, in the order of COMMAND INFO."""
 
 
 @dataclass(frozen=True, slots=True)
 class KeySpec:
-    """Where a command's keys are, in the terms of Redis's key specifications (COMMAND INFO, field 8).
+    """The location of a command's keys, in the terms of Redis's key specifications.
 
-    `flags`: e.g. "RO access", "RW update". Begin: `index`, or `keyword` (word, start from). Find: `last`
-    (relative to the begin; -1 is the last argument, -2 the one before), `step`, `limit`; or `keynum`:
-    (index of the count, first key, step), relative to the begin.
+    Attributes:
+        flags: The kind of access, such as "RO access" or "RW update".
+        index: The position at which the search begins, unless there is a `keyword`.
+        keyword: A word after which the search begins, and the position from which to look for it.
+        last: The last key, relative to the beginning. If negative, it counts from the last argument.
+        keynum: For keys with an explicit count: the offsets of the count and of the first key, and the step.
     """
 
     flags: str
@@ -71,17 +75,17 @@ class KeySpec:
     limit: int = 0
     keynum: tuple[int, int, int] | None = None
     unknown: Callable[[Sequence[bytes]], Sequence[int]] | None = None
-    """Finds the keys where Redis's terms can't say it (SORT's STORE); COMMAND INFO says that it is unknown."""
+    """Finds keys that a specification cannot describe, such as SORT's STORE key."""
     flags_of: Callable[[Sequence[bytes]], str] | None = None
-    """Tells the flags of one call where they are "variable_flags"."""
+    """Returns the flags of a particular call, for specifications with "variable_flags"."""
 
     @property
     def is_range(self) -> bool:
-        """Whether its keys are every `step`th argument from `index` on."""
+        """Whether the keys are every `step`th argument from `index`."""
         return self.keyword is None and self.keynum is None and self.unknown is None
 
     def positions(self, args: Sequence[bytes]) -> Sequence[int]:
-        """positions(args) -> the indexes of the keys in `args` (name first); empty if they are not there."""
+        """Return the indexes of the keys in `args`, which starts with the command name."""
         if self.unknown is not None:
             return self.unknown(args)
         begin = self.index
@@ -113,36 +117,33 @@ class KeySpec:
 
 
 def key(flags: str, index: int = 1) -> tuple[KeySpec, ...]:
-    """key("RO access") -> the spec of a command with one key."""
+    """Return the specification of a single key."""
     return (KeySpec(flags, index),)
 
 
 def keys(flags: str, first: int = 1, last: int = -1, step: int = 1) -> tuple[KeySpec, ...]:
-    """keys("RO access") -> the spec of a command whose keys are the arguments first to last.
-
-    `last` is absolute if positive, and counted from the end if negative, as in COMMAND's legacy fields.
-    """
+    """Return the specification of the keys from `first` to `last`. A negative `last` counts from the end."""
     return (KeySpec(flags, first, last=last - first if last > 0 else last, step=step),)
 
 
 def numkeys(flags: str, index: int = 1) -> tuple[KeySpec, ...]:
-    """numkeys("RO access", 1) -> the spec of `... numkeys key [key ...]` with the count at `index`."""
+    """Return the specification of `numkeys key [key ...]`, with the count at `index`."""
     return (KeySpec(flags, index, keynum=(0, 1, 1)),)
 
 
 KeyAccess = tuple[int, str]
-"""A key's position among the arguments, and the flags of its spec."""
+"""A key's position in the arguments, and the flags of its specification."""
 
 KeyFinder = Callable[[list[bytes]], list[int]]
-"""Finds key positions where key specs can't say it all (MIGRATE's KEYS)."""
+"""Finds key positions that specifications cannot fully describe, such as MIGRATE's KEYS."""
 
 Judge = Callable[["Client", "Command", list[bytes]], "Command"]
-"""(client, command, arguments) -> the same command with the flags of this call: EVAL's are those of its script."""
+"""Returns the command with the flags of one particular call. For example, EVAL has the flags of its script."""
 
 
 @dataclass(slots=True, eq=False)
 class Command:
-    """One command or subcommand as registered; statistics of INFO commandstats are counted on it."""
+    """A command or subcommand, with its statistics for INFO commandstats."""
 
     name: str
     function: Function
@@ -153,7 +154,7 @@ class Command:
     since: str
     group: str
     event: bytes = b""
-    """What its changes are called in keyspace events; b"": what they are called stands beside each."""
+    """The default keyspace event of its changes, or b"" if each change names its own."""
     tips: tuple[str, ...] = ()
     find_keys: KeyFinder | None = None
     judge: Judge | None = None
@@ -164,28 +165,28 @@ class Command:
     gates: int = 0
     is_write: bool = False
     reads_keys: bool = False
-    """Whether its reply may hold what a client keeps in its cache."""
+    """Whether a client with tracking may cache its reply."""
     scriptable: bool = False
-    """Whether scripts may call it without another thought."""
+    """Whether scripts may call it without further checks."""
     single_key: int = 0
-    """The position of the only key, 0 if there is none, or not always exactly one."""
+    """The position of its key if it always has exactly one, otherwise 0."""
     key_first: int = 0
-    """Where its keys begin if they are a plain range of the arguments, else 0."""
+    """The position of its first key if its keys are a simple range, otherwise 0."""
     key_last: int = 0
     key_step: int = 0
-    """As in KeySpec."""
+    """As in `KeySpec`."""
     key_count: int = 0
-    """Where the number of its keys is, if that and the keys behind it are all there is to know, else 0."""
+    """The position of the key count if all its keys follow that count, otherwise 0."""
     args_min: int = 0
     args_max: int = 0
-    """How many arguments, the name included, the arity allows; args_max is huge if it is open."""
+    """The bounds of the argument count, including the name."""
 
     calls: int = 0
     nanoseconds: int = 0
     rejected: int = 0
     failed: int = 0
     latencies: memoryview | None = None
-    """The histogram of its calls' times; None before the first one, UNTRACKED while latency-tracking is off."""
+    """The latency histogram. None before the first call, and `UNTRACKED` while latency-tracking is off."""
 
     def __post_init__(self) -> None:
         unknown = self.flags.difference(FLAGS)
@@ -217,27 +218,27 @@ class Command:
 
     @property
     def may_write(self) -> bool:
-        """Whether it writes, or may have something for replicas, as scripts do."""
+        """Whether it writes or may replicate something, as scripts do."""
         return self.is_write or "may_replicate" in self.flags
 
     @property
     def is_about_data(self) -> bool:
-        """Whether it is an application's, and not what clients and tools ask about the server."""
+        """Whether it works on data, as opposed to the server, the cluster or the connection."""
         return self.is_write or self.group not in ("cluster", "connection", "server")
 
     @property
     def full_name(self) -> str:
-        """`client|list` for a subcommand, `get` for a command."""
+        """The name in the form `get` or `client|list`."""
         return f"{self.parent.name}|{self.name}" if self.parent else self.name
 
     @property
     def syntax(self) -> str:
-        """The first line of the function's docstring: `GET key -> bulk or null`."""
+        """The first line of the handler's docstring, such as `GET key -> bulk or null`."""
         return (self.function.__doc__ or "").strip().split("\n", 1)[0]
 
     @property
     def summary(self) -> str:
-        """The docstring's paragraph after the syntax line, without the `Complexity:` line."""
+        """The docstring's paragraph after the syntax line."""
         lines = (self.function.__doc__ or "").strip().split("\n")[1:]
         text = [line.strip() for line in lines]
         start = next((i for i, line in enumerate(text) if line), len(text))
@@ -249,7 +250,7 @@ class Command:
 
     @property
     def complexity(self) -> str:
-        """What the docstring says after `Complexity:`."""
+        """The text after `Complexity:` in the docstring."""
         for line in (self.function.__doc__ or "").split("\n"):
             if line.strip().startswith("Complexity:"):
                 return line.strip().removeprefix("Complexity:").strip()
@@ -257,17 +258,17 @@ class Command:
 
     @property
     def tracked(self) -> memoryview | None:
-        """tracked -> its histogram; None if nothing is known of its calls."""
+        """The latency histogram, or None if no calls have been tracked."""
         return None if self.latencies is UNTRACKED else self.latencies
 
     def track(self) -> memoryview:
-        """track() -> its histogram, which is there from now on."""
+        """Return the latency histogram, creating it if necessary."""
         if self.latencies is None:
             self.latencies = new_histogram()
         return self.latencies
 
     def count(self, calls: int, nanoseconds: int) -> None:
-        """count(calls, nanoseconds): so many calls have ended, which took that together; none: one has begun."""
+        """Record `calls` completed calls that took `nanoseconds` in total."""
         if not calls:
             return
         self.nanoseconds += nanoseconds
@@ -278,18 +279,18 @@ class Command:
             self.track()[bucket_of(nanoseconds // calls)] += calls
 
     def key_positions(self, args: list[bytes]) -> list[int]:
-        """key_positions(args) -> the indexes of all keys in `args`, in the order of the specs."""
+        """Return the indexes of all keys in `args`, in the order of the specifications."""
         if self.find_keys is not None:
             return self.find_keys(args)
         return [position for spec in self.key_specs for position in spec.positions(args)]
 
     @property
     def has_keys(self) -> bool:
-        """Whether any of its arguments is a key; a shard channel is none."""
+        """Whether it has key arguments. Shard channels do not count."""
         return any("not_key" not in spec.flags for spec in self.key_specs)
 
     def key_accesses(self, args: list[bytes]) -> list[KeyAccess]:
-        """key_accesses(args) -> each key's position, and what is done with it: (1, "RO access"). O(keys)."""
+        """Return the position and the access flags of each key."""
         found = [
             (position, spec.flags if spec.flags_of is None else spec.flags_of(args))
             for spec in self.key_specs
@@ -301,15 +302,14 @@ class Command:
         return [(position, known.get(position, self.key_specs[0].flags)) for position in self.find_keys(args)]
 
     def judged(self, client: Client, args: list[bytes]) -> Command:
-        """judged(client, args) -> the command whose flags and gates decide whether this call is admitted."""
+        """Return the command whose flags decide whether this call is admitted."""
         return self if self.judge is None else self.judge(client, self, args)
 
     def takes(self, count: int) -> bool:
-        """takes(len(args)) -> whether the arity allows that many arguments, the name included."""
+        """Return whether the arity allows `count` arguments, including the name."""
         return self.args_min <= count <= self.args_max
 
     def arity_error(self) -> CommandError:
-        """arity_error() -> Redis's error for a wrong number of arguments."""
         return CommandError(f"wrong number of arguments for '{self.full_name}' command")
 
 
@@ -330,13 +330,20 @@ def command(
     find_keys: KeyFinder | None = None,
     judge: Judge | None = None,
 ) -> Callable[[Function], Function]:
-    """@command("get", arity=2, flags="readonly fast", keys=key("RO access"), since="1.0.0", group="string")
+    """Register the decorated function as a command.
 
-    `name` is lower case, "container|sub" for a subcommand. `arity` counts the name; negative: at least.
-    `categories`: ACL categories beyond those that flags imply (read, write, fast/slow, admin, dangerous,
-    blocking, pubsub) and the group. `event`: what keyspace events call its changes, if not by its name; "" where
-    that is said beside each change, to `Database.modified` and its kin. The docstring gives syntax and reply in its
-    first line, then a summary, and a `Complexity:` line; COMMAND DOCS answers from it.
+    The function's docstring is the source of COMMAND DOCS: the syntax and reply on its first line, then a summary and
+    a `Complexity:` line.
+
+    Args:
+        name: The lower-case name, or "container|subcommand".
+        arity: The number of arguments including the name. A negative number is a minimum.
+        flags: Space-separated names from `FLAGS`.
+        keys: The key specifications; see `key`, `keys` and `numkeys`.
+        categories: ACL categories in addition to those implied by the flags and the group.
+        since: The Redis version that introduced the command.
+        group: The group in COMMAND DOCS. A value type's group determines the ACL category and the event class.
+        event: The keyspace event, if it differs from the name. Use "" if each change names its own.
     """
 
     def register(function: Function) -> Function:
@@ -362,15 +369,15 @@ def command(
 
 
 def subcommands_of(command: Command) -> list[Command]:
-    """subcommands_of(command) -> its subcommands, each once, by name."""
+    """Return the subcommands, sorted by name."""
     return [found for name, found in sorted(command.subcommands.items()) if name == name.lower()]
 
 
 class CommandTable:
-    """All commands by name: `table.get(b"GET")`. Lower and upper case names hit directly."""
+    """The commands of one server, by name. Each is stored under its lower-case and its upper-case name."""
 
     def __init__(self, definitions: Iterable[Command]) -> None:
-        """CommandTable(definitions): each table has commands of its own, with their statistics and names."""
+        """Copy the definitions, so that each table has its own statistics and renames."""
         self.by_name: dict[bytes, Command] = {}
         commands = [replace(definition, subcommands={}) for definition in definitions]
         for found in commands:
@@ -387,7 +394,7 @@ class CommandTable:
                 found.parent = parent
                 self._add(parent.subcommands, found)
         self.original = {each.full_name.encode(): each for each in self.each()}
-        """Every command and subcommand by the name that it was defined with, whatever `rename` does."""
+        """All commands and subcommands by their original names, unaffected by `rename`."""
         self._by_original_name = dict(self.by_name)
         self.renamed: set[Command] = set()
         if b"sentinel" in self.by_name:
@@ -400,11 +407,11 @@ class CommandTable:
         table[name] = table[name.upper()] = found
 
     def get(self, name: bytes) -> Command | None:
-        """get(name) -> the command of that name in any case, or None. O(1)."""
+        """Return the command with this name in any letter case, or None."""
         return self.by_name.get(name) or self.by_name.get(name.lower())
 
     def find(self, args: list[bytes]) -> Command | None:
-        """find(args) -> the command or subcommand that `args` names, or None. O(1)."""
+        """Return the command or subcommand that `args` names, or None."""
         return _find_subcommand(self.get(args[0]), args)
 
     def _get_for_replay(self, name: bytes) -> Command | None:
@@ -416,19 +423,21 @@ class CommandTable:
         return _find_subcommand(self._get_for_replay(args[0]), args)
 
     def __iter__(self) -> Iterator[Command]:
-        """Each top-level command once, by name."""
+        """Iterate over the top-level commands, sorted by name."""
         return (self.by_name[name] for name in sorted(self.by_name) if name == name.lower())
 
     def each(self) -> Iterator[Command]:
-        """each() -> every command and subcommand once, by name."""
+        """Iterate over all commands and subcommands, sorted by name."""
         for found in self:
             yield found
             yield from subcommands_of(found)
 
     def rename(self, name: bytes, new_name: bytes) -> None:
-        """rename(b"flushall", b"") removes a command, or gives it another name (rename-command).
+        """Rename a command, or remove it if `new_name` is empty (rename-command).
 
-        KeyError if there is no such command; ValueError if the new name is taken.
+        Raises:
+            KeyError: If there is no such command.
+            ValueError: If the new name is taken.
         """
         found = self.by_name[name.lower()]
         if new_name and self.get(new_name) is not None:
@@ -508,18 +517,18 @@ def _container(name: str, sub: Command) -> Command:
     )
 
 
-_made_ahead: list[CommandTable] = []
+_prebuilt: list[CommandTable] = []
 
 
 def discover_ahead() -> None:
-    """discover_ahead(): make the table for the next `discover`; for a process that forks itself."""
-    _made_ahead.append(discover())
+    """Build the table for the next `discover` call now, before the process forks nodes."""
+    _prebuilt.append(discover())
 
 
 def discover() -> CommandTable:
-    """discover() -> a new table of every command defined in a module of node/commands/."""
-    if _made_ahead:
-        return _made_ahead.pop()
+    """Import all modules under node/commands/ and return a new table of their commands."""
+    if _prebuilt:
+        return _prebuilt.pop()
     package = importlib.import_module("..commands", __package__)
     for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
         importlib.import_module(module.name)

@@ -1,8 +1,7 @@
-"""Dispatch: from a client's parsed commands to replies, the journal and parked clients.
+"""Command execution: from parsed requests to replies, journal entries and blocked clients.
 
-Laws: an ordinary command costs one dict lookup and a handful of precomputed tests; whatever a server state
-or a client state demands beyond that is decided on the slow path, `_admit`. What a command changed is in
-the journal before its reply leaves.
+An ordinary command costs one dict lookup and a few precomputed tests. Anything that a special server or client state
+requires happens on the slow path, `_admit`. A command's changes are journaled before its reply is sent.
 """
 
 from __future__ import annotations
@@ -51,28 +50,26 @@ GateCheck = Callable[[Client, Command, list[bytes]], CommandError | None]
 
 
 class Router(Protocol):
-    """The cluster's view as dispatch needs it (the bus provides it; None in standalone mode)."""
+    """Decides whether a command may run on this node of a cluster."""
 
     def served_in(self, database: Database) -> bytearray:
-        """served_in(database) -> 16,384 flags: 1 where a command on a single key that hashes to that slot may run here
-        without another thought. They change in place.
-        """
+        """Return a live array with a 1 for each slot in which single-key commands may run without `redirect`."""
 
     def redirect(self, client: Client, command: Command, args: list[bytes]) -> RedirectError | None:
-        """redirect(client, command, args) -> MOVED, ASK, TRYAGAIN, CROSSSLOT, CLUSTERDOWN, or None: run it.
+        """Return the MOVED, ASK, TRYAGAIN, CROSSSLOT or CLUSTERDOWN error, or None if the command may run.
 
-        For EXEC, over the keys of all commands of the client's transaction.
+        For EXEC, this covers the keys of all queued commands.
         """
 
 
 class Observer(Protocol):
-    """Who is told of each command that runs, those of transactions and scripts included."""
+    """Receives every executed command, including those in transactions and scripts."""
 
     def began(self, client: Client, command: Command, args: list[bytes]) -> None:
-        """began(client, command, args): it runs now, for the first time or again, as a parked one."""
+        """Handle the start of a command. A blocked command starts again each time it is retried."""
 
     def ended(self, client: Client, command: Command, args: list[bytes], took_ns: int, reply: bytes) -> None:
-        """ended(...): it ran, and `reply` is what it says; nothing if it was parked."""
+        """Handle the end of a command. The reply is empty if the command blocked."""
 
 
 UNLIMITED = 1 << 62
@@ -80,21 +77,21 @@ ERROR_CODES_MAX = 128
 ERROR_CODE_LENGTH_MAX = 31
 _KEYSPACE_FLAGS = frozenset({"readonly", "may_replicate"})
 NO_MULTI = frozenset({"exec", "discard", "multi", "watch", "quit", "reset"})
-"""Commands that run at once inside MULTI instead of being queued."""
+"""The commands that run immediately inside MULTI."""
 
 ANSWERED_BY_MESSAGES = frozenset(
     ("subscribe", "unsubscribe", "psubscribe", "punsubscribe", "ssubscribe", "sunsubscribe")
 )
 SUBSCRIBERS_COMMANDS = ANSWERED_BY_MESSAGES | {"ping", "quit", "reset"}
-"""What a subscribed client of RESP2 may run: other replies could be taken for messages."""
+"""The commands allowed to a subscribed RESP2 client, which could mistake other replies for messages."""
 
 _NO_AUTH = CommandError("Authentication required.", "NOAUTH")
 _NO_MULTI = CommandError("Command not allowed inside a transaction")
-_REPLICA_ASKS = CommandError("Replica can't interact with the keyspace")
+_REPLICA_USES_KEYSPACE = CommandError("Replica can't interact with the keyspace")
 
 
 def not_while_subscribed(name: str) -> CommandError:
-    """not_while_subscribed("get") -> why a client of RESP2 may not run that."""
+    """Return the error for a command that a subscribed RESP2 client may not run."""
     return CommandError(
         f"Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed "
         "in this context"
@@ -102,7 +99,7 @@ def not_while_subscribed(name: str) -> CommandError:
 
 
 def may_use_key(command: Command, args: list[bytes], reads: Patterns, writes: Patterns) -> bool:
-    """may_use_key(command, args, reads, writes) -> whether it has one key, which a pattern allows for what it does."""
+    """Return whether the ACL patterns certainly allow the command. Only single-key commands are examined."""
     patterns = writes if command.is_write else reads
     if patterns is None or not command.single_key:
         return patterns is None
@@ -111,7 +108,7 @@ def may_use_key(command: Command, args: list[bytes], reads: Patterns, writes: Pa
 
 
 class Dispatcher:
-    """Runs commands. `gates` is the union of the bits that `close_gate` closed; 0 in the normal state."""
+    """Runs commands. `check_mask` combines the masks of all admission checks, and is normally 0."""
 
     __slots__ = (
         "_checks",
@@ -139,52 +136,51 @@ class Dispatcher:
         self.gates = 0
         self.router: Router | None = None
         self.caller: Client | None = None
-        """Whose command runs now: `caller.command`."""
+        """The client whose command is running."""
         self.errors: dict[str, int] = {}
-        """Error replies by code, for INFO errorstats."""
+        """The number of error replies by code, for INFO errorstats."""
         self.tracking: Tracking | None = None
-        """Remembers what clients with GUARD_TRACKING read."""
+        """Remembers the keys that clients with `CLIENT_TRACKING` read."""
         self._checks: dict[str, tuple[int, int, GateCheck]] = {}
         self.slow_ns = self.reply_max_bytes = UNLIMITED
-        """What takes so long, or answers so much, stands out: `observation` is told."""
+        """Latency and reply-size thresholds for the command logs."""
         self.observers: tuple[Observer, ...] = ()
-        """Who is told of every command. `observation` sets it, with a gate that sends all of them on the slow path."""
+        """Observers of all commands. Whoever sets them also adds an admission check, to force the slow path."""
 
     def route(self, router: Router) -> None:
-        """route(router): from now on a command runs only where the router allows it."""
+        """Check all further commands with `router`."""
         self.router = router
         for database in self.keyspace.databases:
             database.served = router.served_in(database)
 
-    # -- gates
+    # Admission checks
 
     def close_gate(self, name: str, bits: int, rank: int, check: GateCheck) -> None:
-        """close_gate("readonly", GATE_WRITE, 50, check): commands with these bits are asked `check` first.
+        """Call `check` before each command whose `check_mask` has one of `bits`, until the check is removed.
 
-        `check(client, command, args)` gives the error that refuses the command, or None. Lower ranks are asked
-        first (the order of Redis's processCommand).
+        The check returns an error to reject the command, or None. Checks run in ascending order of `rank`, which
+        follows Redis's processCommand.
         """
         self._checks[name] = (rank, bits, check)
-        self._sum_gates()
+        self._update_check_mask()
 
     def open_gate(self, name: str) -> None:
-        """open_gate("readonly") undoes `close_gate`; nothing happens if it was open."""
+        """Remove an admission check, if it exists."""
         if self._checks.pop(name, None) is not None:
-            self._sum_gates()
+            self._update_check_mask()
 
-    def _sum_gates(self) -> None:
+    def _update_check_mask(self) -> None:
         self._checks = dict(sorted(self._checks.items(), key=lambda item: item[1][0]))
         self.gates = 0
         for _, bits, _ in self._checks.values():
             self.gates |= bits
 
-    # -- the hot path
+    # The fast path
 
     def run(self, client: Client, commands: list[list[bytes]]) -> int:
-        """run(client, commands) -> how many of them were run; fewer when the client was parked or is closing.
+        """Run commands until the client blocks or closes, and return how many ran.
 
-        Replies are appended to `client.out`. Equal commands in a row are counted together: their statistics are up to
-        date when another command begins.
+        Replies are appended to `client.out`. Consecutive calls of one command are added to its statistics together.
         """
         keyspace = self.keyspace
         journal = self.journal
@@ -243,7 +239,7 @@ class Dispatcher:
             elif client.guard & (GUARD_PARKED | GUARD_CLOSING):
                 break
         if timed is not None:
-            # A parked command counts when it ends.
+            # A blocked command is counted when it ends.
             timed.count(done - counted - (client.parked is not None), began_ns - started_ns)
         client.running = False
         self.caller = outer
@@ -251,15 +247,12 @@ class Dispatcher:
         return done
 
     def stood_out(self, client: Client, command: Command | None, args: list[bytes], took_ns: int, reply: bytes) -> None:
-        """stood_out(client, command, args, took_ns, reply): that took long, or has a large reply.
-
-        A parked command has not ended; one that was refused (None) never began.
-        """
+        """Log a command that was slow or had a large reply, unless it was rejected or is still blocked."""
         if command is not None and (reply or client.parked is None):
             self.server.observation.stood_out(client, command, args, took_ns, len(reply))
 
     def _changed(self, client: Client, args: list[bytes]) -> None:
-        """After a command that raised `dirty`: journal it, and serve who waits for the keys it changed."""
+        """Journal a command that changed data, and serve the clients that are blocked on its keys."""
         server = self.server
         journal = server.journal
         propagated = client.propagated
@@ -278,10 +271,10 @@ class Dispatcher:
         if server.keyspace.ready and journal.held is None:
             server.blocking.serve_ready()
 
-    # -- the slow path
+    # The slow path
 
     def _admit(self, client: Client, args: list[bytes]) -> bytes:
-        """The reply to a command that needs more than a lookup: what `_process` says, and what it leaves of ASKING."""
+        """Process a command, and reset the client flags that apply to one command only."""
         client.command = None
         client.guard &= ~GUARD_RENAMED
         if client.guard & GUARD_CLOSING:
@@ -292,18 +285,18 @@ class Dispatcher:
                 reply = self._process(client, args)
         else:
             reply = self._process(client, args)
-        goes_on = client.transaction is not None or client.parked is not None
-        if asking and not goes_on and (client.command is None or client.command.name != "asking"):
-            client.guard &= ~GUARD_ASKING  # it holds for one command, or for one transaction (Redis: resetClient)
+        continues = client.transaction is not None or client.parked is not None
+        if asking and not continues and (client.command is None or client.command.name != "asking"):
+            client.guard &= ~GUARD_ASKING  # ASKING covers one command or one transaction (Redis: resetClient)
         reply = self.filtered(client, args, reply)
         if not client.guard & GUARD_PUSHED and not client.pushed:
             return reply
-        if client.guard & GUARD_CACHING and not goes_on and (client.command is None or client.command.parent is None):
-            client.guard &= ~GUARD_CACHING  # for one command, as ASKING
+        if client.guard & GUARD_CACHING and not continues and (client.command is None or client.command.parent is None):
+            client.guard &= ~GUARD_CACHING
         return client.answer(reply)
 
     def _process(self, client: Client, args: list[bytes]) -> bytes:
-        """Everything that may stand between a command and its execution (Redis: processCommand)."""
+        """Check, then queue, postpone or execute a command (Redis: processCommand)."""
         try:
             command = self.table.resolve(args, for_replay=bool(client.guard & GUARD_IMPORT))
         except CommandError as unknown:
@@ -321,12 +314,10 @@ class Dispatcher:
     def refusal(
         self, client: Client, command: Command, args: list[bytes], *, runs_here: bool = True
     ) -> CommandError | None:
-        """refusal(client, command, args) -> why the client may not run the command here and now; None: it may.
+        """Return the error with which to reject a command, or None if it may run.
 
-        For all ways to a command: a client's request, a parked one that is run again, a script's call. In the order
-        of Redis's processCommand. O(keys), and for EXEC all of its transaction's.
-
-        With `runs_here=False`, only the client's state and permissions count, not this node's slots or condition.
+        This applies to requests, retried blocking commands and calls from scripts, in the order of Redis's
+        processCommand. With `runs_here=False`, only the client's state and permissions count, not this node's state.
         """
         client.cluster_aware |= command.group == "cluster"  # even if the ACL denies the command
         guard = client.guard
@@ -347,26 +338,23 @@ class Dispatcher:
             queued = client.transaction if command.name == "exec" else None
             wanted = [(command, args)]
             if queued is not None and not queued.aborted:
-                wanted += [(each.judged(client, its_args), its_args) for each, its_args in queued.commands]
+                wanted += [(each.judged(client, each_args), each_args) for each, each_args in queued.commands]
             for _, bits, check in self._checks.values():
-                for each, its_args in wanted:
-                    error = check(client, each, its_args) if each.gates & bits else None
+                for each, each_args in wanted:
+                    error = check(client, each, each_args) if each.gates & bits else None
                     if error is not None:
                         return error
         if guard & GUARD_PUBSUB and client.resp is RESP2 and command.name not in SUBSCRIBERS_COMMANDS:
             return not_while_subscribed(command.full_name)
         uses_keyspace = command.is_write or not _KEYSPACE_FLAGS.isdisjoint(command.flags)
         if guard & (GUARD_REPLICA | GUARD_MONITOR) and uses_keyspace:
-            return _REPLICA_ASKS
+            return _REPLICA_USES_KEYSPACE
         return None
 
     def denial(
         self, client: Client, command: Command, args: list[bytes], *, queued: bool = False
     ) -> CommandError | None:
-        """denial(client, command, args) -> NOPERM if the client's user may not run that; None: it may.
-
-        `queued`: MULTI queued it, when it was allowed. O(1) for who may do everything, else O(keys * patterns).
-        """
+        """Return the NOPERM error if the client's user may not run the command. `queued` is true during EXEC."""
         if client.user.commands is self.by_name:
             return None
         return self.server.users.refusal(client, command, args, queued=queued)
@@ -379,15 +367,14 @@ class Dispatcher:
         return self.reject(client, None, error)
 
     def reject(self, client: Client, command: Command | None, error: CommandError) -> bytes:
-        """The reply to a command that was not admitted. It aborts a transaction that is being queued, and ends the one
-        whose EXEC it was (Redis: rejectCommand)."""
+        """Return the reply to a rejected command, and abort the client's transaction (Redis: rejectCommand)."""
         if client.backend is not None and client.backend.hand_back(error):
             return NO_REPLY
         if command is not None:
             command.rejected += 1
         if command is not None and command.name == "exec":
             if client.transaction is not None:
-                # Its MULTI was shown to those who watch (Redis: execCommandAbort).
+                # Monitors have already seen the MULTI (Redis: execCommandAbort).
                 self.server.observation.monitors.ended(client, command, [b"EXEC"], 0, NO_REPLY)
             client.end_transaction()
             if not isinstance(error, RedirectError):
@@ -399,10 +386,7 @@ class Dispatcher:
         return error.encode()
 
     def filtered(self, client: Client, args: list[bytes], reply: bytes) -> bytes:
-        """filtered(client, args, reply) -> what of it is sent, with CLIENT REPLY OFF and SKIP in mind: messages are.
-
-        In the stream to a replica there is no place for replies.
-        """
+        """Return what to send of a reply, given CLIENT REPLY. Replicas get no replies."""
         if client.guard & GUARD_REPLICA and reply:
             self.server.replication.primary.replied(client, args, reply)
             return NO_REPLY
@@ -418,11 +402,11 @@ class Dispatcher:
 
     @property
     def commands_processed(self) -> int:
-        """commands_processed -> how many commands ran since the statistics began; refused and queued ones did not."""
+        """The number of executed commands, excluding rejected and queued ones."""
         return sum(command.calls for command in self.table.original.values())
 
     def execute(self, client: Client, command: Command, args: list[bytes]) -> bytes:
-        """execute(client, command, args) -> the reply of an admitted command; errors become error replies."""
+        """Run an admitted command and return its reply, with errors encoded as replies."""
         observers = self.observers
         if observers:
             for observer in observers:
@@ -441,15 +425,12 @@ class Dispatcher:
         return reply
 
     def run_again(self, client: Client, command: Command, args: list[bytes]) -> bytes:
-        """run_again(client, command, args) -> the reply of a parked command; what may refuse it is asked anew."""
+        """Retry a blocked command, including its admission checks."""
         refusal = self.refusal(client, command, args)
         return self.call(client, command, args) if refusal is None else self.reject(client, command, refusal)
 
     def call(self, client: Client, command: Command, args: list[bytes]) -> bytes:
-        """call(client, command, args) -> the reply; with statistics and the journal, without admission.
-
-        For commands that come from elsewhere than a client's batch: EXEC's queue, a parked command, a script.
-        """
+        """Run, count and journal an admitted command from EXEC's queue, a script or a blocked client."""
         before = self.server.keyspace.dirty
         started_ns = perf_counter_ns()
         outer, outer_caller = client.command, self.caller
@@ -460,7 +441,7 @@ class Dispatcher:
                 client.propagated = []
             self._changed(client, args)
         took_ns = perf_counter_ns() - started_ns
-        # A parked command counts when it ends.
+        # A blocked command is counted when it ends.
         command.count(1 if reply or client.parked is None else 0, took_ns)
         if took_ns >= self.slow_ns or len(reply) >= self.reply_max_bytes:
             self.stood_out(client, command, args, took_ns, reply)
@@ -468,17 +449,14 @@ class Dispatcher:
         return reply
 
     def ended(self, client: Client, parked: Parked) -> None:
-        """ended(client, parked): a parked command ends without having been run again; what it did before is counted."""
+        """Count a blocked command that ends without being retried."""
         parked.command.count(1, 0)
         if self.slow_ns <= 0:
             self.server.observation.stood_out(client, parked.command, parked.args, 0, 0)
 
     @contextmanager
     def transaction(self, client: Client) -> Iterator[None]:
-        """with transaction(client): what is called meanwhile takes effect as one, and stands for the client's command.
-
-        The journal gets it as one transaction. They nest: a script runs in EXEC.
-        """
+        """Journal the commands in this context as one transaction, in place of the client's command. May be nested."""
         before = self.keyspace.dirty
         self.journal.begin()
         try:
@@ -488,25 +466,25 @@ class Dispatcher:
             if self.keyspace.dirty != before:
                 client.propagate_as()
 
-    # -- errors
+    # Errors
 
     def failed(self, command: Command, error: CommandError) -> bytes:
-        """failed(command, error) -> the error reply of a command that ran and failed; counted."""
+        """Count a failed command and return its error reply."""
         command.failed += 1
         self.count_error(error.code)
         return error.encode()
 
     def count_error(self, code: str) -> None:
-        """count_error("WRONGTYPE"): one more of those. Scripts make up their own: what goes too far counts as ERR."""
+        """Count an error reply. Scripts can invent codes, so long codes and those beyond the limit count as ERR."""
         if code not in self.errors and (len(code) > ERROR_CODE_LENGTH_MAX or len(self.errors) >= ERROR_CODES_MAX):
             code = CommandError.code
         self.errors[code] = self.errors.get(code, 0) + 1
 
     def _raised(self, client: Client, command: Command, args: list[bytes], error: Exception) -> bytes:
-        """The reply to what a command's function raised; a bug is logged with its traceback, and the node lives on."""
+        """Return the reply for an exception in a handler. Log it with its traceback unless it is a `CommandError`."""
         client.propagated = None
         if not isinstance(error, CommandError):
             log.error("Command %s with %d arguments raised", command.full_name, len(args) - 1, exc_info=error)
             error = CommandError("internal error, see the server's log")
-        error.__traceback__ = None  # an error that is a constant would gather the frames of all who raised it
+        error.__traceback__ = None  # a shared error object would otherwise accumulate frames
         return self.failed(command, error)

@@ -1,7 +1,4 @@
-"""COMMAND INFO and DOCS entries, ACL categories and HELP texts, all out of the command definitions.
-
-Law: nothing about a command is written here; what these replies say stands at the command's function.
-"""
+"""The replies of COMMAND INFO, COMMAND DOCS and HELP subcommands, generated from the command definitions."""
 
 from __future__ import annotations
 
@@ -15,10 +12,7 @@ HIDDEN_FLAGS = frozenset({"may_replicate", "movablekeys"})
 
 
 def legacy_range(command: Command) -> tuple[int, int, int, bool]:
-    """legacy_range(command) -> (first key, last key, step, movable): COMMAND's old fields.
-
-    Movable: they don't say it all, and a client must ask GETKEYS or read the key specs.
-    """
+    """Return COMMAND's legacy key fields: first key, last key, step, and whether the keys are movable."""
     specs = command.key_specs
     movable = command.find_keys is not None and not specs
     first = last = step = 0
@@ -37,7 +31,7 @@ def legacy_range(command: Command) -> tuple[int, int, int, bool]:
 
 
 def info_entry(resp: Resp2, command: Command) -> bytes:
-    """info_entry(resp, command) -> the command's array of ten in COMMAND and COMMAND INFO."""
+    """Encode a command's entry in COMMAND INFO."""
     first, last, step, movable = legacy_range(command)
     shown = {flag for flag in command.flags if flag not in HIDDEN_FLAGS} | ({"movablekeys"} if movable else set())
     flags = [simple(flag.encode()) for flag in FLAGS if flag in shown]
@@ -59,7 +53,7 @@ def info_entry(resp: Resp2, command: Command) -> bytes:
 
 
 def key_flags(resp: Resp2, flags: str) -> bytes:
-    """key_flags(resp, "RO access") -> the set of a key spec's flags."""
+    """Encode the flags of a key specification."""
     return resp.set([simple(flag.encode()) for flag in flags.split()])
 
 
@@ -71,8 +65,8 @@ def _key_spec(resp: Resp2, spec: KeySpec) -> bytes:
         )
     if spec.keyword is not None:
         word, start = spec.keyword
-        place = resp.map([bulk(b"keyword"), bulk(word), bulk(b"startfrom"), integer(start)])
-        begin = [bulk(b"type"), bulk(b"keyword"), bulk(b"spec"), place]
+        spec_map = resp.map([bulk(b"keyword"), bulk(word), bulk(b"startfrom"), integer(start)])
+        begin = [bulk(b"type"), bulk(b"keyword"), bulk(b"spec"), spec_map]
     else:
         begin = [
             bulk(b"type"),
@@ -88,19 +82,21 @@ def _key_spec(resp: Resp2, spec: KeySpec) -> bytes:
             (spec.last, spec.step, spec.limit),
             b"range",
         )
-    place = resp.map([part for pair in zip(names, numbers, strict=True) for part in (bulk(pair[0]), integer(pair[1]))])
-    find = [bulk(b"type"), bulk(kind), bulk(b"spec"), place]
+    spec_map = resp.map(
+        [part for pair in zip(names, numbers, strict=True) for part in (bulk(pair[0]), integer(pair[1]))]
+    )
+    find = [bulk(b"type"), bulk(kind), bulk(b"spec"), spec_map]
     fields = [bulk(b"flags"), key_flags(resp, spec.flags), bulk(b"begin_search"), resp.map(begin)]
     return resp.map([*fields, bulk(b"find_keys"), resp.map(find)])
 
 
 def arguments_of(command: Command) -> tuple[Argument, ...]:
-    """arguments_of(command) -> the argument tree of its syntax line; containers have none."""
+    """Return the argument tree of a command's syntax line. Containers have none."""
     return () if command.subcommands else parse_syntax(command.syntax, 2 if command.parent else 1)
 
 
 def docs_entry(resp: Resp2, command: Command) -> bytes:
-    """docs_entry(resp, command) -> the command's map in COMMAND DOCS."""
+    """Encode a command's entry in COMMAND DOCS."""
     fields: list[bytes] = []
     texts = (
         ("summary", command.summary),
@@ -126,7 +122,7 @@ def docs_entry(resp: Resp2, command: Command) -> bytes:
 
 
 class _SpecCounter:
-    """Numbers the key arguments of one command: the nth belongs to the nth key spec, further ones to the last."""
+    """Assigns key arguments to key specifications in order. Any extra ones belong to the last specification."""
 
     def __init__(self, specs: int) -> None:
         self.specs = specs
@@ -158,7 +154,7 @@ def _argument(resp: Resp2, argument: Argument, counter: _SpecCounter) -> bytes:
 
 
 def container_help(client: Client) -> bytes:
-    """container_help(client) -> the reply of a container's HELP, from its subcommands' docstrings."""
+    """Return the reply to the running container's HELP subcommand."""
     running = client.command
     container = running.parent if running is not None else None
     if container is None:

@@ -1,7 +1,4 @@
-"""What a node does wrong on purpose, for the tests of those who use it: it fails, dawdles, or doesn't hear its peers.
-
-Law: what isn't asked for costs nothing. Commands see it through a closed gate, peers through one empty set.
-"""
+"""Fault injection for application tests: failing commands, full memory, delays and network partitions."""
 
 from __future__ import annotations
 
@@ -18,23 +15,23 @@ if TYPE_CHECKING:
 
 _FAILING, _FULL, _DELAY = "failing commands", "full memory", "delay"
 _RANK = 30
-"""Behind what refuses a command for a reason of its own."""
+"""After the checks that reject commands for real reasons."""
 
 
 class Faults:
-    """`fail_next`, `fill_memory`, `delay`, `cut_off`; `end` makes all of it good again."""
+    """The injected faults of a node. `end` removes them all."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
         self._failing: dict[str, list[CommandError]] = {}
-        """By the command's full name, what its next calls are told."""
+        """The errors for the next calls of each command, by its full name."""
         self.unreachable: frozenset[int] = frozenset()
-        """Ports of nodes that this one is cut off from."""
+        """The ports of the nodes that this one is cut off from."""
         self.silent: dict[Outgoing, None] = {}
-        """Connections to them."""
+        """The connections to those nodes."""
 
     def fail_next(self, command: Command, error: CommandError, count: int) -> None:
-        """fail_next(command, error, 2): its next two calls have no effect, and get this error."""
+        """Fail the next `count` calls of a command with `error`, without running them."""
         self._failing[command.full_name] = [error] * count
         self._server.dispatcher.close_gate(_FAILING, GATE_ANY, _RANK, self._fail)
 
@@ -48,7 +45,7 @@ class Faults:
         return error
 
     def fill_memory(self, *, full: bool) -> None:
-        """fill_memory(full=True): what may need memory is refused, as if `maxmemory` were reached with noeviction."""
+        """Reject commands as if `maxmemory` had been reached under the noeviction policy."""
         if full:
             self._server.dispatcher.close_gate(
                 _FULL,
@@ -60,21 +57,20 @@ class Faults:
             self._server.dispatcher.open_gate(_FULL)
 
     def delay(self, delay_ms: int) -> None:
-        """delay(50): each command on data waits so long before it runs, while others are served; 0: none does."""
+        """Delay each data command by `delay_ms` without blocking other clients. 0 removes the delay."""
         self._server.blocking.delay(delay_ms)
         if delay_ms:
             self._server.dispatcher.close_gate(_DELAY, GATE_ANY, _RANK, lambda client, command, args: None)
         else:
             self._server.dispatcher.open_gate(_DELAY)
 
-    # -- the network
+    # Partitions
 
     def cut_off(self, ports: Iterable[int], *, inbound: bool = True, outbound: bool = True) -> None:
-        """cut_off([7001]): nothing is sent to the nodes on these ports, or heard from them; to all others it is.
+        """Silently drop all traffic to and from the nodes on `ports`, and restore it for all others.
 
-        As in a network that loses everything, nobody is told: connections stay open, and fall silent. The other side
-        has to be cut off, too. Without `inbound` or `outbound`, bus datagrams still pass in that direction; TCP
-        needs both.
+        Connections stay open. The other side must be cut off as well. If `inbound` or `outbound` is false, bus
+        datagrams still pass in that direction, but TCP does not.
         """
         server = self._server
         self.unreachable = frozenset(ports)
@@ -91,7 +87,7 @@ class Faults:
                     self.silences(handler)
 
     def silences(self, connection: Outgoing) -> bool:
-        """silences(connection) -> whether it leads to a node that can't be reached; then it is silent from now on."""
+        """Silence a connection if it leads to an unreachable node. Return whether it does."""
         if connection.address[1] not in self.unreachable:
             return False
         self.silent[connection] = None
@@ -99,7 +95,7 @@ class Faults:
         return True
 
     def end(self) -> None:
-        """end(): the node does nothing wrong any more."""
+        """Remove all injected faults."""
         self._failing.clear()
         self._server.dispatcher.open_gate(_FAILING)
         self.fill_memory(full=False)

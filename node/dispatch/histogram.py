@@ -1,7 +1,6 @@
-"""How long a command's calls took: counts on a logarithmic scale of nanoseconds.
+"""Command latency histograms, on a logarithmic scale of nanoseconds.
 
-Law: one call is one increment. The compiled data plane (native/clock.c) counts each on the same scale; without it equal
-commands in a row of one pipeline all count with their mean.
+The C extension records each call. Pure Python records consecutive calls of one command with their mean latency.
 """
 
 from __future__ import annotations
@@ -9,17 +8,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 STEP_BITS = 4
-"""Each doubling of the time has 1 << STEP_BITS buckets: none is wider than a sixteenth of its times."""
+"""There are 16 buckets per doubling, so the relative error is at most 1/16."""
 
 TIME_MAX_NS = (1 << 40) - 1
-"""What took longer, 18 minutes, counts as that."""
+"""Longer calls are recorded as this duration (18 minutes)."""
 
 BUCKETS = (TIME_MAX_NS.bit_length() - STEP_BITS + 1) << STEP_BITS
 _SMALLEST_SHOWN_NS = 1024
 
 
 def bucket_of(duration_ns: int) -> int:
-    """bucket_of(duration_ns) -> the index of its bucket. O(1)."""
+    """Return the index of a duration's bucket."""
     duration_ns = min(duration_ns, TIME_MAX_NS)
     shift = max(duration_ns.bit_length() - STEP_BITS - 1, 0)
     return (shift << STEP_BITS) + (duration_ns >> shift)
@@ -27,26 +26,26 @@ def bucket_of(duration_ns: int) -> int:
 
 SCALE_BITS = 10
 SCALE = tuple(bucket_of((at << SCALE_BITS) + (1 << SCALE_BITS - 1)) for at in range(4096))
-"""The bucket of each microsecond, about, up to 4 ms: what plain Python looks up instead of calling `bucket_of`."""
+"""The buckets of durations up to 4 ms, in steps of about 1 µs. A lookup is faster than calling `bucket_of`."""
 
 
 def longest_ns(bucket: int) -> int:
-    """longest_ns(bucket) -> the longest time that counts there."""
+    """Return the upper bound of a bucket."""
     shift = max((bucket >> STEP_BITS) - 1, 0)
     return ((bucket - (shift << STEP_BITS) + 1) << shift) - 1
 
 
 def new_histogram() -> memoryview:
-    """new_histogram() -> BUCKETS counters of 64 bits, all 0."""
+    """Return `BUCKETS` 64-bit counters."""
     return memoryview(bytearray(8 * BUCKETS)).cast("Q")
 
 
 UNTRACKED = new_histogram()
-"""Where all calls count while latency-tracking is off. Nobody reads it."""
+"""The histogram that absorbs all calls while latency-tracking is off. It is never read."""
 
 
 def _filled(counts: memoryview) -> list[tuple[int, int]]:
-    """The buckets that have any calls, with their number; the shortest times first."""
+    """Return the non-empty buckets with their counts, in ascending order."""
     data = counts.tobytes()
     first = (len(data) - len(data.lstrip(b"\0"))) // counts.itemsize
     stop = -(-len(data.rstrip(b"\0")) // counts.itemsize)
@@ -54,8 +53,7 @@ def _filled(counts: memoryview) -> list[tuple[int, int]]:
 
 
 def percentiles_us(counts: memoryview, percentiles: Sequence[float]) -> list[float]:
-    """percentiles_us(histogram, (50.0, 99.0)) -> the time in microseconds that so many percent of the calls didn't
-    exceed, for each. The histogram isn't empty. O(buckets)."""
+    """Return the given percentiles of a non-empty histogram, in microseconds."""
     filled = _filled(counts)
     total = sum(count for _, count in filled)
     found = []
@@ -70,10 +68,7 @@ def percentiles_us(counts: memoryview, percentiles: Sequence[float]) -> list[flo
 
 
 def cumulative_us(counts: memoryview) -> list[tuple[int, int]]:
-    """cumulative_us(histogram) -> (microseconds, how many calls took no longer), with limits of 1, 2, 4, 8 ...
-
-    Limits that no further call came in by are left out (Redis: fillCommandCDF). O(buckets).
-    """
+    """Return (microseconds, cumulative calls) at the powers of two where the count rises (Redis: fillCommandCDF)."""
     found: dict[int, int] = {}
     seen = 0
     for bucket, count in _filled(counts):

@@ -1,7 +1,7 @@
-"""The syntax line of a command's docstring as the argument tree that COMMAND DOCS answers with.
+"""Parsing of a command's syntax line into the argument tree of COMMAND DOCS.
 
-Law: the line is the only source. `[x]` is optional, `<a | b>` one of them, `WORD name` a token before an argument,
-`WORD` alone a pure token, `name [name ...]` one or more of them.
+`[x]` is optional, `<a | b>` is a choice, `WORD name` is an argument with a token, `WORD` alone is a pure token, and
+`name [name ...]` is repeatable.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ _DOUBLE_NAMES = frozenset(["timeout", "score", "weight", "longitude", "latitude"
 
 @dataclass(frozen=True)
 class Argument:
-    """One node of the tree. `kind` is Redis's argument type: string, key, pure-token, oneof, block ..."""
+    """A node of the tree. `kind` is Redis's argument type, such as string, key, pure-token, oneof or block."""
 
     name: str
     kind: str = "string"
@@ -69,7 +69,7 @@ class Argument:
 
 
 def parse_syntax(syntax: str, words: int) -> tuple[Argument, ...]:
-    """parse_syntax("GET key -> bulk", 1) -> (Argument("key", "key"),); the command's name has `words` words."""
+    """Parse a line such as "GET key -> bulk", in which the command name has `words` words."""
     text = syntax.split(" -> ", 1)[0]
     return _Parser(_TOKENS.findall(text)[words:]).sequence(())
 
@@ -91,7 +91,7 @@ def _is_token(word: str) -> bool:
 
 
 class _Parser:
-    """Recursive descent over the tokens; what doesn't fit the grammar is taken as a plain argument."""
+    """A recursive descent parser. Anything that does not fit the grammar becomes a simple argument."""
 
     def __init__(self, tokens: list[str]) -> None:
         self.tokens = tokens
@@ -105,7 +105,7 @@ class _Parser:
         return self.tokens[self.at - 1]
 
     def sequence(self, ends: tuple[str, ...]) -> tuple[Argument, ...]:
-        """Arguments up to one of `ends` (not taken) or the end."""
+        """Parse arguments until one of the tokens in `ends`, which is not consumed."""
         found: list[Argument] = []
         while self.peek() and self.peek() not in ends:
             word = self.next()
@@ -154,7 +154,7 @@ class _Parser:
             self.next()
         count = len(inner)
         if repeats and count and tuple(before[-count:]) == inner:
-            # `field value [field value ...]`: what stands before it may be given several times.
+            # `field value [field value ...]` makes the preceding arguments repeatable.
             before[-count:] = [replace(_as_one(inner), multiple=True, multiple_token=bool(inner[0].token))]
         elif count:
             one = _as_one(inner)

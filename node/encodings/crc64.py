@@ -1,7 +1,6 @@
 """CRC-64/REDIS, the checksum of RDB files and DUMP payloads.
 
-Jones' polynomial 0xad93d23594c935a9, reflected in and out, initial value 0, no final xor (Redis: crc64.c).
-`anycrc` computes it at memory speed; `crc64_by_table` is the definition that tests hold it to.
+The Jones polynomial, reflected in and out, with an initial value of 0 and no final XOR (Redis: crc64.c).
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ _model = anycrc.CRC(64, POLYNOMIAL, 0, True, True, 0)
 
 
 def crc64(data: bytes | bytearray | memoryview, crc: int = 0) -> int:
-    """crc64(b"123456789") -> 0xe9c6d914c4b8d9ca. `crc` is the checksum of what came before `data`."""
+    """Return the checksum of `data`, continuing from the checksum `crc` of the preceding bytes."""
     return int(_model.calc(data, crc)) if len(data) else crc
 
 
@@ -34,7 +33,7 @@ _TABLE: Final = _table()
 
 
 def crc64_by_table(data: bytes, crc: int = 0) -> int:
-    """crc64_by_table(data, crc) -> the same as `crc64`, a byte at a time."""
+    """Compute the same as `crc64` one byte at a time, as a reference for tests."""
     for byte in data:
         crc = _TABLE[(crc ^ byte) & 255] ^ crc >> 8
     return crc

@@ -1,10 +1,10 @@
-"""What reading a snapshot can fail with. Law: garbage gives an `RdbFormatError`, never another exception."""
+"""Errors in reading persisted data. Malformed RDB input always raises `RdbFormatError`, never another exception."""
 
 from __future__ import annotations
 
 
 class RdbFormatError(Exception):
-    """Bytes that are no valid RDB data: `reason`, and the `offset` of the element that is wrong."""
+    """Invalid RDB data, with the `reason` and the `offset` of the invalid element."""
 
     def __init__(self, reason: str, offset: int = 0) -> None:
         self.reason = reason
@@ -13,4 +13,4 @@ class RdbFormatError(Exception):
 
 
 class LoadError(Exception):
-    """The data set can't be loaded at the start; the text is what is logged before the node exits."""
+    """The dataset cannot be loaded at start-up. The node logs the message and exits."""

@@ -1,6 +1,6 @@
-"""The intset encoding of a set of integers: u32 width (2, 4 or 8), u32 count, then the integers, ascending.
+"""The intset encoding (Redis: intset.c).
 
-All little-endian (Redis: intset.c). Law: what `decode` accepts has no duplicates.
+A little-endian u32 width (2, 4 or 8) and u32 count are followed by distinct integers in ascending order.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ _FORMATS = {2: "h", 4: "i", 8: "q"}
 
 
 def encode(members: Iterable[int]) -> bytes:
-    """encode([3, 1, 2]) -> the intset blob of 64-bit integers, members in any order. O(n log n)."""
+    """Encode distinct 64-bit integers, given in any order. O(n log n)."""
     ordered = sorted(members)
     low, high = (ordered[0], ordered[-1]) if ordered else (0, 0)
     if low >= -(1 << 15) and high < 1 << 15:
@@ -29,7 +29,7 @@ def encode(members: Iterable[int]) -> bytes:
 
 
 def decode(blob: bytes) -> list[int]:
-    """decode(blob) -> its integers, ascending; RdbFormatError if it is no valid intset. O(n)."""
+    """Return the integers in ascending order. Raise `RdbFormatError` if the intset is invalid."""
     if len(blob) < _HEADER.size:
         raise RdbFormatError("intset without a header")
     width, count = _HEADER.unpack_from(blob)

@@ -1,8 +1,7 @@
-"""The listpack: a blob of strings and integers, the small encoding of hashes, sets, sorted sets and lists.
+"""The listpack encoding of small hashes, sets, sorted sets and lists (Redis: listpack.c).
 
-u32 total bytes, u16 count (65535: unknown), the entries, 0xff (Redis: listpack.c). An entry is its encoding
-and data, followed by their length in a form that can be read backwards. Law: `decode` walks every entry and
-checks each length, so what it accepts Redis accepts.
+A u32 total size and a u16 count (65535 if unknown) are followed by the entries and 0xff. Each entry ends with its
+back-length, which can be read backwards. `decode` validates every entry, so Redis accepts whatever it accepts.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ _INTEGER_BYTES: Final = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}
 
 
 def _back_length(length: int) -> bytes:
-    """The length of an entry, seven bits a byte, most significant first, a mark on all but the first."""
+    """Encode seven bits per byte, most significant first, with the high bit set on all bytes but the first."""
     groups = [length & 127]
     while length := length >> 7:
         groups[-1] |= 128
@@ -68,7 +67,7 @@ def _string_entry(text: bytes) -> bytes:
 
 
 def encode(items: Iterable[bytes]) -> bytes:
-    """encode([b"a", b"12"]) -> the listpack of these strings, integers stored as such. O(n)."""
+    """Encode strings as a listpack, storing integers as such. O(n)."""
     parts: list[bytes] = []
     append = parts.append
     small = _SMALL_INTEGERS
@@ -88,13 +87,13 @@ def encode(items: Iterable[bytes]) -> bytes:
 
 
 def joined(entries: bytes | bytearray, count: int, first: bytes = b"") -> bytes:
-    """joined(entries, 2) -> the listpack of entries that are encoded already, behind those of `first`. O(n)."""
+    """Build a listpack of `count` entries from the already encoded `first` and `entries`."""
     header = _HEADER.pack(HEADER_BYTES + len(first) + len(entries) + 1, min(count, COUNT_UNKNOWN))
     return b"".join((header, first, entries, b"\xff"))
 
 
 def first_integer(blob: bytes) -> int:
-    """first_integer(blob) -> the first entry of a valid listpack, which is an integer. O(1)."""
+    """Return the first entry of a valid listpack, which must be an integer. O(1)."""
     found: list[bytes] = []
     if blob[HEADER_BYTES] < 0x80:
         return blob[HEADER_BYTES]
@@ -103,7 +102,7 @@ def first_integer(blob: bytes) -> int:
 
 
 def decode(blob: bytes) -> list[bytes]:
-    """decode(blob) -> its entries, integers as their text; RdbFormatError if it is invalid. O(n)."""
+    """Return the entries, with integers in decimal. Raise `RdbFormatError` if the listpack is invalid."""
     found: list[bytes] | None = None if native is None else native.listpack_decoded(blob)
     if found is not None:
         return found
@@ -129,7 +128,7 @@ def decode(blob: bytes) -> list[bytes]:
             length = _decode_long(blob, position, last, append)
         position += length
         if length < 128:
-            # The commonest case of the check below: a back length of one byte.
+            # Fast path for a one-byte back-length.
             if position >= last or blob[position] != length:
                 raise RdbFormatError("listpack entry with a wrong back length", position)
             position += 1
@@ -144,7 +143,7 @@ def decode(blob: bytes) -> list[bytes]:
 
 
 def _decode_long(blob: bytes, position: int, last: int, append: Callable[[bytes], None]) -> int:
-    """Append the entry at `position`, whose first byte is 0xc0 or more; -> its bytes without back length."""
+    """Append an entry whose first byte is at least 0xc0. Return its size without the back-length."""
     first = blob[position]
     if first < 0xE0:
         if position + 2 > last:

@@ -1,7 +1,7 @@
-"""LZF, the compression of long strings in RDB files (`rdbcompression yes` in Redis).
+"""LZF, the compression of long strings in RDB files (`rdbcompression`).
 
-Law: only the compiled data plane compresses. Finding matches byte by byte in Python would cost more than the disk space
-is worth, so without it strings are stored as they are, which every reader takes.
+Only the C extension compresses, because searching for matches would be too slow in Python. Without it, strings are
+written uncompressed, which every reader accepts.
 """
 
 from __future__ import annotations
@@ -10,26 +10,26 @@ from ..native.binding import native
 from .errors import RdbFormatError
 
 EXPANSION_MAX = 88
-"""Three bytes of input give at most 264 of output; a larger claim is a lie, found before memory is used."""
+"""Three input bytes expand to at most 264. A larger declared size is rejected before any memory is allocated."""
 
 
 def enable(compresses: bool) -> None:
-    """enable(True): `rdbcompression`, for all that this process writes from now on."""
+    """Turn compression on or off for this process."""
     if native is not None:
         native.compress_texts(compresses)
 
 
 def compress(text: bytes | bytearray) -> bytes | None:
-    """compress(text) -> what `decompress` takes; None if that isn't at least four bytes less, or compression is off."""
+    """Return the compressed data, or None if compression is off or would save fewer than four bytes."""
     return None if native is None else native.lzf_compressed(text)
 
 
 def decompress(data: bytes, size: int) -> bytes:
-    """decompress(data, size) -> the `size` bytes that `data` stands for; RdbFormatError if it doesn't.
+    """Return the `size` decompressed bytes. Raise `RdbFormatError` if the data is invalid.
 
-    A control byte below 32 starts a literal run of that many bytes and one. Any other is a copy from the
-    output: its upper three bits are the length less two (7: the next byte adds to it), the lower five and the
-    byte after are the distance less one. O(size).
+    A control byte n below 32 is followed by n+1 literal bytes. Any other starts a back-reference: its top three bits
+    are the length minus two (if 7, the next byte is added), and its low five bits and one more byte are the distance
+    minus one.
     """
     text: bytes | None = None if native is None else native.lzf_decompressed(data, size)
     if text is not None:

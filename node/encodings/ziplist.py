@@ -1,8 +1,7 @@
-"""The ziplist, the small encoding before Redis 7: read only.
+"""Decoding of ziplists, the compact encoding before Redis 7 (ziplist.c).
 
-u32 total bytes, u32 offset of the last entry, u16 count (65535: unknown), the entries, 0xff (Redis:
-ziplist.c). An entry is the length of the one before, its encoding, its data.
-Law: `decode` checks every length.
+A u32 total size, the u32 offset of the last entry and a u16 count (65535 if unknown) are followed by the entries and
+0xff. Each entry has the length of the previous one, its encoding and its data.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ _INTEGER_BYTES: Final = {0xC0: 2, 0xD0: 4, 0xE0: 8, 0xF0: 3, 0xFE: 1}
 
 
 def decode(blob: bytes) -> list[bytes]:
-    """decode(blob) -> its entries, integers as their text; RdbFormatError if it is no valid ziplist. O(n)."""
+    """Return the entries, with integers in decimal. Raise `RdbFormatError` if the ziplist is invalid."""
     size = len(blob)
     if size < HEADER_BYTES + 1 or blob[-1] != _END:
         raise RdbFormatError("ziplist without header or end")
@@ -54,7 +53,7 @@ def decode(blob: bytes) -> list[bytes]:
 
 
 def _entry(blob: bytes, position: int, last: int) -> tuple[bytes, int]:
-    """The entry whose encoding is at `position` -> (its text, where the next one begins)."""
+    """Return the entry whose encoding byte is at `position`, and the position of the next entry."""
     if position >= last:
         raise RdbFormatError("ziplist entry is cut short", position)
     first = blob[position]

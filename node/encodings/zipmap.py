@@ -1,8 +1,8 @@
-"""The zipmap, the small encoding of hashes before Redis 2.6: read only.
+"""Decoding of zipmaps, the compact hash encoding before Redis 2.6 (zipmap.c).
 
-u8 count (254: unknown), then for each pair length, field, length, u8 free bytes, value, free bytes; at the
-end 0xff (Redis: zipmap.c). A length is one byte below 254, or 254 and a u32.
-Law: `decode` checks every length.
+A u8 count (254 if unknown) is followed by the pairs and 0xff. A pair is a length, the field, a length, a u8 padding
+size,
+the value and the padding. A length is one byte below 254, or 254 followed by a u32.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _U32 = struct.Struct("<I")
 
 
 def decode(blob: bytes) -> list[bytes]:
-    """decode(blob) -> [field, value, ...]; RdbFormatError if it is no valid zipmap. O(n)."""
+    """Return the fields and values as a flat list. Raise `RdbFormatError` if the zipmap is invalid."""
     if len(blob) < 2 or blob[-1] != _END:
         raise RdbFormatError("zipmap without header or end")
     items: list[bytes] = []
@@ -41,7 +41,7 @@ def decode(blob: bytes) -> list[bytes]:
 
 
 def _length(blob: bytes, position: int, last: int) -> tuple[int, int]:
-    """The length at `position` -> (length, where the text begins)."""
+    """Return the length at `position`, and the position after it."""
     length = blob[position]
     position += 1
     if length == _LONG:

@@ -1,9 +1,8 @@
-"""The databases: 16,384 slots each, expiry, and who is told when a key changes.
+"""One database: its keys by hash slot, their expiry times, and the notification of changes.
 
-Laws: only this module changes a slot; every change of a key's value goes through `modified` (or a
-method that calls it), which counts `dirty`, fails WATCHers and wakes parked clients; an expired key is
-never seen by a reader. A small collection that is not in use may stand packed: that is no change, and who needs its
-elements asks `opened`. Nothing here knows clients, sockets or replies.
+Only this module modifies the slots. Every change to a key goes through `mark_modified` or an equivalent, which counts
+it in `dirty`, fails WATCH and wakes blocked clients. Lookups never return an expired key. Small idle collections may be
+stored packed (see `values.packed`); packing and unpacking do not count as changes.
 """
 
 from __future__ import annotations
@@ -36,23 +35,23 @@ if TYPE_CHECKING:
     from .keyspace import Keyspace
 
 Value = Any
-"""bytes | bytearray | List | Hash | Set | SortedSet | Stream | Packed; a class of values/ for each but strings."""
+"""A string (`bytes` or `bytearray`), a `Packed` collection, or an instance of a registered value type."""
 
 Collection = TypeVar("Collection")
 
 SLOT_DICT_MAX_ENTRIES = 2048
-"""A slot of more keys becomes a `Table`, so that SCAN and RANDOMKEY stay bounded."""
+"""A slot with more keys becomes a `Table`, so that SCAN and RANDOMKEY do bounded work."""
 
 COPIED_MAX_BYTES = 512
-"""To unpack no more than that for each reading command takes less than to keep it and to pack it again."""
+"""Up to this size, unpacking a temporary copy for each read is cheaper than keeping it and packing it again."""
 
 SLOTS_PER_STEP = 1024
 _NO_KEYS: Mapping[Value] = CompactDict()
-"""Stands in every slot that was never written; it is never written itself."""
+"""The shared, read-only placeholder for empty slots."""
 
 
 class Database(PackedValues):
-    """One numbered database. Keys are bytes; a value's type is its class; strings are bytes or bytearray."""
+    """One numbered database. Operations on a single key are O(1) unless stated otherwise."""
 
     __slots__ = ("accesses", "blocked", "expires", "home", "index", "keyspace", "large_slots", "listener", "notes",
                  "served", "size", "slots", "subexpires", "unpacked", "watched")  # fmt: skip
@@ -62,33 +61,33 @@ class Database(PackedValues):
         self.index = index
         self.accesses: Accesses | None = None
         self.notes: Table[int] = Table()
-        """What `accesses` knows of each key, in plain Python."""
+        """The LRU or LFU metadata of each key. The C extension stores it with the key instead."""
         self.home: int | None = None
-        """The hash slot of all its keys, in a cluster that keeps this database whole; None: each key has its own."""
+        """The hash slot of all keys if the database is unsharded, otherwise None."""
         self.served: bytearray | None = None
-        """For each slot of a key, whether a command on it may run here without another thought; None: any may."""
+        """For each slot, whether a single-key command may run without asking the router. None outside a cluster."""
         self.slots: list[Mapping[Value]] = [_NO_KEYS] * SLOT_COUNT
         self.large_slots: dict[int, None] = {}
-        """Those that are a `Table`."""
+        """The slots that are stored as a `Table`."""
         self.expires = ExpiryIndex()
         self.subexpires: Times = FewTimes()
-        """Each key whose hash has fields with times, and when to look for due ones."""
+        """For each hash with field TTLs, the earliest time at which a field may expire."""
         self.unpacked = Unpacked()
         self.size = 0
         self.watched: dict[bytes, list[Watch]] = {}
         self.blocked: dict[bytes, dict[Any, None]] = {}
-        """key -> the parked clients waiting for it, first come first served."""
+        """The clients that are blocked on each key, in order of arrival."""
         self.listener: Callable[[bytes, bool, Event], None] | None = None
-        """Called with each key whose value changed, whether it is new, and the event; None while nobody cares."""
+        """Called with each changed key, whether it is new, and the event. None while nothing needs to know."""
 
     def __len__(self) -> int:
         return self.size
 
-    # -- reading
+    # Lookups
 
     def read(self, key: bytes) -> Value | None:
-        """read(key) -> the value for a reading command, or None; counts a keyspace hit or miss. O(1)."""
-        # 123 is `{`; to look for it as a number takes a tenth of the time that `b"{" in key` takes.
+        """Return a key's value for a read command, or None. Count a keyspace hit or miss."""
+        # 123 is `{`. Searching for an integer is ten times as fast as `b"{" in key`.
         slot = crc_hqx(hash_tag(key) if 123 in key else key, 0) & 16383
         value = self.slots[slot].get(key)
         if value is not None and not (self.expires.count and self._expire_if_due(key)):
@@ -102,10 +101,10 @@ class Database(PackedValues):
         return None
 
     def look(self, key: bytes) -> Value | None:
-        """look(key): as `read`, but that isn't noted as a use of the key. O(1)."""
-        return self._unnoted(self.read, key)
+        """Like `lookup_read`, but leave the key's LRU and LFU metadata unchanged."""
+        return self._without_touching(self.read, key)
 
-    def _unnoted(self, look_up: Callable[[bytes], Value | None], key: bytes) -> Value | None:
+    def _without_touching(self, look_up: Callable[[bytes], Value | None], key: bytes) -> Value | None:
         accesses, self.accesses = self.accesses, None
         try:
             return look_up(key)
@@ -113,7 +112,7 @@ class Database(PackedValues):
             self.accesses = accesses
 
     def find(self, key: bytes) -> Value | None:
-        """find(key) -> the value for a writing command, or None; no statistics. O(1)."""
+        """Return a key's value for a write command, or None. This does not count as a hit or miss."""
         slot = crc_hqx(hash_tag(key) if 123 in key else key, 0) & 16383
         value = self.slots[slot].get(key)
         if value is None or (self.expires.count and self._expire_if_due(key)):
@@ -125,11 +124,11 @@ class Database(PackedValues):
         return value
 
     def exists(self, key: bytes) -> bool:
-        """exists(key) -> whether the key is there and not expired. O(1)."""
+        """Return whether the key exists and has not expired."""
         return key in self.slots[key_slot(key)] and not (self.expires.count and self._expire_if_due(key))
 
     def peek(self, key: bytes) -> Value | None:
-        """peek(key) -> the stored value even if expired; for introspection, snapshots and the stream."""
+        """Return the stored value, even if it has expired, without any side effects."""
         return self.slots[key_slot(key)].get(key)
 
     def _expire_if_due(self, key: bytes) -> bool:
@@ -146,10 +145,10 @@ class Database(PackedValues):
         slots = self.keyspace.importing_slots
         return bool(slots) and self.slot_of(key) in slots
 
-    # -- writing
+    # Modification
 
     def modified(self, key: bytes, event: Event = None) -> None:
-        """modified(key): the key's value was changed in place (or inserted). O(1)."""
+        """Record that a key's value was modified in place."""
         self.keyspace.dirty += 1
         if self.accesses is not None:
             self.accesses.written(self, key)
@@ -157,23 +156,23 @@ class Database(PackedValues):
             self.listener(key, False, event)
 
     def tell(self, key: bytes, event: Event) -> None:
-        """tell(key, b"expire"): what was done to the key has this event, too. O(1)."""
+        """Emit an additional keyspace event for a key."""
         if self.listener is not None:
             self.listener(key, False, event)
 
-    # -- listeners
+    # Listeners
 
     def listen(self) -> None:
-        """listen(): who watches, waits or observes has changed; `listener` is there as long as there is anybody."""
+        """Install or remove `listener` after the watchers, blocked clients or observers have changed."""
         self.listener = self._tell if self.watched or self.blocked or self.keyspace.observers else None
 
     def wait(self, key: bytes, client: object) -> None:
-        """wait(key, client): when the key changes it is in `Keyspace.ready`, and the client in `blocked[key]`. O(1)."""
+        """Register a blocked client. When the key changes, it is added to `Keyspace.ready`."""
         self.blocked.setdefault(key, {})[client] = None
         self.listen()
 
     def stop_waiting(self, key: bytes, client: object) -> None:
-        """stop_waiting(key, client) undoes `wait`; nothing happens if it didn't wait. O(1)."""
+        """Undo `add_waiter`, if it was called."""
         waiting = self.blocked.get(key)
         if waiting is not None:
             waiting.pop(client, None)
@@ -190,20 +189,17 @@ class Database(PackedValues):
             observer.changed(self, key, created, event)
 
     def set(self, key: bytes, value: Value) -> None:
-        """set(key, value) stores a value, whatever was there, and drops its time to live. O(1)."""
+        """Store a value and remove the key's TTL."""
         if self.accesses is not None:
             self.accesses.read(self, key)
         if self.expires.count:
             if self.listener is not None:
-                self.find(key)  # if it has expired, that is told before
+                self.find(key)  # emits the `expired` event first, if the old value has expired
             self.expires.discard(key)
         self.put(key, value)
 
     def put(self, key: bytes, value: Value, event: Event = None) -> None:
-        """put(key, value) stores a value and keeps the key's time to live.
-
-        O(1): a large value in whose place it comes is freed in small steps.
-        """
+        """Store a value and keep the key's TTL. A large old value is freed in the background."""
         slot = crc_hqx(hash_tag(key) if 123 in key else key, 0) & 16383
         keys = self.slots[slot]
         if keys is _NO_KEYS:
@@ -230,7 +226,7 @@ class Database(PackedValues):
             self.listener(key, before is None, event)
 
     def store(self, key: bytes, value: Value) -> None:
-        """store(key, value): as `set`, for a value of any type that may come in the place of another one. O(1)."""
+        """Like `set`, for a value of any type, which may have field TTLs or need packing."""
         self.set(key, value)
         if type(value) in COLLECTIONS:
             self.unpacked.noted[key] = None
@@ -238,27 +234,27 @@ class Database(PackedValues):
             field_expiry.arrived(self, key, value)
 
     def replace(self, key: bytes, value: Value) -> None:
-        """replace(key, value): as `store`, but to listeners the key is new: Redis deletes the old one first. O(1)."""
+        """Like `store`, but report the key as new, because Redis deletes the old one first."""
         if self.listener is not None and self.peek(key) is not None:
             self.drop(key, event=b"")
             self.keyspace.dirty -= 1
         self.store(key, value)
 
     def delete(self, key: bytes, counted: int = 0) -> bool:
-        """delete(key) -> whether a living key was removed (DEL's count); see `drop`. O(1)."""
-        if (self.find(key) if self.accesses is None else self._unnoted(self.find, key)) is None:
+        """Delete a key and return whether it existed and had not expired. See `drop`."""
+        if (self.find(key) if self.accesses is None else self._without_touching(self.find, key)) is None:
             return False
         self.drop(key, counted)
         return True
 
     def drop(self, key: bytes, counted: int = 0, event: Event = b"del") -> None:
-        """drop(key) takes the key out, expired or not; a large value is freed in steps, as `counted` objects. O(1)"""
+        """Remove a key, even an expired one. A large value is freed lazily, and adds `counted` to INFO's count."""
         value = self.remove(key, event)
         if type(value) is not bytes and self.keyspace.free_later is not None:
             self.keyspace.free_later(value, counted)
 
     def remove(self, key: bytes, event: Event = b"del") -> Value | None:
-        """remove(key) -> the value taken out, expired or not, with its time to live; None if not there."""
+        """Remove a key, even an expired one, and return its value or None."""
         value = self.slots[key_slot(key)].pop(key, None)
         if value is None:
             return None
@@ -273,12 +269,12 @@ class Database(PackedValues):
         return value
 
     def give_back(self, key: bytes) -> None:
-        """give_back(key): if that was the last key of its slot, the slot doesn't keep the room for others. O(1)."""
+        """Free the table of the key's slot if the slot is now empty."""
         slot = key_slot(key)
         self.slots[slot] = self.slots[slot] or _NO_KEYS
 
     def shrunk(self, key: bytes, value: Any, event: Event = None) -> None:
-        """shrunk(key, collection): entries were taken out in place; an empty collection's key goes. O(1)."""
+        """Record that elements were removed from a collection, and delete the key if none remain."""
         if len(value) == 0:
             self.tell(key, event)
             self.remove(key)
@@ -286,17 +282,19 @@ class Database(PackedValues):
             self.modified(key, event)
 
     def expire(self, key: bytes) -> None:
-        """expire(key) deletes a key whose time has come, counts it, and propagates the deletion. O(1), as `drop`."""
+        """Delete an expired key, count it and propagate the deletion."""
         keyspace = self.keyspace
         self.drop(key, 1, b"expired")
-        keyspace.dirty -= 1  # a lazy deletion is propagated by itself, not with the command that met it
+        keyspace.dirty -= 1  # the deletion is propagated separately from the current command
         keyspace.expired_keys += 1
         keyspace.on_expired(self, key, [])
 
     def flush(self, lazily: bool = False, counted: bool = True) -> int:
-        """flush() -> how many keys there were; the database is empty now. WATCHed keys fail, as in FLUSHDB.
+        """Delete all keys and return how many there were.
 
-        O(n), or O(slots) with `lazily`: `Keyspace.free_later` frees them, `counted` as lazily freed objects or not.
+        Args:
+            lazily: Free the keys in the background.
+            counted: Include them in INFO's count of lazily freed objects.
         """
         removed = self.size
         for key in self.blocked:
@@ -321,14 +319,14 @@ class Database(PackedValues):
         return removed
 
     def drop_empty_slots(self) -> Iterator[None]:
-        """drop_empty_slots(): a slot whose keys are gone keeps the room for them; after the last step not any more."""
+        """Free the tables of all empty slots, yielding between steps."""
         for first in range(0, SLOT_COUNT, SLOTS_PER_STEP):
             part = slice(first, first + SLOTS_PER_STEP)
             self.slots[part] = [keys or _NO_KEYS for keys in self.slots[part]]
             yield
 
     def swap_contents(self, other: Database) -> None:
-        """swap_contents(other) exchanges keys and times; watchers of keys that exist on either side fail."""
+        """Exchange the keys of two databases. WATCH fails for keys that exist in either."""
         for database, replacement in ((self, other), (other, self)):
             for key, watches in database.watched.items():
                 for watch in watches:
@@ -347,12 +345,15 @@ class Database(PackedValues):
             for key in database.blocked:
                 self.keyspace.ready[database.index, key] = None
 
-    # -- packing
+    # Packing
 
     def opened(self, key: bytes, value: Value, kind: type[Collection]) -> Collection:
-        """opened(key, value, Hash) -> the key's value unpacked, which takes its place; WrongTypeError if it's no Hash.
+        """Return the mutable form of a looked-up value that is not exactly of class `kind`.
 
-        For a value of `read` or `find` that is not of the class wanted: packed, with expiring fields, or wrong. O(n).
+        A packed value is replaced by its unpacked form, in O(n). A hash with field TTLs is prepared for the command.
+
+        Raises:
+            WrongTypeError: If the value is of another type.
         """
         if type(value) is Packed and kind_of(value) is kind:
             value = self.slots[key_slot(key)][key] = unpack(value)
@@ -364,101 +365,95 @@ class Database(PackedValues):
         return cast(Collection, value)
 
     def opened_to_read(self, key: bytes, value: Value, kind: type[Collection]) -> Collection:
-        """opened_to_read(key, value, Hash): as `opened`; but of what is little, a copy that isn't stored. O(n)."""
+        """Like `unpack_for_write`, but return a temporary copy of a very small value."""
         if type(value) is Packed and len(value) <= COPIED_MAX_BYTES and kind_of(value) is kind and not has_times(value):
             return cast(Collection, unpack(value))
         return self.opened(key, value, kind)
 
     def pack(self, key: bytes) -> None:
-        """pack(key) packs the key's value if it is a small collection, or a part of a long list. Bounded.
-
-        Not while a command holds the value.
-        """
+        """Pack a small collection, or a bounded part of a large one. No command may be using the value."""
         keys = self.slots[key_slot(key)]
         value = keys.get(key)
         if type(value) in COLLECTIONS:
-            made = keys[key] = packed(value)
-            if type(made) is Stream:
-                made.rest()
-            elif type(made) is List and made.pack_more():
+            compact = keys[key] = packed(value)
+            if type(compact) is Stream:
+                compact.rest()
+            elif type(compact) is List and compact.pack_more():
                 self.unpacked.again(key)
 
-    # -- time to live
+    # TTLs
 
     def expiry_ms(self, key: bytes) -> int | None:
-        """expiry_ms(key) -> Unix time in milliseconds at which the key dies, or None."""
+        """Return the key's expiry time in Unix milliseconds, or None."""
         return self.expires.get(key)
 
     def set_expiry(self, key: bytes, when_ms: int) -> None:
-        """set_expiry(key, when_ms) sets the time of a key that exists. Callers call `modified` themselves."""
+        """Set the expiry time of an existing key. The caller must also call `mark_modified`."""
         self.expires.set(key, when_ms)
         if self.keyspace.expiry_policy is ExpiryPolicy.LOCAL:
             self.keyspace.expiring_here[self.index, key] = None
 
     def clear_expiry(self, key: bytes) -> bool:
-        """clear_expiry(key) -> whether there was a time to drop (PERSIST). Callers call `modified`."""
+        """Remove the key's TTL and return whether it had one. The caller must also call `mark_modified`."""
         return self.expires.discard(key)
 
-    # -- WATCH
+    # WATCH
 
     def watch(self, key: bytes, watch: Watch) -> None:
-        """watch(key, watch): any later change of the key sets `watch.failed`. O(1)."""
+        """Make any later change of the key fail `watch`."""
         if (self, key) not in watch.keys:
             watch.add(self, key)
             self.watched.setdefault(key, []).append(watch)
             self.listen()
 
     def unwatch(self, key: bytes, watch: Watch) -> None:
-        """unwatch(key, watch) undoes `watch`."""
         watches = self.watched[key]
         watches.remove(watch)
         if not watches:
             del self.watched[key]
             self.listen()
 
-    # -- iteration
+    # Iteration
 
     def keys(self) -> Iterator[bytes]:
-        """keys() -> every stored key, expired ones included; the database must not change meanwhile. O(n)."""
+        """Yield all keys, including expired ones. The database must not be modified meanwhile."""
         for slot in self.slots:
             if slot:
                 yield from slot
 
     def slot_of(self, key: bytes) -> int:
-        """slot_of(key) -> the hash slot by which a cluster finds the key."""
+        """Return the cluster slot of a key."""
         return key_slot(key) if self.home is None else self.home
 
     def keys_in_slot(self, slot: int) -> Keys:
-        """keys_in_slot(slot) -> the hash slot's keys; read-only, and its len() is O(1)."""
+        """Return a read-only view of a slot's keys, whose `len` is O(1)."""
         if self.home is None:
             return self.slots[slot]
         return AllKeys(self.slots, self.size) if slot == self.home else ()
 
     def scan_slot(self, slot: int, cursor: int, count: int) -> tuple[int, list[tuple[bytes, Value]]]:
-        """scan_slot(slot, cursor, count) -> as `scan`, for the keys of one hash slot."""
+        """Like `scan`, for the keys of one slot."""
         if self.home is None:
             return scan_step(self.slots[slot], cursor, count)
         return self.scan(cursor, count) if slot == self.home else (0, [])
 
     def is_expired(self, key: bytes) -> bool:
-        """is_expired(key) -> whether its time has come; deletes nothing."""
+        """Return whether the key has expired, without deleting it."""
         when_ms = self.expires.get(key)
         return when_ms is not None and when_ms <= self.keyspace.clock.now_ms
 
     def scan(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, Value]]]:
-        """scan(cursor, count) -> (next cursor or 0, items): about `count` stored items, expired ones included.
+        """Return the next cursor (0 at the end) and about `count` items, including expired ones.
 
-        The cursor is a slot number in its low 14 bits and a `Table` position above them. Each slot is
-        returned whole if it is small (at most SLOT_DICT_MAX_ENTRIES), in steps if it is a `Table`.
+        The low 14 bits of the cursor are a slot, and the rest is a `Table` cursor. Small slots are returned whole.
         """
         return scan_slots(self.slots, cursor, count)
 
     def random_key(self) -> bytes | None:
-        """random_key() -> a uniformly random stored key, or None. O(slots)."""
+        """Return a uniformly random key, possibly an expired one, or None. O(slots)."""
         return random_key(self.slots, self.size, self.keyspace.rng)
 
     def _check(self) -> None:
-        """Assert the laws; tests call this after each operation."""
         assert self.size == sum(map(len, self.slots))
         assert not _NO_KEYS
         for key in (*self.expires, *self.notes):

@@ -1,8 +1,4 @@
-"""Whether keys may expire here, and what a reader sees of those whose time has come.
-
-Law: the policy follows from the node's role, its pauses and whose commands are run; `ExpiryRule.review` derives it, and
-nobody else sets it.
-"""
+"""The expiry policy, which follows from the node's role, its pauses and the source of the running command."""
 
 from __future__ import annotations
 
@@ -14,28 +10,27 @@ if TYPE_CHECKING:
 
 
 class ExpiryPolicy(enum.Enum):
-    """What a reader's lookup does with a key whose time has come."""
+    """What a lookup does with an expired key."""
 
     DELETE = "delete"
-    """A primary deletes it and propagates the deletion."""
+    """Delete it and propagate the deletion. This is what a primary does."""
     HIDE = "hide"
-    """A replica answers as if it were gone and waits for its primary's DEL."""
+    """Report it as missing, and wait for the primary's DEL."""
     LOCAL = "local"
-    """A writable replica hides it too, but a writer's lookup deletes it, here alone; and so dies, at its time, a
-    key whose time to live was set here."""
+    """Like HIDE, but on a writable replica: writes delete it locally, and TTLs that were set locally take effect."""
     IGNORE = "ignore"
-    """Commands of the primary's stream, and loading, see the key as it is."""
+    """Treat it as not expired. This applies to replicated commands and while loading."""
 
 
 class ExpiryRule:
-    """review() when a role, a pause or a directive has changed; `with applying():` around another node's commands."""
+    """The only writer of `Keyspace.expiry_policy`."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
         self._applying = 0
 
     def review(self) -> None:
-        """review(): derive the keyspace's `ExpiryPolicy` anew. O(1)."""
+        """Recompute the policy after a role, pause or directive has changed."""
         self._server.keyspace.expiry_policy = self._policy()
 
     def _policy(self) -> ExpiryPolicy:
@@ -47,7 +42,7 @@ class ExpiryRule:
         return ExpiryPolicy.HIDE if server.blocking.pauses.active else ExpiryPolicy.DELETE
 
     def applying(self) -> Self:
-        """with applying(): the commands of a primary's stream or of a slot migration's source see keys as they are."""
+        """Return a context in which TTLs are ignored, for commands from a primary or a migration source."""
         return self
 
     def __enter__(self) -> None:

@@ -1,8 +1,7 @@
-"""Fields of hashes that have times to live: what a command sees of those that are due, and how they are deleted.
+"""Expiration of hash fields.
 
-Laws: as with keys, a primary deletes them and propagates that (HDEL), and a replica hides them and waits for its
-primary's HDEL; commands of the primary's stream, and loading, see them as they are. `Database.subexpires` holds a key
-as long as fields of its hash have times.
+The rules are those for keys. A primary deletes expired fields and propagates HDEL. A replica hides them until that HDEL
+arrives. Replicated commands and loading ignore TTLs. A key is in `Database.subexpires` while its hash has field TTLs.
 """
 
 from __future__ import annotations
@@ -20,25 +19,24 @@ if TYPE_CHECKING:
     from .database import Database
 
 
-class _Keeper:
-    """Looks after one key's hash for the database, until another command opens it."""
+class _Handler:
+    """The `ExpiryHandler` of one hash during one command."""
 
     __slots__ = ("_database", "_key", "_told")
 
     def __init__(self, database: Database, key: bytes) -> None:
         self._database = database
         self._key = key
-        self._told = False
+        self._has_notified = False
 
     def expired(self, fields: list[bytes]) -> None:
-        """expired(fields): a primary deletes them; a command that meets several has one event."""
+        """Delete the fields on a primary. A command emits one event, however many expired fields it meets."""
         database = self._database
         if fields and database.keyspace.expiry_policy is ExpiryPolicy.DELETE:
-            expire_fields(database, self._key, fields, b"" if self._told else b"hexpired")
-            self._told = True
+            expire_fields(database, self._key, fields, b"" if self._has_notified else b"hexpired")
+            self._has_notified = True
 
     def timeless(self) -> None:
-        """timeless(): the hash is a plain one again."""
         database = self._database
         value = database.peek(self._key)
         if type(value) is ExpiringHash and not value.fields.times:
@@ -46,18 +44,15 @@ class _Keeper:
             end_times(value)
 
 
-def look(database: Database, key: bytes, value: ExpiringHash) -> None:
-    """look(database, key, hash): a command is about to see the key's hash. O(1)."""
+def prepare(database: Database, key: bytes, value: ExpiringHash) -> None:
+    """Prepare a hash for the current command."""
     keyspace = database.keyspace
     value.fields.now_ms = 0 if keyspace.expiry_policy is ExpiryPolicy.IGNORE else keyspace.clock.now_ms
-    value.fields.keeper = _Keeper(database, key)
+    value.fields.keeper = _Handler(database, key)
 
 
 def expire_fields(database: Database, key: bytes, fields: list[bytes], event: bytes = b"hexpired") -> None:
-    """expire_fields(database, key, fields) deletes due fields of the key's hash, and counts and propagates that.
-
-    A hash that has no field left is gone. O(fields)
-    """
+    """Delete expired fields, and the key if none remain. Count and propagate the deletion."""
     value = database.peek(key)
     if not isinstance(value, Hash):
         return
@@ -67,29 +62,29 @@ def expire_fields(database: Database, key: bytes, fields: list[bytes], event: by
     keyspace.expired_subkeys += len(fields)
     dirty = keyspace.dirty
     database.shrunk(key, value, event)
-    keyspace.dirty = dirty  # it is propagated by itself, not with the command that met it
+    keyspace.dirty = dirty  # the deletion is propagated separately from the current command
     keyspace.on_expired(database, key, fields)
 
 
 def set_times(database: Database, key: bytes, value: Hash, fields: Sequence[bytes], when_ms: int) -> None:
-    """set_times(database, key, hash, fields, when_ms): they exist, and get that time. Callers call `modified`."""
+    """Set the expiry time of existing fields. The caller must also call `mark_modified`."""
     expiring = begin_times(value)
     if expiring.fields.keeper is None:
-        look(database, key, expiring)
+        prepare(database, key, expiring)
     times = expiring.fields.times
     for field in fields:
         times = timed(times, field, when_ms)
     expiring.fields.times = times
-    _look_by(database, key, when_ms)
+    _schedule(database, key, when_ms)
 
 
 def arrived(database: Database, key: bytes, value: object) -> None:
-    """arrived(database, key, value): a hash of which fields have times, packed or not, came under that key."""
-    _look_by(database, key, unpacked(value).fields.times.first_ms())
+    """Index a newly stored hash, packed or not, that has field TTLs."""
+    _schedule(database, key, unpacked(value).fields.times.first_ms())
 
 
 def shift_times(database: Database, shift_ms: int) -> None:
-    """shift_times(database, -1000): every key and field with a time to live ends a second sooner. O(times)."""
+    """Add `shift_ms` to the expiry time of every key and field. O(n)."""
     for key in [*database.expires]:
         database.expires.set(key, max(1, (database.expires.get(key) or 0) + shift_ms))
     for key in [*database.subexpires]:
@@ -98,17 +93,17 @@ def shift_times(database: Database, shift_ms: int) -> None:
         for field in [*times]:
             times = timed(times, field, max(1, (times.get(field) or 0) + shift_ms))
         value.fields.times = times
-        _look_by(database, key, times.first_ms())
+        _schedule(database, key, times.first_ms())
 
 
-def _look_by(database: Database, key: bytes, when_ms: int) -> None:
+def _schedule(database: Database, key: bytes, when_ms: int) -> None:
     before_ms = database.subexpires.get(key)
     if before_ms is None or when_ms < before_ms:
         database.subexpires = timed(database.subexpires, key, when_ms)
 
 
 def expire_due(database: Database, limit: int) -> bool:
-    """expire_due(database, 32) -> whether to ask again, after up to `limit` due fields of one hash were deleted."""
+    """Delete up to `limit` expired fields of one hash. Return whether there may be more."""
     now_ms = database.keyspace.clock.now_ms
     keys = database.subexpires.due(now_ms, 1)
     for key in keys or ():

@@ -1,7 +1,4 @@
-"""All databases of a node, and what they share.
-
-Law: who changes a key raises `dirty`, and nobody else does.
-"""
+"""The databases of a node and the state that they share."""
 
 from __future__ import annotations
 
@@ -18,7 +15,7 @@ from .observer import Observer
 
 
 class Keyspace:
-    """All databases of a node, and what they share: clock, change counter, expiry policy, listeners."""
+    """All databases, with their shared clock, statistics, expiry policy and hooks."""
 
     __slots__ = (
         "clock",
@@ -44,7 +41,7 @@ class Keyspace:
         self.clock = clock
         self.rng = rng
         self.dirty = 0
-        """Changes since the start; a command that did not raise it is not propagated."""
+        """The number of changes since start-up. A command that does not increase it is not propagated."""
         self.hits = 0
         self.misses = 0
         self.expired_keys = 0
@@ -53,49 +50,48 @@ class Keyspace:
         self.importing_slots: set[int] = set()
         """Slots that an atomic migration is filling. Their keys are incomplete and must not expire or be evicted."""
         self.ready: dict[tuple[int, bytes], None] = {}
-        """(database index, key) of changed keys that parked clients wait for, in order."""
+        """The changed keys that clients are blocked on, as (database index, key), in order."""
         self.expiring_here: dict[tuple[int, bytes], None] = {}
-        """(database index, key) of keys whose time to live was set under the policy LOCAL."""
+        """The keys whose TTL was set on this writable replica, as (database index, key)."""
         self.on_expired: Callable[[Database, bytes, list[bytes]], None] = lambda database, key, fields: None
-        """Called when a primary deleted an expired key, or these fields of its hash: propagates the deletion."""
+        """Called to propagate the deletion of an expired key, or of some fields of its hash."""
         self.on_flush: list[Callable[[], None]] = []
-        """Called when a database that had keys was emptied."""
+        """Called after a non-empty database was flushed."""
         self.on_miss: Callable[[Database, bytes], None] | None = None
-        """Called with each key that a reader didn't find; None while nobody wants to know."""
+        """If set, called with each key that a read command did not find."""
         self.free_later: Callable[[object, int], None] | None = None
-        """Called with what was removed and may be large, and as how many values it counts, to be freed in small
-        steps; None frees it at once."""
+        """If set, called to free a removed value in the background, with the number of objects it counts as."""
         self.observers: tuple[Observer, ...] = ()
         self.databases = [Database(self, index) for index in range(database_count)]
         self.set_whole(frozenset(whole))
 
     def set_whole(self, whole: frozenset[int]) -> list[Database]:
-        """set_whole({1, 2}) -> the databases that have become whole by that, or are it no longer."""
+        """Set which databases are unsharded, and return those for which that changed."""
         changed = [database for database in self.databases if (database.home is not None) != (database.index in whole)]
         for database in changed:
             database.home = home_slot(database.index) if database.index in whole else None
         return changed
 
     def observe(self, observer: Observer, *, wanted: bool) -> None:
-        """observe(observer, wanted=True): it is told of each change of a key, until `wanted=False`. O(databases)."""
+        """Add or remove an observer of all key changes."""
         others = tuple(known for known in self.observers if known is not observer)
         self.observers = (*others, observer) if wanted else others
         for database in self.databases:
             database.listen()
 
     def note(self, accesses: Accesses | None) -> None:
-        """note(accesses): uses of keys are noted there from now on; None: nowhere."""
+        """Start recording LRU or LFU metadata with `accesses`, or stop if it is None."""
         for database in self.databases:
             database.accesses = accesses
 
     def flush(self, lazily: bool = False, counted: bool = True) -> int:
-        """flush() -> how many keys there were in all databases; none are left. The options are Database.flush's."""
+        """Flush all databases and return the number of deleted keys. See `Database.flush`."""
         return sum(database.flush(lazily, counted) for database in self.databases)
 
     def count_in_slot(self, slot: int) -> int:
-        """count_in_slot(5) -> how many keys the slot has in all databases."""
+        """Return the number of keys in a slot, across all databases."""
         return sum(len(database.keys_in_slot(slot)) for database in self.databases)
 
     def swap(self, first: int, second: int) -> None:
-        """swap(0, 1) exchanges two databases' contents (SWAPDB); clients keep their database numbers."""
+        """Exchange the contents of two databases (SWAPDB). Clients keep their database numbers."""
         self.databases[first].swap_contents(self.databases[second])

@@ -1,4 +1,4 @@
-"""Who wants to know what happens to the keys, whichever they are: keyspace events, client tracking."""
+"""The interface through which keyspace events and client tracking observe all keys."""
 
 from __future__ import annotations
 
@@ -8,17 +8,14 @@ if TYPE_CHECKING:
     from .database import Database
 
 Event = bytes | None
-"""What a change is called in keyspace events. None: as the running command's definition says; b"": not at all."""
+"""The name of a keyspace event. None means the running command's default event, and b"" means no event."""
 
 
 class Observer(Protocol):
-    """It is told by `Keyspace.observe`."""
+    """An object registered with `Keyspace.observe`."""
 
     def changed(self, database: Database, key: bytes, created: bool, event: Event) -> None:
-        """The key's value changed, or the key came (`created`), or went: it isn't there any more then.
-
-        Called for each step of a command, at once; twice for what has two events.
-        """
+        """Handle the creation, modification or deletion of a key. This is called immediately, once per event."""
 
     def emptied(self, database: Database) -> None:
-        """All keys of the database went, or were replaced by others."""
+        """Handle the removal or replacement of all keys in a database."""

@@ -1,33 +1,33 @@
-"""Small collections that are written as they are packed: what commands do to them most often.
+"""Optional shortcuts that modify a small collection without unpacking it.
 
-Law: the compiled data plane does it (native/packed.c), for collections that are small and stay so. Plain Python never
-does: each method answers None, nothing has changed, and the caller unpacks the value.
+Only the C extension implements them, for collections that stay small. A result of None means that nothing was changed
+and that the caller must unpack the value and take the general path.
 """
 
 from __future__ import annotations
 
 
 class PackedValues:
-    """What a `Database` can do to values that aren't there, or are packed."""
+    """The operations of `Database` on keys that are missing or hold a packed value."""
 
     __slots__ = ()
 
     def put_fields(self, key: bytes, pairs: list[bytes], entries_max: int, value_max_bytes: int) -> int | None:
-        """put_fields(key, [b"field", b"value"], 128, 64) -> how many fields of the hash are new; or None. O(fields)."""
+        """Set hash fields and return how many were new."""
         return None
 
     def add_members(
         self, key: bytes, members: list[bytes], intset_max: int, entries_max: int, value_max_bytes: int
     ) -> int | None:
-        """add_members(key, [b"a"], 512, 128, 64) -> how many members of the set are new; or None. O(members)."""
+        """Add set members and return how many were new."""
         return None
 
     def put_scores(
         self, key: bytes, members: list[bytes], scores: list[float], entries_max: int, value_max_bytes: int
     ) -> int | None:
-        """put_scores(key, [b"a"], [1.5], 128, 64) -> how many members are new; or None. O(members)."""
+        """Set sorted set scores and return how many members were new."""
         return None
 
     def push(self, key: bytes, elements: list[bytes], at_head: bool, fill: int) -> int | None:
-        """push(key, [b"a"], False, -2) -> the list's length with these elements; or None. O(elements)."""
+        """Push list elements and return the new length."""
         return None

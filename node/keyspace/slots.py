@@ -1,7 +1,4 @@
-"""A database's keys as a whole: 16,384 mappings that are scanned, and drawn from.
-
-Law: nothing here changes a slot.
-"""
+"""Read-only scanning and sampling across the 16,384 slots of a database."""
 
 from __future__ import annotations
 
@@ -21,17 +18,17 @@ Keys = Collection[bytes]
 _SLOT_BITS = 14
 
 LARGE_SLOTS_MAX = 64
-"""With more of them, they are what a slot is like."""
+"""With more large slots than this, they are typical and need no special weight."""
 
 FEW_FACTOR = 4
-"""If there are no more keys than so many times those that are wanted, all are looked through, too."""
+"""A database with at most this many times the requested keys is sampled from a list of all its keys."""
 
 DRAWS_MAX = 4096
-"""So many slots are drawn before all are looked through. It takes less than half a millisecond if they are empty."""
+"""The number of random slots to try before listing all keys. Trying this many empty ones takes under 0.5 ms."""
 
 
 class AllKeys(Keys):
-    """AllKeys(slots, size) -> the keys of all slots, as they are when they are looked at; len() is O(1)."""
+    """A live view of the keys in all slots, whose `len` is O(1)."""
 
     __slots__ = ("_size", "_slots")
 
@@ -84,11 +81,10 @@ def random_key(slots: Sequence[Mapping[Value]], size: int, rng: Random) -> bytes
 def some_keys(
     slots: Sequence[Mapping[Value]], large: Collection[int], size: int, count: int, rng: Random
 ) -> list[bytes]:
-    """some_keys(slots, large, size, 40, rng) -> about so many of the `size` keys, each nearly as likely as any other.
+    """Return about `count` of the `size` keys, nearly uniformly. O(count), unless very few slots are in use.
 
-    All keys of a random slot are as good as single ones, for a key's slot says nothing about it. But one that has far
-    more than others, as `large` may (the slots that are a `Table`), would be met too rarely: it is drawn by its size.
-    None only if there are no keys. O(count), where more than a few slots are in use.
+    A key's slot is unrelated to its other properties, so all keys of a random slot make a fair sample. The `large`
+    slots would be underrepresented that way, and are chosen in proportion to their size.
     """
     if size <= FEW_FACTOR * count:
         return spread(_all_keys(slots), count, rng)

@@ -1,7 +1,7 @@
-"""The ledger of one database's collections that stand unpacked: so that packing them needs no walk over the keys.
+"""The queue of unpacked collections, which lets the reclaimer pack them without scanning all keys.
 
-Law: a key is noted when a collection comes under it or is unpacked, and `due` once, when it was noted a while ago or
-when many are, in all or of those that there are. A note says nothing of what the key holds by then.
+A key is queued when a collection is stored or unpacked under it. It comes due after an idle time, or sooner if the
+queue is long. By then the key may hold another value, or none.
 """
 
 from __future__ import annotations
@@ -9,33 +9,31 @@ from __future__ import annotations
 from typing import Final
 
 IDLE_MS: Final = 2000
-"""A collection is left unpacked for so long, at least, after it came or was unpacked."""
+"""The minimum time for which a collection stays unpacked, unless the queue is long."""
 
-NOTED_MIN: Final = 512
-NOTED_MAX: Final = 8192
-NOTED_SHARE: Final = 32
-"""Of more collections than one in so many keys, at least NOTED_MIN and at most NOTED_MAX, the oldest are due at once.
-
-Ten elements take 1 KB more while unpacked."""
+QUEUED_MIN: Final = 512
+QUEUED_MAX: Final = 8192
+QUEUED_SHARE: Final = 32
+"""The queue is long if it has more than 1/32 of the keys, within these bounds. Unpacking ten elements costs 1 KB."""
 
 PRESSING_FACTOR: Final = 3
-"""So many times that, and packing falls behind. (Twice as many stand unpacked when they are packed as they come.)"""
+"""Packing is falling behind if the queue exceeds its limit by this factor. A factor of two is normal."""
 
 
 def noted_max(keys: int) -> int:
-    """noted_max(1000) -> how many of so many keys may be noted before the oldest are due."""
-    return min(NOTED_MAX, max(NOTED_MIN, keys // NOTED_SHARE))
+    """Return the queue length beyond which keys are due immediately, in a database with `keys` keys."""
+    return min(QUEUED_MAX, max(QUEUED_MIN, keys // QUEUED_SHARE))
 
 
 class Unpacked:
-    """`noted[key] = None` notes a key; `due` takes keys out. Nothing is done for a database that has no notes."""
+    """The queue of one database. Add a key with `recent[key] = None`."""
 
     __slots__ = ("_aging", "_turned_ms", "noted")
 
     def __init__(self) -> None:
         self.noted: dict[bytes, None] = {}
         self._aging: dict[bytes, None] = {}
-        self._turned_ms = 0
+        self._rotated_ms = 0
 
     def __len__(self) -> int:
         return len(self.noted) + len(self._aging)
@@ -44,24 +42,21 @@ class Unpacked:
         return key in self.noted or key in self._aging
 
     def is_pressing(self, keys: int) -> bool:
-        """is_pressing(keys) -> whether far more of so many keys are noted than should be."""
+        """Return whether packing is falling behind, in a database with `keys` keys."""
         return len(self) > PRESSING_FACTOR * noted_max(keys)
 
     def due(self, now_ms: int, keys: int, limit: int) -> list[bytes]:
-        """due(now_ms, keys, limit) -> up to `limit` keys whose collections may be packed; they aren't noted any more.
-
-        `keys` is how many the database has.
-        """
+        """Remove and return up to `limit` keys that are due for packing. `keys` is the size of the database."""
         if not self._aging:
-            if len(self.noted) <= noted_max(keys) and (not self.noted or 0 <= now_ms - self._turned_ms < IDLE_MS):
+            if len(self.noted) <= noted_max(keys) and (not self.noted or 0 <= now_ms - self._rotated_ms < IDLE_MS):
                 if not self.noted:
-                    self._turned_ms = now_ms
+                    self._rotated_ms = now_ms
                 return []
             self._aging, self.noted = self.noted, self._aging
-            self._turned_ms = now_ms
+            self._rotated_ms = now_ms
         aging = self._aging
         return [aging.popitem()[0] for _ in range(min(limit, len(aging)))]
 
     def again(self, key: bytes) -> None:
-        """again(key): there is more to be packed under that key; it is due once more."""
+        """Make a partly packed key due again."""
         self._aging[key] = None

@@ -1,8 +1,7 @@
-"""maxmemory-clients: while the clients together take more than that, those that take the most are disconnected.
+"""Enforcement of `maxmemory-clients`: the largest clients are disconnected while all together exceed the limit.
 
-Law: clients are measured, one by one, when as much memory came into use since the last time as was left to them then,
-and ten times a second; so the limit costs nothing while it's far. What output limits forbid counts first: who is over
-one goes for that.
+Clients are measured ten times a second, and whenever total memory has grown by the headroom that they had left. Output
+buffer limits are applied first.
 """
 
 from __future__ import annotations
@@ -23,31 +22,33 @@ log = logging.getLogger("pyredis")
 
 NEVER_NS = 1 << 62
 NEAR_SHARE = 4
-"""While less than this part of the limit is left, the clients are also measured as often as REST_FACTOR allows: what is
-freed elsewhere hides what they take more."""
+"""With less than a quarter of the limit left, clients are also measured on a timer.
+
+Memory that is freed elsewhere could otherwise hide their growth.
+"""
 
 REST_FACTOR = 4
-"""Between two such measurements passes so many times what one takes."""
+"""The interval of that timer, as a multiple of a measurement's duration."""
 
 
 def _held_bytes(client: Client) -> int:
-    """What a client takes, without a reply that may go out at once."""
-    goes_out = client.connection is not None and not client.connection.writing
-    return memory_bytes(client) - (output_bytes(client) if goes_out else 0)
+    """Return a client's memory, excluding a reply that is about to be sent."""
+    is_sending = client.connection is not None and not client.connection.writing
+    return memory_bytes(client) - (output_bytes(client) if is_sending else 0)
 
 
 class ClientEviction:
-    """`review()` measures the clients if they may be over the limit, and disconnects some if they are."""
+    """Disconnects clients that use too much memory."""
 
     def __init__(self, server: Server, counter_ns: Callable[[], int] = perf_counter_ns) -> None:
         self._server = server
         self._counter_ns = counter_ns
         self._next_bytes = 0
-        """With so much memory in use the clients are measured again."""
+        """The total memory use that triggers the next measurement."""
         self._total_bytes = 0
-        """What they took the last time."""
+        """The clients' memory at the last measurement."""
         self._next_ns = NEVER_NS
-        """Or at this time."""
+        """The time that triggers the next measurement."""
         self.evicted = 0
         for name in ("maxmemory-clients", "maxmemory"):
             server.config.on_change(name, self._configure)
@@ -58,39 +59,38 @@ class ClientEviction:
 
     @property
     def limit_bytes(self) -> int:
-        """What the clients may take together; 0: there is no limit."""
+        """The limit for all clients together, or 0 if there is none."""
         config = self._server.config
         limit: int = config.maxmemory_clients
         return limit if limit >= 0 else config.maxmemory * -limit // 100
 
     def _configure(self) -> None:
         hooks = self._server.reactor.before_send
-        if (self._after_round in hooks) is not bool(self.limit_bytes):
+        if (self._before_send in hooks) is not bool(self.limit_bytes):
             if self.limit_bytes:
-                hooks.append(self._after_round)
+                hooks.append(self._before_send)
             else:
-                hooks.remove(self._after_round)
+                hooks.remove(self._before_send)
         self._next_bytes = 0
 
-    def _after_round(self) -> None:
-        self._server.reactor.schedule(self)  # behind those that have messages for clients
+    def _before_send(self) -> None:
+        self._server.reactor.schedule(self)  # runs after the handlers that deliver messages to clients
 
     def flush(self) -> None:
-        """flush(): the round's messages are with their clients."""
         self.review()
 
     def on_fault(self) -> None:
-        """on_fault(): cron goes on with it."""
+        """Do nothing. The cron hook still enforces the limit."""
 
     def review(self) -> None:
-        """review(): whenever clients may take more."""
+        """Measure the clients if they may have exceeded the limit."""
         if self._server.allocated.latest() >= self._next_bytes or self._counter_ns() >= self._next_ns:
             self.measure()
 
     def came_large(self, client: Client, commands: list[list[bytes]]) -> None:
-        """came_large(client, commands): much has come of a command; it is the first of these, if it is whole.
+        """Check the limit after receiving part of a large request, which is `commands[0]` if it is complete.
 
-        One that says that it will take all that the clients may take isn't waited for.
+        A client is evicted as soon as the declared size of its request exceeds the limit.
         """
         limit_bytes = self.limit_bytes
         if not limit_bytes or client.connection is None:
@@ -102,7 +102,7 @@ class ClientEviction:
             self.measure()
 
     def measure(self) -> None:
-        """measure(): as `review`, whether they may be over or not. O(clients)."""
+        """Measure all clients and evict the largest until they fit. O(clients)."""
         limit_bytes = self.limit_bytes
         if not limit_bytes:
             return

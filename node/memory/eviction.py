@@ -1,13 +1,12 @@
-"""maxmemory: keys are evicted while the data takes more than that; what can't be helped so is refused.
+"""Enforcement of `maxmemory`.
 
-Laws: the limit holds for what is counted (process/allocated.py), less what Redis leaves out, too: what replicas and
-the AOF have yet to read, and a request that could never fit. After each round of commands, and before their replies,
-the node looks whether it may be over, and evicts in bounded steps; so commands cost what they always do, and none
-waits for more than one such step. Only where that isn't enough a gate closes, and each command that may need memory
-evicts for itself first, or gets the error.
+The limit applies to allocated memory (see `process.allocated`), except for data that replicas have yet to read and
+requests that could never fit. Before replies are sent, the node checks whether it may be over the limit and evicts for
+a bounded time. Only if that is not enough does an admission check make each command that may allocate memory evict
+first, or fail with OOM.
 
-The compiled data plane's allocator tells how much a key has freed. Plain Python estimates that, by MEMORY USAGE's
-rule; the next look corrects it.
+The C allocator reports how much an eviction has freed. Pure Python estimates it, and the next measurement corrects
+that.
 """
 
 from __future__ import annotations
@@ -32,33 +31,35 @@ _OOM_RANK = 20
 
 STEP_NS_PER_TENACITY = 50_000
 TENACITY_GROWTH = 1.15
-"""A step takes 50 us for each point of maxmemory-eviction-tenacity up to 10, then 15 % more for each, and with 100 as
-long as it has to (Redis: evictionTimeLimitUs)."""
+"""A step takes 50 µs per point of maxmemory-eviction-tenacity up to 10, then 15% more per point.
+
+At 100 it is unlimited (Redis: evictionTimeLimitUs).
+"""
 LINEAR_TENACITY, ENDLESS_TENACITY = 10, 100
 STEP_MAX_NS = 4_000_000
 
 PRESSING_BYTES = 4 << 20
 PRESSING_FACTOR = 3
-"""With more than so much to be freed, a step takes so many times as long."""
+"""Steps take this many times longer while more than `PRESSING_BYTES` remain to be freed."""
 
 LARGE_BYTES = 1 << 20
-"""A command that is to make a value so large asks first."""
+"""A command must call `admit` before growing a value to this size."""
 
 SLACK_SHARE = 2048
-"""Eviction ends this part of the limit below it: some hundred writes later memory is looked at again."""
+"""Eviction continues to 1/2048 below the limit, so that it need not resume after every write."""
 
 GROWTH_PER_INPUT_BYTE = 8
-"""So much may small values take for each byte that clients send, at most, with the dicts that they need."""
+"""An upper bound of the memory that small values take per byte of input."""
 
-LOOK_REST_FACTOR = 4
-"""Between two looks passes so many times what a look takes."""
+MEASUREMENT_INTERVAL_FACTOR = 4
+"""The interval between measurements, as a multiple of their duration."""
 
 SAMPLES = 5
-"""A collection's size is taken from so many of its elements."""
+"""The number of elements sampled to estimate a collection's size."""
 
 
 class Eviction:
-    """`configure` follows redis.conf; the reactor calls `relieve` after its rounds, the reclaimer `step` in between."""
+    """Evicts keys. The reactor calls `evict_if_needed` after each iteration, and the reclaimer `step` in between."""
 
     def __init__(self, server: Server, counter_ns: Callable[[], int] = perf_counter_ns) -> None:
         self._server = server
@@ -67,26 +68,26 @@ class Eviction:
         self._candidates: Candidates | None = None
         self.accesses: Accesses | None = None
         self._excess_bytes = 0
-        """What is still to be freed, as of the last look."""
-        self._left_out_bytes = 0
-        self._next_look_ns = 0
-        self._is_closed = False
+        """The amount still to be freed, as of the last measurement."""
+        self._excluded_bytes = 0
+        self._next_measurement_ns = 0
+        self._is_checking = False
         self._input_bytes = 0
-        """What clients had sent by the last look."""
+        """The total input from clients at the last measurement."""
         self.evicted_keys = 0
         self._exceeded_since_ms = 0
         self._exceeded_ms = 0
         for name in ("maxmemory", "maxmemory-policy", "maxmemory-samples", "lfu-log-factor", "lfu-decay-time"):
             server.config.on_change(name, self.configure)
         server.after_loading.append(self.review)
-        server.cron.append(self._mind_children)
+        server.cron.append(self._update_read_tracking)
         server.info.contribute("stats", self._info)
         server.info.on_reset.append(self._reset)
         self.configure()
 
     @contextmanager
     def unnoted(self) -> Iterator[None]:
-        """`with unnoted():` what is done to keys counts as no use of them (CLIENT NO-TOUCH)."""
+        """Do not update LRU or LFU metadata in this context (CLIENT NO-TOUCH)."""
         if (accesses := self.accesses) is None:
             yield
             return
@@ -96,17 +97,17 @@ class Eviction:
         finally:
             accesses.notes_reads = before
 
-    # -- configuration
+    # Configuration
 
     def configure(self) -> None:
-        """configure(): maxmemory, its policy or that policy's parameters have changed."""
+        """Apply the current maxmemory directives."""
         server, config = self._server, self._server.config
         self._policy = POLICIES[config.maxmemory_policy]
         noted = self._policy.noted
         if noted is not None and (self.accesses is None or self.accesses.noted is not noted):
-            self._note(noted)
+            self._set_metric(noted)
         elif noted is None and self.accesses is not None and self.accesses.noted is not Noted.USED:
-            self._note(None)
+            self._set_metric(None)
         if self.accesses is not None:
             self.accesses.log_factor, self.accesses.decay_minutes = config.lfu_log_factor, config.lfu_decay_time
         if self._policy.evicts:
@@ -114,39 +115,38 @@ class Eviction:
         else:
             self._candidates = None
         hooks = server.reactor.before_send
-        if (self.relieve in hooks) is not bool(config.maxmemory):
+        if (self.evict_if_needed in hooks) is not bool(config.maxmemory):
             if config.maxmemory:
-                hooks.insert(0, self.relieve)
+                hooks.insert(0, self.evict_if_needed)
             else:
-                hooks.remove(self.relieve)
+                hooks.remove(self.evict_if_needed)
         self.review()
 
-    def _note(self, noted: Noted | None) -> None:
-        """Have the keyspace note that of each key from now on."""
+    def _set_metric(self, noted: Noted | None) -> None:
         server = self._server
         self.accesses = None if noted is None else Accesses(noted, server.clock, server.rng, server.started_ms)
         server.keyspace.note(self.accesses)
 
     def uses(self) -> Accesses:
-        """uses() -> what is known of the keys' uses; for OBJECT. If nothing was noted so far, that begins now."""
+        """Return the access metadata for OBJECT, and start recording it if necessary."""
         if self.accesses is None:
-            self._note(Noted.USED)
+            self._set_metric(Noted.USED)
         assert self.accesses is not None
         return self.accesses
 
     @property
     def shares_integers(self) -> bool:
-        """Whether keys may be seen to share an object: not where one is to know the uses of each."""
+        """Whether OBJECT REFCOUNT may report shared integers, which Redis avoids under LRU and LFU policies."""
         return not self._server.config.maxmemory or self._policy.noted is None
 
-    def _mind_children(self) -> None:
+    def _update_read_tracking(self) -> None:
         if self.accesses is not None:
             self.accesses.notes_reads = not self._server.persistence.shares_memory
 
-    # -- how much is too much
+    # Measuring
 
     def not_counted_bytes(self) -> int:
-        """not_counted_bytes() -> what is in use and no reason to evict (Redis: freeMemoryGetNotCountedMemory)."""
+        """Return the memory that does not count towards the limit (Redis: freeMemoryGetNotCountedMemory)."""
         server = self._server
         primary = server.replication.primary
         replicas_bytes = sum(buffer_bytes(each.out) for each in primary.links)
@@ -154,27 +154,26 @@ class Eviction:
             replicas_bytes += primary.backlog.behind_bytes
         return replicas_bytes + server.migrations.buffered_bytes
 
-    def _passing_bytes(self) -> int:
-        """What is about to go anyway: this round's replies, and requests that could never fit."""
-        limit_bytes, passing_bytes = self._server.config.maxmemory, 0
+    def _transient_bytes(self) -> int:
+        """Return the memory that is about to be freed: pending replies, and requests that could never fit."""
+        limit_bytes, transient_bytes = self._server.config.maxmemory, 0
         for client in self._server.clients.values():
             if (connection := client.connection) is None:
                 continue
             if client.out and not connection.writing and client.replica is None:
-                passing_bytes += buffer_bytes(client.out)
+                transient_bytes += buffer_bytes(client.out)
             if connection.parser.pending_bytes and connection.parser.expected_bytes >= limit_bytes:
-                passing_bytes += connection.parser.held_max_bytes
-        return passing_bytes
+                transient_bytes += connection.parser.held_max_bytes
+        return transient_bytes
 
-    def _look(self) -> None:
-        """See how much is in use."""
+    def _measure(self) -> None:
         server, began_ns = self._server, self._counter_ns()
         limit_bytes = server.config.maxmemory
         self._input_bytes = server.stats.net_input_bytes
         server.reclaimer.defragmenter.release()
         over_bytes = server.allocated.look() - limit_bytes if limit_bytes else 0
-        self._left_out_bytes = self.not_counted_bytes() + self._passing_bytes() if over_bytes > 0 else 0
-        over_bytes -= self._left_out_bytes
+        self._excluded_bytes = self.not_counted_bytes() + self._transient_bytes() if over_bytes > 0 else 0
+        over_bytes -= self._excluded_bytes
         self._excess_bytes = over_bytes + limit_bytes // SLACK_SHARE if over_bytes > 0 else 0
         now_ms = server.clock.now_ms
         if over_bytes > 0:
@@ -183,36 +182,37 @@ class Eviction:
             self._exceeded_ms += now_ms - self._exceeded_since_ms
             self._exceeded_since_ms = 0
         ended_ns = self._counter_ns()
-        self._next_look_ns = ended_ns + LOOK_REST_FACTOR * (ended_ns - began_ns)
+        self._next_measurement_ns = ended_ns + MEASUREMENT_INTERVAL_FACTOR * (ended_ns - began_ns)
 
-    def _may_look(self) -> bool:
-        return self._counter_ns() >= self._next_look_ns
+    def _may_measure(self) -> bool:
+        return self._counter_ns() >= self._next_measurement_ns
 
     def review(self) -> None:
-        """review(): memory is looked at now, and the gate closes if it's short. Nothing is evicted."""
-        self._look()
-        self._set_gate(self._excess_bytes > 0 and self._applies())
+        """Measure now, and enable the admission check if memory is short. This does not evict."""
+        self._measure()
+        self._set_admission_check(self._excess_bytes > 0 and self._applies())
 
     def _applies(self) -> bool:
-        """Whether the limit holds now: not for replicas, who do as their primary does, nor in a pause."""
+        """Return whether the limit applies, which it does not while loading, while paused or on a replica."""
         server = self._server
         is_follower = server.is_replica and server.config.replica_ignore_maxmemory
         return not (server.loading or is_follower or server.blocking.pauses.active)
 
     def _may_evict(self) -> bool:
-        """Whether keys may go now: not in the middle of a script or transaction."""
+        """Return whether keys may be evicted now, which they may not during a script or transaction."""
         return self._applies() and self._server.journal.held is None
 
     def came_large(self) -> None:
-        """came_large(): much has come of a command, which may be whole and run next: it may need the gate closed."""
+        """Check the limit after receiving part of a large request, which may run next."""
         limit_bytes = self._server.config.maxmemory
         if limit_bytes and self._server.allocated.latest() > limit_bytes:
             self.review()
 
     def admit(self, client: Client, size_bytes: int, more_bytes: int) -> None:
-        """admit(client, size, more): a value is to grow to that size by so much, which its request doesn't show.
+        """Check that a value may grow by `more_bytes` to `size_bytes`, for commands like SETRANGE.
 
-        CommandError (OOM) if it could never fit; or if it doesn't now, no key may go, and no script or EXEC runs.
+        Raises:
+            CommandError: OOM if it could never fit, or if memory is full and no key can be evicted.
         """
         limit_bytes = self._server.config.maxmemory
         if not limit_bytes or size_bytes < LARGE_BYTES or client.guard & GUARD_TRUSTED or not self._applies():
@@ -222,34 +222,36 @@ class Eviction:
         if size_bytes >= limit_bytes or (is_full and self._may_evict() and not self._has_candidates()):
             raise CommandError(OOM.message, OOM.code)
         if is_full:
-            self._set_gate(True)
+            self._set_admission_check(True)
 
-    # -- making room
+    # Evicting
 
     def _has_candidates(self) -> bool:
         return self._candidates is not None and self._candidates.has_any()
 
-    def relieve(self) -> None:
-        """relieve(): after a round of commands. Evicts for one step at most."""
+    def evict_if_needed(self) -> None:
+        """Evict for at most one step if memory may be over the limit."""
         allocated = self._server.allocated
         if self._excess_bytes <= 0:
-            may_be_bytes = allocated.latest()
+            estimate_bytes = allocated.latest()
             if not allocated.is_current:
                 written_bytes = max(0, self._server.stats.net_input_bytes - self._input_bytes)
-                may_be_bytes += GROWTH_PER_INPUT_BYTE * written_bytes - self._left_out_bytes
-            if may_be_bytes <= self._server.config.maxmemory and not self._is_closed:
+                estimate_bytes += GROWTH_PER_INPUT_BYTE * written_bytes - self._excluded_bytes
+            if estimate_bytes <= self._server.config.maxmemory and not self._is_checking:
                 return
-        if self._may_look():
-            self._server.client_eviction.review()  # clients that are over their limit go before any key does
-            self._look()
-        self._set_gate(self._excess_bytes > 0 and self._may_evict() and not self._make_room(self._step_ns()))
+        if self._may_measure():
+            self._server.client_eviction.review()  # clients over their limit are evicted before any key
+            self._measure()
+        self._set_admission_check(
+            self._excess_bytes > 0 and self._may_evict() and not self._free_memory(self._step_ns())
+        )
 
     def step(self, duration_ns: int) -> bool:
-        """step(duration_ns) -> whether there is more to evict. For the time between rounds."""
+        """Evict for up to `duration_ns` between iterations. Return whether there is more to evict."""
         if self._excess_bytes <= 0 or not self._policy.evicts or not self._may_evict():
             return False
-        self._look()
-        self._make_room(duration_ns)
+        self._measure()
+        self._free_memory(duration_ns)
         return self._excess_bytes > 0 and self._has_candidates()
 
     def _step_ns(self) -> int:
@@ -265,15 +267,15 @@ class Eviction:
         """Whether eviction has fallen behind the writes."""
         return self._candidates is not None and self._excess_bytes > PRESSING_BYTES
 
-    def _make_room(self, duration_ns: int) -> bool:
-        """Free what is to be freed, for so long at most -> whether that is done."""
+    def _free_memory(self, duration_ns: int) -> bool:
+        """Free memory for up to `duration_ns`. Return whether enough was freed."""
         ends_ns = self._counter_ns() + duration_ns
         lazy_free = self._server.reclaimer.lazy_free
         evicted = self.evicted_keys
         while self._excess_bytes > 0:
             if lazy_free.is_busy:
                 lazy_free.step(lambda: self._counter_ns() < ends_ns)
-                self._look()
+                self._measure()
             elif not self._evict():
                 self._server.migrations.reject_imports()
                 break
@@ -286,50 +288,50 @@ class Eviction:
         return self._excess_bytes <= 0
 
     def _evict(self) -> bool:
-        """Evict a key -> whether there was one."""
+        """Evict one key. Return False if there is no candidate."""
         found = self._candidates.next() if self._candidates is not None else None
         if found is None:
             return False
         database, key = found
         server = self._server
         is_lazy = server.config.lazyfree_lazy_eviction
-        # What observers make of it, such as invalidations, would hide what the key frees.
+        # Allocations by observers, such as invalidation messages, would distort the measurement.
         is_measured = server.allocated.is_current and not server.keyspace.observers
         before_bytes = server.allocated.latest() if is_measured else key_bytes(database, key, SAMPLES)
         database.drop(key, int(is_lazy), b"evicted")
         database.give_back(key)
         self._excess_bytes -= before_bytes - (server.allocated.latest() if is_measured else 0)
-        server.keyspace.dirty -= 1  # it is propagated by itself
+        server.keyspace.dirty -= 1  # the deletion is propagated separately from the current command
         server.journal.append(database.index, [b"UNLINK" if is_lazy else b"DEL", key])
         self.evicted_keys += 1
         return True
 
-    # -- the gate
+    # The admission check
 
-    def _set_gate(self, is_closed: bool) -> None:
-        if is_closed is not self._is_closed:
-            self._is_closed = is_closed
-            if is_closed:
-                self._server.dispatcher.close_gate("maxmemory", GATE_DENYOOM, _OOM_RANK, self._refusal)
+    def _set_admission_check(self, is_enabled: bool) -> None:
+        if is_enabled is not self._is_checking:
+            self._is_checking = is_enabled
+            if is_enabled:
+                self._server.dispatcher.close_gate("maxmemory", GATE_DENYOOM, _OOM_RANK, self._check_admission)
             else:
                 self._server.dispatcher.open_gate("maxmemory")
 
-    def _refusal(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
-        """What a command that may need memory is told while it is short."""
+    def _check_admission(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
+        """Try to make room for a command that may allocate memory, and return OOM if that is impossible."""
         if client.guard & GUARD_TRUSTED or not self._applies():
             return None
         if client.guard & GUARD_SCRIPT and (script := self._server.scripting.running) and script.allows_oom:
             return None
         if sum(map(len, args)) >= self._server.config.maxmemory:
-            self._excess_bytes = 0  # it is this request, which goes now
+            self._excess_bytes = 0  # the excess is this request, which is being discarded
             return OOM
-        if self._may_look():
-            self._look()
-        if self._excess_bytes <= 0 or (self._may_evict() and self._make_room(self._step_ns())):
+        if self._may_measure():
+            self._measure()
+        if self._excess_bytes <= 0 or (self._may_evict() and self._free_memory(self._step_ns())):
             return None
         return None if self._has_candidates() else OOM
 
-    # -- statistics
+    # Statistics
 
     def _info(self) -> dict[str, object]:
         since_ms = self._exceeded_since_ms

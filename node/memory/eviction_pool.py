@@ -1,7 +1,6 @@
-"""Which keys go next when memory is short: the policies of maxmemory-policy.
+"""The choice of keys to evict under each maxmemory-policy.
 
-Law: a candidate is the best of a few that have gathered from random samples (Redis: evict.c, the eviction pool), so
-each costs the same however many keys there are.
+As in Redis (evict.c), a pool keeps the best candidates from random samples, so the cost per key is constant.
 """
 
 from __future__ import annotations
@@ -19,10 +18,10 @@ from ..keyspace.keyspace import Keyspace
 from ..keyspace.slots import some_keys
 
 POOL_KEYS = 64
-"""So many of the best that were seen are kept; when half of them have gone, others are looked at."""
+"""The size of the pool, which is refilled when it is half empty."""
 
 SAMPLES_MAX = 64
-"""A higher maxmemory-samples counts as this, the most that Redis 8 takes."""
+"""The highest effective maxmemory-samples, as in Redis 8."""
 
 DRAWS_MAX = 16
 """After this many samples that contain only keys of importing slots, there is taken to be nothing to evict."""
@@ -31,14 +30,14 @@ _RANK = itemgetter(0)
 
 
 class Policy(NamedTuple):
-    """What maxmemory-policy says."""
+    """One value of maxmemory-policy."""
 
     noted: Noted | None = None
-    """What is to be known of the keys' uses."""
+    """The access metadata that the policy needs."""
     is_volatile: bool = False
-    """Only keys with a time to live may go."""
+    """Whether only keys with a TTL may be evicted."""
     by_time: bool = False
-    """Those that die soonest go first."""
+    """Whether the keys that expire soonest are evicted first."""
     evicts: bool = True
 
 
@@ -57,14 +56,14 @@ POLICIES = {
 
 
 def _ranking(policy: Policy, accesses: Accesses | None, database: Database) -> Callable[[bytes], Any] | None:
-    """What gives a key's rank: the lower, the sooner it goes. None where all are alike."""
+    """Return the function that ranks keys, lowest first, or None if eviction is random."""
     if policy.by_time:
         return database.expiry_ms
     return partial(accesses.rank, database) if accesses is not None and policy.noted is not None else None
 
 
 class Candidates:
-    """`next()` -> (database, key), time after time; None if no key may go."""
+    """The eviction pool."""
 
     def __init__(self, keyspace: Keyspace, policy: Policy, accesses: Accesses | None, samples: int) -> None:
         self._keyspace = keyspace
@@ -73,22 +72,22 @@ class Candidates:
         self._samples = min(samples, SAMPLES_MAX)
         self._ranks = [_ranking(policy, accesses, database) for database in keyspace.databases]
         self._pool: list[tuple[int, int, bytes]] = []
-        """(rank, database's index, key); the next one is the last."""
+        """Entries of (rank, database index, key), with the best candidate last."""
 
     def has_any(self) -> bool:
-        """has_any() -> whether any key may go."""
+        """Return whether any key may be evicted."""
         return any(self._sizes())
 
     def _sizes(self) -> list[int]:
-        """How many keys may go, of each database."""
+        """Return the number of evictable keys in each database."""
         is_volatile = self._policy.is_volatile
         return [each.expires.count if is_volatile else each.size for each in self._keyspace.databases]
 
     def next(self) -> tuple[Database, bytes] | None:
-        """next() -> a key that is there; the caller deletes it."""
+        """Return an existing key for the caller to delete, or None if no key may be evicted."""
         databases = self._keyspace.databases
         draws = DRAWS_MAX if self._keyspace.importing_slots else 1
-        while len(self._pool) > POOL_KEYS // 2 or any(self._gather() for _ in range(draws)):
+        while len(self._pool) > POOL_KEYS // 2 or any(self._refill() for _ in range(draws)):
             rank, index, key = self._pool.pop()
             database, rank_of = databases[index], self._ranks[index]
             if (
@@ -100,27 +99,27 @@ class Candidates:
                 return database, key
         return None
 
-    def _gather(self) -> bool:
-        """Look at more keys of one database, each as likely as it has keys -> whether there is any in the pool."""
+    def _refill(self) -> bool:
+        """Add a sample from one database, chosen in proportion to its size. Return whether the pool has any keys."""
         sizes = self._sizes()
         if not any(sizes):
             return False
         (database,) = self._rng.choices(self._keyspace.databases, sizes)
         rank_of = self._ranks[database.index]
         if rank_of is None:
-            self._pool += zip(repeat(0), repeat(database.index), self._drawn(database, POOL_KEYS // 2))
+            self._pool += zip(repeat(0), repeat(database.index), self._sample(database, POOL_KEYS // 2))
         else:
-            drawn = self._drawn(database, self._samples * POOL_KEYS // 2)
-            seen = sorted([*self._pool[::-1], *zip(map(rank_of, drawn), repeat(database.index), drawn)], key=_RANK)
+            sample = self._sample(database, self._samples * POOL_KEYS // 2)
+            seen = sorted([*self._pool[::-1], *zip(map(rank_of, sample), repeat(database.index), sample)], key=_RANK)
             self._pool = [*dict.fromkeys(seen[:POOL_KEYS])][::-1]
         return bool(self._pool)
 
-    def _drawn(self, database: Database, count: int) -> list[bytes]:
+    def _sample(self, database: Database, count: int) -> list[bytes]:
         """Sample about `count` keys that are not being imported, rotated at random because ranks often tie."""
         if self._policy.is_volatile:
-            drawn = database.expires.some(count, self._rng)
+            sample = database.expires.some(count, self._rng)
         else:
-            drawn = some_keys(database.slots, database.large_slots, len(database), count, self._rng)
-        first = self._rng.randrange(len(drawn))
-        drawn = drawn[first:] + drawn[:first]
-        return [key for key in drawn if not database.is_importing(key)] if self._keyspace.importing_slots else drawn
+            sample = some_keys(database.slots, database.large_slots, len(database), count, self._rng)
+        first = self._rng.randrange(len(sample))
+        sample = sample[first:] + sample[:first]
+        return [key for key in sample if not database.is_importing(key)] if self._keyspace.importing_slots else sample

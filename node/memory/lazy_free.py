@@ -1,6 +1,6 @@
-"""Lazy freeing: large values out of the keyspace, and databases that were flushed, are taken apart in small steps.
+"""Lazy freeing: large deleted values and flushed databases are dismantled in time-limited steps.
 
-Law: a step's work is bounded by time; whatever is handed over belongs to nobody else, it is emptied.
+Objects are emptied destructively, so nothing else may refer to them.
 """
 
 from __future__ import annotations
@@ -12,16 +12,16 @@ from typing import Any
 from ..values.table import CompactDict
 
 FREED_AT_ONCE_MAX_ELEMENTS = 64
-"""A value of no more elements is freed on the spot (Redis: LAZYFREE_THRESHOLD)."""
+"""Values up to this size are freed immediately (Redis: LAZYFREE_THRESHOLD)."""
 
 POPPED_PER_CHECK = 256
-"""So many elements go between two looks at the clock."""
+"""The number of elements freed between two clock readings."""
 
 _FLAT = frozenset((bytes, bytearray, str, int, float, type(None)))
 
 
 class LazyFree:
-    """`add` what is to be freed; `step` takes it apart. `pending` and `freed` count objects."""
+    """The queue of objects to free. `pending` and `freed` are the object counts in INFO."""
 
     def __init__(self) -> None:
         self._parts: list[Any] = []
@@ -29,27 +29,23 @@ class LazyFree:
         self.freed = 0
 
     def add(self, value: Any, objects: int = 1) -> None:
-        """add(value): a value, or a container, that nothing refers to any more; it counts as `objects` values. O(1).
-
-        What Redis would free at once counts as none: INFO tells of what UNLINK and ASYNC leave only.
-        """
+        """Queue an unreferenced value or container if it is large, and count it as `objects` objects. O(1)."""
         if _is_large(value):
             self._parts.append(value)
             self.pending += objects
 
     @property
     def is_busy(self) -> bool:
-        """Whether there is anything to take apart."""
         return bool(self._parts)
 
     def step(self, has_time: Callable[[], bool]) -> bool:
-        """step(has_time) -> whether there is more to free. Stops soon after `has_time()` says no."""
+        """Free objects until `has_time()` returns False. Return whether any remain."""
         parts = self._parts
         while parts:
-            taken = _take_apart(parts.pop(), parts)
+            taken = _dismantle(parts.pop(), parts)
             if not _FLAT.issuperset(map(type, taken)):
                 parts.extend(filter(_is_large, taken))
-            del taken  # it is freed before the clock is read
+            del taken  # free it before reading the clock
             if not has_time():
                 break
         if not parts:
@@ -59,7 +55,7 @@ class LazyFree:
 
 
 def _is_large(value: Any) -> bool:
-    """Whether to take it apart: structure always (it may hold large values), a value of the keyspace by size."""
+    """Return whether to free lazily. Built-in containers always qualify, because they may hold large values."""
     kind = type(value)
     if kind in _FLAT:
         return False
@@ -68,10 +64,10 @@ def _is_large(value: Any) -> bool:
     return hasattr(kind, "__slots__") and hasattr(kind, "__len__") and len(value) > FREED_AT_ONCE_MAX_ELEMENTS
 
 
-def _take_apart(part: Any, parts: list[Any]) -> list[Any]:
-    """Empty a container by some elements -> those elements; the rest of it goes back on the pile.
+def _dismantle(part: Any, parts: list[Any]) -> list[Any]:
+    """Remove and return some elements of a container, and put the rest back on `parts`.
 
-    An object of another kind (a Hash, a Table, an index) is as good as what its slots hold.
+    For any other object, return the attributes in its `__slots__`.
     """
     popped: list[Any] = []
     kind = type(part)

@@ -1,10 +1,8 @@
-"""Background reclaiming, in short slices: keys and fields of hashes whose time has come, keys that are evicted while
-nobody writes, what was freed lazily, collections to be packed, idempotent IDs that are too old, pages of free memory,
-and the room in sparse slabs.
+"""Background memory reclamation, in slices of `SLICE_NS` between which the node serves requests.
 
-Laws: a slice ends after SLICE_NS, so that no request waits much longer for it; between slices the node serves. Only a
-primary that is neither paused, loading nor importing slots expires keys and fields, which it propagates as DEL and
-HDEL.
+This covers active expiry, eviction while idle, lazy freeing, packing of collections, old idempotent IDs, returning
+pages
+to the system and defragmentation. Only a primary that is not paused, loading or importing slots expires keys.
 """
 
 from __future__ import annotations
@@ -26,40 +24,40 @@ if TYPE_CHECKING:
 
 SLICE_NS = 1_000_000
 FREEING_NS = 250_000
-"""The part of a slice for what was freed lazily while requests come, which would notice a whole slice."""
+"""The time for lazy freeing in each slice while clients are active."""
 FREEING_NOW_NS = 4_000_000
 KEYS_PER_CHECK = 32
-"""So many keys, or fields of a hash, are deleted between two looks at the clock."""
+"""The number of keys or hash fields deleted between two clock readings."""
 
 COLLECTIONS_PER_CHECK = 16
-"""So many collections are packed between two looks at the clock."""
+"""The number of collections packed between two clock readings."""
 
 STREAMS_PER_SLICE = 64
-"""So many streams with idempotent IDs are looked at in a slice."""
+"""The number of streams checked for expired idempotent IDs per slice."""
 
 DEFRAG_INTERVAL_SECONDS = 0.5
-"""So often the fragmentation is looked at while no pass runs."""
+"""How often fragmentation is checked between passes."""
 
 CPU_PERCENT = 25
 CPU_PERCENT_PER_EFFORT = 2
-"""The share of time spent on it while work remains, by active-expire-effort (Redis: expire.c)."""
+"""The share of CPU time while work remains, depending on active-expire-effort (Redis: expire.c)."""
 
 PRESSING_CPU_PERCENT = 60
-"""The share while writes come faster than keys are evicted, or collections are packed; and for idle freeing."""
+"""The share while eviction or packing is falling behind, or while an idle node frees memory."""
 
 
 def seconds_to_tick(interval_seconds: float) -> float:
-    """seconds_to_tick(0.1) -> until the next multiple of that: what is periodic wakes an idle node together."""
+    """Return the time until the next multiple of the interval, so that periodic tasks wake an idle node together."""
     return interval_seconds - trio.current_time() % interval_seconds
 
 
-async def _rest(took_ns: int, percent: int) -> None:
-    """Wait so long that what took this time had that share of it."""
+async def _throttle(took_ns: int, percent: int) -> None:
+    """Sleep for so long that work of `took_ns` amounts to `percent` of the time."""
     await trio.sleep(took_ns / 1e9 * (100 - percent) / percent)
 
 
 class Reclaimer:
-    """`slice()` does one slice; `run()` repeats it, at once while work remains and `hz` times a second else."""
+    """Runs reclamation `hz` times a second, and continuously while work remains."""
 
     def __init__(self, server: Server, counter_ns: Callable[[], int] = perf_counter_ns) -> None:
         self._server = server
@@ -67,33 +65,33 @@ class Reclaimer:
         self._next_database = 0
         self._reads = 0
         self._is_idle = False
-        """Whether no request came between the last two slices."""
+        """Whether no request arrived between the last two slices."""
         self.active_expiry = True
-        """False while DEBUG SET-ACTIVE-EXPIRE 0 holds."""
+        """False after DEBUG SET-ACTIVE-EXPIRE 0."""
         self.lazy_free = LazyFree()
         server.keyspace.free_later = self.lazy_free.add
         self.defragmenter = Defragmenter(server)
         server.tasks += [self.run, self._defragment]
 
     def slice(self) -> bool:
-        """slice() -> whether work remains. Takes SLICE_NS, or a little longer, at most."""
-        has_time = self._for(SLICE_NS)
+        """Work for about `SLICE_NS`. Return whether work remains."""
+        has_time = self._budget(SLICE_NS)
         reads = self._server.stats.reads_processed
         self._is_idle, self._reads = reads == self._reads, reads
         expiring = self._expires_keys() and self._server.reactor.batch(lambda: self._expire(has_time))
         evicting = self._server.reactor.batch(lambda: self._server.eviction.step(SLICE_NS))
-        freeing = self.lazy_free.step(has_time if self._is_idle else self._for(FREEING_NS))
+        freeing = self.lazy_free.step(has_time if self._is_idle else self._budget(FREEING_NS))
         expire_some(self._server.clock.now_ms, STREAMS_PER_SLICE)
-        returning = not freeing and self._server.heap.step(self._for(FREEING_NS))
+        returning = not freeing and self._server.heap.step(self._budget(FREEING_NS))
         return self._pack(has_time) or evicting or freeing or expiring or returning
 
     def free_now(self) -> None:
-        """free_now(): what was freed lazily goes before somebody sees how much memory is in use, if it isn't much."""
+        """Do a few milliseconds of pending lazy freeing, before memory use is reported."""
         if self.lazy_free.is_busy:
-            self.lazy_free.step(self._for(FREEING_NOW_NS))
+            self.lazy_free.step(self._budget(FREEING_NOW_NS))
 
-    def _for(self, duration_ns: int) -> Callable[[], bool]:
-        """_for(duration_ns) -> a function that says whether so much time has not passed yet."""
+    def _budget(self, duration_ns: int) -> Callable[[], bool]:
+        """Return a function that is true until `duration_ns` has passed."""
         ends_ns = self._counter_ns() + duration_ns
         return lambda: self._counter_ns() < ends_ns
 
@@ -107,7 +105,7 @@ class Reclaimer:
         )
 
     def _expire(self, has_time: Callable[[], bool]) -> bool:
-        """Delete due keys and fields of hashes, database after database -> whether more are due."""
+        """Delete expired keys and fields in each database. Return whether more remain."""
         databases = self._server.keyspace.databases
         now_ms = self._server.clock.now_ms
         for _ in databases:
@@ -124,9 +122,9 @@ class Reclaimer:
         return False
 
     def _pack(self, has_time: Callable[[], bool]) -> bool:
-        """Pack collections that have been unpacked for a while -> whether there are more.
+        """Pack collections that have been idle for a while. Return whether more remain.
 
-        While a forked child shares the memory they wait, unless there are too many: to write to a page copies it.
+        This waits for a forked child to exit if possible, because each write would copy a page.
         """
         now_ms = self._server.clock.now_ms
         may_wait = self._server.persistence.shares_memory
@@ -141,22 +139,22 @@ class Reclaimer:
         return False
 
     async def run(self) -> None:
-        """run() until cancelled."""
+        """Reclaim memory until cancelled."""
         while True:
             await trio.sleep(seconds_to_tick(1 / max(1, self._server.config.hz)))
             with self._server.reactor.without_lingering():
                 while took_ns := self._timed("expire-cycle", self.slice):
-                    await _rest(took_ns, self._percent())
+                    await _throttle(took_ns, self._percent())
 
     async def _defragment(self) -> None:
-        """As `run`, with a share of time of its own: expiry doesn't wait for the long rests of a slow pass."""
+        """Defragment in a separate task, so that its long sleeps do not delay expiry."""
         while True:
             await trio.sleep(seconds_to_tick(DEFRAG_INTERVAL_SECONDS))
             while took_ns := self._timed("active-defrag-cycle", lambda: self.defragmenter.step(SLICE_NS)):
-                await _rest(took_ns, self.defragmenter.cpu_percent)
+                await _throttle(took_ns, self.defragmenter.cpu_percent)
 
     def _timed(self, event: str, work: Callable[[], bool]) -> int:
-        """How many nanoseconds a slice took, if work remains; else 0."""
+        """Run one slice. Return its duration if work remains, otherwise 0."""
         self._server.clock.update()
         began_ns = self._counter_ns()
         more = work()
@@ -165,7 +163,7 @@ class Reclaimer:
         return took_ns if more else 0
 
     def _percent(self) -> int:
-        """The share of time for what remains."""
+        """Return the share of CPU time for the remaining work."""
         databases = self._server.keyspace.databases
         if (
             self._server.eviction.is_pressing

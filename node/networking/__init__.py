@@ -1,1 +1,1 @@
-"""What reads and writes sockets: the reactor, its connections and clients, listeners, links to other nodes."""
+"""Socket I/O: the reactor, listeners, client connections and outgoing connections."""

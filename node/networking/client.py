@@ -1,7 +1,6 @@
-"""One client's state between commands: selected database, protocol, transaction, parking, output.
+"""A client's state between commands: database, protocol, transaction, blocking and output.
 
-Law: nothing here does I/O. The reactor's connection fills `out` into the socket; replication and loading
-use a `Client` that has none.
+This module does no I/O. Replication and AOF loading use a `Client` without a connection.
 """
 
 from __future__ import annotations
@@ -45,26 +44,28 @@ GUARD_FORWARDING = 1 << 17
 GUARD_SCOPED = 1 << 18
 GUARD_PUSHED = GUARD_PUBSUB | GUARD_TRACKING
 GUARD_TRUSTED = GUARD_PRIMARY | GUARD_IMPORT
-"""Reasons why a client's commands take the slow path; `Client.guard` is 0 for an ordinary one.
+"""The bits of `Client.flags`. Any of them sends the client's commands through the slow path.
 
-GUARD_TRUSTED: the stream of our primary, or of a slot migration's source; it is neither redirected nor paused.
-GUARD_SCRIPT: it stands for a running script's calls, which must not block.
-GUARD_REPLICA: its connection carries the stream to a replica; it may ask for nothing that has a reply.
-GUARD_MONITOR: it is sent every command that runs. Like a replica it may not use the keyspace.
-GUARD_RENAMED: it has become another user, and dispatch hasn't seen that yet.
-GUARD_PUBSUB: it has subscriptions. GUARD_TRACKING: CLIENT TRACKING is on; GUARD_CACHING: CLIENT CACHING said the
-opposite of its rule for the next command.
-GUARD_NO_TOUCH: its commands aren't noted as uses of the keys.
-GUARD_FORWARDING: a gateway client is waiting for another node. Its socket is not read in the meantime.
-GUARD_SCOPED: a gateway has restricted the current batch to certain slots, so keyless commands are routed too.
-GUARD_PUSHED: it may get messages between the replies, and each has its place.
+CLIENT_TRUSTED: A stream from our primary or a migration source. It is never redirected or paused.
+CLIENT_SCRIPT: Makes the calls of a running script, which must not block.
+CLIENT_REPLICA: Receives the replication stream, and therefore no replies.
+CLIENT_MONITOR: Receives all commands. Like a replica, it may not use the keyspace.
+CLIENT_USER_CHANGED: Has switched users in the middle of a batch.
+CLIENT_CACHING: CLIENT CACHING applies to its next command.
+CLIENT_NO_TOUCH: Its commands do not update LRU or LFU metadata.
+CLIENT_FORWARDING: A gateway client that is waiting for another node. Its socket is not read meanwhile.
+CLIENT_SCOPED: A gateway has restricted the current batch to certain slots, so keyless commands are routed too.
+CLIENT_RECEIVES_PUSHES: May get messages between its replies, which must stay in order.
 """
 
 
 class Transaction:
-    """MULTI's queue: `commands` in order; `aborted` after a queueing error (EXECABORT).
+    """The commands queued by MULTI.
 
-    `has_write`: one of them writes; `may_write`: one of them may, as a script that doesn't say.
+    Attributes:
+        aborted: Whether a command was rejected, so that EXEC will fail.
+        has_write: Whether a queued command writes.
+        may_write: Whether one might, such as a script without flags.
     """
 
     __slots__ = ("aborted", "commands", "has_write", "may_write", "size_bytes")
@@ -77,7 +78,7 @@ class Transaction:
         self.has_write = self.may_write = False
 
     def queue(self, command: Command, judged: Command, args: list[bytes]) -> bytes:
-        """queue(command, command.judged(...), args) -> QUEUED. Once the transaction is aborted, nothing is kept."""
+        """Queue a command, unless the transaction is aborted. `effective` has the flags of this particular call."""
         if not self.aborted:
             self.commands.append((command, args))
             self.size_bytes += sum(map(len, args))
@@ -87,10 +88,9 @@ class Transaction:
 
 
 class Parked:
-    """A blocking command waiting for keys (or for something else): what to run again, and until when.
+    """The state of a blocked client. See `Blocking.block` for the attributes.
 
-    `deadline_ms` is Unix time in milliseconds or None; `on_timeout` gives the reply when it passes. At `again_ms`, if
-    that isn't None, the command is run again though nothing has changed.
+    Times are Unix milliseconds. At `again_ms`, if set, the command is retried even though no key has changed.
     """
 
     __slots__ = (
@@ -130,13 +130,11 @@ class Parked:
         self.on_timeout = on_timeout
         self.since_ns = since_ns
         self.value_type = value_type
-        """The class of values it waits for; None: of any."""
         self.until_gone = until_gone
-        """Whether it is run again, too, when the key is gone or holds something else."""
 
 
 class Client:
-    """A session. `guard` is a bit set of GUARD_*; 0 means that commands may take the fast path."""
+    """A client session. While `flags` is 0, its commands may take the fast path."""
 
     __slots__ = (
         "authenticated",
@@ -185,7 +183,6 @@ class Client:
         self.out = bytearray()
         self.guard = 0
         self.flags: set[str] = set()
-        """What CLIENT LIST shows beyond what other fields say: "primary", "replica", "no-touch", ..."""
         self.cluster_aware = False
         """Exempts the client from Sentinel emulation: it always gets cluster redirects and survives a demotion.
 
@@ -200,30 +197,30 @@ class Client:
         self.created_ns = 0
         self.last_interaction_ms = server.clock.now_ms
         self.command: Command | None = None
-        """The command that runs now."""
+        """The running command."""
         self.last_command: Command | None = None
         self.running = False
-        """True while one of this client's commands is executed; closing it then waits for the end."""
+        """Whether one of the client's commands is running. Closing the client then waits for it to end."""
         self.transaction: Transaction | None = None
         self.watch: Watch | None = None
         self.parked: Parked | None = None
         self.peer = b""
         self.propagated: list[list[bytes]] | None = None
-        """None: the command is propagated as it came; else the commands that stand for it (maybe none)."""
+        """The commands to journal in place of the running one, or None to journal it unchanged."""
         self.silent = False
-        """True: what `Dispatcher.call` runs for it isn't journalled (redis.set_repl)."""
+        """Whether `Dispatcher.call` skips the journal (redis.set_repl)."""
         self.reply_mode = b"on"
         self.replica: object | None = None
-        """The replication state of a replica's link, kept by replication/."""
+        """The replication package's state for a replica's link."""
         self.waiting_offset = 0
-        """The journal offset after this client's last write, which WAIT waits for."""
+        """The journal offset after the client's last write, which WAIT waits for."""
         self.close_reason = ""
         self.subscriptions: dict[Topic, dict[bytes, None]] = {}
-        """Kept by pubsub/, without empty ones."""
+        """The subscribed names of each kind. Kinds without any are left out."""
         self.tracking: Tracked | None = None
-        """Kept by pubsub/; None while it doesn't track keys."""
+        """The tracking options, or None if tracking is off."""
         self.pushed: list[bytes] = []
-        """Messages that wait until the command that runs has its reply."""
+        """Messages that wait for the reply to the running command."""
         self.frontend: Frontend | None = None
         """Set for a client of this node's gateway."""
         self.backend: Backend | None = None
@@ -246,9 +243,9 @@ class Client:
             self.connection.push(message)
 
     def answer(self, reply: bytes) -> bytes:
-        """answer(reply) -> what of it joins the output now, which is all of it unless messages wait.
+        """Return the part of a reply to append to the output now.
 
-        They keep their places: those that wait for the socket come first, those that waited for the reply behind it.
+        If messages are waiting, the reply is queued in its place among them instead.
         """
         connection = self.connection
         if connection is None or not (self.pushed or connection.messages):
@@ -260,7 +257,7 @@ class Client:
         return NO_REPLY
 
     def stop_pushes(self, flag: int) -> None:
-        """Clear GUARD_PUBSUB or GUARD_TRACKING, keeping unsent messages ahead of later replies."""
+        """Clear CLIENT_PUBSUB or CLIENT_TRACKING, keeping unsent messages ahead of later replies."""
         self.guard &= ~flag
         if self.connection is not None:
             self.connection.merge_messages()
@@ -286,46 +283,43 @@ class Client:
 
     @property
     def may_block(self) -> bool:
-        """Whether a blocking command may park: not inside EXEC or a script, and not in a trusted stream."""
+        """Whether a command may block: not in EXEC, a script or a replicated stream."""
         return self.transaction is None and not self.guard & (GUARD_TRUSTED | GUARD_SCRIPT)
 
     def propagate_as(self, *commands: list[bytes]) -> None:
-        """propagate_as([b"SREM", key, member], ...): these stand in the journal for the running command.
+        """Journal `commands` in place of the running command, or nothing if there are none.
 
-        Without arguments, nothing is propagated although `dirty` rose. The most used commands set `propagated`
-        themselves: a call less on a hot path.
+        The most frequent commands assign `propagated` directly, to save this call.
         """
         self.propagated = list(commands)
 
     def select(self, index: int) -> None:
-        """select(index): later commands use that database. The caller checked the range."""
+        """Switch to a database. The caller must have checked the index."""
         self.db = self.server.keyspace.databases[index]
 
     def begin_transaction(self) -> None:
-        """begin_transaction(): MULTI; commands are queued from now on."""
         self.transaction = Transaction()
         self.guard |= GUARD_MULTI
 
     def become(self, user: User) -> None:
-        """become(user): its next command is admitted as that user's, also in the batch that is being run."""
+        """Switch users, with effect from the next command of the current batch."""
         if user is not self.user:
             self.user = user
             self.guard |= GUARD_RENAMED
 
     def end_transaction(self) -> None:
-        """end_transaction(): EXEC, DISCARD or RESET; watched keys are forgotten, too."""
+        """Discard the transaction and all watched keys."""
         self.transaction = None
         self.guard &= ~GUARD_MULTI
         self.drop_watches()
 
     def set_watch(self, key: bytes) -> None:
-        """set_watch(key): WATCH one key of the selected database."""
+        """Watch a key in the selected database."""
         if self.watch is None:
             self.watch = Watch()
         self.db.watch(key, self.watch)
 
     def drop_watches(self) -> None:
-        """drop_watches(): UNWATCH; also after EXEC and DISCARD, and when the client goes."""
         if self.watch is not None:
             for database, key in self.watch.keys:
                 database.unwatch(key, self.watch)

@@ -1,7 +1,6 @@
-"""What CLIENT LIST and INFO tell about connected clients: type, memory, and the line of fields.
+"""The per-client figures of CLIENT LIST and INFO.
 
-Law: read-only; every number is measured, none is made up. There is no fixed reply buffer here, so that rbs, rbp
-and obl are 0 and all pending output counts in omem.
+There is no fixed reply buffer, so `rbs`, `rbp` and `obl` are 0 and all pending output counts in `omem`.
 """
 
 from __future__ import annotations
@@ -34,24 +33,24 @@ CLIENT_TYPES = {
     b"master": "master",
 }
 WATCHED_BYTES = 250
-"""What a watched key takes, the key itself apart: with the lists and dicts that it is in."""
+"""The overhead of a watched key, apart from its name."""
 
-NAME_REFUSED = "Client names cannot contain spaces, newlines or special characters."
+INVALID_NAME = "Client names cannot contain spaces, newlines or special characters."
 
 
 def is_plain_attribute(value: bytes) -> bool:
-    """is_plain_attribute(b"my-app") -> whether it fits into a CLIENT LIST line: printable ASCII without spaces."""
+    """Return whether the value is printable ASCII without spaces, as CLIENT LIST requires."""
     return all(0x21 <= byte <= 0x7E for byte in value)
 
 
 def check_client_name(name: bytes) -> None:
-    """check_client_name(b"worker-1"): CommandError unless it may be a client's name."""
+    """Raise `CommandError` if the name is not a valid client name."""
     if not is_plain_attribute(name):
-        raise CommandError(NAME_REFUSED)
+        raise CommandError(INVALID_NAME)
 
 
 def client_type(client: Client) -> str:
-    """client_type(client) -> "normal", "replica", "pubsub" or "master" (the link to our primary)."""
+    """Return "normal", "replica", "pubsub" or "master"."""
     if client.guard & GUARD_PRIMARY:
         return "master"
     if client.guard & GUARD_REPLICA:
@@ -60,7 +59,7 @@ def client_type(client: Client) -> str:
 
 
 def parse_client_type(word: bytes) -> str:
-    """parse_client_type(b"slave") -> "replica"; CommandError for an unknown type."""
+    """Parse the TYPE option of CLIENT LIST and CLIENT KILL."""
     found = CLIENT_TYPES.get(word.lower())
     if found is None:
         raise CommandError(f"Unknown client type '{as_text(word)}'")
@@ -68,7 +67,7 @@ def parse_client_type(word: bytes) -> str:
 
 
 def local_address(client: Client) -> bytes:
-    """local_address(client) -> the server's end of its socket, `ip:port` or `path:0`."""
+    """Return the server's end of the client's socket, as `ip:port` or `path:0`."""
     connection = client.connection
     if connection is None or connection.closed:
         return b""
@@ -81,37 +80,35 @@ def local_address(client: Client) -> bytes:
 
 
 def age_seconds(client: Client) -> int:
-    """age_seconds(client) -> how long it has been connected."""
     return (perf_counter_ns() - client.created_ns) // 1_000_000_000
 
 
 def idle_seconds(client: Client) -> int:
-    """idle_seconds(client) -> how long ago it last sent something."""
     return max(0, client.server.clock.now_ms - client.last_interaction_ms) // 1000
 
 
 def query_bytes(client: Client) -> int:
-    """query_bytes(client) -> how much of an incomplete request is held for it."""
+    """Return the buffered size of the client's incomplete request."""
     return client.connection.parser.pending_bytes if client.connection is not None else 0
 
 
 def queued_bytes(client: Client) -> int:
-    """queued_bytes(client) -> the arguments of the commands that MULTI has queued."""
+    """Return the size of the arguments that MULTI has queued."""
     return client.transaction.size_bytes if client.transaction is not None else 0
 
 
 def output_bytes(client: Client) -> int:
-    """output_bytes(client) -> what its unsent replies take: up to twice their length while they go out in parts."""
+    """Return the memory used by unsent replies, which can be twice their length after partial sends."""
     return buffer_bytes(client.out) if client.out else 0
 
 
 def memory_bytes(client: Client) -> int:
-    """memory_bytes(client) -> what it occupies: objects, buffers, MULTI's queue, subscriptions, watches. O(these)."""
+    """Return the client's total memory, including buffers, queued commands, subscriptions and watched keys."""
     objects: list[object] = [client, client.flags, client.peer]
     buffered_bytes = output_bytes(client)
     if client.connection is not None:
         objects += [client.connection, client.connection.parser, client.connection.queued]
-        # The room for an argument is made when its length is known.
+        # The buffer for an argument is allocated as soon as its length is known.
         input_bytes = max(query_bytes(client), client.connection.parser.wanted_bytes)
         buffered_bytes += client.connection.messages_bytes + input_bytes
     for names in client.subscriptions.values():
@@ -124,7 +121,7 @@ def memory_bytes(client: Client) -> int:
 
 
 def flag_letters(client: Client) -> str:
-    """flag_letters(client) -> "xb", say: its flags in CLIENT LIST, "N" if it has none."""
+    """Return the `flags` field of CLIENT LIST."""
     connection, tracked = client.connection, client.tracking
     shown = {"replica": "S", "master": "M", "pubsub": "P", "normal": ""}[client_type(client)]
     marks = (
@@ -145,16 +142,16 @@ def flag_letters(client: Client) -> str:
 
 
 def host_of(client: Client) -> bytes:
-    """host_of(client) -> its address without the port, or the path of its socket."""
+    """Return the client's address without the port, or the path of its Unix socket."""
     return client.peer.rpartition(b":")[0].strip(b"[]")
 
 
 def info_line(client: Client, running: list[bytes] | None = None) -> bytes:
-    """info_line(client) -> its line in CLIENT LIST. `running`: the arguments of the command it is executing."""
+    """Return the client's line in CLIENT LIST. `running` holds the arguments of its current command."""
     connection = client.connection
     command = client.command or client.last_command
     argument_bytes = sum(map(len, running)) if running else 0
-    # Redis still has the running command in the query buffer; clients measure their own request by it.
+    # In Redis, the running command is still in the query buffer, and clients rely on that.
     received_bytes = request_bytes(running) if running else 0
     queue = client.transaction.commands if client.transaction is not None else None
     pubsub = client.pubsub

@@ -1,8 +1,7 @@
-"""A client's socket: reads into the parser, runs the dispatcher, sends the replies, keeps the limits.
+"""A client's non-blocking socket: reading requests, running them and sending the replies.
 
-Laws: the socket is non-blocking and belongs to this object; once `close` ran, nothing is read, run or sent.
-Commands run in turns of bounded time and output; what was parsed and has not run is queued, and nothing more is
-read before the queue has had its turn.
+Commands run in time slices with bounded output. Parsed commands that do not fit are queued, and the socket is not read
+again until they have run. After `close`, nothing is read, run or sent.
 """
 
 from __future__ import annotations
@@ -27,34 +26,34 @@ if TYPE_CHECKING:
 log = logging.getLogger("pyredis")
 
 READ_CHUNK_BYTES = 16 * 1024
-"""What one event reads, and so what one client's batch is bounded by (Redis: PROTO_IOBUF_LEN)."""
+"""The size of one read, which also bounds a client's batch (Redis: PROTO_IOBUF_LEN)."""
 
 READ_CHUNK_LARGE_BYTES = 256 * 1024
-"""What one event reads while a large argument is incomplete."""
+"""The size of one read while a large argument is incomplete."""
 
 TURN_NS = 2_000_000
-"""A client's turn ends after this; what it has left runs in the reactor's next round."""
+"""The length of a client's time slice. Its remaining commands run in the next event-loop iteration."""
 
 SLICE_NS = 1_000_000
 SLICE_COMMANDS_FIRST = 8
 SLICE_COMMANDS_MAX = 64
-"""Between two looks at the clock run so many commands, or as few as took SLICE_NS the last time."""
+"""The most commands between two clock readings. Fewer are run if the last batch took longer than `SLICE_NS`."""
 
 TURN_COMMANDS_MAX = 1024
-"""So many of the queued commands may run in a turn."""
+"""The most queued commands per time slice."""
 
 TURN_OUTPUT_BYTES = 1 << 20
-"""A turn also ends with so much output, so that it is sent and measured against the limits."""
+"""A time slice also ends after this much output, so that it is sent and checked against the limits."""
 
 QUEUED_COMMANDS_MAX = 100_000
 QUEUED_BYTES_MAX = 16 << 20
-"""Commands that wait behind a parked one; with more of them reading stops until they have run."""
+"""Limits on the commands queued behind a blocked one. Beyond them, the socket is not read."""
 
 MESSAGE_COPIED_MAX_BYTES = 4096
-"""A longer message isn't copied for each client that it is pushed to, nor is any for a client that is behind."""
+"""Longer messages, and all messages to slow clients, are shared between clients instead of being copied."""
 
 PEER_CLOSED = select.EPOLLRDHUP
-"""Watched for where nothing is read, so that a client that is gone doesn't stay parked."""
+"""Detects a disconnect while the socket is not being read, so that the client does not stay blocked."""
 
 NO_EVENTS = select.EPOLLET
 """epoll always reports a reset. Edge-triggered, it does so only once."""
@@ -63,10 +62,10 @@ _SUSPENDED = GUARD_PARKED | GUARD_FORWARDING | GUARD_CLOSING
 
 
 class Runner(Protocol):
-    """Who runs a client's commands: the dispatcher, or the gateway."""
+    """Runs a client's commands. This is the dispatcher, the gateway or the Sentinel service."""
 
     def run(self, client: Client, commands: list[list[bytes]]) -> int:
-        """run(client, commands) -> how many of them were run; fewer when the client was parked or is closing."""
+        """Run commands until the client blocks or closes, and return how many ran."""
 
 
 class Service(Protocol):
@@ -77,7 +76,7 @@ class Service(Protocol):
 
 
 class Connection:
-    """One accepted socket and its `Client`. Handler of the reactor."""
+    """An accepted socket and its `Client`, as a reactor handler."""
 
     __slots__ = (
         "client",
@@ -102,7 +101,6 @@ class Connection:
         "writing",
     )  # fmt: skip
     is_tls = False
-    """Whether the client has come to the TLS port (`handshakes.TlsConnection`)."""
 
     def __init__(self, server: Server, sock: socket.socket | TlsSocket, identifier: int) -> None:
         self.server = server
@@ -121,17 +119,17 @@ class Connection:
         self.kind = "normal"
         """The client-output-buffer-limit class: normal, replica or pubsub."""
         self.over_soft_since_ms = 0
-        """Since when the pending output is over its class's soft limit; 0 if it isn't."""
+        """When the pending output exceeded the soft limit, or 0 if it is within it."""
         self.messages: deque[bytes | memoryview] = deque()
-        """What was pushed and comes after the output; other clients' connections may hold the same objects."""
+        """Pushes that follow the output buffer. Other connections may share the same objects."""
         self.messages_bytes = 0
         self.queued: deque[list[bytes]] = deque()
-        """Commands that were parsed but wait behind a parked one, or for the next turn."""
+        """Parsed commands that wait behind a blocked one, or for the next time slice."""
         self.queued_bytes = 0
-        """What came in since the first of them, roughly."""
+        """The approximate size of `queued`."""
         self.slice_commands = SLICE_COMMANDS_FIRST
 
-    # -- reading
+    # Reading
 
     def on_readable(self) -> None:
         client = self.client
@@ -139,7 +137,7 @@ class Connection:
             self._watch()  # Stop polling until `resume`.
             return
         if self.queued and not client.guard & GUARD_PARKED:
-            return  # their turn comes first
+            return  # the queued commands run first
         parser = self.parser
         size = READ_CHUNK_BYTES if parser.pending_bytes < READ_CHUNK_BYTES else READ_CHUNK_LARGE_BYTES
         try:
@@ -158,7 +156,7 @@ class Connection:
         self._received(commands, len(data))
 
     def _came_large(self, commands: list[list[bytes]]) -> None:
-        """More came of a command that had READ_CHUNK_BYTES before; it is the first of these, if it is whole."""
+        """Check the memory limits after receiving more of a large request, which is `commands[0]` if it is complete."""
         server = self.server
         if commands:
             server.observation.came_large(self.client, commands[0])
@@ -166,7 +164,7 @@ class Connection:
         server.client_eviction.came_large(self.client, commands)
 
     def _received(self, commands: list[list[bytes]], size_bytes: int) -> None:
-        """The commands that `size_bytes` of input completed."""
+        """Run or queue the commands that `size_bytes` of input have completed."""
         client, parser = self.client, self.parser
         client.last_interaction_ms = self.clock.now_ms
         stats = self.stats
@@ -178,7 +176,7 @@ class Connection:
             elif (done := self._run(commands)) < len(commands):
                 self._left(commands[done:])
         if parser.error is not None:
-            self._broken()
+            self._on_protocol_error()
         elif self._held_input_bytes() > self.server.config.client_query_buffer_limit:
             stats.query_limit_disconnections += 1
             log.warning("Closing client id=%d that reached max query buffer length.", client.id)
@@ -197,7 +195,7 @@ class Connection:
         self.close(f"read error: {os.strerror(number or 0)}")
 
     def _read_end(self) -> None:
-        """The peer sends no more; what it asked for it still gets, if it is there to take it."""
+        """Handle the end of the input. Pending replies are still sent."""
         client = self.client
         client.close_reason = "closed by peer"
         if client.out and not client.guard & GUARD_PARKED:
@@ -206,7 +204,7 @@ class Connection:
             self.close(client.close_reason)
 
     def _run(self, commands: list[list[bytes]]) -> int:
-        """How many of them were run: until the client is parked or closing, or its turn ends."""
+        """Run commands until the client blocks, closes or uses up its time slice. Return how many ran."""
         client = self.client
         run = self.dispatcher.run
         count = len(commands)
@@ -229,7 +227,7 @@ class Connection:
         return done
 
     def _left(self, commands: list[list[bytes]]) -> None:
-        """What was parsed and not run in this turn."""
+        """Queue the commands that did not fit into the time slice."""
         self._enqueue(commands, 0)
 
     def _enqueue(self, commands: list[list[bytes]], size_bytes: int) -> None:
@@ -246,8 +244,8 @@ class Connection:
     def _is_full(self) -> bool:
         return len(self.queued) > QUEUED_COMMANDS_MAX or self.queued_bytes > QUEUED_BYTES_MAX
 
-    def _broken(self) -> None:
-        """The parser gave up: nothing more is read; the error comes after the replies to what came before it."""
+    def _on_protocol_error(self) -> None:
+        """Stop reading after a protocol error, and report it once all earlier commands have been answered."""
         client = self.client
         if not self.queued and not client.guard & _SUSPENDED:
             if (commands := self.parser.retry_after_login()) is not None:
@@ -259,7 +257,7 @@ class Connection:
         self._watch()
 
     def resume(self, first: list[list[bytes]] | None = None) -> None:
-        """resume([args]) goes on after a park: first those commands, then what waited behind them."""
+        """Continue after being blocked: run `first`, then the queued commands."""
         if self.closed:
             return
         if first:
@@ -285,21 +283,21 @@ class Connection:
         if not queued:
             self.queued_bytes = 0
         if self.parser.error is not None:
-            self._broken()
+            self._on_protocol_error()
         self._watch()
         if client.out or self.close_after_reply:
             self.reactor.schedule(self)
 
-    # -- writing
+    # Writing
 
     def send(self, data: bytes) -> None:
-        """send(data) appends to the output and has it sent before the reactor waits again."""
+        """Append to the output, which is sent before the reactor next waits."""
         self.client.out += data
         self.reactor.schedule(self)
 
     def push(self, message: bytes) -> None:
-        """push(message): as `send`, for what many clients get: while it waits, it is in memory once."""
-        # Without GUARD_PUSHED, replies go straight to the output and would overtake a queued message.
+        """Like `send`, for a message that goes to many clients and should be stored only once."""
+        # Without CLIENT_RECEIVES_PUSHES, replies go straight to the output and would overtake a queued message.
         if not self.client.guard & GUARD_PUSHED or (
             not self.messages and not self.writing and len(message) <= MESSAGE_COPIED_MAX_BYTES
         ):
@@ -318,7 +316,7 @@ class Connection:
 
     @property
     def unsent_bytes(self) -> int:
-        """unsent_bytes -> how much output waits for the socket."""
+        """The size of all pending output."""
         return len(self.client.out) + self.messages_bytes
 
     @property
@@ -327,7 +325,7 @@ class Connection:
         return bool(self.unsent_bytes) and not self.client.guard & GUARD_REPLICA
 
     def send_at_once(self, data: bytes) -> None:
-        """send_at_once(data): what the socket takes of it goes out now; the rest joins the output, which is empty."""
+        """Send `data` immediately and buffer what the socket does not accept. The output must be empty."""
         assert not self.client.out
         try:
             sent = self.sock.send(data)
@@ -342,7 +340,7 @@ class Connection:
             self.send_later()
 
     def send_later(self) -> None:
-        """send_later(): what is in the output goes out when the socket takes it, in a later round of the reactor."""
+        """Send the output in a later iteration, once the socket is writable."""
         if not self.writing and not self.closed:
             self.writing = True
             self._watch()
@@ -352,7 +350,7 @@ class Connection:
         self.reactor.schedule(self)
 
     def flush(self) -> None:
-        """flush() sends what the socket takes; the rest waits for WRITABLE, within the class's limits."""
+        """Send as much output as the socket accepts, and wait for it to become writable if some remains."""
         if self.closed:
             return
         try:
@@ -368,7 +366,7 @@ class Connection:
         self.close(f"write error: {os.strerror(number or 0)}")
 
     def _sent(self, sent: int) -> None:
-        """So many bytes of the output are gone."""
+        """Account for `sent` bytes of the output having been sent."""
         out = self.client.out
         self.stats.net_output_bytes += sent
         if sent == len(out):
@@ -387,13 +385,13 @@ class Connection:
         if not self.writing:
             self.writing = True
             self._watch()
-        self._is_behind()
+        self._on_backpressure()
 
     def _send_messages(self) -> bool:
-        """Whether the socket took all of them. A turn of it is bounded, as the commands' is."""
+        """Send queued messages for at most one time slice. Return whether all were sent."""
         messages = self.messages
-        turn_bytes = TURN_OUTPUT_BYTES
-        while messages and turn_bytes > 0:
+        budget_bytes = TURN_OUTPUT_BYTES
+        while messages and budget_bytes > 0:
             message = messages.popleft()
             try:
                 sent = self.sock.send(message)
@@ -404,22 +402,22 @@ class Connection:
                 return False
             self.stats.net_output_bytes += sent
             self.messages_bytes -= sent
-            turn_bytes -= sent
+            budget_bytes -= sent
             if sent < len(message):
                 messages.appendleft(memoryview(message)[sent:])
                 break
         if messages:
             self.send_later()
-            self._is_behind()
+            self._on_backpressure()
         return not messages
 
-    def _is_behind(self) -> None:
-        """The client doesn't take what it is sent, for now; and that takes memory."""
+    def _on_backpressure(self) -> None:
+        """Apply the memory limits to a client that is not reading its output."""
         self.server.output_limits.check(self)
         self.server.client_eviction.review()
 
     def _watch(self) -> None:
-        """Have the reactor watch for what this connection can go on with."""
+        """Update the events that the reactor watches for."""
         events = WRITABLE if self.writing else 0
         if self.client.guard & GUARD_FORWARDING:
             events = events or NO_EVENTS
@@ -430,14 +428,14 @@ class Connection:
             self.watching = events
             self.reactor.modify(self.fd, events)
 
-    # -- the end
+    # Closing
 
     def on_fault(self) -> None:
         self.client.running = False
         self.close("internal error")
 
     def finish(self, reason: str) -> None:
-        """finish(reason) closes once the pending output is sent (QUIT, CLIENT KILL of oneself)."""
+        """Close the connection once the pending output has been sent."""
         self.client.guard |= GUARD_CLOSING
         self.client.close_reason = reason
         if self.unsent_bytes or self.client.running:
@@ -448,14 +446,14 @@ class Connection:
             self.close(reason)
 
     def _close_after_reply(self) -> None:
-        """Nothing more is read or run; `flush` closes once all is sent."""
+        """Stop reading and running commands. `flush` closes the connection when the output is empty."""
         self.client.guard |= GUARD_CLOSING
         self.close_after_reply = True
         self.queued.clear()
         self._watch()
 
     def close(self, reason: str) -> None:
-        """close(reason) ends the connection now; parked commands, watches and registrations go with it."""
+        """Close the connection immediately and release all of the client's state."""
         if self.closed:
             return
         self.closed = True
@@ -467,4 +465,4 @@ class Connection:
         self.reactor.remove(self.fd)
         self.sock.close()
         self.server.forget(self.client)
-        self.client.connection = None  # they refer to each other: nothing else would ever free them
+        self.client.connection = None  # break the reference cycle

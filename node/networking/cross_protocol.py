@@ -1,7 +1,6 @@
-"""Cross-protocol scripting: a web page has the visitor's browser send a request whose body holds commands.
+"""Protection against cross-protocol scripting, in which a web page makes a browser send commands in an HTTP body.
 
-Law: a line or command named `POST` or `Host:` ends its connection, and nothing that stands behind it runs
-(Redis: securityWarningCommand). Browsers send one of them before any body.
+Browsers send `POST` or `Host:` before any body, so either closes the connection (Redis: securityWarningCommand).
 """
 
 from __future__ import annotations
@@ -18,18 +17,18 @@ log = logging.getLogger("pyredis")
 
 HTTP_WORDS = frozenset({b"post", b"host:"})
 LOG_INTERVAL_MS = 60_000
-"""A page may try as often as it likes; the log tells of one attempt in this time."""
+"""The minimum time between two warnings."""
 
 
 class HttpRequests:
-    """`abort(client)` for a client that speaks HTTP."""
+    """Disconnects clients that send HTTP requests."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
         self._logged_ms = -LOG_INTERVAL_MS
 
     def abort(self, client: Client) -> None:
-        """abort(client) ends its connection without another reply, and logs where it came from."""
+        """Close the connection without further replies, and log its origin."""
         now_ms = self._server.clock.now_ms
         if now_ms - self._logged_ms >= LOG_INTERVAL_MS:
             self._logged_ms = now_ms

@@ -1,8 +1,7 @@
-"""TLS on the listening side: handshakes until they are done or too late, and the connections that they become.
+"""TLS handshakes of incoming connections.
 
-Laws: handshakes have a bounded part of the time while others are served, since each costs as much as a hundred
-requests; a socket is no client before its handshake is complete. A failed one is a line in the log, and nobody else's
-business.
+A handshake costs as much as a hundred requests, so handshakes get a bounded share of the time while clients are busy. A
+socket becomes a client only when its handshake is complete.
 """
 
 from __future__ import annotations
@@ -27,20 +26,20 @@ if TYPE_CHECKING:
 log = logging.getLogger("pyredis")
 
 HANDSHAKE_MAX_MS = 10_000
-"""So long may a handshake take, from the accepted connection on."""
+"""The time limit of a handshake, counted from the accept."""
 
 TURN_NS = 1_000_000
-"""No further handshake is begun in a round of the reactor after so much work on them,"""
+"""The time for handshakes in one event-loop iteration."""
 
 OTHERS_SHARE = 3
-"""and while clients wait for their turn, none before these have had so many times as long."""
+"""While clients are waiting, they get this many times as long before handshakes continue."""
 
 LINES_PER_SECOND_MAX = 5
-"""More failures than that are counted, not told one by one."""
+"""Further failures in the same second are counted instead of logged."""
 
 
 class TlsConnection(Connection):
-    """A client's connection under TLS: `sock` decrypts and encrypts, all else is as without it."""
+    """A client connection whose socket is a `TlsSocket`."""
 
     __slots__ = ()
     is_tls = True
@@ -52,7 +51,7 @@ class TlsConnection(Connection):
 
 
 class _Handshake:
-    """One of them: handler of the reactor."""
+    """One pending handshake, as a reactor handler."""
 
     __slots__ = ("_handshakes", "deadline_ms", "fd", "peer", "raw", "service", "tls")
 
@@ -74,24 +73,24 @@ class _Handshake:
         self._handshakes.wait(self)
 
     def on_fault(self) -> None:
-        self._handshakes.give_up(self, "internal error")
+        self._handshakes.abort(self, "internal error")
 
 
 class Handshakes:
-    """begin(socket, peer): it becomes a client, or is closed, HANDSHAKE_MAX_MS later at the latest."""
+    """The pending handshakes. Each becomes a client or is closed within `HANDSHAKE_MAX_MS`."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
         self._all: dict[_Handshake, None] = {}
-        """The oldest first."""
+        """All of them, oldest first."""
         self._waiting: deque[_Handshake] = deque()
-        """Those that can go on. The reactor doesn't watch them meanwhile."""
+        """Those that are ready to continue. The reactor does not watch them meanwhile."""
         self._resume_ns = 0
         self._reads = 0
-        self._lines = self._untold = 0
+        self._lines = self._suppressed = 0
         self._second = 0
         self.failures = 0
-        server.cron.append(self._drop_late)
+        server.cron.append(self._drop_timed_out)
         server.at_exit.append(self._close)
 
     def __len__(self) -> int:
@@ -104,21 +103,21 @@ class Handshakes:
         self._all[handshake] = None
 
     def wait(self, handshake: _Handshake) -> None:
-        """wait(handshake): its socket is ready; it has its turn as soon as there is time."""
+        """Queue a handshake whose socket is ready."""
         self._server.reactor.modify(handshake.fd, 0)
         self._waiting.append(handshake)
         if len(self._waiting) == 1:
             self._server.reactor.continue_later(self)
 
     def on_turn(self) -> None:
-        """A bounded part of the work: one handshake's next step at least, unless others are owed their time."""
+        """Advance queued handshakes for one time slice, unless it is the clients' turn."""
         now_ns = perf_counter_ns()
         reads = self._server.stats.reads_processed
         served, self._reads = reads - self._reads, reads
         if now_ns >= self._resume_ns or not self._server.reactor.is_behind(served):
             began_ns = now_ns
             while self._waiting and now_ns - began_ns < TURN_NS:
-                self._go_on(self._waiting.popleft())
+                self._advance(self._waiting.popleft())
                 now_ns = perf_counter_ns()
             self._resume_ns = now_ns + OTHERS_SHARE * (now_ns - began_ns)
         if self._waiting:
@@ -128,9 +127,9 @@ class Handshakes:
         if self._waiting:
             self._server.reactor.continue_later(self)
 
-    def _go_on(self, handshake: _Handshake) -> None:
+    def _advance(self, handshake: _Handshake) -> None:
         if handshake not in self._all:
-            return  # it was too late
+            return  # it has timed out
         try:
             if handshake.tls is None:
                 context = self._server.tls.accepting
@@ -141,10 +140,10 @@ class Handshakes:
             else:
                 self._server.reactor.modify(handshake.fd, READABLE | (WRITABLE if handshake.tls.has_unsent else 0))
         except OSError as error:
-            self.give_up(handshake, error.strerror or str(error))
+            self.abort(handshake, error.strerror or str(error))
         except Exception as error:
             report("a TLS handshake", error)
-            self.give_up(handshake, "internal error")
+            self.abort(handshake, "internal error")
 
     def _finish(self, handshake: _Handshake, tls: TlsSocket) -> None:
         server = self._server
@@ -152,7 +151,7 @@ class Handshakes:
         connection = TlsConnection(server, tls, next(server.client_ids))
         try:
             server.accept(connection, handshake.peer)
-        except OSError as error:  # the epoll set takes no more
+        except OSError as error:  # the epoll set is full
             connection.close(f"can't be watched: {error.strerror}")
             return
         log_in_by_certificate(connection.client, certificate_names(server.config.tls_auth_clients_user, tls.session))
@@ -161,25 +160,25 @@ class Handshakes:
         if tls.has_unread:
             connection.on_readable()
 
-    # -- those that fail
+    # Failures
 
-    def give_up(self, handshake: _Handshake, reason: str) -> None:
-        """give_up(handshake, reason): close it, and say why."""
+    def abort(self, handshake: _Handshake, reason: str) -> None:
+        """Close a handshake's socket and log the reason."""
         if handshake in self._all:
             self._forget(handshake)
             handshake.raw.close()
             self.failed("Error accepting a client connection", reason, handshake.peer)
 
     def failed(self, what: str, reason: str, peer: bytes) -> None:
-        """failed(what, reason, peer): a line in the log, unless there were many within this second."""
+        """Count a TLS failure and log it, subject to rate limiting."""
         self.failures += 1
         second = self._server.clock.now_ms // 1000
         if second != self._second:
-            if self._untold:
-                log.warning("%d more TLS connections have failed", self._untold)
-            self._second, self._lines, self._untold = second, 0, 0
+            if self._suppressed:
+                log.warning("%d more TLS connections have failed", self._suppressed)
+            self._second, self._lines, self._suppressed = second, 0, 0
         if self._lines >= LINES_PER_SECOND_MAX:
-            self._untold += 1
+            self._suppressed += 1
             return
         self._lines += 1
         log.warning("%s: %s (addr=%s)", what, reason, peer.decode("ascii", "replace"))
@@ -188,13 +187,13 @@ class Handshakes:
         del self._all[handshake]
         self._server.reactor.remove(handshake.fd)
 
-    def _drop_late(self) -> None:
+    def _drop_timed_out(self) -> None:
         now_ms = self._server.clock.now_ms
         while self._all:
             oldest = next(iter(self._all))
             if oldest.deadline_ms > now_ms or self._waiting:
-                return  # while some wait for us, it isn't they who are late
-            self.give_up(oldest, "the TLS handshake took too long")
+                return  # while handshakes are waiting for us, the delay is not the peer's fault
+            self.abort(oldest, "the TLS handshake took too long")
 
     def _close(self) -> None:
         for handshake in [*self._all]:

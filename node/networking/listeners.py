@@ -1,7 +1,7 @@
-"""The listening sockets: TCP and TLS on each bind address, and the unix socket; accepting within maxclients.
+"""The listening TCP, TLS and Unix sockets.
 
-Laws: one event accepts a bounded number of connections; a refused one gets Redis's error line; a listener that
-can't accept (no descriptor is left) rests until the next cron, so that it doesn't keep the reactor busy.
+A listener that cannot accept, typically for lack of descriptors, is suspended until the next cron tick so that it does
+not keep the reactor busy.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ log = logging.getLogger("pyredis")
 
 BACKLOG_LIMIT = Path("/proc/sys/net/core/somaxconn")
 ACCEPTS_PER_EVENT_MAX = 64
-"""Others wait for so many accepts, each 50 microseconds or so; the kernel keeps the rest."""
+"""Each accept takes about 50 µs. Further connections wait in the kernel's backlog."""
 
 _MAXCLIENTS = b"-ERR max number of clients reached\r\n"
 _PROTECTED = (
@@ -39,13 +39,13 @@ _NOT_AVAILABLE = (errno.EADDRNOTAVAIL, errno.ENOENT, errno.EAFNOSUPPORT, errno.E
 
 
 class ListenError(Exception):
-    """A port or socket can't be listened on; the text names it."""
+    """A port or Unix socket cannot be opened."""
 
 
 def listen(address: str, port: int, backlog: int) -> socket.socket | None:
-    """listen("*", 6379, 511) -> a non-blocking socket that listens; None for a `-address` that this host hasn't.
+    """Return a non-blocking socket that listens on an address of the `bind` directive.
 
-    `address` is one of the directive `bind`. Raises ListenError.
+    Return None if the address starts with `-` and is not available. Raise `ListenError` for any other failure.
     """
     host = address.removeprefix("-")
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
@@ -72,13 +72,13 @@ def listen(address: str, port: int, backlog: int) -> socket.socket | None:
 
 
 def is_welcome(server: Server, host: str) -> bool:
-    """is_welcome(server, "10.1.1.1") -> whether protected-mode lets this address connect."""
+    """Return whether protected mode allows connections from this address."""
     is_protected = server.config.protected_mode and server.users.default.nopass
     return not is_protected or ipaddress.ip_address(host).is_loopback
 
 
 class _Listener:
-    """One listening socket, handler of the reactor."""
+    """One listening socket, as a reactor handler."""
 
     def __init__(
         self,
@@ -95,7 +95,7 @@ class _Listener:
         self.sock = sock
         self.path = path
         self.is_tls = is_tls
-        self.resting = False
+        self.is_suspended = False
 
     def on_readable(self) -> None:
         for _ in range(ACCEPTS_PER_EVENT_MAX):
@@ -104,7 +104,7 @@ class _Listener:
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
             except OSError as error:
-                self.rest(str(error.strerror))
+                self.suspend(str(error.strerror))
                 return
             self.listeners.accepted(sock, address, self)
 
@@ -112,17 +112,17 @@ class _Listener:
         return None
 
     def on_fault(self) -> None:
-        self.rest("internal error")
+        self.suspend("internal error")
 
-    def rest(self, reason: str) -> None:
-        """rest(reason): accept nothing until the next cron. What has to wait stays in the kernel's backlog."""
-        self.resting = True
+    def suspend(self, reason: str) -> None:
+        """Stop accepting until the next cron tick."""
+        self.is_suspended = True
         self.listeners.failed(reason)
         self.listeners.reactor.modify(self.sock.fileno(), 0)
 
 
 class Listeners:
-    """open() listens on all of `bind`, `port`, `tls-port` and `unixsocket`; close() ends it."""
+    """The listeners for all configured addresses and ports."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
@@ -138,19 +138,19 @@ class Listeners:
         return self._server.reactor
 
     def failed(self, reason: str) -> None:
-        """failed(reason): accept failed. The first, second, fourth, eighth ... time is logged."""
+        """Count a failed accept, and log it if the count is a power of two."""
         self._failures += 1
         if self._failures & (self._failures - 1) == 0:
             log.warning("Accepting client connection: accept: %s (failure %d)", reason, self._failures)
 
     def _cron(self) -> None:
         for listener in self._listeners:
-            if listener.resting:
-                listener.resting = False
+            if listener.is_suspended:
+                listener.is_suspended = False
                 self.reactor.modify(listener.sock.fileno(), READABLE)
 
     def open(self, *, may_be_none: bool = False) -> None:
-        """open() raises ListenError if a port is taken, or if nothing could be bound at all."""
+        """Start listening. Raise `ListenError` if a port is in use or there is nothing to listen on."""
         config = self._server.config
         for port, is_tls in ((config.port, False), (config.tls_port, True)):
             if port:
@@ -180,7 +180,7 @@ class Listeners:
         try:
             sock = listen(address, port, self._server.config.tcp_backlog)
         except ListenError:
-            self._forget_all()
+            self._close_sockets()
             raise
         if sock is None:
             return False
@@ -198,18 +198,18 @@ class Listeners:
             sock.listen(self._server.config.tcp_backlog)
         except OSError as error:
             sock.close()
-            self._forget_all()
+            self._close_sockets()
             raise ListenError(f"Failed opening Unix socket: bind: {error.strerror}") from error
         sock.setblocking(False)
         self._listeners.append(_Listener(self, sock, path=path))
 
     def accepted(self, sock: socket.socket, address: object, listener: _Listener) -> None:
-        """accepted(sock, address, listener): a new connection becomes a client, or is refused."""
+        """Turn an accepted socket into a client, or reject it."""
         server = self._server
         sock.setblocking(False)
         server.stats.connections_received += 1
         if len(server.clients) + len(server.handshakes) >= server.config.maxclients:
-            self._refuse(sock, b"" if listener.is_tls else _MAXCLIENTS)
+            self._reject(sock, b"" if listener.is_tls else _MAXCLIENTS)
             return
         if listener.path is not None:
             peer = b"%b:0" % listener.path.encode()
@@ -217,7 +217,7 @@ class Listeners:
             assert isinstance(address, tuple)
             host, port = address[0], address[1]
             if not is_welcome(server, host):
-                self._refuse(sock, b"" if listener.is_tls else _PROTECTED)
+                self._reject(sock, b"" if listener.is_tls else _PROTECTED)
                 return
             peer = (f"[{host}]:{port}" if ":" in host else f"{host}:{port}").encode()
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -230,49 +230,49 @@ class Listeners:
         connection = Connection(server, sock, next(server.client_ids))
         try:
             server.accept(connection, peer)
-        except OSError as error:  # the epoll set takes no more
+        except OSError as error:  # the epoll set is full
             connection.close(f"can't be watched: {error.strerror}")
             return
         if listener.service is not None:
             listener.service.attach(connection)
 
-    def _refuse(self, sock: socket.socket, text: bytes) -> None:
+    def _reject(self, sock: socket.socket, text: bytes) -> None:
         self._server.stats.connections_rejected += 1
         with contextlib.suppress(OSError):
             sock.send(text)
         sock.close()
 
-    def _rebind(self, refusal: str) -> None:
+    def _rebind(self, message: str) -> None:
         try:
             self.reopen()
         except ListenError:
-            raise ConfigError(refusal) from None
+            raise ConfigError(message) from None
 
     def reopen(self) -> None:
-        """reopen() leaves the old addresses and listens on the present `bind`, `port` and `tls-port` (CONFIG SET).
+        """Listen on the current `bind`, `port` and `tls-port` instead of the old ones.
 
-        After a ListenError nothing is listened on; call it again with a configuration that works.
+        After a `ListenError`, nothing is listening until this is called again with a working configuration.
         """
         self.close()
         self.open(may_be_none=True)
 
-    def _forget_all(self) -> None:
+    def _close_sockets(self) -> None:
         for listener in self._listeners:
             self._server.reactor.remove(listener.sock.fileno())
             listener.sock.close()
         self._listeners = []
 
     def close(self) -> None:
-        """close() stops listening; accepted clients stay."""
+        """Stop listening. Existing connections stay open."""
         paths = [listener.path for listener in self._listeners if listener.path]
-        self._forget_all()
+        self._close_sockets()
         for path in paths:
             with contextlib.suppress(OSError):
                 os.unlink(path)
 
 
 def set_keepalive(sock: socket.socket, interval_seconds: int) -> None:
-    """set_keepalive(sock, 300): dead peers are noticed after about twice the interval (Redis: anetKeepAlive)."""
+    """Enable TCP keepalive, which detects a dead peer after about twice the interval (Redis: anetKeepAlive)."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, interval_seconds)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, max(1, interval_seconds // 3))

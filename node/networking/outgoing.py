@@ -1,8 +1,8 @@
-"""The one way to another node: a non-blocking connection that the primary's link, slot exports and MIGRATE share.
+"""Non-blocking connections to other nodes, for replication, slot migration, MIGRATE, pub/sub and the gateway.
 
-Laws: nothing here blocks, not even the look-up of a name, but for `wait_for`; what waits to be sent is bounded;
-the owner is told of the end once, in the words of `Lost`, and of nothing after it. `_begin` says when bytes can be
-exchanged, and by which kind of socket: that is all that TLS does otherwise (`tls_outgoing.py`).
+Nothing here blocks except `wait_for`, not even name resolution. The send buffer is bounded. The owner is notified of
+the
+connection's loss exactly once, and of nothing after that.
 """
 
 from __future__ import annotations
@@ -31,30 +31,30 @@ Address = tuple[str, int]
 PORT_MAX: Final = 65535
 READ_BYTES: Final = 64 * 1024
 ANSWER_MAX_BYTES: Final = 4096
-"""The answer to AUTH is no longer than that."""
+"""The size limit of the reply to AUTH."""
 
 OUTPUT_MAX_BYTES: Final = 1 << 20
-"""While more than this waits to be sent, nothing may be added, unless the owner set another bound."""
+"""The default limit of the send buffer. Sending more when it is exceeded ends the connection."""
 
 POLL_MAX_MS: Final = (1 << 31) - 1
-"""poll() takes no longer time-out."""
+"""The longest timeout that poll() accepts."""
 
 LOOKUPS_MAX: Final = 8
-"""So many names are looked up at a time. A name server that is out of reach holds each for some thirty seconds."""
+"""The limit on concurrent name lookups. Each can take 30 seconds if the name server is unreachable."""
 
 _NUMERIC = socket.AI_NUMERICHOST | socket.AI_NUMERICSERV
 _lookups = threading.BoundedSemaphore(LOOKUPS_MAX)
 
 
-def _ready(sock: socket.socket | TlsSocket, events: int, timeout_ms: int) -> int:
-    """What the socket is ready for, after `timeout_ms` at the latest; 0 for nothing. With any number of files open."""
+def _poll(sock: socket.socket | TlsSocket, events: int, timeout_ms: int) -> int:
+    """Wait for `events` and return those that are ready, or 0 after the timeout."""
     poll = select.poll()
     poll.register(sock, events)
     return sum(found for _, found in poll.poll(min(timeout_ms, POLL_MAX_MS)))
 
 
 class Lost(enum.Enum):
-    """Why a connection ended, or never began; the values say it to an operator."""
+    """Why a connection ended or failed. The values appear in logs and error messages."""
 
     UNREACHABLE = "can't connect"
     REFUSED = "the password was refused"
@@ -64,23 +64,23 @@ class Lost(enum.Enum):
 
 
 class Owner(Faultable, Protocol):
-    """Whom a connection belongs to. All of this is called from the reactor's rounds, or out of `wait_for`."""
+    """The owner of a connection. These methods are called by the reactor or from `wait_for`."""
 
     def on_connected(self) -> None:
-        """The other node is there; what is sent from now on follows the password."""
+        """Handle the establishment of the connection. AUTH, if needed, has already been queued."""
 
     def on_data(self, data: bytes) -> None:
-        """What came in, as it came."""
+        """Handle received bytes."""
 
     def on_room(self) -> None:
-        """The socket takes more; asked for with `eager`."""
+        """Send more data. This is called while the socket is writable and `eager` is set."""
 
     def on_lost(self, why: Lost, detail: str) -> None:
-        """It is over; `detail` is the system's or the other node's word for it, or ""."""
+        """Handle the loss of the connection. `detail` is the system's or the peer's message, if any."""
 
 
 class _Lookup:
-    """A name's addresses, found in a thread; `sock` becomes readable when `found` or `failure` is there."""
+    """A name lookup in a thread. `sock` becomes readable once `found` or `failure` is set."""
 
     def __init__(self, address: Address) -> None:
         self.found: list[Any] = []
@@ -89,7 +89,7 @@ class _Lookup:
         threading.Thread(target=self._run, args=(address, theirs), name="lookup", daemon=True).start()
 
     def _run(self, address: Address, done: socket.socket) -> None:
-        # Each side closes its own end: the number of one that was given up may be another file's by now.
+        # Each side closes only its own end, because an abandoned descriptor number may have been reused.
         with done:
             try:
                 self.found = socket.getaddrinfo(*address, type=socket.SOCK_STREAM)
@@ -99,10 +99,11 @@ class _Lookup:
 
 
 class Outgoing:
-    """connect(), then `owner` hears of it; send(data); close(). Handler of the reactor, for one connection.
+    """One outgoing connection, as a reactor handler.
 
-    `authenticate`: the node's masteruser and masterauth, where set, are the first that is sent. `carries_data`: it
-    reads or changes this node's data, so it rests while a script runs.
+    Args:
+        authenticate: Send AUTH with masteruser and masterauth first, if they are set.
+        carries_data: The connection reads or changes this node's data, so it is not served during a busy script.
     """
 
     __slots__ = (
@@ -138,9 +139,9 @@ class Outgoing:
         self.address = address
         self.connected = False
         self.eager = False
-        """Whether the owner has more to send as soon as the socket takes it; `watch` after a change."""
+        """Whether the owner wants `on_drained` calls. Call `watch` after changing it."""
         self.reading = True
-        """Whether what comes in is read, or left in the socket for now; `watch` after a change."""
+        """Whether incoming data is read. Call `watch` after changing it."""
         self.last_heard_ms = server.clock.now_ms
         self._server = server
         self._owner = owner
@@ -149,23 +150,23 @@ class Outgoing:
         self._output_max_bytes = output_max_bytes
         self.output = bytearray()
         self._answer: bytearray | None = None
-        """What came of the answer to AUTH; None when none is due."""
+        """The partial reply to AUTH, or None if none is expected."""
         self._lookup: _Lookup | None = None
         self._candidates: list[Any] = []
-        """Addresses that were not tried yet, as getaddrinfo gives them."""
+        """The results of getaddrinfo that have not been tried yet."""
         self._sock: socket.socket | TlsSocket | None = None
-        """What the reactor watches: the connection's socket, or the look-up's."""
+        """The socket that the reactor watches: the connection's or the lookup's."""
         self.fd = -1
-        """Its descriptor; -1 before it is connected, and after it has ended."""
+        """The connection's descriptor, or -1 while it is not connected."""
         self._watching = 0
 
-    # -- connecting
+    # Connecting
 
     def connect(self) -> None:
-        """connect(): begin. A failure that is known at once is told at once."""
+        """Start connecting. An immediate failure is reported before this returns."""
         if self._server.faults.silences(self):
             return
-        if not 0 < self.address[1] <= PORT_MAX:  # getaddrinfo takes others, too
+        if not 0 < self.address[1] <= PORT_MAX:  # getaddrinfo accepts invalid ports
             self._lose(Lost.UNREACHABLE, "invalid port")
             return
         try:
@@ -184,14 +185,14 @@ class Outgoing:
         self._lookup = _Lookup(self.address)
         self._watch_first(self._lookup.sock, READABLE)
 
-    def _looked_up(self, lookup: _Lookup) -> None:
+    def _on_lookup_done(self, lookup: _Lookup) -> None:
         self._lookup = None
         self._release()
         self._candidates = lookup.found
         self._try_next(lookup.failure)
 
     def _try_next(self, failure: str) -> None:
-        """Connect to the next address; `failure` is why the last one didn't do."""
+        """Try the next address. If there is none, report `failure`, the error of the previous attempt."""
         while self._candidates:
             family, kind, protocol, _, address = self._candidates.pop(0)
             try:
@@ -200,7 +201,7 @@ class Outgoing:
                 failure = error.strerror or str(error)
                 continue
             sock.setblocking(False)
-            code = self._prepared(sock).connect_ex(address)
+            code = self._configure_socket(sock).connect_ex(address)
             if code in (0, errno.EINPROGRESS):
                 self._watch_first(sock, READABLE | WRITABLE)
                 return
@@ -208,13 +209,13 @@ class Outgoing:
             failure = os.strerror(code)
         self._lose(Lost.UNREACHABLE, failure)
 
-    def _prepared(self, sock: socket.socket) -> socket.socket:
+    def _configure_socket(self, sock: socket.socket) -> socket.socket:
         config = self._server.config
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if config.tcp_keepalive:
             set_keepalive(sock, config.tcp_keepalive)
         if config.bind_source_addr:
-            with contextlib.suppress(OSError):  # as in Redis, where it can be done
+            with contextlib.suppress(OSError):  # best effort, as in Redis
                 sock.bind((config.bind_source_addr, 0))
         return sock
 
@@ -224,13 +225,13 @@ class Outgoing:
         self._server.reactor.add(sock.fileno(), self, events)
 
     def _begin(self, sock: socket.socket | TlsSocket) -> bool:
-        """Whether bytes can be exchanged now: the socket is connected. Raises OSError where it isn't."""
+        """Return whether the connection is ready for data. Raise `OSError` if connecting has failed."""
         code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         if code:
             raise OSError(code, os.strerror(code))
         return True
 
-    def _go_on_connecting(self, sock: socket.socket | TlsSocket) -> None:
+    def _continue_connecting(self, sock: socket.socket | TlsSocket) -> None:
         try:
             if not self._begin(sock):
                 return
@@ -248,12 +249,12 @@ class Outgoing:
             self.send(encode_command([b"AUTH", *(word.encode("utf-8", "surrogateescape") for word in words)]))
         self._owner.on_connected()
 
-    # -- reading
+    # Reading
 
     def on_readable(self) -> None:
         sock, lookup = self._sock, self._lookup
         if lookup is not None:
-            self._looked_up(lookup)
+            self._on_lookup_done(lookup)
             return
         if sock is None or not self.connected:
             return
@@ -269,16 +270,16 @@ class Outgoing:
             return
         self.last_heard_ms = self._server.clock.now_ms
         if self._answer is not None:
-            data = self._answered(self._answer, data)
+            data = self._consume_auth_reply(self._answer, data)
         if data:
             self._owner.on_data(data)
 
     def _read_failed(self, number: int) -> None:
-        """The same for the compiled data plane, which has read that error."""
+        """Handle a read error from the C extension."""
         self._lose(Lost.CLOSED, os.strerror(number))
 
-    def _answered(self, answer: bytearray, data: bytes) -> bytes:
-        """What follows the answer to AUTH in `data`."""
+    def _consume_auth_reply(self, answer: bytearray, data: bytes) -> bytes:
+        """Consume the reply to AUTH and return the data after it."""
         answer += data
         line, newline, rest = bytes(answer).partition(b"\r\n")
         if not newline and len(line) <= ANSWER_MAX_BYTES:
@@ -290,33 +291,33 @@ class Outgoing:
         return rest
 
     def expire(self, timeout_ms: int) -> None:
-        """expire(timeout_ms): it is lost if nothing came for longer. For an owner's cron, while something is due."""
+        """Drop the connection if nothing has arrived for `timeout_ms`. Call this periodically while awaiting data."""
         sock = self._sock
         if sock is None or self._server.clock.now_ms - self.last_heard_ms <= timeout_ms:
             return
-        # It may be this node that was stopped for so long: then the answer waits in the socket.
-        if not self.reading or not _ready(sock, READABLE, 0):
+        # If it was this node that stalled, the data is waiting in the socket.
+        if not self.reading or not _poll(sock, READABLE, 0):
             self._lose(Lost.SILENT, "")
 
-    # -- writing
+    # Writing
 
     @property
     def unsent_bytes(self) -> int:
-        """How much waits to be sent; of a lost connection, what was never sent."""
+        """The size of the pending output, which a lost connection never sent."""
         return len(self.output)
 
     def send(self, data: bytes) -> None:
-        """send(data): it goes out before the reactor waits again, or when the socket takes it."""
+        """Queue data, which is sent before the reactor next waits or once the socket is writable."""
         if self._sock is None:
             return
         if len(self.output) > self._output_max_bytes:
-            self._output_max_bytes = -1  # `flush` ends it: who sends need not expect that here
+            self._output_max_bytes = -1  # makes `flush` drop the connection, so that `send` never calls the owner
         else:
             self.output += data
         self._server.reactor.schedule(self)
 
     def flush(self) -> None:
-        """flush(): send what the socket takes now."""
+        """Send as much as the socket accepts."""
         sock = self._sock
         if sock is None or not self.connected:
             return
@@ -345,31 +346,31 @@ class Outgoing:
         if sock is None or self._lookup is not None:
             return
         if not self.connected:
-            self._go_on_connecting(sock)
+            self._continue_connecting(sock)
         elif self.eager:
             self._owner.on_room()
         self.flush()
 
     def watch(self) -> None:
-        """watch(): have the reactor look for what this connection can go on with."""
+        """Update the events that the reactor watches for."""
         if self._sock is not None and self.connected:
             events = (READABLE if self.reading else 0) | (WRITABLE if self.output or self.eager else 0)
             if events != self._watching:
                 self._watching = events
                 self._server.reactor.modify(self._sock.fileno(), events)
 
-    # -- waiting here
+    # Synchronous use
 
     def wait_for(self, done: Callable[[], bool], timeout_ms: int) -> bool:
-        """wait_for(done, timeout_ms) -> whether that came true; False if the socket was idle for so long.
+        """Serve only this connection until `done()` is true. Return False if it is idle for `timeout_ms` first.
 
-        Nobody else is served meanwhile: this is for MIGRATE, whose keys may not change before it has ended.
+        This is for MIGRATE, whose keys must not change until it ends.
         """
         self.flush()
         while not done():
             sock = self._sock
             assert sock is not None, "nothing is to be expected of a connection that has ended"
-            ready = _ready(sock, self._watching, timeout_ms)
+            ready = _poll(sock, self._watching, timeout_ms)
             if not ready:
                 return False
             if ready & WRITABLE:
@@ -378,20 +379,20 @@ class Outgoing:
                 self.on_readable()
         return True
 
-    # -- the end
+    # Closing
 
     def on_fault(self) -> None:
         self.close()
         self._owner.on_fault()
 
     def fall_silent(self) -> None:
-        """fall_silent(): as if the network lost everything from now on, until `break_off` or `close`."""
+        """Simulate a network that drops all packets, until `disconnect` or `close`."""
         self.connected = False
         if self._sock is not None:
             self._server.reactor.remove(self._sock.fileno())
 
     def break_off(self) -> None:
-        """break_off(): the owner hears that it was closed."""
+        """Close the connection and report it to the owner as lost."""
         self._lose(Lost.CLOSED, "")
 
     def _lose(self, why: Lost, detail: str) -> None:
@@ -399,7 +400,7 @@ class Outgoing:
         self._owner.on_lost(why, detail)
 
     def close(self) -> None:
-        """close(): the owner is told nothing any more. May be called again."""
+        """Close the connection without notifying the owner. This may be called repeatedly."""
         self._server.reactor.unschedule(self)
         self._server.faults.silent.pop(self, None)
         self._release()

@@ -1,8 +1,7 @@
-"""client-output-buffer-limit: who has more to take than its class may have is disconnected.
+"""Enforcement of client-output-buffer-limit.
 
-Law: a client that is behind is judged at each partial send, and ten times a second. Where the class `normal` has a
-hard limit, replies are measured before they are sent, too: one that is over it never goes out, however fast its client
-reads.
+Clients are checked after each partial send and ten times a second. If the `normal` class has a hard limit, replies are
+also checked before sending, so an oversized one is never sent even to a fast reader.
 """
 
 from __future__ import annotations
@@ -21,30 +20,30 @@ if TYPE_CHECKING:
 log = logging.getLogger("pyredis")
 
 REPEATS_MAX = 16 << 20
-"""HRANDFIELD, SRANDMEMBER and ZRANDMEMBER may be asked for any number; more than this would exhaust the memory."""
+"""The largest count accepted by HRANDFIELD, SRANDMEMBER and ZRANDMEMBER. Larger replies could exhaust memory."""
 
 
 class OutputLimits:
-    """`check(connection)` judges one client."""
+    """Disconnects clients whose pending output exceeds their limits."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
         self._next_bytes = 0
-        """With less memory in use no reply of the class `normal` can be over its hard limit."""
+        """Below this total memory use, no `normal` client can be over its hard limit."""
         server.config.on_change("client-output-buffer-limit", self._configure)
         self._configure()
 
     def _configure(self) -> None:
         hooks = self._server.reactor.before_send
         is_limited = self._server.config.client_output_buffer_limit["normal"].hard_bytes > 0
-        if (self._after_round in hooks) is not is_limited:
+        if (self._before_send in hooks) is not is_limited:
             if is_limited:
-                hooks.append(self._after_round)
+                hooks.append(self._before_send)
             else:
-                hooks.remove(self._after_round)
+                hooks.remove(self._before_send)
         self._next_bytes = 0
 
-    def _after_round(self) -> None:
+    def _before_send(self) -> None:
         server, allocated = self._server, self._server.allocated
         hard_bytes = server.config.client_output_buffer_limit["normal"].hard_bytes
         if allocated.latest() >= self._next_bytes or not allocated.is_current:
@@ -55,9 +54,9 @@ class OutputLimits:
         self._next_bytes = min(self._next_bytes, allocated.latest() + hard_bytes)
 
     def admit_repeats(self, client: Client, count: int) -> None:
-        """admit_repeats(client, count): CommandError if a reply of so many elements is too long to be made.
+        """Raise `CommandError` if a reply of `count` random elements would be too large to build.
 
-        A client that it would bring over its hard limit is disconnected, as by Redis in the middle of that reply.
+        As in Redis, a client is disconnected if that reply would exceed its hard limit.
         """
         if count > REPEATS_MAX:
             if client.connection is not None:
@@ -65,20 +64,17 @@ class OutputLimits:
             raise CommandError("value is out of range")
 
     def check(self, connection: Connection, coming_bytes: int = 0) -> None:
-        """check(connection) closes a client whose pending output, with what is coming, is over its class's limits.
-
-        Over the hard limit at once, over the soft one for longer than its seconds.
-        """
+        """Close the connection if its output plus `coming_bytes` exceeds the hard limit, or the soft one for too long."""
         server = self._server
         limits = server.config.client_output_buffer_limit
         limit = limits[connection.kind]
         if connection.client.guard & GUARD_MONITOR and not (limit.hard_bytes or limit.soft_bytes):
-            limit = limits["pubsub"]  # nobody asked for what it is sent: it is never without a bound
+            limit = limits["pubsub"]  # a monitor's output is unsolicited, so it always needs a bound
         size = connection.unsent_bytes + coming_bytes
         hard_bytes, soft_bytes = limit.hard_bytes, limit.soft_bytes
         if connection.client.guard & GUARD_REPLICA:
             size = server.replication.primary.unsent_bytes(connection.client)
-            # A limit below the backlog's size would cut off replicas that the backlog can serve.
+            # A limit below the backlog size would disconnect replicas that the backlog can still serve.
             hard_bytes, soft_bytes = (
                 max(bound, server.config.repl_backlog_size) if bound else 0 for bound in (hard_bytes, soft_bytes)
             )

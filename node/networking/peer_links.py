@@ -1,7 +1,6 @@
-"""The connections that MIGRATE keeps to other nodes, so that a batch of keys costs one round trip.
+"""The connection cache of MIGRATE.
 
-Laws: one exchange at a time on a link; after any failure a link is closed and forgotten. At most
-LINKS_MAX links, each dropped LINK_IDLE_MAX_MS after its last use.
+A link carries one exchange at a time, and is closed after any failure or after `LINK_IDLE_MAX_MS` without use.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ LINK_IDLE_MAX_MS: Final = 10_000
 
 
 class LinkError(Exception):
-    """The exchange has failed; `why` says how. The link's `replies` are those that came before."""
+    """An exchange failed. The link's `replies` holds those that arrived before."""
 
     def __init__(self, why: Lost) -> None:
         super().__init__(why.value)
@@ -30,7 +29,7 @@ class LinkError(Exception):
 
 
 class Link:
-    """A connection to one node, and the database that is selected on it (-1: unknown)."""
+    """A connection to one node, and the database selected on it (-1 if unknown)."""
 
     def __init__(self, server: Server, target: Address) -> None:
         self.connection = outgoing(server, self, target, tls=server.config.tls_cluster, authenticate=False)
@@ -38,19 +37,16 @@ class Link:
         self.last_used_ms = 0
         self.lost: Lost | None = None
         self.replies: list[Any] = []
-        """The replies of the last exchange; errors are `hiredis.ReplyError` values."""
+        """The replies of the last exchange. Errors are `hiredis.ReplyError` values."""
         self._reader = hiredis.Reader()
 
     def connect(self, timeout_ms: int) -> None:
-        """connect(timeout_ms): wait for it. Raises LinkError."""
+        """Connect and wait for the result. Raise `LinkError` on failure."""
         self.connection.connect()
         self._wait(lambda: self.connection.connected, timeout_ms)
 
     def exchange(self, payload: bytes, count: int, timeout_ms: int) -> list[Any]:
-        """exchange(payload, count, timeout_ms) -> `count` replies. Raises LinkError.
-
-        `timeout_ms` bounds each wait for the socket, as MIGRATE's does.
-        """
+        """Send `payload` and return `count` replies. `timeout_ms` limits each wait. Raise `LinkError` on failure."""
         self.replies = []
         self.connection.send(payload)
         self._wait(lambda: len(self.replies) >= count, timeout_ms)
@@ -64,12 +60,12 @@ class Link:
 
     @property
     def is_usable(self) -> bool:
-        """Whether the other node has kept the connection, and said nothing that it wasn't asked."""
+        """Whether the connection is still open and has received no unexpected data."""
         self.replies = []
         self.connection.wait_for(lambda: self.lost is not None, 0)
         return self.lost is None and not self.replies
 
-    # -- what the connection tells
+    # The `Owner` interface
 
     def on_connected(self) -> None:
         return None
@@ -93,7 +89,7 @@ class Link:
 
 
 class MigrateLinks:
-    """get(target, timeout_ms) -> a link, cached or new."""
+    """The cached links, by address."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
@@ -105,7 +101,7 @@ class MigrateLinks:
         return len(self._links)
 
     def get(self, target: Address, timeout_ms: int) -> Link:
-        """get(target, timeout_ms) -> a link. Raises LinkError if it can't connect. Nobody is served meanwhile."""
+        """Return a cached link or connect a new one, blocking the node meanwhile. Raise `LinkError` on failure."""
         link = self._links.get(target)
         if link is not None and not link.is_usable:
             self.drop(target)
@@ -123,19 +119,18 @@ class MigrateLinks:
         return link
 
     def drop(self, target: Address) -> None:
-        """drop(target) closes and forgets its link."""
+        """Close and forget a link."""
         link = self._links.pop(target, None)
         if link is not None:
             link.connection.close()
 
     def drop_idle(self) -> None:
-        """drop_idle() closes the links that weren't used for LINK_IDLE_MAX_MS, and those that the other node closed."""
+        """Close the links that are idle or were closed by the peer."""
         oldest_ms = self._server.clock.now_ms - LINK_IDLE_MAX_MS
         for target, link in [*self._links.items()]:
             if link.last_used_ms < oldest_ms or link.lost is not None:
                 self.drop(target)
 
     def close(self) -> None:
-        """close() closes all."""
         for target in [*self._links]:
             self.drop(target)

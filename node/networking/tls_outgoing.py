@@ -1,4 +1,4 @@
-"""A connection to another node under TLS, and the choice between that and a plain one."""
+"""Outgoing connections with TLS."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class TlsOutgoing(Outgoing):
-    """An `Outgoing` that is connected when the handshake is complete; a failed one is a failure to connect."""
+    """An `Outgoing` that counts as connected once its TLS handshake is complete."""
 
     __slots__ = ()
 
@@ -35,9 +35,9 @@ class TlsOutgoing(Outgoing):
         if self.connected or not isinstance(self._sock, TlsSocket):
             super().on_readable()
         else:
-            self.on_writable()  # the handshake goes on
+            self.on_writable()  # continue the handshake
 
 
 def outgoing(server: Server, owner: Owner, address: Address, *, tls: bool, **options: Any) -> Outgoing:
-    """outgoing(server, owner, address, tls=config.tls_cluster) -> a connection to be; the options are `Outgoing`'s."""
+    """Return an unconnected `Outgoing`, with or without TLS."""
     return (TlsOutgoing if tls else Outgoing)(server, owner, address, **options)

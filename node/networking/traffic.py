@@ -1,4 +1,4 @@
-"""How many bytes a command takes on the wire."""
+"""The size of a request on the wire."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ _HEADERS_BYTES = len(b"$\r\n\r\n")
 
 
 def request_bytes(args: Sequence[bytes]) -> int:
-    """request_bytes([b"GET", b"k"]) -> 20: the size of the request as clients send it. O(arguments)."""
+    """Return the size of `args` encoded as a RESP array. O(arguments)."""
     sizes = [*map(len, args)]
     digits = sum(map(len, map(str, sizes)))
     return len(b"*%d\r\n" % len(args)) + digits + _HEADERS_BYTES * len(args) + sum(sizes)

@@ -1,7 +1,8 @@
-"""Keyspace events: what happens to the keys, as messages to whoever subscribed on this node (Redis: notify.c).
+"""Keyspace notifications (Redis: notify.c).
 
-Law: nothing here knows commands. What a change is called stands in the definition of the command that makes it
-(`@command(event=...)`), or beside the change, where one command has several events (`Database.modified` and its kin).
+An event's name comes from the command's definition (`@command(event=...)`), or from the call to
+`Database.mark_modified`
+if the command has several events.
 """
 
 from __future__ import annotations
@@ -38,11 +39,11 @@ CLASS_OF_EVENT = {
     b"new": "n",
     b"keymiss": "m",
 }
-"""Events that aren't a command's, or are of another class than its others. Only what is known here or there is told."""
+"""The classes of events that do not follow from a command's definition. Unknown events are never published."""
 
 
 class KeyspaceEvents:
-    """KeyspaceEvents(server) observes the keyspace while notify-keyspace-events wants it."""
+    """Observes the keyspace while notify-keyspace-events is set, and publishes the events on this node."""
 
     __slots__ = ("_by_event", "_by_key", "_dispatcher", "_pubsub", "_server", "_wanted")
 
@@ -51,27 +52,26 @@ class KeyspaceEvents:
         self._dispatcher = server.dispatcher
         self._pubsub = server.pubsub
         self._wanted: frozenset[bytes] = frozenset()
-        """The events of the classes that are wanted."""
+        """The events in the enabled classes."""
         self._by_key = self._by_event = False
-        """Whether there are messages in the channels __keyspace@0__:key, and in __keyevent@0__:event."""
+        """Whether to publish on `__keyspace@0__:key` and on `__keyevent@0__:event`."""
         server.config.on_change("notify-keyspace-events", self._configure)
         self._configure()
 
     def _configure(self) -> None:
-        """notify-keyspace-events has changed."""
         letters = self._server.config.notify_keyspace_events
         letters += NOTIFY_ALL if "A" in letters else ""
         commands = self._dispatcher.table.each() if letters else ()
         classes = {command.event: CLASS_OF_GROUP.get(command.group, GENERIC) for command in commands} | CLASS_OF_EVENT
         self._wanted = frozenset(event for event, letter in classes.items() if letter in letters and event)
         self._by_key, self._by_event = "K" in letters, "E" in letters
-        is_heard = self._by_key or self._by_event
+        is_enabled = self._by_key or self._by_event
         keyspace = self._server.keyspace
-        keyspace.observe(self, wanted=is_heard and not self._wanted <= {b"keymiss"})
-        keyspace.on_miss = self._missed if is_heard and b"keymiss" in self._wanted else None
+        keyspace.observe(self, wanted=is_enabled and not self._wanted <= {b"keymiss"})
+        keyspace.on_miss = self._missed if is_enabled and b"keymiss" in self._wanted else None
 
     def changed(self, database: Database, key: bytes, created: bool, event: Event) -> None:
-        """changed(database, key, created, event): a key that is new has the event `new` before its own."""
+        """Publish the event of a change, preceded by `new` if the key was created."""
         caller = self._dispatcher.caller
         command = None if caller is None else caller.command
         if command is not None and command.is_write:
@@ -83,13 +83,13 @@ class KeyspaceEvents:
             self.tell(database, key, event)
 
     def emptied(self, database: Database) -> None:
-        """emptied(database): FLUSHDB and its like have no events."""
+        """Do nothing, because FLUSHDB and related commands have no events."""
 
     def _missed(self, database: Database, key: bytes) -> None:
         self.tell(database, key, b"keymiss")
 
     def tell(self, database: Database, key: bytes, event: bytes) -> None:
-        """tell(database, key, b"lpush") publishes the event if its class is wanted."""
+        """Publish an event if its class is enabled."""
         if event not in self._wanted:
             return
         if self._by_key:

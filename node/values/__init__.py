@@ -1,4 +1,4 @@
-"""The values that a key can hold, each type in the module named after it.
+"""The data structures that keys hold.
 
-A string is plain `bytes` (or a `bytearray` once it was changed in place: OBJECT ENCODING raw).
+A string is `bytes`, or a `bytearray` once it has been modified in place (OBJECT ENCODING `raw`).
 """

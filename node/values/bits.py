@@ -1,7 +1,4 @@
-"""Strings as arrays of bits: counting, finding and combining those of whole strings.
-
-Law: bit 0 is the highest bit of the first byte. Nothing here changes a string.
-"""
+"""Bit counting, searching and bitwise operations on strings. Bit 0 is the highest bit of the first byte."""
 
 from __future__ import annotations
 
@@ -11,13 +8,13 @@ _STRIDE_BYTES = 4096
 _STRIDES = {skipped: skipped * _STRIDE_BYTES for skipped in (b"\0", b"\xff")}
 
 OPERATIONS = (b"and", b"or", b"xor", b"not", b"diff", b"diff1", b"andor", b"one")
-"""What BITOP can do, in the order that the compiled data plane knows."""
+"""The operations of BITOP. The C extension relies on this order."""
 
 
 def combined_bits(operation: int, values: list[bytes | bytearray], size: int) -> bytearray:
-    """combined_bits(0, [b"\\x03", b"\\x05"], 1) -> bytearray(b"\\x01"): what that operation makes of them. O(n)."""
+    """Apply `OPERATIONS[operation]` to `values` and return a result of `size` bytes. O(n)."""
     name = OPERATIONS[operation]
-    # The lowest byte of each number is the string's first.
+    # Little-endian, so that shorter strings are padded with zeros at the end.
     numbers = [int.from_bytes(value, "little") for value in values]
     first, *others = numbers
     found = first
@@ -42,17 +39,17 @@ def combined_bits(operation: int, values: list[bytes | bytearray], size: int) ->
 
 
 def count_ones(data: bytes | bytearray | memoryview) -> int:
-    """count_ones(b"\\x07") -> 3. O(n)."""
+    """Return the number of set bits. O(n)."""
     return int.from_bytes(data, "little").bit_count()
 
 
 def find_bit(data: bytes | bytearray, bit: int, start: int, stop: int) -> int:
-    """find_bit(b"\\x0f", 1, 0, 8) -> 4: the first such bit of the bits start to stop-1, or -1. O(n)."""
+    """Return the position of the first `bit` in the range [start, stop), or -1. O(n)."""
     flip = 0 if bit else 255
     at = start >> 3
     wanted = (data[at] ^ flip) & 255 >> (start & 7)
     if not wanted:
-        at = _after_run(data, b"\0" if bit else b"\xff", at + 1)
+        at = _skip_run(data, b"\0" if bit else b"\xff", at + 1)
         if at == len(data):
             return -1
         wanted = data[at] ^ flip
@@ -60,8 +57,8 @@ def find_bit(data: bytes | bytearray, bit: int, start: int, stop: int) -> int:
     return found if found < stop else -1
 
 
-def _after_run(data: bytes | bytearray, skipped: bytes, at: int) -> int:
-    """The first place from `at` on where another byte stands, or the length."""
+def _skip_run(data: bytes | bytearray, skipped: bytes, at: int) -> int:
+    """Return the first offset from `at` whose byte is not `skipped`, or the length of `data`."""
     stride = _STRIDES[skipped]
     while data.startswith(stride, at):
         at += _STRIDE_BYTES

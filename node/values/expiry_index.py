@@ -1,9 +1,8 @@
-"""Names and their times: which of them are due, without a scan. For a database's keys, and for a hash's fields.
+"""Indexes of expiry times, for the keys of a database and the fields of a hash.
 
-Laws of `ExpiryIndex`: `_when` is the truth; each key in it stands in exactly one bucket, that of its time or an
-earlier one. For a time that is put off, as caches do with each write and sessions with each visit, changes only
-`_when`; the key moves on when its bucket comes. No operation grows with the index: times are spread over shards and
-full buckets become `Table`s, so nothing big is ever rehashed at once.
+`ExpiryIndex` groups keys into time buckets. Each key is in exactly one: the bucket of its expiry time, or an earlier
+one. Extending a TTL, which caches and session stores do all the time, only updates `_when`; the key is moved when its
+old bucket comes due. The times are sharded and large buckets become `Table`s, so no operation rehashes a large dict.
 """
 
 from __future__ import annotations
@@ -16,33 +15,31 @@ from random import Random
 from ..values.table import CompactDict, Mapping, Table, grown, scan_step
 
 BUCKET_SHIFT = 8
-"""Keys that die within the same 256 ms share a bucket."""
+"""Keys that expire within the same 256 ms share a bucket."""
 
 SHARDS = 256
-"""The times are held in so many dicts, by the hash of the key."""
+"""The number of dicts over which the expiry times are spread."""
 
 LAG_BITS = 18
-"""An entry of `_when` is the time, and below it in so many bits how many buckets earlier the key stands: until 2039 no
-larger an int than the time alone."""
+"""The low bits of a `_when` entry, which say by how many buckets the key lags behind its expiry time."""
 
 LAG_MAX = (1 << LAG_BITS) - 1
 
 FEW_MAX = 512
-"""So many times are looked through; more are an `ExpiryIndex`, which takes 18 KB when it is empty."""
+"""The size limit of a `SmallExpiryIndex`. An empty `ExpiryIndex` takes 18 KB."""
 
 STALE_BUCKETS_MAX = 64
-"""So many numbers of empty buckets, at least, may stay in the heap before it is rebuilt."""
+"""The heap is not rebuilt until it has more entries than this."""
 
 
 def _bucket_of(entry: int) -> int:
-    """The bucket that the key stands in."""
     return (entry >> LAG_BITS + BUCKET_SHIFT) - (entry & LAG_MAX)
 
 
 class ExpiryIndex:
-    """key -> Unix time in milliseconds. `get`, `set` and `discard` are O(1); `due` is O(keys returned).
+    """A mapping from key to expiry time in Unix milliseconds.
 
-    `count` is the number of keys that have a time.
+    `get`, `set` and `discard` are O(1), and `due` is linear in the number of keys returned.
     """
 
     __slots__ = ("_buckets", "_heap", "_when", "count")
@@ -63,12 +60,10 @@ class ExpiryIndex:
         return chain.from_iterable(self._when)
 
     def get(self, key: bytes) -> int | None:
-        """get(key) -> its expiry time in Unix milliseconds, or None."""
         entry = self._when[hash(key) & (SHARDS - 1)].get(key)
         return None if entry is None else entry >> LAG_BITS
 
     def set(self, key: bytes, when_ms: int) -> None:
-        """set(key, when_ms) stores or moves the key's time."""
         times = self._when[hash(key) & (SHARDS - 1)]
         entry = times.get(key)
         bucket = when_ms >> BUCKET_SHIFT
@@ -85,7 +80,7 @@ class ExpiryIndex:
         self._enter(key, bucket)
 
     def discard(self, key: bytes) -> bool:
-        """discard(key) -> whether the key had a time; now it has none."""
+        """Remove the key's expiry time and return whether it had one."""
         entry = self._when[hash(key) & (SHARDS - 1)].pop(key, None)
         if entry is None:
             return False
@@ -106,16 +101,17 @@ class ExpiryIndex:
         keys = self._buckets[bucket]
         del keys[key]
         if not keys:
-            # The heap keeps the number until it is popped; a number without a bucket is skipped there.
+            # The heap keeps the bucket's number. Stale numbers are skipped when they reach the top.
             del self._buckets[bucket]
             if len(self._heap) > STALE_BUCKETS_MAX and len(self._heap) > 4 * len(self._buckets):
                 self._heap = sorted(self._buckets)
 
     def due(self, now_ms: int, limit: int) -> list[bytes] | None:
-        """due(now_ms, limit) -> up to `limit` keys whose time has come, of the earliest bucket; None: no more are due.
+        """Return up to `limit` expired keys from the earliest bucket, or None if no key has expired.
 
-        They stay in the index; the caller deletes the keys, which discards them here, and asks again. So it does
-        after an empty list: that many keys had only to move on to their time's bucket.
+        The keys stay in the index until the caller deletes them. An empty list means that the keys examined had
+        extended
+        TTLs and were moved to later buckets, so the caller should ask again.
         """
         heap = self._heap
         while heap and heap[0] not in self._buckets:
@@ -127,17 +123,17 @@ class ExpiryIndex:
         if bucket == now_ms >> BUCKET_SHIFT:
             return self._due_now(keys, now_ms, limit) or None
         found = (key for key, _ in scan_step(keys, 0, limit)[1][:limit]) if type(keys) is Table else islice(keys, limit)
-        return [key for key in [*found] if not self._moves_on(key, bucket)]
+        return [key for key in [*found] if not self._move_if_extended(key, bucket)]
 
     def first_ms(self) -> int:
-        """first_ms() -> a time that none of them is earlier than. The index isn't empty."""
+        """Return a lower bound of all expiry times. The index must not be empty."""
         heap = self._heap
         while heap[0] not in self._buckets:
             heapq.heappop(heap)
         return heap[0] << BUCKET_SHIFT
 
-    def _moves_on(self, key: bytes, bucket: int) -> bool:
-        """Whether the time of a key in `bucket` was put off; it stands in that time's bucket now."""
+    def _move_if_extended(self, key: bytes, bucket: int) -> bool:
+        """Move a key whose TTL was extended to its proper bucket. Return whether it was moved."""
         times = self._when[hash(key) & (SHARDS - 1)]
         entry = times[key]
         if not entry & LAG_MAX:
@@ -148,16 +144,16 @@ class ExpiryIndex:
         return True
 
     def _due_now(self, keys: Mapping[None], now_ms: int, limit: int) -> list[bytes]:
-        """Of the bucket that is passing: a full one waits until it has passed, the others are looked through."""
+        """Return the expired keys of the current bucket. A large bucket is skipped until its time has passed."""
         if type(keys) is Table:
             return []
         entry_max = now_ms << LAG_BITS | LAG_MAX
         return [*islice((key for key in keys if self._when[hash(key) & (SHARDS - 1)][key] <= entry_max), limit)]
 
     def some(self, count: int, rng: Random) -> list[bytes]:
-        """some(40, rng) -> about so many random keys; none only if the index is empty. O(count + n / SHARDS).
+        """Return about `count` random keys, and at least one unless the index is empty. O(count + n / SHARDS).
 
-        Each shard gives the same share of its keys. With the same number, those of a small one would go sooner.
+        Each shard contributes the same fraction of its keys, so that small shards are not favored.
         """
         found: list[bytes] = []
         first, step = rng.randrange(SHARDS), 1 + self.count // (SHARDS * count)
@@ -168,12 +164,11 @@ class ExpiryIndex:
         return found
 
     def mean_ttl_ms(self, now_ms: int, sample: int = 64) -> int:
-        """mean_ttl_ms(now_ms) -> the mean time to live of the first `sample` keys, for INFO's avg_ttl."""
+        """Return the mean TTL of the first `sample` keys, for INFO's `avg_ttl`."""
         times = [*islice(chain.from_iterable(times.values() for times in self._when), sample)]
         return max(0, (sum(times) // len(times) >> LAG_BITS) - now_ms) if times else 0
 
     def _check(self) -> None:
-        """Assert the laws; tests call this after each operation."""
         entries = {key: entry for shard in self._when for key, entry in shard.items()}
         assert len(entries) == self.count == sum(map(len, self._buckets.values()))
         assert all(key in self._buckets[_bucket_of(entry)] for key, entry in entries.items())
@@ -183,24 +178,20 @@ class ExpiryIndex:
 
 
 class FewTimes(dict[bytes, int]):
-    """FewTimes() -> an index of at most FEW_MAX names: what `ExpiryIndex` does, by looking through all of them."""
+    """An `ExpiryIndex` for at most `SMALL_INDEX_MAX` keys, which searches linearly."""
 
     __slots__ = ()
 
     def set(self, key: bytes, when_ms: int) -> None:
-        """set(key, when_ms) stores or moves the key's time."""
         self[key] = when_ms
 
     def discard(self, key: bytes) -> bool:
-        """discard(key) -> whether the key had a time; now it has none."""
         return self.pop(key, None) is not None
 
     def due(self, now_ms: int, limit: int) -> list[bytes] | None:
-        """due(now_ms, limit) -> up to `limit` keys whose time has come, or None; they stay in the index."""
         return [*islice((key for key, when_ms in self.items() if when_ms <= now_ms), limit)] or None
 
     def first_ms(self) -> int:
-        """first_ms() -> the earliest time. The index isn't empty."""
         return min(self.values())
 
 
@@ -208,11 +199,11 @@ Times = FewTimes | ExpiryIndex
 
 
 def timed(times: Times, key: bytes, when_ms: int) -> Times:
-    """timed(times, key, when_ms) sets the key's time -> the index, or a large one in its place; callers store it."""
+    """Set a key's expiry time and return the index, or its replacement if it has outgrown a small one."""
     times.set(key, when_ms)
     if type(times) is not FewTimes or len(times) <= FEW_MAX:
         return times
     index = ExpiryIndex()
-    for each, its_ms in times.items():
-        index.set(each, its_ms)
+    for each, expiry_ms in times.items():
+        index.set(each, expiry_ms)
     return index

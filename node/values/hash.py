@@ -1,7 +1,7 @@
-"""The hash value: field -> value, with the encoding name that Redis would report.
+"""The hash type.
 
-Law: `listpack` turns into `hashtable` at the first entry that passes a threshold and never back. The
-thresholds (hash-max-listpack-entries, hash-max-listpack-value) are the caller's, they may change.
+The encoding is only the name that Redis would report. It changes from `listpack` to `hashtable` when an entry exceeds
+hash-max-listpack-entries or hash-max-listpack-value, and never changes back. Callers pass in those limits.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ HASHTABLE = b"hashtable"
 
 
 class Hash:
-    """Hash() -> an empty hash. `fields` maps field to value; read it freely, insert through `set`."""
+    """A hash. Callers may read `fields` directly, but insert through `set`."""
 
     __slots__ = ("encoding", "fields")
 
@@ -28,20 +28,20 @@ class Hash:
 
     @classmethod
     def of(cls, items: Iterable[tuple[bytes, bytes]], entries_max: int, value_max_bytes: int) -> Hash:
-        """of(items, 128, 64) -> a hash of those fields, as a loader builds it. O(n)."""
-        made = cls()
+        """Build a hash in the encoding that loading it would give. O(n)."""
+        result = cls()
         fields = dict(items)
-        made.fields = grown(fields)
+        result.fields = grown(fields)
         longest = max(chain(map(len, fields), map(len, fields.values())), default=0)
         if len(fields) > entries_max or longest > value_max_bytes:
-            made.encoding = HASHTABLE
-        return made
+            result.encoding = HASHTABLE
+        return result
 
     def __len__(self) -> int:
         return len(self.fields)
 
     def set(self, name: bytes, value: bytes, entries_max: int, value_max_bytes: int) -> bool:
-        """set(field, value, 128, 64) -> whether the field is new. O(1)."""
+        """Set a field and return whether it is new. O(1)."""
         fields = self.fields
         before = len(fields)
         fields[name] = value
@@ -55,19 +55,17 @@ class Hash:
         return size != before
 
     def convert(self) -> None:
-        """convert(): it is a hashtable from now on, whatever its size (a command that brings many fields)."""
+        """Switch to the hashtable encoding, before a command adds many fields."""
         self.encoding = HASHTABLE
 
     def copy(self) -> Hash:
-        """copy() -> an independent hash of the same fields and encoding. O(n)."""
-        made = Hash()
-        made.encoding = self.encoding
+        result = Hash()
+        result.encoding = self.encoding
         fields = self.fields
-        made.fields = dict(fields) if type(fields) is dict else Table(dict(fields.items()))
-        return made
+        result.fields = dict(fields) if type(fields) is dict else Table(dict(fields.items()))
+        return result
 
     def _check(self) -> None:
-        """Assert the laws; tests call this after each operation."""
         assert self.encoding in (LISTPACK, HASHTABLE)
         if isinstance(self.fields, Table):
             self.fields._check()

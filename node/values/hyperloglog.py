@@ -1,8 +1,9 @@
-"""HyperLogLog: how many different elements were added, out of 12 KB, give or take 0.81 % (Redis: hyperloglog.c).
+"""HyperLogLog: cardinality estimates in 12 KB, with a standard error of 0.81% (Redis: hyperloglog.c).
 
-Law: a value is a string with Redis's very bytes: `HYLL`, the encoding, three zeros, the last count (8 bytes, little
-endian; the highest bit says that it is out of date), and 16,384 registers. Dense: six bits each. Sparse: runs, as
-00xxxxxx (x+1 zeros), 01xxxxxx yyyyyyyy (as many zeros) and 1vvvvvxx (x+1 registers of v+1).
+A value is a string that matches Redis's byte for byte: `HYLL`, the encoding, three zeros, the cached cardinality
+(8 bytes, little-endian, with the highest bit set if it is stale) and 16,384 registers. The dense encoding has six bits
+per register. The sparse one has runs: 00xxxxxx (x+1 zeros), 01xxxxxx yyyyyyyy (up to 16,384 zeros) and 1vvvvvxx
+(x+1 registers of value v+1).
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ HEADER_BYTES = 16
 REGISTERS = 1 << 14
 DENSE_BYTES = HEADER_BYTES + REGISTERS * 6 // 8
 EMPTY = MAGIC + bytes([SPARSE]) + bytes(11) + b"\x7f\xff"
-"""All registers are 0: one run."""
+"""A single run of zeros."""
 
 _ENCODING_AT = 4
 _STALE_AT = 15
@@ -34,10 +35,10 @@ _SPARSE_VALUE_MAX = 32
 _ZERO_RUN_MAX = 64
 _VALUE_RUN_MAX = 4
 _SPLIT_MAX_BYTES = 5
-"""So many bytes a run may have become while a register is set, before neighbours are joined."""
+"""The most bytes that splitting a run can produce, before neighboring runs are merged."""
 
 _MERGE_RUNS = 5
-"""So many runs are looked at after a change, for neighbours that make one."""
+"""The number of runs that are checked for merging after a change."""
 
 STANDARD_ERROR = 1.04 / sqrt(REGISTERS)
 _ALPHA = 0.721347520444481703680
@@ -50,18 +51,18 @@ _RUNS = re.compile(rb"\0+|([^\0])\1{0,%d}" % (_VALUE_RUN_MAX - 1), re.DOTALL)
 
 
 class CorruptedError(Exception):
-    """The sparse runs don't make up all registers."""
+    """The runs of a sparse value do not add up to 16,384 registers."""
 
 
 def is_valid(value: bytes | bytearray) -> bool:
-    """is_valid(value) -> whether it looks like one: magic, encoding, length. O(1)."""
+    """Check the magic string, the encoding and the length. O(1)."""
     if len(value) < HEADER_BYTES or not value.startswith(MAGIC):
         return False
     return len(value) == DENSE_BYTES if value[_ENCODING_AT] == DENSE else value[_ENCODING_AT] == SPARSE
 
 
 def murmur64(data: bytes) -> int:
-    """murmur64(b"a") -> MurmurHash64A with Redis's seed."""
+    """Return MurmurHash64A with Redis's seed."""
     size = len(data)
     found = _SEED ^ (size * _FACTOR & _UINT64)
     whole = size & ~7
@@ -76,7 +77,7 @@ def murmur64(data: bytes) -> int:
 
 
 def register_of(element: bytes) -> tuple[int, int]:
-    """register_of(b"a") -> (register, value): one more than the zeros that end the rest of the hash."""
+    """Return an element's register and its value: one more than the trailing zeros in the rest of its hash."""
     hashed = murmur64(element)
     rest = hashed >> _INDEX_BITS | 1 << _HASH_BITS
     return hashed & REGISTERS - 1, (rest & -rest).bit_length()
@@ -87,32 +88,31 @@ if native is not None:
 
 
 def is_dense(value: bytes | bytearray) -> bool:
-    """is_dense(value) -> whether each register has its six bits."""
     return value[_ENCODING_AT] == DENSE
 
 
 def cached_count(value: bytes | bytearray) -> int | None:
-    """cached_count(value) -> the last count, or None if something was added since."""
+    """Return the cached cardinality, or None if it is stale."""
     return None if value[_STALE_AT] & _STALE else int.from_bytes(value[8:HEADER_BYTES], "little")
 
 
 def cache_count(value: bytearray, count: int) -> None:
-    """cache_count(value, 7): that is the count until something is added."""
     value[8:HEADER_BYTES] = count.to_bytes(8, "little")
 
 
 def touch(value: bytearray) -> None:
-    """touch(value): its last count is out of date."""
+    """Mark the cached cardinality as stale."""
     value[_STALE_AT] |= _STALE
 
 
-# -- registers
+# Registers
 
 
 def runs(value: bytes | bytearray) -> Iterator[tuple[int, int, int]]:
-    """runs(sparse) -> (register's value, how many in a row, bytes that say so) from the first to the last.
+    """Yield the register value, the length and the encoded size of each run of a sparse value.
 
-    CorruptedError if the last one has no end.
+    Raises:
+        CorruptedError: If the last run is truncated.
     """
     at, size = HEADER_BYTES, len(value)
     while at < size:
@@ -131,13 +131,13 @@ def runs(value: bytes | bytearray) -> Iterator[tuple[int, int, int]]:
 
 
 def registers(value: bytes | bytearray) -> bytes:
-    """registers(value) -> all of them, a byte for each; CorruptedError. O(REGISTERS)."""
+    """Return all registers, one byte each. Raise `CorruptedError` for an invalid sparse value."""
     if is_dense(value):
         if native is not None:
             unpacked: bytes = native.unpacked_registers(memoryview(value)[HEADER_BYTES:])
             return unpacked
         digits = f"{int.from_bytes(value[HEADER_BYTES:], 'little'):0{REGISTERS * 2}o}"
-        # Two octal digits make a register, the last one first.
+        # Two octal digits make a register, in reverse order.
         return bytes([int(digits[at : at + 2], 8) for at in range(len(digits) - 2, -1, -2)])
     found = _run_registers(memoryview(value)[HEADER_BYTES:])
     if found is None:
@@ -146,7 +146,7 @@ def registers(value: bytes | bytearray) -> bytes:
 
 
 def _run_registers(encoded: memoryview) -> bytes | None:
-    """All registers out of the runs alone; None if they are too few or too many."""
+    """Expand sparse runs into registers. Return None if there are too few or too many."""
     found = bytearray()
     try:
         for number, length, _ in runs(bytes(HEADER_BYTES) + encoded):
@@ -163,31 +163,31 @@ if native is not None:
 
 
 def dense(value: bytes | bytearray) -> bytearray:
-    """dense(sparse) -> the same registers with six bits each; CorruptedError. O(REGISTERS)."""
-    made = bytearray(value[:HEADER_BYTES])
-    made[_ENCODING_AT] = DENSE
-    return made + packed_registers(registers(value))
+    """Convert a sparse value to the dense encoding. Raise `CorruptedError` if it is invalid."""
+    result = bytearray(value[:HEADER_BYTES])
+    result[_ENCODING_AT] = DENSE
+    return result + packed_registers(registers(value))
 
 
 def packed_registers(all_registers: bytes) -> bytes:
-    """packed_registers(registers) -> them with six bits each."""
+    """Pack one-byte registers into six bits each."""
     digits = "".join([_OCTAL[number] for number in reversed(all_registers)])
     return int(digits, 8).to_bytes(DENSE_BYTES - HEADER_BYTES, "little")
 
 
 def sparse(all_registers: bytes) -> bytearray | None:
-    """sparse(registers) -> the value that says so in runs, or None if a register is too large for that. O(REGISTERS).
+    """Encode registers as a sparse value, or return None if one is too large for that.
 
-    Its bytes are those that adding the registers from the first to the last gives.
+    The bytes are the same as after setting the registers in ascending order.
     """
-    made = bytearray(EMPTY[:HEADER_BYTES])
+    result = bytearray(EMPTY[:HEADER_BYTES])
     for run in _RUNS.finditer(all_registers):
         first, stop = run.span()
         number = all_registers[first]
         if number > _SPARSE_VALUE_MAX:
             return None
-        made += _values(number, stop - first) if number else _zeros(stop - first)
-    return made
+        result += _values(number, stop - first) if number else _zeros(stop - first)
+    return result
 
 
 def _raise_dense(value: bytearray, register: int, number: int) -> bool:
@@ -207,7 +207,7 @@ def _raise_dense(value: bytearray, register: int, number: int) -> bool:
 
 
 def add_dense(value: bytearray, element: bytes) -> bool | None:
-    """add_dense(dense, b"a") -> whether a register was raised; None, and nothing done, for another value. O(1)."""
+    """Add an element to a dense value and return whether a register changed. Return None for any other value."""
     if not is_valid(value) or not is_dense(value):
         return None
     raised = _raise_dense(value, *register_of(element))
@@ -221,7 +221,7 @@ if native is not None:
 
 
 def _find_run(value: bytearray, register: int) -> tuple[int, int, int] | None:
-    """(place of the run that has the register, its first register, place of the run before or 0), or None."""
+    """Find the run with a register. Return its offset, its first register and the previous run's offset (or 0)."""
     first, at, before = 0, HEADER_BYTES, 0
     for _, length, size in runs(value):
         if register < first + length:
@@ -247,10 +247,12 @@ def _values(number: int, count: int) -> bytes:
 
 
 def raise_register(value: bytearray, register: int, number: int, sparse_max_bytes: int) -> bytearray | None:
-    """raise_register(value, 5, 3, 3000) -> the value whose register 5 is at least 3 now, or None if it was before.
+    """Raise a register to at least `number`. Return the updated value, or None if nothing changed.
 
-    `value` itself, changed in place; another one where it became dense. CorruptedError. A run that is split is written
-    as Redis writes it, so that the bytes are the same.
+    `value` is modified in place unless it has to become dense. Runs are split as in Redis, so the bytes match.
+
+    Raises:
+        CorruptedError: If `value` is an invalid sparse value.
     """
     if is_dense(value):
         return value if _raise_dense(value, register, number) else None
@@ -273,7 +275,7 @@ def raise_register(value: bytearray, register: int, number: int, sparse_max_byte
         new = left + _values(number, 1) + right
         if len(new) <= size or len(value) + len(new) - size <= sparse_max_bytes:
             value[at : at + size] = new
-            _join_runs(value, before or HEADER_BYTES)
+            _merge_runs(value, before or HEADER_BYTES)
             touch(value)
             return value
     value = dense(value)
@@ -281,8 +283,8 @@ def raise_register(value: bytearray, register: int, number: int, sparse_max_byte
     return value
 
 
-def _join_runs(value: bytearray, at: int) -> None:
-    """Neighbouring runs of the same value become one, among the few from `at` on."""
+def _merge_runs(value: bytearray, at: int) -> None:
+    """Merge adjacent runs of the same value, among the first few from offset `at`."""
     for _ in range(_MERGE_RUNS):
         if at >= len(value):
             return
@@ -299,19 +301,19 @@ def _join_runs(value: bytearray, at: int) -> None:
 
 
 def raised(value: bytes | bytearray, all_registers: bytes, sparse_max_bytes: int, *, dense: bool) -> bytearray:
-    """raised(value, registers, 3000, dense=False) -> a new value whose registers are at least those. O(REGISTERS).
+    """Return a new value whose registers are the maxima of `value` and `all_registers`.
 
-    `dense`: it has to be. Redis sets the registers one by one, from the first to the last.
+    With `dense`, the result is always dense. Like Redis, this sets the registers in ascending order.
     """
     present = registers(value)
     if dense or is_dense(value):
-        made = bytearray(value[:HEADER_BYTES])
-        made[_ENCODING_AT] = DENSE
-        return made + packed_registers(union(present, all_registers))
+        result = bytearray(value[:HEADER_BYTES])
+        result[_ENCODING_AT] = DENSE
+        return result + packed_registers(union(present, all_registers))
     if not any(present):
-        made_sparse = sparse(all_registers)
-        if made_sparse is not None and len(made_sparse) + _SPLIT_MAX_BYTES <= sparse_max_bytes:
-            return made_sparse
+        sparse_result = sparse(all_registers)
+        if sparse_result is not None and len(sparse_result) + _SPLIT_MAX_BYTES <= sparse_max_bytes:
+            return sparse_result
     found = bytearray(value)
     larger = int.from_bytes(present, "big") ^ int.from_bytes(union(present, all_registers), "big")
     for differing in _NOT_ZERO.finditer(larger.to_bytes(REGISTERS, "big")):
@@ -321,20 +323,20 @@ def raised(value: bytes | bytearray, all_registers: bytes, sparse_max_bytes: int
 
 
 def union(first: bytes, second: bytes) -> bytes:
-    """union(registers, registers) -> the larger one of each two. O(REGISTERS)."""
+    """Return the larger of each pair of registers."""
     return bytes(map(max, first, second))
 
 
-def _counts(all_registers: bytes) -> list[int]:
-    """How many registers are 0, 1, and so on, up to the largest that a hash gives."""
+def _histogram(all_registers: bytes) -> list[int]:
+    """Return a histogram of the register values."""
     return [all_registers.count(number) for number in range(_HASH_BITS + 2)]
 
 
 if native is not None:
-    union, _counts, packed_registers = native.register_union, native.register_counts, native.packed_registers
+    union, _histogram, packed_registers = native.register_union, native.register_counts, native.packed_registers
 
 
-# -- the estimate: Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches", arXiv:1702.01284
+# The estimator is from Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches", arXiv:1702.01284.
 
 
 def _sigma(x: float) -> float:
@@ -364,8 +366,8 @@ def _tau(x: float) -> float:
 
 
 def estimate(all_registers: bytes) -> int:
-    """estimate(registers) -> about how many different elements were added. O(REGISTERS)."""
-    numbers = _counts(all_registers)
+    """Return the estimated cardinality."""
+    numbers = _histogram(all_registers)
     z = REGISTERS * _tau((REGISTERS - numbers[_HASH_BITS + 1]) / REGISTERS)
     for count in reversed(numbers[1 : _HASH_BITS + 1]):
         z = (z + count) * 0.5

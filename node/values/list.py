@@ -1,8 +1,7 @@
-"""The list value: a deque of elements, O(1) at both ends, and Redis's rules for its two encodings.
+"""The list type: a deque with O(1) operations at both ends.
 
-Laws: inside a long list the deque's entries are blocks of elements (`list_blocks`). `encoding` follows Redis 7.2
-(t_list.c): a listpack becomes a quicklist when it grows past list-max-listpack-size, and turns back once it shrank to
-half of it.
+The interior of a long list is packed into blocks (see `blocks`). The encoding is the name that Redis 7.2 would report
+(t_list.c): a listpack becomes a quicklist when it exceeds list-max-listpack-size, and changes back at half that size.
 """
 
 from __future__ import annotations
@@ -47,27 +46,30 @@ LISTPACK = b"listpack"
 QUICKLIST = b"quicklist"
 
 WALK_MAX_ELEMENTS = 1000
-"""A range that starts deeper than this is reached by rotating the deque, which moves whole blocks."""
+"""A range that starts deeper than this is reached by rotating the deque, which is faster than iterating."""
 
 REBUILD_MIN_ELEMENTS = 64
-"""LTRIM pops so many elements one by one; beyond that it copies what stays, if that is less."""
+"""LTRIM pops up to this many elements one by one. Beyond that, it copies the remainder if that is shorter."""
 
 REMOVE_MAX_SEARCHES = 16
-"""LREM of no more than this searches for each element in turn; of more, it copies the list once."""
+"""LREM searches for up to this many elements one by one. Beyond that, it copies the list once."""
 
 _NO_BLOCK = (0, 0, None)
-_UNTIL_BLOCKS_BYTES = 1 << 16
-_UNTIL_BLOCKS_ELEMENTS = RUN_ELEMENTS + BLOCK_ELEMENTS
-"""When a quicklist has grown by so much, what came to its inside goes into blocks: all of it, in one step. (When a
-quarter of it came to one end while blocks were opened at the other, that does.)"""
+_PACK_INTERVAL_BYTES = 1 << 16
+_PACK_INTERVAL_ELEMENTS = RUN_ELEMENTS + BLOCK_ELEMENTS
+"""How much a quicklist grows before its new interior elements are packed into blocks, in a single step."""
 
 
 class List:
-    """List() -> an empty list, which counts as a listpack until it outgrows its limit.
+    """A list.
 
-    `fill` arguments are list-max-listpack-size: a number of entries (0 counts as 1), or a negative size
-    class (-1: 4 KB to -5: 64 KB). `size_bytes` is the size as one listpack, integers taken as strings.
-    `hidden` is how many more elements there are than entries in `items`, 0 for a list without blocks.
+    `fill` arguments are list-max-listpack-size: a number of entries (0 counts as 1), or a negative size class from
+    -1 (4 KB) to -5 (64 KB).
+
+    Attributes:
+        items: Elements and blocks of elements.
+        hidden: The number of elements minus the length of `items`. It is 0 for a list without blocks.
+        size_bytes: The size that the list would have as one listpack, with integers counted as strings.
     """
 
     __slots__ = ("_first_block", "_look_at_bytes", "_pack_from", "encoding", "hidden", "items", "size_bytes")
@@ -85,28 +87,28 @@ class List:
 
     @classmethod
     def of(cls, elements: Iterable[bytes], fill: int) -> List:
-        """of(elements, -2) -> a list of those elements, in the encoding that a loader gives it. O(n)."""
-        made = cls()
-        made.items.extend(elements)
-        made.size_bytes += entries_bytes(made.items)
-        if exceeds(fill, made.size_bytes, len(made.items)):
-            made.encoding = QUICKLIST
-            if made._may_be_packed():
-                inside = blocked(islice(made.items, END_ELEMENTS, len(made.items) - END_ELEMENTS))
-                ends = made.slice(0, END_ELEMENTS), made.slice(len(made) - END_ELEMENTS, len(made))
-                made.items = deque(chain(ends[0], inside, ends[1]))
-                made.hidden = count_hidden(made.items)
-            made._look_at_bytes = made.size_bytes + made._until_blocks_bytes()
-        return made
+        """Build a list in the encoding that loading it would give. O(n)."""
+        result = cls()
+        result.items.extend(elements)
+        result.size_bytes += entries_bytes(result.items)
+        if exceeds(fill, result.size_bytes, len(result.items)):
+            result.encoding = QUICKLIST
+            if result._can_pack():
+                inside = blocked(islice(result.items, END_ELEMENTS, len(result.items) - END_ELEMENTS))
+                ends = result.slice(0, END_ELEMENTS), result.slice(len(result) - END_ELEMENTS, len(result))
+                result.items = deque(chain(ends[0], inside, ends[1]))
+                result.hidden = count_hidden(result.items)
+            result._look_at_bytes = result.size_bytes + result._pack_interval_bytes()
+        return result
 
     @classmethod
     def small(cls, elements: list[bytes], size_bytes: int, encoding: bytes) -> List:
-        """small(elements, size_bytes, encoding) -> a list that was one before. O(n)."""
-        made = cls()
-        made.items.extend(elements)
-        made.size_bytes = size_bytes
-        made.encoding = encoding
-        return made
+        """Rebuild a packed list whose size and encoding are known. O(n)."""
+        result = cls()
+        result.items.extend(elements)
+        result.size_bytes = size_bytes
+        result.encoding = encoding
+        return result
 
     def __len__(self) -> int:
         return len(self.items) + self.hidden
@@ -118,72 +120,72 @@ class List:
         entries = reversed(self.items)
         return chain.from_iterable(map(reversed_elements_of, entries)) if self.hidden else entries
 
-    # -- the ends
+    # Pushing and popping
 
     def append(self, element: bytes, fill: int) -> int:
-        """append(element, fill) at the tail -> the length. O(1)."""
+        """Push an element onto the tail and return the new length."""
         length = len(element)
         if self.size_bytes + length > self._look_at_bytes or fill >= 0:
-            self._make_room(length, 1, fill)
+            self._prepare_insert(length, 1, fill)
         self.items.append(element)
         self.size_bytes += length + 2 if length < 64 else length + 4
         return len(self.items) + self.hidden
 
     def appendleft(self, element: bytes, fill: int) -> int:
-        """appendleft(element, fill) at the head -> the length. O(1)."""
+        """Push an element onto the head and return the new length."""
         length = len(element)
         if self.size_bytes + length > self._look_at_bytes or fill >= 0:
-            self._make_room(length, 1, fill)
+            self._prepare_insert(length, 1, fill)
         self.items.appendleft(element)
         self.size_bytes += length + 2 if length < 64 else length + 4
         return len(self.items) + self.hidden
 
     def extend(self, elements: list[bytes], fill: int) -> None:
-        """extend(elements, fill) pushes them one after the other at the tail. O(len(elements))."""
-        self._make_room(sum(map(len, elements)), len(elements), fill)
+        """Push elements onto the tail, one after the other."""
+        self._prepare_insert(sum(map(len, elements)), len(elements), fill)
         for run in runs(elements):
             self.items.extend(run)
-            self._grown_by(run)
+            self._account_for_run(run)
 
     def extendleft(self, elements: list[bytes], fill: int) -> None:
-        """extendleft(elements, fill) pushes them one after the other at the head. O(len(elements))."""
-        self._make_room(sum(map(len, elements)), len(elements), fill)
+        """Push elements onto the head, one after the other."""
+        self._prepare_insert(sum(map(len, elements)), len(elements), fill)
         for run in runs(elements):
             self.items.extendleft(run)
-            self._grown_by(run)
+            self._account_for_run(run)
 
     def pop(self, fill: int) -> bytes:
-        """pop(fill) -> the tail, taken out; IndexError if the list is empty. O(1)."""
+        """Remove and return the last element. Raise `IndexError` if the list is empty."""
         element: bytes = self.items.pop()
         length = len(element)
         if length < 64:
             self.size_bytes -= length + 2
         else:
             if isinstance(element, Block):
-                element = self._open_end(element, left=False)
+                element = self._unpack_end(element, left=False)
                 length = len(element)
             self.size_bytes -= length + 2 if length < 64 else length + 4
         if self.encoding is QUICKLIST and (fill >= 0 or self.size_bytes <= NONE_SHRINKS_BYTES):
-            self._shrunk(fill)
+            self._convert_if_small(fill)
         return element
 
     def popleft(self, fill: int) -> bytes:
-        """popleft(fill) -> the head, taken out; IndexError if the list is empty. O(1)."""
+        """Remove and return the first element. Raise `IndexError` if the list is empty."""
         element: bytes = self.items.popleft()
         length = len(element)
         if length < 64:
             self.size_bytes -= length + 2
         else:
             if isinstance(element, Block):
-                element = self._open_end(element, left=True)
+                element = self._unpack_end(element, left=True)
                 length = len(element)
             self.size_bytes -= length + 2 if length < 64 else length + 4
         if self.encoding is QUICKLIST and (fill >= 0 or self.size_bytes <= NONE_SHRINKS_BYTES):
-            self._shrunk(fill)
+            self._convert_if_small(fill)
         return element
 
     def take(self, count: int, fill: int, *, left: bool) -> list[bytes]:
-        """take(2, fill, left=False) -> up to `count` elements taken off one end in turn. O(count)."""
+        """Pop up to `count` elements from one end. O(count)."""
         items = self.items
         if self.hidden:
             pop_one = self.popleft if left else self.pop
@@ -191,29 +193,29 @@ class List:
         pop = items.popleft if left else items.pop
         taken = [pop() for _ in range(min(count, len(items)))]
         self.size_bytes -= entries_bytes(taken)
-        self._shrunk(fill)
+        self._convert_if_small(fill)
         return taken
 
-    # -- the encoding
+    # Encoding changes
 
-    def _make_room(self, more_bytes: int, more_entries: int, fill: int) -> None:
-        """Before elements are inserted (listTypeTryConvertListpack); their headers don't count there."""
+    def _prepare_insert(self, more_bytes: int, more_entries: int, fill: int) -> None:
+        """Convert to a quicklist if an insertion would exceed the limit (Redis: listTypeTryConvertListpack)."""
         if self.encoding is QUICKLIST:
             if self.size_bytes + more_bytes > self._look_at_bytes:
                 self._pack_behind_ends()
         elif exceeds(fill, self.size_bytes + more_bytes, len(self) + more_entries):
             self.encoding = QUICKLIST
-            self._look_at_bytes = self.size_bytes + self._until_blocks_bytes()
+            self._look_at_bytes = self.size_bytes + self._pack_interval_bytes()
 
-    def _grown_by(self, run: list[bytes]) -> None:
+    def _account_for_run(self, run: list[bytes]) -> None:
         self.size_bytes += entries_bytes(run)
         if self.encoding is QUICKLIST and self.size_bytes > self._look_at_bytes:
             self._pack_behind_ends()
 
-    def _shrunk(self, fill: int) -> None:
-        """After elements went (listTypeTryConvertQuicklist): a listpack again at half the limit.
+    def _convert_if_small(self, fill: int) -> None:
+        """Convert to a listpack at half the limit (Redis: listTypeTryConvertQuicklist).
 
-        Redis also asks that the quicklist be a single node; so it is taken to be if one node could hold it.
+        Redis also requires the quicklist to have a single node. We assume that it has if one node could hold it.
         """
         if self.encoding is LISTPACK:
             return
@@ -226,50 +228,47 @@ class List:
             self.encoding = LISTPACK
             self._look_at_bytes = ANY_FITS_BYTES
 
-    # -- the blocks
+    # Blocks
 
     def pack_more(self) -> bool:
-        """pack_more() -> whether to go on: puts some of the elements far from the ends into blocks, from the head on.
-
-        Bounded. For a list that is at rest; one that grows packs itself.
-        """
-        if not self._may_be_packed():
+        """Pack a bounded part of an idle list's interior into blocks. Return whether there is more to pack."""
+        if not self._can_pack():
             return False
-        made, self._pack_from = pack_from(self.items, self._pack_from)
-        self.hidden += made * (BLOCK_ELEMENTS - 1)
-        self._look_for_block(END_ELEMENTS + RUN_ELEMENTS)
+        result, self._pack_from = pack_from(self.items, self._pack_from)
+        self.hidden += result * (BLOCK_ELEMENTS - 1)
+        self._find_first_block(END_ELEMENTS + RUN_ELEMENTS)
         return self._pack_from > 0
 
-    def _may_be_packed(self) -> bool:
-        """The inside is at least as long as both ends, and its elements are not too long for blocks."""
+    def _can_pack(self) -> bool:
+        """Return whether the interior is at least as long as both ends, and its elements are short enough."""
         enough = self.encoding is QUICKLIST and len(self.items) >= 4 * END_ELEMENTS
         return enough and self.size_bytes * BLOCK_ELEMENTS <= len(self) * BLOCK_MAX_BYTES
 
-    def _until_blocks_bytes(self) -> int:
-        """How much it may grow before what came is packed."""
-        return min(_UNTIL_BLOCKS_BYTES, _UNTIL_BLOCKS_ELEMENTS * self.size_bytes // max(1, len(self)))
+    def _pack_interval_bytes(self) -> int:
+        """Return how much the list may grow before it is packed again."""
+        return min(_PACK_INTERVAL_BYTES, _PACK_INTERVAL_ELEMENTS * self.size_bytes // max(1, len(self)))
 
     def _pack_behind_ends(self) -> None:
-        """What came to the ends goes into blocks, where there is enough for a run. Bounded."""
-        self._look_at_bytes = self.size_bytes + self._until_blocks_bytes()
-        if self._may_be_packed():
+        """Pack the elements behind both ends, where there are enough for a run. The work is bounded."""
+        self._look_at_bytes = self.size_bytes + self._pack_interval_bytes()
+        if self._can_pack():
             self._pack_behind_end(left=False)
             self._pack_behind_end(left=True)
 
     def _pack_behind_end(self, *, left: bool) -> None:
-        items, first = self.items, self._known_first_block()
-        made, between = pack_behind_end(items, left=left)
-        if made:
-            self.hidden += made * (BLOCK_ELEMENTS - 1)
-            made_at = END_ELEMENTS + between if left else len(items) - END_ELEMENTS - between - made
+        items, first = self.items, self._cached_first_block()
+        result, between = pack_behind_end(items, left=left)
+        if result:
+            self.hidden += result * (BLOCK_ELEMENTS - 1)
+            made_at = END_ELEMENTS + between if left else len(items) - END_ELEMENTS - between - result
             if first is None:
-                self._look_for_block(END_ELEMENTS + BLOCK_ELEMENTS)
+                self._find_first_block(END_ELEMENTS + BLOCK_ELEMENTS)
             else:
                 first = min(first, made_at)
                 self._first_block = first, len(items), items[first]
 
-    def _open_end(self, block: Block, *, left: bool) -> bytes:
-        """A block came to an end of the list -> its outermost element; the others stand there now."""
+    def _unpack_end(self, block: Block, *, left: bool) -> bytes:
+        """Unpack a block that was popped from one end. Return its outermost element and push back the others."""
         elements = elements_in(block)
         self.hidden -= BLOCK_ELEMENTS - 1
         if left:
@@ -277,19 +276,19 @@ class List:
         else:
             self.items.extend(elements[:-1])
         if self.encoding is QUICKLIST:
-            # A list may be filled at the other end as fast as it is emptied at this one: then it doesn't grow. What
-            # the block held doesn't count, so that a list that is only emptied is not packed meanwhile.
+            # A queue that is filled as fast as it is drained never grows, so popped bytes also count towards the next
+            # packing. The block's own elements do not, so that a list that is only drained is not packed again.
             self._look_at_bytes -= len(block) + BLOCK_ELEMENTS
-            until_bytes = self._until_blocks_bytes()
+            until_bytes = self._pack_interval_bytes()
             if self.size_bytes + until_bytes - self._look_at_bytes > until_bytes // 4:
                 self._pack_behind_end(left=not left)
                 self._look_at_bytes = self.size_bytes + until_bytes
         if left:
-            self._look_for_block(BLOCK_ELEMENTS)
+            self._find_first_block(BLOCK_ELEMENTS)
         return elements[0 if left else -1]
 
-    def _open_at(self, position: int, offset: int) -> int:
-        """The element there, in an entry of `items`, stands in no block from now on -> its position. O(blocks)."""
+    def _unpack_at(self, position: int, offset: int) -> int:
+        """Unpack the entry at `position` if it is a block, and return the position of its element `offset`."""
         items = self.items
         if type(items[position]) is Block:
             items.rotate(-position)
@@ -299,12 +298,12 @@ class List:
         return position + offset
 
     def _leading_elements(self, stop: int) -> int:
-        """How many elements stand before the first block; `stop` if so many do. O(1) if one end stayed as it was."""
-        first = self._known_first_block()
-        return min(stop, self._look_for_block(max(stop, END_ELEMENTS + RUN_ELEMENTS))) if first is None else first
+        """Return the number of elements before the first block, at most `stop`."""
+        first = self._cached_first_block()
+        return min(stop, self._find_first_block(max(stop, END_ELEMENTS + RUN_ELEMENTS))) if first is None else first
 
-    def _known_first_block(self) -> int | None:
-        """Its position, if one end stayed as it was since that was found out. O(1)."""
+    def _cached_first_block(self) -> int | None:
+        """Return the cached position of the first block. It stays valid while one end of the list is unchanged."""
         items = self.items
         found, length, block = self._first_block
         for position in (found, found + len(items) - length):
@@ -312,8 +311,8 @@ class List:
                 return position
         return None
 
-    def _look_for_block(self, stop: int) -> int:
-        """The position of the first block, if it is less than `stop`, else `stop`; it is remembered. O(stop)."""
+    def _find_first_block(self, stop: int) -> int:
+        """Find and cache the position of the first block. Return `stop` if there is none before that. O(stop)."""
         items = self.items
         kinds = [*map(type, islice(items, stop))]
         if Block not in kinds:
@@ -323,10 +322,10 @@ class List:
         self._first_block = position, len(items), items[position]
         return position
 
-    # -- by position and by value
+    # Access by index and by value
 
     def __getitem__(self, index: int) -> bytes:
-        """list[index]: IndexError if out of range. O(1) near the ends, else O(n) in steps of 64."""
+        """Return the element at `index`. O(1) near the ends, otherwise O(n)."""
         if not self.hidden:
             found: bytes = self.items[index]
             return found
@@ -335,23 +334,23 @@ class List:
         return elements_in(entry)[offset] if isinstance(entry, Block) else entry
 
     def replace(self, index: int, element: bytes, fill: int) -> None:
-        """replace(index, element, fill): LSET. IndexError if out of range, the encoding may have changed."""
-        self._make_room(len(element), 1, fill)
+        """Replace the element at `index` (LSET). The encoding may change even if this raises `IndexError`."""
+        self._prepare_insert(len(element), 1, fill)
         if self.hidden:
-            index = self._open_at(*locate(self.items, len(self), index))
+            index = self._unpack_at(*locate(self.items, len(self), index))
         old = self.items[index]
         self.items[index] = element
         self.size_bytes += entry_bytes(element) - entry_bytes(old)
-        self._shrunk(fill)
+        self._convert_if_small(fill)
 
     def insert(self, pivot: bytes, element: bytes, fill: int, *, after: bool) -> bool:
-        """insert(pivot, element, fill, after=True) -> whether the pivot was found. O(n).
+        """Insert an element next to `pivot` and return whether the pivot was found. O(n).
 
-        Like Redis it converts before it looks for the pivot.
+        As in Redis, the encoding is converted before the search.
         """
-        self._make_room(len(element), 1, fill)
+        self._prepare_insert(len(element), 1, fill)
         try:
-            index = self._open_at(*find(self.items, pivot)) if self.hidden else self.items.index(pivot)
+            index = self._unpack_at(*find(self.items, pivot)) if self.hidden else self.items.index(pivot)
         except ValueError:
             return False
         self.items.insert(index + after, element)
@@ -359,7 +358,7 @@ class List:
         return True
 
     def remove(self, element: bytes, count: int, fill: int) -> int:
-        """remove(element, count, fill) -> how many equal ones went: from the tail if < 0, all if 0. O(n)."""
+        """Remove `count` occurrences (from the tail if negative, all if 0) and return how many there were. O(n)."""
         items = self.items
         before = len(self)
         if self.hidden:
@@ -381,11 +380,11 @@ class List:
         removed = before - len(self)
         if removed:
             self.size_bytes -= removed * entry_bytes(element)
-            self._shrunk(fill)
+            self._convert_if_small(fill)
         return removed
 
     def trim(self, start: int, stop: int, fill: int) -> int:
-        """trim(start, stop, fill) -> how many went; [start, stop) within the bounds stays. O(removed)."""
+        """Keep only [start, stop), which must be within bounds, and return how many elements were removed."""
         items = self.items
         length = len(self)
         removed = length - (stop - start)
@@ -393,13 +392,13 @@ class List:
             self._drop(start, left=True)
             self._drop(length - stop, left=False)
         elif removed <= max(REBUILD_MIN_ELEMENTS, length // 2):
-            gone = [items.popleft() for _ in range(start)]
-            gone += [items.pop() for _ in range(length - stop)]
-            self.size_bytes -= entries_bytes(gone)
+            dropped = [items.popleft() for _ in range(start)]
+            dropped += [items.pop() for _ in range(length - stop)]
+            self.size_bytes -= entries_bytes(dropped)
         else:
             self.items = deque(self.slice(start, stop))
             self.size_bytes = HEADER_BYTES + entries_bytes(self.items)
-        self._shrunk(fill)
+        self._convert_if_small(fill)
         return removed
 
     def _drop(self, count: int, *, left: bool) -> None:
@@ -407,23 +406,20 @@ class List:
         while count:
             entry = pop()
             elements = [*(elements_of(entry) if left else reversed_elements_of(entry))]
-            gone = elements[:count]
+            dropped = elements[:count]
             push(reversed(elements[count:]))
             self.hidden -= len(elements) - 1
-            self.size_bytes -= entries_bytes(gone)
-            count -= len(gone)
+            self.size_bytes -= entries_bytes(dropped)
+            count -= len(dropped)
 
     def slice(self, start: int, stop: int) -> list[bytes]:
-        """slice(start, stop) -> the elements in [start, stop), 0 <= start <= stop <= len.
-
-        O(d + n), d being the distance to the nearer end.
-        """
+        """Return the elements in [start, stop), which must be within bounds. O(distance to the nearer end + m)."""
         items = self.items
         if self.hidden and stop > (leading := self._leading_elements(stop)):
             if stop <= END_ELEMENTS:
-                # Blocks came close to the head as elements were popped. Who reads it is likely to do so again.
+                # Pops have brought blocks close to the head. Unpack them, since the head is likely to be read again.
                 while leading < stop:
-                    self._open_at(leading, 0)
+                    self._unpack_at(leading, 0)
                     leading = self._leading_elements(stop)
                 return [*islice(items, start, stop)]
             if start < leading:
@@ -442,9 +438,9 @@ class List:
         return found
 
     def positions(self, element: bytes, *, backward: bool, skip: int, count: int, limit: int) -> list[int]:
-        """positions(...) -> at most `count` indexes of equal elements (LPOS), in the order of the search.
+        """Return up to `count` indexes of `element` in search order (LPOS). O(n).
 
-        `skip` matches are passed over first; only the first `limit` elements are compared. O(n).
+        The first `skip` matches are ignored, and at most `limit` elements are compared.
         """
         items = self.items
         length = len(self)
@@ -473,17 +469,15 @@ class List:
         return found
 
     def copy(self) -> List:
-        """copy() -> an independent list in the same encoding. O(n)."""
-        twin = List()
-        twin.items = self.items.copy()
-        twin.hidden = self.hidden
-        twin.size_bytes = self.size_bytes
-        twin.encoding = self.encoding
-        twin._look_at_bytes = self._look_at_bytes
-        return twin
+        result = List()
+        result.items = self.items.copy()
+        result.hidden = self.hidden
+        result.size_bytes = self.size_bytes
+        result.encoding = self.encoding
+        result._look_at_bytes = self._look_at_bytes
+        return result
 
     def _check(self) -> None:
-        """Assert the laws; tests call this after each operation."""
         elements = [*self]
         assert len(self) == len(elements)
         assert elements == [*reversed(self)][::-1]

@@ -1,7 +1,7 @@
-"""Blocks: what the inside of a long list is held in, one compact object for each BLOCK_ELEMENTS elements.
+"""Blocks: immutable, compact objects that each hold `BLOCK_ELEMENTS` elements of a long list's interior.
 
-Laws: a block never changes; it is at least BLOCK_ELEMENTS long, so that who takes a short entry off a list
-knows that it is an element. The ends of a list stand in no blocks: pushing and popping there is what lists are for.
+A block is at least `BLOCK_ELEMENTS` characters long, so a short entry popped from a list is certainly an element. The
+ends of a list are kept unpacked, because that is where elements are pushed and popped.
 """
 
 from __future__ import annotations
@@ -17,33 +17,30 @@ from ..native.binding import native
 
 BLOCK_ELEMENTS: Final = 128
 BLOCK_MAX_BYTES: Final = 1 << 16
-"""Elements that would make a larger block stay as they are: there is little to be saved."""
+"""Elements that would make a larger block stay unpacked, since packing would save little."""
 
 END_ELEMENTS: Final = 512
-"""So many elements at each end stand in no block."""
+"""The number of elements at each end that stay unpacked."""
 
 PACKED_AT_ONCE_MAX: Final = 4096
-"""So many elements of a list at rest are put into blocks in one step."""
+"""The most elements of an idle list that are packed in one step."""
 
 RUN_ELEMENTS: Final = 1024
-"""A list that grows makes blocks when it has so many elements for them: the end may be taken off meanwhile. More would
-keep requests waiting for longer; fewer would cost each of them more.
-"""
+"""A growing list packs this many elements at a time. More would delay requests, and fewer would cost more CPU."""
 RUN_MAX_ELEMENTS: Final = 2 * RUN_ELEMENTS
 
 _pack: Final[Callable[[object], bytes]] = Packer(use_bin_type=False).pack
 
 
 Block = str
-"""The msgpack of BLOCK_ELEMENTS elements as Latin-1. (Objects of a class of ours are work for the collector.)"""
+"""The elements as msgpack, decoded as Latin-1. Unlike a class of our own, `str` is ignored by the garbage collector."""
 
 Entry = Any
-"""bytes | Block: an element, or a block of them."""
+"""An element (`bytes`) or a `Block`."""
 Entries = deque[Entry]
 
 
 def block_of(elements: list[bytes]) -> Block:
-    """block_of([b"a", ...]) -> a block of them."""
     return _pack(elements).decode("latin-1")
 
 
@@ -52,51 +49,48 @@ if native is not None:
 
 
 def elements_in(block: Block) -> list[bytes]:
-    """elements_in(block) -> its elements, in order."""
     found: list[bytes] = unpackb(block.encode("latin-1"), raw=True)
     return found
 
 
 def elements_of(entry: Entry) -> Iterable[bytes]:
-    """elements_of(entry) -> the elements that an entry stands for."""
     return elements_in(entry) if isinstance(entry, Block) else (entry,)
 
 
 def reversed_elements_of(entry: Entry) -> Iterable[bytes]:
-    """reversed_elements_of(entry) -> the elements that an entry stands for, the last one first."""
     return reversed(elements_in(entry)) if isinstance(entry, Block) else (entry,)
 
 
 def runs(elements: list[bytes]) -> Iterable[list[bytes]]:
-    """runs(elements) -> the same in pieces of RUN_ELEMENTS at the most."""
+    """Split `elements` into chunks of at most `RUN_ELEMENTS`."""
     if len(elements) <= RUN_ELEMENTS:
         return (elements,)
     return (elements[start : start + RUN_ELEMENTS] for start in range(0, len(elements), RUN_ELEMENTS))
 
 
-def _taken_off(entries: Entries, count: int, *, left: bool) -> list[Entry]:
-    """So many entries from that end, the outermost first. No Python code runs for each."""
+def _pop_many(entries: Entries, count: int, *, left: bool) -> list[Entry]:
+    """Pop `count` entries from one end, without a Python-level loop."""
     return [*map(deque.popleft if left else deque.pop, repeat(entries, count))]
 
 
 def pack_behind_end(entries: Entries, *, left: bool) -> tuple[int, int]:
-    """pack_behind_end(entries, left=True) -> (how many blocks it made of the elements next to END_ELEMENTS at that end,
-    how many elements stand between).
+    """Pack the elements between one unpacked end and the next block, if there are at least `RUN_ELEMENTS`.
 
-    They go into blocks up to the next block; nothing is done unless they are RUN_ELEMENTS. O(RUN_MAX_ELEMENTS).
+    Returns:
+        The number of blocks made, and the number of elements left unpacked between them and that end.
     """
     least = END_ELEMENTS + RUN_ELEMENTS
     if len(entries) < least or type(entries[least - 1 if left else -least]) is Block:
         return 0, 0
     push = entries.extendleft if left else entries.extend
     entries.rotate(-END_ELEMENTS if left else END_ELEMENTS)
-    run = _taken_off(entries, min(RUN_MAX_ELEMENTS, len(entries) - END_ELEMENTS), left=left)
+    run = _pop_many(entries, min(RUN_MAX_ELEMENTS, len(entries) - END_ELEMENTS), left=left)
     kinds = [*map(type, run)]
     if Block in kinds:
         inner = kinds.index(Block)
         push(reversed(run[inner:]))
         del run[inner:]
-    made: list[Entry] = []
+    packed: list[Entry] = []
     outer = len(run) % BLOCK_ELEMENTS
     for stop in range(len(run), outer, -BLOCK_ELEMENTS):
         elements = run[stop - BLOCK_ELEMENTS : stop]
@@ -106,55 +100,52 @@ def pack_behind_end(entries: Entries, *, left: bool) -> tuple[int, int]:
         if len(block) > BLOCK_MAX_BYTES:
             outer = stop
             break
-        made.append(block)
-    push(made)
+        packed.append(block)
+    push(packed)
     push(reversed(run[:outer]))
     entries.rotate(END_ELEMENTS if left else -END_ELEMENTS)
-    return len(made), outer
+    return len(packed), outer
 
 
 def blocked(entries: Iterable[Entry]) -> list[Entry]:
-    """blocked(entries) -> the same elements, BLOCK_ELEMENTS neighbours in a block. O(n).
-
-    What is left over before a block or at the end, and what is too large for one, stays as it is.
-    """
-    made: list[Entry] = []
+    """Pack adjacent elements into blocks. Remainders and elements that are too large stay unpacked. O(n)."""
+    packed: list[Entry] = []
     for kind, group in groupby(entries, type):
         elements = [*group]
         whole = 0 if kind is Block else len(elements) - len(elements) % BLOCK_ELEMENTS
         for start in range(0, whole, BLOCK_ELEMENTS):
             run = elements[start : start + BLOCK_ELEMENTS]
             block = block_of(run)
-            made += run if len(block) > BLOCK_MAX_BYTES else (block,)
-        made += elements[whole:]
-    return made
+            packed += run if len(block) > BLOCK_MAX_BYTES else (block,)
+        packed += elements[whole:]
+    return packed
 
 
 def pack_from(entries: Entries, start: int) -> tuple[int, int]:
-    """pack_from(entries, 512) -> (how many blocks were made, where to go on, or 0 at the end).
+    """Pack the interior elements among `PACKED_AT_ONCE_MAX` entries from position `start`.
 
-    Of the next PACKED_AT_ONCE_MAX entries those go into blocks that don't stand near an end. O(1), but for the deque's
-    rotation to that place and back.
+    Returns:
+        The number of blocks made, and the position at which to continue (0 at the end).
     """
     start = max(start, END_ELEMENTS)
     count = min(PACKED_AT_ONCE_MAX, len(entries) - END_ELEMENTS - start)
     if count < BLOCK_ELEMENTS:
         return 0, 0
     entries.rotate(-start)
-    run = _taken_off(entries, count, left=True)
-    made = blocked(run)
-    entries.extendleft(reversed(made))
+    run = _pop_many(entries, count, left=True)
+    packed = blocked(run)
+    entries.extendleft(reversed(packed))
     entries.rotate(start)
-    return (count - len(made)) // (BLOCK_ELEMENTS - 1), start + len(made)
+    return (count - len(packed)) // (BLOCK_ELEMENTS - 1), start + len(packed)
 
 
 def count_hidden(entries: Entries) -> int:
-    """count_hidden(entries) -> how many more elements there are than entries. O(n)."""
+    """Return the number of elements minus the number of entries. O(n)."""
     return (BLOCK_ELEMENTS - 1) * [*map(type, entries)].count(Block)
 
 
 def locate(entries: Entries, length: int, index: int) -> tuple[int, int]:
-    """locate(entries, length, index) -> (the position of the element's entry, offset in it). IndexError. O(n)."""
+    """Return the position of the entry with element `index`, and the offset in it. Raise `IndexError`. O(n)."""
     if index < 0:
         index += length
     if not 0 <= index < length:
@@ -174,22 +165,22 @@ def locate(entries: Entries, length: int, index: int) -> tuple[int, int]:
 
 
 def find(entries: Entries, element: bytes) -> tuple[int, int]:
-    """find(entries, element) -> (position of the entry, offset in it) of the first equal one. ValueError. O(n)."""
+    """Return the entry position and offset of the first occurrence of `element`. Raise `ValueError`. O(n)."""
     text = element.decode("latin-1")
     for position, entry in enumerate(entries):
         if not isinstance(entry, Block):
             if entry == element:
                 return position, 0
-        # A block's bytes hold those of its elements: few others are unpacked.
+        # A block contains its elements verbatim, so a substring search avoids unpacking most blocks.
         elif text in entry and element in (elements := elements_in(entry)):
             return position, elements.index(element)
     raise ValueError(element)
 
 
 def between(entries: Entries, position: int, offset: int, count: int) -> list[bytes]:
-    """between(entries, position, offset, count) -> so many elements from that one on. O(n)."""
+    """Return `count` elements, starting at `offset` in the entry at `position`. O(n)."""
     if position > len(entries) // 2:
-        # Walked from the right end and turned round: an islice would walk all that stands before.
+        # Iterate from the right end, because `islice` would walk over everything before the position.
         rest: Iterator[Entry] = reversed([*islice(reversed(entries), len(entries) - position)])
     else:
         rest = islice(entries, position, None)
@@ -198,7 +189,7 @@ def between(entries: Entries, position: int, offset: int, count: int) -> list[by
 
 
 def without(entries: Entries, element: bytes, count: int) -> Entries:
-    """without(entries, element, 2) -> entries without the first equal ones: the last if < 0, all if 0. O(n)."""
+    """Return the entries without the first `count` occurrences (the last if negative, all if 0). O(n)."""
     left = abs(count) or len(entries) * BLOCK_ELEMENTS
     backward = count < 0
     text = element.decode("latin-1")

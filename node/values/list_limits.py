@@ -1,6 +1,6 @@
-"""A listpack's size, and when Redis 7.2 takes a list to be too large for one (quicklist.c, t_list.c).
+"""Listpack sizes, and Redis 7.2's rules for when a list is too large for one (quicklist.c, t_list.c).
 
-`fill` is list-max-listpack-size: a number of entries (0 counts as 1), or a negative size class (-1: 4 KB to -5: 64 KB).
+`fill` is list-max-listpack-size; see `List`.
 """
 
 from __future__ import annotations
@@ -9,35 +9,35 @@ from collections.abc import Collection
 
 HEADER_BYTES = 7
 LONG_MIN_BYTES = 64
-"""From that length on an entry's header and back length take two bytes more."""
+"""From this length on, an entry's header and back-length take two more bytes."""
 SAFETY_BYTES = 8192
-"""Where the limit is a number of entries."""
+"""The size limit that applies when `fill` is a number of entries."""
 _SIZES_BYTES = (4096, 8192, 16384, 32768, 65536)
 ANY_FITS_BYTES = _SIZES_BYTES[0]
-"""A listpack of no more than this fits every negative limit."""
+"""A listpack of this size fits every size class."""
 NONE_SHRINKS_BYTES = _SIZES_BYTES[-1] // 2
-"""A quicklist of more than this is over half of every negative limit."""
+"""A quicklist larger than this exceeds half of every size class."""
 
 
 def entry_bytes(element: bytes) -> int:
-    """entry_bytes(b"abc") -> 5: what a string takes in a listpack, with its header and back length."""
+    """Return the size of a string in a listpack, including its header and back-length."""
     length = len(element)
     return length + 2 if length < LONG_MIN_BYTES else length + 4
 
 
 def entries_bytes(elements: Collection[bytes]) -> int:
-    """entries_bytes(elements) -> the sum of their `entry_bytes`; no Python code runs for each."""
+    """Return the sum of `entry_bytes`, without a Python-level loop."""
     lengths = [*map(len, elements)]
     return sum(lengths) + 2 * len(lengths) + 2 * sum(map(LONG_MIN_BYTES.__le__, lengths))
 
 
 def size_class_bytes(fill: int) -> int:
-    """size_class_bytes(-2) -> 8192: the limit that a negative `fill` stands for."""
+    """Return the size limit of a negative `fill`."""
     return _SIZES_BYTES[min(-fill, len(_SIZES_BYTES)) - 1]
 
 
 def exceeds(fill: int, size_bytes: int, entries: int) -> bool:
-    """exceeds(fill, size_bytes, entries) -> whether a listpack of that size is over the limit."""
+    """Return whether a listpack of this size and length is over the limit."""
     if fill < 0:
         return size_bytes > size_class_bytes(fill)
     return size_bytes > SAFETY_BYTES or entries > max(1, fill)

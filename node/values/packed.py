@@ -1,10 +1,10 @@
-"""Small collections at rest: one compact object each, in place of dozens.
+"""Packed collections: a small, idle collection stored as one immutable object instead of dozens.
 
-Laws: a packed collection never changes; unpacking it gives a new collection with the same elements in the same order
-and the same encoding. Only what Redis would hold in a single listpack or intset is packed, and lists that aren't
-long: unpacking takes about a microsecond for ten elements. It is a `str` of Latin-1, which nothing else in the
-keyspace is: a character for the form, and the msgpack of the elements. A class of our own, even one of bytes, would
-be looked at by the garbage collector, a million times for a million keys.
+Unpacking returns a new collection with the same elements, order and encoding, at about 0.1 µs per element. Only what
+Redis would keep in one listpack or intset is packed, and short lists.
+
+A packed value is a Latin-1 `str`, the only `str` in the keyspace: one character for the format, then the elements as
+msgpack. Instances of a class of our own would be traversed by the garbage collector, once per key.
 """
 
 from __future__ import annotations
@@ -29,15 +29,15 @@ from .stream.stream import Stream
 Packed = str
 
 PACKED_MAX_ELEMENTS: Final = 4096
-"""A collection of more elements stays as it is: to unpack so many takes 0.1 ms."""
+"""Larger collections stay unpacked. Unpacking this many elements takes 0.1 ms."""
 
 PACKED_MAX_LIST_BYTES: Final = 1 << 17
-"""So does a list of more bytes than this; in other listpacks the thresholds bound the length of elements."""
+"""Larger lists stay unpacked. The listpack limits already bound the size of the other types."""
 
 _pack: Final[Callable[[object], bytes]] = Packer(use_bin_type=False).pack
 
 
-class _Form(NamedTuple):
+class _Format(NamedTuple):
     kind: type
     type_name: bytes
     encoding: bytes
@@ -45,27 +45,27 @@ class _Form(NamedTuple):
 
 
 def _hash(data: bytes) -> Hash:
-    made = Hash.__new__(Hash)
-    made.fields = unpackb(data, raw=True, strict_map_key=False)
-    made.encoding = hash_values.LISTPACK
-    return made
+    result = Hash.__new__(Hash)
+    result.fields = unpackb(data, raw=True, strict_map_key=False)
+    result.encoding = hash_values.LISTPACK
+    return result
 
 
 def _expiring_hash(data: bytes) -> ExpiringHash:
     fields, times = unpackb(data, raw=True, strict_map_key=False)
-    made = Hash()
-    made.fields = fields
-    expiring = begin_times(made)
+    result = Hash()
+    result.fields = fields
+    expiring = begin_times(result)
     for field, when_ms in times.items():
         expiring.expire_at(field, when_ms)
     return expiring
 
 
 def _set(data: bytes, encoding: bytes) -> Set:
-    made = Set.__new__(Set)
-    made.entries = dict.fromkeys(unpackb(data, raw=True))
-    made.encoding = encoding
-    return made
+    result = Set.__new__(Set)
+    result.entries = dict.fromkeys(unpackb(data, raw=True))
+    result.encoding = encoding
+    return result
 
 
 def _sorted_set(data: bytes) -> SortedSet:
@@ -82,15 +82,15 @@ _HASH, _EXPIRING_HASH, _SET, _INTSET, _SORTED_SET, _LIST, _QUICKLIST = "hxsizlq"
 PACKED_HASH, PACKED_SET, PACKED_INTSET, PACKED_SORTED_SET, PACKED_LIST, PACKED_QUICKLIST = map(
     ord, (_HASH, _SET, _INTSET, _SORTED_SET, _LIST, _QUICKLIST)
 )
-"""For the compiled data plane, which writes them into snapshots as they are."""
-_FORMS: Final[dict[str, _Form]] = {
-    _HASH: _Form(Hash, Hash.type_name, hash_values.LISTPACK, _hash),
-    _EXPIRING_HASH: _Form(Hash, Hash.type_name, LISTPACK_EX, _expiring_hash),
-    _SET: _Form(Set, Set.type_name, set_values.LISTPACK, lambda data: _set(data, set_values.LISTPACK)),
-    _INTSET: _Form(Set, Set.type_name, set_values.INTSET, lambda data: _set(data, set_values.INTSET)),
-    _SORTED_SET: _Form(SortedSet, SortedSet.type_name, sorted_set_values.LISTPACK, _sorted_set),
-    _LIST: _Form(List, List.type_name, list_values.LISTPACK, lambda data: _list(data, list_values.LISTPACK)),
-    _QUICKLIST: _Form(List, List.type_name, list_values.QUICKLIST, lambda data: _list(data, list_values.QUICKLIST)),
+"""For the C extension, which writes packed values to snapshots without unpacking them."""
+_FORMATS: Final[dict[str, _Format]] = {
+    _HASH: _Format(Hash, Hash.type_name, hash_values.LISTPACK, _hash),
+    _EXPIRING_HASH: _Format(Hash, Hash.type_name, LISTPACK_EX, _expiring_hash),
+    _SET: _Format(Set, Set.type_name, set_values.LISTPACK, lambda data: _set(data, set_values.LISTPACK)),
+    _INTSET: _Format(Set, Set.type_name, set_values.INTSET, lambda data: _set(data, set_values.INTSET)),
+    _SORTED_SET: _Format(SortedSet, SortedSet.type_name, sorted_set_values.LISTPACK, _sorted_set),
+    _LIST: _Format(List, List.type_name, list_values.LISTPACK, lambda data: _list(data, list_values.LISTPACK)),
+    _QUICKLIST: _Format(List, List.type_name, list_values.QUICKLIST, lambda data: _list(data, list_values.QUICKLIST)),
 }
 
 
@@ -130,21 +130,21 @@ _CONTENT: Final[dict[type, Callable[[Any], tuple[str, object] | None]]] = {
     List: _of_list,
 }
 COLLECTIONS: Final = frozenset((*_CONTENT, Stream))
-"""The classes of collections that aren't packed, and streams, which see to that themselves."""
+"""The classes that `Database.pack` can compact. Streams pack their own blocks."""
 
 
 def packed(value: Any) -> Any:
-    """packed(value) -> the collection as one object if it is small, else the value itself. O(n), n bounded."""
+    """Return the packed form of a small collection, or any other value unchanged."""
     content = _CONTENT.get(type(value))
     if content is None or not 0 < len(value) <= PACKED_MAX_ELEMENTS or (found := content(value)) is None:
         return value
-    form, elements = found
-    return form + _pack(elements).decode("latin-1")
+    tag, elements = found
+    return tag + _pack(elements).decode("latin-1")
 
 
 def unpack(value: Packed) -> Any:
-    """unpack(value) -> a new collection with those elements. O(n)."""
-    return _FORMS[value[0]].unpack(value[1:].encode("latin-1"))
+    """Return a new, mutable collection with the elements of a packed one. O(n)."""
+    return _FORMATS[value[0]].unpack(value[1:].encode("latin-1"))
 
 
 def _find_unpacked(value: Packed, key: bytes) -> Any:
@@ -155,29 +155,28 @@ def _find_unpacked(value: Packed, key: bytes) -> Any:
 
 
 find_in: Final[Callable[[Packed, bytes], Any]] = _find_unpacked if native is None else native.packed_find
-"""find_in(value, key) -> a field's value, a member's score, True for a set's member; None if there is none. O(n)."""
+"""Look up a field's value, a member's score or True for a set member. Return None if it is absent. O(n)."""
 
 
 def unpacked(value: Any) -> Any:
-    """unpacked(value) -> the value, a packed one as a new collection that the keyspace doesn't hold; to read only."""
+    """Return `value` for reading. A packed value is unpacked into a temporary copy."""
     return unpack(value) if type(value) is Packed else value
 
 
 def kind_of(value: Any) -> type:
-    """kind_of(value) -> Hash, List, Set, SortedSet, Stream, bytes or bytearray, whether it is packed or not."""
-    return _FORMS[value[0]].kind if type(value) is Packed else type(value)
+    """Return the class of a value, or the class that a packed value unpacks to."""
+    return _FORMATS[value[0]].kind if type(value) is Packed else type(value)
 
 
 def has_times(value: Any) -> bool:
-    """has_times(value) -> whether it is a hash, packed or not, of which fields have times."""
+    """Return whether the value is a hash, packed or not, with field TTLs."""
     return type(value) is ExpiringHash or (type(value) is Packed and value[0] == _EXPIRING_HASH)
 
 
 def type_name_of(value: Packed) -> bytes:
-    """type_name_of(value) -> what TYPE answers for it."""
-    return _FORMS[value[0]].type_name
+    return _FORMATS[value[0]].type_name
 
 
 def encoding_of(value: Packed) -> bytes:
-    """encoding_of(value) -> what OBJECT ENCODING answers for it."""
-    return _FORMS[value[0]].encoding
+    """Return the OBJECT ENCODING of a packed value."""
+    return _FORMATS[value[0]].encoding

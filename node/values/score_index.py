@@ -1,9 +1,8 @@
-"""The order of a sorted set: members by (score, member), in blocks that are searched with bisect.
+"""The order of a sorted set: members sorted by (score, member), in blocks that are searched by bisection.
 
-Laws: scores and members stand in parallel blocks of at most BLOCK_MAX_ENTRIES; no block is empty; the
-last entry of each block is also in the two lists of maxima. Members with the same score are in the order
-of their bytes (Redis: zslInsert). Scores are packed doubles: a search that would follow a pointer for each
-comparison takes half as long again.
+Scores and members are kept in parallel, non-empty blocks of at most `BLOCK_MAX_ENTRIES`, and the last entry of each
+block is repeated in the lists of maxima. Unlike a `SortedList` of tuples, this needs no objects per member and keeps
+the scores in arrays of doubles, which the C extension searches directly.
 """
 
 from __future__ import annotations
@@ -18,25 +17,24 @@ BLOCK_MAX_ENTRIES = 384
 """A longer block is split in two."""
 
 BLOCK_MIN_ENTRIES = 48
-"""A shorter block is joined with a neighbour, if the two don't make more than JOINED_MAX_ENTRIES."""
+"""A shorter block is merged with a neighbor, if together they have at most `JOINED_MAX_ENTRIES`."""
 
 JOINED_MAX_ENTRIES = 256
 BUILT_BLOCK_ENTRIES = 256
 
 Bound = tuple[int, int]
-"""A position between two entries: (block, offset in the block)."""
+"""A position between two entries: the block, and the offset in it."""
 
 
-def _in_order(scores: list[float], members: list[bytes]) -> bool:
-    """Whether the pairs of both ascend. O(1) where they don't from the start."""
+def _is_sorted(scores: list[float], members: list[bytes]) -> bool:
     return all(map(lt, zip(scores, members, strict=True), islice(zip(scores, members, strict=True), 1, None)))
 
 
 class ScoreIndex:
-    """ScoreIndex(items) -> the (member, score) pairs in order. Finding, inserting and removing are O(log n).
+    """An ordered index of (member, score) pairs with O(log n) search, insertion and removal.
 
-    A rank is an entry's position in ascending order, from 0. Ranks are found through a Fenwick tree over
-    the lengths of the blocks, which is built when it is first needed and dropped when a block comes or goes.
+    A rank is a zero-based position in ascending order. Ranks come from a Fenwick tree over the block lengths, which
+    is built on demand and discarded when a block is added or removed.
     """
 
     __slots__ = ("_max_members", "_max_scores", "_members", "_scores", "_size", "_tree")
@@ -44,11 +42,11 @@ class ScoreIndex:
     def __init__(self, items: Iterable[tuple[bytes, float]]) -> None:
         pairs = list(items)
         if pairs and pairs[0][1] > pairs[-1][1]:
-            pairs.reverse()  # a snapshot has the highest first: then there is nothing to be sorted
+            pairs.reverse()  # snapshots list the highest score first, so this usually sorts them
         pairs.sort(key=itemgetter(1))
         scores = [score for _, score in pairs]
         members = [member for member, _ in pairs]
-        if len(set(scores)) != len(scores) and not _in_order(scores, members):
+        if len(set(scores)) != len(scores) and not _is_sorted(scores, members):
             pairs.sort()
             pairs.sort(key=itemgetter(1))
             scores = [score for _, score in pairs]  # 0 and -0 are equal
@@ -65,16 +63,15 @@ class ScoreIndex:
         return self._size
 
     def copy(self) -> ScoreIndex:
-        """copy() -> an independent index of the same entries. O(n), without sorting."""
-        made = ScoreIndex(())
-        made._scores, made._members = [block[:] for block in self._scores], [block[:] for block in self._members]
-        made._max_scores, made._max_members, made._size = self._max_scores[:], self._max_members[:], self._size
-        return made
+        result = ScoreIndex(())
+        result._scores, result._members = [block[:] for block in self._scores], [block[:] for block in self._members]
+        result._max_scores, result._max_members, result._size = self._max_scores[:], self._max_members[:], self._size
+        return result
 
-    # -- changing
+    # Insertion and removal
 
     def insert(self, member: bytes, score: float) -> None:
-        """insert(b"a", 1.5) adds an entry; the member must not be there. O(log n)."""
+        """Add a member that is not in the index. O(log n)."""
         maxima = self._max_scores
         at = bisect_left(maxima, score)
         if at < len(maxima):
@@ -110,7 +107,7 @@ class ScoreIndex:
             self._adjust(at, 1)
 
     def remove(self, member: bytes, score: float) -> None:
-        """remove(b"a", 1.5) takes out an entry that is there, with exactly that score. O(log n)."""
+        """Remove a member that is in the index with exactly this score. O(log n)."""
         at, offset = self.before(score, member)
         scores = self._scores[at]
         members = self._members[at]
@@ -120,12 +117,12 @@ class ScoreIndex:
         self._size -= 1
         left = len(scores)
         if offset == left or left < BLOCK_MIN_ENTRIES:
-            self._shrunk(at, 1)
+            self._repair_block(at, 1)
         elif self._tree is not None:
             self._adjust(at, -1)
 
     def remove_ranks(self, start: int, stop: int) -> list[bytes]:
-        """remove_ranks(0, 2) -> the members of ranks start to stop-1, taken out. O(log n + m + blocks)."""
+        """Remove and return the members with ranks in [start, stop). O(log n + m + blocks)."""
         if start >= stop:
             return []
         first, offset = self._locate(start)
@@ -133,7 +130,7 @@ class ScoreIndex:
         self._size -= left
         if offset + left <= len(self._members[first]):
             removed = self._cut(first, offset, offset + left)
-            self._shrunk(first, left)
+            self._repair_block(first, left)
             return removed
         removed = self._cut(first, offset, len(self._members[first])) if offset else []
         left -= len(removed)
@@ -147,9 +144,9 @@ class ScoreIndex:
         self._tree = None
         if left:
             removed += self._cut(begin, 0, left)
-            self._shrunk(begin, left)
+            self._repair_block(begin, left)
         if offset:
-            self._shrunk(first, 0)
+            self._repair_block(first, 0)
         return removed
 
     def _cut(self, at: int, start: int, stop: int) -> list[bytes]:
@@ -160,28 +157,28 @@ class ScoreIndex:
         return removed
 
     def pop_first(self) -> tuple[bytes, float]:
-        """pop_first() -> the entry of rank 0, taken out; the index must not be empty. O(1)."""
+        """Remove and return the lowest entry of a non-empty index. O(1)."""
         member = self._members[0].pop(0)
         scores = self._scores[0]
         score = scores.pop(0)
         self._size -= 1
         if len(scores) < BLOCK_MIN_ENTRIES:
-            self._shrunk(0, 1)
+            self._repair_block(0, 1)
         elif self._tree is not None:
             self._adjust(0, -1)
         return member, score
 
     def pop_last(self) -> tuple[bytes, float]:
-        """pop_last() -> the entry of the highest rank, taken out; the index must not be empty. O(1)."""
+        """Remove and return the highest entry of a non-empty index. O(1)."""
         member = self._members[-1].pop()
         score = self._scores[-1].pop()
         self._size -= 1
-        self._shrunk(len(self._members) - 1, 1)
+        self._repair_block(len(self._members) - 1, 1)
         return member, score
 
     def _split(self, at: int) -> None:
         scores, members = self._scores[at], self._members[at]
-        # A block that grows at its end (timestamps as scores) is left nearly full.
+        # Leave the last block nearly full, because scores such as timestamps only ever grow.
         last = at == len(self._scores) - 1
         half = len(scores) * 3 // 4 if last else len(scores) // 2
         self._scores.insert(at + 1, scores[half:])
@@ -192,7 +189,7 @@ class ScoreIndex:
         self._max_members.insert(at, members[-1])
         self._tree = None
 
-    def _shrunk(self, at: int, count: int) -> None:
+    def _repair_block(self, at: int, count: int) -> None:
         scores, members = self._scores[at], self._members[at]
         if len(scores) < BLOCK_MIN_ENTRIES and self._join(at):
             return
@@ -218,7 +215,7 @@ class ScoreIndex:
         self._tree = None
         return True
 
-    # -- ranks
+    # Ranks
 
     def _adjust(self, at: int, change: int) -> None:
         tree = self._tree
@@ -228,7 +225,7 @@ class ScoreIndex:
             tree[position] += change
             position += position & -position
 
-    def _lengths(self) -> list[int]:
+    def _fenwick_tree(self) -> list[int]:
         tree = self._tree
         if tree is None:
             self._tree = tree = [0, *map(len, self._members)]
@@ -239,13 +236,13 @@ class ScoreIndex:
         return tree
 
     def rank(self, bound: Bound) -> int:
-        """rank((block, offset)) -> how many entries stand before that position. O(log n)."""
+        """Return the number of entries before a position. O(log n)."""
         at, offset = bound
         if at == 0:
             return offset
         if at >= len(self._members) - 1:
             return self._size if at == len(self._members) else self._size - len(self._members[at]) + offset
-        tree = self._lengths()
+        tree = self._fenwick_tree()
         while at:
             offset += tree[at]
             at &= at - 1
@@ -258,7 +255,7 @@ class ScoreIndex:
         from_last = rank - self._size + len(members[-1])
         if from_last >= 0:
             return len(members) - 1, from_last
-        tree = self._lengths()
+        tree = self._fenwick_tree()
         at = 0
         step = 1 << (len(tree) - 1).bit_length() - 1
         while step:
@@ -268,20 +265,20 @@ class ScoreIndex:
             step >>= 1
         return at, rank
 
-    # -- searching
+    # Searching
 
     def before_score(self, score: float) -> Bound:
-        """before_score(1.5) -> the position before the first entry of at least that score. O(log n)."""
+        """Return the position before the first entry with at least this score."""
         at = bisect_left(self._max_scores, score)
         return at, bisect_left(self._scores[at], score) if at < len(self._scores) else 0
 
     def after_score(self, score: float) -> Bound:
-        """after_score(1.5) -> the position after the last entry of at most that score. O(log n)."""
+        """Return the position after the last entry with at most this score."""
         at = bisect_right(self._max_scores, score)
         return at, bisect_right(self._scores[at], score) if at < len(self._scores) else 0
 
     def before(self, score: float, member: bytes) -> Bound:
-        """before(1.5, b"a") -> the position of that entry, or where it would be inserted. O(log n)."""
+        """Return the position of an entry, or where it would be inserted."""
         maxima = self._max_scores
         at = bisect_left(maxima, score)
         if at < len(maxima) and maxima[at] == score:
@@ -295,24 +292,24 @@ class ScoreIndex:
         return at, offset
 
     def before_member(self, member: bytes) -> Bound:
-        """before_member(b"a") -> as `before` where all scores are the same (the BYLEX queries). O(log n)."""
+        """Return the position before a member, assuming that all scores are equal (BYLEX)."""
         at = bisect_left(self._max_members, member)
         return at, bisect_left(self._members[at], member) if at < len(self._members) else 0
 
     def after_member(self, member: bytes) -> Bound:
-        """after_member(b"a") -> the position after that member where all scores are the same. O(log n)."""
+        """Return the position after a member, assuming that all scores are equal (BYLEX)."""
         at = bisect_right(self._max_members, member)
         return at, bisect_right(self._members[at], member) if at < len(self._members) else 0
 
-    # -- reading
+    # Reading
 
     @property
     def blocks(self) -> tuple[list[float], list[array[float]], list[list[bytes]]]:
-        """The last score of each block, all scores, all members; for the compiled data plane, to read. O(1)."""
+        """The maximum score, the scores and the members of each block. Read-only, for the C extension."""
         return self._max_scores, self._scores, self._members
 
     def between(self, low: float, high: float) -> tuple[array[float], list[bytes]]:
-        """between(1.5, 3.0) -> the scores of at least `low` and less than `high`, and their members. O(log n + m)."""
+        """Return the scores in [low, high) and their members. O(log n + m)."""
         at, offset = self.before_score(low)
         last, stop = self.before_score(high)
         scores: array[float] = array("d")
@@ -327,7 +324,7 @@ class ScoreIndex:
         return scores, members
 
     def members(self, start: int, stop: int) -> list[bytes]:
-        """members(0, 10) -> the members of ranks start to stop-1, in order. O(log n + m)."""
+        """Return the members with ranks in [start, stop). O(log n + m)."""
         if start >= stop:
             return []
         at, offset = self._locate(start)
@@ -338,7 +335,7 @@ class ScoreIndex:
         return found
 
     def scores(self, start: int, stop: int) -> list[float]:
-        """scores(0, 10) -> the scores of ranks start to stop-1, in order. O(log n + m)."""
+        """Return the scores with ranks in [start, stop). O(log n + m)."""
         if start >= stop:
             return []
         at, offset = self._locate(start)
@@ -349,7 +346,6 @@ class ScoreIndex:
         return found.tolist()
 
     def _check(self) -> None:
-        """Assert the laws; tests call this after each operation."""
         scores = list(chain.from_iterable(self._scores))
         members = list(chain.from_iterable(self._members))
         pairs = list(zip(scores, members, strict=True))

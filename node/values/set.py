@@ -1,7 +1,7 @@
-"""The set value: a mapping of members, uniform random choice, and Redis's rules for its three encodings.
+"""The set type.
 
-Law: `encoding` follows Redis 7.2 (t_set.c) and never turns back: intset to listpack or hashtable, listpack
-to hashtable. An intset is iterated in the order of its integers.
+The encoding is the name that Redis 7.2 would report (t_set.c). It changes from intset to listpack to hashtable, and
+never back. An intset is iterated in numerical order.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ HASHTABLE = b"hashtable"
 _ENCODINGS = {name: name for name in (INTSET, LISTPACK, HASHTABLE)}
 
 SAMPLE_ALL_FACTOR = 3
-"""Asked for more than one in so many members, a sample is drawn from a copy of them all."""
+"""A sample of more than a third of the members is drawn from a copy of the whole set."""
 
 _INT64_MAX = (1 << 63) - 1
 _INT64_MIN = -(1 << 63)
 
 
 def is_integer(member: bytes) -> bool:
-    """is_integer(b"-12") -> whether it is exactly the text of a signed 64-bit integer (Redis: string2ll)."""
+    """Return whether `member` is the canonical form of a signed 64-bit integer (Redis: string2ll)."""
     if member.isdigit():
         return (member[0] != 48 or len(member) == 1) and (len(member) < 19 or int(member[:20]) <= _INT64_MAX)
     return (
@@ -38,7 +38,7 @@ def is_integer(member: bytes) -> bool:
 
 
 class SetLimits(Protocol):
-    """The directives that rule a set's encoding; `Config` has them."""
+    """The directives that determine a set's encoding. `Config` provides them."""
 
     set_max_intset_entries: int
     set_max_listpack_entries: int
@@ -46,7 +46,7 @@ class SetLimits(Protocol):
 
 
 class Set:
-    """Set() -> an empty set, or one of distinct members, in the encoding given."""
+    """A set of byte strings."""
 
     __slots__ = ("encoding", "entries")
 
@@ -58,28 +58,28 @@ class Set:
 
     @classmethod
     def of(cls, members: Iterable[bytes], limits: SetLimits) -> Set:
-        """of(members, limits) -> a set in the encoding that a loader gives it. O(n)."""
-        made = cls(members)
-        count = len(made)
-        if all(map(is_integer, made.entries)):
+        """Build a set in the encoding that loading it would give. O(n)."""
+        result = cls(members)
+        count = len(result)
+        if all(map(is_integer, result.entries)):
             fits = count <= limits.set_max_intset_entries
         else:
             fits = count <= limits.set_max_listpack_entries
-            fits = fits and max(map(len, made.entries)) <= limits.set_max_listpack_value
-            made.encoding = LISTPACK
+            fits = fits and max(map(len, result.entries)) <= limits.set_max_listpack_value
+            result.encoding = LISTPACK
         if not fits:
-            made.encoding = HASHTABLE
-        return made
+            result.encoding = HASHTABLE
+        return result
 
     @classmethod
     def for_adding(cls, first: bytes, count: int, limits: SetLimits) -> Set:
-        """for_adding(member, count, limits) -> an empty set in the encoding for `count` such members."""
+        """Return an empty set in the right encoding for `count` members like `first`."""
         if count <= limits.set_max_intset_entries and is_integer(first):
             return cls((), INTSET)
         return cls((), LISTPACK if count <= limits.set_max_listpack_entries else HASHTABLE)
 
     def expect(self, count: int, limits: SetLimits) -> None:
-        """expect(count, limits): so many are to be added; converts at once if they alone are too many."""
+        """Convert to a hashtable now if adding `count` members is certain to require it."""
         if (self.encoding is LISTPACK and count > limits.set_max_listpack_entries) or (
             self.encoding is INTSET and count > limits.set_max_intset_entries
         ):
@@ -97,7 +97,7 @@ class Set:
         return iter(self.entries)
 
     def add(self, member: bytes, limits: SetLimits) -> bool:
-        """add(member, limits) -> whether it was new. O(1)."""
+        """Add a member and return whether it is new. O(1)."""
         entries = self.entries
         if member in entries:
             return False
@@ -109,7 +109,7 @@ class Set:
         return True
 
     def _convert_for(self, member: bytes, limits: SetLimits) -> None:
-        """Before a new member goes in (setTypeAddAux). A full intset becomes a hashtable at once."""
+        """Convert the encoding as needed for a new member (Redis: setTypeAddAux)."""
         count = len(self.entries)
         longest = len(member)
         if self.encoding is INTSET:
@@ -122,7 +122,7 @@ class Set:
         self.encoding = LISTPACK if fits else HASHTABLE
 
     def remove(self, member: bytes) -> bool:
-        """remove(member) -> whether it was there. O(1)."""
+        """Remove a member and return whether it was present. O(1)."""
         entries = self.entries
         if member not in entries:
             return False
@@ -130,18 +130,18 @@ class Set:
         return True
 
     def random(self, rng: Random) -> bytes:
-        """random(rng) -> a member, each with the same probability; KeyError if empty. O(1) expected."""
+        """Return a uniformly random member. Raise `KeyError` if the set is empty."""
         return random_key(self.entries, rng)
 
     def pop(self, rng: Random) -> bytes:
-        """pop(rng) -> a member, each equally probable, now gone; KeyError if empty. O(1) expected."""
+        """Remove and return a uniformly random member. Raise `KeyError` if the set is empty."""
         entries = self.entries
         member = random_key(entries, rng)
         del entries[member]
         return member
 
     def sample(self, count: int, rng: Random) -> list[bytes]:
-        """sample(count, rng) -> distinct members, each choice of `count` <= len as likely. O(count)."""
+        """Return `count` distinct random members. `count` must not exceed the set's size. O(count)."""
         entries = self.entries
         if type(entries) is dict or count * SAMPLE_ALL_FACTOR > len(entries):
             return rng.sample([*entries], count)
@@ -151,25 +151,23 @@ class Set:
         return [*chosen]
 
     def choices(self, count: int, rng: Random) -> list[bytes]:
-        """choices(count, rng) -> `count` members, each drawn from the whole set. O(count)."""
+        """Return `count` random members, with repetitions. O(count)."""
         entries = self.entries
         if type(entries) is dict or count * SAMPLE_ALL_FACTOR > len(entries):
             return rng.choices([*entries], k=count)
         return [random_key(entries, rng) for _ in range(count)]
 
     def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
-        """scan(cursor, count) -> (next cursor, or 0 at the end, members): see `values.table.scan_step`."""
+        """Return the next cursor (0 at the end) and some members. See `table.scan_step`."""
         if self.encoding is INTSET and type(self.entries) is dict:
             return 0, [*self]
         cursor, items = scan_step(self.entries, cursor, count)
         return cursor, [member for member, _ in items]
 
     def copy(self) -> Set:
-        """copy() -> an independent set in the same encoding. O(n)."""
         return Set(self.entries, self.encoding)
 
     def _check(self) -> None:
-        """Assert the laws; tests call this after each operation."""
         if isinstance(self.entries, Table):
             self.entries._check()
         else:

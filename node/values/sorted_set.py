@@ -1,8 +1,7 @@
-"""The sorted-set value: a score for each member, and on demand their order.
+"""The sorted set type: a mapping from member to score, with an ordered index that is built on demand.
 
-Laws: `scores` is the truth; the order is either absent or agrees with it after every method. It is built
-by the first ordered query, or when the set grows past UNORDERED_MAX_ENTRIES, and kept up from then on:
-so small and never-ordered sets don't pay for it, and no query sorts a large set.
+The index is built by the first ordered query, or when the set exceeds `UNORDERED_MAX_ENTRIES`, and is maintained from
+then on. Small sets that are never queried by order do not pay for it, and no query has to sort a large set.
 """
 
 from __future__ import annotations
@@ -14,21 +13,20 @@ from .score_index import ScoreIndex
 from .table import Mapping, Table, grown, random_key, scan_step
 
 UNORDERED_MAX_ENTRIES = 1024
-"""A set of more members always has its index, so that an ordered query never sorts more than this."""
+"""Larger sets always have an index."""
 
 SORTED_AT_ONCE_MAX = 16
-"""So few members are sorted for a query: that takes a third of the time that their index takes to be made."""
+"""Queries on sets this small sort the members directly, which is three times as fast as building the index."""
 
 LISTPACK = b"listpack"
 SKIPLIST = b"skiplist"
 
 
 class SortedSet:
-    """SortedSet(scores, encoding=b"listpack"): members (bytes) with scores, which are never NaN.
+    """A sorted set. Scores are never NaN.
 
-    `scores` (member -> score) is read freely and changed only through methods. `encoding` is OBJECT
-    ENCODING's name; it goes from listpack to skiplist when `outgrow` says so, and never back. As in Redis,
-    a listpack has no negative zero (Redis: zzlInsertAt stores it as an integer).
+    Callers may read `scores` directly, but modify it only through methods. The encoding changes from listpack to
+    skiplist in `convert_if_large`, and never back. As in Redis (zzlInsertAt), a listpack stores -0 as 0.
     """
 
     __slots__ = ("_index", "encoding", "scores")
@@ -47,12 +45,12 @@ class SortedSet:
 
     @classmethod
     def unordered(cls, scores: dict[bytes, float]) -> SortedSet:
-        """unordered({b"a": 1.5}) -> a listpack of those scores, which it takes over; they were in one before. O(1)."""
-        made = cls.__new__(cls)
-        made.encoding = LISTPACK
-        made.scores = grown(scores)
-        made._index = None
-        return made
+        """Rebuild a packed sorted set, taking ownership of `scores`. O(1)."""
+        result = cls.__new__(cls)
+        result.encoding = LISTPACK
+        result.scores = grown(scores)
+        result._index = None
+        return result
 
     def __len__(self) -> int:
         return len(self.scores)
@@ -61,15 +59,14 @@ class SortedSet:
         return member in self.scores
 
     def copy(self) -> SortedSet:
-        """copy() -> an independent sorted set with the same members, scores and encoding. O(n)."""
-        made = SortedSet(None, self.encoding)
-        made.scores = grown(dict(self.scores.items()))
-        made._index = None if self._index is None else self._index.copy()
-        return made
+        result = SortedSet(None, self.encoding)
+        result.scores = grown(dict(self.scores.items()))
+        result._index = None if self._index is None else self._index.copy()
+        return result
 
     @property
     def index(self) -> ScoreIndex:
-        """The order of the members; built now if it isn't there. O(UNORDERED_MAX_ENTRIES) at most."""
+        """The ordered index, which is built on first use."""
         index = self._index
         if index is None:
             self._index = index = ScoreIndex(self.scores.items())
@@ -77,13 +74,12 @@ class SortedSet:
 
     @property
     def is_indexed(self) -> bool:
-        """Whether `index` is built."""
         return self._index is not None
 
-    # -- changing
+    # Insertion and removal
 
     def put(self, member: bytes, score: float) -> float | None:
-        """put(b"a", 1.5) -> the score the member had, or None if it is new: then callers ask `outgrow`. O(log n)."""
+        """Set a member's score and return the previous one. If that is None, call `convert_if_large`. O(log n)."""
         scores = self.scores
         if self.encoding is LISTPACK:
             score += 0.0
@@ -104,11 +100,11 @@ class SortedSet:
             index.remove(member, before)
             index.insert(member, score)
         if before == score == 0:
-            self.scores[member] = before  # 0 and -0 are equal: nothing was to be changed
+            self.scores[member] = before  # 0 equals -0, so keep the old sign
         return before
 
     def remove(self, member: bytes) -> bool:
-        """remove(b"a") -> whether the member was there; it is gone. O(log n)."""
+        """Remove a member and return whether it was present. O(log n)."""
         score = self.scores.pop(member, None)
         if score is None:
             return False
@@ -117,7 +113,7 @@ class SortedSet:
         return True
 
     def remove_ranks(self, start: int, stop: int) -> list[bytes]:
-        """remove_ranks(0, 2) -> the members of ranks start to stop-1, taken out. O(log n + m)."""
+        """Remove and return the members with ranks in [start, stop). O(log n + m)."""
         removed = self.index.remove_ranks(start, stop)
         scores = self.scores
         for member in removed:
@@ -125,34 +121,30 @@ class SortedSet:
         return removed
 
     def pop_lowest(self) -> tuple[bytes, float]:
-        """pop_lowest() -> (member, score) of rank 0, taken out of a non-empty set. O(1)."""
+        """Remove and return the lowest member and its score. The set must not be empty."""
         index = self._index
         pair = (self.index if index is None else index).pop_first()
         del self.scores[pair[0]]
         return pair
 
     def pop_highest(self) -> tuple[bytes, float]:
-        """pop_highest() -> (member, score) of the highest rank, taken out of a non-empty set. O(1)."""
+        """Remove and return the highest member and its score. The set must not be empty."""
         pair = self.index.pop_last()
         del self.scores[pair[0]]
         return pair
 
     def outgrow(self, entries_max: int, value_max: int, longest: int) -> None:
-        """outgrow(128, 64, len(member)): a listpack that is too large now becomes a skiplist. O(1).
-
-        `longest` is the length in bytes of the longest member that was added.
-        """
+        """Switch to the skiplist encoding if a limit is exceeded. `longest` is the size of the longest new member."""
         if self.encoding is LISTPACK and (len(self.scores) > entries_max or longest > value_max):
             self.encoding = SKIPLIST
 
-    # -- reading
+    # Reading
 
     def score(self, member: bytes) -> float | None:
-        """score(b"a") -> its score, or None. O(1)."""
         return self.scores.get(member)
 
     def rank(self, member: bytes) -> int | None:
-        """rank(b"a") -> its position in ascending order from 0, or None. O(log n)."""
+        """Return a member's zero-based position in ascending order, or None. O(log n)."""
         score = self.scores.get(member)
         if score is None:
             return None
@@ -160,42 +152,41 @@ class SortedSet:
         return index.rank(index.before(score, member))
 
     def members(self, start: int = 0, stop: int | None = None) -> list[bytes]:
-        """members() -> all members in order, or those of ranks start to stop-1. O(log n + m)."""
-        few = self._few()
-        if few is not None:
-            return [member for _, member in few[start:stop]]
+        """Return the members with ranks in [start, stop). O(log n + m)."""
+        pairs = self._sort_if_tiny()
+        if pairs is not None:
+            return [member for _, member in pairs[start:stop]]
         return self.index.members(start, len(self.scores) if stop is None else stop)
 
     def ordered_scores(self, start: int, stop: int) -> list[float]:
-        """ordered_scores(start, stop) -> the scores of `members(start, stop)`. O(log n + m)."""
-        few = self._few()
-        if few is not None:
-            return [score for score, _ in few[start:stop]]
+        """Return the scores with ranks in [start, stop). O(log n + m)."""
+        pairs = self._sort_if_tiny()
+        if pairs is not None:
+            return [score for score, _ in pairs[start:stop]]
         return self.index.scores(start, stop)
 
-    def _few(self) -> list[tuple[float, bytes]] | None:
-        """All (score, member) in order where they are few and have no index; else None, for the index to answer."""
+    def _sort_if_tiny(self) -> list[tuple[float, bytes]] | None:
+        """Return the sorted (score, member) pairs of a tiny set without an index, and otherwise None."""
         if self._index is not None or len(self.scores) > SORTED_AT_ONCE_MAX:
             return None
         return sorted(zip(self.scores.values(), self.scores, strict=True))
 
     def items(self, start: int = 0, stop: int | None = None) -> list[tuple[bytes, float]]:
-        """items() -> all (member, score) in order, or those of ranks start to stop-1. O(log n + m)."""
+        """Return the (member, score) pairs with ranks in [start, stop). O(log n + m)."""
         index = self.index
         if stop is None:
             stop = len(self.scores)
         return list(zip(index.members(start, stop), index.scores(start, stop), strict=True))
 
     def scan(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, float]]]:
-        """scan(cursor, count) -> (next cursor or 0, (member, score) pairs), in bounded work (ZSCAN)."""
+        """Return the next cursor (0 at the end) and some (member, score) pairs. See `table.scan_step`."""
         return scan_step(self.scores, cursor, count)
 
     def random_member(self, rng: Random) -> bytes:
-        """random_member(rng) -> a uniformly random member; KeyError if there is none. O(1) expected."""
+        """Return a uniformly random member. Raise `KeyError` if the set is empty."""
         return random_key(self.scores, rng)
 
     def _check(self) -> None:
-        """Assert the laws; tests call this after each operation."""
         assert not any(isnan(score) for score in self.scores.values())
         assert self._index is not None or len(self.scores) <= UNORDERED_MAX_ENTRIES
         if self._index is not None:

@@ -1,12 +1,10 @@
-"""A mapping that is scanned and sampled in bounded work while it changes: extendible hashing over small dicts.
+"""A hash table that supports SCAN cursors and random sampling: extendible hashing over small dicts.
 
-Collections use a plain dict while they are small and a `Table` beyond `DICT_MAX_ENTRIES` (see `grown`), slots a
-`CompactDict` first; `scan_step` and `random_key` take any of them.
+Small collections use a dict and become a `Table` beyond `DICT_MAX_ENTRIES`. `scan_step` and `random_key` accept both.
 
-Laws: an entry lives in the partition that the low bits of its hash select. A cursor is a position in the
-space of bit-reversed hashes. Each partition covers one contiguous range of that space and is always
-returned whole, so an entry that is present from the start to the end of an iteration is returned,
-whatever is split, inserted or removed in between.
+The low bits of a key's hash select its partition. A cursor is a position in the space of bit-reversed hashes. Each
+partition covers a contiguous range of that space and is always returned whole, so a scan returns every entry that is
+present from its start to its end, whatever is inserted, removed or split in between.
 """
 
 from __future__ import annotations
@@ -22,25 +20,25 @@ if TYPE_CHECKING or native is None:
     CompactDict = dict
 else:
     CompactDict = native.CompactDict
-"""The compiled data plane's dict of bytes, with a third of the memory for an entry (native/compact.c); or a dict."""
+"""The C extension's dict with bytes keys, which takes a third of the memory per entry. Otherwise `dict`."""
 
 DICT_MAX_ENTRIES = 512
-"""A dict of more entries than this becomes a `Table`. One scan call returns a small dict whole."""
+"""A larger dict is replaced by a `Table`. A single scan call returns a whole dict."""
 
 PARTITION_MAX_ENTRIES = 128
 FILLED_MAX_ENTRIES = 80
-"""A table that is made of a dict has so many entries in a partition at the most, on average: few have to be split."""
+"""The maximum mean partition size of a new table, chosen so that few partitions have to be split."""
 DEPTH_MAX = 24
-"""Partitions are not split further than 2**24 ways; beyond 2**31 entries they just grow."""
+"""Beyond 2**24 partitions (about 2**31 entries), partitions grow instead of splitting."""
 
 MERGE_BELOW_ENTRIES = 16
 MERGED_MAX_ENTRIES = 64
-"""A partition that fell below the first is merged with its buddy if both have no more than the second."""
+"""A partition below `MERGE_BELOW_ENTRIES` is merged with its buddy if together they have at most this many."""
 
 SAMPLE_BOUND_FACTOR = 4
 
 SCAN_EMPTY_FACTOR = 10
-"""A scan step looks at no more than count times this many partitions (Redis: maxiterations = count*10)."""
+"""A scan step visits at most `count` times this many partitions, as in Redis."""
 
 _HASH_BITS = 32
 _HASH_MASK = (1 << _HASH_BITS) - 1
@@ -59,9 +57,9 @@ def _reverse(bits: int) -> int:
 
 
 class Table(Generic[V]):
-    """Table(dict) -> a mapping of bytes with `get`, `pop`, item access, `in`, `len` and iteration as a dict's.
+    """A dict-like mapping with bytes keys. It must not be modified during iteration, except between `scan` calls.
 
-    Get, set and pop are O(1); `scan` is O(count); `random_key` is O(1) expected.
+    Lookup, insertion and removal are O(1), `scan` is O(count), and `random_key` is O(1) on average.
     """
 
     __slots__ = ("_depths", "_mask", "_partitions", "_size")
@@ -79,7 +77,7 @@ class Table(Generic[V]):
                 self._split(index)
 
     def _fill(self, entries: CompactDict[bytes, V]) -> None:
-        """Each entry into its partition, whatever becomes of its size. In C one partition after the other is filled."""
+        """Distribute the entries over the partitions, without splitting any."""
         partitions, mask = self._partitions, self._mask
         for key, value in entries.items():
             partitions[hash(key) & mask][key] = value
@@ -94,7 +92,6 @@ class Table(Generic[V]):
         return self._partitions[hash(key) & self._mask][key]
 
     def get(self, key: bytes, default: V | None = None) -> V | None:
-        """get(key) -> the value, or `default`."""
         return self._partitions[hash(key) & self._mask].get(key, default)
 
     def __setitem__(self, key: bytes, value: V) -> None:
@@ -109,7 +106,7 @@ class Table(Generic[V]):
                 self._split(index)
 
     def swap(self, key: bytes, value: V) -> V | None:
-        """swap(key, value) -> the value that was there, or None; `value` is stored now."""
+        """Store a value and return the previous one, or None."""
         index = hash(key) & self._mask
         partition = self._partitions[index]
         before = partition.get(key)
@@ -121,7 +118,6 @@ class Table(Generic[V]):
         return before
 
     def setdefault(self, key: bytes, value: V) -> V:
-        """setdefault(key, value) -> the value that is there, or `value`, now stored."""
         if key in self:
             return self[key]
         self[key] = value
@@ -136,7 +132,6 @@ class Table(Generic[V]):
             self._merge(index)
 
     def pop(self, key: bytes, default: V | None = None) -> V | None:
-        """pop(key) -> the value that was removed, or `default`. Values are never None where that matters."""
         index = hash(key) & self._mask
         partition = self._partitions[index]
         if key not in partition:
@@ -148,7 +143,6 @@ class Table(Generic[V]):
         return value
 
     def clear(self) -> None:
-        """clear() removes every entry. O(1) here; the old partitions are freed at once."""
         self._partitions = [CompactDict()]
         self._depths = [0]
         self._mask = 0
@@ -191,35 +185,32 @@ class Table(Generic[V]):
             self._partitions[position] = merged
             self._depths[position] = depth - 1
 
-    def _unique(self) -> Iterator[CompactDict[bytes, V]]:
+    def _distinct_partitions(self) -> Iterator[CompactDict[bytes, V]]:
         depths = self._depths
         for index, partition in enumerate(self._partitions):
             if index < 1 << depths[index]:
                 yield partition
 
     def __iter__(self) -> Iterator[bytes]:
-        for partition in self._unique():
+        for partition in self._distinct_partitions():
             yield from partition
 
     def keys(self) -> Iterator[bytes]:
-        """keys() -> each key once; the table must not change while it is iterated."""
         return iter(self)
 
     def values(self) -> Iterator[V]:
-        """values() -> each value once; the table must not change while it is iterated."""
-        for partition in self._unique():
+        for partition in self._distinct_partitions():
             yield from partition.values()
 
     def items(self) -> Iterator[tuple[bytes, V]]:
-        """items() -> (key, value) pairs; the table must not change while it is iterated."""
-        for partition in self._unique():
+        for partition in self._distinct_partitions():
             yield from partition.items()
 
     def scan(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, V]]]:
-        """scan(cursor, count) -> (next cursor or 0 at the end, items): at least `count` items unless at the end.
+        """Return the next cursor (0 at the end) and about `count` items.
 
-        Looks at no more than `count * SCAN_EMPTY_FACTOR` partitions, so a call is bounded even when the
-        table was emptied. An item may be returned twice if its partition was split in between.
+        A call visits at most `count * SCAN_EMPTY_FACTOR` partitions. An item may be returned twice if the table was
+        resized between calls.
         """
         found: list[tuple[bytes, V]] = []
         position = cursor & _HASH_MASK
@@ -236,10 +227,10 @@ class Table(Generic[V]):
         return position, found
 
     def random_key(self, rng: Random) -> bytes:
-        """random_key(rng) -> a key, each with the same probability. O(1) expected; KeyError if empty.
+        """Return a uniformly random key. Raise `KeyError` if the table is empty.
 
-        Rejection sampling: a random hash selects a partition with probability 2**-depth; it is accepted in
-        proportion to its entries, bounded by SAMPLE_BOUND_FACTOR times the mean, which hashing keeps it under.
+        This is rejection sampling. A random hash selects a partition with probability 2**-depth, and the partition is
+        accepted in proportion to its size, which is assumed to be at most `SAMPLE_BOUND_FACTOR` times the mean.
         """
         if not self._size:
             raise KeyError("random_key of an empty table")
@@ -253,7 +244,6 @@ class Table(Generic[V]):
                 return next(islice(partition, int(random() * len(partition)), None))
 
     def _check(self) -> None:
-        """Assert the laws; tests call this after each operation."""
         assert len(self._partitions) == len(self._depths) == self._mask + 1
         total = 0
         for index, partition in enumerate(self._partitions):
@@ -270,24 +260,21 @@ Mapping = CompactDict[bytes, V] | Table[V]
 
 
 def grown(mapping: Mapping[V]) -> Mapping[V]:
-    """grown(mapping) -> the mapping itself, or a `Table` of it if it is none and past DICT_MAX_ENTRIES.
-
-    Callers store the result after each insertion that may have crossed the bound.
-    """
+    """Return `mapping`, or a `Table` to use in its place if it is a dict with more than `DICT_MAX_ENTRIES`."""
     if isinstance(mapping, Table) or len(mapping) <= DICT_MAX_ENTRIES:
         return mapping
     return Table(mapping)
 
 
 def scan_step(mapping: Mapping[V], cursor: int, count: int) -> tuple[int, list[tuple[bytes, V]]]:
-    """scan_step(mapping, cursor, count) -> (next cursor, items); a small one is returned whole, whatever the cursor."""
+    """Return the next cursor and some items. A dict is returned whole, whatever the cursor."""
     if isinstance(mapping, Table):
         return mapping.scan(cursor, count)
     return 0, list(mapping.items())
 
 
 def random_key(mapping: Mapping[V], rng: Random) -> bytes:
-    """random_key(mapping, rng) -> a uniformly random key. O(DICT_MAX_ENTRIES) at most; KeyError if empty."""
+    """Return a uniformly random key. Raise `KeyError` if the mapping is empty."""
     if isinstance(mapping, Table):
         return mapping.random_key(rng)
     if not mapping:
@@ -296,7 +283,7 @@ def random_key(mapping: Mapping[V], rng: Random) -> bytes:
 
 
 def spread(keys: Mapping[V], count: int, rng: Random) -> list[bytes]:
-    """spread(keys, 5, rng) -> up to so many keys from all over the mapping, all if there are no more."""
+    """Return up to `count` keys from all over the mapping."""
     if isinstance(keys, Table):
         return [keys.random_key(rng) for _ in range(count)]
     step = -(-len(keys) // count)

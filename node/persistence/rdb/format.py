@@ -1,7 +1,7 @@
-"""The RDB format's constants, and how lengths and strings are written and read (Redis: rdb.h, rdb.c).
+"""The constants of the RDB format and its encoding of lengths and strings (Redis: rdb.h, rdb.c).
 
-Law: the readers here take a buffer and a position, and give the value and the position after it; where the
-buffer ends too early they raise `Short` and nothing was consumed.
+The `read_*` functions take a buffer and a position, and return a value and the position after it. They raise
+`NeedMoreData` if the buffer ends too early, and `RdbFormatError` for invalid data.
 """
 
 from __future__ import annotations
@@ -16,18 +16,15 @@ from ...native.binding import native
 
 MAGIC: Final = b"REDIS"
 MAGIC_VALKEY: Final = b"VALKEY"
-"""The signature of Valkey's files since VERSION_VALKEY."""
+"""The signature of Valkey's files since `VERSION_VALKEY`."""
 VERSION_MAX: Final = 14
-"""The newest version that is read: Redis 8.8's."""
+"""The newest version that can be read: Redis 8.8's."""
 VERSION_VALKEY: Final = 80
-"""Valkey 9's, which is read too. Types from 22 on have other meanings there; the numbers between are Redis's."""
+"""Valkey 9's version, which can also be read."""
 VERSION_WRITTEN: Final = 10
-"""The oldest version that holds what we write: Redis 7.0's, with listpacks and quicklists of them.
-
-Only a stream with what Redis 7 doesn't know is of a newer type.
-"""
+"""The version that we write: Redis 7.0's. Only streams that use newer features are written with newer type codes."""
 VERSION_WITH_FIELD_TIMES: Final = 12
-"""What is written where fields of a hash have times: Redis 7.4's."""
+"""The version that we write if a hash has field TTLs: Redis 7.4's."""
 VERSION_WITH_CHECKSUM: Final = 5
 
 TYPE_STRING: Final = 0
@@ -60,7 +57,7 @@ TYPE_STREAM_LISTPACKS_5: Final = 27
 TYPE_VALKEY_HASH_2: Final = 256 + 22
 """Valkey's type 22."""
 TYPE_FOREIGN_MIN: Final = 22
-"""From here on Redis and Valkey mean different things by the same number."""
+"""From this type code on, Redis and Valkey use the same numbers for different things."""
 ENCODING_NAMES: Final = {
     TYPE_HASH_ZIPMAP: "Zipmap",
     TYPE_LIST_ZIPLIST: "List ziplist",
@@ -76,7 +73,7 @@ ENCODING_NAMES: Final = {
     TYPE_STREAM_LISTPACKS_2: "Stream listpack",
     TYPE_STREAM_LISTPACKS_3: "Stream listpack",
 }
-"""As Redis calls them in its log."""
+"""The names that Redis uses in its log."""
 
 OPCODE_SLOT_INFO: Final = 244
 OPCODE_FUNCTION2: Final = 245
@@ -108,9 +105,9 @@ _ENCODING_LZF: Final = 0xC3
 _LENGTH_32: Final = 0x80
 _LENGTH_64: Final = 0x81
 _INTEGER_TEXT_MAX_BYTES: Final = 11
-"""The longest text of a 32-bit integer."""
+"""The length of the longest 32-bit integer in decimal."""
 _COMPRESSED_TEXT_MIN: Final = 20
-"""Redis leaves strings of up to so many bytes alone."""
+"""Redis does not compress strings up to this length."""
 _INTEGER_STARTS: Final = b"-0123456789"
 
 _pack_int8 = struct.Struct("<Bb").pack
@@ -121,7 +118,7 @@ DOUBLE = struct.Struct("<d")
 
 
 class Short(Exception):
-    """Not an error: the buffer must reach at least to position `needed` before reading on makes sense."""
+    """The buffer must extend to position `needed` before parsing can continue."""
 
     def __init__(self, needed: int) -> None:
         self.needed = needed
@@ -129,7 +126,7 @@ class Short(Exception):
 
 
 def type_here(value_type: int, *, is_valkey: bool) -> int:
-    """type_here(22, is_valkey=True) -> TYPE_VALKEY_HASH_2: what tells the types of both apart."""
+    """Return the type code, offset by 256 if it is specific to Valkey."""
     return value_type + 256 if is_valkey and value_type >= TYPE_FOREIGN_MIN else value_type
 
 
@@ -147,12 +144,12 @@ _SHORT_LENGTHS: Final = [_length(value) for value in range(1024)]
 
 
 def encode_length(value: int) -> bytes:
-    """encode_length(700) -> b"\\x42\\xbc": 1, 2, 5 or 9 bytes."""
+    """Encode a length in 1, 2, 5 or 9 bytes."""
     return _SHORT_LENGTHS[value] if value < 1024 else _length(value)
 
 
 def encode_string(text: bytes | bytearray) -> bytes:
-    """encode_string(b"ab") -> b"\\x02ab"; the text of a 32-bit integer is written as that integer. O(n)."""
+    """Encode a string, as an integer or compressed where that applies. O(n)."""
     size = len(text)
     if 0 < size <= _INTEGER_TEXT_MAX_BYTES and text[0] in _INTEGER_STARTS:
         value = integer_or_none(text)
@@ -163,13 +160,12 @@ def encode_string(text: bytes | bytearray) -> bytes:
                 return _pack_int16(_ENCODING_INT16, value)
             if -2147483648 <= value < 2147483648:
                 return _pack_int32(_ENCODING_INT32, value)
-    if size > _COMPRESSED_TEXT_MIN and (short := compress(text)) is not None:
-        return b"%c%b%b%b" % (_ENCODING_LZF, encode_length(len(short)), encode_length(size), short)
+    if size > _COMPRESSED_TEXT_MIN and (compressed := compress(text)) is not None:
+        return b"%c%b%b%b" % (_ENCODING_LZF, encode_length(len(compressed)), encode_length(size), compressed)
     return (_SHORT_LENGTHS[size] if size < 1024 else _length(size)) + text
 
 
 def read_length(buffer: bytes, position: int) -> tuple[int, int]:
-    """read_length(buffer, position) -> (length, position after it). Raises Short, RdbFormatError."""
     end = len(buffer)
     if position >= end:
         raise Short(position + 1)
@@ -192,7 +188,6 @@ def read_length(buffer: bytes, position: int) -> tuple[int, int]:
 
 
 def read_string(buffer: bytes, position: int) -> tuple[bytes, int]:
-    """read_string(buffer, position) -> (text, position after it). Raises Short, RdbFormatError. O(n)."""
     end = len(buffer)
     if position >= end:
         raise Short(position + 1)
@@ -224,17 +219,16 @@ def read_string(buffer: bytes, position: int) -> tuple[bytes, int]:
 
 
 def read_strings(buffer: bytes, position: int, count: int, found: list[bytes]) -> int:
-    """read_strings(buffer, position, count, found) -> the position after up to `count` strings.
+    """Append up to `count` strings to `found`, and return the position after them.
 
-    They are appended to `found`; fewer than `count` if the buffer ends first. Raises Short if none is
-    whole, RdbFormatError. O(bytes read).
+    Fewer are read if the buffer ends first. `NeedMoreData` is raised only if not even one is complete.
     """
     append = found.append
     end = len(buffer)
-    first_one = len(found)
+    initial_count = len(found)
     if native is not None:
         position = native.rdb_strings(buffer, position, count, found)
-        count -= len(found) - first_one
+        count -= len(found) - initial_count
     try:
         for _ in range(count):
             start = position + 1
@@ -246,6 +240,6 @@ def read_strings(buffer: bytes, position: int, count: int, found: list[bytes]) -
                 text, position = read_string(buffer, position)
                 append(text)
     except Short:
-        if len(found) == first_one:
+        if len(found) == initial_count:
             raise
     return position

@@ -1,4 +1,4 @@
-"""What reads a value that may be large, part by part, as its bytes come in."""
+"""The interface for decoding a large RDB value in parts, as its bytes arrive."""
 
 from __future__ import annotations
 
@@ -7,21 +7,21 @@ from typing import Any
 
 
 class PartsReader(ABC):
-    """PartsReader(remaining): `read` takes what the buffer holds; when `remaining` is 0, `build` gives the value.
+    """Decodes one value. Call `read` until `remaining` is 0, then `build`.
 
-    Parts are kept only as they arrive, so a false count costs nothing.
+    Memory is allocated only for parts that have arrived, so a false count in the input does no harm.
     """
 
     __slots__ = ("remaining",)
 
     def __init__(self, remaining: int) -> None:
         self.remaining = remaining
-        """How many parts are still to come; more than 0 as long as any is."""
+        """The number of parts still to be read."""
 
     @abstractmethod
     def read(self, buffer: bytes, position: int) -> int:
-        """read(buffer, position) -> the position after what was taken. Raises Short if that is nothing."""
+        """Read as many parts as the buffer holds and return the new position. Raise `NeedMoreData` if there are none."""
 
     @abstractmethod
     def build(self, limits: Any) -> Any:
-        """build(limits) -> the value, or None if it is an empty collection. `remaining` is 0."""
+        """Return the value, or None if it is an empty collection."""

@@ -1,4 +1,4 @@
-"""Loading: the entries of a snapshot into a keyspace, and a snapshot file in bounded steps."""
+"""Loading a snapshot into a keyspace, in bounded steps."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ from .reader import Entry, SnapshotReader
 log = logging.getLogger("pyredis")
 
 READ_BYTES: Final = 1 << 18
-"""What one step of a load reads and stores."""
+"""The number of bytes that one step reads and stores."""
 
 
 def load_entries(
     keyspace: Keyspace, entries: list[Entry], *, expired_before_ms: int | None = None, may_replace: bool = False
 ) -> list[tuple[int, bytes]]:
-    """load_entries(keyspace, entries) -> (database, key) of those that were left out as expired. O(entries).
+    """Store snapshot entries. Return the (database index, key) of those skipped as expired before `expired_before_ms`.
 
-    With `expired_before_ms` (a primary's clock) such keys are left out. A key that is there already is
-    replaced if `may_replace`; else it raises RdbFormatError, for a snapshot holds each key once.
+    Raises:
+        RdbFormatError: If a key already exists and `may_replace` is false.
     """
     databases = keyspace.databases
     expired: list[tuple[int, bytes]] = []
@@ -55,7 +55,7 @@ def load_entries(
 
 
 class FileLoad:
-    """Loads a snapshot file in steps: `for _ in load.steps(): ...`; counts what it did."""
+    """The loading of one snapshot file, with its progress."""
 
     def __init__(
         self,
@@ -70,7 +70,7 @@ class FileLoad:
         self.reader = SnapshotReader(limits, len(keyspace.databases), verify_checksum=verify_checksum)
         self.keys_loaded = 0
         self.expired: list[tuple[int, bytes]] = []
-        """(database, key) of what was left out because its time had come."""
+        """The (database index, key) of the entries that were skipped as expired."""
         self.bytes_total = 0
         self.bytes_loaded = 0
         self.started_ms = keyspace.clock.now_ms
@@ -81,17 +81,17 @@ class FileLoad:
 
     @property
     def aux(self) -> dict[bytes, bytes]:
-        """The AUX fields so far."""
+        """The AUX fields read so far."""
         return self.reader.aux
 
     def steps(self) -> Iterator[int]:
-        """steps() -> after each bounded part of the load, how many keys it had. Raises OSError, RdbFormatError."""
+        """Load the file, yielding the number of keys in each step. Raise `OSError` or `RdbFormatError`."""
         with open(self._path, "rb", buffering=0) as file:
             self.bytes_total = self._path.stat().st_size
             yield from self.read(file)
 
     def read(self, file: BinaryIO) -> Iterator[int]:
-        """read(file) -> as `steps`, from a file that is open; what was read beyond the end is `reader.leftover`."""
+        """Like `steps`, for an open file. Bytes read beyond the snapshot's end are left in `reader.leftover`."""
         while not self.reader.finished:
             data = file.read(READ_BYTES)
             if not data:
@@ -109,13 +109,13 @@ class FileLoad:
             yield len(entries)
 
     def run(self) -> None:
-        """run() does all steps at once."""
+        """Load the whole file at once."""
         for _ in self.steps():
             pass
 
 
 def log_metadata(reader: SnapshotReader, now_ms: int) -> None:
-    """log_metadata(reader, now_ms): what redis-server logs of a snapshot, and what we leave out of it."""
+    """Log a snapshot's metadata as Redis does, and anything that was skipped."""
     aux = reader.aux
     if b"redis-ver" in aux:
         log.info("Loading RDB produced by version %s", aux[b"redis-ver"].decode("utf-8", "replace"))

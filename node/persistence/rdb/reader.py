@@ -1,7 +1,7 @@
-"""Reads a snapshot in the RDB format from bytes that come in any portions: sans-IO, files and sockets alike.
+"""A sans-IO, incremental parser for RDB snapshots from files and sockets.
 
-Laws: `feed` keeps no more than the element that is incomplete, and reserves nothing on a length's word; wrong
-bytes raise `RdbFormatError` with their offset in the snapshot, after which the reader is done for.
+The parser buffers only the current incomplete element, and never allocates memory based on a declared length. Invalid
+input raises `RdbFormatError` with its offset in the snapshot, after which the parser cannot be used.
 """
 
 from __future__ import annotations
@@ -23,14 +23,16 @@ AUX_FIELDS_MAX: Final = 1024
 EMPTY_KEYS_MAX: Final = 10
 
 Entry = tuple[int, bytes, Value, int | None]
-"""(database index, key, value, Unix time in milliseconds when it dies or None)."""
+"""A database index, a key, its value, and its expiry time in Unix milliseconds or None."""
 
 
 class SnapshotReader:
-    """feed(bytes) -> the entries that became complete; `finished` once the end and its checksum were read.
+    """Parses a snapshot from the bytes passed to `feed`.
 
-    `aux` holds the AUX fields so far, `functions` the code of function libraries, `module_aux_skipped` and
-    `empty_keys_skipped` count what was left out. Bytes after the end stay in `leftover`.
+    Attributes:
+        finished: Whether the end marker and the checksum have been read.
+        aux: The AUX fields read so far.
+        functions: The source code of the function libraries.
     """
 
     __slots__ = (
@@ -46,7 +48,7 @@ class SnapshotReader:
         self.module_aux_skipped = 0
         self.empty_keys_skipped = 0
         self.empty_keys: list[bytes] = []
-        """The first of those that were skipped, for the log."""
+        """The first few of the skipped keys, for the log."""
         self.finished = False
         self.version = 0
         self._is_valkey = False
@@ -58,13 +60,13 @@ class SnapshotReader:
         self._buffer = b""
         self._position = 0
         self._base = 0
-        """The offset in the snapshot of the buffer's first byte."""
+        """The snapshot offset of the buffer's first byte."""
         self._waiting: list[bytes] = []
         self._waiting_bytes = 0
         self._needed = 1
-        """How long the buffer must be before reading on makes sense."""
+        """The buffer length at which parsing can continue."""
         self._checked = 0
-        """Up to which position of the buffer `_crc` covers it."""
+        """The buffer position up to which `_crc` has been computed."""
         self._crc = 0
         self._database = 0
         self._expiry_ms: int | None = None
@@ -73,16 +75,16 @@ class SnapshotReader:
 
     @property
     def offset(self) -> int:
-        """How many bytes of the snapshot were consumed."""
+        """The number of bytes consumed."""
         return self._base + self._position
 
     @property
     def leftover(self) -> bytes:
-        """What was fed beyond the end of a finished snapshot."""
+        """The bytes that were fed beyond the end of a finished snapshot."""
         return self._buffer[self._position :]
 
     def feed(self, data: bytes) -> list[Entry]:
-        """feed(data) -> entries in the snapshot's order. Raises RdbFormatError. O(bytes), amortized."""
+        """Consume more bytes and return the entries that they complete. Raise `RdbFormatError` if they are invalid."""
         self._waiting.append(data)
         self._waiting_bytes += len(data)
         entries: list[Entry] = []
@@ -93,15 +95,15 @@ class SnapshotReader:
         try:
             while not self.finished:
                 self._state(self, entries)
-        except rdb.Short as short:
-            self._needed = max(short.needed - self._position, 1)
-            self._check_sum_to(self._position)
+        except rdb.Short as error:
+            self._needed = max(error.needed - self._position, 1)
+            self._update_checksum(self._position)
         except RdbFormatError as error:
             raise RdbFormatError(error.reason, self._base + error.offset) from None
         return entries
 
     def close(self) -> None:
-        """close(): no more bytes come. Raises RdbFormatError if the snapshot isn't complete."""
+        """Signal the end of the input. Raise `RdbFormatError` if the snapshot is incomplete."""
         if not self.finished:
             raise RdbFormatError("unexpected end of the snapshot", self.offset + self._waiting_bytes)
 
@@ -113,12 +115,12 @@ class SnapshotReader:
         self._waiting.clear()
         self._waiting_bytes = 0
 
-    def _check_sum_to(self, position: int) -> None:
+    def _update_checksum(self, position: int) -> None:
         if self._verify_checksum:
             self._crc = crc64(memoryview(self._buffer)[self._checked : position], self._crc)
         self._checked = position
 
-    # -- states: each reads on from `_position`, and raises Short where the bytes end
+    # States. Each parses from `_position`, and raises `NeedMoreData` at the end of the buffer.
 
     def _read_header(self, entries: list[Entry]) -> None:
         if len(self._buffer) < HEADER_BYTES:
@@ -137,9 +139,9 @@ class SnapshotReader:
         self._state = SnapshotReader._read_entries
 
     def _read_entries(self, entries: list[Entry]) -> None:
-        """Strings with their keys, up to and with the first opcode or value of another type.
+        """Read string entries, up to and including the first opcode or value of another type.
 
-        C reads on over most of these, too; small collections come out as the keyspace holds them at rest, packed.
+        The C version also reads most other entries, and returns small collections packed.
         """
         buffer = self._buffer
         end = len(buffer)
@@ -156,7 +158,7 @@ class SnapshotReader:
                 self._read_opcode(value_type, position + 1)
                 return
             position += 1
-            # The lines below do what read_string does, for strings of up to 63 bytes.
+            # `read_string`, inlined for strings of up to 63 bytes.
             length = buffer[position] if position < end else 0xFF
             stop = position + 1 + length
             if length < 0x40 and stop <= end:
@@ -207,7 +209,7 @@ class SnapshotReader:
         self._state = SnapshotReader._read_entries
 
     def _read_opcode(self, opcode: int, position: int) -> None:
-        """One opcode whose operands begin at `position`; `_position` moves once it is whole."""
+        """Read an opcode whose operands start at `position`. `_position` advances only if they are complete."""
         buffer = self._buffer
         if opcode == rdb.OPCODE_EXPIRETIME_MS:
             self._expiry_ms, position = self._read_integer(position, 8)
@@ -263,9 +265,9 @@ class SnapshotReader:
         stop = start + CHECKSUM_BYTES
         if stop > len(self._buffer):
             raise rdb.Short(stop)
-        self._check_sum_to(start)
+        self._update_checksum(start)
         expected = int.from_bytes(self._buffer[start:stop], "little")
-        # 0 says that the writer computed none (rdbchecksum no).
+        # A checksum of 0 means that none was computed (`rdbchecksum no`).
         if self._verify_checksum and expected not in (0, self._crc):
             raise RdbFormatError(f"RDB CRC error: {expected:016x} but computed {self._crc:016x}", start)
         self._position = stop
@@ -276,7 +278,7 @@ class SnapshotReader:
 
 
 def skip_module_aux(buffer: bytes, position: int) -> int:
-    """skip_module_aux(buffer, position) -> the position after a module's data. Raises as read_length."""
+    """Return the position after a module's auxiliary data."""
     _, position = rdb.read_length(buffer, position)
     while True:
         opcode, position = rdb.read_length(buffer, position)

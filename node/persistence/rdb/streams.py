@@ -1,7 +1,7 @@
-"""Streams in the RDB format: their blocks are listpacks as they are in memory, then come IDs, groups and consumers.
+"""The RDB encoding of streams: the blocks as they are in memory, then the IDs, groups and consumers.
 
-Laws: written is what Redis 7.0 reads (type 19), unless the stream has what only Redis 8.6 knows (26) or 8.8 (27); what
-is read is checked to the last element, so that a stream that was accepted holds together, here and in Redis.
+Streams are written as type 19, which Redis 7.0 can read, unless they use features of Redis 8.6 (type 26) or 8.8
+(type 27). Input is validated completely, so an accepted stream is consistent here and in Redis.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from .incremental import PartsReader
 
 ID_BYTES: Final = 16
 PIECE_MAX_ENTRIES: Final = 512
-"""Pending entries are written so many at a time."""
+"""The number of pending entries per chunk."""
 
 _PENDING = struct.Struct("<16sq")
 _TIME = struct.Struct("<q")
@@ -43,14 +43,14 @@ def _halves(entry_id: int) -> tuple[int, int]:
 
 
 def stream_type(value: Stream) -> int:
-    """stream_type(stream) -> the oldest type in the RDB format that holds all of it. O(groups)."""
+    """Return the oldest RDB type that can represent the stream. O(groups)."""
     if any(group.released for group in value.groups.values()):
         return rdb.TYPE_STREAM_LISTPACKS_5
     return rdb.TYPE_STREAM_LISTPACKS_2 if value.producers is None else rdb.TYPE_STREAM_LISTPACKS_4
 
 
 def encode_stream(value: Stream) -> Iterator[bytes]:
-    """encode_stream(stream) -> its bytes in pieces, for `stream_type`. O(n)."""
+    """Yield the stream's encoding as `stream_type(value)`, in chunks. O(n)."""
     value_type = stream_type(value)
     yield rdb.encode_length(len(value.block_ids()))
     yield from _blocks(value)
@@ -73,20 +73,20 @@ def encode_stream(value: Stream) -> Iterator[bytes]:
 
 
 def _blocks(value: Stream) -> Iterator[bytes]:
-    """Their IDs and listpacks. Those that nobody writes to are most of a stream; C takes no reference to them."""
-    block_ids, blocks, place = value.block_ids(), value.blocks, 0
-    while native is not None and place < len(blocks):
-        piece, place = native.stream_blocks(block_ids, blocks, place)
+    """Yield the ID and listpack of each block. The C version does not touch the reference counts of packed blocks."""
+    block_ids, blocks, index = value.block_ids(), value.blocks, 0
+    while native is not None and index < len(blocks):
+        piece, index = native.stream_blocks(block_ids, blocks, index)
         if not piece:
             break
         yield piece
-    for block_id, block in value.packed_blocks(place):
+    for block_id, block in value.packed_blocks(index):
         yield b"\x10%b%b" % (block_id.to_bytes(ID_BYTES), rdb.encode_string(block))
 
 
-def _ids(count: int, ids_left: Iterator[int]) -> Iterator[bytes]:
+def _ids(count: int, ids: Iterator[int]) -> Iterator[bytes]:
     yield rdb.encode_length(count)
-    while piece := [each.to_bytes(ID_BYTES) for each in islice(ids_left, PIECE_MAX_ENTRIES)]:
+    while piece := [each.to_bytes(ID_BYTES) for each in islice(ids, PIECE_MAX_ENTRIES)]:
         yield b"".join(piece)
 
 
@@ -99,8 +99,8 @@ def _producers(producers: Producers) -> Iterator[bytes]:
 
 
 def _pending(group: Group) -> Iterator[bytes]:
-    ids_left = group.since(0)
-    while piece := [*islice(ids_left, PIECE_MAX_ENTRIES)]:
+    ids = group.since(0)
+    while piece := [*islice(ids, PIECE_MAX_ENTRIES)]:
         out = []
         for entry_id in piece:
             _, when_ms, count = group.delivery(entry_id)
@@ -109,7 +109,7 @@ def _pending(group: Group) -> Iterator[bytes]:
 
 
 _Parse = Callable[[bytes, int], tuple[Any, int]]
-"""(buffer, position) -> (value, position after it); raises Short, RdbFormatError."""
+"""A function like `read_string`, which returns a value and the position after it."""
 
 
 def _bytes(count: int) -> _Parse:
@@ -127,7 +127,7 @@ _time = _bytes(_TIME.size)
 
 
 class StreamReader(PartsReader):
-    """StreamReader(value_type, count) reads a stream of `count` blocks, in as many steps as the bytes come in."""
+    """Decodes a stream of `count` blocks."""
 
     __slots__ = ("_parts", "_stream", "_wanted")
 
@@ -138,7 +138,6 @@ class StreamReader(PartsReader):
         self._wanted = next(self._parts)
 
     def read(self, buffer: bytes, position: int) -> int:
-        """read(buffer, position) -> the position after what was taken. Raises Short if that is nothing."""
         start = position
         try:
             while True:
@@ -154,11 +153,10 @@ class StreamReader(PartsReader):
         return position
 
     def build(self, limits: object) -> Stream:
-        """build(limits) -> the stream; it may be empty. `remaining` is 0."""
         return self._stream
 
     def _read(self, value_type: int, count: int) -> Generator[_Parse, Any, None]:
-        """Yields how the next part is read, and is sent what it is."""
+        """Yield a parser for each field in turn, and receive the parsed value."""
         starts: list[int] = []
         blocks: list[bytes] = []
         first_id, last_id, length = 0, -1, 0
@@ -182,7 +180,7 @@ class StreamReader(PartsReader):
         if stream.last_id < last_id:
             raise RdbFormatError("stream with an entry beyond its last ID")
         if value_type >= rdb.TYPE_STREAM_LISTPACKS_2:
-            yield from _read_id()  # of the first entry
+            yield from _read_id()  # the first entry's ID, which is already known
             stream.max_deleted_id = yield from _read_id()
             stream.entries_added = yield rdb.read_length
         for _ in range((yield rdb.read_length)):
@@ -267,7 +265,7 @@ def _read_producers(stream: Stream) -> Generator[_Parse, Any, None]:
         for _ in range((yield rdb.read_length)):
             idempotent_id = yield rdb.read_string
             entry_id = yield from _read_id()
-            # How old it is, its ID says; what is too old goes when somebody looks.
+            # The entry's ID gives its age. Expired records are dropped on the next access.
             producers.record(name, idempotent_id, entry_id, entry_id >> SEQUENCE_BITS)
     producers.added = yield rdb.read_length
     producers.duplicates = yield rdb.read_length

@@ -1,7 +1,6 @@
-"""Writes a snapshot of a keyspace, or of some of its slots, in the RDB format: a generator of byte chunks.
+"""Writing a keyspace, or some of its slots, as an RDB snapshot.
 
-Law: one snapshot for every use (RDB file, full sync, DUMP through `encode`, slot migration); chunks are
-bounded, so that a caller can stream them anywhere. The keyspace must not change while the generator runs.
+The snapshot is generated in bounded chunks, for files and for full syncs alike. The keyspace must not change meanwhile.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ _SHORT_BYTES: Final = 64
 
 
 class Progress:
-    """How far a snapshot is: `keys_done`, true at each chunk boundary to within one slot."""
+    """The progress of a snapshot. `keys_done` is updated after each slot."""
 
     __slots__ = ("after_key", "keys_done")
 
@@ -36,7 +35,7 @@ class Progress:
 def aux_fields(
     *, now_ms: int, used_memory_bytes: int, repl_id: str = "", repl_offset: int = 0, stream_database: int = -1
 ) -> dict[bytes, bytes]:
-    """aux_fields(now_ms=..., used_memory_bytes=...) -> the AUX fields that redis-server writes, in order."""
+    """Return the AUX fields that Redis writes, in its order."""
     fields = {
         b"redis-ver": REDIS_VERSION.encode(),
         b"redis-bits": b"64",
@@ -60,9 +59,9 @@ def write_snapshot(
     checksum: bool = True,
     progress: Progress | None = None,
 ) -> Iterator[bytes]:
-    """write_snapshot(keyspace, slots=None, aux={}) -> chunks of at most CHUNK_BYTES and some.
+    """Yield a snapshot of `slots` (all by default) in chunks of about `CHUNK_BYTES`.
 
-    `slots` None means all; `functions` holds the code of each library. O(bytes); one chunk is in memory at a time.
+    `functions` holds the source code of each library.
     """
     crc = 0
     chosen = None if slots is None else sorted(set(slots))
@@ -90,7 +89,7 @@ def _body(
     head += [b"%c%b" % (rdb.OPCODE_FUNCTION2, rdb.encode_string(code)) for code in functions]
     yield b"".join(head)
     for database in keyspace.databases:
-        # To look at each slot here would take a reference to it.
+        # Iterating over the slots here would write to their reference counts, and so copy pages in a forked child.
         if slots is None or database.home in slots:
             mappings = database.slots
         else:
@@ -102,7 +101,7 @@ def _body(
 
 
 def _database_header(database: Database, size: int) -> bytes:
-    # A hint only: of some slots, at most so many keys have a time to live.
+    # This is only a hint, and an upper bound when some slots are left out.
     expires = min(len(database.expires), size)
     return b"%c%b%c%b%b" % (
         rdb.OPCODE_SELECTDB,
@@ -114,9 +113,9 @@ def _database_header(database: Database, size: int) -> bytes:
 
 
 class EntryWriter:
-    """Writes the keys of some slots with their times and values: `chunks()`.
+    """Encodes the keys of some slots with their values and expiry times.
 
-    In C that takes no reference to any of them. So a forked child leaves their pages to be shared with its parent.
+    The C version touches no reference counts, so a forked child keeps sharing its pages with the parent.
     """
 
     __slots__ = ("expires", "mappings", "progress")
@@ -127,11 +126,11 @@ class EntryWriter:
         self.progress = progress
 
     def chunks(self) -> Iterator[bytes]:
-        """chunks() -> bytes, at most CHUNK_BYTES and some at a time."""
+        """Yield all entries in chunks of about `CHUNK_BYTES`."""
         return self.written(self.mappings)
 
     def written(self, mappings: list[Mapping[Value]]) -> Iterator[bytes]:
-        """written(mappings) -> the chunks of their entries."""
+        """Yield the entries of `mappings` in pure Python. The C version calls this for slots that it cannot encode."""
         out = bytearray()
         expiry_of = self.expires.get if len(self.expires) else None
         encode_string = rdb.encode_string

@@ -1,12 +1,12 @@
-"""A block of a stream: entries whose IDs follow each other, as Redis's stream nodes hold them (Redis: t_stream.c).
+"""Stream blocks: runs of consecutive entries, equivalent to the nodes of a Redis stream (t_stream.c).
 
-At rest a block is the very listpack that Redis has for it, which goes into snapshots as it is. What is written to is
-an `OpenBlock`. In the listpack stand, in this order: how many entries live and how many were deleted, the fields of the
-first entry, a 0; then each entry: flags, its ID's distance from the block's, its fields unless they are the first
-one's, the values, and how many elements that were.
+An idle block is the same listpack as in Redis, and is written to snapshots as it is. A block that is being modified is
+an `OpenBlock`. The listpack starts with the counts of live and deleted entries, the first entry's fields and a 0. Each
+entry then has flags, its ID relative to the block's, its fields (unless they equal the first entry's), its values and
+its element count.
 
-Laws: an ID is one integer, milliseconds << 64 | sequence; a block's ID is that of the first entry it ever had, and its
-place in the order of blocks; an entry is a flat tuple (field, value, ...).
+An ID is the integer `milliseconds << 64 | sequence`. A block's ID is that of the first entry it ever held. An entry is
+a flat tuple of fields and values.
 """
 
 from __future__ import annotations
@@ -25,134 +25,138 @@ ID_MAX: Final = (1 << 128) - 1
 _INT64_SIGN: Final = 1 << 63
 
 TEXT_MAX_BYTES: Final = 1 << 30
-"""An entry has no more text than this, nor a block (Redis: STREAM_LISTPACK_MAX_SIZE)."""
+"""The size limit of an entry and of a block (Redis: STREAM_LISTPACK_MAX_SIZE)."""
 
 _DELETED: Final = 1
 _SAME_FIELDS: Final = 2
 _FIELDS_MAX: Final = 1 << 32
 
 ENTRY_MAX_BYTES: Final = 30
-"""No more than this for an entry besides its fields and values."""
+"""An upper bound of an entry's size, apart from its fields and values."""
 SHORT_MAX_BYTES: Final = 63
 SHORT_OVERHEAD: Final = 2
 LONG_OVERHEAD: Final = 10
-"""What an element may take in a listpack besides its text: none is longer than 63 bytes, or any."""
+"""The listpack overhead per element: `SHORT_OVERHEAD` up to 63 bytes, and otherwise at most this."""
 
 CACHED_MAX_BYTES: Final = 1 << 16
 CACHED_BLOCKS: Final = 64
-"""So many blocks, none larger than that, are kept as they were read: who reads a stream comes back for what follows."""
+"""The number of decoded blocks that are cached, because consumers read a block in several steps."""
 
 Entry = tuple[bytes, ...]
 Entries = tuple[list[int], list[Entry]]
-"""IDs and entries, one for each."""
+"""Parallel lists of IDs and entries."""
 
 LARGE_ENTRY_BYTES = 1 << 16
-"""To pack an entry of that size saves nothing, and takes two copies of it."""
+"""An entry of this size stays unpacked: packing it would copy it twice and save nothing."""
 
 
 def _distance(of: int, from_: int) -> int:
-    """As a signed 64-bit number, which is what a listpack holds."""
+    """Return the difference as a signed 64-bit integer, as a listpack stores it."""
     distance = (of - from_) & UINT64_MAX
     return distance - (1 << 64) if distance & _INT64_SIGN else distance
 
 
 def encode_entries(block_id: int, fields: Entry, ids: list[int], entries: list[Entry]) -> tuple[bytes, int]:
-    """encode_entries(block_id, fields, ids, entries) -> (their part of the listpack, its elements' number). O(n)."""
-    texts: list[bytes] = []
+    """Return the listpack encoding of some entries, and its number of elements. O(n)."""
+    elements: list[bytes] = []
     same_count = b"%d" % (len(fields) + 3)
     for entry_id, entry in zip(ids, entries, strict=True):
         same = entry[::2] == fields
         ms = _distance(entry_id >> SEQUENCE_BITS, block_id >> SEQUENCE_BITS)
         sequence = _distance(entry_id & UINT64_MAX, block_id & UINT64_MAX)
-        texts += (b"2" if same else b"0", b"%d" % ms, b"%d" % sequence)
+        elements += (b"2" if same else b"0", b"%d" % ms, b"%d" % sequence)
         if same:
-            texts += entry[1::2]
-            texts.append(same_count)
+            elements += entry[1::2]
+            elements.append(same_count)
         else:
-            texts.append(b"%d" % (len(entry) // 2))
-            texts += entry
-            texts.append(b"%d" % (len(entry) + 4))
-    return listpack.encode(texts)[listpack.HEADER_BYTES : -1], len(texts)
+            elements.append(b"%d" % (len(entry) // 2))
+            elements += entry
+            elements.append(b"%d" % (len(entry) + 4))
+    return listpack.encode(elements)[listpack.HEADER_BYTES : -1], len(elements)
 
 
 def decode_entries(block_id: int, blob: bytes) -> Entries:
-    """decode_entries(block_id, blob) -> the living ones; RdbFormatError unless every element is in place. O(n)."""
-    texts = listpack.decode(blob)
+    """Return the live entries of a block. Raise `RdbFormatError` if it is malformed. O(n)."""
+    elements = listpack.decode(blob)
     try:
-        living, deleted, width = map(int, texts[:3])
+        live, deleted, width = map(int, elements[:3])
         at = width + 4
-        fields = texts[3 : at - 1]
-        if min(living, deleted, width) < 0 or texts[at - 1] != b"0":
-            raise RdbFormatError("stream block with a wrong head")
+        fields = elements[3 : at - 1]
+        if min(live, deleted, width) < 0 or elements[at - 1] != b"0":
+            raise RdbFormatError("stream block has an invalid header")
         ids: list[int] = []
         entries: list[Entry] = []
         block_ms, block_sequence = block_id >> SEQUENCE_BITS, block_id & UINT64_MAX
-        for _ in range(living + deleted):
+        for _ in range(live + deleted):
             start = at
-            flags, ms, sequence = map(int, texts[at : at + 3])
+            flags, ms, sequence = map(int, elements[at : at + 3])
             at += 3
             if flags & _SAME_FIELDS:
-                values = texts[at : at + width]
+                values = elements[at : at + width]
                 entry = (*chain.from_iterable(zip(fields, values, strict=True)),)
                 at += width
             else:
-                size = int(texts[at]) * 2
-                if not 0 <= size <= len(texts):
-                    raise RdbFormatError("stream entry with a wrong number of fields")
-                entry = (*texts[at + 1 : at + 1 + size],)
+                size = int(elements[at]) * 2
+                if not 0 <= size <= len(elements):
+                    raise RdbFormatError("stream entry has an invalid field count")
+                entry = (*elements[at + 1 : at + 1 + size],)
                 at += 1 + size
-            if int(texts[at]) != at - start:
-                raise RdbFormatError("stream entry of a wrong length")
+            if int(elements[at]) != at - start:
+                raise RdbFormatError("stream entry has an invalid length")
             at += 1
             if not flags & _DELETED:
                 ids.append((block_ms + ms & UINT64_MAX) << SEQUENCE_BITS | (block_sequence + sequence & UINT64_MAX))
                 entries.append(entry)
     except (ValueError, IndexError):
-        raise RdbFormatError("stream block that is cut short, or without a number where one belongs") from None
-    if at != len(texts) or len(ids) != living:
-        raise RdbFormatError("stream block with a wrong count")
+        raise RdbFormatError("stream block is truncated or lacks an integer") from None
+    if at != len(elements) or len(ids) != live:
+        raise RdbFormatError("stream block has an invalid entry count")
     return ids, entries
 
 
 _encoded = encode_entries if native is None else native.stream_encoded
 
 
-def _decoded(block_id: int, blob: bytes) -> Entries:
-    """As `decode_entries`, which says what is wrong with a block that isn't plain."""
-    plain: Entries | None = None if native is None else native.stream_decoded(block_id, blob)
-    return decode_entries(block_id, blob) if plain is None else plain
+def _decode(block_id: int, blob: bytes) -> Entries:
+    """Decode with the C extension if possible. `decode_entries` handles unusual blocks and reports errors."""
+    decoded: Entries | None = None if native is None else native.stream_decoded(block_id, blob)
+    return decode_entries(block_id, blob) if decoded is None else decoded
 
 
-_remembered = lru_cache(CACHED_BLOCKS)(_decoded)
+_decode_cached = lru_cache(CACHED_BLOCKS)(_decode)
 
 
 def unpack(block_id: int, blob: bytes) -> Entries:
-    """unpack(block_id, blob) -> its entries, for reading only. RdbFormatError if it is no stream block. O(n)."""
-    return _remembered(block_id, blob) if len(blob) <= CACHED_MAX_BYTES else _decoded(block_id, blob)
+    """Return a block's entries, which the caller must not modify. Raise `RdbFormatError` if it is malformed."""
+    return _decode_cached(block_id, blob) if len(blob) <= CACHED_MAX_BYTES else _decode(block_id, blob)
 
 
 def opened(block_id: int, blob: bytes) -> OpenBlock:
-    """opened(block_id, blob) -> the block to be written to. O(n)."""
-    return OpenBlock(block_id, *_decoded(block_id, blob))
+    """Unpack a block for modification. O(n)."""
+    return OpenBlock(block_id, *_decode(block_id, blob))
 
 
 def checked(block_id: int, blob: bytes) -> tuple[bytes | None, list[int]]:
-    """checked(block_id, blob) -> (the block as we hold it, its IDs) for one from elsewhere. RdbFormatError. O(n).
+    """Validate a block from an RDB file or a RESTORE payload. O(n).
 
-    Every element is looked at. Deleted entries are left out; None if no other is there.
+    Returns:
+        The block without its deleted entries (None if it has no others), and the IDs in it.
+
+    Raises:
+        RdbFormatError: If the block is malformed.
     """
-    ids, entries = _decoded(block_id, blob)
+    ids, entries = _decode(block_id, blob)
     if any(later <= earlier for earlier, later in zip([block_id - 1, *ids], ids, strict=False)):
         raise RdbFormatError("stream entries out of order")
     if not ids:
         return None, ids
     head = blob[listpack.HEADER_BYTES : listpack.HEADER_BYTES + 5]
-    has_plain_head = head[0] == len(ids) < 128 and head[1:4] == b"\1\0\1"
-    return blob if has_plain_head else OpenBlock(block_id, ids, entries).packed(), ids
+    has_canonical_header = head[0] == len(ids) < 128 and head[1:4] == b"\1\0\1"
+    return blob if has_canonical_header else OpenBlock(block_id, ids, entries).packed(), ids
 
 
 def size(block: bytes | OpenBlock) -> int:
-    """size(block) -> how many entries it has. O(1)."""
+    """Return the number of entries in a block. O(1)."""
     if isinstance(block, bytes):
         first = block[listpack.HEADER_BYTES]
         return first if first < 0x80 else listpack.first_integer(block)
@@ -160,7 +164,7 @@ def size(block: bytes | OpenBlock) -> int:
 
 
 class OpenBlock:
-    """OpenBlock(block_id, ids, entries): a block that is written to; the lists become its own."""
+    """An unpacked, mutable block. It takes ownership of `ids` and `entries`."""
 
     __slots__ = ("_body", "_elements", "_encoded", "bytes_max", "deleted", "entries", "fields", "id", "ids")
 
@@ -170,43 +174,42 @@ class OpenBlock:
         self.entries = entries
         self.fields: Entry = entries[0][::2]
         self.deleted = 0
-        """Entries that were deleted count where the block's room is concerned, as in Redis."""
-        self._forget()
+        """Deleted entries still count towards the block's capacity, as in Redis."""
+        self._reset_encoding()
 
     @classmethod
     def begun(cls, entry_id: int, entry: Entry, text_bytes: int) -> OpenBlock:
-        """begun(id, (field, value), 9) -> a new block of one entry. O(1)."""
-        made = cls(entry_id, [entry_id], [entry])
-        # The fields stand in the head, too, which is no longer than an entry.
-        made.bytes_max = 2 * (text_bytes + len(entry) * LONG_OVERHEAD + ENTRY_MAX_BYTES)
-        return made
+        """Create a block with one entry."""
+        result = cls(entry_id, [entry_id], [entry])
+        # The header repeats the fields, and is no longer than an entry.
+        result.bytes_max = 2 * (text_bytes + len(entry) * LONG_OVERHEAD + ENTRY_MAX_BYTES)
+        return result
 
-    def _forget(self) -> None:
+    def _reset_encoding(self) -> None:
         self._body = bytearray()
         self._elements = self._encoded = 0
-        """The first `_encoded` entries are `_body`, which is so many elements."""
+        """`_body` holds the first `_encoded` entries, as `_elements` listpack elements."""
         self.bytes_max = 1 << 62
-        """The listpack isn't longer than that."""
+        """An upper bound of the listpack's size."""
 
     def __len__(self) -> int:
         return len(self.ids)
 
     @property
     def is_large(self) -> bool:
-        """Whether it is one large entry, which stays open."""
+        """Whether this is a single large entry, which stays unpacked."""
         return len(self.entries) == 1 and sum(map(len, self.entries[0])) >= LARGE_ENTRY_BYTES
 
     def copy(self) -> OpenBlock:
-        """copy() -> an independent block of the same entries. O(entries)."""
         return OpenBlock(self.id, [*self.ids], [*self.entries])
 
     def has_room(self, text_bytes: int, entries_max: int, bytes_max: int) -> bool:
-        """has_room(20, 100, 4096) -> whether another entry with so much text fits for sure. O(1)."""
+        """Return whether another entry fits, judging by the upper bound of the size. O(1)."""
         fits = self.bytes_max + text_bytes < (bytes_max or TEXT_MAX_BYTES)
         return fits and (not entries_max or len(self.ids) + self.deleted < entries_max)
 
     def takes(self, text_bytes: int, entries_max: int, bytes_max: int) -> bool:
-        """takes(20, 100, 4096) -> whether there is room for another entry with so much text. O(1), amortized."""
+        """Return whether another entry fits, computing the exact size if necessary. Amortized O(1)."""
         if self.has_room(text_bytes, entries_max, bytes_max):
             return True
         if entries_max and len(self.ids) + self.deleted >= entries_max:
@@ -216,21 +219,21 @@ class OpenBlock:
         return self.has_room(text_bytes, entries_max, bytes_max)
 
     def append(self, entry_id: int, entry: Entry, text_bytes: int) -> None:
-        """append(id, (field, value), 20): `text_bytes` is the length of all fields and values. O(1)."""
+        """Append an entry. `text_bytes` is the total length of its fields and values."""
         self.ids.append(entry_id)
         self.entries.append(entry)
         overhead = SHORT_OVERHEAD if text_bytes <= SHORT_MAX_BYTES else LONG_OVERHEAD
         self.bytes_max += text_bytes + len(entry) * overhead + ENTRY_MAX_BYTES
 
-    def remove(self, places: slice) -> None:
-        """remove(slice(0, 3)): the first three entries are deleted. O(n)."""
+    def remove(self, positions: slice) -> None:
+        """Delete a slice of the entries. O(n)."""
         before = len(self.ids)
-        del self.ids[places], self.entries[places]
+        del self.ids[positions], self.entries[positions]
         self.deleted += before - len(self.ids)
-        self._forget()
+        self._reset_encoding()
 
     def _encode(self) -> None:
-        """Encode what hasn't been encoded. O(1) for each entry, amortized."""
+        """Encode the entries that were appended since the last call."""
         done = self._encoded
         body, elements = _encoded(self.id, self.fields, self.ids[done:], self.entries[done:])
         self._body += body
@@ -238,24 +241,23 @@ class OpenBlock:
         self._encoded = len(self.ids)
 
     def _head(self) -> bytes:
-        """An empty block: the listpack's header, the counts, the fields, and the end."""
+        """Return the listpack of a block without entries."""
         return listpack.encode([b"%d" % len(self.ids), b"0", b"%d" % len(self.fields), *self.fields, b"0"])
 
     def packed(self) -> bytes:
-        """packed() -> the block as a listpack, without what was deleted. O(n)."""
+        """Return the block as a listpack, without its deleted entries. O(n)."""
         if self._encoded != len(self.ids):
             self._encode()
         elements = self._elements + len(self.fields) + 4
         blob = listpack.joined(self._body, elements, self._head()[listpack.HEADER_BYTES : -1])
         if self.is_large:
-            self._forget()
+            self._reset_encoding()
         return blob
 
     def _check(self) -> None:
-        """Assert the laws; tests call this after each operation."""
         assert 0 < len(self.ids) == len(self.entries)
         assert self.ids == sorted(set(self.ids))
         assert self.ids[0] >= self.id
         blob = self.packed()
         assert len(blob) <= self.bytes_max
-        assert _decoded(self.id, blob) == (self.ids, self.entries)
+        assert _decode(self.id, blob) == (self.ids, self.entries)

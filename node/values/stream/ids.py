@@ -1,6 +1,6 @@
-"""Stream IDs in arguments and replies, and what goes with them: `<ms>-<seq>` is one integer, ms << 64 | seq.
+"""Parsing and formatting of stream IDs (Redis: streamGenericParseIDOrReply).
 
-Redis: streamGenericParseIDOrReply.
+The ID `<ms>-<seq>` is represented as the integer `ms << 64 | seq`.
 """
 
 from __future__ import annotations
@@ -20,20 +20,20 @@ _ID = re.compile(rb"\+?(\d+)(?:-\+?(\d+))?")
 INVALID: Final = CommandError("Invalid stream ID specified as stream command argument")
 
 
-def _plain_id(text: bytes, missing_sequence: int) -> int | None:
-    """The ID where C reads it, which is in the plainest case; else None."""
+def _parse_fast(text: bytes, missing_sequence: int) -> int | None:
+    """Parse the common form of an ID in C. Return None to fall back to the full parser."""
     return None
 
 
 if native is not None:
-    _plain_id = native.stream_id
+    _parse_fast = native.stream_id
 
 
 def id_or_none(text: bytes, missing_sequence: int = 0) -> int | None:
-    """id_or_none(b"5-1") -> 5 << 64 | 1, or None for what is no ID; without a sequence it gets the missing one."""
-    plain = _plain_id(text, missing_sequence)
-    if plain is not None:
-        return plain
+    """Parse an ID, or return None if it is invalid. `missing_sequence` applies if it has no sequence number."""
+    fast = _parse_fast(text, missing_sequence)
+    if fast is not None:
+        return fast
     matched = _ID.fullmatch(text)
     if matched is None or len(text) > _ID_MAX_CHARS:
         return None
@@ -45,8 +45,8 @@ def id_or_none(text: bytes, missing_sequence: int = 0) -> int | None:
 
 
 def parse_id(text: bytes, missing_sequence: int = 0) -> int:
-    """parse_id(b"5-1") -> 5 << 64 | 1; an error for what is no ID, `-` and `+` among it."""
-    found = _plain_id(text, missing_sequence)
+    """Parse an explicit ID. Raise `CommandError` for anything else, including `-` and `+`."""
+    found = _parse_fast(text, missing_sequence)
     if found is None:
         found = id_or_none(text, missing_sequence)
         if found is None:
@@ -55,14 +55,14 @@ def parse_id(text: bytes, missing_sequence: int = 0) -> int:
 
 
 def parse_any_id(text: bytes, missing_sequence: int = 0) -> int:
-    """parse_any_id(b"+") -> the highest ID that there can be; `-` is the lowest."""
+    """Parse an ID, `-` (the lowest possible) or `+` (the highest)."""
     if text == b"-":
         return 0
     return ID_MAX if text == b"+" else parse_id(text, missing_sequence)
 
 
 def parse_start(text: bytes) -> int:
-    """parse_start(b"(5-1") -> 5 << 64 | 2: the first ID of an interval."""
+    """Parse the start of a range, which may be exclusive, and return its first ID."""
     if len(text) < 2 or text[:1] != b"(":
         return parse_any_id(text)
     found = parse_id(text[1:])
@@ -72,7 +72,7 @@ def parse_start(text: bytes) -> int:
 
 
 def parse_end(text: bytes) -> int:
-    """parse_end(b"(5-1") -> 5 << 64: the last ID of an interval; b"5" means all of that millisecond."""
+    """Parse the end of a range and return its last ID. A bare timestamp includes all its sequence numbers."""
     if len(text) < 2 or text[:1] != b"(":
         return parse_any_id(text, UINT64_MAX)
     found = parse_id(text[1:], UINT64_MAX)
@@ -82,12 +82,11 @@ def parse_end(text: bytes) -> int:
 
 
 def format_id(entry_id: int) -> bytes:
-    """format_id(5 << 64 | 1) -> b"5-1"."""
     return b"%d-%d" % (entry_id >> SEQUENCE_BITS, entry_id & UINT64_MAX)
 
 
 def format_entries(ids: list[int], entries: list[Entry]) -> bytes:
-    """format_entries(ids, entries) -> each as [ID, [field, value, ...]] for a reply, one behind the other. O(n)."""
+    """Encode entries as consecutive RESP arrays of the form [ID, [field, value, ...]]. O(n)."""
     return b"".join(
         [
             b"*2\r\n$%d\r\n%b\r\n%b" % (len(text), text, bulk_array(entry))
@@ -97,7 +96,7 @@ def format_entries(ids: list[int], entries: list[Entry]) -> bytes:
 
 
 def claimed(name: bytes, group_name: bytes, group: Group, entry_id: int, last_id: int) -> list[bytes]:
-    """claimed(key, b"group", group, id, last_id) -> the XCLAIM that makes the entry pending elsewhere as it is here."""
+    """Return the XCLAIM command that recreates a pending entry on a replica or in the AOF."""
     consumer, when_ms, count = group.pending[entry_id]
     return [
         *(b"XCLAIM", name, group_name, consumer.name, b"0", format_id(entry_id), b"TIME", b"%d" % when_ms),

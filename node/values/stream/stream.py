@@ -1,7 +1,7 @@
-"""The stream value: entries in the order of their IDs, in blocks as Redis's stream nodes (Redis: t_stream.c, stream.h).
+"""The stream type: entries ordered by ID and stored in blocks (Redis: t_stream.c).
 
-Laws: IDs only grow; a block is found by bisection of the blocks' IDs, and only what is written to stands unpacked: the
-last block, and the first while it is trimmed. A stream may be empty.
+A block is found by bisection of the block IDs. Only the last block, and the first while it is being trimmed, can be
+unpacked. Unlike other collections, a stream may be empty.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from .groups import READ_UNKNOWN, Group
 from .idempotency import Producers
 
 _PENDING_BYTES: Final = 250
-"""What a pending entry takes: its ID, the delivery, and their places in a dict and two lists. Or an idempotent ID."""
+"""The estimated size of a pending entry or an idempotent ID, including its index entries."""
 
 _ID_BYTES: Final = 44
 
 Choice = Callable[[list[int], int], list[int]]
-"""choose(ids, count) -> which of these entries may be deleted: a new list, in order, of `count` at most."""
+"""A function that selects, in order, at most `count` of the given IDs that may be deleted."""
 
 
 def _block_bytes(block: bytes | OpenBlock) -> int:
@@ -33,7 +33,7 @@ def _block_bytes(block: bytes | OpenBlock) -> int:
 
 
 class Stream:
-    """Stream() -> an empty stream. Change it through its methods; `length`, the IDs and `groups` are free to read."""
+    """A stream. Callers may read the public attributes, but modify entries only through methods."""
 
     __slots__ = (
         "_blocks",
@@ -52,39 +52,39 @@ class Stream:
 
     def __init__(self) -> None:
         self._starts: list[int] = []
-        """The IDs of the blocks."""
+        """The ID of each block."""
         self._blocks: list[bytes | OpenBlock] = []
         self.length = 0
         self.first_id = 0
-        """Of the first entry, 0 if there is none."""
+        """The ID of the first entry, or 0 if there is none."""
         self.last_id = 0
-        """The highest that the stream ever had; the next one is higher."""
+        """The highest ID that the stream has ever had."""
         self.max_deleted_id = 0
-        """The highest that XDEL deleted."""
+        """The highest ID that XDEL has deleted."""
         self.entries_added = 0
         self.groups: dict[bytes, Group] = {}
         self.producers: Producers | None = None
-        """What must not be added again; None where nobody wants that."""
+        """The state of idempotent XADD, or None if it has never been used."""
 
     @classmethod
     def of(cls, starts: list[int], blocks: list[bytes], length: int, first_id: int) -> Stream:
-        """of(starts, blocks, length, first_id) -> a stream of packed blocks, as a loader builds it. O(1)."""
-        made = cls()
-        made._starts = starts
-        made._blocks = [*blocks]
-        made.length = made.entries_added = length
-        made.first_id = first_id
-        return made
+        """Build a stream from packed blocks."""
+        result = cls()
+        result._starts = starts
+        result._blocks = [*blocks]
+        result.length = result.entries_added = length
+        result.first_id = first_id
+        return result
 
     def __len__(self) -> int:
         return self.length
 
-    # -- appending
+    # Appending
 
     def add(self, args: list[bytes], first: int, now_ms: int, entries_max: int, bytes_max: int) -> int:
-        """add(args, 3, now_ms, 100, 4096) -> the ID of the next entry, which is args[3:].
+        """Append `args[first:]` with an automatic ID, and return the ID. This is the fast path of XADD.
 
-        0, and nothing was done, unless the last block stands open and surely has room: then see `append`. O(1).
+        Return 0 without any change unless the last block is open and certain to have room. Then use `append`.
         """
         last = self._blocks[-1] if self._blocks else None
         entry = (*args[first:],)
@@ -101,10 +101,10 @@ class Stream:
         return entry_id
 
     def append(self, entry_id: int, entry: Entry, text_bytes: int, entries_max: int, bytes_max: int) -> bool:
-        """append(id, (field, value), 9, 100, 4096) -> whether a packed block was opened for it. O(1), amortized.
+        """Append an entry whose ID is above `last_id`. Return whether that left a newly unpacked block.
 
-        The ID is higher than `last_id`; `text_bytes` is the length of all fields and values; `entries_max` and
-        `bytes_max` bound a block (0: not).
+        `text_bytes` is the total length of the fields and values. `entries_max` and `bytes_max` limit the size of a
+        block, unless they are 0.
         """
         blocks = self._blocks
         is_new = False
@@ -118,10 +118,10 @@ class Stream:
                 last.append(entry_id, entry, text_bytes)
             else:
                 blocks[-1] = last.packed()
-                self._begin(entry_id, entry, text_bytes)
+                self._start_block(entry_id, entry, text_bytes)
         else:
             is_new = True
-            self._begin(entry_id, entry, text_bytes)
+            self._start_block(entry_id, entry, text_bytes)
         if not self.length:
             self.first_id = entry_id
         self.length += 1
@@ -129,35 +129,32 @@ class Stream:
         self.last_id = entry_id
         return is_new
 
-    def _begin(self, entry_id: int, entry: Entry, text_bytes: int) -> None:
+    def _start_block(self, entry_id: int, entry: Entry, text_bytes: int) -> None:
         self._starts.append(entry_id)
         self._blocks.append(OpenBlock.begun(entry_id, entry, text_bytes))
 
-    # -- reading
+    # Reading
 
-    def _entries(self, place: int) -> Entries:
-        block = self._blocks[place]
-        return (block.ids, block.entries) if isinstance(block, OpenBlock) else unpack(self._starts[place], block)
+    def _entries(self, index: int) -> Entries:
+        block = self._blocks[index]
+        return (block.ids, block.entries) if isinstance(block, OpenBlock) else unpack(self._starts[index], block)
 
     def range(self, first: int, last: int, count: int = 0) -> Entries:
-        """range(first, last, 10) -> the entries with IDs between these two, both included; at most `count`, 0: all.
-
-        O(log blocks + n).
-        """
+        """Return the entries with IDs in [first, last], at most `count` unless that is 0. O(log blocks + m)."""
         starts = self._starts
         begin = bisect_right(starts, first) - 1
         if count and begin >= 0:
-            # The commonest case of what follows: all that is wanted is in one block.
+            # Fast path: the whole result is in one block.
             ids, entries = self._entries(begin)
             start = bisect_left(ids, first)
             stop = start + count
             if stop <= len(ids) and ids[stop - 1] <= last:
                 return ids[start:stop], entries[start:stop]
         ids, entries = [], []
-        for place in range(max(0, begin), len(starts)):
-            if starts[place] > last:
+        for index in range(max(0, begin), len(starts)):
+            if starts[index] > last:
                 break
-            block_ids, block_entries = self._entries(place)
+            block_ids, block_entries = self._entries(index)
             start = 0 if ids else bisect_left(block_ids, first)
             stop = len(block_ids) if block_ids[-1] <= last else bisect_right(block_ids, last)
             if count:
@@ -169,94 +166,93 @@ class Stream:
         return ids, entries
 
     def reversed_range(self, first: int, last: int, count: int = 0) -> Entries:
-        """reversed_range(first, last, 10): as `range`, but from the last one on backwards."""
+        """Like `range`, but in descending order from `last`."""
         ids: list[int] = []
         entries: list[Entry] = []
         starts = self._starts
-        for place in range(bisect_right(starts, last) - 1, -1, -1):
-            block_ids, block_entries = self._entries(place)
+        for index in range(bisect_right(starts, last) - 1, -1, -1):
+            block_ids, block_entries = self._entries(index)
             start = bisect_left(block_ids, first)
             stop = len(block_ids) if ids else bisect_right(block_ids, last)
             if count:
                 start = max(start, stop - count + len(ids))
             ids += block_ids[start:stop][::-1]
             entries += block_entries[start:stop][::-1]
-            if starts[place] <= first or (count and len(ids) == count):
+            if starts[index] <= first or (count and len(ids) == count):
                 break
         return ids, entries
 
     def get(self, entry_id: int) -> Entry | None:
-        """get(id) -> the entry, None if it isn't there. O(log blocks), and a block is unpacked."""
-        place = bisect_right(self._starts, entry_id) - 1
-        if place < 0:
+        """Return an entry, or None. This decodes one block."""
+        index = bisect_right(self._starts, entry_id) - 1
+        if index < 0:
             return None
-        ids, entries = self._entries(place)
+        ids, entries = self._entries(index)
         at = bisect_left(ids, entry_id)
         return entries[at] if at < len(ids) and ids[at] == entry_id else None
 
     def last_entry_id(self) -> int:
-        """last_entry_id() -> of the last entry that is there, 0 if none is. O(1)."""
+        """Return the ID of the last existing entry, or 0 if there is none."""
         return self._entries(-1)[0][-1] if self._blocks else 0
 
-    # -- deleting
+    # Deleting
 
     def delete(self, ids: Iterable[int]) -> set[int]:
-        """delete([id, ...]) -> those that were there. O(log blocks) for each, and each block is packed once."""
-        by_place: dict[int, set[int]] = {}
+        """Delete entries and return the IDs of those that existed. Each affected block is repacked once."""
+        by_block: dict[int, set[int]] = {}
         for entry_id in ids:
-            place = bisect_right(self._starts, entry_id) - 1
-            if place >= 0:
-                by_place.setdefault(place, set()).add(entry_id)
+            index = bisect_right(self._starts, entry_id) - 1
+            if index >= 0:
+                by_block.setdefault(index, set()).add(entry_id)
         deleted: set[int] = set()
-        for place in sorted(by_place, reverse=True):
-            gone = by_place[place].intersection(self._entries(place)[0])
-            if gone:
-                deleted |= gone
-                left = self._without(place, gone)
+        for index in sorted(by_block, reverse=True):
+            removed = by_block[index].intersection(self._entries(index)[0])
+            if removed:
+                deleted |= removed
+                left = self._block_without(index, removed)
                 if left is None:
-                    del self._starts[place], self._blocks[place]
+                    del self._starts[index], self._blocks[index]
                 else:
-                    self._blocks[place] = left
+                    self._blocks[index] = left
         if deleted:
             self.max_deleted_id = max(self.max_deleted_id, *deleted)
             self.length -= len(deleted)
             if self.first_id in deleted:
-                self._find_first()
+                self._update_first_id()
         return deleted
 
-    def _without(self, place: int, gone: set[int]) -> bytes | OpenBlock | None:
-        """The block without these entries, which are in it; None if it has no other."""
-        ids, entries = self._entries(place)
-        if len(gone) == len(ids):
+    def _block_without(self, index: int, removed: set[int]) -> bytes | OpenBlock | None:
+        """Return a block without some of its entries, or None if no others remain."""
+        ids, entries = self._entries(index)
+        if len(removed) == len(ids):
             return None
-        block = self._blocks[place]
+        block = self._blocks[index]
         if isinstance(block, OpenBlock):
-            for entry_id in gone:
+            for entry_id in removed:
                 at = bisect_left(ids, entry_id)
                 block.remove(slice(at, at + 1))
             return block
-        kept = [(entry_id, entry) for entry_id, entry in zip(ids, entries, strict=True) if entry_id not in gone]
-        return OpenBlock(self._starts[place], *map(list, zip(*kept, strict=True))).packed()
+        kept = [(entry_id, entry) for entry_id, entry in zip(ids, entries, strict=True) if entry_id not in removed]
+        return OpenBlock(self._starts[index], *map(list, zip(*kept, strict=True))).packed()
 
-    def _find_first(self) -> None:
+    def _update_first_id(self) -> None:
         self.first_id = self._entries(0)[0][0] if self._blocks else 0
 
     def trim(self, length: int | None, first_id: int, *, whole_blocks: bool = False, limit: int = 0) -> int:
-        """trim(1000, 0) -> how many entries it deleted so that 1000 are left; trim(None, id): those before that ID.
+        """Trim to `length` entries, or to the entries from `first_id` on if that is None. Return how many were deleted.
 
-        trim(1000, id, whole_blocks=True): so that 1000 are left, or those from that ID on.
-        With `whole_blocks` only blocks of which nothing is to be left; with a `limit` no block that would pass it.
-        O(blocks that go).
+        With `whole_blocks`, only entire blocks are deleted, and both bounds may be given. A `limit` stops before a
+        block that would exceed it. O(deleted blocks).
         """
         blocks = self._blocks
         if length is not None and whole_blocks and blocks and self.length - size(blocks[0]) < length:
-            return 0  # so ends nearly every XADD with MAXLEN ~
+            return 0  # the usual outcome of XADD with MAXLEN ~
         candidates = len(blocks) if length is not None and not first_id else self._blocks_before(first_id)
         excess = self.length - (length or 0)
         deleted = whole = 0
         most = min(excess, limit or excess)
         for block in islice(blocks, candidates):
-            # What `size` does, without a call for each of many blocks.
+            # `entry_count`, inlined for speed.
             count = block[HEADER_BYTES] if type(block) is bytes else 0x80
             if count >= 0x80:
                 count = size(block)
@@ -270,54 +266,54 @@ class Stream:
             deleted += self._trim_first(None if length is None else max(0, excess - deleted), first_id)
         if deleted:
             self.length -= deleted
-            self._find_first()
+            self._update_first_id()
         return deleted
 
     def trim_chosen(self, length: int | None, first_id: int, limit: int, choose: Choice) -> tuple[int, list[int]]:
-        """trim_chosen(1000, 0, 0, choose) -> (how many entries it deleted, those of them that weren't the first ones).
+        """Like `trim`, but delete only the entries that `choose` selects in each block.
 
-        As `trim`, but of each block it deletes what `choose` gives of the entries in question; with a `limit` it stops
-        before a block that might pass it. O(blocks that it looks at).
+        Returns:
+            The number of deleted entries, and the IDs of those that were not a prefix of the stream.
         """
         blocks = self._blocks
         deleted = 0
-        apart: list[int] = []
+        scattered: list[int] = []
         kept: list[tuple[int, bytes | OpenBlock]] = []
-        place = 0
-        goes_on = True
-        while goes_on and place < len(blocks) and (length is None or self.length - deleted > length):
-            ids = self._entries(place)[0]
+        index = 0
+        has_more = True
+        while has_more and index < len(blocks) and (length is None or self.length - deleted > length):
+            ids = self._entries(index)[0]
             if limit and deleted + len(ids) > limit:
                 break
             if length is None:
-                goes_on = ids[-1] < first_id
+                has_more = ids[-1] < first_id
                 chosen = choose(ids[: bisect_left(ids, first_id)], len(ids))
             else:
                 excess = self.length - deleted - length
-                goes_on = len(ids) <= excess
+                has_more = len(ids) <= excess
                 chosen = choose(ids, excess)
             if kept or chosen != ids[: len(chosen)]:
-                apart += chosen
-            left = self._without(place, {*chosen}) if chosen else blocks[place]
+                scattered += chosen
+            left = self._block_without(index, {*chosen}) if chosen else blocks[index]
             if left is not None:
-                kept.append((self._starts[place], left))
+                kept.append((self._starts[index], left))
             deleted += len(chosen)
-            place += 1
+            index += 1
         if deleted:
-            self._starts[:place] = [start for start, _ in kept]
-            blocks[:place] = [block for _, block in kept]
+            self._starts[:index] = [start for start, _ in kept]
+            blocks[:index] = [block for _, block in kept]
             self.length -= deleted
-            self._find_first()
-        return deleted, apart
+            self._update_first_id()
+        return deleted, scattered
 
     def first_referenced(self, *, unread: bool) -> int:
-        """first_referenced(unread=True) -> an ID before which no group needs any entry, pending or not read yet."""
+        """Return the lowest ID that is pending in any group or, with `unread`, not yet delivered to one."""
         groups = self.groups.values()
         firsts = [next(group.since(self.first_id), ID_MAX) for group in groups]
         return min(firsts + [group.last_id + 1 for group in groups if unread], default=ID_MAX)
 
     def unreferenced(self, ids: list[int]) -> list[int]:
-        """unreferenced([id, ...]) -> those that each group has read and has acknowledged. O(n groups)."""
+        """Return the IDs that every group has read and acknowledged. O(n * groups)."""
         groups = self.groups.values()
         last_id = min((group.last_id for group in groups), default=ID_MAX)
         found = [entry_id for entry_id in ids if entry_id <= last_id]
@@ -327,12 +323,12 @@ class Stream:
         return found
 
     def _blocks_before(self, entry_id: int) -> int:
-        """How many blocks have no entry from that ID on."""
-        place = bisect_right(self._starts, entry_id) - 1
-        return 0 if place < 0 else place + (self._entries(place)[0][-1] < entry_id)
+        """Return the number of blocks whose entries are all below `entry_id`."""
+        index = bisect_right(self._starts, entry_id) - 1
+        return 0 if index < 0 else index + (self._entries(index)[0][-1] < entry_id)
 
     def _trim_first(self, count: int | None, first_id: int) -> int:
-        """Delete the first entries of the first block; it stands open then, for it will be trimmed again."""
+        """Delete a prefix of the first block, and leave the block unpacked for the next trim."""
         block = self._blocks[0]
         if count is None:
             count = bisect_left(self._entries(0)[0], first_id)
@@ -343,14 +339,14 @@ class Stream:
         block.remove(slice(count))
         return count
 
-    # -- how far a reader is (Redis: streamEstimateDistanceFromFirstEverEntry and its like)
+    # Consumer group positions (Redis: streamEstimateDistanceFromFirstEverEntry)
 
     def has_deleted_from(self, entry_id: int) -> bool:
-        """has_deleted_from(id) -> whether XDEL may have deleted entries from that ID on."""
+        """Return whether XDEL may have deleted entries at or above `entry_id`."""
         return bool(self.length and self.max_deleted_id) and entry_id <= self.max_deleted_id
 
     def entries_up_to(self, entry_id: int) -> int:
-        """entries_up_to(id) -> how many entries were ever added up to that ID; READ_UNKNOWN where nobody knows."""
+        """Return how many entries were ever added up to `entry_id`, or `READ_UNKNOWN`."""
         if not self.entries_added or (not self.length and entry_id <= self.last_id):
             return self.entries_added
         if entry_id > self.last_id or 0 < entry_id < self.max_deleted_id:
@@ -362,7 +358,7 @@ class Stream:
         return self.entries_added - self.length + (entry_id == self.first_id)
 
     def lag_of(self, group: Group) -> int | None:
-        """lag_of(group) -> how many entries it hasn't read yet, None where that can't be told."""
+        """Return how many entries the group has yet to read, or None if that is unknown."""
         if not self.length:
             return 0
         if group.last_id < self.first_id > self.max_deleted_id:
@@ -373,7 +369,7 @@ class Stream:
         return None if read == READ_UNKNOWN else self.entries_added - read
 
     def advance(self, group: Group, ids: list[int]) -> None:
-        """advance(group, [id, ...]): the group has read these entries, the next after its last one."""
+        """Move a group's position past `ids`, the next entries after its last delivered one."""
         if group.entries_read != READ_UNKNOWN and self.first_id <= group.last_id > self.max_deleted_id:
             group.entries_read += len(ids)
         else:
@@ -387,35 +383,35 @@ class Stream:
         group.last_id = ids[-1]
 
     def idle(self, group: Group, when_ms: int, count: int = 0) -> list[int]:
-        """idle(group, when_ms, 10) -> pending entries of the group that were last delivered up to then, oldest first.
+        """Return the group's pending IDs last delivered at or before `when_ms`, oldest first.
 
-        Only those that are there still, and at most `count` of them; 0: all. See `Group.idle_since`.
+        Deleted entries are skipped. At most `count` IDs are returned, unless that is 0.
         """
         found: list[int] = []
-        gone: list[int] = []
+        removed: list[int] = []
         for entry_id in group.idle_since(when_ms):
-            (gone if self.get(entry_id) is None else found).append(entry_id)
+            (removed if self.get(entry_id) is None else found).append(entry_id)
             if count and len(found) == count:
                 break
-        if gone:
-            group.overlook(gone)
+        if removed:
+            group.overlook(removed)
         return found
 
-    # -- the whole
+    # Iteration and memory
 
     def items(self) -> Iterator[tuple[int, Entry]]:
-        """items() -> (ID, entry) of each, in order. O(n); the stream must not change meanwhile."""
-        for place in range(len(self._blocks)):
-            yield from zip(*self._entries(place), strict=True)
+        """Yield each ID and entry in order. The stream must not be modified meanwhile."""
+        for index in range(len(self._blocks)):
+            yield from zip(*self._entries(index), strict=True)
 
     def texts(self) -> Iterator[bytes]:
-        """texts() -> b"5.1", field, value, ... of each entry, in order. O(n)."""
+        """Yield the strings that DEBUG DIGEST hashes: each entry's ID, fields and values."""
         for entry_id, entry in self.items():
             yield b"%d.%d" % (entry_id >> SEQUENCE_BITS, entry_id & UINT64_MAX)
             yield from entry
 
     def size_bytes(self, samples: int) -> int:
-        """size_bytes(5) -> what blocks and groups occupy, from the mean of so many blocks; 0: from all."""
+        """Estimate the memory used, from the first `samples` blocks (all if 0)."""
         chosen = self._blocks[:samples] if samples else self._blocks
         taken = sum(map(_block_bytes, chosen))
         blocks = taken * len(self._blocks) // len(chosen) if chosen else 0
@@ -423,38 +419,37 @@ class Stream:
         return blocks + getsizeof(self._blocks) + getsizeof(self._starts) + pending * _PENDING_BYTES
 
     def block_ids(self) -> list[int]:
-        """block_ids() -> the ID of each block; read-only."""
+        """Return the ID of each block. The caller must not modify the list."""
         return self._starts
 
     @property
     def blocks(self) -> list[bytes | OpenBlock]:
-        """The block of each of `block_ids`: a listpack, or one that is written to; read-only."""
+        """The blocks, in the order of `block_ids`. Read-only."""
         return self._blocks
 
     def packed_blocks(self, first: int = 0) -> Iterable[tuple[int, bytes]]:
-        """packed_blocks(2) -> (ID, listpack) of each block from the third on; the stream must not change meanwhile."""
+        """Yield the ID and listpack of each block from index `first`. The stream must not be modified meanwhile."""
         for start, block in zip(self._starts[first:], self._blocks[first:], strict=True):
             yield start, block.packed() if isinstance(block, OpenBlock) else block
 
     def rest(self) -> None:
-        """rest(): all blocks but that of one large entry stand packed, until the next change. O(what is open)."""
-        for place in {0, len(self._blocks) - 1} if self._blocks else ():
-            block = self._blocks[place]
+        """Pack the open blocks, except one that holds a single large entry."""
+        for index in {0, len(self._blocks) - 1} if self._blocks else ():
+            block = self._blocks[index]
             if isinstance(block, OpenBlock) and not block.is_large:
-                self._blocks[place] = block.packed()
+                self._blocks[index] = block.packed()
 
     def copy(self) -> Stream:
-        """copy() -> an independent stream with the same entries and groups. O(blocks + pending entries)."""
-        made = Stream.of([*self._starts], [], self.length, self.first_id)
-        made._blocks = [block.copy() if isinstance(block, OpenBlock) else block for block in self._blocks]
-        made.last_id, made.max_deleted_id = self.last_id, self.max_deleted_id
-        made.entries_added = self.entries_added
-        made.groups = {name: group.copy() for name, group in self.groups.items()}
-        made.producers = None if self.producers is None else self.producers.copy()
-        return made
+        """Return an independent copy, including groups. O(blocks + pending entries)."""
+        result = Stream.of([*self._starts], [], self.length, self.first_id)
+        result._blocks = [block.copy() if isinstance(block, OpenBlock) else block for block in self._blocks]
+        result.last_id, result.max_deleted_id = self.last_id, self.max_deleted_id
+        result.entries_added = self.entries_added
+        result.groups = {name: group.copy() for name, group in self.groups.items()}
+        result.producers = None if self.producers is None else self.producers.copy()
+        return result
 
     def _check(self) -> None:
-        """Assert the laws; tests call this after each operation."""
         assert self._starts == sorted(set(self._starts))
         assert len(self._starts) == len(self._blocks)
         ids, entries = self.range(0, ID_MAX)
@@ -462,9 +457,9 @@ class Stream:
         assert len(ids) == len(entries) == self.length == sum(map(size, self._blocks))
         assert self.first_id == (ids[0] if ids else 0)
         assert not ids or ids[-1] <= self.last_id
-        for place, block in enumerate(self._blocks):
+        for index, block in enumerate(self._blocks):
             if isinstance(block, OpenBlock):
-                assert place in (0, len(self._blocks) - 1)
+                assert index in (0, len(self._blocks) - 1)
                 block._check()
         for group in self.groups.values():
             group._check()
