@@ -145,7 +145,6 @@ class Client:
         "connection",
         "created_ns",
         "db",
-        "flags",
         "frontend",
         "guard",
         "id",
@@ -182,7 +181,6 @@ class Client:
         self.resp: Resp2 = RESP2
         self.out = bytearray()
         self.guard = 0
-        self.flags: set[str] = set()
         self.cluster_aware = False
         """Exempts the client from Sentinel emulation: it always gets cluster redirects and survives a demotion.
 

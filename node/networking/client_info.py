@@ -104,7 +104,7 @@ def output_bytes(client: Client) -> int:
 
 def memory_bytes(client: Client) -> int:
     """Return the client's total memory, including buffers, queued commands, subscriptions and watched keys."""
-    objects: list[object] = [client, client.flags, client.peer]
+    objects: list[object] = [client, client.peer]
     buffered_bytes = output_bytes(client)
     if client.connection is not None:
         objects += [client.connection, client.connection.parser, client.connection.queued]

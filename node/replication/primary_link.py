@@ -90,7 +90,6 @@ class PrimaryLink:
         self.client = Client(server, next(server.client_ids))
         self.client.guard |= GUARD_PRIMARY
         self.client.user = server.users.superuser
-        self.client.flags.add("primary")
         self.client.peer = f"{host}:{port}".encode()
         self.transfer: Transfer | None = None
         self._stream = Stream(server, self.client)

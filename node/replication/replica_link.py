@@ -191,7 +191,6 @@ class ReplicaLink:
 
     def enter(self, *, no_delay: bool) -> None:
         """enter(no_delay): from now on its connection carries the stream, and nothing else may be written to it."""
-        self.client.flags.add("replica")
         self.client.guard |= GUARD_REPLICA
         connection = self.client.connection
         if connection is not None:

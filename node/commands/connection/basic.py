@@ -95,7 +95,6 @@ def reset(client: Client, args: list[bytes]) -> bytes:
     client.name = b""
     is_skipped, client.reply_mode = client.reply_mode == b"skipped", b"on"
     client.no_evict = False
-    client.flags.clear()
     client.guard &= ~(GUARD_REPLY | GUARD_ASKING | GUARD_READONLY | GUARD_NO_TOUCH)
     begin_as_default(client)
     return NO_REPLY if is_skipped else simple(b"RESET")
