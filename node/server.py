@@ -21,7 +21,7 @@ from .clock import Clock
 from .cluster.cluster import Cluster
 from .config.config import Config, ConfigFileError
 from .dispatch.blocking import Blocking
-from .dispatch.command import GATE_ANY, CommandTable, discover
+from .dispatch.command import CHECK_ANY, CommandTable, discover
 from .dispatch.dispatcher import Dispatcher
 from .dispatch.faults import Faults
 from .dispatch.pausing import Pauses
@@ -41,7 +41,7 @@ from .memory.heap import Heap
 from .memory.reclaiming import Reclaimer, seconds_to_tick
 from .migration.migrations import Migrations
 from .native.binding import bind, described
-from .networking.client import GUARD_FORWARDING, GUARD_MONITOR, GUARD_PARKED, GUARD_PUBSUB, GUARD_REPLICA, Client
+from .networking.client import CLIENT_BLOCKED, CLIENT_FORWARDING, CLIENT_MONITOR, CLIENT_PUBSUB, CLIENT_REPLICA, Client
 from .networking.connection import Connection
 from .networking.cross_protocol import HttpRequests
 from .networking.handshakes import Handshakes
@@ -76,7 +76,7 @@ CRON_INTERVAL_SECONDS = 0.1
 CRON_LATE_MS = 500
 RUN_ID_BYTES = 20
 _PAUSE_RANK = 90
-_NEVER_IDLE = GUARD_PARKED | GUARD_FORWARDING | GUARD_REPLICA | GUARD_PUBSUB | GUARD_MONITOR
+_NEVER_IDLE = CLIENT_BLOCKED | CLIENT_FORWARDING | CLIENT_REPLICA | CLIENT_PUBSUB | CLIENT_MONITOR
 
 
 @dataclass(slots=True)
@@ -225,7 +225,7 @@ class Server:
     def _check_clients(self) -> None:
         for client in [*self.clients.values()]:
             connection = client.connection
-            if connection is not None and (connection.unsent_bytes or client.guard & GUARD_REPLICA):
+            if connection is not None and (connection.unsent_bytes or client.flags & CLIENT_REPLICA):
                 self.output_limits.check(connection)
         timeout_ms = self.config.timeout * 1000
         checked_ms, self._clients_checked_ms = self._clients_checked_ms, self.clock.now_ms
@@ -234,16 +234,16 @@ class Server:
             return
         oldest_ms = self.clock.now_ms - timeout_ms
         for client in [*self.clients.values()]:
-            idle = client.last_interaction_ms < oldest_ms and client.backend is None and not client.guard & _NEVER_IDLE
+            idle = client.last_interaction_ms < oldest_ms and client.backend is None and not client.flags & _NEVER_IDLE
             if idle and client.connection is not None:
                 client.connection.close("idle timeout")
 
     def pauses_changed(self, pauses: Pauses) -> None:
         """pauses_changed(pauses): while any holds, commands come past `Blocking.postpone` and no key expires."""
         if pauses.active:
-            self.dispatcher.close_gate("pause", GATE_ANY, _PAUSE_RANK, lambda client, command, args: None)
+            self.dispatcher.add_admission_check("pause", CHECK_ANY, _PAUSE_RANK, lambda client, command, args: None)
         else:
-            self.dispatcher.open_gate("pause")
+            self.dispatcher.remove_admission_check("pause")
         self.expiry_rule.review()
 
     @property

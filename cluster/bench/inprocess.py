@@ -109,7 +109,7 @@ class InProcessNode:
         """exchange(requests) -> the replies to them; `data` is no more than a node reads at once."""
         self.socket.sendall(data)
         self.round()
-        while self.connection.queued and self.connection.client.parked is None:
+        while self.connection.queued and self.connection.client.blocked is None:
             self.round()  # on a busy machine the time for one turn was over sooner
         return self.socket.recv(RECEIVE_BYTES)
 

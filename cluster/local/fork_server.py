@@ -125,9 +125,9 @@ def _import_node() -> str:
         import encodings.idna  # noqa: F401  # for the first host name that a node looks up
 
         from ..node import main  # noqa: F401
-        from ..node.dispatch.command import discover_ahead
+        from ..node.dispatch.command import prebuild_table
 
-        discover_ahead()
+        prebuild_table()
     except Exception:
         return traceback.format_exc()
     gc.freeze()  # with the little garbage that there is: to find it would take a tenth of the time

@@ -120,12 +120,12 @@ class Options:
 
     @classmethod
     def parse(cls, args: list[bytes], first: int) -> Self:
-        """parse(args, 3) -> the options from the fourth argument on; `refusal` for what is none."""
+        """parse(args, 3) -> the options from the fourth argument on; `rejection` for what is none."""
         if len(args) == first + 1 and (alone := cls._alone.get(args[first])) is not None:
             return cast(Self, alone)
         found, stopped = cls.leading(args, first)
         if stopped < len(args):
-            raise cls.refusal(args[stopped])
+            raise cls.rejection(args[stopped])
         return found
 
     @classmethod
@@ -164,6 +164,6 @@ class Options:
         return found, at
 
     @classmethod
-    def refusal(cls, word: bytes) -> CommandError:
-        """refusal(b"FOO") -> the error for an argument that is no option; some commands name it."""
+    def rejection(cls, word: bytes) -> CommandError:
+        """rejection(b"FOO") -> the error for an argument that is no option; some commands name it."""
         return SyntaxError_()

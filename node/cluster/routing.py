@@ -13,9 +13,9 @@ from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.member import Node
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
-from ..dispatch.command import GATE_KEYS, Command
+from ..dispatch.command import CHECK_KEYS, Command
 from ..errors import RedirectError
-from ..networking.client import GUARD_ASKING, GUARD_READONLY, GUARD_TRUSTED, Client, Transaction
+from ..networking.client import CLIENT_ASKING, CLIENT_READONLY, CLIENT_TRUSTED, Client, Transaction
 
 if TYPE_CHECKING:
     from pyredis_cluster.gossip.core import ClusterCore
@@ -97,14 +97,14 @@ class ClusterRouter:
 
     def redirect(self, client: Client, command: Command, args: list[bytes]) -> RedirectError | None:
         """redirect(client, command, args) -> MOVED, ASK, TRYAGAIN, CROSSSLOT, CLUSTERDOWN, or None: run it."""
-        if client.guard & GUARD_TRUSTED:
+        if client.flags & CLIENT_TRUSTED:
             return None
         if client.backend is not None and (error := client.backend.check_scope(command)) is not None:
             return error
-        asking = bool(client.guard & GUARD_ASKING) or "asking" in command.flags
+        asking = bool(client.flags & CLIENT_ASKING) or "asking" in command.flags
         if command.name == "exec" and client.transaction is not None:
             return self._redirect_transaction(client, client.transaction, asking)
-        if not command.gates & GATE_KEYS:
+        if not command.check_mask & CHECK_KEYS:
             return None
         keys = [args[position] for position in command.key_positions(args)]
         if "pubsub" in command.flags:
@@ -116,7 +116,7 @@ class ClusterRouter:
         slots = set(map(client.db.slot_of, keys))
         if len(slots) == 1 and self._served[slots.pop()]:
             return None
-        readonly = bool(client.guard & GUARD_READONLY) and not command.is_write
+        readonly = bool(client.flags & CLIENT_READONLY) and not command.is_write
         error = self._decide(client, keys, command.is_write, asking, readonly, moves_keys=moves_keys)
         return error or self._check_patterns(client, command, args)
 
@@ -128,7 +128,7 @@ class ClusterRouter:
                 keys += names
             elif (error := self._redirect_channels(client, names)) is not None:
                 return error  # Shard channels are not pinned to the database's slot.
-        readonly = bool(client.guard & GUARD_READONLY) and not transaction.has_write
+        readonly = bool(client.flags & CLIENT_READONLY) and not transaction.has_write
         error = self._decide(client, keys, transaction.has_write, asking, readonly)
         for command, args in transaction.commands:
             error = error or self._check_patterns(client, command, args)
@@ -176,7 +176,7 @@ class ClusterRouter:
                 return None
             if client.origin.backend is not None and client.backend is None:
                 keys = self._undeclared(keys)
-            missing = sum(database.peek(key) is None or database.is_expired(key) for key in keys)
+            missing = sum(database.get_raw(key) is None or database.is_expired(key) for key in keys)
             if migrating and missing:
                 return TRYAGAIN if missing < len(keys) else self.ask(client, slot, slot_map.migrating[slot])
             if importing and asking:
@@ -254,7 +254,7 @@ class ClusterRouter:
         """ip(node) -> its address; one that does not know its own is shown with where it speaks from."""
         return node.record.ip or node.source[0]
 
-    # Parked clients
+    # BlockedState clients
 
     def _redirect_parked(self) -> None:
         """Clients parked on a key that is not served here any more are sent on
@@ -262,15 +262,15 @@ class ClusterRouter:
         """
         core = self._core
         for client in self._server.blocking:
-            parked = client.parked
-            if parked is not None and client.backend is not None:
-                client.backend.reroute_blocked(parked)
+            blocked = client.blocked
+            if blocked is not None and client.backend is not None:
+                client.backend.reroute_blocked(blocked)
                 continue
-            if parked is None or not parked.keys:
+            if blocked is None or not blocked.keys:
                 continue
-            slot = client.db.slot_of(parked.keys[0])
+            slot = client.db.slot_of(blocked.keys[0])
             owner = core.slot_map.owners[slot]
-            if self._acts_as_standalone_replica(client, owner, parked.command.is_write):
+            if self._acts_as_standalone_replica(client, owner, blocked.command.is_write):
                 continue
             error: RedirectError | None = None
             if not core.health.ok:
@@ -278,7 +278,7 @@ class ClusterRouter:
             elif owner is None:
                 error = DOWN_UNBOUND
             elif owner is not core.myself and slot not in core.slot_map.importing:
-                replica_reads = client.guard & GUARD_READONLY and not parked.command.is_write
+                replica_reads = client.flags & CLIENT_READONLY and not blocked.command.is_write
                 if not (replica_reads and core.myself.primary_id == owner.id):
                     error = self.moved(client, slot, owner)
             if error is not None:

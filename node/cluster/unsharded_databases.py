@@ -14,7 +14,7 @@ from pyredis_cluster.gossip.model.effects import KeepEmpty, WholeDatabasesDecide
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ..config.kinds import ConfigError
-from ..dispatch.command import GATE_WRITE, Command
+from ..dispatch.command import CHECK_WRITE, Command
 from ..errors import CommandError, as_text
 from ..networking.client import Client
 from ..resp.reply import OK
@@ -77,14 +77,14 @@ class WholeDatabases:
         """keep_empty(effect): this node has promised that."""
         self._kept_empty = effect
         if effect.databases:
-            self._server.dispatcher.close_gate(_GATE, GATE_WRITE, _RANK, self._refuse)
+            self._server.dispatcher.add_admission_check(_GATE, CHECK_WRITE, _RANK, self._refuse)
         self._open_gate()
 
     def _open_gate(self) -> None:
         if self._kept_empty.databases and self._bus.now_ms() >= self._kept_empty.until_ms:
             self._kept_empty = KeepEmpty(0, 0.0)
         if not self._kept_empty.databases:
-            self._server.dispatcher.open_gate(_GATE)
+            self._server.dispatcher.remove_admission_check(_GATE)
 
     def _refuse(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         if self._kept_empty.databases >> client.db.index & 1:
@@ -110,7 +110,7 @@ class WholeDatabases:
         if reply is not None:
             return reply
         late = _error("the other nodes don't answer").encode()
-        return server.blocking.park_until(client, args, DECIDED_WITHIN_MS, self._reply, lambda client: late)
+        return server.blocking.block_until(client, args, DECIDED_WITHIN_MS, self._reply, lambda client: late)
 
     def _reply(self) -> bytes | None:
         if self._failure is None:

@@ -17,9 +17,9 @@ from functools import lru_cache
 from ..arguments.numbers import UINT64_MAX, integer_or_none, parse_integer
 from ..dispatch.command import KeySpec, command, key, keys
 from ..errors import CommandError, SyntaxError_, WrongTypeError
-from ..networking.client import GUARD_TRUSTED, Client
+from ..networking.client import CLIENT_TRUSTED, Client
 from ..resp.reply import MINUS_ONE, ONE, ZERO, array, integer
-from ..values.bits import OPERATIONS, combined_bits, count_ones, find_bit
+from ..values.bits import OPERATIONS, combine_bits, count_ones, find_bit
 
 BAD_OFFSET = "bit offset is not an integer or out of range"
 BAD_BIT = "bit is not an integer or out of range"
@@ -30,7 +30,7 @@ ALWAYS_FITS = 1 << 23
 
 def read_string(client: Client, name: bytes) -> bytes | bytearray | None:
     """read_string(client, key) -> the string, for a reading command, or None; WrongTypeError."""
-    value = client.db.read(name)
+    value = client.db.lookup_read(name)
     if value is None or type(value) is bytes or type(value) is bytearray:
         return value
     raise WrongTypeError
@@ -44,7 +44,9 @@ def parse_offset(client: Client, text: bytes, width: int = 1) -> int:
     offset = integer_or_none(text)
     if offset is not None:
         offset *= width
-        if 0 <= offset >> 3 < client.server.config.proto_max_bulk_len or (client.guard & GUARD_TRUSTED and offset >= 0):
+        if 0 <= offset >> 3 < client.server.config.proto_max_bulk_len or (
+            client.flags & CLIENT_TRUSTED and offset >= 0
+        ):
             return offset
     raise CommandError(BAD_OFFSET)
 
@@ -91,7 +93,7 @@ def setbit(client: Client, args: list[bytes]) -> bytes:
     if not on and args[3] != b"0":
         raise CommandError(BAD_BIT)
     db = client.db
-    found = db.find(name)
+    found = db.lookup_write(name)
     if found is not None and type(found) is not bytearray and type(found) is not bytes:
         raise WrongTypeError
     at = offset >> 3
@@ -107,7 +109,7 @@ def setbit(client: Client, args: list[bytes]) -> bytes:
     else:
         value[at] &= ~mask
     if value is found:
-        db.modified(name)
+        db.mark_modified(name)
     else:
         db.put(name, value)
     return before
@@ -224,10 +226,10 @@ def bitop(client: Client, args: list[bytes]) -> bytes:
     size = max(map(len, values))
     db = client.db
     if not size:
-        if db.peek(args[2]) is not None:
+        if db.get_raw(args[2]) is not None:
             db.drop(args[2])
         return ZERO
-    db.set(args[2], combined_bits(OPERATIONS.index(operation), values, size))
+    db.set(args[2], combine_bits(OPERATIONS.index(operation), values, size))
     return integer(size)
 
 
@@ -349,7 +351,7 @@ def bitfield(client: Client, args: list[bytes]) -> bytes:
     if not writes:
         return _read(client, args[1], operations)
     db = client.db
-    found = db.find(args[1])
+    found = db.lookup_write(args[1])
     size = max((operation.offset + operation.bits + 7) >> 3 for operation in writes)
     if found is not None and type(found) is not bytes and type(found) is not bytearray:
         raise WrongTypeError
@@ -373,7 +375,7 @@ def bitfield(client: Client, args: list[bytes]) -> bytes:
             changes += 1
     if changes:
         if value is found:
-            db.modified(args[1])
+            db.mark_modified(args[1])
         else:
             db.put(args[1], value)
         db.keyspace.dirty += changes - 1

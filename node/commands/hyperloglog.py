@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from ..dispatch.command import command, key, keys
 from ..errors import CommandError, WrongTypeError, as_text
-from ..networking.client import GUARD_PRIMARY, Client
+from ..networking.client import CLIENT_PRIMARY, Client
 from ..resp.reply import OK, ONE, ZERO, array, bulk, integer, simple
 from ..values import hyperloglog as hll
 
@@ -39,12 +39,12 @@ def pfadd(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1) to add every element.
     """
     db = client.db
-    found = db.find(args[1])
+    found = db.lookup_write(args[1])
     if len(args) == 3 and type(found) is bytearray:
         raised = hll.add_dense(found, args[2])
         if raised is not None:
             if raised:
-                db.modified(args[1])
+                db.mark_modified(args[1])
             return ONE if raised else ZERO
     changes = 0
     if found is None:
@@ -79,7 +79,7 @@ def pfadd(client: Client, args: list[bytes]) -> bytes:
 def _changed(client: Client, name: bytes, found: object, value: bytearray, event: bytes | None = None) -> None:
     """The key holds the value now, which may be the one that it held."""
     if value is found:
-        client.db.modified(name, event)
+        client.db.mark_modified(name, event)
     else:
         client.db.put(name, value, event)
 
@@ -96,7 +96,7 @@ def _united(client: Client, names: list[bytes]) -> tuple[bytes, bool]:
     united = bytes(hll.REGISTERS)
     dense = False
     for name in names:
-        found = client.db.read(name)
+        found = client.db.lookup_read(name)
         if found is not None:
             value = _checked(found)
             dense = dense or hll.is_dense(value)
@@ -123,14 +123,14 @@ def pfcount(client: Client, args: list[bytes]) -> bytes:
     """  # noqa: E501 - lines that COMMAND DOCS shows
     if len(args) > 2:
         return integer(hll.estimate(_united(client, args[1:])[0]))
-    found = client.db.read(args[1])
+    found = client.db.lookup_read(args[1])
     if found is None:
         return ZERO
     value = _checked(found)
     count = hll.cached_count(value)
     if count is None:
         count = hll.estimate(_registers(value))
-        if client.guard & GUARD_PRIMARY or not client.server.replication.is_replica:
+        if client.flags & CLIENT_PRIMARY or not client.server.replication.is_replica:
             kept = value if type(value) is bytearray else bytearray(value)
             hll.cache_count(kept, count)
             _changed(client, args[1], found, kept, b"")
@@ -155,7 +155,7 @@ def pfmerge(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N) to merge N HyperLogLogs, but with high constant times.
     """
     united, dense = _united(client, args[1:])
-    found = client.db.find(args[1])
+    found = client.db.lookup_write(args[1])
     present = hll.EMPTY if found is None else _checked(found)
     value = hll.raised(present, united, client.server.config.hll_sparse_max_bytes, dense=dense)
     hll.touch(value)
@@ -225,7 +225,7 @@ def pfdebug(client: Client, args: list[bytes]) -> bytes:
     Internal commands for debugging HyperLogLog values.
     Complexity: N/A
     """  # noqa: E501 - the first line is the syntax that COMMAND DOCS shows
-    found = client.db.find(args[2])
+    found = client.db.lookup_write(args[2])
     if found is None:
         raise CommandError("The specified key does not exist")
     value = _checked(found)

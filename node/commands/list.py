@@ -26,18 +26,18 @@ from ..values.list import List
 
 def find_list(client: Client, name: bytes) -> List | None:
     """find_list(client, key) -> the list for a writing command, or None; WrongTypeError for another type."""
-    value = client.db.find(name)
+    value = client.db.lookup_write(name)
     if value is None or type(value) is List:
         return value
-    return client.db.opened(name, value, List)
+    return client.db.unpack_for_write(name, value, List)
 
 
 def read_list(client: Client, name: bytes) -> List | None:
     """read_list(client, key) -> the list for a reading command, or None; WrongTypeError for another type."""
-    value = client.db.read(name)
+    value = client.db.lookup_read(name)
     if value is None or type(value) is List:
         return value
-    return client.db.opened_to_read(name, value, List)
+    return client.db.unpack_for_read(name, value, List)
 
 
 # -- pushing
@@ -60,7 +60,7 @@ def lpush(client: Client, args: list[bytes]) -> bytes:
     """
     db = client.db
     name = args[1]
-    value = db.find(name)
+    value = db.lookup_write(name)
     fill = client.server.config.list_max_listpack_size
     if type(value) is not List:
         length = db.push(name, args[2:], True, fill)
@@ -71,8 +71,8 @@ def lpush(client: Client, args: list[bytes]) -> bytes:
         db.put(name, value)
     else:
         if type(value) is not List:
-            value = db.opened(name, value, List)
-        db.modified(name)
+            value = db.unpack_for_write(name, value, List)
+        db.mark_modified(name)
     if len(args) == 3:
         return integer(value.appendleft(args[2], fill))
     value.extendleft(args[2:], fill)
@@ -97,7 +97,7 @@ def rpush(client: Client, args: list[bytes]) -> bytes:
     """
     db = client.db
     name = args[1]
-    value = db.find(name)
+    value = db.lookup_write(name)
     fill = client.server.config.list_max_listpack_size
     if type(value) is not List:
         length = db.push(name, args[2:], False, fill)
@@ -108,8 +108,8 @@ def rpush(client: Client, args: list[bytes]) -> bytes:
         db.put(name, value)
     else:
         if type(value) is not List:
-            value = db.opened(name, value, List)
-        db.modified(name)
+            value = db.unpack_for_write(name, value, List)
+        db.mark_modified(name)
     if len(args) == 3:
         return integer(value.append(args[2], fill))
     value.extend(args[2:], fill)
@@ -179,7 +179,7 @@ def linsert(client: Client, args: list[bytes]) -> bytes:
     fill = client.server.config.list_max_listpack_size
     if not value.insert(args[3], args[4], fill, after=where == b"after"):
         return MINUS_ONE
-    client.db.modified(args[1])
+    client.db.mark_modified(args[1])
     return integer(len(value))
 
 
@@ -205,16 +205,16 @@ def lpop(client: Client, args: list[bytes]) -> bytes:
         return _pop_count(client, args, left=True)
     db = client.db
     name = args[1]
-    value = db.find(name)
+    value = db.lookup_write(name)
     if value is None:
         return client.resp.null
     if type(value) is not List:
-        value = db.opened(name, value, List)
+        value = db.unpack_for_write(name, value, List)
     element = value.popleft(client.server.config.list_max_listpack_size)
     if value.items:
-        db.modified(name)
+        db.mark_modified(name)
     else:
-        db.shrunk(name, value)
+        db.mark_shrunk(name, value)
     return bulk(element)
 
 
@@ -237,16 +237,16 @@ def rpop(client: Client, args: list[bytes]) -> bytes:
         return _pop_count(client, args, left=False)
     db = client.db
     name = args[1]
-    value = db.find(name)
+    value = db.lookup_write(name)
     if value is None:
         return client.resp.null
     if type(value) is not List:
-        value = db.opened(name, value, List)
+        value = db.unpack_for_write(name, value, List)
     element = value.pop(client.server.config.list_max_listpack_size)
     if value.items:
-        db.modified(name)
+        db.mark_modified(name)
     else:
-        db.shrunk(name, value)
+        db.mark_shrunk(name, value)
     return bulk(element)
 
 
@@ -264,7 +264,7 @@ def _pop_count(client: Client, args: list[bytes], *, left: bool) -> bytes:
 def take(client: Client, name: bytes, value: List, count: int, *, left: bool) -> list[bytes]:
     """take(client, key, list, 3, left=True) -> up to 3 elements taken off; an empty list's key goes."""
     taken = value.take(count, client.server.config.list_max_listpack_size, left=left)
-    client.db.shrunk(name, value, b"lpop" if left else b"rpop")
+    client.db.mark_shrunk(name, value, b"lpop" if left else b"rpop")
     client.db.keyspace.dirty += len(taken) - 1
     return taken
 
@@ -389,7 +389,7 @@ def lset(client: Client, args: list[bytes]) -> bytes:
         value.replace(index, args[3], client.server.config.list_max_listpack_size)
     except IndexError:
         raise OutOfRangeError from None
-    client.db.modified(args[1])
+    client.db.mark_modified(args[1])
     return OK
 
 
@@ -406,7 +406,7 @@ def lrem(client: Client, args: list[bytes]) -> bytes:
         return ZERO
     removed = value.remove(args[3], count, client.server.config.list_max_listpack_size)
     if removed:
-        client.db.shrunk(args[1], value)
+        client.db.mark_shrunk(args[1], value)
         client.db.keyspace.dirty += removed - 1
     return integer(removed)
 
@@ -424,7 +424,7 @@ def ltrim(client: Client, args: list[bytes]) -> bytes:
         return OK
     start, stop = _bounds(start, stop, len(value))
     removed = value.trim(start, stop, client.server.config.list_max_listpack_size)
-    client.db.shrunk(args[1], value)
+    client.db.mark_shrunk(args[1], value)
     client.db.keyspace.dirty += removed - 1  # none removed: WATCH fails all the same
     return OK
 
@@ -516,12 +516,12 @@ def move(client: Client, source: bytes, destination: bytes, *, from_left: bool, 
         target = List()
         db.put(destination, target, pushed)
     else:
-        db.modified(destination, pushed)
+        db.mark_modified(destination, pushed)
     if to_left:
         target.appendleft(element, fill)
     else:
         target.append(element, fill)
-    db.shrunk(source, origin, b"lpop" if from_left else b"rpop")
+    db.mark_shrunk(source, origin, b"lpop" if from_left else b"rpop")
     db.keyspace.dirty = before + 1  # a move counts as one change
     return element
 
@@ -566,7 +566,7 @@ def _timed_out(client: Client) -> bytes:
 
 
 def _wait(client: Client, args: list[bytes], names: list[bytes], timeout_ms: int) -> bytes:
-    return client.server.blocking.park(client, args, names, timeout_ms, _timed_out, value_type=List)
+    return client.server.blocking.block(client, args, names, timeout_ms, _timed_out, value_type=List)
 
 
 def _pop(client: Client, args: list[bytes], *, left: bool) -> bytes:
@@ -578,7 +578,7 @@ def _pop(client: Client, args: list[bytes], *, left: bool) -> bytes:
     name, value = found
     fill = client.server.config.list_max_listpack_size
     element = value.popleft(fill) if left else value.pop(fill)
-    client.db.shrunk(name, value)
+    client.db.mark_shrunk(name, value)
     client.propagate_as([b"LPOP" if left else b"RPOP", name])
     return b"*2\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(name), name, len(element), element)
 

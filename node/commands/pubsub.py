@@ -7,7 +7,7 @@ from ..arguments.numbers import parse_integer
 from ..dispatch.command import command, keys
 from ..dispatch.docs import container_help
 from ..errors import CommandError, as_text
-from ..networking.client import GUARD_PRIMARY, GUARD_SCRIPT, Client
+from ..networking.client import CLIENT_PRIMARY, CLIENT_SCRIPT, Client
 from ..pubsub.channels import Topic
 from ..resp.reply import ZERO, array, bulk, bulk_array, integer
 
@@ -20,7 +20,7 @@ CHANNELS = keys("not_key")
 
 def _subscribe(client: Client, args: list[bytes], topic: Topic) -> bytes:
     # In MULTI only the commands of a single node may: it always was so, and clients rely on it.
-    if client.guard & GUARD_SCRIPT or (client.transaction is not None and topic is client.pubsub.shard_channels):
+    if client.flags & CLIENT_SCRIPT or (client.transaction is not None and topic is client.pubsub.shard_channels):
         raise CommandError(f"{as_text(args[0]).upper()} isn't allowed for a DENY BLOCKING client")
     pubsub = client.pubsub
     if pubsub.peers is not None and client.frontend is None and client.backend is None:
@@ -97,7 +97,7 @@ def _pass_on(client: Client, args: list[bytes], *, in_shard: bool) -> None:
     peers = client.server.pubsub.peers
     if peers is not None:
         peers.publish(args[1], args[2], in_shard=in_shard)
-    elif not client.guard & GUARD_PRIMARY:  # that stream goes on by itself
+    elif not client.flags & CLIENT_PRIMARY:  # that stream goes on by itself
         client.server.journal.append(client.db.index, args)
 
 

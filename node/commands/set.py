@@ -30,18 +30,18 @@ POP_BATCH_MEMBERS = 1024
 
 def find_set(client: Client, name: bytes) -> Set | None:
     """find_set(client, key) -> the set for a writing command, or None; WrongTypeError for another type."""
-    value = client.db.find(name)
+    value = client.db.lookup_write(name)
     if value is None or type(value) is Set:
         return value
-    return client.db.opened(name, value, Set)
+    return client.db.unpack_for_write(name, value, Set)
 
 
 def read_set(client: Client, name: bytes) -> Set | None:
     """read_set(client, key) -> the set for a reading command, or None; WrongTypeError for another type."""
-    value = client.db.read(name)
+    value = client.db.lookup_read(name)
     if value is None or type(value) is Set:
         return value
-    return client.db.opened_to_read(name, value, Set)
+    return client.db.unpack_for_read(name, value, Set)
 
 
 @command(
@@ -61,7 +61,7 @@ def sadd(client: Client, args: list[bytes]) -> bytes:
     """
     db = client.db
     name = args[1]
-    value = db.find(name)
+    value = db.lookup_write(name)
     limits = client.server.config
     count = len(args) - 2
     if type(value) is not Set:
@@ -76,16 +76,16 @@ def sadd(client: Client, args: list[bytes]) -> bytes:
         db.keyspace.dirty += added - 1
         return integer(added)
     if type(value) is not Set:
-        value = db.opened(name, value, Set)
+        value = db.unpack_for_write(name, value, Set)
     if count == 1:
         if not value.add(args[2], limits):
             return ZERO
-        db.modified(name)
+        db.mark_modified(name)
         return ONE
     value.expect(count, limits)
     added = sum(map(value.add, args[2:], repeat(limits)))
     if added:
-        db.modified(name)
+        db.mark_modified(name)
         db.keyspace.dirty += added - 1
     return integer(added)
 
@@ -106,7 +106,7 @@ def srem(client: Client, args: list[bytes]) -> bytes:
         entries.pop(member, None)
     removed = before - len(entries)
     if removed:
-        client.db.shrunk(args[1], value)
+        client.db.mark_shrunk(args[1], value)
         client.db.keyspace.dirty += removed - 1
     return integer(removed)
 
@@ -129,7 +129,7 @@ def smove(client: Client, args: list[bytes]) -> bytes:
     """
     _, source, destination, member = args
     db = client.db
-    if db.find(source) is None:
+    if db.lookup_write(source) is None:
         return ZERO
     origin, target = find_set(client, source), find_set(client, destination)
     assert origin is not None
@@ -138,14 +138,14 @@ def smove(client: Client, args: list[bytes]) -> bytes:
     if origin is target:
         return ONE
     origin.remove(member)
-    db.shrunk(source, origin, b"srem")
+    db.mark_shrunk(source, origin, b"srem")
     limits = client.server.config
     if target is None:
         target = Set.for_adding(member, 1, limits)
         target.add(member, limits)
         db.put(destination, target, b"sadd")
     elif target.add(member, limits):
-        db.modified(destination, b"sadd")
+        db.mark_modified(destination, b"sadd")
     return ONE
 
 
@@ -156,7 +156,7 @@ def sismember(client: Client, args: list[bytes]) -> bytes:
     Determines whether a member belongs to a set.
     Complexity: O(1)
     """
-    value = client.db.read(args[1])
+    value = client.db.lookup_read(args[1])
     if value is not None and kind_of(value) is not Set:
         raise WrongTypeError
     found = value is not None and (find_in(value, args[2]) if type(value) is Packed else args[2] in value.entries)
@@ -234,13 +234,13 @@ def spop(client: Client, args: list[bytes]) -> bytes:
         return _pop_count(client, args)
     db = client.db
     name = args[1]
-    value = db.find(name)
+    value = db.lookup_write(name)
     if value is None:
         return client.resp.null
     if type(value) is not Set:
-        value = db.opened(name, value, Set)
+        value = db.unpack_for_write(name, value, Set)
     member = value.pop(db.keyspace.rng)
-    db.shrunk(name, value)
+    db.mark_shrunk(name, value)
     client.propagated = [[b"SREM", name, member]]
     return bulk(member)
 
@@ -256,7 +256,7 @@ def _pop_count(client: Client, args: list[bytes]) -> bytes:
     db = client.db
     if count >= len(value):
         members = [*value]
-        db.tell(name, b"spop")
+        db.notify(name, b"spop")
         db.drop(name)
         word = b"UNLINK" if client.server.config.lazyfree_lazy_server_del else b"DEL"
         client.propagate_as([word, name])
@@ -264,7 +264,7 @@ def _pop_count(client: Client, args: list[bytes]) -> bytes:
         members = value.sample(count, db.keyspace.rng)
         for member in members:
             value.remove(member)
-        db.modified(name)
+        db.mark_modified(name)
         batches = range(0, count, POP_BATCH_MEMBERS)
         client.propagate_as(*([b"SREM", name, *members[at : at + POP_BATCH_MEMBERS]] for at in batches))
     db.keyspace.dirty += len(members) - 1
@@ -381,7 +381,7 @@ def _store(client: Client, name: bytes, members: Iterable[bytes]) -> bytes:
     """Store the result, whatever was there; an empty one deletes the key."""
     value = Set.of(members, client.server.config)
     if not len(value):
-        if client.db.peek(name) is not None:
+        if client.db.get_raw(name) is not None:
             client.db.drop(name)
         return ZERO
     client.db.store(name, value)

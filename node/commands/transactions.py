@@ -37,7 +37,7 @@ def discard(client: Client, args: list[bytes]) -> bytes:
 def _reply_to(client: Client, queued: Command, args: list[bytes]) -> bytes:
     """What a queued command answers; its user may have been changed since it was queued."""
     dispatcher = client.server.dispatcher
-    denial = dispatcher.denial(client, queued, args, queued=True)
+    denial = dispatcher.check_permissions(client, queued, args, queued=True)
     return dispatcher.call(client, queued, args) if denial is None else dispatcher.failed(queued, denial)
 
 

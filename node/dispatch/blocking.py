@@ -14,7 +14,7 @@ from time import perf_counter_ns
 from typing import TYPE_CHECKING
 
 from ..errors import CommandError
-from ..networking.client import GUARD_ASKING, GUARD_PARKED, GUARD_REPLICA, GUARD_TRUSTED, Client, Parked
+from ..networking.client import CLIENT_ASKING, CLIENT_BLOCKED, CLIENT_REPLICA, CLIENT_TRUSTED, BlockedState, Client
 from ..resp.reply import NO_REPLY
 from ..values.packed import kind_of
 from .command import Command
@@ -41,7 +41,7 @@ class Blocking:
 
     def __init__(self, server: Server) -> None:
         self._server = server
-        self._deadlines: list[tuple[int, int, Client, Parked]] = []
+        self._deadlines: list[tuple[int, int, Client, BlockedState]] = []
         self._sequence = count()
         self._writers: list[Client] = []
         self._serving = False
@@ -49,7 +49,7 @@ class Blocking:
         """The clients to resume, in order, once all ready keys have been served."""
         self.clients: dict[Client, None] = {}
         self.pauses = Pauses()
-        self.holds_back = False
+        self.may_postpone = False
         """Whether `postpone` must be called before each command."""
         self._postponed: dict[Client, None] = {}
         self._delay_ms = 0
@@ -62,12 +62,14 @@ class Blocking:
     @property
     def keys_until_gone(self) -> int:
         """The number of keys on which a client is blocked that also wakes when the key is deleted."""
-        waits = (client.parked for client in self.clients)
-        return len({(parked.database, key) for parked in waits if parked and parked.until_gone for key in parked.keys})
+        waits = (client.blocked for client in self.clients)
+        return len(
+            {(blocked.database, key) for blocked in waits if blocked and blocked.until_gone for key in blocked.keys}
+        )
 
     # Blocking and unblocking
 
-    def park(
+    def block(
         self,
         client: Client,
         args: list[bytes],
@@ -88,11 +90,11 @@ class Blocking:
             value_type: If set, only a value of this class wakes the client.
             until_gone: Also wake the client when the key is deleted or changes its type.
         """
-        if client.parked is not None:
+        if client.blocked is not None:
             return NO_REPLY
         assert client.command is not None
         deadline_ms = self._server.clock.now_ms + timeout_ms if timeout_ms else None
-        parked = Parked(
+        blocked = BlockedState(
             kind,
             client.command,
             args,
@@ -104,12 +106,12 @@ class Blocking:
             value_type,
             until_gone,
         )
-        self._enter(client, parked)
+        self._enter(client, blocked)
         for key in keys:
-            client.db.wait(key, client)
+            client.db.add_waiter(key, client)
         return NO_REPLY
 
-    def park_until(
+    def block_until(
         self,
         client: Client,
         args: list[bytes],
@@ -118,7 +120,7 @@ class Blocking:
         on_timeout: Callable[[Client], bytes],
     ) -> bytes:
         """Block the client until `condition` returns a reply, as for WAIT. See `check_conditions`."""
-        self.park(client, args, [], timeout_ms, on_timeout, kind="wait")
+        self.block(client, args, [], timeout_ms, on_timeout, kind="wait")
         self._conditions[client] = condition
         return NO_REPLY
 
@@ -129,53 +131,53 @@ class Blocking:
             if reply is not None:
                 self.complete(client, reply)
 
-    def _enter(self, client: Client, parked: Parked) -> None:
-        client.parked = parked
-        client.guard |= GUARD_PARKED
+    def _enter(self, client: Client, blocked: BlockedState) -> None:
+        client.blocked = blocked
+        client.flags |= CLIENT_BLOCKED
         self.clients[client] = None
-        if parked.deadline_ms is not None:
-            self._add_deadline(parked.deadline_ms, client, parked)
+        if blocked.deadline_ms is not None:
+            self._add_deadline(blocked.deadline_ms, client, blocked)
 
-    def _add_deadline(self, when_ms: int, client: Client, parked: Parked) -> None:
+    def _add_deadline(self, when_ms: int, client: Client, blocked: BlockedState) -> None:
         deadlines = self._deadlines
         if len(deadlines) > 2 * len(self.clients) + DEADLINES_SPARE:
-            deadlines[:] = [entry for entry in deadlines if entry[2].parked is entry[3]]
+            deadlines[:] = [entry for entry in deadlines if entry[2].blocked is entry[3]]
             heapq.heapify(deadlines)
-        entry = when_ms, next(self._sequence), client, parked
+        entry = when_ms, next(self._sequence), client, blocked
         heapq.heappush(deadlines, entry)
         if deadlines[0] is entry:
             self.on_deadline()
 
     def run_again_at(self, client: Client, when_ms: int) -> None:
         """Run a blocked client's command again at `when_ms`, unless an earlier retry is already scheduled."""
-        parked = client.parked
-        assert parked is not None
-        if parked.again_ms is None or when_ms < parked.again_ms:
-            parked.again_ms = when_ms
-            self._add_deadline(when_ms, client, parked)
+        blocked = client.blocked
+        assert blocked is not None
+        if blocked.again_ms is None or when_ms < blocked.again_ms:
+            blocked.again_ms = when_ms
+            self._add_deadline(when_ms, client, blocked)
 
     def release(self, client: Client) -> None:
         """Remove a client's blocked state without sending a reply. O(keys)."""
         self._delayed.discard(client)
-        parked = client.parked
-        if parked is None:
+        blocked = client.blocked
+        if blocked is None:
             return
-        client.parked = None
-        client.guard &= ~GUARD_PARKED
+        client.blocked = None
+        client.flags &= ~CLIENT_BLOCKED
         self.clients.pop(client, None)
         self._postponed.pop(client, None)
         self._conditions.pop(client, None)
-        for key in parked.keys:
-            parked.database.stop_waiting(key, client)
+        for key in blocked.keys:
+            blocked.database.remove_waiter(key, client)
 
     def complete(self, client: Client, reply: bytes) -> None:
         """End a blocked command with `reply`, and resume the client."""
-        args = client.parked.args if client.parked is not None else []
+        args = client.blocked.args if client.blocked is not None else []
         self.release(client)
         if client.frontend is not None:
             client.frontend.on_unblocked(reply)
             return
-        client.guard &= ~GUARD_ASKING
+        client.flags &= ~CLIENT_ASKING
         client.out += client.answer(self._server.dispatcher.filtered(client, args, reply))
         if self._serving:
             self._served.append(client)
@@ -184,22 +186,22 @@ class Blocking:
 
     def unblock(self, client: Client, with_error: bool) -> bool:
         """End a blocked command with a timeout or an error (CLIENT UNBLOCK). Return whether there was one."""
-        parked = client.parked
-        if parked is None or parked.kind == "pause":
+        blocked = client.blocked
+        if blocked is None or blocked.kind == "pause":
             return False
         dispatcher = self._server.dispatcher
-        dispatcher.ended(client, parked)
-        failed = dispatcher.failed(parked.command, UNBLOCKED) if with_error else None
-        self.complete(client, failed or parked.on_timeout(client))
+        dispatcher.ended(client, blocked)
+        failed = dispatcher.failed(blocked.command, UNBLOCKED) if with_error else None
+        self.complete(client, failed or blocked.on_timeout(client))
         return True
 
     def abort_all(self, error: CommandError, keep: Callable[[Client], bool] = lambda client: False) -> None:
         """Fail the commands of all blocked clients except those for which `keep` is true."""
         for client in [*self.clients]:
-            parked = client.parked
-            if parked is not None and parked.kind not in ("pause", "shutdown") and not keep(client):
-                self._server.dispatcher.ended(client, parked)
-                self.complete(client, self._server.dispatcher.failed(parked.command, error))
+            blocked = client.blocked
+            if blocked is not None and blocked.kind not in ("pause", "shutdown") and not keep(client):
+                self._server.dispatcher.ended(client, blocked)
+                self.complete(client, self._server.dispatcher.failed(blocked.command, error))
 
     # Serving ready keys
 
@@ -235,7 +237,7 @@ class Blocking:
             if not writer.running:
                 writer.answer(NO_REPLY)
 
-    def on_turn(self) -> None:
+    def on_time_slice(self) -> None:
         self.serve_ready()
 
     def on_fault(self) -> None:
@@ -244,20 +246,20 @@ class Blocking:
     def _serve_key(self, index: int, key: bytes) -> None:
         database = self._server.keyspace.databases[index]
         for client in [*database.blocked.get(key, ())]:
-            value = None if database.is_expired(key) else database.peek(key)
-            parked = client.parked
-            if parked is None or parked.database is not database:
+            value = None if database.is_expired(key) else database.get_raw(key)
+            blocked = client.blocked
+            if blocked is None or blocked.database is not database:
                 continue
-            if parked.until_gone or (value is not None and parked.value_type in (None, kind_of(value))):
-                self._rerun(client, parked)
+            if blocked.until_gone or (value is not None and blocked.value_type in (None, kind_of(value))):
+                self._rerun(client, blocked)
 
-    def _rerun(self, client: Client, parked: Parked) -> None:
+    def _rerun(self, client: Client, blocked: BlockedState) -> None:
         client.running = True  # so that pushes are queued behind the reply
         try:
-            reply = self._server.dispatcher.run_again(client, parked.command, parked.args)
+            reply = self._server.dispatcher.run_again(client, blocked.command, blocked.args)
         finally:
             client.running = False
-        if reply and client.parked is parked:
+        if reply and client.blocked is blocked:
             self.complete(client, reply)
         elif client.pushed:
             client.answer(NO_REPLY)
@@ -267,7 +269,7 @@ class Blocking:
     def next_deadline_ms(self) -> int | None:
         """Return the time at which `expire` must next be called, or None."""
         deadlines = self._deadlines
-        while deadlines and deadlines[0][2].parked is not deadlines[0][3]:
+        while deadlines and deadlines[0][2].blocked is not deadlines[0][3]:
             heapq.heappop(deadlines)
         pause_ms = self.pauses.next_end_ms()
         if not deadlines:
@@ -283,18 +285,18 @@ class Blocking:
             next_ms = self.next_deadline_ms()
             if next_ms is None or next_ms > now_ms or not self._deadlines:
                 return
-            _, _, client, parked = heapq.heappop(self._deadlines)
-            if parked.deadline_ms is None or parked.deadline_ms > now_ms:
-                parked.again_ms = None
-                self._rerun(client, parked)
+            _, _, client, blocked = heapq.heappop(self._deadlines)
+            if blocked.deadline_ms is None or blocked.deadline_ms > now_ms:
+                blocked.again_ms = None
+                self._rerun(client, blocked)
                 continue
-            if parked.kind == "pause":  # an injected delay; pauses have no per-client deadline
+            if blocked.kind == "pause":  # an injected delay; pauses have no per-client deadline
                 self.release(client)
                 self._delayed.add(client)
-                self._server.resume(client, [parked.args])
+                self._server.resume(client, [blocked.args])
                 continue
-            self._server.dispatcher.ended(client, parked)
-            self.complete(client, parked.on_timeout(client))
+            self._server.dispatcher.ended(client, blocked)
+            self.complete(client, blocked.on_timeout(client))
 
     # Pauses
 
@@ -312,16 +314,18 @@ class Blocking:
     def delay(self, delay_ms: int) -> None:
         """Delay each data command by `delay_ms`, or stop doing so if it is 0."""
         self._delay_ms = delay_ms
-        self.holds_back = self.pauses.active or delay_ms > 0
+        self.may_postpone = self.pauses.active or delay_ms > 0
 
     def _pauses_changed(self) -> None:
-        self.holds_back = self.pauses.active or self._delay_ms > 0
+        self.may_postpone = self.pauses.active or self._delay_ms > 0
         self._server.pauses_changed(self.pauses)
         for client in [*self._postponed]:
-            parked = client.parked
-            if parked is not None and not self._is_paused(client, parked.command.judged(client, parked.args)):
+            blocked = client.blocked
+            if blocked is not None and not self._is_paused(
+                client, blocked.command.with_effective_flags(client, blocked.args)
+            ):
                 self.release(client)
-                self._server.resume(client, [parked.args])
+                self._server.resume(client, [blocked.args])
 
     def _is_paused(self, client: Client, command: Command) -> bool:
         pauses = self.pauses
@@ -329,14 +333,17 @@ class Blocking:
 
     def postpone(self, client: Client, command: Command, args: list[bytes]) -> bool:
         """Block the client if a pause or an injected delay applies to the command. Return whether it was blocked."""
-        if client.guard & (GUARD_TRUSTED | GUARD_REPLICA):
+        if client.flags & (CLIENT_TRUSTED | CLIENT_REPLICA):
             return False
         if client in self._delayed:
             self._delayed.discard(client)
-        elif self._delay_ms and command.is_about_data:
+        elif self._delay_ms and command.is_data_command:
             self._block_for_pause(client, command, args, self._server.clock.now_ms + self._delay_ms)
             return True
-        if not self._is_paused(client, command.judged(client, args)) or command.full_name in _NEVER_PAUSED:
+        if (
+            not self._is_paused(client, command.with_effective_flags(client, args))
+            or command.full_name in _NEVER_PAUSED
+        ):
             return False
         self._block_for_pause(client, command, args, None)
         self._postponed[client] = None
@@ -344,7 +351,7 @@ class Blocking:
 
     def _block_for_pause(self, client: Client, command: Command, args: list[bytes], until_ms: int | None) -> None:
         began_ns = perf_counter_ns()
-        self._enter(client, Parked("pause", command, args, client.db, [], until_ms, lambda _: NO_REPLY, began_ns))
+        self._enter(client, BlockedState("pause", command, args, client.db, [], until_ms, lambda _: NO_REPLY, began_ns))
 
     @staticmethod
     def _may_write(client: Client, command: Command) -> bool:

@@ -22,12 +22,12 @@ if TYPE_CHECKING:
 Function = Callable[["Client", list[bytes]], bytes]
 """A command handler. It takes the client and all arguments, and returns the encoded reply or raises `CommandError`."""
 
-GATE_WRITE = 1
-GATE_DENYOOM = 2
-GATE_NOT_LOADING = 4
-GATE_NOT_STALE = 8
-GATE_ANY = 16
-GATE_KEYS = 32
+CHECK_WRITE = 1
+CHECK_DENYOOM = 2
+CHECK_NOT_LOADING = 4
+CHECK_NOT_STALE = 8
+CHECK_ANY = 16
+CHECK_KEYS = 32
 """The bits of `Command.check_mask`, by which an admission check selects the commands that it applies to."""
 
 FLAGS = (
@@ -137,7 +137,7 @@ KeyAccess = tuple[int, str]
 KeyFinder = Callable[[list[bytes]], list[int]]
 """Finds key positions that specifications cannot fully describe, such as MIGRATE's KEYS."""
 
-Judge = Callable[["Client", "Command", list[bytes]], "Command"]
+EffectiveFlags = Callable[["Client", "Command", list[bytes]], "Command"]
 """Returns the command with the flags of one particular call. For example, EVAL has the flags of its script."""
 
 
@@ -157,12 +157,12 @@ class Command:
     """The default keyspace event of its changes, or b"" if each change names its own."""
     tips: tuple[str, ...] = ()
     find_keys: KeyFinder | None = None
-    judge: Judge | None = None
+    effective_flags: EffectiveFlags | None = None
     parent: Command | None = None
     subcommands: dict[bytes, Command] = field(default_factory=dict)
     history: tuple[tuple[str, str], ...] = ()
 
-    gates: int = 0
+    check_mask: int = 0
     is_write: bool = False
     reads_keys: bool = False
     """Whether a client with tracking may cache its reply."""
@@ -192,16 +192,16 @@ class Command:
         unknown = self.flags.difference(FLAGS)
         assert not unknown, f"{self.name}: unknown flags {unknown}"
         self.is_write = "write" in self.flags
-        self.gates = (
-            GATE_ANY
-            | (GATE_WRITE if self.may_write else 0)
-            | (GATE_DENYOOM if "denyoom" in self.flags else 0)
-            | (0 if "loading" in self.flags else GATE_NOT_LOADING)
-            | (0 if "stale" in self.flags else GATE_NOT_STALE)
-            | (GATE_KEYS if self.key_specs or self.find_keys else 0)
+        self.check_mask = (
+            CHECK_ANY
+            | (CHECK_WRITE if self.may_write else 0)
+            | (CHECK_DENYOOM if "denyoom" in self.flags else 0)
+            | (0 if "loading" in self.flags else CHECK_NOT_LOADING)
+            | (0 if "stale" in self.flags else CHECK_NOT_STALE)
+            | (CHECK_KEYS if self.key_specs or self.find_keys else 0)
         )
-        if self.judge is not None:
-            self.gates |= GATE_WRITE | GATE_DENYOOM | GATE_NOT_STALE
+        if self.effective_flags is not None:
+            self.check_mask |= CHECK_WRITE | CHECK_DENYOOM | CHECK_NOT_STALE
         self.reads_keys = "readonly" in self.flags and self.group != "scripting"
         self.scriptable = self.flags.isdisjoint(("noscript", "blocking"))
         self.args_min = abs(self.arity)
@@ -222,7 +222,7 @@ class Command:
         return self.is_write or "may_replicate" in self.flags
 
     @property
-    def is_about_data(self) -> bool:
+    def is_data_command(self) -> bool:
         """Whether it works on data, as opposed to the server, the cluster or the connection."""
         return self.is_write or self.group not in ("cluster", "connection", "server")
 
@@ -301,9 +301,9 @@ class Command:
         known = dict(found)
         return [(position, known.get(position, self.key_specs[0].flags)) for position in self.find_keys(args)]
 
-    def judged(self, client: Client, args: list[bytes]) -> Command:
+    def with_effective_flags(self, client: Client, args: list[bytes]) -> Command:
         """Return the command whose flags decide whether this call is admitted."""
-        return self if self.judge is None else self.judge(client, self, args)
+        return self if self.effective_flags is None else self.effective_flags(client, self, args)
 
     def takes(self, count: int) -> bool:
         """Return whether the arity allows `count` arguments, including the name."""
@@ -328,7 +328,7 @@ def command(
     event: str | None = None,
     tips: tuple[str, ...] = (),
     find_keys: KeyFinder | None = None,
-    judge: Judge | None = None,
+    effective_flags: EffectiveFlags | None = None,
 ) -> Callable[[Function], Function]:
     """Register the decorated function as a command.
 
@@ -360,7 +360,7 @@ def command(
                 event=(name.replace("|", "-") if event is None else event).encode(),
                 tips=tips,
                 find_keys=find_keys,
-                judge=judge,
+                effective_flags=effective_flags,
             )
         )
         return function
@@ -520,7 +520,7 @@ def _container(name: str, sub: Command) -> Command:
 _prebuilt: list[CommandTable] = []
 
 
-def discover_ahead() -> None:
+def prebuild_table() -> None:
     """Build the table for the next `discover` call now, before the process forks nodes."""
     _prebuilt.append(discover())
 

@@ -17,26 +17,26 @@ from pyredis_cluster.gossip.model.slots import key_slot
 from ..arguments.glob import matches
 from ..errors import CommandError, RedirectError
 from ..networking.client import (
-    GUARD_ASKING,
-    GUARD_AUTH,
-    GUARD_CACHING,
-    GUARD_CLOSING,
-    GUARD_IMPORT,
-    GUARD_MONITOR,
-    GUARD_NO_TOUCH,
-    GUARD_PARKED,
-    GUARD_PUBSUB,
-    GUARD_PUSHED,
-    GUARD_RENAMED,
-    GUARD_REPLICA,
-    GUARD_REPLY,
-    GUARD_TRACKING,
+    CLIENT_ASKING,
+    CLIENT_AUTH,
+    CLIENT_BLOCKED,
+    CLIENT_CACHING,
+    CLIENT_CLOSING,
+    CLIENT_IMPORT,
+    CLIENT_MONITOR,
+    CLIENT_NO_TOUCH,
+    CLIENT_PUBSUB,
+    CLIENT_RECEIVES_PUSHES,
+    CLIENT_REPLICA,
+    CLIENT_REPLY,
+    CLIENT_TRACKING,
+    CLIENT_USER_CHANGED,
+    BlockedState,
     Client,
-    Parked,
 )
 from ..networking.cross_protocol import HTTP_WORDS
 from ..resp.reply import NO_REPLY, RESP2
-from .command import GATE_KEYS, Command, CommandTable
+from .command import CHECK_KEYS, Command, CommandTable
 
 if TYPE_CHECKING:
     from ..keyspace.database import Database
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("pyredis")
 
-GateCheck = Callable[[Client, Command, list[bytes]], CommandError | None]
+AdmissionCheck = Callable[[Client, Command, list[bytes]], CommandError | None]
 
 
 class Router(Protocol):
@@ -79,10 +79,10 @@ _KEYSPACE_FLAGS = frozenset({"readonly", "may_replicate"})
 NO_MULTI = frozenset({"exec", "discard", "multi", "watch", "quit", "reset"})
 """The commands that run immediately inside MULTI."""
 
-ANSWERED_BY_MESSAGES = frozenset(
+SUBSCRIPTION_COMMANDS = frozenset(
     ("subscribe", "unsubscribe", "psubscribe", "punsubscribe", "ssubscribe", "sunsubscribe")
 )
-SUBSCRIBERS_COMMANDS = ANSWERED_BY_MESSAGES | {"ping", "quit", "reset"}
+ALLOWED_WHILE_SUBSCRIBED = SUBSCRIPTION_COMMANDS | {"ping", "quit", "reset"}
 """The commands allowed to a subscribed RESP2 client, which could mistake other replies for messages."""
 
 _NO_AUTH = CommandError("Authentication required.", "NOAUTH")
@@ -114,8 +114,8 @@ class Dispatcher:
         "_checks",
         "by_name",
         "caller",
+        "check_mask",
         "errors",
-        "gates",
         "journal",
         "keyspace",
         "observers",
@@ -133,7 +133,7 @@ class Dispatcher:
         self.journal = server.journal
         self.table = table
         self.by_name = table.by_name
-        self.gates = 0
+        self.check_mask = 0
         self.router: Router | None = None
         self.caller: Client | None = None
         """The client whose command is running."""
@@ -141,7 +141,7 @@ class Dispatcher:
         """The number of error replies by code, for INFO errorstats."""
         self.tracking: Tracking | None = None
         """Remembers the keys that clients with `CLIENT_TRACKING` read."""
-        self._checks: dict[str, tuple[int, int, GateCheck]] = {}
+        self._checks: dict[str, tuple[int, int, AdmissionCheck]] = {}
         self.slow_ns = self.reply_max_bytes = UNLIMITED
         """Latency and reply-size thresholds for the command logs."""
         self.observers: tuple[Observer, ...] = ()
@@ -155,7 +155,7 @@ class Dispatcher:
 
     # Admission checks
 
-    def close_gate(self, name: str, bits: int, rank: int, check: GateCheck) -> None:
+    def add_admission_check(self, name: str, bits: int, rank: int, check: AdmissionCheck) -> None:
         """Call `check` before each command whose `check_mask` has one of `bits`, until the check is removed.
 
         The check returns an error to reject the command, or None. Checks run in ascending order of `rank`, which
@@ -164,16 +164,16 @@ class Dispatcher:
         self._checks[name] = (rank, bits, check)
         self._update_check_mask()
 
-    def open_gate(self, name: str) -> None:
+    def remove_admission_check(self, name: str) -> None:
         """Remove an admission check, if it exists."""
         if self._checks.pop(name, None) is not None:
             self._update_check_mask()
 
     def _update_check_mask(self) -> None:
         self._checks = dict(sorted(self._checks.items(), key=lambda item: item[1][0]))
-        self.gates = 0
+        self.check_mask = 0
         for _, bits, _ in self._checks.values():
-            self.gates |= bits
+            self.check_mask |= bits
 
     # The fast path
 
@@ -184,7 +184,7 @@ class Dispatcher:
         """
         keyspace = self.keyspace
         journal = self.journal
-        table, reads, writes = client.user.plain_calls(client.db.index)
+        table, reads, writes = client.user.fast_path_rules(client.db.index)
         out = client.out
         slow_ns, reply_max_bytes = self.slow_ns, self.reply_max_bytes
         before = keyspace.dirty
@@ -197,16 +197,20 @@ class Dispatcher:
             command = table.get(args[0])
             if (
                 command is None
-                or client.guard
-                or command.gates & self.gates
+                or client.flags
+                or command.check_mask & self.check_mask
                 or command.subcommands
                 or not command.args_min <= len(args) <= command.args_max
                 or (
                     (served := client.db.served) is not None
-                    and command.gates & GATE_KEYS
+                    and command.check_mask & CHECK_KEYS
                     and not (command.single_key and served[key_slot(args[command.single_key])])
                 )
-                or (writes is not None and command.gates & GATE_KEYS and not may_use_key(command, args, reads, writes))
+                or (
+                    writes is not None
+                    and command.check_mask & CHECK_KEYS
+                    and not may_use_key(command, args, reads, writes)
+                )
             ):
                 if timed is not None:
                     timed.count(done - counted, began_ns - started_ns)
@@ -214,7 +218,7 @@ class Dispatcher:
                 reply = self._admit(client, args)
                 timed = client.command
                 slow_ns, reply_max_bytes = self.slow_ns, self.reply_max_bytes
-                table, reads, writes = client.user.plain_calls(client.db.index)
+                table, reads, writes = client.user.fast_path_rules(client.db.index)
             else:
                 if command is not timed:
                     if timed is not None:
@@ -232,24 +236,26 @@ class Dispatcher:
                 before = keyspace.dirty
             ended_ns = perf_counter_ns()
             if ended_ns - began_ns >= slow_ns or len(reply) >= reply_max_bytes:
-                self.stood_out(client, timed, args, ended_ns - began_ns, reply)
+                self.log_slow_command(client, timed, args, ended_ns - began_ns, reply)
             began_ns = ended_ns
             if reply:
                 out += reply
-            elif client.guard & (GUARD_PARKED | GUARD_CLOSING):
+            elif client.flags & (CLIENT_BLOCKED | CLIENT_CLOSING):
                 break
         if timed is not None:
             # A blocked command is counted when it ends.
-            timed.count(done - counted - (client.parked is not None), began_ns - started_ns)
+            timed.count(done - counted - (client.blocked is not None), began_ns - started_ns)
         client.running = False
         self.caller = outer
         client.last_command = client.command or client.last_command
         return done
 
-    def stood_out(self, client: Client, command: Command | None, args: list[bytes], took_ns: int, reply: bytes) -> None:
+    def log_slow_command(
+        self, client: Client, command: Command | None, args: list[bytes], took_ns: int, reply: bytes
+    ) -> None:
         """Log a command that was slow or had a large reply, unless it was rejected or is still blocked."""
-        if command is not None and (reply or client.parked is None):
-            self.server.observation.stood_out(client, command, args, took_ns, len(reply))
+        if command is not None and (reply or client.blocked is None):
+            self.server.observation.log_slow_command(client, command, args, took_ns, len(reply))
 
     def _changed(self, client: Client, args: list[bytes]) -> None:
         """Journal a command that changed data, and serve the clients that are blocked on its keys."""
@@ -276,42 +282,46 @@ class Dispatcher:
     def _admit(self, client: Client, args: list[bytes]) -> bytes:
         """Process a command, and reset the client flags that apply to one command only."""
         client.command = None
-        client.guard &= ~GUARD_RENAMED
-        if client.guard & GUARD_CLOSING:
+        client.flags &= ~CLIENT_USER_CHANGED
+        if client.flags & CLIENT_CLOSING:
             return NO_REPLY
-        asking = client.guard & GUARD_ASKING
-        if client.guard & GUARD_NO_TOUCH and args[0].lower() != b"touch":
-            with self.server.eviction.unnoted():
+        asking = client.flags & CLIENT_ASKING
+        if client.flags & CLIENT_NO_TOUCH and args[0].lower() != b"touch":
+            with self.server.eviction.without_touching():
                 reply = self._process(client, args)
         else:
             reply = self._process(client, args)
-        continues = client.transaction is not None or client.parked is not None
+        continues = client.transaction is not None or client.blocked is not None
         if asking and not continues and (client.command is None or client.command.name != "asking"):
-            client.guard &= ~GUARD_ASKING  # ASKING covers one command or one transaction (Redis: resetClient)
+            client.flags &= ~CLIENT_ASKING  # ASKING covers one command or one transaction (Redis: resetClient)
         reply = self.filtered(client, args, reply)
-        if not client.guard & GUARD_PUSHED and not client.pushed:
+        if not client.flags & CLIENT_RECEIVES_PUSHES and not client.pushed:
             return reply
-        if client.guard & GUARD_CACHING and not continues and (client.command is None or client.command.parent is None):
-            client.guard &= ~GUARD_CACHING
+        if (
+            client.flags & CLIENT_CACHING
+            and not continues
+            and (client.command is None or client.command.parent is None)
+        ):
+            client.flags &= ~CLIENT_CACHING
         return client.answer(reply)
 
     def _process(self, client: Client, args: list[bytes]) -> bytes:
         """Check, then queue, postpone or execute a command (Redis: processCommand)."""
         try:
-            command = self.table.resolve(args, for_replay=bool(client.guard & GUARD_IMPORT))
+            command = self.table.resolve(args, for_replay=bool(client.flags & CLIENT_IMPORT))
         except CommandError as unknown:
             return self.reject_unknown(client, args, unknown)
-        refusal = self.refusal(client, command, args) if command.takes(len(args)) else command.arity_error()
-        if refusal is not None:
-            return self.reject(client, command, refusal)
-        if self.server.blocking.holds_back and self.server.blocking.postpone(client, command, args):
+        rejection = self.check_admission(client, command, args) if command.takes(len(args)) else command.arity_error()
+        if rejection is not None:
+            return self.reject(client, command, rejection)
+        if self.server.blocking.may_postpone and self.server.blocking.postpone(client, command, args):
             return NO_REPLY
         if client.transaction is not None and (command.parent or command.name not in NO_MULTI):
-            return client.transaction.queue(command, command.judged(client, args), args)
+            return client.transaction.queue(command, command.with_effective_flags(client, args), args)
         client.command = command
         return self.execute(client, command, args)
 
-    def refusal(
+    def check_admission(
         self, client: Client, command: Command, args: list[bytes], *, runs_here: bool = True
     ) -> CommandError | None:
         """Return the error with which to reject a command, or None if it may run.
@@ -320,38 +330,40 @@ class Dispatcher:
         processCommand. With `runs_here=False`, only the client's state and permissions count, not this node's state.
         """
         client.cluster_aware |= command.group == "cluster"  # even if the ACL denies the command
-        guard = client.guard
-        if guard & GUARD_AUTH and "no_auth" not in command.flags:
+        flags = client.flags
+        if flags & CLIENT_AUTH and "no_auth" not in command.flags:
             return _NO_AUTH
-        judged = command.judged(client, args)
-        if client.transaction is not None and "no_multi" in judged.flags:
+        effective = command.with_effective_flags(client, args)
+        if client.transaction is not None and "no_multi" in effective.flags:
             return _NO_MULTI
-        denial = self.denial(client, command, args)
+        denial = self.check_permissions(client, command, args)
         if denial is not None:
             return denial
-        command = judged
+        command = effective
         if self.router is not None and runs_here:
             redirect = self.router.redirect(client, command, args)
             if redirect is not None:
                 return redirect
-        if self.gates and runs_here:
+        if self.check_mask and runs_here:
             queued = client.transaction if command.name == "exec" else None
             wanted = [(command, args)]
             if queued is not None and not queued.aborted:
-                wanted += [(each.judged(client, each_args), each_args) for each, each_args in queued.commands]
+                wanted += [
+                    (each.with_effective_flags(client, each_args), each_args) for each, each_args in queued.commands
+                ]
             for _, bits, check in self._checks.values():
                 for each, each_args in wanted:
-                    error = check(client, each, each_args) if each.gates & bits else None
+                    error = check(client, each, each_args) if each.check_mask & bits else None
                     if error is not None:
                         return error
-        if guard & GUARD_PUBSUB and client.resp is RESP2 and command.name not in SUBSCRIBERS_COMMANDS:
+        if flags & CLIENT_PUBSUB and client.resp is RESP2 and command.name not in ALLOWED_WHILE_SUBSCRIBED:
             return not_while_subscribed(command.full_name)
         uses_keyspace = command.is_write or not _KEYSPACE_FLAGS.isdisjoint(command.flags)
-        if guard & (GUARD_REPLICA | GUARD_MONITOR) and uses_keyspace:
+        if flags & (CLIENT_REPLICA | CLIENT_MONITOR) and uses_keyspace:
             return _REPLICA_USES_KEYSPACE
         return None
 
-    def denial(
+    def check_permissions(
         self, client: Client, command: Command, args: list[bytes], *, queued: bool = False
     ) -> CommandError | None:
         """Return the NOPERM error if the client's user may not run the command. `queued` is true during EXEC."""
@@ -387,14 +399,14 @@ class Dispatcher:
 
     def filtered(self, client: Client, args: list[bytes], reply: bytes) -> bytes:
         """Return what to send of a reply, given CLIENT REPLY. Replicas get no replies."""
-        if client.guard & GUARD_REPLICA and reply:
+        if client.flags & CLIENT_REPLICA and reply:
             self.server.replication.primary.replied(client, args, reply)
             return NO_REPLY
-        if client.guard & GUARD_REPLY and client.parked is None and client.reply_mode != b"on":
-            is_message = client.command is not None and client.command.name in ANSWERED_BY_MESSAGES
+        if client.flags & CLIENT_REPLY and client.blocked is None and client.reply_mode != b"on":
+            is_message = client.command is not None and client.command.name in SUBSCRIPTION_COMMANDS
             if client.reply_mode == b"skipped":
                 client.reply_mode = b"on"
-                client.guard &= ~GUARD_REPLY
+                client.flags &= ~CLIENT_REPLY
             elif client.reply_mode == b"skip":
                 client.reply_mode = b"skipped"
             return reply if is_message else NO_REPLY
@@ -416,7 +428,7 @@ class Dispatcher:
             reply = command.function(client, args)
         except Exception as error:
             reply = self._raised(client, command, args, error)
-        if client.guard & GUARD_TRACKING and self.tracking is not None:
+        if client.flags & CLIENT_TRACKING and self.tracking is not None:
             self.tracking.remember(client, command, args)
         if observers:
             took_ns = perf_counter_ns() - started_ns
@@ -426,8 +438,8 @@ class Dispatcher:
 
     def run_again(self, client: Client, command: Command, args: list[bytes]) -> bytes:
         """Retry a blocked command, including its admission checks."""
-        refusal = self.refusal(client, command, args)
-        return self.call(client, command, args) if refusal is None else self.reject(client, command, refusal)
+        rejection = self.check_admission(client, command, args)
+        return self.call(client, command, args) if rejection is None else self.reject(client, command, rejection)
 
     def call(self, client: Client, command: Command, args: list[bytes]) -> bytes:
         """Run, count and journal an admitted command from EXEC's queue, a script or a blocked client."""
@@ -442,17 +454,17 @@ class Dispatcher:
             self._changed(client, args)
         took_ns = perf_counter_ns() - started_ns
         # A blocked command is counted when it ends.
-        command.count(1 if reply or client.parked is None else 0, took_ns)
+        command.count(1 if reply or client.blocked is None else 0, took_ns)
         if took_ns >= self.slow_ns or len(reply) >= self.reply_max_bytes:
-            self.stood_out(client, command, args, took_ns, reply)
+            self.log_slow_command(client, command, args, took_ns, reply)
         client.command, self.caller = outer, outer_caller
         return reply
 
-    def ended(self, client: Client, parked: Parked) -> None:
+    def ended(self, client: Client, blocked: BlockedState) -> None:
         """Count a blocked command that ends without being retried."""
-        parked.command.count(1, 0)
+        blocked.command.count(1, 0)
         if self.slow_ns <= 0:
-            self.server.observation.stood_out(client, parked.command, parked.args, 0, 0)
+            self.server.observation.log_slow_command(client, blocked.command, blocked.args, 0, 0)
 
     @contextmanager
     def transaction(self, client: Client) -> Iterator[None]:

@@ -6,9 +6,9 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from ..errors import OOM, CommandError
-from ..networking.client import GUARD_TRUSTED, Client
+from ..networking.client import CLIENT_TRUSTED, Client
 from ..networking.outgoing import Outgoing
-from .command import GATE_ANY, GATE_DENYOOM, Command
+from .command import CHECK_ANY, CHECK_DENYOOM, Command
 
 if TYPE_CHECKING:
     from ..server import Server
@@ -33,36 +33,36 @@ class Faults:
     def fail_next(self, command: Command, error: CommandError, count: int) -> None:
         """Fail the next `count` calls of a command with `error`, without running them."""
         self._failing[command.full_name] = [error] * count
-        self._server.dispatcher.close_gate(_FAILING, GATE_ANY, _RANK, self._fail)
+        self._server.dispatcher.add_admission_check(_FAILING, CHECK_ANY, _RANK, self._fail)
 
     def _fail(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         errors = self._failing.get(command.full_name)
-        if not errors or client.guard & GUARD_TRUSTED:
+        if not errors or client.flags & CLIENT_TRUSTED:
             return None
         error = errors.pop()
         if not any(self._failing.values()):
-            self._server.dispatcher.open_gate(_FAILING)
+            self._server.dispatcher.remove_admission_check(_FAILING)
         return error
 
     def fill_memory(self, *, full: bool) -> None:
         """Reject commands as if `maxmemory` had been reached under the noeviction policy."""
         if full:
-            self._server.dispatcher.close_gate(
+            self._server.dispatcher.add_admission_check(
                 _FULL,
-                GATE_DENYOOM,
+                CHECK_DENYOOM,
                 _RANK,
-                lambda client, command, args: None if client.guard & GUARD_TRUSTED else OOM,
+                lambda client, command, args: None if client.flags & CLIENT_TRUSTED else OOM,
             )
         else:
-            self._server.dispatcher.open_gate(_FULL)
+            self._server.dispatcher.remove_admission_check(_FULL)
 
     def delay(self, delay_ms: int) -> None:
         """Delay each data command by `delay_ms` without blocking other clients. 0 removes the delay."""
         self._server.blocking.delay(delay_ms)
         if delay_ms:
-            self._server.dispatcher.close_gate(_DELAY, GATE_ANY, _RANK, lambda client, command, args: None)
+            self._server.dispatcher.add_admission_check(_DELAY, CHECK_ANY, _RANK, lambda client, command, args: None)
         else:
-            self._server.dispatcher.open_gate(_DELAY)
+            self._server.dispatcher.remove_admission_check(_DELAY)
 
     # Partitions
 
@@ -80,7 +80,7 @@ class Faults:
             # Breaking off one connection can make its owner close others.
             if connection in self.silent and connection.address[1] not in self.unreachable:
                 del self.silent[connection]
-                connection.break_off()
+                connection.disconnect()
         if self.unreachable:
             for handler in server.reactor.handlers():
                 if isinstance(handler, Outgoing):
@@ -91,13 +91,13 @@ class Faults:
         if connection.address[1] not in self.unreachable:
             return False
         self.silent[connection] = None
-        connection.fall_silent()
+        connection.drop_all_traffic()
         return True
 
     def end(self) -> None:
         """Remove all injected faults."""
         self._failing.clear()
-        self._server.dispatcher.open_gate(_FAILING)
+        self._server.dispatcher.remove_admission_check(_FAILING)
         self.fill_memory(full=False)
         self.delay(0)
         self.cut_off(())

@@ -16,20 +16,20 @@ from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.errors import Dropped
 
 from ..dispatch.command import Command
-from ..dispatch.dispatcher import ANSWERED_BY_MESSAGES, NO_MULTI
+from ..dispatch.dispatcher import NO_MULTI, SUBSCRIPTION_COMMANDS
 from ..dispatch.pausing import PausePurpose
 from ..errors import CommandError, RedirectError, SyntaxError_
 from ..keyspace.watch import Watch
 from ..networking.client import (
-    GUARD_ASKING,
-    GUARD_CACHING,
-    GUARD_CLOSING,
-    GUARD_MULTI,
-    GUARD_PARKED,
-    GUARD_SCOPED,
-    GUARD_TRUSTED,
+    CLIENT_ASKING,
+    CLIENT_BLOCKED,
+    CLIENT_CACHING,
+    CLIENT_CLOSING,
+    CLIENT_MULTI,
+    CLIENT_SCOPED,
+    CLIENT_TRUSTED,
+    BlockedState,
     Client,
-    Parked,
 )
 from ..networking.client_info import check_client_name
 from ..networking.connection import Connection
@@ -39,13 +39,13 @@ from . import identity
 from .protocol import BOUNDARY_BYTES, CONTROL, Args, Frame, Rejection, control, encode_frame
 from .routes import can_use_undeclared_keys
 
-STATE_COMMANDS: Final = ANSWERED_BY_MESSAGES | {
+STATE_COMMANDS: Final = SUBSCRIPTION_COMMANDS | {
     *("select", "reset", "monitor", "client|tracking", "client|no-touch", "client|no-evict")
 }
 """Commands that the gateway repeats on its upstream connections to copy a client's state."""
 
 _END: Final = control(b"END")
-_BATCH_FLAGS: Final = GUARD_ASKING | GUARD_CACHING | GUARD_MULTI | GUARD_SCOPED
+_BATCH_FLAGS: Final = CLIENT_ASKING | CLIENT_CACHING | CLIENT_MULTI | CLIENT_SCOPED
 _TEMPORARY_CODES: Final = frozenset({"MOVED", "ASK", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "READONLY"})
 _NOT_SERVED: Final = RedirectError("The data is moving to another node", "TRYAGAIN")
 _RULES_DIFFER: Final = RedirectError("The user's permissions differ between nodes. See `acl check`.", "TRYAGAIN")
@@ -81,16 +81,16 @@ class Backend:
             if commands[done] == _END:
                 self._end_batch()  # Also when closing: a user that deletes itself still gets the reply.
                 done += 1
-            elif client.guard & GUARD_CLOSING:
+            elif client.flags & CLIENT_CLOSING:
                 break
             elif names[done] == CONTROL:
                 self._run_control(commands[done][1:])
                 done += 1
             else:
                 done += self._run_commands(commands[done : names.index(CONTROL, done)])
-                if client.parked is not None:
+                if client.blocked is not None:
                     # The short pauses of migrations and failovers do not count as blocking.
-                    if client.parked.kind != "pause" or self._server.blocking.pauses.holds(PausePurpose.CLIENT):
+                    if client.blocked.kind != "pause" or self._server.blocking.pauses.holds(PausePurpose.CLIENT):
                         self._send(Frame.BLOCKED)
                     break
         return done
@@ -105,7 +105,7 @@ class Backend:
         else:
             done = self._dispatcher.run(self._client, commands)
         if self._skipped:
-            self._client.guard &= ~GUARD_PARKED
+            self._client.flags &= ~CLIENT_BLOCKED
         return done
 
     def _dry_run(self, args: Args) -> bytes:
@@ -113,8 +113,8 @@ class Backend:
             command = self._resolve(args)
         except CommandError as error:
             return error.encode()
-        refusal = self._dispatcher.refusal(self._client, command, args)
-        return OK if refusal is None else self._dispatcher.reject(self._client, command, refusal)
+        rejection = self._dispatcher.check_admission(self._client, command, args)
+        return OK if rejection is None else self._dispatcher.reject(self._client, command, rejection)
 
     def _end_batch(self) -> None:
         if self._rejection is not None:
@@ -123,7 +123,7 @@ class Backend:
             self._send(Frame.DONE, slot_set.encode(self.covered_slots))
         else:
             self._connection.push(self._done)
-        self._client.guard &= ~_BATCH_FLAGS
+        self._client.flags &= ~_BATCH_FLAGS
         self._client.transaction = None  # Watches stay, because a rejected EXEC may be sent again.
         self._required_slots = self._wanted_slots = self._written_slots = self._skipped = 0
         self._rejection = self.covered_slots = None
@@ -149,29 +149,31 @@ class Backend:
                 command = self._resolve(args)
                 if "no_multi" in command.flags or command.full_name in NO_MULTI:
                     raise SyntaxError_
-                client.transaction.queue(command, command.judged(client, args), args)  # EXEC checks permissions.
+                client.transaction.queue(
+                    command, command.with_effective_flags(client, args), args
+                )  # EXEC checks permissions.
             case [b"MULTI"]:
                 if not self._is_trusted:
                     self._authorize(self._dispatcher.table.original[b"multi"], words)
                 client.begin_transaction()
             case [b"ASKING"]:
-                client.guard |= GUARD_ASKING
+                client.flags |= CLIENT_ASKING
             case [b"CACHING"]:
-                client.guard |= GUARD_CACHING
+                client.flags |= CLIENT_CACHING
             case [b"DRYRUN"]:
                 self._is_dry_run = True
             case [b"SCOPE", required, wanted]:
                 # Run only on a primary that serves all of `required`, and cover as much of `wanted` as it serves.
                 self._required_slots, self._wanted_slots = slot_set.decode(required), slot_set.decode(wanted)
-                client.guard |= GUARD_SCOPED
+                client.flags |= CLIENT_SCOPED
             case [b"WRITTEN", slots]:
                 # Run only on a primary that has kept these slots since the connection was opened.
                 self._written_slots = slot_set.decode(slots)
-                client.guard |= GUARD_SCOPED
+                client.flags |= CLIENT_SCOPED
             case [b"RULES", rules]:
                 # Use undeclared keys, which the gateway cannot check, only if the user has the same permissions here.
                 self._rules_differ = rules != identity.rules_digest(client.user)
-                client.guard |= GUARD_SCOPED if self._rules_differ else 0
+                client.flags |= CLIENT_SCOPED if self._rules_differ else 0
             # These change the connection.
             case [b"UNWATCH"]:
                 client.drop_watches()
@@ -205,7 +207,7 @@ class Backend:
     def _authorize(self, command: Command, args: Args) -> None:
         if not self._client.authenticated and "no_auth" not in command.flags:
             raise CommandError("Authentication required.", "NOAUTH")
-        if (denial := self._dispatcher.denial(self._client, command, args)) is not None:
+        if (denial := self._dispatcher.check_permissions(self._client, command, args)) is not None:
             raise denial
 
     def _log_in(self, name: bytes, password: bytes, digest: bytes) -> None:
@@ -226,7 +228,7 @@ class Backend:
                 return _RULES_DIFFER
             if client.db.home is not None:
                 required |= 1 << client.db.home
-        if not required and not client.guard & GUARD_SCOPED:
+        if not required and not client.flags & CLIENT_SCOPED:
             return None
         served = self._cluster.router.served_slots
         if self._server.is_replica or required & ~served or self._written_slots & self._lost_slots:
@@ -242,12 +244,12 @@ class Backend:
         """
         if error.code not in _TEMPORARY_CODES:
             return False
-        client, parked = self._client, self._client.parked
-        resume_args = _resume_args(parked, self._server.clock.now_ms) if parked is not None and parked.keys else None
+        client, blocked = self._client, self._client.blocked
+        resume_args = _resume_args(blocked, self._server.clock.now_ms) if blocked is not None and blocked.keys else None
         self._rejection = Rejection(1, error.code, error.message, self._redirect_for(error), resume_args)
         self._skipped = 1
-        if parked is None:
-            client.guard |= GUARD_PARKED  # Stops the dispatcher. `_run_commands` clears it.
+        if blocked is None:
+            client.flags |= CLIENT_BLOCKED  # Stops the dispatcher. `_run_commands` clears it.
         else:
             self._server.blocking.complete(client, NO_REPLY)
         return True
@@ -260,10 +262,10 @@ class Backend:
         node = core.slot_map.migrating[slot] if error.code == "ASK" else core.slot_map.owners[slot]
         return "" if node is None else node.id
 
-    def reroute_blocked(self, parked: Parked) -> None:
+    def reroute_blocked(self, blocked: BlockedState) -> None:
         """Hand back a blocked command that no longer belongs here after a topology change."""
-        if parked.keys or parked.command.name in ("wait", "waitaof"):
-            error = self._cluster.router.redirect(self._client, parked.command, parked.args)
+        if blocked.keys or blocked.command.name in ("wait", "waitaof"):
+            error = self._cluster.router.redirect(self._client, blocked.command, blocked.args)
             if error is not None:
                 self.hand_back(error)
 
@@ -290,17 +292,17 @@ class Backend:
 
 def _is_copying_data(client: Client) -> bool:
     is_migrating = client.command is not None and client.command.name in ("migrate", "restore-asking")
-    return is_migrating or bool(client.guard & GUARD_TRUSTED)
+    return is_migrating or bool(client.flags & CLIENT_TRUSTED)
 
 
-def _resume_args(parked: Parked, now_ms: int) -> Args:
+def _resume_args(blocked: BlockedState, now_ms: int) -> Args:
     """Return a blocked command's arguments with its timeout reduced to what is left."""
-    args = [*parked.args]
-    if parked.deadline_ms is None:
+    args = [*blocked.args]
+    if blocked.deadline_ms is None:
         return args
-    left_ms = max(1, parked.deadline_ms - now_ms)
-    if parked.command.group != "stream":
-        args[1 if parked.command.name in ("blmpop", "bzmpop") else -1] = b"%d.%03d" % divmod(left_ms, 1000)
+    left_ms = max(1, blocked.deadline_ms - now_ms)
+    if blocked.command.group != "stream":
+        args[1 if blocked.command.name in ("blmpop", "bzmpop") else -1] = b"%d.%03d" % divmod(left_ms, 1000)
         return args
     position = 1
     while (option := args[position].upper()) != b"STREAMS":

@@ -38,7 +38,7 @@ class Batch:
     has_blocked: bool = False
     rejection: Rejection | None = None
     covered_slots: int = 0
-    refusal: str = ""
+    connect_error: str = ""
     """The error with which the node turned the connection away, for example at `maxclients`."""
 
     @property

@@ -105,7 +105,7 @@ class Forwarder:
             elif (yield from self._back_off()):
                 node, is_asking, redirects = self._topology.owner(slot), False, 0
             elif rejection is None or rejection.code in ("MOVED", "ASK"):
-                detail = f" by {self._topology.describe(node)}: {batch.refusal}" if batch.refusal else ""
+                detail = f" by {self._topology.describe(node)}: {batch.connect_error}" if batch.connect_error else ""
                 raise CommandError(f"Hash slot not served{detail}", "CLUSTERDOWN")
             else:
                 raise CommandError(rejection.message, rejection.code)
@@ -325,4 +325,4 @@ def _merge(command: Command, replies: list[bytes]) -> bytes:
 def _failure(batch: Batch) -> str:
     if batch.rejection is not None:
         return batch.rejection.code
-    return as_text(batch.replies[1:-2]) or batch.refusal or "not reached"
+    return as_text(batch.replies[1:-2]) or batch.connect_error or "not reached"

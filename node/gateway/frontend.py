@@ -6,8 +6,8 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from ..errors import as_text
-from ..networking.client import GUARD_CLOSING, GUARD_FORWARDING, GUARD_PARKED, Client
-from ..networking.connection import TURN_OUTPUT_BYTES, Connection
+from ..networking.client import CLIENT_BLOCKED, CLIENT_CLOSING, CLIENT_FORWARDING, Client
+from ..networking.connection import TIME_SLICE_OUTPUT_BYTES, Connection
 from ..resp.reply import RESP2
 from .effects import Batch, Disconnect, Wait
 from .identity import credentials_digest, node_credentials
@@ -23,7 +23,7 @@ log = logging.getLogger("pyredis")
 CONNECT_TIMEOUT_MS: Final = 5000
 HELD_PUSHES_MAX_BYTES: Final = 32 << 20
 
-_WAITING: Final = GUARD_FORWARDING | GUARD_PARKED
+_WAITING: Final = CLIENT_FORWARDING | CLIENT_BLOCKED
 
 
 class Frontend:
@@ -61,7 +61,7 @@ class Frontend:
             self._advance()
         return len(commands)
 
-    def on_turn(self) -> None:
+    def on_time_slice(self) -> None:
         """Continue after `Wait.RETRY` or `Wait.UNBLOCKED`."""
         reply, self._unblocked_reply = self._unblocked_reply, None
         self._advance(reply)
@@ -72,13 +72,13 @@ class Frontend:
             self.disconnect("commands were sent before the handshake was answered")
             return
         self._unblocked_reply = reply
-        self._client.guard |= GUARD_FORWARDING
+        self._client.flags |= CLIENT_FORWARDING
         self._server.reactor.continue_later(self)
 
     def _advance(self, result: bytes | None = None) -> None:
         client, connection = self._client, self._connection
         while not (connection.closed or connection.close_after_reply):
-            client.guard &= ~_WAITING
+            client.flags &= ~_WAITING
             try:
                 effect = self._effect = self._operation.send(result)
             except StopIteration:
@@ -88,12 +88,12 @@ class Frontend:
                 self.disconnect(str(reason))
                 return
             if type(effect) is list:
-                client.guard |= GUARD_FORWARDING
+                client.flags |= CLIENT_FORWARDING
                 self._submit(effect)
                 if not self._unfinished_batches:
                     continue
             elif effect is Wait.RETRY:
-                client.guard |= GUARD_FORWARDING
+                client.flags |= CLIENT_FORWARDING
                 self._gateway.retry_soon(self)
                 self._server.reactor.schedule(connection)
             else:
@@ -140,7 +140,7 @@ class Frontend:
                 is_aggregate = message.startswith((b"*", b">"))
                 client.out += (b"*" if client.resp is RESP2 else b">") + message[1:] if is_aggregate else message
             self._held_pushes, self._held_bytes = None, 0
-        if len(client.out) > TURN_OUTPUT_BYTES:
+        if len(client.out) > TIME_SLICE_OUTPUT_BYTES:
             self._server.reactor.schedule(self._connection)
 
     def hold_pushes(self) -> None:
@@ -165,7 +165,7 @@ class Frontend:
 
     def _connect(self, node: str) -> Upstream | None:
         client, server = self._client, self._server
-        if not self._topology.is_reachable(node) or not client.authenticated or client.guard & GUARD_CLOSING:
+        if not self._topology.is_reachable(node) or not client.authenticated or client.flags & CLIENT_CLOSING:
             return None
         name, password = node_credentials(server.config)
         node_user = server.users.get(name)
@@ -208,7 +208,7 @@ class Frontend:
             is_dead = not topology.is_reachable(node) or (not upstream.is_ready and upstream.created_ms < oldest_ms)
             if is_dead and self._upstreams.get(node) is upstream:
                 upstream.abort()
-        if not self.session.is_listening or self._client.guard & GUARD_CLOSING:
+        if not self.session.is_listening or self._client.flags & CLIENT_CLOSING:
             return
         for node in topology.nodes():
             if node in self._upstreams:
@@ -220,7 +220,7 @@ class Frontend:
 
     def _on_missed_messages(self) -> None:
         if self.session.is_listening and self.session.is_broadcasting:
-            self._client.guard |= GUARD_CLOSING  # Its own ACL change may be the cause, and that gets a reply.
+            self._client.flags |= CLIENT_CLOSING  # Its own ACL change may be the cause, and that gets a reply.
         elif self.session.is_listening:
             self.disconnect("messages from a primary may have been missed")
 
@@ -246,7 +246,7 @@ class Frontend:
             case Frame.BLOCKED:
                 assert upstream.batch is not None
                 upstream.batch.has_blocked = True
-                self._client.guard = self._client.guard & ~GUARD_FORWARDING | GUARD_PARKED
+                self._client.flags = self._client.flags & ~CLIENT_FORWARDING | CLIENT_BLOCKED
                 self._connection.resume()  # Send the earlier replies, and notice if the client leaves.
             case Frame.RESTORED if payload == b"1":
                 self._on_missed_messages()

@@ -126,14 +126,14 @@ class Gateway:
         """Follow keys that have left a migrating slot while a command was blocked on them."""
         if self._server.cluster.core.slot_map.migrating:
             for client in self._server.blocking:
-                if client.backend is not None and client.parked is not None:
-                    client.backend.reroute_blocked(client.parked)
+                if client.backend is not None and client.blocked is not None:
+                    client.backend.reroute_blocked(client.blocked)
 
     def _schedule_check(self) -> None:
         if self._frontends or self._closed:
             self._server.reactor.continue_later(self)
 
-    def on_turn(self) -> None:
+    def on_time_slice(self) -> None:
         for frontend in [*self._frontends.values()]:
             try:
                 frontend.check_upstreams()

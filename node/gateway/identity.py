@@ -13,7 +13,7 @@ from hashlib import sha256
 from ..config.config import Config
 from ..errors import CommandError
 from ..networking.client import Client
-from ..networking.client_info import is_plain_attribute
+from ..networking.client_info import is_valid_attribute
 from ..security.auth import authenticate
 from ..security.user import User
 from ..security.users import DEFAULT_USER, set_authenticated
@@ -76,6 +76,6 @@ def proxied_address(client: Client, claimed: bytes, *, is_trusted: bool) -> byte
     Raises:
         CommandError: If the address contains spaces or control characters.
     """
-    if not is_plain_attribute(claimed):
+    if not is_valid_attribute(claimed):
         raise CommandError("Invalid client address")
     return claimed if is_trusted else b"via-" + client.peer

@@ -18,7 +18,7 @@ from pyredis_cluster.client.protocol.resp import encode_commands
 from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
 from ..config.config import ConfigFileError
-from ..networking.client import GUARD_FORWARDING, Client
+from ..networking.client import CLIENT_FORWARDING, Client
 from ..networking.connection import NO_EVENTS, Connection
 from ..networking.outgoing import READ_BYTES, Address, Lost, Outgoing, Owner
 from ..networking.reactor import READABLE, WRITABLE
@@ -142,7 +142,7 @@ class _Probe:
         if len(self._replies) >= len(self._commands):
             self._done.set()
 
-    def on_room(self) -> None:
+    def on_drained(self) -> None:
         return None
 
     def on_lost(self, why: Lost, detail: str) -> None:
@@ -165,7 +165,7 @@ class _Tunnel:
         self._has_client_eof = False
         self._events = NO_EVENTS
         # The Connection still owns the socket and counts towards maxclients, but it no longer reads or times out.
-        connection.client.guard |= GUARD_FORWARDING
+        connection.client.flags |= CLIENT_FORWARDING
         connection.reactor.remove(connection.fd)
         connection.reactor.add(connection.fd, self, self._events)
 
@@ -265,7 +265,7 @@ class _Tunnel:
         elif reply is not None:
             self._finish(reply + b"\r\n")
 
-    def on_room(self) -> None:
+    def on_drained(self) -> None:
         self._watch()
 
     def on_lost(self, why: Lost, detail: str) -> None:

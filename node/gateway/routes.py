@@ -9,7 +9,7 @@ from typing import Final
 from pyredis_cluster.gossip.model.slots import key_slot
 
 from ..dispatch.command import Command, CommandTable
-from ..dispatch.dispatcher import ANSWERED_BY_MESSAGES
+from ..dispatch.dispatcher import SUBSCRIPTION_COMMANDS
 from .protocol import Args
 
 
@@ -63,7 +63,7 @@ def route_of(command: Command, args: Sequence[bytes] = ()) -> Route:
             return Route.PRIMARY  # The nodes agree on it over the cluster bus.
     if name in _ROUTES:
         return _ROUTES[name]
-    if name.startswith("client|") or name in ANSWERED_BY_MESSAGES:
+    if name.startswith("client|") or name in SUBSCRIPTION_COMMANDS:
         return Route.LOCAL
     if command.group == "cluster" and command.name != "help":
         return Route.CLUSTER

@@ -23,7 +23,7 @@ from pyredis_cluster.gossip.model.slot_set import ALL_SLOTS
 
 from ..dispatch.command import Command, CommandTable
 from ..errors import CommandError, as_text
-from ..networking.client import GUARD_CLOSING, GUARD_PARKED, GUARD_REPLICA, GUARD_TRUSTED, Client
+from ..networking.client import CLIENT_BLOCKED, CLIENT_CLOSING, CLIENT_REPLICA, CLIENT_TRUSTED, Client
 from ..networking.connection import Connection
 from ..networking.cross_protocol import HTTP_WORDS
 from ..observability.info.info import Fields, format_sections
@@ -109,7 +109,7 @@ class Sentinel:
     def run(self, client: Client, commands: list[list[bytes]]) -> int:
         """Run commands until the client blocks or closes, and return how many were consumed."""
         for done, args in enumerate(commands):
-            if client.guard & (GUARD_PARKED | GUARD_CLOSING):
+            if client.flags & (CLIENT_BLOCKED | CLIENT_CLOSING):
                 return done
             client.running = True
             reply = client.answer(self._server.dispatcher.filtered(client, args, self._execute(client, args)))
@@ -134,7 +134,7 @@ class Sentinel:
     def _check_admission(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         if not command.takes(len(args)):
             return command.arity_error()
-        error = self._server.dispatcher.refusal(client, command, args)
+        error = self._server.dispatcher.check_admission(client, command, args)
         if error is not None:
             return None if command.name == "ping" and error.code in _DATA_UNAVAILABLE_CODES else error
         message = _REJECTED_COMMANDS.get(command.full_name)
@@ -222,7 +222,7 @@ class Sentinel:
         self._send_failover_requests()
         unblocked = CommandError("client unblocked via CLIENT UNBLOCK", "UNBLOCKED").encode()
         blocking = self._server.blocking
-        return failover.reply or blocking.park_until(client, args, 0, lambda: failover.reply, lambda _: unblocked)
+        return failover.reply or blocking.block_until(client, args, 0, lambda: failover.reply, lambda _: unblocked)
 
     def _send_failover_requests(self) -> None:
         now_ms = self._bus.now_ms()
@@ -262,7 +262,7 @@ class Sentinel:
             return
         for client in [*server.clients.values()]:
             connection = client.connection
-            is_exempt = client.cluster_aware or client.guard & (GUARD_REPLICA | GUARD_TRUSTED)
+            is_exempt = client.cluster_aware or client.flags & (CLIENT_REPLICA | CLIENT_TRUSTED)
             if connection is not None and connection.dispatcher is server.dispatcher and not is_exempt:
                 server.blocking.release(client)
                 connection.finish("role changed")

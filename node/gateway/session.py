@@ -20,15 +20,15 @@ from ..dispatch.command import Command
 from ..dispatch.dispatcher import NO_MULTI
 from ..errors import CommandError, RedirectError
 from ..networking.client import (
-    GUARD_AUTH,
-    GUARD_CACHING,
-    GUARD_CLOSING,
-    GUARD_MONITOR,
-    GUARD_MULTI,
-    GUARD_NO_TOUCH,
-    GUARD_PUBSUB,
-    GUARD_RENAMED,
-    GUARD_REPLY,
+    CLIENT_AUTH,
+    CLIENT_CACHING,
+    CLIENT_CLOSING,
+    CLIENT_MONITOR,
+    CLIENT_MULTI,
+    CLIENT_NO_TOUCH,
+    CLIENT_PUBSUB,
+    CLIENT_REPLY,
+    CLIENT_USER_CHANGED,
     Client,
     Transaction,
 )
@@ -43,7 +43,7 @@ from .scope import database_slots
 
 BATCH_COMMANDS_MAX: Final = 512
 
-_ONE_AT_A_TIME: Final = GUARD_AUTH | GUARD_MULTI | GUARD_REPLY | GUARD_CACHING | GUARD_PUBSUB | GUARD_MONITOR
+_ONE_AT_A_TIME: Final = CLIENT_AUTH | CLIENT_MULTI | CLIENT_REPLY | CLIENT_CACHING | CLIENT_PUBSUB | CLIENT_MONITOR
 _ENDS_PUSHES: Final = frozenset({"unsubscribe", "punsubscribe", "sunsubscribe", "reset"})
 
 
@@ -76,11 +76,11 @@ class Session:
             Disconnect: If a command's outcome is unknown.
         """
         client = self._client
-        while not client.guard & GUARD_CLOSING:
+        while not client.flags & CLIENT_CLOSING:
             if not self.queue:
                 self._forwarder.failing_since_ms = None
                 yield Wait.COMMANDS
-            elif client.guard & _ONE_AT_A_TIME or not (yield from self._run_pipelined()):
+            elif client.flags & _ONE_AT_A_TIME or not (yield from self._run_pipelined()):
                 yield from self._run_one(self.queue.popleft())
 
     def on_upstream_lost(self, node: str) -> None:
@@ -156,13 +156,13 @@ class Session:
     def _run_one(self, args: Args) -> Operation[None]:
         client, dispatcher = self._client, self._dispatcher
         was_in_transaction = client.transaction is not None
-        self._forwarder.is_caching = bool(client.guard & GUARD_CACHING)
+        self._forwarder.is_caching = bool(client.flags & CLIENT_CACHING)
         client.command = command = None
         try:
             command = dispatcher.table.resolve(args)
             if not command.takes(len(args)):
                 raise command.arity_error()
-            rejection = dispatcher.refusal(client, command, args, runs_here=False)
+            rejection = dispatcher.check_admission(client, command, args, runs_here=False)
             if rejection is None:
                 client.command = client.last_command = command
                 reply = yield from self._execute(command, args)
@@ -174,12 +174,12 @@ class Session:
             else:
                 reply = dispatcher.reject(client, command, error)
         self._forwarder.is_caching = False
-        client.guard &= ~GUARD_RENAMED
+        client.flags &= ~CLIENT_USER_CHANGED
         if client.transaction is None:
             if was_in_transaction or (command is not None and command.name == "exec" and client.command is None):
                 self._end_transaction()
             if client.command is None or client.command.parent is None:
-                client.guard &= ~GUARD_CACHING
+                client.flags &= ~CLIENT_CACHING
         self._driver.reply(dispatcher.filtered(client, args, reply))
 
     def _execute(self, command: Command, args: Args) -> Operation[bytes]:
@@ -316,7 +316,7 @@ class Session:
             reply = self._dispatcher.call(client, command, args)
         finally:
             client.running = False
-        if client.parked is not None:
+        if client.blocked is not None:
             reply = yield Wait.UNBLOCKED
         if is_error(reply):
             return reply
@@ -340,7 +340,7 @@ class Session:
         """
         client = self._client
         is_tracking_all = client.tracking is not None and client.tracking.is_broadcast
-        will_listen = bool(client.guard & (GUARD_PUBSUB | GUARD_MONITOR)) or is_tracking_all
+        will_listen = bool(client.flags & (CLIENT_PUBSUB | CLIENT_MONITOR)) or is_tracking_all
         if will_listen:
             if name not in _ENDS_PUSHES:
                 self._driver.hold_pushes()
@@ -364,7 +364,7 @@ class Session:
         controls = [self._hello()]
         if client.db.index:
             controls.append(self._state("select", b"%d" % client.db.index))
-        if client.guard & GUARD_NO_TOUCH:
+        if client.flags & CLIENT_NO_TOUCH:
             controls.append(self._state("client", b"NO-TOUCH", b"ON"))
         if client.no_evict:
             controls.append(self._state("client", b"NO-EVICT", b"ON"))
@@ -372,7 +372,7 @@ class Session:
             controls += self._tracking_state(set())
         for topic, names in client.subscriptions.items():
             controls.append(self._state(topic.word.decode() + "subscribe", *names))
-        if client.guard & GUARD_MONITOR:
+        if client.flags & CLIENT_MONITOR:
             controls.append(self._state("monitor"))
         return controls
 

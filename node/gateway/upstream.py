@@ -135,7 +135,7 @@ class Upstream:
         else:
             if self.batch is not None:
                 # Only the start: an "unknown command" error goes on to repeat the credentials.
-                self.batch.refusal = as_text(reply[1:]).partition(",")[0]
+                self.batch.connect_error = as_text(reply[1:]).partition(",")[0]
             self.abort()
 
     def _end_batch(self, kind: bytes, payload: bytes) -> None:
@@ -148,7 +148,7 @@ class Upstream:
             batch.covered_slots = slot_set.decode(payload)
         self._owner.on_batch_ended()
 
-    def on_room(self) -> None:
+    def on_drained(self) -> None:
         return None
 
     def on_lost(self, why: Lost, detail: str) -> None:

@@ -153,7 +153,7 @@ class Stream:
         command.calls += 1
         took_ns = perf_counter_ns() - began_ns
         if took_ns >= self._dispatcher.slow_ns:
-            self._dispatcher.stood_out(client, command, args, took_ns, reply)
+            self._dispatcher.log_slow_command(client, command, args, took_ns, reply)
         if reply.startswith(b"-"):
             self._failing(reply, command.full_name)
 

@@ -16,10 +16,10 @@ from ..clock import Clock
 if TYPE_CHECKING:
     from .database import Database
 
-NOTE_BITS: Final = 30
+METADATA_BITS: Final = 30
 """The bits above these hold the `AccessMetric`, so that a new policy does not mistake a time for a frequency."""
 
-NOTE_MAX: Final = (1 << NOTE_BITS) - 1
+METADATA_MAX: Final = (1 << METADATA_BITS) - 1
 
 TICK_SHIFT: Final = 4
 """Times are stored in ticks of 16 ms and wrap around after 198 days (Redis: seconds and 194 days)."""
@@ -30,7 +30,7 @@ FREQUENCY_BITS: Final = 8
 """The low bits hold the LFU counter. Above them is the minute of its last update, as in Redis."""
 
 MINUTE_MS: Final = 60_000
-MINUTE_MAX: Final = NOTE_MAX >> FREQUENCY_BITS
+MINUTE_MAX: Final = METADATA_MAX >> FREQUENCY_BITS
 
 AHEAD_SHARE: Final = 256
 """A time up to this fraction of the range in the future counts as now, because the clock may have been set back."""
@@ -42,7 +42,7 @@ def _elapsed(now: int, then: int, maximum: int) -> int:
     return elapsed if elapsed < maximum - maximum // AHEAD_SHARE else 0
 
 
-class Noted(Enum):
+class AccessMetric(Enum):
     """What is recorded for each key. The C extension uses the same values."""
 
     USED = 1
@@ -59,29 +59,29 @@ class Accesses:
     `log_factor` and `decay_minutes` are the directives lfu-log-factor and lfu-decay-time.
     """
 
-    __slots__ = ("_rng", "_since_ms", "clock", "decay_minutes", "kind", "log_factor", "noted", "notes_reads")
+    __slots__ = ("_rng", "_since_ms", "clock", "decay_minutes", "kind", "log_factor", "metric", "tracks_reads")
 
-    def __init__(self, noted: Noted, clock: Clock, rng: Random, since_ms: int) -> None:
+    def __init__(self, metric: AccessMetric, clock: Clock, rng: Random, since_ms: int) -> None:
         self.clock = clock
         self._rng = rng
-        self.noted = noted
-        self.kind: int = noted.value
+        self.metric = metric
+        self.kind: int = metric.value
         self._since_ms = since_ms
         """The assumed last access of a key without metadata."""
-        self.notes_reads = True
+        self.tracks_reads = True
         """False under CLIENT NO-TOUCH, and while a forked child exists, when a read would copy a page."""
         self.log_factor = 10
         self.decay_minutes = 1
 
     def _get(self, database: Database, key: bytes) -> int:
         """Return the key's metadata, or -1."""
-        metadata = database.notes.get(key) or 0
-        return metadata & NOTE_MAX if metadata >> NOTE_BITS == self.kind else -1
+        metadata = database.access_metadata.get(key) or 0
+        return metadata & METADATA_MAX if metadata >> METADATA_BITS == self.kind else -1
 
     def _put(self, database: Database, key: bytes, metadata: int) -> None:
         """Set the key's metadata, if the key exists."""
-        if database.peek(key) is not None:
-            database.notes[key] = self.kind << NOTE_BITS | metadata & NOTE_MAX
+        if database.get_raw(key) is not None:
+            database.access_metadata[key] = self.kind << METADATA_BITS | metadata & METADATA_MAX
 
     def _tick(self) -> int:
         return self.clock.now_ms >> TICK_SHIFT
@@ -91,11 +91,11 @@ class Accesses:
 
     def read(self, database: Database, key: bytes) -> None:
         """Record a lookup of the key."""
-        if not self.notes_reads:
+        if not self.tracks_reads:
             return
-        if self.noted is Noted.USED:
+        if self.metric is AccessMetric.USED:
             self._put(database, key, self._tick())
-        elif self.noted is Noted.FREQUENCY:
+        elif self.metric is AccessMetric.FREQUENCY:
             frequency = self.frequency(database, key)
             above = max(0, frequency - FREQUENCY_INITIAL)
             if frequency < FREQUENCY_MAX and self._rng.random() * (above * self.log_factor + 1) < 1:
@@ -104,17 +104,19 @@ class Accesses:
 
     def written(self, database: Database, key: bytes) -> None:
         """Record the creation or modification of the key."""
-        if self.noted is Noted.FREQUENCY:
+        if self.metric is AccessMetric.FREQUENCY:
             if self._get(database, key) < 0:
                 self.set_frequency(database, key, FREQUENCY_INITIAL)
-        elif self.notes_reads or self.noted is Noted.MODIFIED or self._get(database, key) < 0:
+        elif self.tracks_reads or self.metric is AccessMetric.MODIFIED or self._get(database, key) < 0:
             self._put(database, key, self._tick())
 
     def last_ms(self, database: Database, key: bytes) -> int:
         """Return the Unix time of the last access or, under the LRM policies, of the last write."""
         metadata = self._get(database, key)
         return (
-            self._since_ms if metadata < 0 else self._tick() - _elapsed(self._tick(), metadata, NOTE_MAX) << TICK_SHIFT
+            self._since_ms
+            if metadata < 0
+            else self._tick() - _elapsed(self._tick(), metadata, METADATA_MAX) << TICK_SHIFT
         )
 
     def idle_ms(self, database: Database, key: bytes) -> int:
@@ -122,7 +124,7 @@ class Accesses:
 
     def set_idle(self, database: Database, key: bytes, idle_ms: int) -> None:
         """Backdate the key's last access by `idle_ms`, up to 99 days."""
-        self._put(database, key, max(self.clock.now_ms - idle_ms >> TICK_SHIFT, self._tick() - NOTE_MAX // 2))
+        self._put(database, key, max(self.clock.now_ms - idle_ms >> TICK_SHIFT, self._tick() - METADATA_MAX // 2))
 
     def frequency(self, database: Database, key: bytes) -> int:
         """Return the LFU counter (0 to 255), less one for each idle `decay_minutes` (Redis: LFUDecrAndReturn)."""
@@ -137,4 +139,4 @@ class Accesses:
 
     def rank(self, database: Database, key: bytes) -> int:
         """Return the key's eviction rank. Lower ranks are evicted first."""
-        return self.frequency(database, key) if self.noted is Noted.FREQUENCY else self.last_ms(database, key)
+        return self.frequency(database, key) if self.metric is AccessMetric.FREQUENCY else self.last_ms(database, key)

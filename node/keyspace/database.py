@@ -16,10 +16,10 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT, hash_tag, key_slot
 from ..errors import WrongTypeError
 from ..values.common import SHARED_MAX_DIGITS, SHARED_STRINGS
 from ..values.expiring_hash import ExpiringHash
-from ..values.expiry_index import ExpiryIndex, FewTimes, Times
+from ..values.expiry_index import ExpiryIndex, SmallExpiryIndex, Times
 from ..values.hash import Hash
 from ..values.list import List
-from ..values.packed import COLLECTIONS, Packed, has_times, kind_of, packed, unpack
+from ..values.packed import COLLECTIONS, Packed, has_field_ttls, kind_of, packed, unpack
 from ..values.stream.stream import Stream
 from ..values.table import CompactDict, Mapping, Table, scan_step
 from . import field_expiry
@@ -28,7 +28,7 @@ from .expiry_rule import ExpiryPolicy
 from .observer import Event
 from .packed_values import PackedValues
 from .slots import AllKeys, Keys, random_key, scan_slots
-from .unpacked import Unpacked
+from .unpacked import PackingQueue
 from .watch import Watch
 
 if TYPE_CHECKING:
@@ -53,14 +53,29 @@ _NO_KEYS: Mapping[Value] = CompactDict()
 class Database(PackedValues):
     """One numbered database. Operations on a single key are O(1) unless stated otherwise."""
 
-    __slots__ = ("accesses", "blocked", "expires", "home", "index", "keyspace", "large_slots", "listener", "notes",
-                 "served", "size", "slots", "subexpires", "unpacked", "watched")  # fmt: skip
+    __slots__ = (
+        "access_metadata",
+        "accesses",
+        "blocked",
+        "expires",
+        "home",
+        "index",
+        "keyspace",
+        "large_slots",
+        "listener",
+        "served",
+        "size",
+        "slots",
+        "subexpires",
+        "unpacked",
+        "watched",
+    )  # fmt: skip
 
     def __init__(self, keyspace: Keyspace, index: int) -> None:
         self.keyspace = keyspace
         self.index = index
         self.accesses: Accesses | None = None
-        self.notes: Table[int] = Table()
+        self.access_metadata: Table[int] = Table()
         """The LRU or LFU metadata of each key. The C extension stores it with the key instead."""
         self.home: int | None = None
         """The hash slot of all keys if the database is unsharded, otherwise None."""
@@ -70,9 +85,9 @@ class Database(PackedValues):
         self.large_slots: dict[int, None] = {}
         """The slots that are stored as a `Table`."""
         self.expires = ExpiryIndex()
-        self.subexpires: Times = FewTimes()
+        self.subexpires: Times = SmallExpiryIndex()
         """For each hash with field TTLs, the earliest time at which a field may expire."""
-        self.unpacked = Unpacked()
+        self.unpacked = PackingQueue()
         self.size = 0
         self.watched: dict[bytes, list[Watch]] = {}
         self.blocked: dict[bytes, dict[Any, None]] = {}
@@ -85,7 +100,7 @@ class Database(PackedValues):
 
     # Lookups
 
-    def read(self, key: bytes) -> Value | None:
+    def lookup_read(self, key: bytes) -> Value | None:
         """Return a key's value for a read command, or None. Count a keyspace hit or miss."""
         # 123 is `{`. Searching for an integer is ten times as fast as `b"{" in key`.
         slot = crc_hqx(hash_tag(key) if 123 in key else key, 0) & 16383
@@ -100,9 +115,9 @@ class Database(PackedValues):
             self.keyspace.on_miss(self, key)
         return None
 
-    def look(self, key: bytes) -> Value | None:
+    def lookup_notouch(self, key: bytes) -> Value | None:
         """Like `lookup_read`, but leave the key's LRU and LFU metadata unchanged."""
-        return self._without_touching(self.read, key)
+        return self._without_touching(self.lookup_read, key)
 
     def _without_touching(self, look_up: Callable[[bytes], Value | None], key: bytes) -> Value | None:
         accesses, self.accesses = self.accesses, None
@@ -111,7 +126,7 @@ class Database(PackedValues):
         finally:
             self.accesses = accesses
 
-    def find(self, key: bytes) -> Value | None:
+    def lookup_write(self, key: bytes) -> Value | None:
         """Return a key's value for a write command, or None. This does not count as a hit or miss."""
         slot = crc_hqx(hash_tag(key) if 123 in key else key, 0) & 16383
         value = self.slots[slot].get(key)
@@ -127,7 +142,7 @@ class Database(PackedValues):
         """Return whether the key exists and has not expired."""
         return key in self.slots[key_slot(key)] and not (self.expires.count and self._expire_if_due(key))
 
-    def peek(self, key: bytes) -> Value | None:
+    def get_raw(self, key: bytes) -> Value | None:
         """Return the stored value, even if it has expired, without any side effects."""
         return self.slots[key_slot(key)].get(key)
 
@@ -147,7 +162,7 @@ class Database(PackedValues):
 
     # Modification
 
-    def modified(self, key: bytes, event: Event = None) -> None:
+    def mark_modified(self, key: bytes, event: Event = None) -> None:
         """Record that a key's value was modified in place."""
         self.keyspace.dirty += 1
         if self.accesses is not None:
@@ -155,32 +170,32 @@ class Database(PackedValues):
         if self.listener is not None:
             self.listener(key, False, event)
 
-    def tell(self, key: bytes, event: Event) -> None:
+    def notify(self, key: bytes, event: Event) -> None:
         """Emit an additional keyspace event for a key."""
         if self.listener is not None:
             self.listener(key, False, event)
 
     # Listeners
 
-    def listen(self) -> None:
+    def update_listener(self) -> None:
         """Install or remove `listener` after the watchers, blocked clients or observers have changed."""
-        self.listener = self._tell if self.watched or self.blocked or self.keyspace.observers else None
+        self.listener = self._notify_listeners if self.watched or self.blocked or self.keyspace.observers else None
 
-    def wait(self, key: bytes, client: object) -> None:
+    def add_waiter(self, key: bytes, client: object) -> None:
         """Register a blocked client. When the key changes, it is added to `Keyspace.ready`."""
         self.blocked.setdefault(key, {})[client] = None
-        self.listen()
+        self.update_listener()
 
-    def stop_waiting(self, key: bytes, client: object) -> None:
+    def remove_waiter(self, key: bytes, client: object) -> None:
         """Undo `add_waiter`, if it was called."""
         waiting = self.blocked.get(key)
         if waiting is not None:
             waiting.pop(client, None)
             if not waiting:
                 del self.blocked[key]
-                self.listen()
+                self.update_listener()
 
-    def _tell(self, key: bytes, created: bool, event: Event) -> None:
+    def _notify_listeners(self, key: bytes, created: bool, event: Event) -> None:
         for watch in self.watched.get(key, ()):
             watch.touched(self, key)
         if key in self.blocked:
@@ -194,7 +209,7 @@ class Database(PackedValues):
             self.accesses.read(self, key)
         if self.expires.count:
             if self.listener is not None:
-                self.find(key)  # emits the `expired` event first, if the old value has expired
+                self.lookup_write(key)  # emits the `expired` event first, if the old value has expired
             self.expires.discard(key)
         self.put(key, value)
 
@@ -211,7 +226,7 @@ class Database(PackedValues):
         if before is None:
             self.size += 1
             if type(value) in COLLECTIONS:
-                self.unpacked.noted[key] = None
+                self.unpacked.recent[key] = None
             if type(keys) is CompactDict and len(keys) > SLOT_DICT_MAX_ENTRIES:
                 self.slots[slot] = Table(keys)
                 self.large_slots[slot] = None
@@ -229,20 +244,22 @@ class Database(PackedValues):
         """Like `set`, for a value of any type, which may have field TTLs or need packing."""
         self.set(key, value)
         if type(value) in COLLECTIONS:
-            self.unpacked.noted[key] = None
-        if has_times(value):
-            field_expiry.arrived(self, key, value)
+            self.unpacked.recent[key] = None
+        if has_field_ttls(value):
+            field_expiry.index_hash(self, key, value)
 
     def replace(self, key: bytes, value: Value) -> None:
         """Like `store`, but report the key as new, because Redis deletes the old one first."""
-        if self.listener is not None and self.peek(key) is not None:
+        if self.listener is not None and self.get_raw(key) is not None:
             self.drop(key, event=b"")
             self.keyspace.dirty -= 1
         self.store(key, value)
 
     def delete(self, key: bytes, counted: int = 0) -> bool:
         """Delete a key and return whether it existed and had not expired. See `drop`."""
-        if (self.find(key) if self.accesses is None else self._without_touching(self.find, key)) is None:
+        if (
+            self.lookup_write(key) if self.accesses is None else self._without_touching(self.lookup_write, key)
+        ) is None:
             return False
         self.drop(key, counted)
         return True
@@ -263,23 +280,23 @@ class Database(PackedValues):
             self.expires.discard(key)
         if self.subexpires:
             self.subexpires.discard(key)
-        if self.notes:
-            self.notes.pop(key)
-        self.modified(key, event)
+        if self.access_metadata:
+            self.access_metadata.pop(key)
+        self.mark_modified(key, event)
         return value
 
-    def give_back(self, key: bytes) -> None:
+    def release_empty_slot(self, key: bytes) -> None:
         """Free the table of the key's slot if the slot is now empty."""
         slot = key_slot(key)
         self.slots[slot] = self.slots[slot] or _NO_KEYS
 
-    def shrunk(self, key: bytes, value: Any, event: Event = None) -> None:
+    def mark_shrunk(self, key: bytes, value: Any, event: Event = None) -> None:
         """Record that elements were removed from a collection, and delete the key if none remain."""
         if len(value) == 0:
-            self.tell(key, event)
+            self.notify(key, event)
             self.remove(key)
         else:
-            self.modified(key, event)
+            self.mark_modified(key, event)
 
     def expire(self, key: bytes) -> None:
         """Delete an expired key, count it and propagate the deletion."""
@@ -298,18 +315,18 @@ class Database(PackedValues):
         """
         removed = self.size
         for key in self.blocked:
-            if self.peek(key) is not None:
+            if self.get_raw(key) is not None:
                 self.keyspace.ready[self.index, key] = None
         for key, watches in self.watched.items():
             for watch in watches:
                 watch.replaced(self, key, None)
         if lazily and removed and self.keyspace.free_later is not None:
             self.keyspace.free_later([*filter(None, self.slots)], removed if counted else 0)
-            self.keyspace.free_later([self.expires, self.subexpires, self.notes], 0)
+            self.keyspace.free_later([self.expires, self.subexpires, self.access_metadata], 0)
         if removed:
             self.slots = [_NO_KEYS] * SLOT_COUNT
-            self.large_slots, self.notes = {}, Table()
-            self.expires, self.subexpires, self.unpacked = ExpiryIndex(), FewTimes(), Unpacked()
+            self.large_slots, self.access_metadata = {}, Table()
+            self.expires, self.subexpires, self.unpacked = ExpiryIndex(), SmallExpiryIndex(), PackingQueue()
             self.size = 0
             for hook in self.keyspace.on_flush:
                 hook()
@@ -336,7 +353,7 @@ class Database(PackedValues):
         self.expires, other.expires = other.expires, self.expires
         self.subexpires, other.subexpires = other.subexpires, self.subexpires
         self.unpacked, other.unpacked = other.unpacked, self.unpacked
-        self.notes, other.notes = other.notes, self.notes
+        self.access_metadata, other.access_metadata = other.access_metadata, self.access_metadata
         self.size, other.size = other.size, self.size
         self.keyspace.dirty += 1
         for database in (self, other):
@@ -347,7 +364,7 @@ class Database(PackedValues):
 
     # Packing
 
-    def opened(self, key: bytes, value: Value, kind: type[Collection]) -> Collection:
+    def unpack_for_write(self, key: bytes, value: Value, kind: type[Collection]) -> Collection:
         """Return the mutable form of a looked-up value that is not exactly of class `kind`.
 
         A packed value is replaced by its unpacked form, in O(n). A hash with field TTLs is prepared for the command.
@@ -357,18 +374,23 @@ class Database(PackedValues):
         """
         if type(value) is Packed and kind_of(value) is kind:
             value = self.slots[key_slot(key)][key] = unpack(value)
-            self.unpacked.noted[key] = None
+            self.unpacked.recent[key] = None
         elif type(value) is not ExpiringHash or kind is not Hash:
             raise WrongTypeError
         if type(value) is ExpiringHash:
-            field_expiry.look(self, key, value)
+            field_expiry.prepare(self, key, value)
         return cast(Collection, value)
 
-    def opened_to_read(self, key: bytes, value: Value, kind: type[Collection]) -> Collection:
+    def unpack_for_read(self, key: bytes, value: Value, kind: type[Collection]) -> Collection:
         """Like `unpack_for_write`, but return a temporary copy of a very small value."""
-        if type(value) is Packed and len(value) <= COPIED_MAX_BYTES and kind_of(value) is kind and not has_times(value):
+        if (
+            type(value) is Packed
+            and len(value) <= COPIED_MAX_BYTES
+            and kind_of(value) is kind
+            and not has_field_ttls(value)
+        ):
             return cast(Collection, unpack(value))
-        return self.opened(key, value, kind)
+        return self.unpack_for_write(key, value, kind)
 
     def pack(self, key: bytes) -> None:
         """Pack a small collection, or a bounded part of a large one. No command may be using the value."""
@@ -377,7 +399,7 @@ class Database(PackedValues):
         if type(value) in COLLECTIONS:
             compact = keys[key] = packed(value)
             if type(compact) is Stream:
-                compact.rest()
+                compact.pack_open_blocks()
             elif type(compact) is List and compact.pack_more():
                 self.unpacked.again(key)
 
@@ -404,14 +426,14 @@ class Database(PackedValues):
         if (self, key) not in watch.keys:
             watch.add(self, key)
             self.watched.setdefault(key, []).append(watch)
-            self.listen()
+            self.update_listener()
 
     def unwatch(self, key: bytes, watch: Watch) -> None:
         watches = self.watched[key]
         watches.remove(watch)
         if not watches:
             del self.watched[key]
-            self.listen()
+            self.update_listener()
 
     # Iteration
 
@@ -456,10 +478,10 @@ class Database(PackedValues):
     def _check(self) -> None:
         assert self.size == sum(map(len, self.slots))
         assert not _NO_KEYS
-        for key in (*self.expires, *self.notes):
-            assert self.peek(key) is not None
+        for key in (*self.expires, *self.access_metadata):
+            assert self.get_raw(key) is not None
         for slot, keys in enumerate(self.slots):
             for key, value in keys.items() if keys else ():
                 assert key_slot(key) == slot
                 assert packed(value) is value or key in self.unpacked
-                assert has_times(value) is (self.subexpires.get(key) is not None)
+                assert has_field_ttls(value) is (self.subexpires.get(key) is not None)

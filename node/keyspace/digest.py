@@ -64,7 +64,7 @@ def _elements(value: Any) -> Iterable[int]:
 
 def value_digest(database: Database, key: bytes, digest: int = 0) -> int:
     """value_digest(database, key) -> the digest of the key's value, mixed into `digest`; 0 if there is no value."""
-    value = unpacked(database.peek(key))
+    value = unpacked(database.get_raw(key))
     if value is None:
         return digest
     digest = _mix(digest, pack(">I", _TYPE_NUMBERS[type_name(value)]))

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from ..values.expiring_hash import ExpiringHash, begin_times, end_times
-from ..values.expiry_index import timed
+from ..values.expiring_hash import ExpiringHash, disable_field_expiry, enable_field_expiry
+from ..values.expiry_index import set_expiry_time
 from ..values.hash import Hash
 from ..values.packed import unpacked
 from .expiry_rule import ExpiryPolicy
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 class _Handler:
     """The `ExpiryHandler` of one hash during one command."""
 
-    __slots__ = ("_database", "_key", "_told")
+    __slots__ = ("_database", "_has_notified", "_key")
 
     def __init__(self, database: Database, key: bytes) -> None:
         self._database = database
@@ -36,24 +36,24 @@ class _Handler:
             expire_fields(database, self._key, fields, b"" if self._has_notified else b"hexpired")
             self._has_notified = True
 
-    def timeless(self) -> None:
+    def on_last_ttl_removed(self) -> None:
         database = self._database
-        value = database.peek(self._key)
+        value = database.get_raw(self._key)
         if type(value) is ExpiringHash and not value.fields.times:
             database.subexpires.discard(self._key)
-            end_times(value)
+            disable_field_expiry(value)
 
 
 def prepare(database: Database, key: bytes, value: ExpiringHash) -> None:
     """Prepare a hash for the current command."""
     keyspace = database.keyspace
     value.fields.now_ms = 0 if keyspace.expiry_policy is ExpiryPolicy.IGNORE else keyspace.clock.now_ms
-    value.fields.keeper = _Handler(database, key)
+    value.fields.handler = _Handler(database, key)
 
 
 def expire_fields(database: Database, key: bytes, fields: list[bytes], event: bytes = b"hexpired") -> None:
     """Delete expired fields, and the key if none remain. Count and propagate the deletion."""
-    value = database.peek(key)
+    value = database.get_raw(key)
     if not isinstance(value, Hash):
         return
     keyspace = database.keyspace
@@ -61,37 +61,37 @@ def expire_fields(database: Database, key: bytes, fields: list[bytes], event: by
         value.fields.pop(field, None)
     keyspace.expired_subkeys += len(fields)
     dirty = keyspace.dirty
-    database.shrunk(key, value, event)
+    database.mark_shrunk(key, value, event)
     keyspace.dirty = dirty  # the deletion is propagated separately from the current command
     keyspace.on_expired(database, key, fields)
 
 
-def set_times(database: Database, key: bytes, value: Hash, fields: Sequence[bytes], when_ms: int) -> None:
+def set_field_expiry(database: Database, key: bytes, value: Hash, fields: Sequence[bytes], when_ms: int) -> None:
     """Set the expiry time of existing fields. The caller must also call `mark_modified`."""
-    expiring = begin_times(value)
-    if expiring.fields.keeper is None:
+    expiring = enable_field_expiry(value)
+    if expiring.fields.handler is None:
         prepare(database, key, expiring)
     times = expiring.fields.times
     for field in fields:
-        times = timed(times, field, when_ms)
+        times = set_expiry_time(times, field, when_ms)
     expiring.fields.times = times
     _schedule(database, key, when_ms)
 
 
-def arrived(database: Database, key: bytes, value: object) -> None:
+def index_hash(database: Database, key: bytes, value: object) -> None:
     """Index a newly stored hash, packed or not, that has field TTLs."""
     _schedule(database, key, unpacked(value).fields.times.first_ms())
 
 
-def shift_times(database: Database, shift_ms: int) -> None:
+def shift_expiry_times(database: Database, shift_ms: int) -> None:
     """Add `shift_ms` to the expiry time of every key and field. O(n)."""
     for key in [*database.expires]:
         database.expires.set(key, max(1, (database.expires.get(key) or 0) + shift_ms))
     for key in [*database.subexpires]:
-        value = begin_times(database.opened(key, database.peek(key), Hash))
+        value = enable_field_expiry(database.unpack_for_write(key, database.get_raw(key), Hash))
         times = value.fields.times
         for field in [*times]:
-            times = timed(times, field, max(1, (times.get(field) or 0) + shift_ms))
+            times = set_expiry_time(times, field, max(1, (times.get(field) or 0) + shift_ms))
         value.fields.times = times
         _schedule(database, key, times.first_ms())
 
@@ -99,7 +99,7 @@ def shift_times(database: Database, shift_ms: int) -> None:
 def _schedule(database: Database, key: bytes, when_ms: int) -> None:
     before_ms = database.subexpires.get(key)
     if before_ms is None or when_ms < before_ms:
-        database.subexpires = timed(database.subexpires, key, when_ms)
+        database.subexpires = set_expiry_time(database.subexpires, key, when_ms)
 
 
 def expire_due(database: Database, limit: int) -> bool:
@@ -107,11 +107,11 @@ def expire_due(database: Database, limit: int) -> bool:
     now_ms = database.keyspace.clock.now_ms
     keys = database.subexpires.due(now_ms, 1)
     for key in keys or ():
-        value = begin_times(database.opened(key, database.peek(key), Hash))
+        value = enable_field_expiry(database.unpack_for_write(key, database.get_raw(key), Hash))
         fields = value.fields.times.due(now_ms, limit)
         if fields:
             expire_fields(database, key, fields)
         elif fields is None:
             first_ms = value.fields.times.first_ms()
-            database.subexpires = timed(database.subexpires, key, max(first_ms, now_ms + 1))
+            database.subexpires = set_expiry_time(database.subexpires, key, max(first_ms, now_ms + 1))
     return keys is not None

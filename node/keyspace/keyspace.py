@@ -77,9 +77,9 @@ class Keyspace:
         others = tuple(known for known in self.observers if known is not observer)
         self.observers = (*others, observer) if wanted else others
         for database in self.databases:
-            database.listen()
+            database.update_listener()
 
-    def note(self, accesses: Accesses | None) -> None:
+    def track_accesses(self, accesses: Accesses | None) -> None:
         """Start recording LRU or LFU metadata with `accesses`, or stop if it is None."""
         for database in self.databases:
             database.accesses = accesses

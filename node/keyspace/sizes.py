@@ -18,7 +18,7 @@ from ..values.list import List
 from ..values.set import Set
 from ..values.sorted_set import SortedSet
 from ..values.stream.stream import Stream
-from ..values.table import Table, spread
+from ..values.table import Table, sample_keys
 from .slots import some_keys
 
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ def key_bytes(database: Database, key: bytes, samples: int) -> int:
 
     The mean size of a collection's elements is taken from so many `samples`; 0: from all.
     """
-    value = database.peek(key)
+    value = database.get_raw(key)
     time_bytes = _time_bytes(key) if key in database.expires else 0
     return value_bytes(key, value, samples) + time_bytes
 
@@ -96,7 +96,7 @@ def slot_bytes(database: Database, slot: int, samples: int) -> int:
         return 0
     rng = database.keyspace.rng
     if database.home is None:
-        chosen = spread(database.slots[slot], samples, rng)
+        chosen = sample_keys(database.slots[slot], samples, rng)
     else:
         chosen = some_keys(database.slots, database.large_slots, len(keys), samples, rng)
     sizes = [key_bytes(database, key, 1) for key in chosen]

@@ -10,7 +10,7 @@ from typing import TypeVar
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
 from ..values import table
-from ..values.table import Mapping, scan_step, spread
+from ..values.table import Mapping, sample_keys, scan_step
 
 Value = TypeVar("Value")
 Keys = Collection[bytes]
@@ -87,16 +87,16 @@ def some_keys(
     slots would be underrepresented that way, and are chosen in proportion to their size.
     """
     if size <= FEW_FACTOR * count:
-        return spread(_all_keys(slots), count, rng)
+        return sample_keys(_all_keys(slots), count, rng)
     weights = [len(slots[slot]) for slot in large] if len(large) <= LARGE_SLOTS_MAX else []
     if rng.random() * size < sum(weights):
-        return spread(slots[rng.choices([*large], weights)[0]], count, rng)
+        return sample_keys(slots[rng.choices([*large], weights)[0]], count, rng)
     found: list[bytes] = []
     for keys in filter(None, map(slots.__getitem__, map(rng.getrandbits, repeat(_SLOT_BITS, DRAWS_MAX)))):
-        found += keys if len(keys) <= count else spread(keys, count, rng)
+        found += keys if len(keys) <= count else sample_keys(keys, count, rng)
         if len(found) >= count:
             return found
-    return found or spread(_all_keys(slots), count, rng)
+    return found or sample_keys(_all_keys(slots), count, rng)
 
 
 def _all_keys(slots: Sequence[Mapping[Value]]) -> dict[bytes, None]:

@@ -20,39 +20,39 @@ PRESSING_FACTOR: Final = 3
 """Packing is falling behind if the queue exceeds its limit by this factor. A factor of two is normal."""
 
 
-def noted_max(keys: int) -> int:
+def queue_limit(keys: int) -> int:
     """Return the queue length beyond which keys are due immediately, in a database with `keys` keys."""
     return min(QUEUED_MAX, max(QUEUED_MIN, keys // QUEUED_SHARE))
 
 
-class Unpacked:
+class PackingQueue:
     """The queue of one database. Add a key with `recent[key] = None`."""
 
-    __slots__ = ("_aging", "_turned_ms", "noted")
+    __slots__ = ("_aging", "_rotated_ms", "recent")
 
     def __init__(self) -> None:
-        self.noted: dict[bytes, None] = {}
+        self.recent: dict[bytes, None] = {}
         self._aging: dict[bytes, None] = {}
         self._rotated_ms = 0
 
     def __len__(self) -> int:
-        return len(self.noted) + len(self._aging)
+        return len(self.recent) + len(self._aging)
 
     def __contains__(self, key: object) -> bool:
-        return key in self.noted or key in self._aging
+        return key in self.recent or key in self._aging
 
-    def is_pressing(self, keys: int) -> bool:
+    def is_behind(self, keys: int) -> bool:
         """Return whether packing is falling behind, in a database with `keys` keys."""
-        return len(self) > PRESSING_FACTOR * noted_max(keys)
+        return len(self) > PRESSING_FACTOR * queue_limit(keys)
 
     def due(self, now_ms: int, keys: int, limit: int) -> list[bytes]:
         """Remove and return up to `limit` keys that are due for packing. `keys` is the size of the database."""
         if not self._aging:
-            if len(self.noted) <= noted_max(keys) and (not self.noted or 0 <= now_ms - self._rotated_ms < IDLE_MS):
-                if not self.noted:
+            if len(self.recent) <= queue_limit(keys) and (not self.recent or 0 <= now_ms - self._rotated_ms < IDLE_MS):
+                if not self.recent:
                     self._rotated_ms = now_ms
                 return []
-            self._aging, self.noted = self.noted, self._aging
+            self._aging, self.recent = self.recent, self._aging
             self._rotated_ms = now_ms
         aging = self._aging
         return [aging.popitem()[0] for _ in range(min(limit, len(aging)))]

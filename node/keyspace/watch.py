@@ -30,15 +30,15 @@ class Watch:
         """Handle a change to a watched key."""
         if (database, key) in self._expired_before:
             self._expired_before.discard((database, key))
-            if database.peek(key) is None:
+            if database.get_raw(key) is None:
                 return
         self.failed = True
 
     def replaced(self, database: Database, key: bytes, replacement: Database | None) -> None:
         """Handle FLUSHDB, or SWAPDB with `replacement` (Redis: touchAllWatchedKeysInDb)."""
         existed, will_exist = (
-            database.peek(key) is not None,
-            replacement is not None and replacement.peek(key) is not None,
+            database.get_raw(key) is not None,
+            replacement is not None and replacement.get_raw(key) is not None,
         )
         if not existed and not will_exist:
             return
@@ -57,6 +57,8 @@ class Watch:
     def failed_or_expired(self) -> bool:
         """Return whether a watched key has changed or expired since it was watched."""
         return self.failed or any(
-            database.is_expired(key) and database.peek(key) is not None and (database, key) not in self._expired_before
+            database.is_expired(key)
+            and database.get_raw(key) is not None
+            and (database, key) not in self._expired_before
             for database, key in self.keys
         )

@@ -101,7 +101,7 @@ class Shutdown:
         """wait(client) -> no reply: SHUTDOWN's client hears only if it fails or is aborted."""
         if self.in_progress and client.may_block:
             self._waiting.append(client)
-            return self._server.blocking.park(client, [], [], 0, lambda _: NO_REPLY, kind="shutdown")
+            return self._server.blocking.block(client, [], [], 0, lambda _: NO_REPLY, kind="shutdown")
         return NO_REPLY
 
     def abort(self) -> bool:
@@ -118,7 +118,7 @@ class Shutdown:
         self._server.blocking.unpause(PausePurpose.SHUTDOWN)
         waiting, self._waiting = self._waiting, []
         for client in waiting:
-            if client.parked is not None:
+            if client.blocked is not None:
                 self._server.blocking.complete(client, FAILED.encode())
 
     def _replicas_have_all(self) -> bool:

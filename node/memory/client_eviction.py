@@ -87,7 +87,7 @@ class ClientEviction:
         if self._server.allocated.latest() >= self._next_bytes or self._counter_ns() >= self._next_ns:
             self.measure()
 
-    def came_large(self, client: Client, commands: list[list[bytes]]) -> None:
+    def on_large_request(self, client: Client, commands: list[list[bytes]]) -> None:
         """Check the limit after receiving part of a large request, which is `commands[0]` if it is complete.
 
         A client is evicted as soon as the declared size of its request exceeds the limit.

@@ -104,7 +104,7 @@ class Defragmenter:
         fragmented_bytes = allocator_stats().fragmented_bytes
         self._lasting_bytes = min(self._lasting_bytes, fragmented_bytes)
         fragmented_bytes -= self._lasting_bytes
-        above = 100 * fragmented_bytes / self._server.allocated.look() - config.active_defrag_threshold_lower
+        above = 100 * fragmented_bytes / self._server.allocated.measure() - config.active_defrag_threshold_lower
         if fragmented_bytes < config.active_defrag_ignore_bytes or above < 0:
             return 0
         share = min(1, above / max(1, config.active_defrag_threshold_upper - config.active_defrag_threshold_lower))

@@ -16,11 +16,11 @@ from contextlib import contextmanager
 from time import perf_counter_ns
 from typing import TYPE_CHECKING
 
-from ..dispatch.command import GATE_DENYOOM, Command
+from ..dispatch.command import CHECK_DENYOOM, Command
 from ..errors import OOM, CommandError
-from ..keyspace.accesses import Accesses, Noted
+from ..keyspace.accesses import Accesses, AccessMetric
 from ..keyspace.sizes import key_bytes
-from ..networking.client import GUARD_SCRIPT, GUARD_TRUSTED, Client
+from ..networking.client import CLIENT_SCRIPT, CLIENT_TRUSTED, Client
 from ..process.allocated import buffer_bytes
 from .eviction_pool import POLICIES, Candidates
 
@@ -86,16 +86,16 @@ class Eviction:
         self.configure()
 
     @contextmanager
-    def unnoted(self) -> Iterator[None]:
+    def without_touching(self) -> Iterator[None]:
         """Do not update LRU or LFU metadata in this context (CLIENT NO-TOUCH)."""
         if (accesses := self.accesses) is None:
             yield
             return
-        before, accesses.notes_reads = accesses.notes_reads, False
+        before, accesses.tracks_reads = accesses.tracks_reads, False
         try:
             yield
         finally:
-            accesses.notes_reads = before
+            accesses.tracks_reads = before
 
     # Configuration
 
@@ -103,10 +103,10 @@ class Eviction:
         """Apply the current maxmemory directives."""
         server, config = self._server, self._server.config
         self._policy = POLICIES[config.maxmemory_policy]
-        noted = self._policy.noted
-        if noted is not None and (self.accesses is None or self.accesses.noted is not noted):
-            self._set_metric(noted)
-        elif noted is None and self.accesses is not None and self.accesses.noted is not Noted.USED:
+        metric = self._policy.metric
+        if metric is not None and (self.accesses is None or self.accesses.metric is not metric):
+            self._set_metric(metric)
+        elif metric is None and self.accesses is not None and self.accesses.metric is not AccessMetric.USED:
             self._set_metric(None)
         if self.accesses is not None:
             self.accesses.log_factor, self.accesses.decay_minutes = config.lfu_log_factor, config.lfu_decay_time
@@ -122,26 +122,26 @@ class Eviction:
                 hooks.remove(self.evict_if_needed)
         self.review()
 
-    def _set_metric(self, noted: Noted | None) -> None:
+    def _set_metric(self, metric: AccessMetric | None) -> None:
         server = self._server
-        self.accesses = None if noted is None else Accesses(noted, server.clock, server.rng, server.started_ms)
-        server.keyspace.note(self.accesses)
+        self.accesses = None if metric is None else Accesses(metric, server.clock, server.rng, server.started_ms)
+        server.keyspace.track_accesses(self.accesses)
 
-    def uses(self) -> Accesses:
+    def access_metadata(self) -> Accesses:
         """Return the access metadata for OBJECT, and start recording it if necessary."""
         if self.accesses is None:
-            self._set_metric(Noted.USED)
+            self._set_metric(AccessMetric.USED)
         assert self.accesses is not None
         return self.accesses
 
     @property
     def shares_integers(self) -> bool:
         """Whether OBJECT REFCOUNT may report shared integers, which Redis avoids under LRU and LFU policies."""
-        return not self._server.config.maxmemory or self._policy.noted is None
+        return not self._server.config.maxmemory or self._policy.metric is None
 
     def _update_read_tracking(self) -> None:
         if self.accesses is not None:
-            self.accesses.notes_reads = not self._server.persistence.shares_memory
+            self.accesses.tracks_reads = not self._server.persistence.shares_memory
 
     # Measuring
 
@@ -171,7 +171,7 @@ class Eviction:
         limit_bytes = server.config.maxmemory
         self._input_bytes = server.stats.net_input_bytes
         server.reclaimer.defragmenter.release()
-        over_bytes = server.allocated.look() - limit_bytes if limit_bytes else 0
+        over_bytes = server.allocated.measure() - limit_bytes if limit_bytes else 0
         self._excluded_bytes = self.not_counted_bytes() + self._transient_bytes() if over_bytes > 0 else 0
         over_bytes -= self._excluded_bytes
         self._excess_bytes = over_bytes + limit_bytes // SLACK_SHARE if over_bytes > 0 else 0
@@ -202,7 +202,7 @@ class Eviction:
         """Return whether keys may be evicted now, which they may not during a script or transaction."""
         return self._applies() and self._server.journal.held is None
 
-    def came_large(self) -> None:
+    def on_large_request(self) -> None:
         """Check the limit after receiving part of a large request, which may run next."""
         limit_bytes = self._server.config.maxmemory
         if limit_bytes and self._server.allocated.latest() > limit_bytes:
@@ -215,7 +215,7 @@ class Eviction:
             CommandError: OOM if it could never fit, or if memory is full and no key can be evicted.
         """
         limit_bytes = self._server.config.maxmemory
-        if not limit_bytes or size_bytes < LARGE_BYTES or client.guard & GUARD_TRUSTED or not self._applies():
+        if not limit_bytes or size_bytes < LARGE_BYTES or client.flags & CLIENT_TRUSTED or not self._applies():
             return
         over_bytes = self._server.allocated.latest() + more_bytes - limit_bytes
         is_full = over_bytes > 0 and over_bytes > self.not_counted_bytes()
@@ -259,11 +259,11 @@ class Eviction:
         if tenacity >= ENDLESS_TENACITY:
             return 1 << 62
         growth = TENACITY_GROWTH ** max(0, tenacity - LINEAR_TENACITY)
-        growth *= PRESSING_FACTOR if self.is_pressing else 1
+        growth *= PRESSING_FACTOR if self.is_behind else 1
         return min(STEP_MAX_NS, int(STEP_NS_PER_TENACITY * min(tenacity, LINEAR_TENACITY) * growth))
 
     @property
-    def is_pressing(self) -> bool:
+    def is_behind(self) -> bool:
         """Whether eviction has fallen behind the writes."""
         return self._candidates is not None and self._excess_bytes > PRESSING_BYTES
 
@@ -299,7 +299,7 @@ class Eviction:
         is_measured = server.allocated.is_current and not server.keyspace.observers
         before_bytes = server.allocated.latest() if is_measured else key_bytes(database, key, SAMPLES)
         database.drop(key, int(is_lazy), b"evicted")
-        database.give_back(key)
+        database.release_empty_slot(key)
         self._excess_bytes -= before_bytes - (server.allocated.latest() if is_measured else 0)
         server.keyspace.dirty -= 1  # the deletion is propagated separately from the current command
         server.journal.append(database.index, [b"UNLINK" if is_lazy else b"DEL", key])
@@ -312,15 +312,17 @@ class Eviction:
         if is_enabled is not self._is_checking:
             self._is_checking = is_enabled
             if is_enabled:
-                self._server.dispatcher.close_gate("maxmemory", GATE_DENYOOM, _OOM_RANK, self._check_admission)
+                self._server.dispatcher.add_admission_check(
+                    "maxmemory", CHECK_DENYOOM, _OOM_RANK, self._check_admission
+                )
             else:
-                self._server.dispatcher.open_gate("maxmemory")
+                self._server.dispatcher.remove_admission_check("maxmemory")
 
     def _check_admission(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         """Try to make room for a command that may allocate memory, and return OOM if that is impossible."""
-        if client.guard & GUARD_TRUSTED or not self._applies():
+        if client.flags & CLIENT_TRUSTED or not self._applies():
             return None
-        if client.guard & GUARD_SCRIPT and (script := self._server.scripting.running) and script.allows_oom:
+        if client.flags & CLIENT_SCRIPT and (script := self._server.scripting.running) and script.allows_oom:
             return None
         if sum(map(len, args)) >= self._server.config.maxmemory:
             self._excess_bytes = 0  # the excess is this request, which is being discarded

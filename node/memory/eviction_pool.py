@@ -12,7 +12,7 @@ from operator import itemgetter
 from random import Random
 from typing import Any, NamedTuple
 
-from ..keyspace.accesses import Accesses, Noted
+from ..keyspace.accesses import Accesses, AccessMetric
 from ..keyspace.database import Database
 from ..keyspace.keyspace import Keyspace
 from ..keyspace.slots import some_keys
@@ -32,7 +32,7 @@ _RANK = itemgetter(0)
 class Policy(NamedTuple):
     """One value of maxmemory-policy."""
 
-    noted: Noted | None = None
+    metric: AccessMetric | None = None
     """The access metadata that the policy needs."""
     is_volatile: bool = False
     """Whether only keys with a TTL may be evicted."""
@@ -43,13 +43,13 @@ class Policy(NamedTuple):
 
 POLICIES = {
     "noeviction": Policy(evicts=False),
-    "allkeys-lru": Policy(Noted.USED),
-    "allkeys-lrm": Policy(Noted.MODIFIED),
-    "allkeys-lfu": Policy(Noted.FREQUENCY),
+    "allkeys-lru": Policy(AccessMetric.USED),
+    "allkeys-lrm": Policy(AccessMetric.MODIFIED),
+    "allkeys-lfu": Policy(AccessMetric.FREQUENCY),
     "allkeys-random": Policy(),
-    "volatile-lru": Policy(Noted.USED, is_volatile=True),
-    "volatile-lrm": Policy(Noted.MODIFIED, is_volatile=True),
-    "volatile-lfu": Policy(Noted.FREQUENCY, is_volatile=True),
+    "volatile-lru": Policy(AccessMetric.USED, is_volatile=True),
+    "volatile-lrm": Policy(AccessMetric.MODIFIED, is_volatile=True),
+    "volatile-lfu": Policy(AccessMetric.FREQUENCY, is_volatile=True),
     "volatile-random": Policy(is_volatile=True),
     "volatile-ttl": Policy(is_volatile=True, by_time=True),
 }
@@ -59,7 +59,7 @@ def _ranking(policy: Policy, accesses: Accesses | None, database: Database) -> C
     """Return the function that ranks keys, lowest first, or None if eviction is random."""
     if policy.by_time:
         return database.expiry_ms
-    return partial(accesses.rank, database) if accesses is not None and policy.noted is not None else None
+    return partial(accesses.rank, database) if accesses is not None and policy.metric is not None else None
 
 
 class Candidates:
@@ -91,7 +91,7 @@ class Candidates:
             rank, index, key = self._pool.pop()
             database, rank_of = databases[index], self._ranks[index]
             if (
-                database.peek(key) is not None
+                database.get_raw(key) is not None
                 and not database.is_importing(key)
                 and (not self._policy.is_volatile or database.expires.get(key) is not None)
                 and (rank_of is None or rank_of(key) == rank)

@@ -129,7 +129,7 @@ class Reclaimer:
         now_ms = self._server.clock.now_ms
         may_wait = self._server.persistence.shares_memory
         for database in self._server.keyspace.databases:
-            if may_wait and not database.unpacked.is_pressing(len(database)):
+            if may_wait and not database.unpacked.is_behind(len(database)):
                 continue
             while keys := database.unpacked.due(now_ms, len(database), COLLECTIONS_PER_CHECK):
                 for key in keys:
@@ -166,9 +166,9 @@ class Reclaimer:
         """Return the share of CPU time for the remaining work."""
         databases = self._server.keyspace.databases
         if (
-            self._server.eviction.is_pressing
+            self._server.eviction.is_behind
             or (self._is_idle and self.lazy_free.is_busy)
-            or any(each.unpacked.is_pressing(len(each)) for each in databases)
+            or any(each.unpacked.is_behind(len(each)) for each in databases)
         ):
             return PRESSING_CPU_PERCENT
         effort: int = self._server.config.active_expire_effort

@@ -125,7 +125,7 @@ class SlotExport:
         self.job.keys_moved += batch.keys
         self.connection.send(bytes(batch.data))
 
-    def on_room(self) -> None:
+    def on_drained(self) -> None:
         return None
 
     def on_data(self, data: bytes) -> None:

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from ..errors import CommandError
-from ..networking.client import GUARD_IMPORT, GUARD_PARKED, Client
+from ..networking.client import CLIENT_BLOCKED, CLIENT_IMPORT, Client
 from ..networking.connection import Connection
 from ..resp.parser import RequestParser
 from ..resp.reply import NO_REPLY
@@ -61,7 +61,7 @@ class SlotImport:
         self._replies: deque[tuple[int, bytearray]] = deque()
         """Withheld replies, each with the journal offset that the replicas must reach first."""
         server.keyspace.importing_slots |= self.slots
-        connection.client.guard |= GUARD_IMPORT
+        connection.client.flags |= CLIENT_IMPORT
         connection.client.user = server.users.superuser
         self._listen(self)
         server.journal.subscribe(self)
@@ -113,7 +113,7 @@ class SlotImport:
 
     def _apply(self, commands: list[list[bytes]]) -> None:
         stray = next((args for args in commands if not self._may_run(args)), None)
-        if stray is not None or self.client.guard & GUARD_PARKED:
+        if stray is not None or self.client.flags & CLIENT_BLOCKED:
             self.abort(f"the source sent what does not belong here: {stray[0]!r}" if stray else "sent after FINISH")
             return
         server, out = self._server, self.client.out
@@ -174,7 +174,7 @@ class SlotImport:
 
         reply = claim_when_possible()
         if reply is None:
-            server.blocking.park_until(
+            server.blocking.block_until(
                 self.client, args, CLAIM_TIMEOUT_MS, claim_when_possible, lambda _: self._claim(epoch)
             )
             return NO_REPLY
@@ -229,5 +229,5 @@ class SlotImport:
     def _leave(self) -> None:
         self._server.journal.unsubscribe(self)
         self._server.keyspace.importing_slots -= self.slots
-        self.client.guard &= ~GUARD_IMPORT
+        self.client.flags &= ~CLIENT_IMPORT
         self._on_end(self)

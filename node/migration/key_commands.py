@@ -23,7 +23,7 @@ from ..values.set import Set
 from ..values.sorted_set import SortedSet
 from ..values.stream.groups import Group
 from ..values.stream.idempotency import Producers
-from ..values.stream.ids import claimed, format_id
+from ..values.stream.ids import claim_command, format_id
 from ..values.stream.stream import Stream
 
 ELEMENTS_MAX: Final = 512
@@ -158,7 +158,7 @@ def _deleted_pending_ids(stream: Stream) -> Iterator[int]:
 def _pending_entries(key: bytes, name: bytes, group: Group) -> _Commands:
     for entry_id in group.since(0):
         if group.pending[entry_id][0] is not group.released:
-            yield claimed(key, name, group, entry_id, group.last_id)
+            yield claim_command(key, name, group, entry_id, group.last_id)
     for entry_id in group.released_ids():
         options = [b"IDS", b"1", format_id(entry_id), b"RETRYCOUNT", b"%d" % group.pending[entry_id][2], b"FORCE"]
         yield if_known(key, b"XNACK", key, name, b"FAIL", *options)

@@ -195,7 +195,7 @@ class Migrations:
         if reply is None:
             self.purge.add(job.slots)
             late = CommandError("Keys of the slots are still being removed")
-            self._server.blocking.park_until(
+            self._server.blocking.block_until(
                 client, args, CLEANING_TIMEOUT_MS, begin_when_clean, lambda _: late.encode()
             )
             return NO_REPLY

@@ -16,7 +16,7 @@ import trio
 if TYPE_CHECKING:
     from ..server import Server
 
-TURN_NS = 2_000_000
+TIME_SLICE_NS = 2_000_000
 KEYS_PER_DEL = 64
 UNDECIDED_INTERVAL_SECONDS = 0.05
 """How soon slots are looked at again whose owner has not spoken yet."""
@@ -51,10 +51,10 @@ class SlotPurge:
         return bool(self._slots) and any(slot in self._slots for slot in slots)
 
     def turn(self) -> bool:
-        """turn() -> whether keys were removed, for TURN_NS at most."""
+        """turn() -> whether keys were removed, for TIME_SLICE_NS at most."""
         server = self._server
         cluster, keyspace = server.cluster, server.keyspace
-        ends_ns = perf_counter_ns() + TURN_NS
+        ends_ns = perf_counter_ns() + TIME_SLICE_NS
         removed = False
         for slot in [*self._slots]:
             while held := next((each for each in keyspace.databases if len(each.keys_in_slot(slot))), None):

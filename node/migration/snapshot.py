@@ -69,7 +69,7 @@ def _steps(databases: Sequence[Database], slots: Sequence[int]) -> Iterator[_Ste
 def _slot_steps(database: Database, keys: Iterable[bytes]) -> Iterator[_Step]:
     pairs: list[bytes] = []
     for key in keys:
-        value, expiry_ms = database.peek(key), database.expiry_ms(key)
+        value, expiry_ms = database.get_raw(key), database.expiry_ms(key)
         if type(value) is bytes and expiry_ms is None and len(value) <= MSET_VALUE_MAX_BYTES:
             pairs += (key, value)
             if len(pairs) == 2 * MSET_MAX_KEYS:

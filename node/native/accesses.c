@@ -4,7 +4,7 @@
 #include "native.h"
 #include <stdint.h>
 
-enum { USED = 1, MODIFIED, FREQUENCY }; /* accesses.Noted */
+enum { USED = 1, MODIFIED, FREQUENCY }; /* accesses.AccessMetric */
 
 /* Whether it is the one among so many (xorshift). */
 static bool is_drawn(uint32_t among) {
@@ -60,13 +60,13 @@ static bool locate(PyObject *accesses, PyObject *database, PyObject *key, Place 
     place->kind = (uint32_t)PyLong_AsLong(FIELD(accesses, accesses, kind));
     place->tick = now_ms >> constants.TICK_SHIFT;
     place->minute = place->kind == FREQUENCY ? (uint32_t)(now_ms / constants.MINUTE_MS) : 0;
-    place->is_known = note >> constants.NOTE_BITS == place->kind;
-    place->note = note & (uint32_t)constants.NOTE_MAX;
+    place->is_known = note >> constants.METADATA_BITS == place->kind;
+    place->note = note & (uint32_t)constants.METADATA_MAX;
     return true;
 }
 
 static void put(const Place *place, uint32_t note) {
-    native_compact_set_note(place->keys, place->at, place->kind << constants.NOTE_BITS | (note & (uint32_t)constants.NOTE_MAX));
+    native_compact_set_note(place->keys, place->at, place->kind << constants.METADATA_BITS | (note & (uint32_t)constants.METADATA_MAX));
 }
 
 void native_note_access(PyObject *database, PyObject *key, bool written) {
@@ -75,7 +75,7 @@ void native_note_access(PyObject *database, PyObject *key, bool written) {
     if (!locate(accesses, database, key, &place)) {
         return;
     }
-    bool is_use = place.kind == MODIFIED ? written : FIELD(accesses, accesses, notes_reads) == Py_True;
+    bool is_use = place.kind == MODIFIED ? written : FIELD(accesses, accesses, tracks_reads) == Py_True;
     if (!is_use && (place.is_known || !written)) {
         return;
     }
@@ -116,5 +116,5 @@ PyObject *accesses_rank(PyObject *self, PyObject *const *args, Py_ssize_t count)
     if (place.kind == FREQUENCY) {
         return PyLong_FromLong(frequency_of(self, place.note, place.minute));
     }
-    return PyLong_FromLongLong((place.tick - past_of(place.tick, place.note, constants.NOTE_MAX)) * (1 << constants.TICK_SHIFT));
+    return PyLong_FromLongLong((place.tick - past_of(place.tick, place.note, constants.METADATA_MAX)) * (1 << constants.TICK_SHIFT));
 }

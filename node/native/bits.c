@@ -89,7 +89,7 @@ static void finish(int operation, unsigned char *restrict to, const unsigned cha
     }
 }
 
-static PyObject *combined_bits(PyObject *module, PyObject *args) {
+static PyObject *combine_bits(PyObject *module, PyObject *args) {
     int operation;
     PyObject *values;
     Py_ssize_t all;
@@ -131,15 +131,15 @@ static PyObject *combined_bits(PyObject *module, PyObject *args) {
     if (failed) {
         Py_CLEAR(made);
         if (!PyErr_Occurred()) {
-            PyErr_SetString(PyExc_ValueError, "combined_bits(operation, values, size)");
+            PyErr_SetString(PyExc_ValueError, "combine_bits(operation, values, size)");
         }
     }
     return made;
 }
 
 PyMethodDef native_bits_functions[] = {
-    {"combined_bits", combined_bits, METH_VARARGS,
-     "combined_bits(operation, values, size) -> what BITOP makes of them; operations are numbered as in node/values/bits.py."},
+    {"combine_bits", combine_bits, METH_VARARGS,
+     "combine_bits(operation, values, size) -> what BITOP makes of them; operations are numbered as in node/values/bits.py."},
     {"count_ones", count_ones, METH_O, "count_ones(b\"\\x07\") -> 3: how many bits are set."},
     {NULL},
 };

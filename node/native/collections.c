@@ -51,7 +51,7 @@ static PyObject *push(PyObject *original, PyObject *self, PyObject *const *args,
     }
     PyObject *items = FIELD(self, list, items);
     PyObject *size = FIELD(self, list, size_bytes);
-    PyObject *limit = FIELD(self, list, _look_at_bytes);
+    PyObject *limit = FIELD(self, list, _check_at_bytes);
     bool plain = PyBytes_CheckExact(args[0]) && PyLong_CheckExact(args[1]) && !at_most(args[1], 0) && items != NULL
         && size != NULL && limit != NULL;
     Py_ssize_t length = plain ? PyBytes_GET_SIZE(args[0]) : 0;

@@ -28,7 +28,7 @@ static bool reads_plainly(PyObject *self) {
     PyObject *client = FIELD(self, connection, client);
     PyObject *parser = FIELD(self, connection, parser);
     PyObject *queued = FIELD(self, connection, queued);
-    if (!IS(client, client) || !is_unguarded(FIELD(client, client, guard)) || !IS(parser, parser) || queued == NULL
+    if (!IS(client, client) || !has_no_flags(FIELD(client, client, flags)) || !IS(parser, parser) || queued == NULL
         || PyObject_Size(queued) != 0) {
         PyErr_Clear();
         return false;
@@ -93,20 +93,20 @@ static Py_ssize_t run_slice(PyObject *self, PyObject *commands, Py_ssize_t slice
     Py_ssize_t done = run_by_runner(self, commands);
     long long took_ns = native_ticks_ns(native_ticks() - began);
     Py_ssize_t next = slice;
-    if (took_ns > constants.SLICE_NS) {
-        next = (Py_ssize_t)(slice * constants.SLICE_NS / took_ns);
+    if (took_ns > constants.BATCH_NS) {
+        next = (Py_ssize_t)(slice * constants.BATCH_NS / took_ns);
         next = next > 1 ? next : 1;
-    } else if (slice < constants.SLICE_COMMANDS_MAX) {
-        next = 2 * slice < constants.SLICE_COMMANDS_MAX ? 2 * slice : constants.SLICE_COMMANDS_MAX;
+    } else if (slice < constants.BATCH_COMMANDS_MAX) {
+        next = 2 * slice < constants.BATCH_COMMANDS_MAX ? 2 * slice : constants.BATCH_COMMANDS_MAX;
     }
-    return done < 0 || next == slice || native_store_number(&FIELD(self, connection, slice_commands), next) == 0 ? done : -1;
+    return done < 0 || next == slice || native_store_number(&FIELD(self, connection, batch_commands), next) == 0 ? done : -1;
 }
 
 /* Connection._run and what follows it there. */
 static int run(PyObject *self, PyObject *commands) {
     Py_ssize_t count = PyList_GET_SIZE(commands);
-    PyObject *slice_commands = FIELD(self, connection, slice_commands);
-    Py_ssize_t slice = slice_commands == NULL ? -1 : PyLong_AsSsize_t(slice_commands);
+    PyObject *batch_commands = FIELD(self, connection, batch_commands);
+    Py_ssize_t slice = batch_commands == NULL ? -1 : PyLong_AsSsize_t(batch_commands);
     Py_ssize_t done;
     if (slice < 0 && PyErr_Occurred()) {
         return -1;
@@ -211,11 +211,11 @@ static PyObject *take(PyObject *self, PyObject *commands, const char *rest, Py_s
     int is_unusual = rest_size > 0 ? parse_rest(self, commands, rest, rest_size) : 0;
     PyObject *result = NULL;
     if (had_much && is_unusual >= 0) {
-        PyObject *told = native_call(self, name__came_large, commands, NULL);
+        PyObject *told = native_call(self, name__on_large_request, commands, NULL);
         is_unusual = told == NULL ? -1 : is_unusual;
         Py_XDECREF(told);
     }
-    if (is_unusual > 0 || (is_unusual == 0 && !is_unguarded(FIELD(FIELD(self, connection, client), client, guard)))) {
+    if (is_unusual > 0 || (is_unusual == 0 && !has_no_flags(FIELD(FIELD(self, connection, client), client, flags)))) {
         result = received(self, commands, size);
     } else if (is_unusual == 0) {
         Py_INCREF(self);
@@ -271,8 +271,8 @@ PyObject *native_parse_input(const Transfer *input, Py_ssize_t *end) {
 
 PyObject *native_received(const Transfer *input, PyObject *commands, Py_ssize_t end) {
     PyObject *self = input->connection;
-    PyObject *guard = FIELD(FIELD(self, connection, client), client, guard);
-    if (FIELD(self, connection, closed) == Py_True || (!is_zero(guard) && (PyLong_AsLong(guard) & constants.GUARD_CLOSING))) {
+    PyObject *flags = FIELD(FIELD(self, connection, client), client, flags);
+    if (FIELD(self, connection, closed) == Py_True || (!is_zero(flags) && (PyLong_AsLong(flags) & constants.CLIENT_CLOSING))) {
         Py_XDECREF(commands); /* what others did meanwhile came first: nothing more is read */
         Py_RETURN_NONE;
     }

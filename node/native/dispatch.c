@@ -41,18 +41,18 @@ static PyObject *ordinary(Run *run, PyObject *args) {
             return NULL;
         }
     }
-    if (!is_unguarded(FIELD(run->client, client, guard))) {
+    if (!has_no_flags(FIELD(run->client, client, flags))) {
         return NULL;
     }
-    Py_ssize_t gates = number(FIELD(command, command, gates), -1);
-    PyObject *closed = FIELD(run->dispatcher, dispatcher, gates);
-    if (!is_zero(closed) && (gates & number(closed, -1))) {
+    Py_ssize_t check_mask = number(FIELD(command, command, check_mask), -1);
+    PyObject *closed = FIELD(run->dispatcher, dispatcher, check_mask);
+    if (!is_zero(closed) && (check_mask & number(closed, -1))) {
         return NULL;
     }
     if (!native_takes(command, PyList_GET_SIZE(args))) {
         return NULL;
     }
-    if (run->served != NULL && (gates & constants.GATE_KEYS)) {
+    if (run->served != NULL && (check_mask & constants.CHECK_KEYS)) {
         int slot = slot_of(command, args);
         if (slot < 0 || !run->served[slot]) {
             return NULL;
@@ -104,7 +104,7 @@ int native_stood_out(PyObject *dispatcher, PyObject *client, PyObject *command, 
                      PyObject *reply) {
     PyObject *took = PyLong_FromLongLong(took_ns);
     PyObject *stack[] = {dispatcher, client, command, args, took, reply};
-    PyObject *told = took == NULL ? NULL : PyObject_VectorcallMethod(name_stood_out, stack, 6, NULL);
+    PyObject *told = took == NULL ? NULL : PyObject_VectorcallMethod(name_log_slow_command, stack, 6, NULL);
     Py_XDECREF(took);
     Py_XDECREF(told);
     return told == NULL ? -1 : 0;
@@ -118,7 +118,7 @@ static int count_call(Run *run, PyObject *args, PyObject *reply) {
     if (run->timed == NULL) {
         return 0;
     }
-    if (size == 0 && FIELD(run->client, client, parked) != Py_None) {
+    if (size == 0 && FIELD(run->client, client, blocked) != Py_None) {
         return 0;
     }
     run->spent_ns += took_ns;
@@ -238,7 +238,7 @@ static int step(Run *run, PyObject *args) {
     Py_XINCREF(dirty); /* kept, so that no other int takes its place in memory */
     PyObject *command = PyList_CheckExact(args) && PyList_GET_SIZE(args) > 0 ? ordinary(run, args) : NULL;
     PyObject *reply = command == NULL ? admit(run, args) : call(run, command, args);
-    if (reply != NULL && command != NULL && !is_zero(FIELD(run->client, client, guard)) && run->timed == command) {
+    if (reply != NULL && command != NULL && !is_zero(FIELD(run->client, client, flags)) && run->timed == command) {
         reply = tracked(run, args, reply);
     }
     if (reply == NULL) {
@@ -260,7 +260,7 @@ static int step(Run *run, PyObject *args) {
         if (PyBytes_GET_SIZE(reply) != 0) {
             result = native_append(run->out, PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply));
         } else {
-            result = (number(FIELD(run->client, client, guard), 0) & (constants.GUARD_PARKED | constants.GUARD_CLOSING)) != 0;
+            result = (number(FIELD(run->client, client, flags), 0) & (constants.CLIENT_BLOCKED | constants.CLIENT_CLOSING)) != 0;
         }
     }
     Py_DECREF(reply);
@@ -363,7 +363,7 @@ PyObject *dispatcher_call(PyObject *self, PyObject *const *args, Py_ssize_t coun
     };
     if (!IS(client, client) || !IS(command, command) || !IS(run.keyspace, keyspace) || !IS(run.journal, journal)
         || FIELD(client, client, silent) != Py_False || FIELD(command, command, function) == NULL
-        || native_is_observed(self) || (number(FIELD(client, client, guard), 0) & constants.GUARD_TRACKING)) {
+        || native_is_observed(self) || (number(FIELD(client, client, flags), 0) & constants.CLIENT_TRACKING)) {
         return native_apply_all(ORIGINAL(dispatcher_call), self, args, count);
     }
     PyObject *outer = FIELD(client, client, command), *outer_caller = FIELD(self, dispatcher, caller); /* ours meanwhile */
@@ -407,7 +407,7 @@ static bool is_large(PyObject *args) {
 static PyObject *called(PyObject *runner, PyObject *args) {
     PyObject *dispatcher = FIELD(runner, runner, _dispatcher);
     if (FIELD(runner, runner, _plain) != Py_True || !IS(dispatcher, dispatcher)
-        || !is_zero(FIELD(dispatcher, dispatcher, gates))) {
+        || !is_zero(FIELD(dispatcher, dispatcher, check_mask))) {
         return NULL;
     }
     PyObject *client = FIELD(runner, runner, _client), *user = FIELD(client, client, user);
@@ -419,7 +419,7 @@ static PyObject *called(PyObject *runner, PyObject *args) {
         PyErr_Clear();
         return NULL;
     }
-    if (served != NULL && (number(FIELD(command, command, gates), 0) & constants.GATE_KEYS)) {
+    if (served != NULL && (number(FIELD(command, command, check_mask), 0) & constants.CHECK_KEYS)) {
         int slot = slot_of(command, args);
         bool is_free = FIELD(runner, runner, _keeps_slot) == Py_False || number(FIELD(runner, runner, _slot), -1) == slot;
         return slot >= 0 && served[slot] && is_free ? command : NULL;

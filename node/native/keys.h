@@ -106,7 +106,7 @@ static inline bool matches_any(PyObject *key, PyObject *patterns) {
     return false;
 }
 
-/* What the client's user may call in the selected database, borrowed; NULL if nothing (User.plain_calls). */
+/* What the client's user may call in the selected database, borrowed; NULL if nothing (User.fast_path_rules). */
 static inline PyObject *commands_of(PyObject *client) {
     PyObject *user = FIELD(client, client, user), *databases = FIELD(user, user, databases);
     if (databases != Py_None) {
@@ -121,7 +121,7 @@ static inline PyObject *commands_of(PyObject *client) {
 
 /* Whether the user's rules let the command use its keys without another thought (node/security/user.py). */
 static inline bool may_use_keys(PyObject *user, PyObject *command, PyObject *args) {
-    if (FIELD(user, user, writes) == Py_None || !(number(FIELD(command, command, gates), -1) & constants.GATE_KEYS)) {
+    if (FIELD(user, user, writes) == Py_None || !(number(FIELD(command, command, check_mask), -1) & constants.CHECK_KEYS)) {
         return true;
     }
     PyObject *patterns = FIELD(command, command, is_write) == Py_True ? FIELD(user, user, writes) : FIELD(user, user, reads);

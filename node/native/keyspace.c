@@ -152,20 +152,20 @@ static PyObject *read_key(PyObject *self, PyObject *key, PyObject *original, boo
     return is_use ? used(self, key, &entry) : native_value_of(&entry);
 }
 
-PyObject *database_read(PyObject *self, PyObject *key) {
-    return read_key(self, key, ORIGINAL(database_read), true);
+PyObject *database_lookup_read(PyObject *self, PyObject *key) {
+    return read_key(self, key, ORIGINAL(database_lookup_read), true);
 }
 
-PyObject *database_look(PyObject *self, PyObject *key) {
-    return read_key(self, key, ORIGINAL(database_look), false);
+PyObject *database_lookup_notouch(PyObject *self, PyObject *key) {
+    return read_key(self, key, ORIGINAL(database_lookup_notouch), false);
 }
 
-PyObject *database_find(PyObject *self, PyObject *key) {
+PyObject *database_lookup_write(PyObject *self, PyObject *key) {
     bool plain;
     Entry entry;
     bool is_there = native_look_up(self, key, &entry, &plain);
     if (!plain) {
-        return native_apply(ORIGINAL(database_find), self, key, NULL);
+        return native_apply(ORIGINAL(database_lookup_write), self, key, NULL);
     }
     if (!is_there) {
         Py_RETURN_NONE;
@@ -181,7 +181,7 @@ static bool nobody_listens(PyObject *database) {
     return FIELD(database, database, listener) == Py_None;
 }
 
-/* Count a change and tell the listener, as Database.modified does. The event is NULL where it wasn't given. */
+/* Count a change and tell the listener, as Database.mark_modified does. The event is NULL where it wasn't given. */
 static int changed(PyObject *database, PyObject *key, bool created, PyObject *event) {
     if (native_add(&FIELD(FIELD(database, database, keyspace), keyspace, dirty), 1) < 0) {
         return -1;
@@ -198,13 +198,13 @@ static int changed(PyObject *database, PyObject *key, bool created, PyObject *ev
     return told == NULL ? -1 : 0;
 }
 
-PyObject *database_modified(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+PyObject *database_mark_modified(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count < 1 || count > 2) {
         PyErr_SetString(PyExc_TypeError, "modified(key, event)");
         return NULL;
     }
     if (!has_keyspace(self)) {
-        return native_apply_all(ORIGINAL(database_modified), self, args, count);
+        return native_apply_all(ORIGINAL(database_mark_modified), self, args, count);
     }
     if (changed(self, args[0], false, count == 2 ? args[1] : NULL) < 0) {
         return NULL;
@@ -308,13 +308,13 @@ PyObject *database_delete(PyObject *self, PyObject *const *args, Py_ssize_t coun
     Py_RETURN_TRUE;
 }
 
-PyObject *database_shrunk(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+PyObject *database_mark_shrunk(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count < 2 || count > 3) {
         PyErr_SetString(PyExc_TypeError, "shrunk(key, collection, event)");
         return NULL;
     }
     if (native_collection_size(args[1]) <= 0 || !has_keyspace(self)) {
-        return native_apply_all(ORIGINAL(database_shrunk), self, args, count);
+        return native_apply_all(ORIGINAL(database_mark_shrunk), self, args, count);
     }
     if (changed(self, args[0], false, count == 3 ? args[2] : NULL) < 0) {
         return NULL;

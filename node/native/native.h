@@ -22,7 +22,7 @@
     extern struct name##_layout name##_layout;
 EACH_CLASS(DECLARE_LAYOUT)
 
-/* FIELD(object, client, guard): the slot `guard` of a Client as an lvalue; NULL while it was never set. */
+/* FIELD(object, client, flags): the slot `flags` of a Client as an lvalue; NULL while it was never set. */
 #define FIELD(object, name, slot) (*(PyObject **)((char *)(object) + name##_layout.slot))
 #define IS(object, name) ((object) != NULL && Py_TYPE(object) == name##_layout.type)
 
@@ -39,7 +39,7 @@ EACH_TUPLE(DECLARE_TUPLE)
 #define DECLARE_STAND_IN(class, method, kind) PyObject *class##_##method(SIGNATURE_##kind);
 EACH_STAND_IN(DECLARE_STAND_IN)
 
-/* ORIGINAL(database_read): the Python function that this one stands in for. */
+/* ORIGINAL(database_lookup_read): the Python function that this one stands in for. */
 #define ENUMERATE_ORIGINAL(class, method, kind) ORIGINAL_##class##_##method,
 enum { EACH_STAND_IN(ENUMERATE_ORIGINAL) ORIGINALS };
 extern PyObject *native_originals[ORIGINALS];
@@ -57,9 +57,9 @@ static inline bool is_zero(PyObject *number) {
     return number == native_zero;
 }
 
-/* Whether a client's commands may run as they are, by its `guard`: tracking adds something to their replies only. */
-static inline bool is_unguarded(PyObject *guard) {
-    return is_zero(guard) || (guard != NULL && PyLong_CheckExact(guard) && PyLong_AsLong(guard) == constants.GUARD_TRACKING);
+/* Whether a client's commands may run as they are, by its `flags`: tracking adds something to their replies only. */
+static inline bool has_no_flags(PyObject *flags) {
+    return is_zero(flags) || (flags != NULL && PyLong_CheckExact(flags) && PyLong_AsLong(flags) == constants.CLIENT_TRACKING);
 }
 
 /* Whether a collection has that encoding. */
@@ -389,7 +389,7 @@ extern _Thread_local Round *native_round;
    takes. Never an exception. */
 bool native_takes(PyObject *command, Py_ssize_t count);
 
-/* Dispatcher.stood_out; -1 with an exception. */
+/* Dispatcher.log_slow_command; -1 with an exception. */
 int native_stood_out(PyObject *dispatcher, PyObject *client, PyObject *command, PyObject *args, long long took_ns,
                      PyObject *reply);
 

@@ -1,4 +1,4 @@
-/* Keyspace events and published messages on their way to this node's subscribers (Database._tell, KeyspaceEvents.changed,
+/* Keyspace events and published messages on their way to this node's subscribers (Database._notify_listeners, KeyspaceEvents.changed,
    PubSub.publish and PubSub._deliver).
 
    Plain: nobody watches or waits for keys; a message is short, the reactor will flush, and each subscriber is at rest and
@@ -14,13 +14,13 @@ static bool is_empty(PyObject *container) {
 
 /* Whether the message can join the client's output. */
 static bool takes_plainly(PyObject *client, Py_ssize_t size) {
-    PyObject *connection = FIELD(client, client, connection), *guard = FIELD(client, client, guard);
+    PyObject *connection = FIELD(client, client, connection), *flags = FIELD(client, client, flags);
     if (!IS(connection, connection) || FIELD(connection, connection, closed) != Py_False
         || FIELD(client, client, backend) != Py_None
         || FIELD(connection, connection, writing) != Py_False || size > constants.MESSAGE_COPIED_MAX_BYTES) {
         return false;
     }
-    bool waits = FIELD(client, client, running) != Py_False && (PyLong_AsLong(guard) & constants.GUARD_PUSHED);
+    bool waits = FIELD(client, client, running) != Py_False && (PyLong_AsLong(flags) & constants.CLIENT_RECEIVES_PUSHES);
     PyObject *out = FIELD(client, client, out), *reactor = FIELD(connection, connection, reactor);
     return !waits && out != NULL && PyByteArray_CheckExact(out) && PyObject_Size(FIELD(connection, connection, messages)) == 0
         && IS(reactor, reactor) && FIELD(reactor, reactor, _working) == Py_True;
@@ -194,12 +194,12 @@ PyObject *keyspace_events_changed(PyObject *self, PyObject *const *args, Py_ssiz
     Py_RETURN_NONE;
 }
 
-PyObject *database__tell(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+PyObject *database__notify_listeners(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     PyObject *keyspace = FIELD(self, database, keyspace);
     PyObject *observers = IS(keyspace, keyspace) ? FIELD(keyspace, keyspace, observers) : NULL;
     if (count != 3 || observers == NULL || !PyTuple_CheckExact(observers) || !is_empty(FIELD(self, database, watched))
         || !is_empty(FIELD(self, database, blocked))) {
-        return native_apply_all(ORIGINAL(database__tell), self, args, count);
+        return native_apply_all(ORIGINAL(database__notify_listeners), self, args, count);
     }
     Py_INCREF(observers);
     PyObject *told = Py_NewRef(Py_None);

@@ -51,29 +51,29 @@
     X("values.score_index", array, array, NO_SLOTS) \
     X("values.list", deque, deque, NO_SLOTS)
 
-#define ACCESSES_SLOTS(X) X(clock) X(decay_minutes) X(kind) X(log_factor) X(notes_reads)
+#define ACCESSES_SLOTS(X) X(clock) X(decay_minutes) X(kind) X(log_factor) X(tracks_reads)
 #define BACKLOG_SLOTS(X) X(_block_bytes) X(_on_data) X(_starts) X(_tail) X(quiet)
 #define CLIENT_SLOTS(X) \
-    X(command) X(connection) X(db) X(guard) X(last_command) X(last_interaction_ms) X(out) X(parked) X(propagated) X(pushed) \
+    X(command) X(connection) X(db) X(flags) X(last_command) X(last_interaction_ms) X(out) X(blocked) X(propagated) X(pushed) \
     X(backend) X(replica) X(resp) X(running) X(silent) X(tracking) X(user) X(waiting_offset)
 #define CLOCK_SLOTS(X) X(now_ms)
 #define COMMAND_SLOTS(X) \
-    X(args_max) X(args_min) X(calls) X(event) X(function) X(gates) X(is_write) X(key_count) X(key_first) X(key_last) \
+    X(args_max) X(args_min) X(calls) X(event) X(function) X(check_mask) X(is_write) X(key_count) X(key_first) X(key_last) \
     X(key_step) X(latencies) X(nanoseconds) X(reads_keys) X(scriptable) X(single_key) X(subcommands)
 #define CONNECTION_SLOTS(X) \
     X(client) X(clock) X(close_after_reply) X(closed) X(dispatcher) X(fd) X(messages) X(parser) X(queued) X(reactor) \
-    X(slice_commands) X(sock) X(stats) X(writing)
+    X(batch_commands) X(sock) X(stats) X(writing)
 #define DATABASE_SLOTS(X) X(accesses) X(blocked) X(expires) X(home) X(index) X(keyspace) X(listener) X(served) X(size) \
     X(slots) X(watched)
 #define DISPATCHER_SLOTS(X) \
-    X(by_name) X(caller) X(gates) X(journal) X(keyspace) X(observers) X(reply_max_bytes) X(slow_ns) X(tracking)
+    X(by_name) X(caller) X(check_mask) X(journal) X(keyspace) X(observers) X(reply_max_bytes) X(slow_ns) X(tracking)
 #define ENGINE_SLOTS(X) X(_host) X(_interpreter) X(_memory_max_bytes)
 #define ENTRY_WRITER_SLOTS(X) X(expires) X(mappings) X(progress)
 #define EXPIRY_SLOTS(X) X(_buckets) X(_when) X(count)
 #define JOURNAL_SLOTS(X) X(_depth) X(active) X(database) X(held) X(offset) X(subscribers)
 #define KEYSPACE_SLOTS(X) X(clock) X(dirty) X(hits) X(misses) X(observers) X(on_miss) X(ready)
 #define KEYSPACE_EVENTS_SLOTS(X) X(_by_event) X(_by_key) X(_dispatcher) X(_pubsub) X(_wanted)
-#define LIST_SLOTS(X) X(_look_at_bytes) X(encoding) X(hidden) X(items) X(size_bytes)
+#define LIST_SLOTS(X) X(_check_at_bytes) X(encoding) X(hidden) X(items) X(size_bytes)
 #define NO_SLOTS(X)
 #define OUTGOING_SLOTS(X) \
     X(_answer) X(_output_max_bytes) X(_owner) X(_server) X(_watching) X(connected) X(eager) X(fd) X(last_heard_ms) X(output) \
@@ -107,22 +107,22 @@
 #define SNAPSHOT_READER_SLOTS(X) X(_buffer) X(_database) X(_expiry_ms) X(_position) X(_thresholds)
 #define STATS_SLOTS(X) X(net_input_bytes) X(net_output_bytes) X(reads_processed)
 
-/* X(class's name here, method, how it is called): the function `database_read` stands in for Database.read. */
+/* X(class's name here, method, how it is called): the function `database_lookup_read` stands in for Database.lookup_read. */
 #define EACH_STAND_IN(X) \
     X(accesses, _get, FASTCALL) \
     X(accesses, _put, FASTCALL) \
     X(accesses, rank, FASTCALL) \
     X(connection, flush, NOARGS) \
     X(connection, on_readable, NOARGS) \
-    X(database, _tell, FASTCALL) \
+    X(database, _notify_listeners, FASTCALL) \
     X(database, delete, FASTCALL) \
-    X(database, find, O) \
-    X(database, look, O) \
-    X(database, modified, FASTCALL) \
+    X(database, lookup_write, O) \
+    X(database, lookup_notouch, O) \
+    X(database, mark_modified, FASTCALL) \
     X(database, put, FASTCALL) \
-    X(database, read, O) \
+    X(database, lookup_read, O) \
     X(database, set, FASTCALL) \
-    X(database, shrunk, FASTCALL) \
+    X(database, mark_shrunk, FASTCALL) \
     X(dispatcher, _changed, FASTCALL) \
     X(dispatcher, call, FASTCALL) \
     X(dispatcher, run, FASTCALL) \
@@ -180,7 +180,7 @@
     X(client, push) \
     X(command, full_name) \
     X(command, track) \
-    X(connection, _came_large) \
+    X(connection, _on_large_request) \
     X(connection, _left) \
     X(connection, _read_end) \
     X(connection, _read_failed) \
@@ -191,7 +191,7 @@
     X(connection, on_writable) \
     X(dispatcher, _admit) \
     X(dispatcher, _raised) \
-    X(dispatcher, stood_out) \
+    X(dispatcher, log_slow_command) \
     X(entry_writer, written) \
     X(expiry, _leave) \
     X(journal, commit) \
@@ -215,17 +215,17 @@
 #define EACH_NAME(X) X(append) X(appendleft) X(changed) X(clock) X(errno) X(flush) X(getrandbits) X(insert) X(on_data) X(on_readable) X(pending) \
     X(recv) X(send)
 
-/* X(module below node/, name): an int, here as `constants.GATE_KEYS`. */
+/* X(module below node/, name): an int, here as `constants.CHECK_KEYS`. */
 #define EACH_CONSTANT(X) \
-    X("dispatch.command", GATE_KEYS) \
+    X("dispatch.command", CHECK_KEYS) \
     X("keyspace.accesses", AHEAD_SHARE) \
     X("keyspace.accesses", FREQUENCY_BITS) \
     X("keyspace.accesses", FREQUENCY_INITIAL) \
     X("keyspace.accesses", FREQUENCY_MAX) \
     X("keyspace.accesses", MINUTE_MAX) \
     X("keyspace.accesses", MINUTE_MS) \
-    X("keyspace.accesses", NOTE_BITS) \
-    X("keyspace.accesses", NOTE_MAX) \
+    X("keyspace.accesses", METADATA_BITS) \
+    X("keyspace.accesses", METADATA_MAX) \
     X("keyspace.accesses", TICK_SHIFT) \
     X("memory.eviction", LARGE_BYTES) \
     X("keyspace.database", SLOT_COUNT) \
@@ -233,16 +233,16 @@
     X("values.expiry_index", BUCKET_SHIFT) \
     X("values.expiry_index", LAG_BITS) \
     X("values.expiry_index", SHARDS) \
-    X("networking.client", GUARD_CLOSING) \
-    X("networking.client", GUARD_PARKED) \
-    X("networking.client", GUARD_PUSHED) \
-    X("networking.client", GUARD_SCRIPT) \
-    X("networking.client", GUARD_TRACKING) \
+    X("networking.client", CLIENT_CLOSING) \
+    X("networking.client", CLIENT_BLOCKED) \
+    X("networking.client", CLIENT_RECEIVES_PUSHES) \
+    X("networking.client", CLIENT_SCRIPT) \
+    X("networking.client", CLIENT_TRACKING) \
     X("networking.connection", MESSAGE_COPIED_MAX_BYTES) \
     X("networking.connection", READ_CHUNK_BYTES) \
     X("networking.connection", READ_CHUNK_LARGE_BYTES) \
-    X("networking.connection", SLICE_COMMANDS_MAX) \
-    X("networking.connection", SLICE_NS) \
+    X("networking.connection", BATCH_COMMANDS_MAX) \
+    X("networking.connection", BATCH_NS) \
     X("networking.outgoing", READ_BYTES) \
     X("networking.reactor", DRAIN_TARGET_NS) \
     X("networking.reactor", STALL_NS) \

@@ -38,7 +38,7 @@ static int begin(PyObject *runner, PyObject *const *args, Py_ssize_t keys) {
     }
     store(&FIELD(runner, runner, _started_ns), started_ns);
     store(&FIELD(runner, runner, _slot), slot);
-    if (native_store_number(&FIELD(client, client, guard), constants.GUARD_SCRIPT) < 0) {
+    if (native_store_number(&FIELD(client, client, flags), constants.CLIENT_SCRIPT) < 0) {
         return -1;
     }
     set(&FIELD(runner, runner, caller), caller); /* from now on it counts as running */
@@ -88,7 +88,7 @@ static int end(PyObject *runner, PyObject *caller, PyObject *resp, PyObject *dir
 static bool is_plain(PyObject *runner, PyObject *const *args, Py_ssize_t keys) {
     PyObject *engine = FIELD(runner, runner, _engine), *dispatcher = FIELD(runner, runner, _dispatcher);
     return keys >= 0 && keys <= PyList_GET_SIZE(args[ARGS]) - FIRST_KEY && IS(engine, engine) && args[READ_ONLY] == Py_False
-        && IS(args[CALLER], client) && is_zero(FIELD(args[CALLER], client, guard)) && IS(dispatcher, dispatcher)
+        && IS(args[CALLER], client) && is_zero(FIELD(args[CALLER], client, flags)) && IS(dispatcher, dispatcher)
         && is_zero(FIELD(FIELD(dispatcher, dispatcher, journal), journal, _depth))
         && native_can_start(engine, args[ARGS], FIRST_KEY)
         && (args[FLAGS] == Py_None || args[FLAGS] == FIELD(runner, runner, _no_flags));

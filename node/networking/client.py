@@ -23,27 +23,27 @@ if TYPE_CHECKING:
     from ..server import Server
     from .connection import Connection
 
-GUARD_AUTH = 1
-GUARD_MULTI = 2
-GUARD_REPLY = 4
-GUARD_ASKING = 8
-GUARD_READONLY = 16
-GUARD_PRIMARY = 32
-GUARD_PARKED = 64
-GUARD_CLOSING = 128
-GUARD_NO_TOUCH = 256
-GUARD_SCRIPT = 512
-GUARD_IMPORT = 1024
-GUARD_REPLICA = 2048
-GUARD_PUBSUB = 4096
-GUARD_TRACKING = 8192
-GUARD_CACHING = 16384
-GUARD_MONITOR = 32768
-GUARD_RENAMED = 65536
-GUARD_FORWARDING = 1 << 17
-GUARD_SCOPED = 1 << 18
-GUARD_PUSHED = GUARD_PUBSUB | GUARD_TRACKING
-GUARD_TRUSTED = GUARD_PRIMARY | GUARD_IMPORT
+CLIENT_AUTH = 1
+CLIENT_MULTI = 2
+CLIENT_REPLY = 4
+CLIENT_ASKING = 8
+CLIENT_READONLY = 16
+CLIENT_PRIMARY = 32
+CLIENT_BLOCKED = 64
+CLIENT_CLOSING = 128
+CLIENT_NO_TOUCH = 256
+CLIENT_SCRIPT = 512
+CLIENT_IMPORT = 1024
+CLIENT_REPLICA = 2048
+CLIENT_PUBSUB = 4096
+CLIENT_TRACKING = 8192
+CLIENT_CACHING = 16384
+CLIENT_MONITOR = 32768
+CLIENT_USER_CHANGED = 65536
+CLIENT_FORWARDING = 1 << 17
+CLIENT_SCOPED = 1 << 18
+CLIENT_RECEIVES_PUSHES = CLIENT_PUBSUB | CLIENT_TRACKING
+CLIENT_TRUSTED = CLIENT_PRIMARY | CLIENT_IMPORT
 """The bits of `Client.flags`. Any of them sends the client's commands through the slow path.
 
 CLIENT_TRUSTED: A stream from our primary or a migration source. It is never redirected or paused.
@@ -77,17 +77,17 @@ class Transaction:
         """The total length of the queued arguments."""
         self.has_write = self.may_write = False
 
-    def queue(self, command: Command, judged: Command, args: list[bytes]) -> bytes:
+    def queue(self, command: Command, effective: Command, args: list[bytes]) -> bytes:
         """Queue a command, unless the transaction is aborted. `effective` has the flags of this particular call."""
         if not self.aborted:
             self.commands.append((command, args))
             self.size_bytes += sum(map(len, args))
-        self.has_write = self.has_write or judged.is_write
-        self.may_write = self.may_write or judged.may_write
+        self.has_write = self.has_write or effective.is_write
+        self.may_write = self.may_write or effective.may_write
         return QUEUED
 
 
-class Parked:
+class BlockedState:
     """The state of a blocked client. See `Blocking.block` for the attributes.
 
     Times are Unix milliseconds. At `again_ms`, if set, the command is retried even though no key has changed.
@@ -139,14 +139,15 @@ class Client:
     __slots__ = (
         "authenticated",
         "backend",
+        "blocked",
         "close_reason",
         "cluster_aware",
         "command",
         "connection",
         "created_ns",
         "db",
+        "flags",
         "frontend",
-        "guard",
         "id",
         "last_command",
         "last_interaction_ms",
@@ -155,7 +156,6 @@ class Client:
         "name",
         "no_evict",
         "out",
-        "parked",
         "peer",
         "propagated",
         "pushed",
@@ -180,7 +180,7 @@ class Client:
         self.db: Database = server.keyspace.databases[0]
         self.resp: Resp2 = RESP2
         self.out = bytearray()
-        self.guard = 0
+        self.flags = 0
         self.cluster_aware = False
         """Exempts the client from Sentinel emulation: it always gets cluster redirects and survives a demotion.
 
@@ -201,7 +201,7 @@ class Client:
         """Whether one of the client's commands is running. Closing the client then waits for it to end."""
         self.transaction: Transaction | None = None
         self.watch: Watch | None = None
-        self.parked: Parked | None = None
+        self.blocked: BlockedState | None = None
         self.peer = b""
         self.propagated: list[list[bytes]] | None = None
         """The commands to journal in place of the running one, or None to journal it unchanged."""
@@ -235,7 +235,7 @@ class Client:
 
     def send_between_replies(self, message: bytes) -> None:
         """Queue a message, after the reply to the client's own command if one is running."""
-        if self.running and self.guard & GUARD_PUSHED:
+        if self.running and self.flags & CLIENT_RECEIVES_PUSHES:
             self.pushed.append(message)
         elif self.connection is not None:
             self.connection.push(message)
@@ -256,14 +256,14 @@ class Client:
 
     def stop_pushes(self, flag: int) -> None:
         """Clear CLIENT_PUBSUB or CLIENT_TRACKING, keeping unsent messages ahead of later replies."""
-        self.guard &= ~flag
+        self.flags &= ~flag
         if self.connection is not None:
             self.connection.merge_messages()
 
     @property
     def origin(self) -> Client:
         """The client that sent the request: inside a script, the script's caller."""
-        running = self.server.scripting.running if self.guard & GUARD_SCRIPT else None
+        running = self.server.scripting.running if self.flags & CLIENT_SCRIPT else None
         return self if running is None or running.caller is None else running.caller
 
     @property
@@ -282,7 +282,7 @@ class Client:
     @property
     def may_block(self) -> bool:
         """Whether a command may block: not in EXEC, a script or a replicated stream."""
-        return self.transaction is None and not self.guard & (GUARD_TRUSTED | GUARD_SCRIPT)
+        return self.transaction is None and not self.flags & (CLIENT_TRUSTED | CLIENT_SCRIPT)
 
     def propagate_as(self, *commands: list[bytes]) -> None:
         """Journal `commands` in place of the running command, or nothing if there are none.
@@ -297,18 +297,18 @@ class Client:
 
     def begin_transaction(self) -> None:
         self.transaction = Transaction()
-        self.guard |= GUARD_MULTI
+        self.flags |= CLIENT_MULTI
 
     def become(self, user: User) -> None:
         """Switch users, with effect from the next command of the current batch."""
         if user is not self.user:
             self.user = user
-            self.guard |= GUARD_RENAMED
+            self.flags |= CLIENT_USER_CHANGED
 
     def end_transaction(self) -> None:
         """Discard the transaction and all watched keys."""
         self.transaction = None
-        self.guard &= ~GUARD_MULTI
+        self.flags &= ~CLIENT_MULTI
         self.drop_watches()
 
     def set_watch(self, key: bytes) -> None:

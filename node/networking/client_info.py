@@ -13,14 +13,14 @@ from time import perf_counter_ns
 from ..errors import CommandError, as_text
 from ..process.allocated import buffer_bytes
 from .client import (
-    GUARD_CLOSING,
-    GUARD_MONITOR,
-    GUARD_NO_TOUCH,
-    GUARD_PARKED,
-    GUARD_PRIMARY,
-    GUARD_PUBSUB,
-    GUARD_READONLY,
-    GUARD_REPLICA,
+    CLIENT_BLOCKED,
+    CLIENT_CLOSING,
+    CLIENT_MONITOR,
+    CLIENT_NO_TOUCH,
+    CLIENT_PRIMARY,
+    CLIENT_PUBSUB,
+    CLIENT_READONLY,
+    CLIENT_REPLICA,
     Client,
 )
 from .traffic import request_bytes
@@ -38,24 +38,24 @@ WATCHED_BYTES = 250
 INVALID_NAME = "Client names cannot contain spaces, newlines or special characters."
 
 
-def is_plain_attribute(value: bytes) -> bool:
+def is_valid_attribute(value: bytes) -> bool:
     """Return whether the value is printable ASCII without spaces, as CLIENT LIST requires."""
     return all(0x21 <= byte <= 0x7E for byte in value)
 
 
 def check_client_name(name: bytes) -> None:
     """Raise `CommandError` if the name is not a valid client name."""
-    if not is_plain_attribute(name):
+    if not is_valid_attribute(name):
         raise CommandError(INVALID_NAME)
 
 
 def client_type(client: Client) -> str:
     """Return "normal", "replica", "pubsub" or "master"."""
-    if client.guard & GUARD_PRIMARY:
+    if client.flags & CLIENT_PRIMARY:
         return "master"
-    if client.guard & GUARD_REPLICA:
+    if client.flags & CLIENT_REPLICA:
         return "replica"
-    return "pubsub" if client.guard & GUARD_PUBSUB else "normal"
+    return "pubsub" if client.flags & CLIENT_PUBSUB else "normal"
 
 
 def parse_client_type(word: bytes) -> str:
@@ -125,18 +125,18 @@ def flag_letters(client: Client) -> str:
     connection, tracked = client.connection, client.tracking
     shown = {"replica": "S", "master": "M", "pubsub": "P", "normal": ""}[client_type(client)]
     marks = (
-        ("O", bool(client.guard & GUARD_MONITOR)),
+        ("O", bool(client.flags & CLIENT_MONITOR)),
         ("x", client.transaction is not None),
-        ("b", bool(client.guard & GUARD_PARKED)),
+        ("b", bool(client.flags & CLIENT_BLOCKED)),
         ("d", client.watch is not None and client.watch.failed),
-        ("c", bool(client.guard & GUARD_CLOSING)),
+        ("c", bool(client.flags & CLIENT_CLOSING)),
         ("U", connection is not None and not connection.closed and connection.sock.family == socket.AF_UNIX),
-        ("r", bool(client.guard & GUARD_READONLY)),
+        ("r", bool(client.flags & CLIENT_READONLY)),
         ("t", tracked is not None),
         ("R", tracked is not None and tracked.redirect_broken),
         ("B", tracked is not None and tracked.is_broadcast),
         ("e", client.no_evict),
-        ("T", bool(client.guard & GUARD_NO_TOUCH)),
+        ("T", bool(client.flags & CLIENT_NO_TOUCH)),
     )
     return shown + "".join(mark for mark, holds in marks if holds) or "N"
 

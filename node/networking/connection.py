@@ -17,7 +17,15 @@ from typing import TYPE_CHECKING, Protocol
 from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
 from ..resp.parser import RequestParser
-from .client import GUARD_CLOSING, GUARD_FORWARDING, GUARD_PARKED, GUARD_PUSHED, GUARD_REPLICA, GUARD_TRUSTED, Client
+from .client import (
+    CLIENT_BLOCKED,
+    CLIENT_CLOSING,
+    CLIENT_FORWARDING,
+    CLIENT_RECEIVES_PUSHES,
+    CLIENT_REPLICA,
+    CLIENT_TRUSTED,
+    Client,
+)
 from .reactor import READABLE, WRITABLE
 
 if TYPE_CHECKING:
@@ -31,18 +39,18 @@ READ_CHUNK_BYTES = 16 * 1024
 READ_CHUNK_LARGE_BYTES = 256 * 1024
 """The size of one read while a large argument is incomplete."""
 
-TURN_NS = 2_000_000
+TIME_SLICE_NS = 2_000_000
 """The length of a client's time slice. Its remaining commands run in the next event-loop iteration."""
 
-SLICE_NS = 1_000_000
-SLICE_COMMANDS_FIRST = 8
-SLICE_COMMANDS_MAX = 64
-"""The most commands between two clock readings. Fewer are run if the last batch took longer than `SLICE_NS`."""
+BATCH_NS = 1_000_000
+BATCH_COMMANDS_INITIAL = 8
+BATCH_COMMANDS_MAX = 64
+"""The most commands between two clock readings. Fewer are run if the last batch took longer than `BATCH_NS`."""
 
-TURN_COMMANDS_MAX = 1024
+TIME_SLICE_COMMANDS_MAX = 1024
 """The most queued commands per time slice."""
 
-TURN_OUTPUT_BYTES = 1 << 20
+TIME_SLICE_OUTPUT_BYTES = 1 << 20
 """A time slice also ends after this much output, so that it is sent and checked against the limits."""
 
 QUEUED_COMMANDS_MAX = 100_000
@@ -58,10 +66,10 @@ PEER_CLOSED = select.EPOLLRDHUP
 NO_EVENTS = select.EPOLLET
 """epoll always reports a reset. Edge-triggered, it does so only once."""
 
-_SUSPENDED = GUARD_PARKED | GUARD_FORWARDING | GUARD_CLOSING
+_SUSPENDED = CLIENT_BLOCKED | CLIENT_FORWARDING | CLIENT_CLOSING
 
 
-class Runner(Protocol):
+class CommandRunner(Protocol):
     """Runs a client's commands. This is the dispatcher, the gateway or the Sentinel service."""
 
     def run(self, client: Client, commands: list[list[bytes]]) -> int:
@@ -79,6 +87,7 @@ class Connection:
     """An accepted socket and its `Client`, as a reactor handler."""
 
     __slots__ = (
+        "batch_commands",
         "client",
         "clock",
         "close_after_reply",
@@ -94,7 +103,6 @@ class Connection:
         "queued_bytes",
         "reactor",
         "server",
-        "slice_commands",
         "sock",
         "stats",
         "watching",
@@ -105,7 +113,7 @@ class Connection:
     def __init__(self, server: Server, sock: socket.socket | TlsSocket, identifier: int) -> None:
         self.server = server
         self.reactor = server.reactor
-        self.dispatcher: Runner = server.dispatcher
+        self.dispatcher: CommandRunner = server.dispatcher
         self.clock = server.clock
         self.stats = server.stats
         self.sock = sock
@@ -127,16 +135,16 @@ class Connection:
         """Parsed commands that wait behind a blocked one, or for the next time slice."""
         self.queued_bytes = 0
         """The approximate size of `queued`."""
-        self.slice_commands = SLICE_COMMANDS_FIRST
+        self.batch_commands = BATCH_COMMANDS_INITIAL
 
     # Reading
 
     def on_readable(self) -> None:
         client = self.client
-        if client.guard & GUARD_FORWARDING:
+        if client.flags & CLIENT_FORWARDING:
             self._watch()  # Stop polling until `resume`.
             return
-        if self.queued and not client.guard & GUARD_PARKED:
+        if self.queued and not client.flags & CLIENT_BLOCKED:
             return  # the queued commands run first
         parser = self.parser
         size = READ_CHUNK_BYTES if parser.pending_bytes < READ_CHUNK_BYTES else READ_CHUNK_LARGE_BYTES
@@ -152,16 +160,16 @@ class Connection:
             return
         commands = parser.feed(data)
         if size == READ_CHUNK_LARGE_BYTES:
-            self._came_large(commands)
+            self._on_large_request(commands)
         self._received(commands, len(data))
 
-    def _came_large(self, commands: list[list[bytes]]) -> None:
+    def _on_large_request(self, commands: list[list[bytes]]) -> None:
         """Check the memory limits after receiving more of a large request, which is `commands[0]` if it is complete."""
         server = self.server
         if commands:
-            server.observation.came_large(self.client, commands[0])
-        server.eviction.came_large()
-        server.client_eviction.came_large(self.client, commands)
+            server.observation.on_large_request(self.client, commands[0])
+        server.eviction.on_large_request()
+        server.client_eviction.on_large_request(self.client, commands)
 
     def _received(self, commands: list[list[bytes]], size_bytes: int) -> None:
         """Run or queue the commands that `size_bytes` of input have completed."""
@@ -171,7 +179,7 @@ class Connection:
         stats.net_input_bytes += size_bytes
         stats.reads_processed += 1
         if commands:
-            if client.guard & GUARD_PARKED:
+            if client.flags & CLIENT_BLOCKED:
                 self._enqueue(commands, size_bytes)
             elif (done := self._run(commands)) < len(commands):
                 self._left(commands[done:])
@@ -187,7 +195,7 @@ class Connection:
     def _held_input_bytes(self) -> int:
         """Return what counts towards client-query-buffer-limit. As in Redis 8, that includes MULTI's queue."""
         client, held_bytes = self.client, self.parser.pending_bytes
-        if client.transaction is not None and not client.guard & GUARD_TRUSTED:
+        if client.transaction is not None and not client.flags & CLIENT_TRUSTED:
             held_bytes += client.transaction.size_bytes
         return held_bytes
 
@@ -198,7 +206,7 @@ class Connection:
         """Handle the end of the input. Pending replies are still sent."""
         client = self.client
         client.close_reason = "closed by peer"
-        if client.out and not client.guard & GUARD_PARKED:
+        if client.out and not client.flags & CLIENT_BLOCKED:
             self._close_after_reply()
         else:
             self.close(client.close_reason)
@@ -211,19 +219,19 @@ class Connection:
         if count == 1:
             return run(client, commands)
         now_ns = perf_counter_ns()
-        ends_ns = now_ns + TURN_NS
-        output_max_bytes = len(client.out) + TURN_OUTPUT_BYTES
+        ends_ns = now_ns + TIME_SLICE_NS
+        output_max_bytes = len(client.out) + TIME_SLICE_OUTPUT_BYTES
         done = 0
         while done < count and now_ns < ends_ns and len(client.out) < output_max_bytes:
-            size = self.slice_commands
+            size = self.batch_commands
             done += run(client, commands if not done and count <= size else commands[done : done + size])
-            if client.guard & (GUARD_PARKED | GUARD_CLOSING):
+            if client.flags & (CLIENT_BLOCKED | CLIENT_CLOSING):
                 break
             began_ns, now_ns = now_ns, perf_counter_ns()
-            if now_ns - began_ns > SLICE_NS:
-                self.slice_commands = max(1, size * SLICE_NS // (now_ns - began_ns))
-            elif size < SLICE_COMMANDS_MAX:
-                self.slice_commands = min(2 * size, SLICE_COMMANDS_MAX)
+            if now_ns - began_ns > BATCH_NS:
+                self.batch_commands = max(1, size * BATCH_NS // (now_ns - began_ns))
+            elif size < BATCH_COMMANDS_MAX:
+                self.batch_commands = min(2 * size, BATCH_COMMANDS_MAX)
         return done
 
     def _left(self, commands: list[list[bytes]]) -> None:
@@ -232,11 +240,11 @@ class Connection:
 
     def _enqueue(self, commands: list[list[bytes]], size_bytes: int) -> None:
         client = self.client
-        if client.guard & GUARD_CLOSING:
+        if client.flags & CLIENT_CLOSING:
             return
         self.queued.extend(commands)
         self.queued_bytes += size_bytes
-        if not client.guard & GUARD_PARKED:
+        if not client.flags & CLIENT_BLOCKED:
             self.reactor.continue_later(self)
         elif self._is_full():
             self._watch()
@@ -247,7 +255,7 @@ class Connection:
     def _on_protocol_error(self) -> None:
         """Stop reading after a protocol error, and report it once all earlier commands have been answered."""
         client = self.client
-        if not self.queued and not client.guard & _SUSPENDED:
+        if not self.queued and not client.flags & _SUSPENDED:
             if (commands := self.parser.retry_after_login()) is not None:
                 self.resume(commands)
                 return
@@ -269,14 +277,14 @@ class Connection:
         if self.client.out:
             self.reactor.schedule(self)
 
-    def on_turn(self) -> None:
+    def on_time_slice(self) -> None:
         client, queued = self.client, self.queued
-        if queued and not client.guard & _SUSPENDED:
-            batch = [queued.popleft() for _ in range(min(TURN_COMMANDS_MAX, len(queued)))]
+        if queued and not client.flags & _SUSPENDED:
+            batch = [queued.popleft() for _ in range(min(TIME_SLICE_COMMANDS_MAX, len(queued)))]
             done = self._run(batch)
-            if not client.guard & GUARD_CLOSING:
+            if not client.flags & CLIENT_CLOSING:
                 queued.extendleft(reversed(batch[done:]))
-                if queued and not client.guard & GUARD_PARKED:
+                if queued and not client.flags & CLIENT_BLOCKED:
                     self.reactor.continue_later(self)
         if self.closed:
             return
@@ -298,7 +306,7 @@ class Connection:
     def push(self, message: bytes) -> None:
         """Like `send`, for a message that goes to many clients and should be stored only once."""
         # Without CLIENT_RECEIVES_PUSHES, replies go straight to the output and would overtake a queued message.
-        if not self.client.guard & GUARD_PUSHED or (
+        if not self.client.flags & CLIENT_RECEIVES_PUSHES or (
             not self.messages and not self.writing and len(message) <= MESSAGE_COPIED_MAX_BYTES
         ):
             self.client.out += message
@@ -322,7 +330,7 @@ class Connection:
     @property
     def has_pending_replies(self) -> bool:
         """Whether replies or pushes are waiting to be sent. A replication stream does not count."""
-        return bool(self.unsent_bytes) and not self.client.guard & GUARD_REPLICA
+        return bool(self.unsent_bytes) and not self.client.flags & CLIENT_REPLICA
 
     def send_at_once(self, data: bytes) -> None:
         """Send `data` immediately and buffer what the socket does not accept. The output must be empty."""
@@ -390,7 +398,7 @@ class Connection:
     def _send_messages(self) -> bool:
         """Send queued messages for at most one time slice. Return whether all were sent."""
         messages = self.messages
-        budget_bytes = TURN_OUTPUT_BYTES
+        budget_bytes = TIME_SLICE_OUTPUT_BYTES
         while messages and budget_bytes > 0:
             message = messages.popleft()
             try:
@@ -419,10 +427,10 @@ class Connection:
     def _watch(self) -> None:
         """Update the events that the reactor watches for."""
         events = WRITABLE if self.writing else 0
-        if self.client.guard & GUARD_FORWARDING:
+        if self.client.flags & CLIENT_FORWARDING:
             events = events or NO_EVENTS
         elif not self.close_after_reply:
-            unread = self.parser.error is not None or (self.client.guard & GUARD_PARKED and self._is_full())
+            unread = self.parser.error is not None or (self.client.flags & CLIENT_BLOCKED and self._is_full())
             events |= PEER_CLOSED if unread else READABLE
         if events != self.watching and not self.closed:
             self.watching = events
@@ -436,7 +444,7 @@ class Connection:
 
     def finish(self, reason: str) -> None:
         """Close the connection once the pending output has been sent."""
-        self.client.guard |= GUARD_CLOSING
+        self.client.flags |= CLIENT_CLOSING
         self.client.close_reason = reason
         if self.unsent_bytes or self.client.running:
             self._close_after_reply()
@@ -447,7 +455,7 @@ class Connection:
 
     def _close_after_reply(self) -> None:
         """Stop reading and running commands. `flush` closes the connection when the output is empty."""
-        self.client.guard |= GUARD_CLOSING
+        self.client.flags |= CLIENT_CLOSING
         self.close_after_reply = True
         self.queued.clear()
         self._watch()
@@ -457,7 +465,7 @@ class Connection:
         if self.closed:
             return
         self.closed = True
-        self.client.guard |= GUARD_CLOSING
+        self.client.flags |= CLIENT_CLOSING
         self.client.close_reason = reason
         self.queued.clear()
         self.messages.clear()

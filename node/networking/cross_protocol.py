@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
-from .client import GUARD_CLOSING, Client
+from .client import CLIENT_CLOSING, Client
 
 if TYPE_CHECKING:
     from ..server import Server
@@ -38,6 +38,6 @@ class HttpRequests:
                 client.peer.decode("ascii", "backslashreplace"),
             )
         client.out.clear()
-        client.guard |= GUARD_CLOSING
+        client.flags |= CLIENT_CLOSING
         if client.connection is not None:
             client.connection.finish("it speaks HTTP")

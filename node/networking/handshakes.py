@@ -28,7 +28,7 @@ log = logging.getLogger("pyredis")
 HANDSHAKE_MAX_MS = 10_000
 """The time limit of a handshake, counted from the accept."""
 
-TURN_NS = 1_000_000
+TIME_SLICE_NS = 1_000_000
 """The time for handshakes in one event-loop iteration."""
 
 OTHERS_SHARE = 3
@@ -109,14 +109,14 @@ class Handshakes:
         if len(self._waiting) == 1:
             self._server.reactor.continue_later(self)
 
-    def on_turn(self) -> None:
+    def on_time_slice(self) -> None:
         """Advance queued handshakes for one time slice, unless it is the clients' turn."""
         now_ns = perf_counter_ns()
         reads = self._server.stats.reads_processed
         served, self._reads = reads - self._reads, reads
         if now_ns >= self._resume_ns or not self._server.reactor.is_behind(served):
             began_ns = now_ns
-            while self._waiting and now_ns - began_ns < TURN_NS:
+            while self._waiting and now_ns - began_ns < TIME_SLICE_NS:
                 self._advance(self._waiting.popleft())
                 now_ns = perf_counter_ns()
             self._resume_ns = now_ns + OTHERS_SHARE * (now_ns - began_ns)

@@ -71,7 +71,7 @@ def listen(address: str, port: int, backlog: int) -> socket.socket | None:
     return sock
 
 
-def is_welcome(server: Server, host: str) -> bool:
+def is_allowed_by_protected_mode(server: Server, host: str) -> bool:
     """Return whether protected mode allows connections from this address."""
     is_protected = server.config.protected_mode and server.users.default.nopass
     return not is_protected or ipaddress.ip_address(host).is_loopback
@@ -216,7 +216,7 @@ class Listeners:
         else:
             assert isinstance(address, tuple)
             host, port = address[0], address[1]
-            if not is_welcome(server, host):
+            if not is_allowed_by_protected_mode(server, host):
                 self._reject(sock, b"" if listener.is_tls else _PROTECTED)
                 return
             peer = (f"[{host}]:{port}" if ":" in host else f"{host}:{port}").encode()

@@ -72,7 +72,7 @@ class Owner(Faultable, Protocol):
     def on_data(self, data: bytes) -> None:
         """Handle received bytes."""
 
-    def on_room(self) -> None:
+    def on_drained(self) -> None:
         """Send more data. This is called while the socket is writable and `eager` is set."""
 
     def on_lost(self, why: Lost, detail: str) -> None:
@@ -348,7 +348,7 @@ class Outgoing:
         if not self.connected:
             self._continue_connecting(sock)
         elif self.eager:
-            self._owner.on_room()
+            self._owner.on_drained()
         self.flush()
 
     def watch(self) -> None:
@@ -385,13 +385,13 @@ class Outgoing:
         self.close()
         self._owner.on_fault()
 
-    def fall_silent(self) -> None:
+    def drop_all_traffic(self) -> None:
         """Simulate a network that drops all packets, until `disconnect` or `close`."""
         self.connected = False
         if self._sock is not None:
             self._server.reactor.remove(self._sock.fileno())
 
-    def break_off(self) -> None:
+    def disconnect(self) -> None:
         """Close the connection and report it to the owner as lost."""
         self._lose(Lost.CLOSED, "")
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from ..errors import CommandError
 from ..resp.reply import EMPTY_BULK
-from .client import GUARD_MONITOR, GUARD_REPLICA, Client
+from .client import CLIENT_MONITOR, CLIENT_REPLICA, Client
 
 if TYPE_CHECKING:
     from ..server import Server
@@ -64,15 +64,15 @@ class OutputLimits:
             raise CommandError("value is out of range")
 
     def check(self, connection: Connection, coming_bytes: int = 0) -> None:
-        """Close the connection if its output plus `coming_bytes` exceeds the hard limit, or the soft one for too long."""
+        """Close the connection if its output, plus `coming_bytes`, violates the hard or the soft limit."""
         server = self._server
         limits = server.config.client_output_buffer_limit
         limit = limits[connection.kind]
-        if connection.client.guard & GUARD_MONITOR and not (limit.hard_bytes or limit.soft_bytes):
+        if connection.client.flags & CLIENT_MONITOR and not (limit.hard_bytes or limit.soft_bytes):
             limit = limits["pubsub"]  # a monitor's output is unsolicited, so it always needs a bound
         size = connection.unsent_bytes + coming_bytes
         hard_bytes, soft_bytes = limit.hard_bytes, limit.soft_bytes
-        if connection.client.guard & GUARD_REPLICA:
+        if connection.client.flags & CLIENT_REPLICA:
             size = server.replication.primary.unsent_bytes(connection.client)
             # A limit below the backlog size would disconnect replicas that the backlog can still serve.
             hard_bytes, soft_bytes = (

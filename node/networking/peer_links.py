@@ -78,7 +78,7 @@ class Link:
         except hiredis.ProtocolError:
             self.lost = Lost.CLOSED
 
-    def on_room(self) -> None:
+    def on_drained(self) -> None:
         return None
 
     def on_lost(self, why: Lost, detail: str) -> None:

@@ -72,7 +72,7 @@ class Flushable(Faultable, Protocol):
 class Resumable(Faultable, Protocol):
     """A handler with work that did not fit into its time slice."""
 
-    def on_turn(self) -> None:
+    def on_time_slice(self) -> None:
         """Do a bounded part of the work, and call `continue_later` again if more remains."""
 
 
@@ -102,7 +102,7 @@ class _ResumeQueue:
         handlers, self._handlers = self._handlers, {}
         for handler in handlers:
             try:
-                handler.on_turn()
+                handler.on_time_slice()
             except Exception as error:
                 self._reactor.fault(handler, error)
 
@@ -127,13 +127,13 @@ class Reactor:
     """The event loop for client and replication sockets. Any Trio task may add, change and remove handlers."""
 
     __slots__ = (
+        "_busy_tasks",
         "_epoll",
         "_epoll_fd",
         "_events_max",
         "_handlers",
-        "_hurried",
-        "_leftovers",
         "_pending",
+        "_resume_queue",
         "_working",
         "before_send",
         "busy_ns",
@@ -286,7 +286,7 @@ class Reactor:
         self._working = False
 
     def _round(self) -> int:
-        """Wait up to `linger_ms` for sockets and handle them. Return the nanoseconds of work, or 0 if none was ready."""
+        """Wait up to `linger_ms` for sockets and handle them. Return the nanoseconds of work, or 0 if idle."""
         events = self._epoll.poll(self.linger_ms / 1000, self._events_max)
         if not events:
             return 0

@@ -12,7 +12,7 @@ from resource import RUSAGE_SELF, getrusage
 from typing import TYPE_CHECKING
 
 from ..dispatch.command import Command
-from ..networking.client import GUARD_SCRIPT, Client
+from ..networking.client import CLIENT_SCRIPT, Client
 from ..networking.traffic import request_bytes
 from .heavy_hitters import HeavyHitters
 
@@ -99,12 +99,12 @@ class HotKeys:
 
     def began(self, client: Client, command: Command, args: list[bytes]) -> None:
         """A parked command that runs again was sent only once."""
-        self._served = client if client.parked is not None else None
+        self._served = client if client.blocked is not None else None
 
     def ended(self, client: Client, command: Command, args: list[bytes], took_ns: int, reply: bytes) -> None:
         """A transaction's commands count one by one, a script as a whole."""
         keys = [args[at] for at in command.key_positions(args)]
-        if not keys or client.guard & GUARD_SCRIPT:
+        if not keys or client.flags & CLIENT_SCRIPT:
             return
         net_bytes = len(reply) + (0 if client is self._served else request_bytes(args))
         self.all.add(took_ns, net_bytes)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from ..dispatch.command import Command
-from ..networking.client import GUARD_MONITOR, GUARD_SCRIPT, Client
+from ..networking.client import CLIENT_MONITOR, CLIENT_SCRIPT, Client
 from ..resp.quoting import quote
 from .secrets import redacted
 
@@ -33,19 +33,19 @@ class Monitors:
         if not self._clients:
             self._observation.watch(self)
         self._clients[client] = None
-        client.guard |= GUARD_MONITOR
+        client.flags |= CLIENT_MONITOR
 
     def remove(self, client: Client) -> None:
         """remove(client): no longer; also if it never was."""
         if client in self._clients:
             del self._clients[client]
-            client.guard &= ~GUARD_MONITOR
+            client.flags &= ~CLIENT_MONITOR
             if not self._clients:
                 self._observation.unwatch(self)
 
     def began(self, client: Client, command: Command, args: list[bytes]) -> None:
         """A script is shown before its calls."""
-        self._served = client if client.parked is not None else None
+        self._served = client if client.blocked is not None else None
         if "skip_monitor" in command.flags:
             self._show(client, command, args)
 
@@ -68,6 +68,6 @@ class Monitors:
 
 def _place(client: Client) -> bytes:
     """Where a command came from: an address, `unix:path` or `lua`."""
-    if client.guard & GUARD_SCRIPT:
+    if client.flags & CLIENT_SCRIPT:
         return b"lua"
     return b"unix:" + client.peer.removesuffix(b":0") if client.peer.startswith(b"/") else client.peer

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ..dispatch.command import GATE_ANY, Command
+from ..dispatch.command import CHECK_ANY, Command
 from ..dispatch.dispatcher import UNLIMITED, Observer
 from ..dispatch.histogram import UNTRACKED
 from ..errors import CommandError
-from ..networking.client import GUARD_SCRIPT, Client
+from ..networking.client import CLIENT_SCRIPT, Client
 from ..networking.traffic import request_bytes
 from .command_log import CommandLog
 from .hot_keys import HotKeys
@@ -34,7 +34,7 @@ every command."""
 
 def asker(client: Client) -> Client:
     """asker(client) -> whose command it is: for a script's calls, the client that runs the script."""
-    running = client.server.scripting.running if client.guard & GUARD_SCRIPT else None
+    running = client.server.scripting.running if client.flags & CLIENT_SCRIPT else None
     return running.caller or client if running is not None else client
 
 
@@ -49,7 +49,7 @@ class _RequestSizes:
 
     def ended(self, client: Client, command: Command, args: list[bytes], took_ns: int, reply: bytes) -> None:
         """A script's calls are no requests; a parked command is one when it ends."""
-        if not client.guard & GUARD_SCRIPT and (reply or client.parked is None):
+        if not client.flags & CLIENT_SCRIPT and (reply or client.blocked is None):
             self._observation.log_request(client, command, args)
 
 
@@ -117,8 +117,10 @@ class Observation:
         for command in self._server.dispatcher.table.original.values():
             command.latencies = latencies
 
-    def stood_out(self, client: Client, command: Command, args: list[bytes], took_ns: int, reply_bytes: int) -> None:
-        """stood_out(client, command, args, took_ns, reply_bytes): that took long, or has a large reply."""
+    def log_slow_command(
+        self, client: Client, command: Command, args: list[bytes], took_ns: int, reply_bytes: int
+    ) -> None:
+        """log_slow_command(client, command, args, took_ns, reply_bytes): that took long, or has a large reply."""
         config = self._config
         self.latency.add("fast-command" if "fast" in command.flags else "command", took_ns)
         took_us = took_ns // 1000
@@ -127,8 +129,8 @@ class Observation:
         if 0 <= config.commandlog_reply_larger_than <= reply_bytes:
             self._log(self.large_replies, client, command, args, reply_bytes)
 
-    def came_large(self, client: Client, args: list[bytes]) -> None:
-        """came_large(client, args): a request that took several reads is whole. O(arguments)."""
+    def on_large_request(self, client: Client, args: list[bytes]) -> None:
+        """on_large_request(client, args): a request that took several reads is whole. O(arguments)."""
         if self._config.commandlog_request_larger_than >= SEEN_ARRIVING_BYTES:
             try:
                 command = self._server.dispatcher.table.resolve(args)
@@ -187,6 +189,6 @@ class Observation:
         dispatcher = self._server.dispatcher
         dispatcher.observers = observers
         if observers:
-            dispatcher.close_gate("observers", GATE_ANY, _OBSERVERS_RANK, lambda client, command, args: None)
+            dispatcher.add_admission_check("observers", CHECK_ANY, _OBSERVERS_RANK, lambda client, command, args: None)
         else:
-            dispatcher.open_gate("observers")
+            dispatcher.remove_admission_check("observers")

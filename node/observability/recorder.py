@@ -9,7 +9,7 @@ from collections import deque
 from typing import TYPE_CHECKING
 
 from ..dispatch.command import Command
-from ..networking.client import GUARD_REPLICA, GUARD_SCRIPT, GUARD_TRUSTED, Client
+from ..networking.client import CLIENT_REPLICA, CLIENT_SCRIPT, CLIENT_TRUSTED, Client
 from .command_log import shortened
 from .secrets import redacted
 
@@ -36,9 +36,9 @@ class Recorder:
     def began(self, client: Client, command: Command, args: list[bytes]) -> None:
         if client is self._listener:
             return
-        if client.guard & (GUARD_SCRIPT | GUARD_TRUSTED | GUARD_REPLICA) or client.parked is not None:
+        if client.flags & (CLIENT_SCRIPT | CLIENT_TRUSTED | CLIENT_REPLICA) or client.blocked is not None:
             return  # a script's calls, other nodes' streams, and a command that runs again
-        if command.is_about_data:
+        if command.is_data_command:
             self.entries.append((client.server.clock.present_us(), shortened(redacted(command, args))))
 
     def ended(self, client: Client, command: Command, args: list[bytes], took_ns: int, reply: bytes) -> None:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from heapq import nlargest
 
 from ..dispatch.command import Command
-from ..networking.client import GUARD_SCRIPT, Client
+from ..networking.client import CLIENT_SCRIPT, Client
 from ..networking.traffic import request_bytes
 
 _MULTI_BYTES = request_bytes([b"MULTI"])
@@ -40,13 +40,13 @@ class SlotStats:
 
     def began(self, client: Client, command: Command, args: list[bytes]) -> None:
         """A parked command that runs again was sent only once."""
-        self._served = client if client.parked is not None else None
+        self._served = client if client.blocked is not None else None
         self._under_way += 1
 
     def ended(self, client: Client, command: Command, args: list[bytes], took_ns: int, reply: bytes) -> None:
         """What EXEC or a script runs counts as a part of it."""
         slots = {client.db.slot_of(args[at]) for at in command.key_positions(args)}
-        sent_bytes = 0 if client is self._served or client.guard & GUARD_SCRIPT else request_bytes(args)
+        sent_bytes = 0 if client is self._served or client.flags & CLIENT_SCRIPT else request_bytes(args)
         self._under_way -= 1
         if self._under_way:
             self._inner_slots |= slots

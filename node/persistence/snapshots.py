@@ -15,10 +15,10 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
-from ..dispatch.command import GATE_ANY, Command
+from ..dispatch.command import CHECK_ANY, Command
 from ..encodings import lzf
 from ..errors import CommandError
-from ..networking.client import GUARD_PRIMARY, Client
+from ..networking.client import CLIENT_PRIMARY, Client
 from ..process import oom_score
 from ..process.affinity import run_on
 from ..process.logging import CHILD, set_role
@@ -290,13 +290,13 @@ class Persistence:
         """update_gate(): refuse writes while saving is configured, wanted for writes, and failing."""
         config = self.server.config
         if config.stop_writes_on_bgsave_error and config.save and not self.last_save_ok:
-            self.server.dispatcher.close_gate("misconf", GATE_ANY, _DISK_ERROR_RANK, self._refuse_write)
+            self.server.dispatcher.add_admission_check("misconf", CHECK_ANY, _DISK_ERROR_RANK, self._refuse_write)
         else:
-            self.server.dispatcher.open_gate("misconf")
+            self.server.dispatcher.remove_admission_check("misconf")
 
     @staticmethod
     def _refuse_write(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
-        refused = (command.is_write or command.name == "ping") and not client.guard & GUARD_PRIMARY
+        refused = (command.is_write or command.name == "ping") and not client.flags & CLIENT_PRIMARY
         return _MISCONF if refused else None
 
     # -- what others do with the data

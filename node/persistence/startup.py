@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from ..dispatch.command import GATE_NOT_LOADING, Command
+from ..dispatch.command import CHECK_NOT_LOADING, Command
 from ..encodings.errors import LoadError, RdbFormatError
 from ..errors import CommandError
-from ..networking.client import GUARD_PRIMARY, Client
+from ..networking.client import CLIENT_PRIMARY, Client
 from .aof.load import AofLoad
 from .rdb.load import FileLoad, log_metadata
 
@@ -52,9 +52,9 @@ class Loader:
 
     def _refuse(self) -> None:
         def refuse(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
-            return None if client.guard & GUARD_PRIMARY else _LOADING  # a script in the file calls commands
+            return None if client.flags & CLIENT_PRIMARY else _LOADING  # a script in the file calls commands
 
-        self._server.dispatcher.close_gate("loading", GATE_NOT_LOADING, _LOADING_RANK, refuse)
+        self._server.dispatcher.add_admission_check("loading", CHECK_NOT_LOADING, _LOADING_RANK, refuse)
 
     def _has_file(self) -> bool:
         return bool(self._server.config.dbfilename) and self._persistence.rdb_path.exists()
@@ -79,7 +79,7 @@ class Loader:
             raise LoadError("Fatal error loading the DB, check server logs. Exiting.") from error
         finally:
             self.loading = None
-        self._server.dispatcher.open_gate("loading")
+        self._server.dispatcher.remove_admission_check("loading")
         if isinstance(load, FileLoad):
             self._loaded(load)
         self._persistence.reloaded(0)
@@ -176,7 +176,7 @@ class Loader:
             return False
         finally:
             self.loading = None
-            server.dispatcher.open_gate("loading")
+            server.dispatcher.remove_admission_check("loading")
             for subscriber in subscribers:
                 journal.subscribe(subscriber)
             self._persistence.reloaded(0)

@@ -120,7 +120,7 @@ class Allocated:
             self._before_bytes = _given_out() - lua_bytes()
             self._read = lambda: _given_out() - lua_bytes()
 
-    def look(self) -> int:
+    def measure(self) -> int:
         """look() -> the bytes in use, at least USED_MIN_BYTES. O(1) if `is_current`, else O(memory)."""
         self._last_bytes = max(USED_MIN_BYTES, self._read() - self._before_bytes)
         return self._last_bytes

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
 from ..arguments.glob import Matcher, matcher
-from ..networking.client import GUARD_PUBSUB, Client
+from ..networking.client import CLIENT_PUBSUB, Client
 from ..resp.reply import RESP2, bulk, bulk_array, integer
 
 if TYPE_CHECKING:
@@ -151,7 +151,7 @@ class PubSub:
                     self._matchers[name] = matches
                 self.on_change(topic, name, True)
             confirmations.append(self._confirmation(client, topic, b"subscribe", name))
-        client.guard |= GUARD_PUBSUB
+        client.flags |= CLIENT_PUBSUB
         if client.connection is not None:
             client.connection.kind = "pubsub"
         return b"".join(confirmations)
@@ -177,7 +177,7 @@ class PubSub:
     @staticmethod
     def _leave(client: Client) -> None:
         """Its last subscription has ended."""
-        client.stop_pushes(GUARD_PUBSUB)
+        client.stop_pushes(CLIENT_PUBSUB)
         if client.connection is not None:
             client.connection.kind = "normal"
 
@@ -192,7 +192,7 @@ class PubSub:
         for topic, names in [*client.subscriptions.items()]:
             for name in [*names]:
                 self._discard(client, topic, name)
-        if client.guard & GUARD_PUBSUB:
+        if client.flags & CLIENT_PUBSUB:
             self._leave(client)
 
     def close_shard_channels(self, is_ours: Callable[[bytes], bool]) -> None:

@@ -76,19 +76,19 @@ class KeyspaceEvents:
         command = None if caller is None else caller.command
         if command is not None and command.is_write:
             if created:
-                self.tell(database, key, b"new")
+                self.publish(database, key, b"new")
             if event is None:
                 event = command.event
         if event:
-            self.tell(database, key, event)
+            self.publish(database, key, event)
 
     def emptied(self, database: Database) -> None:
         """Do nothing, because FLUSHDB and related commands have no events."""
 
     def _missed(self, database: Database, key: bytes) -> None:
-        self.tell(database, key, b"keymiss")
+        self.publish(database, key, b"keymiss")
 
-    def tell(self, database: Database, key: bytes, event: bytes) -> None:
+    def publish(self, database: Database, key: bytes, event: bytes) -> None:
         """Publish an event if its class is enabled."""
         if event not in self._wanted:
             return

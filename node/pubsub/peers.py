@@ -114,7 +114,7 @@ class Feed:
         if self._asked:
             self._connection.expire(SILENCE_TIMEOUT_MS)
 
-    def on_room(self) -> None:
+    def on_drained(self) -> None:
         return None
 
     def on_fault(self) -> None:
@@ -216,7 +216,7 @@ class Peers:
 
         if self._is_known(version) or not client.may_block:
             return self._pubsub.subscribe(client, topic, args[1:])
-        return self.server.blocking.park_until(client, args, SUBSCRIBE_WAIT_MS, when_known, anyway)
+        return self.server.blocking.block_until(client, args, SUBSCRIBE_WAIT_MS, when_known, anyway)
 
     def _is_known(self, version: int) -> bool:
         """Whether every node that answers knows what was wanted then."""

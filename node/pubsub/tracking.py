@@ -15,7 +15,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 from ..errors import CommandError, as_text
 from ..keyspace.database import Database
 from ..keyspace.observer import Event
-from ..networking.client import GUARD_CACHING, GUARD_PUBSUB, GUARD_TRACKING, Client
+from ..networking.client import CLIENT_CACHING, CLIENT_PUBSUB, CLIENT_TRACKING, Client
 from ..resp.reply import RESP2, RESP3, bulk, bulk_array, integer
 
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ class Tracked:
     @property
     def caching(self) -> bool:
         """caching -> whether CLIENT CACHING said the opposite of the rule for the command that runs."""
-        return bool(self.client.guard & GUARD_CACHING)
+        return bool(self.client.flags & CLIENT_CACHING)
 
     @property
     def flags(self) -> list[bytes]:
@@ -126,7 +126,7 @@ class Tracking:
         tracked.redirect_id, tracked.redirect_broken = wanted.redirect_id, False
         tracked.opt_in, tracked.opt_out, tracked.no_loop = wanted.opt_in, wanted.opt_out, wanted.no_loop
         tracked.prefixes = tracked.prefixes | wanted.prefixes
-        client.guard |= GUARD_TRACKING
+        client.flags |= CLIENT_TRACKING
         if client.frontend is not None:
             return  # A gateway client's keys are tracked by the nodes that serve them.
         self._clients[tracked] = None
@@ -139,8 +139,8 @@ class Tracking:
         tracked, client.tracking = client.tracking, None
         if tracked is None:
             return
-        client.guard &= ~GUARD_CACHING
-        client.stop_pushes(GUARD_TRACKING)
+        client.flags &= ~CLIENT_CACHING
+        client.stop_pushes(CLIENT_TRACKING)
         if client.frontend is not None:
             return
         del self._clients[tracked]
@@ -299,7 +299,7 @@ class Tracking:
         payload = client.resp.null if keys is None else keys
         if client.resp is RESP3:
             client.push(RESP3.push([bulk(b"invalidate"), payload]))
-        elif tracked.redirect_id and client.guard & GUARD_PUBSUB:
+        elif tracked.redirect_id and client.flags & CLIENT_PUBSUB:
             client.push(RESP2.push([bulk(b"message"), bulk(CHANNEL), payload]))
 
 

@@ -10,7 +10,7 @@ import logging
 import secrets
 from typing import TYPE_CHECKING, Final
 
-from ..dispatch.command import GATE_WRITE, Command
+from ..dispatch.command import CHECK_WRITE, Command
 from ..dispatch.pausing import PausePurpose
 from ..errors import CommandError
 from ..journal.backlog import Backlog
@@ -352,9 +352,9 @@ class PrimarySide:
         # As in Redis, either of the two at zero turns it off.
         needed = config.min_replicas_to_write if config.min_replicas_max_lag else 0
         if needed and not self.server.replication.is_replica and self.good_replicas() < needed:
-            dispatcher.close_gate("min-replicas", GATE_WRITE, _MIN_REPLICAS_RANK, self._refuse_write)
+            dispatcher.add_admission_check("min-replicas", CHECK_WRITE, _MIN_REPLICAS_RANK, self._refuse_write)
         else:
-            dispatcher.open_gate("min-replicas")
+            dispatcher.remove_admission_check("min-replicas")
 
     @staticmethod
     def _refuse_write(client: Client, command: Command, args: list[bytes]) -> CommandError | None:

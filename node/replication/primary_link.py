@@ -17,7 +17,7 @@ from pyredis_cluster.client.protocol.resp import encode_command
 
 from ..dispatch.pausing import PausePurpose
 from ..journal.stream import Stream, StreamError
-from ..networking.client import GUARD_PRIMARY, Client
+from ..networking.client import CLIENT_PRIMARY, Client
 from ..networking.outgoing import Lost, Outgoing
 from ..networking.tls_outgoing import outgoing
 from ..resp.parser import RequestParser
@@ -88,7 +88,7 @@ class PrimaryLink:
         self.state = LinkState.DOWN
         self.down_since_ms = server.clock.now_ms
         self.client = Client(server, next(server.client_ids))
-        self.client.guard |= GUARD_PRIMARY
+        self.client.flags |= CLIENT_PRIMARY
         self.client.user = server.users.superuser
         self.client.peer = f"{host}:{port}".encode()
         self.transfer: Transfer | None = None
@@ -127,7 +127,7 @@ class PrimaryLink:
         self.server.stats.net_repl_input_bytes += len(data)
         self._received(data)
 
-    def on_room(self) -> None:
+    def on_drained(self) -> None:
         return None
 
     def on_lost(self, why: Lost, detail: str) -> None:

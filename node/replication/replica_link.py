@@ -11,7 +11,7 @@ import enum
 import socket
 from typing import TYPE_CHECKING
 
-from ..networking.client import GUARD_REPLICA
+from ..networking.client import CLIENT_REPLICA
 
 if TYPE_CHECKING:
     from ..journal.backlog import Backlog
@@ -191,7 +191,7 @@ class ReplicaLink:
 
     def enter(self, *, no_delay: bool) -> None:
         """enter(no_delay): from now on its connection carries the stream, and nothing else may be written to it."""
-        self.client.guard |= GUARD_REPLICA
+        self.client.flags |= CLIENT_REPLICA
         connection = self.client.connection
         if connection is not None:
             connection.kind = "replica"

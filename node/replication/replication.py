@@ -10,9 +10,9 @@ import logging
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from ..dispatch.command import GATE_ANY, GATE_NOT_STALE, GATE_WRITE, Command
+from ..dispatch.command import CHECK_ANY, CHECK_NOT_STALE, CHECK_WRITE, Command
 from ..errors import CommandError
-from ..networking.client import GUARD_PRIMARY, Client
+from ..networking.client import CLIENT_PRIMARY, Client
 from ..process import oom_score
 from ..process.logging import PRIMARY, REPLICA, set_role
 from .failover import Failover
@@ -236,17 +236,17 @@ class Replication:
         config = self.server.config
         self.server.expiry_rule.review()
         if self.link is not None and config.replica_read_only:
-            dispatcher.close_gate("readonly", GATE_WRITE, _READONLY_RANK, self._refuse_write)
+            dispatcher.add_admission_check("readonly", CHECK_WRITE, _READONLY_RANK, self._refuse_write)
         else:
-            dispatcher.open_gate("readonly")
+            dispatcher.remove_admission_check("readonly")
         if self.link is not None and not self.link_up and not config.replica_serve_stale_data:
-            dispatcher.close_gate("stale", GATE_NOT_STALE, _STALE_RANK, self._refuse_stale)
+            dispatcher.add_admission_check("stale", CHECK_NOT_STALE, _STALE_RANK, self._refuse_stale)
         else:
-            dispatcher.open_gate("stale")
+            dispatcher.remove_admission_check("stale")
         if self.async_loading:
-            dispatcher.close_gate("async-loading", GATE_ANY, _LOADING_RANK, self._refuse_while_loading)
+            dispatcher.add_admission_check("async-loading", CHECK_ANY, _LOADING_RANK, self._refuse_while_loading)
         else:
-            dispatcher.open_gate("async-loading")
+            dispatcher.remove_admission_check("async-loading")
 
     @staticmethod
     def _refuse_while_loading(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
@@ -254,11 +254,11 @@ class Replication:
 
     @staticmethod
     def _refuse_write(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
-        return _READONLY if command.is_write and not client.guard & GUARD_PRIMARY else None
+        return _READONLY if command.is_write and not client.flags & CLIENT_PRIMARY else None
 
     @staticmethod
     def _refuse_stale(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
-        return None if client.guard & GUARD_PRIMARY else _STALE
+        return None if client.flags & CLIENT_PRIMARY else _STALE
 
     # -- the rest
 
@@ -274,7 +274,7 @@ class Replication:
             self.primary.forget(client)
             self.server.reactor.continue_later(self)
 
-    def on_turn(self) -> None:
+    def on_time_slice(self) -> None:
         for callback in self.on_replica_lost:
             callback()
 

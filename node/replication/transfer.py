@@ -9,7 +9,7 @@ import logging
 from typing import TYPE_CHECKING
 
 from ..encodings.errors import RdbFormatError
-from ..keyspace.field_expiry import arrived
+from ..keyspace.field_expiry import index_hash
 from ..keyspace.keyspace import Keyspace
 from ..persistence.rdb.reader import SnapshotReader
 from ..values.expiring_hash import ExpiringHash
@@ -125,7 +125,7 @@ class Transfer:
             for index, key, value, expiry_ms in entries:
                 databases[index].put(key, packed(value))
                 if type(value) is ExpiringHash:
-                    arrived(databases[index], key, value)
+                    index_hash(databases[index], key, value)
                 if expiry_ms is not None:
                     databases[index].set_expiry(key, expiry_ms)
         except RdbFormatError as error:

@@ -243,7 +243,7 @@ def _codes_of(payload: bytes) -> list[bytes]:
             raise CommandError("given type is not a function")
         try:
             code, position = rdb.read_string(body, position + 1)
-        except (RdbFormatError, rdb.Short):
+        except (RdbFormatError, rdb.NeedMoreData):
             raise CommandError("Failed loading library data") from None
         codes.append(bytes(code))
     return codes

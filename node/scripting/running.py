@@ -17,16 +17,16 @@ import hiredis
 from pyredis_cluster.gossip.model.slots import key_slot
 
 from ..arguments.numbers import parse_integer
-from ..dispatch.command import GATE_ANY, GATE_DENYOOM, GATE_KEYS, Command
+from ..dispatch.command import CHECK_ANY, CHECK_DENYOOM, CHECK_KEYS, Command
 from ..dispatch.dispatcher import may_use_key
 from ..errors import CommandError, RedirectError
 from ..memory.eviction import LARGE_BYTES
 from ..networking.client import (
-    GUARD_ASKING,
-    GUARD_READONLY,
-    GUARD_SCRIPT,
-    GUARD_TRACKING,
-    GUARD_TRUSTED,
+    CLIENT_ASKING,
+    CLIENT_READONLY,
+    CLIENT_SCRIPT,
+    CLIENT_TRACKING,
+    CLIENT_TRUSTED,
     Client,
 )
 from ..networking.outgoing import Outgoing
@@ -59,7 +59,7 @@ REPLICAS = 2
 LONG_CALL_NS = 5_000_000
 """After a command that took longer others have their turn: to Lua it was one instruction."""
 
-_INHERITED = GUARD_READONLY | GUARD_ASKING | GUARD_TRUSTED | GUARD_TRACKING
+_INHERITED = CLIENT_READONLY | CLIENT_ASKING | CLIENT_TRUSTED | CLIENT_TRACKING
 LOAD_TIMEOUT_NS = 500_000_000
 _BUSY_RANK = 80
 _KILLED = b"ERR Error running script: Script killed by user with %b."
@@ -109,7 +109,7 @@ class Runner:
         self._engine: Engine | None = None
         self.kill_command = kill_command
         self._client = Client(server, 0)
-        self._client.guard = GUARD_SCRIPT
+        self._client.flags = CLIENT_SCRIPT
         self.caller: Client | None = None
         """Whose script runs now; None: no script does."""
         self.name = b""
@@ -167,7 +167,7 @@ class Runner:
             self._check_flags(flags, read_only)
         client, journal, keyspace = self._client, self._server.journal, self._server.keyspace
         client.db, client.user, client.silent = caller.db, caller.user, False
-        client.guard = GUARD_SCRIPT | caller.guard & _INHERITED
+        client.flags = CLIENT_SCRIPT | caller.flags & _INHERITED
         client.tracking = caller.tracking
         self.caller, self.name, self.args = caller, name, args
         self._read_only = read_only or (flags is not None and ScriptFlags.NO_WRITES in flags)
@@ -234,28 +234,30 @@ class Runner:
 
     def _answer(self, args: list[bytes]) -> Answer:
         dispatcher = self._dispatcher
-        commands, reads, writes = self._client.user.plain_calls(self._client.db.index)
+        commands, reads, writes = self._client.user.fast_path_rules(self._client.db.index)
         command = commands.get(args[0])
         served = self._client.db.served
         if (
             command is None
             or command.subcommands
             or not command.args_min <= len(args) <= command.args_max
-            or command.gates & dispatcher.gates
+            or command.check_mask & dispatcher.check_mask
             or not (command.scriptable and self._plain)
-            or (command.gates & GATE_DENYOOM and sum(map(len, args)) >= LARGE_BYTES)
+            or (command.check_mask & CHECK_DENYOOM and sum(map(len, args)) >= LARGE_BYTES)
             or (
                 served is not None
-                and command.gates & GATE_KEYS
+                and command.check_mask & CHECK_KEYS
                 and not (command.single_key and self._is_served(key_slot(args[command.single_key]), served))
             )
-            or (writes is not None and command.gates & GATE_KEYS and not may_use_key(command, args, reads, writes))
+            or (
+                writes is not None and command.check_mask & CHECK_KEYS and not may_use_key(command, args, reads, writes)
+            )
         ):
             try:
                 command = self._admitted(args)
-            except _Refused as refusal:
+            except _Refused as rejection:
                 dispatcher.count_error(CommandError.code)
-                return b"ERR " + str(refusal).encode("utf-8", "surrogateescape"), FAILED
+                return b"ERR " + str(rejection).encode("utf-8", "surrogateescape"), FAILED
             except CommandError as error:
                 dispatcher.count_error(error.code)
                 error.__traceback__ = None  # a constant would gather the frames of all calls, with their arguments
@@ -300,25 +302,25 @@ class Runner:
             raise _Refused("This Redis command is not allowed from script")
         if self._read_only and (command.may_write):
             raise _Refused("Write commands are not allowed from read-only scripts.")
-        refusal: CommandError | None
+        rejection: CommandError | None
         if not self._wrote or not command.is_write:
-            refusal = dispatcher.refusal(self._client, command, args)
+            rejection = dispatcher.check_admission(self._client, command, args)
         else:
-            refusal = dispatcher.denial(self._client, command, args)
-            if refusal is None and dispatcher.router is not None:
-                refusal = dispatcher.router.redirect(self._client, command, args)
-        if isinstance(refusal, RedirectError):
-            raise _Refused(_cluster_text(refusal))
-        if refusal is not None and refusal.code == "MASTERDOWN":
+            rejection = dispatcher.check_permissions(self._client, command, args)
+            if rejection is None and dispatcher.router is not None:
+                rejection = dispatcher.router.redirect(self._client, command, args)
+        if isinstance(rejection, RedirectError):
+            raise _Refused(_cluster_text(rejection))
+        if rejection is not None and rejection.code == "MASTERDOWN":
             raise _Refused("Can not execute the command on a stale replica")
-        if refusal is not None:
+        if rejection is not None:
             command.rejected += 1
-            if refusal.code == "NOPERM":
-                raise _Refused(f"ACL failure in script: {refusal.message}")
-            raise refusal
-        if dispatcher.router is not None and command.gates & GATE_KEYS:
+            if rejection.code == "NOPERM":
+                raise _Refused(f"ACL failure in script: {rejection.message}")
+            raise rejection
+        if dispatcher.router is not None and command.check_mask & CHECK_KEYS:
             self._check_slots(command, args)
-        if command.gates & GATE_DENYOOM:
+        if command.check_mask & CHECK_DENYOOM:
             self._server.eviction.admit(self._client, sum(map(len, args)), 0)
         return command
 
@@ -408,10 +410,10 @@ class Runner:
             is_allowed = client is self._client or "allow_busy" in command.flags or command.name == "select"
             return None if is_allowed else busy
 
-        self._dispatcher.close_gate("busy", GATE_ANY, _BUSY_RANK, refuse)
+        self._dispatcher.add_admission_check("busy", CHECK_ANY, _BUSY_RANK, refuse)
 
     def _idle_again(self) -> None:
-        self._dispatcher.open_gate("busy")
+        self._dispatcher.remove_admission_check("busy")
 
     @property
     def busy_error(self) -> CommandError:
@@ -423,7 +425,7 @@ class Runner:
     def check_killable(self) -> None:
         """check_killable() raises CommandError if the script has written, or is our primary's."""
         assert self.caller is not None
-        if self.caller.guard & GUARD_TRUSTED:
+        if self.caller.flags & CLIENT_TRUSTED:
             raise _PRIMARYS
         if self._wrote:
             raise _UNKILLABLE

@@ -30,7 +30,7 @@ class Scripting:
         self.allow_noscript = False
         """DEBUG SET-DISABLE-DENY-SCRIPTS: scripts may call every command."""
 
-    def judged(self, command: Command, flags: ScriptFlags | None) -> Command:
+    def with_effective_flags(self, command: Command, flags: ScriptFlags | None) -> Command:
         """judged(command, flags) -> the command as Redis judges it for a script with these flags (script.c).
 
         None: the script declares none. Then it may do all, and what it calls is judged.
@@ -44,7 +44,7 @@ class Scripting:
                     names |= {"write"} if ScriptFlags.ALLOW_OOM in flags else {"write", "denyoom"}
                 if ScriptFlags.ALLOW_STALE in flags:
                     names |= {"stale"}
-            found = self._judged[command, flags] = replace(command, flags=names, judge=None)
+            found = self._judged[command, flags] = replace(command, flags=names, effective_flags=None)
         return found
 
     @property

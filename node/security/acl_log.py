@@ -8,7 +8,7 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from ..dispatch.command import Command
-from ..networking.client import GUARD_SCRIPT, Client
+from ..networking.client import CLIENT_SCRIPT, Client
 from ..networking.client_info import info_line
 from .rules import Reason
 
@@ -57,7 +57,7 @@ class AclLog:
     def add(self, client: Client, command: Command | None, reason: Reason, about: bytes, user: bytes) -> None:
         """add(client, command, Reason.KEY, key, user's name): one more denial; without a command, of a connection."""
         self.counts[_COUNTERS[reason]] += 1
-        in_script = bool(client.guard & GUARD_SCRIPT)
+        in_script = bool(client.flags & CLIENT_SCRIPT)
         context = b"lua" if in_script else b"multi" if client.transaction is not None else b"toplevel"
         caller = self._server.dispatcher.caller if in_script else None
         what = reason, context, about, user

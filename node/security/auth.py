@@ -1,6 +1,6 @@
 """Logging in: AUTH and HELLO (Redis: acl.c, ACLAuthenticateUser).
 
-Law: a client that isn't authenticated has GUARD_AUTH, so that dispatch lets it only to what needs no login.
+Law: a client that isn't authenticated has CLIENT_AUTH, so that dispatch lets it only to what needs no login.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ def has_to_wait(client: Client, args: list[bytes], name: bytes) -> bool:
     """
     server, command = client.server, client.command
     delay_ms = login_delay_ms(client, name)
-    if not delay_ms or client.parked is not None:
+    if not delay_ms or client.blocked is not None:
         return False
     if not client.may_block:
         raise CommandError("Too many failed logins, try again later")
     assert command is not None
-    server.blocking.park(
+    server.blocking.block(
         client, args, [], delay_ms, lambda client: server.dispatcher.execute(client, command, args), kind="login"
     )
     return True

@@ -160,8 +160,8 @@ class User:
 
     # -- what dispatch reads
 
-    def plain_calls(self, database: int) -> tuple[dict[bytes, Command], Patterns, Patterns]:
-        """plain_calls(the selected database) -> `commands`, if they may be called there, `reads` and `writes`."""
+    def fast_path_rules(self, database: int) -> tuple[dict[bytes, Command], Patterns, Patterns]:
+        """fast_path_rules(the selected database) -> `commands`, if they may be called there, `reads` and `writes`."""
         is_free = self.databases is None or database in self.databases
         return self.commands if is_free else _NOTHING, self.reads, self.writes
 

@@ -16,7 +16,7 @@ from ..config.config import ConfigFileError
 from ..config.rewrite import replace_file
 from ..dispatch.command import Command
 from ..errors import CommandError, as_text
-from ..networking.client import GUARD_AUTH, GUARD_CLOSING, Client
+from ..networking.client import CLIENT_AUTH, CLIENT_CLOSING, Client
 from .acl_log import AclLog
 from .failed_logins import FailedLogins
 from .rules import UNKNOWN_COMMAND, Reason, RuleError, has_blanks, joined
@@ -284,9 +284,9 @@ def set_authenticated(client: Client, authenticated: bool) -> None:
     """set_authenticated(client, False): it must AUTH before anything else, and has the narrow request limits."""
     client.authenticated = authenticated
     if authenticated:
-        client.guard &= ~GUARD_AUTH
+        client.flags &= ~CLIENT_AUTH
     else:
-        client.guard |= GUARD_AUTH
+        client.flags |= CLIENT_AUTH
     if client.connection is not None:
         client.connection.parser.authenticated = authenticated or client.backend is not None
 
@@ -294,7 +294,7 @@ def set_authenticated(client: Client, authenticated: bool) -> None:
 def _end(client: Client, reason: str) -> None:
     """The client that causes this still gets its reply."""
     if client.frontend is not None and client.frontend.session.is_broadcasting:
-        client.guard |= GUARD_CLOSING  # It may be the cause. The gateway disconnects it after the reply.
+        client.flags |= CLIENT_CLOSING  # It may be the cause. The gateway disconnects it after the reply.
     elif client.connection is not None:
         (client.connection.finish if client.running else client.connection.close)(reason)
 

@@ -11,7 +11,7 @@ OPERATIONS = (b"and", b"or", b"xor", b"not", b"diff", b"diff1", b"andor", b"one"
 """The operations of BITOP. The C extension relies on this order."""
 
 
-def combined_bits(operation: int, values: list[bytes | bytearray], size: int) -> bytearray:
+def combine_bits(operation: int, values: list[bytes | bytearray], size: int) -> bytearray:
     """Apply `OPERATIONS[operation]` to `values` and return a result of `size` bytes. O(n)."""
     name = OPERATIONS[operation]
     # Little-endian, so that shorter strings are padded with zeros at the end.
@@ -73,4 +73,4 @@ def _skip_run(data: bytes | bytearray, skipped: bytes, at: int) -> int:
 
 
 if native is not None:
-    combined_bits, count_ones = native.combined_bits, native.count_ones
+    combine_bits, count_ones = native.combine_bits, native.count_ones

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Protocol, cast
 
-from .expiry_index import FewTimes, Times, timed
+from .expiry_index import SmallExpiryIndex, Times, set_expiry_time
 from .hash import HASHTABLE, LISTPACK, Hash
-from .table import Mapping, Table, grown, scan_step
+from .table import Mapping, Table, scan_step, table_if_large
 
 LISTPACK_EX = b"listpackex"
 
@@ -19,27 +19,27 @@ DELETED_MAX_FIELDS = 1024
 """The most expired fields that are deleted before a random field is chosen."""
 
 
-class Keeper(Protocol):
+class ExpiryHandler(Protocol):
     """Receives the expiration events of a hash while a command uses it."""
 
     def expired(self, fields: list[bytes]) -> None:
         """Handle expired fields that a reader has met. They may be deleted now."""
 
-    def timeless(self) -> None:
+    def on_last_ttl_removed(self) -> None:
         """Handle the removal of the last TTL. The hash may now be converted with `disable_field_expiry`."""
 
 
 class ExpiringFields:
     """A mapping from field to value that hides expired fields."""
 
-    __slots__ = ("entries", "keeper", "now_ms", "times")
+    __slots__ = ("entries", "handler", "now_ms", "times")
 
     def __init__(self, entries: Mapping[bytes], times: Times) -> None:
         self.entries = entries
         """All fields, including expired ones."""
         self.times = times
         self.now_ms = 0
-        self.keeper: Keeper | None = None
+        self.handler: ExpiryHandler | None = None
 
     def __len__(self) -> int:
         return len(self.entries)
@@ -60,7 +60,7 @@ class ExpiringFields:
         """Set a field and keep its TTL."""
         self.entries[field] = value
         if type(self.entries) is dict:
-            self.entries = grown(self.entries)
+            self.entries = table_if_large(self.entries)
 
     def pop(self, field: bytes, default: bytes | None = None) -> bytes | None:
         """Remove a field, even an expired one, and return its value."""
@@ -71,12 +71,12 @@ class ExpiringFields:
     def persist(self, field: bytes) -> bool:
         """Remove a field's TTL and return whether it had one."""
         had_time = self.times.discard(field)
-        if had_time and not self.times and self.keeper is not None:
-            self.keeper.timeless()
+        if had_time and not self.times and self.handler is not None:
+            self.handler.on_last_ttl_removed()
         return had_time
 
     def items(self) -> Iterator[tuple[bytes, bytes]]:
-        if not self.may_hide():
+        if not self.may_have_expired():
             return iter(self.entries.items())
         when, now_ms = self.times.get, self.now_ms
         return (item for item in self.entries.items() if (when_ms := when(item[0])) is None or when_ms > now_ms)
@@ -87,29 +87,29 @@ class ExpiringFields:
     def scan(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, bytes]]]:
         """Scan like `scan_step`. Expired fields count towards `count`, but are not returned."""
         cursor, items = scan_step(self.entries, cursor, count)
-        if self.may_hide():
-            items = [item for item in items if not self.hides(item[0])]
+        if self.may_have_expired():
+            items = [item for item in items if not self.is_expired(item[0])]
         return cursor, items
 
     def delete_due(self) -> None:
         """Pass up to `DELETED_MAX_FIELDS` expired fields to the handler."""
-        if self.keeper is not None:
-            self.keeper.expired(self.times.due(self.now_ms, DELETED_MAX_FIELDS) or [])
+        if self.handler is not None:
+            self.handler.expired(self.times.due(self.now_ms, DELETED_MAX_FIELDS) or [])
 
-    def hides(self, field: bytes) -> bool:
+    def is_expired(self, field: bytes) -> bool:
         """Return whether the field has expired, without notifying the handler."""
         when_ms = self.times.get(field)
         return when_ms is not None and when_ms <= self.now_ms
 
-    def may_hide(self) -> bool:
+    def may_have_expired(self) -> bool:
         """Return False if it is certain that no field has expired."""
         return bool(self.times) and self.times.first_ms() <= self.now_ms
 
     def _expire_if_due(self, field: bytes) -> bool:
-        if not self.hides(field):
+        if not self.is_expired(field):
             return False
-        if self.keeper is not None:
-            self.keeper.expired([field])
+        if self.handler is not None:
+            self.handler.expired([field])
         return True
 
 
@@ -121,15 +121,15 @@ class ExpiringHash(Hash):
     fields: ExpiringFields  # type: ignore[assignment]
 
     @classmethod
-    def of_times(
+    def with_ttls(
         cls, items: dict[bytes, bytes], times: dict[bytes, int], entries_max: int, value_max_bytes: int
     ) -> Hash:
         """Build a hash from fields and their expiry times. Without any, return an ordinary `Hash`. O(n)."""
         result = Hash.of(items.items(), entries_max, value_max_bytes)
         if times:
-            fields = begin_times(result).fields
+            fields = enable_field_expiry(result).fields
             for field, when_ms in times.items():
-                fields.times = timed(fields.times, field, when_ms)
+                fields.times = set_expiry_time(fields.times, field, when_ms)
         return result
 
     def set(self, name: bytes, value: bytes, entries_max: int, value_max_bytes: int) -> bool:
@@ -149,13 +149,13 @@ class ExpiringHash(Hash):
 
     def expire_at(self, name: bytes, when_ms: int) -> None:
         """Set the expiry time of an existing field."""
-        self.fields.times = timed(self.fields.times, name, when_ms)
+        self.fields.times = set_expiry_time(self.fields.times, name, when_ms)
 
     def copy(self) -> Hash:
         result = Hash()
         entries = self.fields.entries
         result.fields = dict(entries) if type(entries) is dict else Table(dict(entries.items()))
-        copied = begin_times(result)
+        copied = enable_field_expiry(result)
         copied.encoding = self.encoding
         for field in self.fields.times:
             copied.expire_at(field, cast(int, self.fields.times.get(field)))
@@ -168,18 +168,18 @@ class ExpiringHash(Hash):
         assert type(self.fields.entries) is dict or isinstance(self.fields.entries, Table)
 
 
-def begin_times(value: Hash) -> ExpiringHash:
+def enable_field_expiry(value: Hash) -> ExpiringHash:
     """Convert a hash to an `ExpiringHash` in place, and return it. O(1)."""
     if type(value) is not ExpiringHash:
         entries = value.fields
         value.__class__ = ExpiringHash
-        value.fields = cast(Any, ExpiringFields(entries, FewTimes()))
+        value.fields = cast(Any, ExpiringFields(entries, SmallExpiryIndex()))
         if value.encoding is LISTPACK:
             value.encoding = LISTPACK_EX
     return cast(ExpiringHash, value)
 
 
-def end_times(value: ExpiringHash) -> None:
+def disable_field_expiry(value: ExpiringHash) -> None:
     """Convert a hash without TTLs back to an ordinary `Hash` in place. O(1)."""
     fields = value.fields
     assert not fields.times

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from itertools import chain, islice
 from random import Random
 
-from ..values.table import CompactDict, Mapping, Table, grown, scan_step
+from ..values.table import CompactDict, Mapping, Table, scan_step, table_if_large
 
 BUCKET_SHIFT = 8
 """Keys that expire within the same 256 ms share a bucket."""
@@ -25,7 +25,7 @@ LAG_BITS = 18
 
 LAG_MAX = (1 << LAG_BITS) - 1
 
-FEW_MAX = 512
+SMALL_INDEX_MAX = 512
 """The size limit of a `SmallExpiryIndex`. An empty `ExpiryIndex` takes 18 KB."""
 
 STALE_BUCKETS_MAX = 64
@@ -95,7 +95,7 @@ class ExpiryIndex:
             heapq.heappush(self._heap, bucket)
             return
         keys[key] = None
-        self._buckets[bucket] = grown(keys)
+        self._buckets[bucket] = table_if_large(keys)
 
     def _leave(self, key: bytes, bucket: int) -> None:
         keys = self._buckets[bucket]
@@ -177,7 +177,7 @@ class ExpiryIndex:
         assert all(self._buckets.values())
 
 
-class FewTimes(dict[bytes, int]):
+class SmallExpiryIndex(dict[bytes, int]):
     """An `ExpiryIndex` for at most `SMALL_INDEX_MAX` keys, which searches linearly."""
 
     __slots__ = ()
@@ -195,13 +195,13 @@ class FewTimes(dict[bytes, int]):
         return min(self.values())
 
 
-Times = FewTimes | ExpiryIndex
+Times = SmallExpiryIndex | ExpiryIndex
 
 
-def timed(times: Times, key: bytes, when_ms: int) -> Times:
+def set_expiry_time(times: Times, key: bytes, when_ms: int) -> Times:
     """Set a key's expiry time and return the index, or its replacement if it has outgrown a small one."""
     times.set(key, when_ms)
-    if type(times) is not FewTimes or len(times) <= FEW_MAX:
+    if type(times) is not SmallExpiryIndex or len(times) <= SMALL_INDEX_MAX:
         return times
     index = ExpiryIndex()
     for each, expiry_ms in times.items():

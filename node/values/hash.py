@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import chain
 
-from .table import DICT_MAX_ENTRIES, Mapping, Table, grown
+from .table import DICT_MAX_ENTRIES, Mapping, Table, table_if_large
 
 LISTPACK = b"listpack"
 HASHTABLE = b"hashtable"
@@ -31,7 +31,7 @@ class Hash:
         """Build a hash in the encoding that loading it would give. O(n)."""
         result = cls()
         fields = dict(items)
-        result.fields = grown(fields)
+        result.fields = table_if_large(fields)
         longest = max(chain(map(len, fields), map(len, fields.values())), default=0)
         if len(fields) > entries_max or longest > value_max_bytes:
             result.encoding = HASHTABLE

@@ -72,7 +72,7 @@ class List:
         size_bytes: The size that the list would have as one listpack, with integers counted as strings.
     """
 
-    __slots__ = ("_first_block", "_look_at_bytes", "_pack_from", "encoding", "hidden", "items", "size_bytes")
+    __slots__ = ("_check_at_bytes", "_first_block", "_pack_from", "encoding", "hidden", "items", "size_bytes")
 
     type_name = b"list"
 
@@ -81,7 +81,7 @@ class List:
         self.hidden = 0
         self.size_bytes = HEADER_BYTES
         self.encoding = LISTPACK
-        self._look_at_bytes = ANY_FITS_BYTES
+        self._check_at_bytes = ANY_FITS_BYTES
         self._first_block = _NO_BLOCK
         self._pack_from = 0
 
@@ -98,7 +98,7 @@ class List:
                 ends = result.slice(0, END_ELEMENTS), result.slice(len(result) - END_ELEMENTS, len(result))
                 result.items = deque(chain(ends[0], inside, ends[1]))
                 result.hidden = count_hidden(result.items)
-            result._look_at_bytes = result.size_bytes + result._pack_interval_bytes()
+            result._check_at_bytes = result.size_bytes + result._pack_interval_bytes()
         return result
 
     @classmethod
@@ -125,7 +125,7 @@ class List:
     def append(self, element: bytes, fill: int) -> int:
         """Push an element onto the tail and return the new length."""
         length = len(element)
-        if self.size_bytes + length > self._look_at_bytes or fill >= 0:
+        if self.size_bytes + length > self._check_at_bytes or fill >= 0:
             self._prepare_insert(length, 1, fill)
         self.items.append(element)
         self.size_bytes += length + 2 if length < 64 else length + 4
@@ -134,7 +134,7 @@ class List:
     def appendleft(self, element: bytes, fill: int) -> int:
         """Push an element onto the head and return the new length."""
         length = len(element)
-        if self.size_bytes + length > self._look_at_bytes or fill >= 0:
+        if self.size_bytes + length > self._check_at_bytes or fill >= 0:
             self._prepare_insert(length, 1, fill)
         self.items.appendleft(element)
         self.size_bytes += length + 2 if length < 64 else length + 4
@@ -201,15 +201,15 @@ class List:
     def _prepare_insert(self, more_bytes: int, more_entries: int, fill: int) -> None:
         """Convert to a quicklist if an insertion would exceed the limit (Redis: listTypeTryConvertListpack)."""
         if self.encoding is QUICKLIST:
-            if self.size_bytes + more_bytes > self._look_at_bytes:
+            if self.size_bytes + more_bytes > self._check_at_bytes:
                 self._pack_behind_ends()
         elif exceeds(fill, self.size_bytes + more_bytes, len(self) + more_entries):
             self.encoding = QUICKLIST
-            self._look_at_bytes = self.size_bytes + self._pack_interval_bytes()
+            self._check_at_bytes = self.size_bytes + self._pack_interval_bytes()
 
     def _account_for_run(self, run: list[bytes]) -> None:
         self.size_bytes += entries_bytes(run)
-        if self.encoding is QUICKLIST and self.size_bytes > self._look_at_bytes:
+        if self.encoding is QUICKLIST and self.size_bytes > self._check_at_bytes:
             self._pack_behind_ends()
 
     def _convert_if_small(self, fill: int) -> None:
@@ -226,7 +226,7 @@ class List:
             fits = count <= max(1, fill) // 2 and (count == 1 or self.size_bytes <= SAFETY_BYTES)
         if fits:
             self.encoding = LISTPACK
-            self._look_at_bytes = ANY_FITS_BYTES
+            self._check_at_bytes = ANY_FITS_BYTES
 
     # Blocks
 
@@ -250,7 +250,7 @@ class List:
 
     def _pack_behind_ends(self) -> None:
         """Pack the elements behind both ends, where there are enough for a run. The work is bounded."""
-        self._look_at_bytes = self.size_bytes + self._pack_interval_bytes()
+        self._check_at_bytes = self.size_bytes + self._pack_interval_bytes()
         if self._can_pack():
             self._pack_behind_end(left=False)
             self._pack_behind_end(left=True)
@@ -278,11 +278,11 @@ class List:
         if self.encoding is QUICKLIST:
             # A queue that is filled as fast as it is drained never grows, so popped bytes also count towards the next
             # packing. The block's own elements do not, so that a list that is only drained is not packed again.
-            self._look_at_bytes -= len(block) + BLOCK_ELEMENTS
+            self._check_at_bytes -= len(block) + BLOCK_ELEMENTS
             until_bytes = self._pack_interval_bytes()
-            if self.size_bytes + until_bytes - self._look_at_bytes > until_bytes // 4:
+            if self.size_bytes + until_bytes - self._check_at_bytes > until_bytes // 4:
                 self._pack_behind_end(left=not left)
-                self._look_at_bytes = self.size_bytes + until_bytes
+                self._check_at_bytes = self.size_bytes + until_bytes
         if left:
             self._find_first_block(BLOCK_ELEMENTS)
         return elements[0 if left else -1]
@@ -474,7 +474,7 @@ class List:
         result.hidden = self.hidden
         result.size_bytes = self.size_bytes
         result.encoding = self.encoding
-        result._look_at_bytes = self._look_at_bytes
+        result._check_at_bytes = self._check_at_bytes
         return result
 
     def _check(self) -> None:
@@ -483,5 +483,5 @@ class List:
         assert elements == [*reversed(self)][::-1]
         assert self.size_bytes == HEADER_BYTES + sum(map(entry_bytes, elements))
         assert self.hidden == count_hidden(self.items)
-        assert self.encoding is QUICKLIST or self._look_at_bytes == ANY_FITS_BYTES
+        assert self.encoding is QUICKLIST or self._check_at_bytes == ANY_FITS_BYTES
         assert self.encoding in (LISTPACK, QUICKLIST)

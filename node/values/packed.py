@@ -19,7 +19,7 @@ from . import hash as hash_values
 from . import list as list_values
 from . import set as set_values
 from . import sorted_set as sorted_set_values
-from .expiring_hash import LISTPACK_EX, ExpiringHash, begin_times
+from .expiring_hash import LISTPACK_EX, ExpiringHash, enable_field_expiry
 from .hash import Hash
 from .list import List
 from .set import Set
@@ -55,7 +55,7 @@ def _expiring_hash(data: bytes) -> ExpiringHash:
     fields, times = unpackb(data, raw=True, strict_map_key=False)
     result = Hash()
     result.fields = fields
-    expiring = begin_times(result)
+    expiring = enable_field_expiry(result)
     for field, when_ms in times.items():
         expiring.expire_at(field, when_ms)
     return expiring
@@ -168,7 +168,7 @@ def kind_of(value: Any) -> type:
     return _FORMATS[value[0]].kind if type(value) is Packed else type(value)
 
 
-def has_times(value: Any) -> bool:
+def has_field_ttls(value: Any) -> bool:
     """Return whether the value is a hash, packed or not, with field TTLs."""
     return type(value) is ExpiringHash or (type(value) is Packed and value[0] == _EXPIRING_HASH)
 

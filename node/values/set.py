@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from random import Random
 from typing import Protocol
 
-from .table import DICT_MAX_ENTRIES, Mapping, Table, grown, random_key, scan_step
+from .table import DICT_MAX_ENTRIES, Mapping, Table, random_key, scan_step, table_if_large
 
 INTSET = b"intset"
 LISTPACK = b"listpack"
@@ -53,7 +53,7 @@ class Set:
     type_name = b"set"
 
     def __init__(self, members: Iterable[bytes] = (), encoding: bytes = INTSET) -> None:
-        self.entries: Mapping[None] = grown(dict.fromkeys(members))
+        self.entries: Mapping[None] = table_if_large(dict.fromkeys(members))
         self.encoding = _ENCODINGS[encoding]
 
     @classmethod

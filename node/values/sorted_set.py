@@ -10,7 +10,7 @@ from math import isnan
 from random import Random
 
 from .score_index import ScoreIndex
-from .table import Mapping, Table, grown, random_key, scan_step
+from .table import Mapping, Table, random_key, scan_step, table_if_large
 
 UNORDERED_MAX_ENTRIES = 1024
 """Larger sets always have an index."""
@@ -38,7 +38,7 @@ class SortedSet:
         if self.encoding is LISTPACK and scores:
             scores = {member: score + 0.0 for member, score in scores.items()}
         scores = scores or {}
-        self.scores: Mapping[float] = grown(scores)
+        self.scores: Mapping[float] = table_if_large(scores)
         self._index: ScoreIndex | None = None
         if len(scores) > UNORDERED_MAX_ENTRIES:
             self._index = ScoreIndex(scores.items())
@@ -48,7 +48,7 @@ class SortedSet:
         """Rebuild a packed sorted set, taking ownership of `scores`. O(1)."""
         result = cls.__new__(cls)
         result.encoding = LISTPACK
-        result.scores = grown(scores)
+        result.scores = table_if_large(scores)
         result._index = None
         return result
 
@@ -60,7 +60,7 @@ class SortedSet:
 
     def copy(self) -> SortedSet:
         result = SortedSet(None, self.encoding)
-        result.scores = grown(dict(self.scores.items()))
+        result.scores = table_if_large(dict(self.scores.items()))
         result._index = None if self._index is None else self._index.copy()
         return result
 
@@ -89,7 +89,7 @@ class SortedSet:
             before = scores.get(member)
             scores[member] = score
             if before is None:
-                self.scores = grown(scores)
+                self.scores = table_if_large(scores)
         index = self._index
         if index is None:
             if len(scores) > UNORDERED_MAX_ENTRIES:
@@ -133,7 +133,7 @@ class SortedSet:
         del self.scores[pair[0]]
         return pair
 
-    def outgrow(self, entries_max: int, value_max: int, longest: int) -> None:
+    def convert_if_large(self, entries_max: int, value_max: int, longest: int) -> None:
         """Switch to the skiplist encoding if a limit is exceeded. `longest` is the size of the longest new member."""
         if self.encoding is LISTPACK and (len(self.scores) > entries_max or longest > value_max):
             self.encoding = SKIPLIST

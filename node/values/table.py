@@ -259,7 +259,7 @@ class Table(Generic[V]):
 Mapping = CompactDict[bytes, V] | Table[V]
 
 
-def grown(mapping: Mapping[V]) -> Mapping[V]:
+def table_if_large(mapping: Mapping[V]) -> Mapping[V]:
     """Return `mapping`, or a `Table` to use in its place if it is a dict with more than `DICT_MAX_ENTRIES`."""
     if isinstance(mapping, Table) or len(mapping) <= DICT_MAX_ENTRIES:
         return mapping
@@ -282,7 +282,7 @@ def random_key(mapping: Mapping[V], rng: Random) -> bytes:
     return next(islice(mapping, int(rng.random() * len(mapping)), None))
 
 
-def spread(keys: Mapping[V], count: int, rng: Random) -> list[bytes]:
+def sample_keys(keys: Mapping[V], count: int, rng: Random) -> list[bytes]:
     """Return up to `count` keys from all over the mapping."""
     if isinstance(keys, Table):
         return [keys.random_key(rng) for _ in range(count)]

@@ -94,7 +94,7 @@ def filled() -> Keyspace:
 
 def contents(keyspace: Keyspace) -> dict[tuple[int, bytes], tuple[Any, int | None]]:
     return {
-        (database.index, key): (plain(database.peek(key)), database.expiry_ms(key))
+        (database.index, key): (plain(database.get_raw(key)), database.expiry_ms(key))
         for database in keyspace.databases
         for key in database.keys()  # noqa: SIM118 - a Database is no mapping
     }

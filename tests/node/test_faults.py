@@ -41,7 +41,7 @@ def saving(node: Node) -> bool:
     return any(name.startswith("temp-") for name in os.listdir(node.directory))
 
 
-def parked(node: Node, *args: bytes) -> socket.socket:
+def blocked(node: Node, *args: bytes) -> socket.socket:
     sock = socket.create_connection(("127.0.0.1", node.port), timeout=STOP_TIMEOUT_S)
     sock.sendall(encode_command(list(args)))
     return sock
@@ -68,7 +68,7 @@ def test_sigterm_under_load_with_parked_clients_saves_and_ends(processes: Proces
     node = processes.node(save="3600 1", enable_debug_command="yes")
     populate(node, 1000)
     with (
-        parked(node, b"BLPOP", b"q", b"0") as waiting,
+        blocked(node, b"BLPOP", b"q", b"0") as waiting,
         socket.create_connection(("127.0.0.1", node.port), timeout=STOP_TIMEOUT_S) as deaf,
         socket.create_connection(("127.0.0.1", node.port), timeout=STOP_TIMEOUT_S) as busy,
     ):
@@ -185,7 +185,7 @@ def test_a_kill_in_the_middle_of_a_save_leaves_the_old_file(processes: Processes
     node.call("SAVE")
     old = (node.directory / "dump.rdb").read_bytes()
     populate(node, 300_000)
-    with parked(node, b"SAVE"):
+    with blocked(node, b"SAVE"):
         wait_until(lambda: saving(node), "the save began")
         node.kill()
     assert (node.directory / "dump.rdb").read_bytes() == old

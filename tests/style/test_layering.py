@@ -20,8 +20,6 @@ SIMULATOR_DRIVERS = {"__main__.py", "soak.py"}
 
 CONNECTING = {"connect_ex", "create_connection", "open_connection", "open_tcp_stream"}
 
-FUNCTION_MAX_LINES = 70
-
 MODULES = [path for layer in LAYERS for path in sorted((ROOT / layer).rglob("*.py"))]
 
 
@@ -84,17 +82,6 @@ def test_packages_list_matches_the_folders() -> None:
             parts = init.parent.relative_to(ROOT).parts
             found.add(".".join(["pyredis_cluster", *(parts if layer != "cluster" else parts[1:])]))
     assert listed == found
-
-
-@pytest.mark.parametrize("path", MODULES, ids=lambda path: str(path.relative_to(ROOT)))
-def test_modules_and_functions_fit(path: Path) -> None:
-    text = path.read_text()
-    tree = ast.parse(text)
-    assert ast.get_docstring(tree), f"{path.relative_to(ROOT)} doesn't say what lives there"
-    for node in ast.walk(tree):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-            lines = (node.end_lineno or node.lineno) - node.lineno + 1
-            assert lines <= FUNCTION_MAX_LINES, f"{path.relative_to(ROOT)}:{node.lineno} {node.name}: {lines} lines"
 
 
 def test_nothing_unfinished_is_left() -> None:

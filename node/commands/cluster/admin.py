@@ -16,7 +16,7 @@ from ...cluster.cluster import Cluster
 from ...dispatch.command import command
 from ...dispatch.docs import container_help
 from ...errors import CommandError, SyntaxError_, as_text, subcommand_error
-from ...networking.client import GUARD_ASKING, GUARD_READONLY, Client
+from ...networking.client import CLIENT_ASKING, CLIENT_READONLY, Client
 from ...resp.reply import OK, bulk_array, integer, simple
 
 GROUP = "cluster"
@@ -341,7 +341,7 @@ def asking(client: Client, args: list[bytes]) -> bytes:
     """
     require_cluster(client)
     client.cluster_aware = True
-    client.guard |= GUARD_ASKING
+    client.flags |= CLIENT_ASKING
     return OK
 
 
@@ -354,7 +354,7 @@ def readonly(client: Client, args: list[bytes]) -> bytes:
     """
     require_cluster(client)
     client.cluster_aware = True
-    client.guard |= GUARD_READONLY
+    client.flags |= CLIENT_READONLY
     return OK
 
 
@@ -367,5 +367,5 @@ def readwrite(client: Client, args: list[bytes]) -> bytes:
     """
     require_cluster(client)
     client.cluster_aware = True
-    client.guard &= ~GUARD_READONLY
+    client.flags &= ~CLIENT_READONLY
     return OK

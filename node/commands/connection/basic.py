@@ -6,7 +6,7 @@ from ...arguments.numbers import INT_MAX, parse_integer, parse_integer_between
 from ...arguments.options import Options, option
 from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_, as_text
-from ...networking.client import GUARD_ASKING, GUARD_NO_TOUCH, GUARD_PUBSUB, GUARD_READONLY, GUARD_REPLY, Client
+from ...networking.client import CLIENT_ASKING, CLIENT_NO_TOUCH, CLIENT_PUBSUB, CLIENT_READONLY, CLIENT_REPLY, Client
 from ...networking.client_info import check_client_name
 from ...resp.reply import EMPTY_ARRAY, NO_REPLY, OK, PONG, RESP2, RESP3, bulk, bulk_array, integer, simple
 from ...security.auth import authenticate, begin_as_default, has_to_wait
@@ -31,11 +31,11 @@ def ping(client: Client, args: list[bytes]) -> bytes:
     Tells that the server answers.
     Complexity: O(1)
     """
-    if len(args) == 1 and not client.guard:
+    if len(args) == 1 and not client.flags:
         return PONG
     if len(args) > 2:
         raise CommandError("wrong number of arguments for 'ping' command")
-    if client.guard & GUARD_PUBSUB and client.resp is RESP2:
+    if client.flags & CLIENT_PUBSUB and client.resp is RESP2:
         return bulk_array([b"pong", args[-1] if len(args) > 1 else b""])  # in the form of a message
     return bulk(args[1]) if len(args) > 1 else PONG
 
@@ -95,7 +95,7 @@ def reset(client: Client, args: list[bytes]) -> bytes:
     client.name = b""
     is_skipped, client.reply_mode = client.reply_mode == b"skipped", b"on"
     client.no_evict = False
-    client.guard &= ~(GUARD_REPLY | GUARD_ASKING | GUARD_READONLY | GUARD_NO_TOUCH)
+    client.flags &= ~(CLIENT_REPLY | CLIENT_ASKING | CLIENT_READONLY | CLIENT_NO_TOUCH)
     begin_as_default(client)
     return NO_REPLY if is_skipped else simple(b"RESET")
 
@@ -135,8 +135,8 @@ class _HelloOptions(Options):
     name: bytes | None = option("SETNAME", _client_name, None)
 
     @classmethod
-    def refusal(cls, word: bytes) -> CommandError:
-        """As `Options.refusal`, with the word."""
+    def rejection(cls, word: bytes) -> CommandError:
+        """As `Options.rejection`, with the word."""
         return CommandError(f"Syntax error in HELLO option '{as_text(word)}'")
 
 

@@ -7,8 +7,8 @@ from ...dispatch.command import command
 from ...dispatch.docs import container_help
 from ...dispatch.pausing import PausePurpose
 from ...errors import CommandError, SyntaxError_, as_text, subcommand_error
-from ...networking.client import GUARD_NO_TOUCH, GUARD_REPLY, Client
-from ...networking.client_info import check_client_name, info_line, is_plain_attribute
+from ...networking.client import CLIENT_NO_TOUCH, CLIENT_REPLY, Client
+from ...networking.client_info import check_client_name, info_line, is_valid_attribute
 from ...observability.client_filters import ClientFilters, KillFilters, visible_clients
 from ...resp.reply import NO_REPLY, OK, ONE, ZERO, integer
 
@@ -114,7 +114,7 @@ def client_setinfo(client: Client, args: list[bytes]) -> bytes:
     attribute, value = args[2].lower(), args[3]
     if attribute not in (b"lib-name", b"lib-ver"):
         raise CommandError(f"Unrecognized option '{as_text(args[2])}'")
-    if not is_plain_attribute(value):
+    if not is_valid_attribute(value):
         raise CommandError(f"{as_text(args[2])} cannot contain spaces, newlines or special characters.")
     if attribute == b"lib-name":
         client.lib_name = value
@@ -133,13 +133,13 @@ def client_reply(client: Client, args: list[bytes]) -> bytes:
     mode = args[2].lower()
     if mode == b"on":
         client.reply_mode = b"on"
-        client.guard &= ~GUARD_REPLY
+        client.flags &= ~CLIENT_REPLY
         return OK
     if mode not in (b"off", b"skip"):
         raise SyntaxError_
     if client.reply_mode != b"off":
         client.reply_mode = mode
-    client.guard |= GUARD_REPLY
+    client.flags |= CLIENT_REPLY
     return NO_REPLY
 
 
@@ -168,9 +168,9 @@ def client_no_touch(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     if _switch(args[2]):
-        client.guard |= GUARD_NO_TOUCH
+        client.flags |= CLIENT_NO_TOUCH
     else:
-        client.guard &= ~GUARD_NO_TOUCH
+        client.flags &= ~CLIENT_NO_TOUCH
     return OK
 
 

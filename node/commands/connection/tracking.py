@@ -8,7 +8,7 @@ from ...arguments.numbers import parse_integer
 from ...arguments.options import Options, flag, repeated
 from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_
-from ...networking.client import GUARD_CACHING, Client
+from ...networking.client import CLIENT_CACHING, Client
 from ...pubsub.tracking import Tracked, check_prefixes
 from ...resp.reply import MINUS_ONE, OK, bulk, bulk_array, integer
 
@@ -90,7 +90,7 @@ def client_caching(client: Client, args: list[bytes]) -> bytes:
         raise CommandError("CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.")
     if word not in (b"yes", b"no"):
         raise SyntaxError_
-    client.guard |= GUARD_CACHING
+    client.flags |= CLIENT_CACHING
     return OK
 
 

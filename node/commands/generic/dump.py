@@ -9,7 +9,7 @@ from ...arguments.options import Options, flag, option
 from ...dispatch.command import command, key
 from ...encodings.errors import RdbFormatError
 from ...errors import CommandError
-from ...keyspace.accesses import Noted
+from ...keyspace.accesses import AccessMetric
 from ...keyspace.expiry_rule import ExpiryPolicy
 from ...keyspace.sizes import value_bytes
 from ...networking.client import Client
@@ -43,7 +43,7 @@ def dump(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(n) in the size of the value.
     """
-    value = client.db.read(args[1])
+    value = client.db.lookup_read(args[1])
     return client.resp.null if value is None else bulk(dump_value(value))
 
 
@@ -73,10 +73,10 @@ class _RestoreOptions(Options):
 def _note_uses(client: Client, name: bytes, options: _RestoreOptions) -> None:
     if options.idle_seconds is None and options.frequency is None:
         return
-    uses = client.server.eviction.uses()
-    if uses.noted is Noted.FREQUENCY and options.frequency is not None:
+    uses = client.server.eviction.access_metadata()
+    if uses.metric is AccessMetric.FREQUENCY and options.frequency is not None:
         uses.set_frequency(client.db, name, options.frequency)
-    elif uses.noted is not Noted.FREQUENCY and options.idle_seconds is not None:
+    elif uses.metric is not AccessMetric.FREQUENCY and options.idle_seconds is not None:
         uses.set_idle(client.db, name, options.idle_seconds * 1000)
 
 
@@ -84,7 +84,7 @@ def _restore(client: Client, args: list[bytes]) -> bytes:
     database = client.db
     name = args[1]
     options = _RestoreOptions.parse(args, 4) if len(args) > 4 else _RestoreOptions()
-    if not options.replace and database.find(name) is not None:
+    if not options.replace and database.lookup_write(name) is not None:
         raise CommandError("Target key name already exists.", "BUSYKEY")
     ttl_ms = parse_integer(args[2])
     if ttl_ms < 0:
@@ -108,7 +108,7 @@ def _restore(client: Client, args: list[bytes]) -> bytes:
     now_ms = client.server.clock.now_ms
     when_ms = ttl_ms if options.absolute else min(ttl_ms + now_ms, INT64_MAX)
     if when_ms <= now_ms and database.keyspace.expiry_policy is ExpiryPolicy.DELETE:
-        if options.replace and database.peek(name) is not None:
+        if options.replace and database.get_raw(name) is not None:
             database.drop(name)
             client.propagate_as([b"UNLINK" if client.server.config.lazyfree_lazy_server_del else b"DEL", name])
         return OK

@@ -67,7 +67,7 @@ def expire_at(client: Client, name: bytes, when_ms: int) -> None:
         client.propagate_as([b"UNLINK" if client.server.config.lazyfree_lazy_expire else b"DEL", name])
         return
     db.set_expiry(name, when_ms)
-    db.modified(name)
+    db.mark_modified(name)
     client.propagated = [[b"PEXPIREAT", name, b"%d" % when_ms]]
 
 
@@ -80,8 +80,8 @@ class Conditions(Options):
     lt: bool = flag("LT")
 
     @classmethod
-    def refusal(cls, word: bytes) -> CommandError:
-        """As `Options.refusal`, with the word."""
+    def rejection(cls, word: bytes) -> CommandError:
+        """As `Options.rejection`, with the word."""
         return CommandError(f"Unsupported option {as_text(word)}")
 
     def check(self) -> None:
@@ -112,7 +112,7 @@ def _expire(client: Client, args: list[bytes], unit_ms: int, base_ms: int) -> by
     when_ms += base_ms
     name = args[1]
     db = client.db
-    if db.find(name) is None:
+    if db.lookup_write(name) is None:
         return ZERO
     if conditions is not None and not conditions.permit(db.expiry_ms(name), when_ms):
         return ZERO
@@ -197,7 +197,7 @@ def pexpireat(client: Client, args: list[bytes]) -> bytes:
 
 def _time_left(client: Client, name: bytes, unit_ms: int, since_ms: int) -> bytes:
     db = client.db
-    if db.look(name) is None:
+    if db.lookup_notouch(name) is None:
         return MINUS_TWO
     when_ms = db.expiry_ms(name)
     if when_ms is None:
@@ -296,7 +296,7 @@ def persist(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     db = client.db
-    if db.find(args[1]) is None or not db.clear_expiry(args[1]):
+    if db.lookup_write(args[1]) is None or not db.clear_expiry(args[1]):
         return ZERO
-    db.modified(args[1])
+    db.mark_modified(args[1])
     return ONE

@@ -85,7 +85,7 @@ def exists(client: Client, args: list[bytes]) -> bytes:
     Determines whether one or more keys exist.
     Complexity: O(N) where N is the number of keys to check.
     """
-    look = client.db.look
+    look = client.db.lookup_notouch
     found = 0
     for name in args[1:]:
         found += look(name) is not None
@@ -108,7 +108,7 @@ def touch(client: Client, args: list[bytes]) -> bytes:
     Returns the number of existing keys out of those specified after updating the time they were last accessed.
     Complexity: O(N) where N is the number of keys that will be touched.
     """
-    read = client.db.read
+    read = client.db.lookup_read
     return integer(sum(read(name) is not None for name in args[1:]))
 
 
@@ -127,7 +127,7 @@ def type_(client: Client, args: list[bytes]) -> bytes:
     Determines the type of value stored at a key.
     Complexity: O(1)
     """
-    value = client.db.look(args[1])
+    value = client.db.lookup_notouch(args[1])
     return simple(b"none" if value is None else type_name(value))
 
 
@@ -168,8 +168,8 @@ def _move(source: Database, name: bytes, target: Database, new_name: bytes, word
     target.replace(new_name, value)
     if when_ms is not None:
         target.set_expiry(new_name, when_ms)
-    source.tell(name, word + b"_from")
-    target.tell(new_name, word + b"_to")
+    source.notify(name, word + b"_from")
+    target.notify(new_name, word + b"_to")
     keyspace.dirty = before + 1
 
 
@@ -190,10 +190,10 @@ def rename(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     db = client.db
-    if db.find(args[1]) is None:
+    if db.lookup_write(args[1]) is None:
         raise NoSuchKeyError
     if args[1] != args[2]:
-        db.find(args[2])  # if it has expired, that is told first
+        db.lookup_write(args[2])  # if it has expired, that is told first
         _move(db, args[1], db, args[2], b"rename")
     return OK
 
@@ -215,9 +215,9 @@ def renamenx(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     db = client.db
-    if db.find(args[1]) is None:
+    if db.lookup_write(args[1]) is None:
         raise NoSuchKeyError
-    if db.find(args[2]) is not None:
+    if db.lookup_write(args[2]) is not None:
         return ZERO
     _move(db, args[1], db, args[2], b"rename")
     return ONE
@@ -262,7 +262,7 @@ def move(client: Client, args: list[bytes]) -> bytes:
     if target is client.db:
         raise CommandError("source and destination objects are the same")
     _check_slot(client.db, args[1], target, args[1])
-    if client.db.find(args[1]) is None or target.find(args[1]) is not None:
+    if client.db.lookup_write(args[1]) is None or target.lookup_write(args[1]) is not None:
         return ZERO
     _move(client.db, args[1], target, args[1], b"move")
     return ONE
@@ -294,13 +294,13 @@ def copy(client: Client, args: list[bytes]) -> bytes:
     if options.database is not None:
         target = _database(client, options.database)
     if end < len(args):
-        raise options.refusal(args[end])
+        raise options.rejection(args[end])
     name, new_name = args[1], args[2]
     if target is db and name == new_name:
         raise CommandError("source and destination objects are the same")
     _check_slot(db, name, target, new_name)
-    value = db.read(name)
-    if value is None or (target.find(new_name) is not None and not options.replace):
+    value = db.lookup_read(name)
+    if value is None or (target.lookup_write(new_name) is not None and not options.replace):
         return ZERO
     when_ms = db.expiry_ms(name)
     target.replace(new_name, copied(value))

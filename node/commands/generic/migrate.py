@@ -102,25 +102,25 @@ def migrate(client: Client, args: list[bytes]) -> bytes:
     database = client.db
     found: list[tuple[bytes, Value]] = []
     for name in request.keys:
-        value = database.read(name)
+        value = database.lookup_read(name)
         if value is not None:
             found.append((name, value))
     if not found:
         return simple(b"NOKEY")
     names, payload = _encode(client, request, found)
     try:
-        acknowledged, refusal = _transfer(client, request, names, payload)
+        acknowledged, rejection = _transfer(client, request, names, payload)
     except _TransferError as error:
-        acknowledged, refusal = error.acknowledged, error
+        acknowledged, rejection = error.acknowledged, error
     if acknowledged and not request.copy:
         for name in acknowledged:
             database.drop(name)
         client.propagate_as([b"DEL", *acknowledged])
-    if refusal is None:
+    if rejection is None:
         return OK
     # Not raised: some keys may have gone, and a raised error stands for no effect at all.
     assert client.command is not None
-    return client.server.dispatcher.failed(client.command, refusal)
+    return client.server.dispatcher.failed(client.command, rejection)
 
 
 def _encode(client: Client, request: _Request, found: list[tuple[bytes, Value]]) -> tuple[list[bytes], bytes]:
@@ -170,17 +170,17 @@ def _transfer(
             replies = link.exchange(b"".join((*greeting, payload)), len(greeting) + len(names), request.timeout_ms)
         except LinkError as error:
             server.migrate_links.drop(request.target)
-            taken, refusal = _judge(link.replies, len(greeting), names)
+            taken, rejection = _judge(link.replies, len(greeting), names)
             if may_retry and not link.replies and error.why is not Lost.SILENT:
                 may_retry = False
                 continue
-            if refusal is not None:
-                return taken, refusal
+            if rejection is not None:
+                return taken, rejection
             text = "writing" if link.connection.unsent_bytes else "reading"
             raise _TransferError(f"error or timeout {text} to target instance", taken) from None
-        taken, refusal = _judge(replies, len(greeting), names)
-        link.database = request.database if refusal is None else -1
-        return taken, refusal
+        taken, rejection = _judge(replies, len(greeting), names)
+        link.database = request.database if rejection is None else -1
+        return taken, rejection
 
 
 def _greeting(link: Link, request: _Request) -> list[bytes]:
@@ -194,12 +194,12 @@ def _greeting(link: Link, request: _Request) -> list[bytes]:
 
 def _judge(replies: list[object], greeting_count: int, names: list[bytes]) -> tuple[list[bytes], CommandError | None]:
     """Which keys were taken, and the first error. If AUTH or SELECT failed, no key counts as taken."""
-    refusal = None
+    rejection = None
     for reply in replies:
         if isinstance(reply, hiredis.ReplyError):
-            refusal = CommandError(f"Target instance replied with error: {reply}")
+            rejection = CommandError(f"Target instance replied with error: {reply}")
             break
     if any(isinstance(reply, hiredis.ReplyError) for reply in replies[:greeting_count]):
-        return [], refusal
+        return [], rejection
     answers = zip(names, replies[greeting_count:], strict=False)
-    return [name for name, reply in answers if not isinstance(reply, hiredis.ReplyError)], refusal
+    return [name for name, reply in answers if not isinstance(reply, hiredis.ReplyError)], rejection

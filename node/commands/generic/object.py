@@ -10,14 +10,14 @@ from typing import Any
 from ...dispatch.command import command, key
 from ...dispatch.docs import container_help
 from ...errors import CommandError
-from ...keyspace.accesses import Noted
+from ...keyspace.accesses import AccessMetric
 from ...networking.client import Client
 from ...resp.reply import bulk, integer
 from ...values.common import encoding, references
 
 
 def _value(client: Client, args: list[bytes]) -> Any:
-    return client.db.look(args[2])
+    return client.db.lookup_notouch(args[2])
 
 
 @command("object", arity=-2, flags="", since="2.2.3", group="generic")
@@ -93,8 +93,8 @@ def object_idletime(client: Client, args: list[bytes]) -> bytes:
     """
     if _value(client, args) is None:
         return client.resp.null
-    uses = client.server.eviction.uses()
-    if uses.noted is Noted.FREQUENCY:
+    uses = client.server.eviction.access_metadata()
+    if uses.metric is AccessMetric.FREQUENCY:
         raise CommandError(
             "An LFU maxmemory policy is selected, idle time not tracked. Please note that when switching between "
             "policies at runtime LRU and LFU data will take some time to adjust."
@@ -121,7 +121,7 @@ def object_freq(client: Client, args: list[bytes]) -> bytes:
     if _value(client, args) is None:
         return client.resp.null
     accesses = client.server.eviction.accesses
-    if accesses is not None and accesses.noted is Noted.FREQUENCY:
+    if accesses is not None and accesses.metric is AccessMetric.FREQUENCY:
         return integer(accesses.frequency(client.db, args[2]))
     raise CommandError(
         "An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching "

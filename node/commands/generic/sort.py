@@ -16,11 +16,11 @@ from ...dispatch.command import KeySpec, command, key
 from ...errors import CommandError, WrongTypeError
 from ...keyspace.database import Database, Value
 from ...native.binding import native
-from ...networking.client import GUARD_SCRIPT, Client
+from ...networking.client import CLIENT_SCRIPT, Client
 from ...resp.reply import bulk_array, integer
 from ...values.hash import Hash
 from ...values.list import List
-from ...values.packed import has_times, unpacked
+from ...values.packed import has_field_ttls, unpacked
 from ...values.set import Set
 from ...values.sorted_set import SortedSet
 
@@ -96,7 +96,7 @@ def sort(client: Client, args: list[bytes]) -> bytes:
         elements = [b"" if element is None else bytes(element) for element in found]
         db.store(options.store, List.of(elements, client.server.config.list_max_listpack_size))
         db.keyspace.dirty += len(elements) - 1
-    elif db.peek(options.store) is not None:
+    elif db.get_raw(options.store) is not None:
         db.drop(options.store)
     return integer(len(found))
 
@@ -128,14 +128,14 @@ def _sorted(
     if client.server.config.cluster_enabled and client.db.home is None:
         _check_slots(name, options)
     _check_permission(client, args, options)
-    value = unpacked(client.db.read(name))
+    value = unpacked(client.db.lookup_read(name))
     if value is None:
         return []
     if type(value) not in (List, Set, SortedSet):
         raise WrongTypeError
     start, stop = _range(options.limit, len(value))
     unordered = options.by is not None and b"*" not in options.by
-    if unordered and type(value) is Set and (storing or client.guard & GUARD_SCRIPT):
+    if unordered and type(value) is Set and (storing or client.flags & CLIENT_SCRIPT):
         # What replicas and scripts see must not depend on how a set is laid out.
         elements = sorted(value, reverse=options.descending)[start:stop]
     elif unordered:
@@ -221,7 +221,7 @@ def _looked_up(db: Database, pattern: bytes, elements: list[bytes]) -> Sequence[
     after, arrow, field = after.partition(b"->")
     if not field:
         after += arrow
-    found = [db.read(before + element + after) for element in elements]
+    found = [db.lookup_read(before + element + after) for element in elements]
     if not field:
         return [_text(value) for value in found]
     return [_field(db, before + element + after, value, field) for element, value in zip(elements, found, strict=True)]
@@ -232,7 +232,7 @@ def _text(value: Value | None) -> bytes | bytearray | None:
 
 
 def _field(db: Database, key: bytes, value: Value | None, field: bytes) -> bytes | None:
-    value = db.opened(key, value, Hash) if has_times(value) else unpacked(value)
+    value = db.unpack_for_write(key, value, Hash) if has_field_ttls(value) else unpacked(value)
     return value.fields.get(field) if isinstance(value, Hash) else None
 
 

@@ -19,7 +19,7 @@ def _wait(client: Client, args: list[bytes], enough: Callable[[], bool], reply: 
     if enough() or not client.may_block:
         return reply()
     server = client.server
-    server.blocking.park_until(
+    server.blocking.block_until(
         client, args, timeout_ms, lambda: reply() if enough() else None, on_timeout=lambda _: reply()
     )
     server.replication.primary.ask_for_acks()

@@ -32,25 +32,25 @@ from ...networking.client import Client
 from ...resp.reply import EMPTY_ARRAY, ONE, ZERO, array, bulk, bulk_array, integer
 from ...values.expiring_hash import ExpiringHash
 from ...values.hash import Hash
-from ...values.packed import Packed, find_in, has_times, kind_of
+from ...values.packed import Packed, find_in, has_field_ttls, kind_of
 from ...values.table import Mapping, random_key, scan_step
 
 
 def read_hash(client: Client, name: bytes) -> Hash | None:
     """read_hash(client, key) -> the hash, for a reading command, or None; WrongTypeError."""
-    value = client.db.read(name)
+    value = client.db.lookup_read(name)
     if value is None or type(value) is Hash:
         return value
-    return client.db.opened_to_read(name, value, Hash)
+    return client.db.unpack_for_read(name, value, Hash)
 
 
 def writable_hash(client: Client, name: bytes) -> Hash:
     """writable_hash(client, key) -> the hash to write to; a new one, not stored, if there is none; WrongTypeError."""
-    value = client.db.find(name)
+    value = client.db.lookup_write(name)
     if value is None:
         return Hash()
     if type(value) is not Hash:
-        return client.db.opened(name, value, Hash)
+        return client.db.unpack_for_write(name, value, Hash)
     return value
 
 
@@ -58,34 +58,34 @@ def _in_value(client: Client, name: bytes, value: Value | None, field: bytes) ->
     """The field's value in what `read` or `find` gave; a small hash stays packed."""
     if value is None or type(value) is Hash:
         return None if value is None else value.fields.get(field)
-    if type(value) is Packed and kind_of(value) is Hash and not has_times(value):
+    if type(value) is Packed and kind_of(value) is Hash and not has_field_ttls(value):
         found: bytes | None = find_in(value, field)
         return found
-    return client.db.opened(name, value, Hash).fields.get(field)
+    return client.db.unpack_for_write(name, value, Hash).fields.get(field)
 
 
 def _field(client: Client, name: bytes, field: bytes) -> bytes | None:
     """The value of one field, for a reading command."""
-    return _in_value(client, name, client.db.read(name), field)
+    return _in_value(client, name, client.db.lookup_read(name), field)
 
 
 def _set_one(client: Client, name: bytes, field: bytes, text: bytes, *, keeps_time: bool = False) -> bool:
     """Set one field of the key's hash -> whether the field is new. If it has a time, that goes or is kept."""
     db = client.db
-    value = db.find(name)
+    value = db.lookup_write(name)
     config = client.server.config
     if type(value) is Hash:
         created = value.set(field, text, config.hash_max_listpack_entries, config.hash_max_listpack_value)
-        db.modified(name)
+        db.mark_modified(name)
         return created
     entries_max, value_max_bytes = config.hash_max_listpack_entries, config.hash_max_listpack_value
     if (added := db.put_fields(name, [field, text], entries_max, value_max_bytes)) is not None:
         return bool(added)
     if value is not None:
-        value = db.opened(name, value, Hash)
+        value = db.unpack_for_write(name, value, Hash)
         put = value.update if keeps_time and type(value) is ExpiringHash else value.set
         created = put(field, text, entries_max, value_max_bytes)
-        db.modified(name)
+        db.mark_modified(name)
         return created
     value = Hash()
     value.set(field, text, entries_max, value_max_bytes)
@@ -102,11 +102,11 @@ def _set_pairs(client: Client, args: list[bytes]) -> int:
         raise client.command.arity_error()
     config = client.server.config
     entries_max, value_max_bytes = config.hash_max_listpack_entries, config.hash_max_listpack_value
-    value = client.db.find(name)
+    value = client.db.lookup_write(name)
     if type(value) is not Hash:
         if (added := client.db.put_fields(name, args[2:], entries_max, value_max_bytes)) is not None:
             return added
-        value = Hash() if value is None else client.db.opened(name, value, Hash)
+        value = Hash() if value is None else client.db.unpack_for_write(name, value, Hash)
     is_new_key = not value.fields
     if count // 2 - 1 > entries_max:
         value.convert()
@@ -116,7 +116,7 @@ def _set_pairs(client: Client, args: list[bytes]) -> int:
     if is_new_key:
         client.db.put(name, value)
     else:
-        client.db.modified(name)
+        client.db.mark_modified(name)
     client.db.keyspace.dirty += count // 2 - 2
     return created
 
@@ -183,7 +183,7 @@ def hincrby(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     delta = parse_integer(args[3])
-    before = _in_value(client, args[1], client.db.find(args[1]), args[2])
+    before = _in_value(client, args[1], client.db.lookup_write(args[1]), args[2])
     number = 0 if before is None else integer_or_none(before)
     if number is None:
         raise CommandError("hash value is not an integer")
@@ -260,17 +260,17 @@ def hdel(client: Client, args: list[bytes]) -> bytes:
     Deletes one or more fields and their values from a hash. Deletes the hash if no fields remain.
     Complexity: O(N) where N is the number of fields to be removed.
     """
-    value = client.db.find(args[1])
+    value = client.db.lookup_write(args[1])
     if value is None:
         return ZERO
     if type(value) is not Hash:
-        value = client.db.opened(args[1], value, Hash)
+        value = client.db.unpack_for_write(args[1], value, Hash)
     pop = value.fields.pop
     deleted = 0
     for field in args[2:]:
         deleted += pop(field, None) is not None
     if deleted:
-        client.db.shrunk(args[1], value)
+        client.db.mark_shrunk(args[1], value)
         client.db.keyspace.dirty += deleted - 1
     return integer(deleted)
 
@@ -411,14 +411,14 @@ def _drawn(value: Hash, count: int, rng: Random) -> list[bytes]:
     fields = value.fields
     fields.delete_due()
     entries = fields.entries
-    if entries and not fields.may_hide():
+    if entries and not fields.may_have_expired():
         return _chosen(entries, count, rng)
     if type(entries) is dict or abs(count) * SAMPLE_ALL_FACTOR > len(entries):
         living = dict(fields.items())
         return _chosen(living, count, rng) if living else []
     found: list[bytes] = []
     for _ in range(DRAWS_MAX):
-        found += [name for name in _chosen(entries, count, rng) if not fields.hides(name)]
+        found += [name for name in _chosen(entries, count, rng) if not fields.is_expired(name)]
         found = [*dict.fromkeys(found)] if count > 0 else found
         if len(found) >= abs(count):
             break

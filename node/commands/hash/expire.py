@@ -18,7 +18,7 @@ from ...arguments.options import Options, choice, flag, option
 from ...dispatch.command import command, key
 from ...errors import CommandError, as_text
 from ...keyspace.expiry_rule import ExpiryPolicy
-from ...keyspace.field_expiry import set_times
+from ...keyspace.field_expiry import set_field_expiry
 from ...networking.client import Client
 from ...resp.reply import ONE, ZERO, array, integer
 from ...values.expiring_hash import ExpiringHash
@@ -80,8 +80,8 @@ class _ExpireOptions(Conditions):
     fields: Sequence[bytes] = fields_option("Parameter `numFields` should be greater than 0")
 
     @classmethod
-    def refusal(cls, word: bytes) -> CommandError:
-        """As `Options.refusal`, with the word."""
+    def rejection(cls, word: bytes) -> CommandError:
+        """As `Options.rejection`, with the word."""
         return refused(word)
 
     def check(self) -> None:
@@ -121,11 +121,11 @@ def expire_fields_at(client: Client, name: bytes, value: Hash, fields: list[byte
     if has_passed(client, when_ms):
         for field in fields:
             value.fields.pop(field, None)
-        client.db.shrunk(name, value, b"hdel")
+        client.db.mark_shrunk(name, value, b"hdel")
         client.propagate_as([b"HDEL", name, *fields])
     else:
-        set_times(client.db, name, value, fields, when_ms)
-        client.db.modified(name, b"hexpire")
+        set_field_expiry(client.db, name, value, fields, when_ms)
+        client.db.mark_modified(name, b"hexpire")
         client.propagate_as([b"HPEXPIREAT", name, b"%d" % when_ms, b"FIELDS", b"%d" % len(fields), *fields])
     client.db.keyspace.dirty += len(fields) - 1
 
@@ -134,7 +134,7 @@ def persist_fields(client: Client, name: bytes, value: Hash, fields: list[bytes]
     """persist_fields(client, key, hash, fields) -> those that had a time; they have none now."""
     persisted = [field for field in fields if type(value) is ExpiringHash and value.fields.persist(field)]
     if persisted:
-        client.db.modified(name, b"hpersist")
+        client.db.mark_modified(name, b"hpersist")
         client.propagate_as([b"HPERSIST", name, b"FIELDS", b"%d" % len(persisted), *persisted])
     return persisted
 
@@ -323,7 +323,7 @@ class _TimeOptions(Options):
     pxat: _Time | None = option("PXAT", _in(1, False), None, group="time", once=True)
 
     @classmethod
-    def refusal(cls, word: bytes) -> CommandError:
+    def rejection(cls, word: bytes) -> CommandError:
         """Why the command takes no such option, or not any more."""
         if word.upper() in _CONDITIONS & cls._words.keys():
             return CommandError("Only one of FXX or FNX arguments can be specified")
@@ -416,7 +416,7 @@ def hgetdel(client: Client, args: list[bytes]) -> bytes:
     for field in deleted:
         value.fields.pop(field)
     if deleted:
-        client.db.shrunk(args[1], value)
+        client.db.mark_shrunk(args[1], value)
         client.db.keyspace.dirty += len(deleted) - 1
         client.propagate_as([b"HDEL", args[1], *deleted])
     return client.resp.bulks(texts)
@@ -453,8 +453,8 @@ def hsetex(client: Client, args: list[bytes]) -> bytes:
         if has_passed(client, when_ms):
             expire_fields_at(client, args[1], value, [*dict.fromkeys(fields)], when_ms)
         else:
-            set_times(client.db, args[1], value, fields, when_ms)
-            client.db.tell(args[1], b"hexpire")
+            set_field_expiry(client.db, args[1], value, fields, when_ms)
+            client.db.notify(args[1], b"hexpire")
             client.propagate_as([b"HSETEX", args[1], b"PXAT", b"%d" % when_ms, b"FIELDS", b"%d" % len(fields), *pairs])
     client.db.keyspace.dirty = dirty + len(fields)
     return ONE
@@ -472,7 +472,7 @@ def _set(client: Client, name: bytes, pairs: Sequence[bytes], *, keeps_times: bo
     if is_new_key:
         client.db.put(name, value)
     else:
-        client.db.modified(name)
+        client.db.mark_modified(name)
     if keeps_times:
         client.propagate_as([b"HSETEX", name, b"KEEPTTL", b"FIELDS", b"%d" % (len(pairs) // 2), *pairs])
     else:

@@ -17,7 +17,7 @@ EVERYWHERE = ("request_policy:all_nodes", "response_policy:all_succeeded")
 
 def _judge(client: Client, command: Command, args: list[bytes]) -> Command:
     scripting = client.server.scripting
-    return scripting.judged(command, scripting.scripts.flags_of(args[1]))
+    return scripting.with_effective_flags(command, scripting.scripts.flags_of(args[1]))
 
 
 def _eval(client: Client, args: list[bytes], *, read_only: bool = False) -> bytes:
@@ -33,7 +33,7 @@ def _evalsha(client: Client, args: list[bytes], *, read_only: bool = False) -> b
 
 
 @command("eval", arity=-3, flags=f"{FLAGS} may_replicate", keys=KEYS, since="2.6.0", group=GROUP,
-         judge=_judge)  # fmt: skip
+         effective_flags=_judge)  # fmt: skip
 def eval_(client: Client, args: list[bytes]) -> bytes:
     """EVAL script numkeys [key [key ...]] [arg [arg ...]] -> what the script returns
 
@@ -44,7 +44,7 @@ def eval_(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("eval_ro", arity=-3, flags=f"{FLAGS} readonly", keys=KEYS_READ, since="7.0.0", group=GROUP,
-         judge=_judge)  # fmt: skip
+         effective_flags=_judge)  # fmt: skip
 def eval_ro(client: Client, args: list[bytes]) -> bytes:
     """EVAL_RO script numkeys [key [key ...]] [arg [arg ...]] -> what the script returns
 
@@ -55,7 +55,7 @@ def eval_ro(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("evalsha", arity=-3, flags=f"{FLAGS} may_replicate", keys=KEYS, since="2.6.0", group=GROUP,
-         judge=_judge)  # fmt: skip
+         effective_flags=_judge)  # fmt: skip
 def evalsha(client: Client, args: list[bytes]) -> bytes:
     """EVALSHA sha1 numkeys [key [key ...]] [arg [arg ...]] -> what the script returns
 
@@ -66,7 +66,7 @@ def evalsha(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("evalsha_ro", arity=-3, flags=f"{FLAGS} readonly", keys=KEYS_READ, since="7.0.0", group=GROUP,
-         judge=_judge)  # fmt: skip
+         effective_flags=_judge)  # fmt: skip
 def evalsha_ro(client: Client, args: list[bytes]) -> bytes:
     """EVALSHA_RO sha1 numkeys [key [key ...]] [arg [arg ...]] -> what the script returns
 

@@ -7,7 +7,7 @@ from ...arguments.options import Options, flag, option
 from ...dispatch.command import Command, command, numkeys
 from ...dispatch.docs import container_help
 from ...errors import CommandError, as_text, subcommand_error
-from ...networking.client import GUARD_IMPORT, GUARD_TRUSTED, Client
+from ...networking.client import CLIENT_IMPORT, CLIENT_TRUSTED, Client
 from ...resp.reply import OK, array, bulk, integer, simple
 from ...scripting.functions import ENGINE, Function, Library, Policy
 
@@ -20,7 +20,7 @@ FROM_EACH_SHARD = ("nondeterministic_output", "request_policy:all_shards", "resp
 def _judge(client: Client, command: Command, args: list[bytes]) -> Command:
     scripting = client.server.scripting
     try:
-        return scripting.judged(command, scripting.functions.get(args[1]).flags)
+        return scripting.with_effective_flags(command, scripting.functions.get(args[1]).flags)
     except CommandError:
         return command  # it will be the command's error
 
@@ -32,7 +32,7 @@ def _fcall(client: Client, args: list[bytes], *, read_only: bool = False) -> byt
 
 
 @command("fcall", arity=-3, flags=f"{FLAGS} may_replicate", keys=numkeys("RW access update", 2), since="7.0.0",
-         group=GROUP, judge=_judge)  # fmt: skip
+         group=GROUP, effective_flags=_judge)  # fmt: skip
 def fcall(client: Client, args: list[bytes]) -> bytes:
     """FCALL function numkeys [key [key ...]] [arg [arg ...]] -> what the function returns
 
@@ -43,7 +43,7 @@ def fcall(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("fcall_ro", arity=-3, flags=f"{FLAGS} readonly", keys=numkeys("RO access", 2), since="7.0.0",
-         group=GROUP, judge=_judge)  # fmt: skip
+         group=GROUP, effective_flags=_judge)  # fmt: skip
 def fcall_ro(client: Client, args: list[bytes]) -> bytes:
     """FCALL_RO function numkeys [key [key ...]] [arg [arg ...]] -> what the function returns
 
@@ -64,10 +64,10 @@ def function_load(client: Client, args: list[bytes]) -> bytes:
         if word.lower() != b"replace":
             raise CommandError(f"Unknown option given: {as_text(word)}")
     functions = client.server.scripting.functions
-    if client.guard & GUARD_IMPORT:
+    if client.flags & CLIENT_IMPORT:
         client.server.keyspace.dirty += functions.adopt(args[-1])
         return OK
-    name = functions.load(args[-1], replace=len(args) > 3, limited=not client.guard & GUARD_TRUSTED)
+    name = functions.load(args[-1], replace=len(args) > 3, limited=not client.flags & CLIENT_TRUSTED)
     client.server.keyspace.dirty += 1
     return bulk(name)
 
@@ -104,8 +104,8 @@ class _ListOptions(Options):
     with_code: bool = flag("WITHCODE", once=True)
 
     @classmethod
-    def refusal(cls, word: bytes) -> CommandError:
-        """As `Options.refusal`, with the word."""
+    def rejection(cls, word: bytes) -> CommandError:
+        """As `Options.rejection`, with the word."""
         return CommandError(f"Unknown argument {as_text(word)}")
 
 

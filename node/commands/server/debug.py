@@ -24,10 +24,10 @@ from ...config.kinds import parse_memory
 from ...config.rewrite import rewrite
 from ...dispatch.command import command
 from ...errors import CommandError, NoSuchKeyError, SyntaxError_, as_text, subcommand_error
-from ...keyspace.accesses import Noted
+from ...keyspace.accesses import AccessMetric
 from ...keyspace.digest import dataset_digest, hexadecimal, value_digest
-from ...keyspace.field_expiry import shift_times
-from ...networking.client import GUARD_SCRIPT, Client
+from ...keyspace.field_expiry import shift_expiry_times
+from ...networking.client import CLIENT_SCRIPT, Client
 from ...observability.info.sections import LRU_CLOCK_MASK
 from ...persistence.rdb.encode_values import dump_value
 from ...resp.reply import OK, array, bulk, help_lines, integer, simple
@@ -117,13 +117,13 @@ def _digest_value(client: Client, args: list[bytes]) -> bytes:
 @subcommand("OBJECT key", 3)
 def _object(client: Client, args: list[bytes]) -> bytes:
     """Show what is known about a key's value."""
-    value = client.db.peek(args[2])
+    value = client.db.get_raw(args[2])
     if value is None:
         raise NoSuchKeyError
     name = encoding(value).decode()
     length = len(dump_value(value)) - FOOTER_AND_TYPE_BYTES
-    uses = client.server.eviction.uses()
-    if uses.noted is Noted.FREQUENCY:
+    uses = client.server.eviction.access_metadata()
+    if uses.metric is AccessMetric.FREQUENCY:
         used = f"lfu_freq:{uses.frequency(client.db, args[2])}"
     else:
         last_s = uses.last_ms(client.db, args[2]) // 1000
@@ -134,7 +134,7 @@ def _object(client: Client, args: list[bytes]) -> bytes:
 @subcommand("LISTPACK key", 3)
 def _listpack(client: Client, args: list[bytes]) -> bytes:
     """Write the elements of a listpack encoded value to the log."""
-    value = client.db.read(args[2])
+    value = client.db.lookup_read(args[2])
     if value is None:
         raise NoSuchKeyError
     if encoding(value) not in (b"listpack", b"listpackex"):
@@ -175,7 +175,7 @@ def _populate(client: Client, args: list[bytes]) -> bytes:
     before = keyspace.dirty
     for number in range(count):
         name = b"%b:%d" % (prefix, number)
-        if database.find(name) is None:
+        if database.lookup_write(name) is None:
             value = b"value:%d" % number
             database.set(name, value[:size].ljust(size, b"\0") if size else value)
     keyspace.dirty = before
@@ -188,8 +188,8 @@ class _ReloadOptions(Options):
     no_save: bool = flag("NOSAVE")
 
     @classmethod
-    def refusal(cls, word: bytes) -> CommandError:
-        """As `Options.refusal`, with what there is."""
+    def rejection(cls, word: bytes) -> CommandError:
+        """As `Options.rejection`, with what there is."""
         return CommandError("DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options.")
 
 
@@ -278,7 +278,7 @@ def _sleep(client: Client, args: list[bytes]) -> bytes:
         seconds = 0.0
     # Nothing else is served meanwhile: that is what this is for.
     time.sleep(max(0.0, seconds))
-    if not client.guard & GUARD_SCRIPT:  # time stands still for a script
+    if not client.flags & CLIENT_SCRIPT:  # time stands still for a script
         client.server.clock.update()
     return OK
 
@@ -331,7 +331,7 @@ def _jmap(client: Client, args: list[bytes]) -> bytes:
     counts: dict[bytes, int] = {}
     for database in client.server.keyspace.databases:
         for name in database.keys():  # noqa: SIM118 - a database isn't a mapping
-            value = database.peek(name)
+            value = database.get_raw(name)
             kind = encoding(value)
             counts[kind] = counts.get(kind, 0) + 1
     return client.resp.map([part for kind in sorted(counts) for part in (bulk(kind), integer(counts[kind]))])
@@ -449,14 +449,14 @@ def _elapse(client: Client, args: list[bytes]) -> bytes:
     """Shorten every time to live, as if so much time had passed. It isn't propagated: replicas need it, too."""
     elapsed_ms = parse_non_negative(args[2])
     for database in client.server.keyspace.databases:
-        shift_times(database, -elapsed_ms)
+        shift_expiry_times(database, -elapsed_ms)
     return OK
 
 
 @subcommand("EXPIRE key [key ...]", 3, ARGUMENTS_MAX)
 def _expire(client: Client, args: list[bytes]) -> bytes:
     """Delete keys as if their time to live had just ended, and return how many there were."""
-    found = [key for key in args[2:] if client.db.peek(key) is not None]
+    found = [key for key in args[2:] if client.db.get_raw(key) is not None]
     for key in found:
         client.db.expire(key)
     return integer(len(found))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_
 from ...lifecycle.shutdown import FAILED, ShutdownOptions
-from ...networking.client import GUARD_SCRIPT, Client
+from ...networking.client import CLIENT_SCRIPT, Client
 from ...resp.reply import OK, bulk_array
 
 GROUP = "server"
@@ -42,7 +42,7 @@ def time(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     server = client.server
-    running = server.scripting.running if client.guard & GUARD_SCRIPT else None
+    running = server.scripting.running if client.flags & CLIENT_SCRIPT else None
     microseconds = server.clock.present_us() if running is None else running.started_us
     return bulk_array([b"%d" % (microseconds // 1_000_000), b"%d" % (microseconds % 1_000_000)])
 

@@ -44,7 +44,7 @@ def memory_usage(client: Client, args: list[bytes]) -> bytes:
     """
     samples = _UsageOptions.parse(args, 3).samples if len(args) > 3 else SAMPLES_DEFAULT
     database = client.db
-    if database.peek(args[2]) is None or database.is_expired(args[2]):
+    if database.get_raw(args[2]) is None or database.is_expired(args[2]):
         return client.resp.null
     return integer(key_bytes(database, args[2], samples))
 
@@ -112,7 +112,7 @@ def memory_malloc_stats(client: Client, args: list[bytes]) -> bytes:
     """
     allocated = client.server.allocated
     if allocated.is_current:
-        fields = {"allocated_bytes": allocated.look(), **allocator_stats()._asdict()}
+        fields = {"allocated_bytes": allocated.measure(), **allocator_stats()._asdict()}
         return client.resp.verbatim("".join(f"{name}: {value}\n" for name, value in fields.items()).encode())
     with suppress(AttributeError):
         return client.resp.verbatim(described())

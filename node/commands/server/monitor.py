@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ...dispatch.command import command
 from ...errors import CommandError
-from ...networking.client import GUARD_MONITOR, GUARD_REPLICA, Client
+from ...networking.client import CLIENT_MONITOR, CLIENT_REPLICA, Client
 from ...resp.reply import NO_REPLY, OK
 
 
@@ -15,7 +15,7 @@ def monitor(client: Client, args: list[bytes]) -> bytes:
     Streams the commands of all clients until the connection is closed or RESET.
     Complexity: O(1)
     """
-    if client.guard & (GUARD_MONITOR | GUARD_REPLICA):
+    if client.flags & (CLIENT_MONITOR | CLIENT_REPLICA):
         return NO_REPLY
     if not client.may_block:
         raise CommandError("MONITOR isn't allowed for DENY BLOCKING client")

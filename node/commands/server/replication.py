@@ -10,7 +10,7 @@ from ...arguments.numbers import parse_integer, parse_integer_between
 from ...arguments.options import Options, as_given, everything, flag, option, repeated
 from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_
-from ...networking.client import GUARD_PRIMARY, GUARD_REPLICA, Client
+from ...networking.client import CLIENT_PRIMARY, CLIENT_REPLICA, Client
 from ...replication.failover import FailoverState
 from ...replication.primary_link import LinkState
 from ...replication.replica_link import SyncState
@@ -35,7 +35,7 @@ def _replicaof(client: Client, args: list[bytes]) -> bytes:
     if args[1].lower() == b"no" and args[2].lower() == b"one":
         replication.promote()
         return OK
-    if client.guard & GUARD_REPLICA:
+    if client.flags & CLIENT_REPLICA:
         raise CommandError("Command is not valid when client is a replica.")
     port = parse_integer(args[2])
     if not 0 <= port <= _PORT_MAX:
@@ -140,7 +140,7 @@ def psync(client: Client, args: list[bytes]) -> bytes:
     An internal command used in replication.
     Complexity: O(N) where N is the size of what is sent
     """
-    if client.connection is None or client.guard & (GUARD_PRIMARY | GUARD_REPLICA):
+    if client.connection is None or client.flags & (CLIENT_PRIMARY | CLIENT_REPLICA):
         return NO_REPLY
     if len(args) > 3 and args[3].lower() == b"failover":
         _take_over(client, args[1].decode("ascii", "replace"))
@@ -162,7 +162,7 @@ def sync(client: Client, args: list[bytes]) -> bytes:
     An internal command used in replication.
     Complexity: O(N) where N is the size of what is sent
     """
-    if client.connection is None or client.guard & GUARD_PRIMARY:
+    if client.connection is None or client.flags & CLIENT_PRIMARY:
         return NO_REPLY
     _refuse_sync(client)
     log.info("Replica %s asks for synchronization", client.peer.decode())
@@ -201,8 +201,8 @@ class _ReplconfOptions(Options):
     asks: Sequence[bytes] = option("GETACK", as_given, (), takes=everything)
 
     @classmethod
-    def refusal(cls, word: bytes) -> CommandError:
-        """As `Options.refusal`, with the word."""
+    def rejection(cls, word: bytes) -> CommandError:
+        """As `Options.rejection`, with the word."""
         return CommandError(f"Unrecognized REPLCONF option: {word.decode(errors='replace')}")
 
 
@@ -216,7 +216,7 @@ def replconf(client: Client, args: list[bytes]) -> bytes:
     """
     if len(args) % 2 == 0:
         raise SyntaxError_
-    if client.guard & GUARD_PRIMARY or client.connection is None:
+    if client.flags & CLIENT_PRIMARY or client.connection is None:
         return NO_REPLY
     options = _ReplconfOptions.parse(args, 1)
     primary = client.server.replication.primary

@@ -18,7 +18,7 @@ StreamOfKey = Callable[[Client, bytes], Stream | None]
 
 def find_stream(client: Client, name: bytes) -> Stream | None:
     """find_stream(client, key) -> the stream for a writing command, or None; WrongTypeError for another type."""
-    value = client.db.find(name)
+    value = client.db.lookup_write(name)
     if value is None or type(value) is Stream:
         return value
     raise WrongTypeError
@@ -26,7 +26,7 @@ def find_stream(client: Client, name: bytes) -> Stream | None:
 
 def read_stream(client: Client, name: bytes) -> Stream | None:
     """read_stream(client, key) -> the stream for a reading command, or None; WrongTypeError for another type."""
-    value = client.db.read(name)
+    value = client.db.lookup_read(name)
     if value is None or type(value) is Stream:
         return value
     raise WrongTypeError
@@ -40,7 +40,7 @@ def tell(client: Client, name: bytes, event: Event) -> None:
     database: Database = client.db
     database.keyspace.dirty += 1
     if database.listener is not None and event:
-        client.server.keyspace_events.tell(database, name, event)
+        client.server.keyspace_events.publish(database, name, event)
 
 
 def entries_array(entries: Entries) -> bytes:

@@ -13,7 +13,7 @@ from ...arguments.numbers import parse_integer
 from ...arguments.options import Options, option
 from ...dispatch.command import command, key
 from ...errors import CommandError, NoSuchKeyError, WrongTypeError
-from ...networking.client import GUARD_TRUSTED, Client
+from ...networking.client import CLIENT_TRUSTED, Client
 from ...resp.reply import OK, ZERO, bulk, integer
 from ...values.stream.block import ID_MAX, SEQUENCE_BITS, TEXT_MAX_BYTES, UINT64_MAX
 from ...values.stream.ids import format_id, parse_end, parse_id, parse_start
@@ -61,7 +61,7 @@ class _Addition:
                 ms = args[at].removesuffix(b"-*")
                 self.next_in_ms = ms != args[at] and b"-" not in ms
                 self.id = parse_id(ms if self.next_in_ms else args[at])
-                if self.idempotence is not None and client is not None and not client.guard & GUARD_TRUSTED:
+                if self.idempotence is not None and client is not None and not client.flags & CLIENT_TRUSTED:
                     raise CommandError("syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs")
                 break
         self.id_at = at
@@ -114,7 +114,7 @@ def _add(client: Client, stream: Stream, args: list[bytes], options: _Addition) 
         raise CommandError("Elements are too large to be stored")
     config = client.server.config
     if stream.append(entry_id, entry, text_bytes, config.stream_node_max_entries, config.stream_node_max_bytes):
-        client.db.unpacked.noted[args[1]] = None
+        client.db.unpacked.recent[args[1]] = None
     return entry_id
 
 
@@ -143,12 +143,12 @@ def _add_with_care(client: Client, args: list[bytes], options: _Addition) -> byt
     if is_new:
         client.db.put(name, stream)
     else:
-        client.db.modified(name)
+        client.db.mark_modified(name)
     if options.trimming.threshold_at:
         trimmed, its_effects = options.trimming.trim_referenced(client, name, stream)
         effects += its_effects
         if trimmed:
-            client.db.tell(name, b"xtrim")
+            client.db.notify(name, b"xtrim")
     client.propagate_as(*effects)
     return bulk(text)
 
@@ -179,7 +179,7 @@ def xadd(client: Client, args: list[bytes]) -> bytes:
         return _add_with_care(client, args, options)
     name = args[1]
     db, server = client.db, client.server
-    stream = db.find(name)
+    stream = db.lookup_write(name)
     if type(stream) is Stream:
         config = server.config
         entry_id = options.id is None and stream.add(
@@ -187,7 +187,7 @@ def xadd(client: Client, args: list[bytes]) -> bytes:
         )
         if not entry_id:
             entry_id = _add(client, stream, args, options)
-        db.modified(name)
+        db.mark_modified(name)
     elif stream is not None:
         raise WrongTypeError
     elif options.creates:
@@ -198,7 +198,7 @@ def xadd(client: Client, args: list[bytes]) -> bytes:
         return client.resp.null
     trimming = options.trimming
     if trimming.threshold_at and trimming.trim(client, stream):
-        db.tell(name, b"xtrim")
+        db.notify(name, b"xtrim")
     text = format_id(entry_id)
     if server.journal.active:
         propagated = [*trimming.propagated(args, stream)]

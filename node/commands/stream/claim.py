@@ -14,10 +14,10 @@ from ...arguments.options import Options, as_given, flag, option
 from ...dispatch.command import command, key
 from ...errors import CommandError, as_text
 from ...journal.optional import if_known
-from ...networking.client import GUARD_TRUSTED, Client
+from ...networking.client import CLIENT_TRUSTED, Client
 from ...resp.reply import array, bulk, integer
 from ...values.stream.groups import DELIVERIES_MAX
-from ...values.stream.ids import claimed, format_entries, format_id, id_or_none, parse_id, parse_start
+from ...values.stream.ids import claim_command, format_entries, format_id, id_or_none, parse_id, parse_start
 from ._lookup import find_stream, tell
 from .delete import with_ids
 from .groups import read_group
@@ -72,7 +72,7 @@ class _Claims:
         if group.pending[entry_id][0] is group.released:
             self.propagated.append([b"XACK", *self._names, format_id(entry_id)])
         elif self._client.server.journal.active:
-            self.propagated.append(claimed(*self._names, group, entry_id, group.last_id))
+            self.propagated.append(claim_command(*self._names, group, entry_id, group.last_id))
 
     def dropped(self, entry_id: int) -> bool:
         """dropped(id) -> whether it isn't in the stream; then it isn't pending any more either."""
@@ -125,7 +125,7 @@ class _ClaimOptions(Options):
     last_id: int = option("LASTID", parse_id, 0)
 
     @classmethod
-    def refusal(cls, word: bytes) -> CommandError:
+    def rejection(cls, word: bytes) -> CommandError:
         return CommandError(f"Unrecognized XCLAIM option '{as_text(word)}'")
 
 
@@ -160,11 +160,11 @@ def xclaim(client: Client, args: list[bytes]) -> bytes:
     if options.idle_ms is not None:
         when_ms = now_ms - options.idle_ms
     # A replayed claim keeps its time even if this node's clock is behind, and does not count as activity now.
-    is_replayed = bool(client.guard & GUARD_TRUSTED) and options.time_ms is not None
+    is_replayed = bool(client.flags & CLIENT_TRUSTED) and options.time_ms is not None
     if when_ms is None or when_ms < 0 or (when_ms > now_ms and not is_replayed):
         when_ms = now_ms
     moved = options.last_id > group.last_id
-    if moved and client.guard & GUARD_TRUSTED:
+    if moved and client.flags & CLIENT_TRUSTED:
         stream.advance(group, [options.last_id])  # the next entry was read on the primary
     elif moved:
         group.last_id = options.last_id
@@ -262,7 +262,7 @@ class _ReleaseOptions(Options):
     force: bool = flag("FORCE")
 
     @classmethod
-    def refusal(cls, word: bytes) -> CommandError:
+    def rejection(cls, word: bytes) -> CommandError:
         if word.upper() == b"RETRYCOUNT":
             return CommandError("syntax error, missing value after RETRYCOUNT")
         return CommandError(f"Unrecognized XNACK option '{as_text(word)}'")

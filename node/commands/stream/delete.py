@@ -14,7 +14,7 @@ from ...arguments.numbers import INT64_MAX, parse_integer, parse_integer_between
 from ...arguments.options import Options, as_given, choice, option
 from ...dispatch.command import command, key
 from ...errors import CommandError, SyntaxError_
-from ...networking.client import GUARD_TRUSTED, Client
+from ...networking.client import CLIENT_TRUSTED, Client
 from ...resp.reply import ZERO, array, integer
 from ...values.stream.block import ID_MAX
 from ...values.stream.ids import format_id, parse_id
@@ -141,13 +141,13 @@ class Trimming:
         """check(client): whether the options fit each other. A primary's exact trimming may still have its LIMIT."""
         if self.limit and not self.threshold_at:
             raise CommandError("syntax error, LIMIT cannot be used without specifying a trimming strategy")
-        is_trusted = client is not None and client.guard & GUARD_TRUSTED
+        is_trusted = client is not None and client.flags & CLIENT_TRUSTED
         if self.limit is not None and not self.approximate and not is_trusted:
             raise CommandError("syntax error, LIMIT cannot be used without the special ~ option")
 
     def _limit(self, client: Client) -> int:
         """How many entries may be deleted at a time; 0: any number. What a primary did is done whole."""
-        if not self.approximate or client.guard & GUARD_TRUSTED:
+        if not self.approximate or client.flags & CLIENT_TRUSTED:
             return 0
         if self.limit is not None:
             return self.limit
@@ -227,9 +227,9 @@ def xtrim(client: Client, args: list[bytes]) -> bytes:
 
 
 def _deleted(client: Client, name: bytes, count: int) -> None:
-    client.db.modified(name)
+    client.db.mark_modified(name)
     client.db.keyspace.dirty += count - 1
-    client.db.unpacked.noted[name] = None
+    client.db.unpacked.recent[name] = None
 
 
 @command(

@@ -258,7 +258,7 @@ def _summary(client: Client, group: Group) -> bytes:
     owners = [
         array([bulk(consumer.name), bulk(b"%d" % len(consumer))]) for consumer in group.by_name() if len(consumer)
     ]
-    ends = bulk(format_id(next(group.since(0)))), bulk(format_id(group.last_pending()))
+    ends = bulk(format_id(next(group.since(0)))), bulk(format_id(group.last_pending_id()))
     return array([integer(len(group)), *ends, array(owners)])
 
 

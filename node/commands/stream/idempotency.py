@@ -16,7 +16,7 @@ from ...arguments.options import Options, repeated
 from ...dispatch.command import command, key
 from ...errors import CommandError, NoSuchKeyError
 from ...journal.optional import configuration_entry, if_known
-from ...networking.client import GUARD_TRUSTED, Client
+from ...networking.client import CLIENT_TRUSTED, Client
 from ...resp.reply import OK
 from ...values.stream.block import UINT64_MAX
 from ...values.stream.idempotency import DURATION_MAX_SECONDS, ENTRIES_MAX, Producers
@@ -162,11 +162,11 @@ def xidmprecord(client: Client, args: list[bytes]) -> bytes:
     if stream is None:
         raise NoSuchKeyError
     # What a primary recorded may have been deleted since.
-    if not client.guard & GUARD_TRUSTED and stream.get(entry_id) is None:
+    if not client.flags & CLIENT_TRUSTED and stream.get(entry_id) is None:
         raise CommandError("No such message in stream")
     known = producers_of(client, stream).find(producer, idempotent_id, client.server.clock.now_ms)
     # An ID that has expired on the primary may still be known here, if this node's clock is behind.
-    if known not in (None, entry_id) and not client.guard & GUARD_TRUSTED:
+    if known not in (None, entry_id) and not client.flags & CLIENT_TRUSTED:
         raise CommandError("IID already exists for this producer with a different stream ID")
     if known != entry_id:
         client.propagate_as(*record(client, name, stream, (producer, idempotent_id, entry_id)))

@@ -13,11 +13,11 @@ from typing import Final
 from ...arguments.numbers import INT64_MAX, parse_integer
 from ...dispatch.command import KeySpec, command
 from ...errors import CommandError, SyntaxError_, as_text
-from ...networking.client import GUARD_SCRIPT, Client
+from ...networking.client import CLIENT_SCRIPT, Client
 from ...resp.reply import NO_REPLY, array, bulk, integer
 from ...values.stream.block import ID_MAX, Entries, Entry
 from ...values.stream.groups import DELIVERIES_MAX, Consumer, Group
-from ...values.stream.ids import claimed, format_entries, format_id, parse_id
+from ...values.stream.ids import claim_command, format_entries, format_id, parse_id
 from ...values.stream.stream import Stream
 from ._lookup import entries_array, read_stream, tell
 
@@ -116,7 +116,7 @@ def _request(client: Client, args: list[bytes], *, grouped: bool) -> _Request:
     else:
         request = _Request(args, grouped)
     if request.timeout_ms is not None:
-        if client.guard & GUARD_SCRIPT:
+        if client.flags & CLIENT_SCRIPT:
             raise CommandError(f"{as_text(args[0])} command is not allowed with BLOCK option from scripts")
         if request.timeout_ms > INT64_MAX - client.server.clock.now_ms:
             raise CommandError("timeout is out of range")
@@ -183,11 +183,13 @@ def xread(client: Client, args: list[bytes]) -> bytes:
     if request.timeout_ms is None or not client.may_block:
         return client.resp.null_array
     # `$` means what it means now, not when the command runs again.
-    parked = args[: request.ids_at] + [
+    blocked = args[: request.ids_at] + [
         format_id(after) if position in (b"$", b"+") else position
         for (_, position), (_, _, after) in zip(request.streams, streams, strict=True)
     ]
-    return client.server.blocking.park(client, parked, request.names, request.timeout_ms, _timed_out, value_type=Stream)
+    return client.server.blocking.block(
+        client, blocked, request.names, request.timeout_ms, _timed_out, value_type=Stream
+    )
 
 
 # -- XREADGROUP
@@ -266,7 +268,7 @@ def _claim(
         _, when_ms, deliveries = group.delivery(entry_id)
         replies.append(_told(entry_id, entry, now_ms - when_ms, deliveries))
         group.deliver(entry_id, consumer, now_ms, min(deliveries + 1, DELIVERIES_MAX))
-        propagated.append(claimed(name, request.group, group, entry_id, group.last_id))
+        propagated.append(claim_command(name, request.group, group, entry_id, group.last_id))
         consumer.active_ms = now_ms
     client.db.keyspace.dirty += len(replies)
     return replies
@@ -312,7 +314,7 @@ def _read_live(
         return array(claims) if claims else None
     if client.server.journal.active:
         if request.keeps:
-            propagated += [claimed(name, request.group, group, entry_id, entry_id) for entry_id in entries[0]]
+            propagated += [claim_command(name, request.group, group, entry_id, entry_id) for entry_id in entries[0]]
         else:
             propagated.append(group_moved(name, request.group, group))
     if claims is None:
@@ -340,7 +342,7 @@ def _read_history(
         else:
             group.deliver(entry_id, consumer, now_ms, min(group.pending[entry_id][2] + 1, DELIVERIES_MAX))
             if client.server.journal.active:
-                propagated.append(claimed(name, request.group, group, entry_id, group.last_id))
+                propagated.append(claim_command(name, request.group, group, entry_id, group.last_id))
             replies.append(format_entries([entry_id], [entry]))
         if len(replies) == request.count:
             break
@@ -395,7 +397,7 @@ def xreadgroup(client: Client, args: list[bytes]) -> bytes:
         return _reply(client, found)
     if request.timeout_ms is None or not client.may_block:
         return client.resp.null_array
-    client.server.blocking.park(
+    client.server.blocking.block(
         client, args, request.names, request.timeout_ms, _timed_out, value_type=Stream, until_gone=True
     )
     if request.min_idle_ms is not None:

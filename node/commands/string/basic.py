@@ -11,7 +11,7 @@ from typing import Any
 from ...arguments.numbers import parse_integer
 from ...dispatch.command import command, key, keys
 from ...errors import CommandError, WrongTypeError
-from ...networking.client import GUARD_TRUSTED, Client
+from ...networking.client import CLIENT_TRUSTED, Client
 from ...resp.reply import EMPTY_BULK, ONE, ZERO, bulk, integer
 from ..bitmap import writable
 from ..generic.expire import expiry_ms
@@ -31,7 +31,7 @@ def get(client: Client, args: list[bytes]) -> bytes:
     Returns the string value of a key.
     Complexity: O(1)
     """
-    value = client.db.read(args[1])
+    value = client.db.lookup_read(args[1])
     if value is None:
         return client.resp.null
     if type(value) is bytes or type(value) is bytearray:
@@ -97,7 +97,7 @@ def setnx(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     db = client.db
-    if db.find(args[1]) is not None:
+    if db.lookup_write(args[1]) is not None:
         return ZERO
     db.set(args[1], args[2])
     return ONE
@@ -110,11 +110,11 @@ def set_expiring(client: Client, name: bytes, value: bytes, when_ms: int, word: 
     """
     db = client.db
     if db.listener is not None or db.accesses is not None:
-        db.find(name)  # as in `Database.set`
+        db.lookup_write(name)  # as in `Database.set`
     db.put(name, value)
     db.set_expiry(name, when_ms)
     if db.listener is not None:
-        db.tell(name, b"expire")
+        db.notify(name, b"expire")
     client.propagated = [[b"SET", name, value, word, b"%d" % when_ms]]
     return b"+OK\r\n"
 
@@ -155,7 +155,7 @@ def mget(client: Client, args: list[bytes]) -> bytes:
     Atomically returns the string values of one or more keys.
     Complexity: O(N) where N is the number of keys to retrieve.
     """
-    return client.resp.bulks([*map(client.db.read, args[1:])])
+    return client.resp.bulks([*map(client.db.lookup_read, args[1:])])
 
 
 def _require_pairs(client: Client, args: list[bytes]) -> None:
@@ -202,7 +202,7 @@ def msetnx(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N) where N is the number of keys to set.
     """
     _require_pairs(client, args)
-    find = client.db.find
+    find = client.db.lookup_write
     for name in args[1::2]:
         if find(name) is not None:
             return ZERO
@@ -217,12 +217,12 @@ def strlen(client: Client, args: list[bytes]) -> bytes:
     Returns the length of a string value.
     Complexity: O(1)
     """
-    value = client.db.read(args[1])
+    value = client.db.lookup_read(args[1])
     return ZERO if value is None else integer(len(_string(value)))
 
 
 def _check_length(client: Client, length: int) -> None:
-    if length > client.server.config.proto_max_bulk_len and not client.guard & GUARD_TRUSTED:
+    if length > client.server.config.proto_max_bulk_len and not client.flags & CLIENT_TRUSTED:
         raise CommandError("string exceeds maximum allowed size (proto-max-bulk-len)")
 
 
@@ -235,14 +235,14 @@ def append(client: Client, args: list[bytes]) -> bytes:
     """
     name, added = args[1], args[2]
     db = client.db
-    value = db.find(name)
+    value = db.lookup_write(name)
     if value is None:
         db.put(name, added)
         return integer(len(added))
     _check_length(client, len(_string(value)) + len(added))
     if type(value) is bytearray:
         value += added
-        db.modified(name)
+        db.mark_modified(name)
     else:
         value = bytearray(value)
         value += added
@@ -262,7 +262,7 @@ def setrange(client: Client, args: list[bytes]) -> bytes:
     if offset < 0:
         raise CommandError("offset is out of range")
     db = client.db
-    value = db.find(name)
+    value = db.lookup_write(name)
     if value is not None:
         _string(value)
     if not part:
@@ -272,7 +272,7 @@ def setrange(client: Client, args: list[bytes]) -> bytes:
     changed = value if type(value) is bytearray and end <= len(value) else writable(client, value, end)
     changed[offset:end] = part
     if changed is value:
-        db.modified(name)
+        db.mark_modified(name)
     else:
         db.put(name, changed)
     return integer(len(changed))
@@ -287,7 +287,7 @@ def getrange(client: Client, args: list[bytes]) -> bytes:
     """
     start = parse_integer(args[2])
     end = parse_integer(args[3])
-    value = client.db.read(args[1])
+    value = client.db.lookup_read(args[1])
     if value is None:
         return EMPTY_BULK
     length = len(_string(value))

@@ -63,7 +63,7 @@ def digest(client: Client, args: list[bytes]) -> bytes:
     Returns the XXH3 hash of a string value.
     Complexity: O(N) where N is the length of the string value.
     """
-    value = client.db.read(args[1])
+    value = client.db.lookup_read(args[1])
     if value is None:
         return client.resp.null
     if type(value) is not bytes and type(value) is not bytearray:
@@ -90,7 +90,7 @@ def delex(client: Client, args: list[bytes]) -> bytes:
     comparison, stopped = Comparison.leading(args, 2)
     if stopped < len(args):
         raise CommandError("Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")
-    value = client.db.read(args[1]) if comparison.compares else client.db.find(args[1])
+    value = client.db.lookup_read(args[1]) if comparison.compares else client.db.lookup_write(args[1])
     if value is None:
         return ZERO
     if comparison.compares:
@@ -111,4 +111,4 @@ def delifeq(client: Client, args: list[bytes]) -> bytes:
     """
     comparison = Comparison()
     comparison.ifeq = args[2]
-    return _delete(client, args[1]) if comparison.holds(client.db.find(args[1])) else ZERO
+    return _delete(client, args[1]) if comparison.holds(client.db.lookup_write(args[1])) else ZERO

@@ -13,7 +13,7 @@ from ...values.common import SHARED_COUNT, SHARED_INTEGERS
 
 def _increment(client: Client, name: bytes, delta: int) -> bytes:
     db = client.db
-    value = db.find(name)
+    value = db.lookup_write(name)
     if value is None:
         number = delta
     else:
@@ -112,7 +112,7 @@ def incrbyfloat(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     db = client.db
-    value = db.find(args[1])
+    value = db.lookup_write(args[1])
     if value is not None and type(value) is not bytes and type(value) is not bytearray:
         raise WrongTypeError
     before = parse_long_double(b"0" if value is None else value)

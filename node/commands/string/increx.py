@@ -147,7 +147,7 @@ def increx(client: Client, args: list[bytes]) -> bytes:
     if options.enx and when_ms is None:
         raise CommandError("ENX flag requires an expiration")
     name = args[1]
-    value = client.db.find(name)
+    value = client.db.lookup_write(name)
     if value is not None and type(value) is not bytes and type(value) is not bytearray:
         raise WrongTypeError
     before, after = options.result(arithmetic, value, change)
@@ -175,8 +175,8 @@ def _store(
     client.propagate_as([b"SET", name, text, b"KEEPTTL"])
     if when_ms is not None:
         db.set_expiry(name, when_ms)
-        db.tell(name, b"expire")
+        db.notify(name, b"expire")
         client.propagate_as([b"SET", name, text, b"PXAT", b"%d" % when_ms])
     elif options.persist and db.clear_expiry(name):
-        db.tell(name, b"persist")
+        db.notify(name, b"persist")
         client.propagate_as([b"SET", name, text])

@@ -75,7 +75,7 @@ def lcs(client: Client, args: list[bytes]) -> bytes:
     Finds the longest common substring.
     Complexity: O(N*M) where N and M are the lengths of s1 and s2, respectively
     """
-    values = [client.db.read(name) for name in args[1:3]]
+    values = [client.db.lookup_read(name) for name in args[1:3]]
     if any(value is not None and type(value) not in (bytes, bytearray) for value in values):
         raise CommandError("The specified keys must contain string values")
     first, second = (bytes(value or b"") for value in values)

@@ -75,9 +75,9 @@ def _set_with_options(client: Client, args: list[bytes], options: _SetOptions) -
     db = client.db
     when_ms = options.when_ms(client)
     before = get(client, args) if options.get else None
-    if (options.nx or options.xx) and (db.find(name) is not None) is options.nx:
+    if (options.nx or options.xx) and (db.lookup_write(name) is not None) is options.nx:
         return client.resp.null if before is None else before
-    if options.compares and not options.holds(db.find(name)):
+    if options.compares and not options.holds(db.lookup_write(name)):
         return client.resp.null if before is None else before
     if when_ms is None:
         _set(client, name, value, None, options.keep_ttl)
@@ -91,7 +91,7 @@ def _set_until(client: Client, name: bytes, value: bytes, when_ms: int, word: by
     db = client.db
     if when_ms > client.server.clock.now_ms or db.keyspace.expiry_policy is not ExpiryPolicy.DELETE:
         return set_expiring(client, name, value, when_ms, word)
-    if db.find(name) is not None:
+    if db.lookup_write(name) is not None:
         expire_at(client, name, when_ms)
     return b"+OK\r\n"
 
@@ -101,7 +101,7 @@ def _set(client: Client, name: bytes, value: bytes, when_ms: int | None, keep_tt
     if when_ms is not None:
         set_expiring(client, name, value, when_ms)
     elif keep_ttl:
-        client.db.find(name)
+        client.db.lookup_write(name)
         client.db.put(name, value)
         client.propagated = [[b"SET", name, value, b"KEEPTTL"]]
     else:
@@ -135,7 +135,7 @@ def msetex(client: Client, args: list[bytes]) -> bytes:
     when_ms = options.when_ms(client)
     db = client.db
     names = args[2:stop:2]
-    if (options.nx or options.xx) and any((db.find(name) is not None) is options.nx for name in names):
+    if (options.nx or options.xx) and any((db.lookup_write(name) is not None) is options.nx for name in names):
         return ZERO
     effects: list[list[bytes]] = []
     for name, value in zip(names, args[3:stop:2], strict=True):
@@ -164,7 +164,7 @@ def getex(client: Client, args: list[bytes]) -> bytes:
     options = _GetexOptions.parse(args, 2) if time is None and len(args) > 2 else None
     name = args[1]
     db = client.db
-    value = db.read(name)
+    value = db.lookup_read(name)
     if value is None:
         return client.resp.null
     if type(value) is not bytes and type(value) is not bytearray:
@@ -177,6 +177,6 @@ def getex(client: Client, args: list[bytes]) -> bytes:
     if when_ms is not None:
         expire_at(client, name, when_ms)
     elif options is not None and options.persist and db.clear_expiry(name):
-        db.modified(name, b"persist")
+        db.mark_modified(name, b"persist")
         client.propagate_as([b"PERSIST", name])
     return reply

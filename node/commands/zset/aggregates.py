@@ -128,7 +128,7 @@ class _Inputs:
         self.first_option = at + 1 + number
         if self.first_option > len(args):
             raise SyntaxError_
-        read = client.db.read
+        read = client.db.lookup_read
         self.sources = [_Source(read(name)) for name in args[at + 1 : self.first_option]]
         self.combine: Combine = _sum
 

@@ -37,18 +37,18 @@ NAN_RESULT = "resulting score is not a number (NaN)"
 
 def find_sorted_set(client: Client, name: bytes) -> SortedSet | None:
     """find_sorted_set(client, key) -> the sorted set, for a writing command, or None; WrongTypeError."""
-    value = client.db.find(name)
+    value = client.db.lookup_write(name)
     if value is None or type(value) is SortedSet:
         return value
-    return client.db.opened(name, value, SortedSet)
+    return client.db.unpack_for_write(name, value, SortedSet)
 
 
 def read_sorted_set(client: Client, name: bytes) -> SortedSet | None:
     """read_sorted_set(client, key) -> the sorted set, for a reading command, or None; WrongTypeError."""
-    value = client.db.read(name)
+    value = client.db.lookup_read(name)
     if value is None or type(value) is SortedSet:
         return value
-    return client.db.opened_to_read(name, value, SortedSet)
+    return client.db.unpack_for_read(name, value, SortedSet)
 
 
 def new_sorted_set(client: Client, scores: dict[bytes, float]) -> SortedSet:
@@ -66,7 +66,7 @@ def store(client: Client, destination: bytes, scores: dict[bytes, float]) -> byt
     db = client.db
     if scores:
         db.store(destination, new_sorted_set(client, scores))
-    elif db.peek(destination) is not None:
+    elif db.get_raw(destination) is not None:
         db.drop(destination)
     return integer(len(scores))
 
@@ -118,7 +118,7 @@ def zadd(client: Client, args: list[bytes]) -> bytes:
 def add_one(client: Client, name: bytes, member: bytes, score: float) -> bytes:
     """add_one(client, key, member, score) -> 1 if it is new, else 0: ZADD's common case."""
     db = client.db
-    found = db.find(name)
+    found = db.lookup_write(name)
     if type(found) is not SortedSet:
         config = client.server.config
         limits = config.zset_max_listpack_entries, config.zset_max_listpack_value
@@ -127,16 +127,16 @@ def add_one(client: Client, name: bytes, member: bytes, score: float) -> bytes:
         if found is None:
             db.put(name, new_sorted_set(client, {member: score}))
             return ONE
-        found = db.opened(name, found, SortedSet)
+        found = db.unpack_for_write(name, found, SortedSet)
     before = found.put(member, score)
     if before is None:
         if found.encoding is LISTPACK:
             config = client.server.config
-            found.outgrow(config.zset_max_listpack_entries, config.zset_max_listpack_value, len(member))
-        db.modified(name)
+            found.convert_if_large(config.zset_max_listpack_entries, config.zset_max_listpack_value, len(member))
+        db.mark_modified(name)
         return ONE
     if before != score:
-        db.modified(name)
+        db.mark_modified(name)
     return ZERO
 
 
@@ -167,11 +167,11 @@ def _add(client: Client, args: list[bytes], first: int, options: _AddOptions) ->
     db = client.db
     config = client.server.config
     entries_max, value_max = config.zset_max_listpack_entries, config.zset_max_listpack_value
-    found = db.find(args[1])
+    found = db.lookup_write(args[1])
     if first == 2 and (new := db.put_scores(args[1], members, scores, entries_max, value_max)) is not None:
         return integer(new)  # without options
     if found is not None and type(found) is not SortedSet:
-        found = db.opened(args[1], found, SortedSet)
+        found = db.unpack_for_write(args[1], found, SortedSet)
     if found is None and options.xx:
         return client.resp.null if options.incr else ZERO
     zset = SortedSet() if found is None else found
@@ -190,7 +190,7 @@ def _add(client: Client, args: list[bytes], first: int, options: _AddOptions) ->
             if options.xx:
                 continue
             zset.put(member, score)
-            zset.outgrow(entries_max, value_max, len(member))
+            zset.convert_if_large(entries_max, value_max, len(member))
             added += 1
             result = score
             continue
@@ -212,7 +212,7 @@ def _add(client: Client, args: list[bytes], first: int, options: _AddOptions) ->
     if found is None:
         db.put(args[1], zset, event)
     elif added or updated:
-        db.modified(args[1], event)
+        db.mark_modified(args[1], event)
     if added + updated > 1:
         db.keyspace.dirty += added + updated - 1
     if options.incr:
@@ -249,7 +249,7 @@ def zincrby(client: Client, args: list[bytes]) -> bytes:
         raise CommandError(NAN_RESULT)
     if score != current:
         zset.put(args[3], score)
-        db.modified(args[1])
+        db.mark_modified(args[1])
     return client.resp.double(score)
 
 
@@ -275,7 +275,7 @@ def zrem(client: Client, args: list[bytes]) -> bytes:
         return ZERO
     removed = sum(map(zset.remove, args[2:]))
     if removed:
-        db.shrunk(args[1], zset)
+        db.mark_shrunk(args[1], zset)
         db.keyspace.dirty += removed - 1
     return integer(removed)
 
@@ -319,7 +319,7 @@ def zscore(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(1)
     """
-    zset = client.db.read(args[1])
+    zset = client.db.lookup_read(args[1])
     if zset is not None and kind_of(zset) is not SortedSet:
         raise WrongTypeError
     score = None if zset is None else find_in(zset, args[2]) if type(zset) is Packed else zset.scores.get(args[2])

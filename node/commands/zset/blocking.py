@@ -28,20 +28,20 @@ def _take(client: Client, name: bytes, zset: SortedSet, count: int, lowest: bool
         scores.reverse()
         members.reverse()
     db = client.db
-    db.shrunk(name, zset, b"zpopmin" if lowest else b"zpopmax")
+    db.mark_shrunk(name, zset, b"zpopmin" if lowest else b"zpopmax")
     db.keyspace.dirty += count - 1
     return members, scores
 
 
 def _pop_one(client: Client, name: bytes, lowest: bool) -> bytes:
     """ZPOPMIN and ZPOPMAX without a count."""
-    zset = client.db.find(name)
+    zset = client.db.lookup_write(name)
     if type(zset) is not SortedSet:
         if zset is None:
             return EMPTY_ARRAY
-        zset = client.db.opened(name, zset, SortedSet)
+        zset = client.db.unpack_for_write(name, zset, SortedSet)
     member, score = zset.pop_lowest() if lowest else zset.pop_highest()
-    client.db.shrunk(name, zset)
+    client.db.mark_shrunk(name, zset)
     return client.resp.scored(member, score)
 
 
@@ -154,7 +154,7 @@ def _timed_out(client: Client) -> bytes:
 def _wait(client: Client, args: list[bytes], names: list[bytes], timeout_ms: int) -> bytes:
     if not client.may_block:
         return client.resp.null_array
-    return client.server.blocking.park(client, args, names, timeout_ms, _timed_out, value_type=SortedSet)
+    return client.server.blocking.block(client, args, names, timeout_ms, _timed_out, value_type=SortedSet)
 
 
 def _blocking_pop(client: Client, args: list[bytes], lowest: bool) -> bytes:
@@ -166,7 +166,7 @@ def _blocking_pop(client: Client, args: list[bytes], lowest: bool) -> bytes:
         return _wait(client, args, names, timeout_ms)
     name, zset = found
     member, score = zset.pop_lowest() if lowest else zset.pop_highest()
-    client.db.shrunk(name, zset)
+    client.db.mark_shrunk(name, zset)
     client.propagate_as([b"ZPOPMIN" if lowest else b"ZPOPMAX", name])
     return b"*3\r\n" + bulk(name) + bulk(member) + client.resp.double(score)
 

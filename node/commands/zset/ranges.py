@@ -414,7 +414,7 @@ def _remove(client: Client, name: bytes, wanted: Range) -> bytes:
     if start >= stop:
         return ZERO
     removed = len(zset.remove_ranks(start, stop))
-    db.shrunk(name, zset)
+    db.mark_shrunk(name, zset)
     db.keyspace.dirty += removed - 1
     return integer(removed)
 

@@ -126,7 +126,7 @@ class Info:
 
     def note_peak(self) -> int:
         """note_peak() -> the memory used now; the peak is never less."""
-        used = self._server.allocated.look()
+        used = self._server.allocated.measure()
         self.peak_bytes = max(self.peak_bytes, used)
         return used
 

@@ -80,7 +80,7 @@ def clients_fields(server: Server) -> Fields:
     """clients_fields(server) -> the section `clients`."""
     clients = [*server.clients.values()]
     pauses = server.blocking.pauses
-    parked = [client for client in clients if client.parked is not None]
+    blocked = [client for client in clients if client.blocked is not None]
     unsent_bytes = [client.connection.unsent_bytes for client in clients if client.connection is not None]
     return {
         "connected_clients": sum(client_type(client) != "replica" for client in clients),
@@ -88,8 +88,8 @@ def clients_fields(server: Server) -> Fields:
         "maxclients": server.config.maxclients,
         "client_recent_max_input_buffer": max(map(query_bytes, clients), default=0),
         "client_recent_max_output_buffer": max(unsent_bytes, default=0),
-        "blocked_clients": len(parked),
-        "clients_in_timeout_table": sum(client.parked.deadline_ms is not None for client in parked if client.parked),
+        "blocked_clients": len(blocked),
+        "clients_in_timeout_table": sum(client.blocked.deadline_ms is not None for client in blocked if client.blocked),
         "total_blocking_keys": sum(len(database.blocked) for database in server.keyspace.databases),
         "total_blocking_keys_on_nokey": server.blocking.keys_until_gone,
         "paused_reason": pauses.reason,

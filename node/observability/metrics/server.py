@@ -1,7 +1,7 @@
 """metrics-port: the metrics over HTTP, for Prometheus and for curl.
 
 Law: the data plane doesn't notice it. Connections, a request's size and its time are bounded, and others have their
-turn after TURN_NS. Who may not connect as a client may not ask here either.
+turn after TIME_SLICE_NS. Who may not connect as a client may not ask here either.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from ...networking.listeners import is_welcome, listen
+from ...networking.listeners import is_allowed_by_protected_mode, listen
 
 if TYPE_CHECKING:
     from ...server import Server
@@ -26,7 +26,7 @@ REQUEST_MAX_BYTES = 8192
 REQUEST_TIMEOUT_S = 10
 """For the whole of it, from the first byte of the request to the last one of the reply."""
 
-TURN_NS = 500_000
+TIME_SLICE_NS = 500_000
 """After so much work the others have their turn."""
 
 _BACKLOG = 16
@@ -76,7 +76,7 @@ class MetricsServer:
                 await trio.sleep(_REST_S)
                 continue
             peer = stream.socket.getpeername()[0] if self._open < CONNECTIONS_MAX else None
-            if peer is None or not is_welcome(self._server, peer):
+            if peer is None or not is_allowed_by_protected_mode(self._server, peer):
                 await trio.aclose_forcefully(stream)
                 continue
             self._open += 1
@@ -122,10 +122,10 @@ class MetricsServer:
         from .collector import CONTENT_TYPE, text
 
         parts = []
-        turn_ends_ns = perf_counter_ns() + TURN_NS
+        turn_ends_ns = perf_counter_ns() + TIME_SLICE_NS
         for part in text(self._server):
             parts.append(part)
             if perf_counter_ns() > turn_ends_ns:
                 await trio.lowlevel.checkpoint()
-                turn_ends_ns = perf_counter_ns() + TURN_NS
+                turn_ends_ns = perf_counter_ns() + TIME_SLICE_NS
         return _reply("200 OK", CONTENT_TYPE, b"".join(parts))

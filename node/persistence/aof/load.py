@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 
 from ...encodings.errors import LoadError, RdbFormatError
 from ...journal.stream import UNKNOWN, Stream, StreamError
-from ...networking.client import GUARD_PRIMARY, Client
+from ...networking.client import CLIENT_PRIMARY, Client
 from ...resp.parser import RequestParser
 from ..rdb.load import READ_BYTES, FileLoad, log_metadata
 from .manifest import BASE, FileEntry
@@ -166,7 +166,7 @@ class _Commands:
         self._parser = RequestParser(BULK_MAX_BYTES)
         self._parser.takes_lines = False
         self._client = Client(server, next(server.client_ids))
-        self._client.guard |= GUARD_PRIMARY
+        self._client.flags |= CLIENT_PRIMARY
         self._client.user = server.users.superuser
         self._stream = Stream(server, self._client, self._failed)
         self._read_to = start

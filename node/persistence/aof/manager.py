@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Final
 from pyredis_cluster.client.protocol.resp import encode_command
 
 from ...config.kinds import ConfigError
-from ...dispatch.command import GATE_ANY, GATE_WRITE, Command
+from ...dispatch.command import CHECK_ANY, CHECK_WRITE, Command
 from ...encodings.errors import LoadError
 from ...errors import CommandError
-from ...networking.client import GUARD_PRIMARY, Client
+from ...networking.client import CLIENT_PRIMARY, Client
 from ..files import write_file
 from ..fsync_thread import Disk
 from .directory import AofFiles
@@ -152,7 +152,7 @@ class AppendOnlyFile:
         """rewritten(): the files hold the data set."""
         if self.is_waiting:
             self.state = State.ON
-            self._server.dispatcher.open_gate("aof-rebuild")
+            self._server.dispatcher.remove_admission_check("aof-rebuild")
             self._server.blocking.check_conditions()
 
     @property
@@ -259,12 +259,12 @@ class AppendOnlyFile:
     def update_gate(self) -> None:
         """update_gate(): a primary refuses writes while they can't be put on the disk."""
         if self.error is not None:
-            self._server.dispatcher.close_gate("misconf-aof", GATE_ANY, _DISK_ERROR_RANK, self._refuse_write)
+            self._server.dispatcher.add_admission_check("misconf-aof", CHECK_ANY, _DISK_ERROR_RANK, self._refuse_write)
         else:
-            self._server.dispatcher.open_gate("misconf-aof")
+            self._server.dispatcher.remove_admission_check("misconf-aof")
 
     def _refuse_write(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
-        refused = (command.is_write or command.name == "ping") and not client.guard & GUARD_PRIMARY
+        refused = (command.is_write or command.name == "ping") and not client.flags & CLIENT_PRIMARY
         if not refused or self.error is None or self._server.is_replica:
             return None
         return CommandError(f"Errors writing to the AOF file: {self.error.strerror}", "MISCONF")
@@ -293,7 +293,7 @@ class AppendOnlyFile:
         self.rewriting.abandon()
         self.discard()
         self.state = State.OFF
-        self._server.dispatcher.open_gate("aof-rebuild")
+        self._server.dispatcher.remove_admission_check("aof-rebuild")
 
     def discard(self) -> None:
         """discard(): the file is closed as it is, what it lacks is not written, and no reason to refuse writes."""
@@ -311,7 +311,9 @@ class AppendOnlyFile:
             self.rewriting.abandon()
             self.discard()
             self.state = State.FIRST_REWRITE
-            self._server.dispatcher.close_gate("aof-rebuild", GATE_WRITE, _DISK_ERROR_RANK, self._reject_until_rebuilt)
+            self._server.dispatcher.add_admission_check(
+                "aof-rebuild", CHECK_WRITE, _DISK_ERROR_RANK, self._reject_until_rebuilt
+            )
             self.rewriting.begin_or_schedule()
 
     def _reject_until_rebuilt(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:

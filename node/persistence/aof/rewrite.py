@@ -77,7 +77,7 @@ class Rewriting:
             if len(database):
                 chunk += encode_command([b"SELECT", b"%d" % database.index])
             for key in database.keys():  # noqa: SIM118 - it is no dict
-                for args in rebuild(key, database.peek(key), database.expiry_ms(key)):
+                for args in rebuild(key, database.get_raw(key), database.expiry_ms(key)):
                     chunk += encode_command(args)
                     if len(chunk) >= CHUNK_BYTES:
                         yield bytes(chunk)

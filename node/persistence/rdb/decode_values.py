@@ -201,7 +201,7 @@ class CollectionReader(PartsReader):
             while self.remaining:
                 position = step(buffer, position)
                 self.remaining -= 1
-        except rdb.Short:
+        except rdb.NeedMoreData:
             if position == start:
                 raise
         return position
@@ -211,7 +211,7 @@ class CollectionReader(PartsReader):
         if self._type == rdb.TYPE_ZSET_2:
             stop = position + rdb.DOUBLE.size
             if stop > len(buffer):
-                raise rdb.Short(stop)
+                raise rdb.NeedMoreData(stop)
             score = rdb.DOUBLE.unpack_from(buffer, position)[0]
         else:
             score, stop = _read_text_score(buffer, position)
@@ -254,13 +254,13 @@ _SPECIAL_SCORES: Final = {253: float("nan"), 254: float("inf"), 255: float("-inf
 
 def _read_text_score(buffer: bytes, position: int) -> tuple[float, int]:
     if position >= len(buffer):
-        raise rdb.Short(position + 1)
+        raise rdb.NeedMoreData(position + 1)
     length = buffer[position]
     if length in _SPECIAL_SCORES:
         return _SPECIAL_SCORES[length], position + 1
     stop = position + 1 + length
     if stop > len(buffer):
-        raise rdb.Short(stop)
+        raise rdb.NeedMoreData(stop)
     return parse_score(buffer[position + 1 : stop]), stop
 
 
@@ -268,7 +268,7 @@ def read_value(value_type: int, buffer: bytes, position: int, limits: Limits) ->
     """read_value(type, buffer, position, limits) -> (value, position after it).
 
     For a type that is written element by element, a `PartsReader` and the position of the first
-    element. None for an empty collection. Raises Short, RdbFormatError.
+    element. None for an empty collection. Raises NeedMoreData, RdbFormatError.
     """
     if value_type == rdb.TYPE_STRING:
         return rdb.read_string(buffer, position)

@@ -174,13 +174,13 @@ def load_value(payload: bytes, limits: Limits, *, verify_checksum: bool = True) 
     if not body:
         raise RdbFormatError("payload without a value")
     try:
-        value_type = rdb.type_here(body[0], is_valkey=_version(payload) == rdb.VERSION_VALKEY)
+        value_type = rdb.qualified_type(body[0], is_valkey=_version(payload) == rdb.VERSION_VALKEY)
         value, position = read_value(value_type, body, 1, limits)
         if isinstance(value, PartsReader):
             while value.remaining:
                 position = value.read(body, position)
             value = value.build(limits)
-    except rdb.Short:
+    except rdb.NeedMoreData:
         raise RdbFormatError("value is cut short", len(body)) from None
     if value is None or position != len(body):
         raise RdbFormatError("empty value, or bytes after it", position)

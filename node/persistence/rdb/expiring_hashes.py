@@ -37,8 +37,8 @@ def encode_expiring_hash(value: ExpiringHash) -> tuple[int, Iterator[bytes]]:
 def _listpack(value: ExpiringHash) -> Iterator[bytes]:
     entries, times = value.fields.entries, value.fields.times
     # Redis deletes from the front until it meets a field that lives on.
-    timed = sorted((when_ms, field) for field in times if (when_ms := times.get(field)) is not None)
-    parts = [part for when_ms, field in timed for part in (field, entries[field], b"%d" % when_ms)]
+    set_expiry_time = sorted((when_ms, field) for field in times if (when_ms := times.get(field)) is not None)
+    parts = [part for when_ms, field in set_expiry_time for part in (field, entries[field], b"%d" % when_ms)]
     parts += [part for field, text in entries.items() if field not in times for part in (field, text, b"0")]
     yield rdb.INT64.pack(times.first_ms())
     yield rdb.encode_string(listpack.encode(parts))
@@ -83,7 +83,7 @@ def _built(entries: dict[bytes, bytes], times: dict[bytes, int], count: int, lim
         raise RdbFormatError("time of a hash field that is out of range")
     times = {field: when_ms for field, when_ms in times.items() if when_ms}
     entries_max, value_max_bytes = limits.hash_max_listpack_entries, limits.hash_max_listpack_value
-    return ExpiringHash.of_times(entries, times, entries_max, value_max_bytes)
+    return ExpiringHash.with_ttls(entries, times, entries_max, value_max_bytes)
 
 
 class ExpiringHashReader(PartsReader):
@@ -106,7 +106,7 @@ class ExpiringHashReader(PartsReader):
             while self.remaining:
                 position = self._read_one(buffer, position)
                 self.remaining -= 1
-        except rdb.Short:
+        except rdb.NeedMoreData:
             if position == start:
                 raise
         return position
@@ -123,7 +123,7 @@ class ExpiringHashReader(PartsReader):
         text, position = rdb.read_string(buffer, position)
         stop = position + rdb.INT64.size
         if stop > len(buffer):
-            raise rdb.Short(stop)
+            raise rdb.NeedMoreData(stop)
         when_ms = rdb.INT64.unpack_from(buffer, position)[0]
         if when_ms < _NEVER:
             raise RdbFormatError("time of a hash field that is out of range", position)
@@ -141,7 +141,7 @@ def read_expiring_hash(value_type: int, buffer: bytes, position: int, limits: Li
     first_ms = 0
     if value_type in (rdb.TYPE_HASH_METADATA, rdb.TYPE_HASH_LISTPACK_EX):
         if position + rdb.INT64.size > len(buffer):
-            raise rdb.Short(position + rdb.INT64.size)
+            raise rdb.NeedMoreData(position + rdb.INT64.size)
         first_ms = rdb.INT64.unpack_from(buffer, position)[0]
         if not 0 <= first_ms <= TIME_MAX_MS + 1:
             raise RdbFormatError("earliest time of a hash that is out of range", position)

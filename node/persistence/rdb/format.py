@@ -117,7 +117,7 @@ INT64 = struct.Struct("<q")
 DOUBLE = struct.Struct("<d")
 
 
-class Short(Exception):
+class NeedMoreData(Exception):
     """The buffer must extend to position `needed` before parsing can continue."""
 
     def __init__(self, needed: int) -> None:
@@ -125,7 +125,7 @@ class Short(Exception):
         super().__init__(needed)
 
 
-def type_here(value_type: int, *, is_valkey: bool) -> int:
+def qualified_type(value_type: int, *, is_valkey: bool) -> int:
     """Return the type code, offset by 256 if it is specific to Valkey."""
     return value_type + 256 if is_valkey and value_type >= TYPE_FOREIGN_MIN else value_type
 
@@ -168,7 +168,7 @@ def encode_string(text: bytes | bytearray) -> bytes:
 def read_length(buffer: bytes, position: int) -> tuple[int, int]:
     end = len(buffer)
     if position >= end:
-        raise Short(position + 1)
+        raise NeedMoreData(position + 1)
     first = buffer[position]
     if first < 0x40:
         return first, position + 1
@@ -181,7 +181,7 @@ def read_length(buffer: bytes, position: int) -> tuple[int, int]:
     else:
         raise RdbFormatError("unknown encoding of a length", position)
     if position + width > end:
-        raise Short(position + width)
+        raise NeedMoreData(position + width)
     if width == 2:
         return (first & 63) << 8 | buffer[position + 1], position + 2
     return int.from_bytes(buffer[position + 1 : position + width], "big"), position + width
@@ -190,31 +190,31 @@ def read_length(buffer: bytes, position: int) -> tuple[int, int]:
 def read_string(buffer: bytes, position: int) -> tuple[bytes, int]:
     end = len(buffer)
     if position >= end:
-        raise Short(position + 1)
+        raise NeedMoreData(position + 1)
     first = buffer[position]
     if first < 0x40:
         stop = position + 1 + first
         if stop > end:
-            raise Short(stop)
+            raise NeedMoreData(stop)
         return buffer[position + 1 : stop], stop
     if first < 0xC0:
         size, start = read_length(buffer, position)
         stop = start + size
         if stop > end:
-            raise Short(stop)
+            raise NeedMoreData(stop)
         return buffer[start:stop], stop
     if first == _ENCODING_LZF:
         size, start = read_length(buffer, position + 1)
         original_size, start = read_length(buffer, start)
         stop = start + size
         if stop > end:
-            raise Short(stop)
+            raise NeedMoreData(stop)
         return decompress(buffer[start:stop], original_size), stop
     if first > _ENCODING_LZF:
         raise RdbFormatError("unknown encoding of a string", position)
     stop = position + 1 + (1 << (first & 3))
     if stop > end:
-        raise Short(stop)
+        raise NeedMoreData(stop)
     return b"%d" % int.from_bytes(buffer[position + 1 : stop], "little", signed=True), stop
 
 
@@ -239,7 +239,7 @@ def read_strings(buffer: bytes, position: int, count: int, found: list[bytes]) -
             else:
                 text, position = read_string(buffer, position)
                 append(text)
-    except Short:
+    except NeedMoreData:
         if len(found) == initial_count:
             raise
     return position

@@ -20,7 +20,7 @@ class PartsReader(ABC):
 
     @abstractmethod
     def read(self, buffer: bytes, position: int) -> int:
-        """Read as many parts as the buffer holds and return the new position. Raise `NeedMoreData` if there are none."""
+        """Read all complete parts in the buffer and return the new position. Raise `NeedMoreData` if there are none."""
 
     @abstractmethod
     def build(self, limits: Any) -> Any:

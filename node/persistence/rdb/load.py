@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from ...encodings.errors import RdbFormatError
-from ...keyspace.field_expiry import arrived
+from ...keyspace.field_expiry import index_hash
 from ...keyspace.keyspace import Keyspace
 from ...native.binding import native
 from ...values.expiring_hash import ExpiringHash
@@ -48,7 +48,7 @@ def load_entries(
             if database.size == size:
                 raise RdbFormatError(f"duplicated key {key[:128]!r} in database {index}")
         if type(value) is ExpiringHash and not may_replace:
-            arrived(database, key, value)
+            index_hash(database, key, value)
         if expiry_ms is not None:
             database.set_expiry(key, expiry_ms)
     return expired

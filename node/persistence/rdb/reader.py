@@ -95,7 +95,7 @@ class SnapshotReader:
         try:
             while not self.finished:
                 self._state(self, entries)
-        except rdb.Short as error:
+        except rdb.NeedMoreData as error:
             self._needed = max(error.needed - self._position, 1)
             self._update_checksum(self._position)
         except RdbFormatError as error:
@@ -126,7 +126,7 @@ class SnapshotReader:
         if len(self._buffer) < HEADER_BYTES:
             if not any(magic.startswith(self._buffer[: len(magic)]) for magic in (rdb.MAGIC, rdb.MAGIC_VALKEY)):
                 raise RdbFormatError("wrong signature")
-            raise rdb.Short(HEADER_BYTES)
+            raise rdb.NeedMoreData(HEADER_BYTES)
         self._is_valkey = self._buffer.startswith(rdb.MAGIC_VALKEY)
         if not self._is_valkey and not self._buffer.startswith(rdb.MAGIC):
             raise RdbFormatError("wrong signature")
@@ -152,7 +152,7 @@ class SnapshotReader:
         while True:
             self._position = position
             if position >= end:
-                raise rdb.Short(position + 1)
+                raise rdb.NeedMoreData(position + 1)
             value_type = buffer[position]
             if value_type >= rdb.OPCODE_SLOT_INFO:
                 self._read_opcode(value_type, position + 1)
@@ -172,7 +172,7 @@ class SnapshotReader:
                 append((database, key, buffer[position + 1 : stop], expiry_ms))
                 position = stop
             else:
-                value_type = rdb.type_here(value_type, is_valkey=self._is_valkey)
+                value_type = rdb.qualified_type(value_type, is_valkey=self._is_valkey)
                 value, position = read_value(value_type, buffer, position, self._limits)
                 if isinstance(value, PartsReader):
                     self._position = position
@@ -238,7 +238,7 @@ class SnapshotReader:
     def _read_integer(self, position: int, width: int) -> tuple[int, int]:
         stop = position + width
         if stop > len(self._buffer):
-            raise rdb.Short(stop)
+            raise rdb.NeedMoreData(stop)
         return int.from_bytes(self._buffer[position:stop], "little", signed=True), stop
 
     def _read_metadata(self, opcode: int, position: int) -> int:
@@ -264,7 +264,7 @@ class SnapshotReader:
         start = self._position
         stop = start + CHECKSUM_BYTES
         if stop > len(self._buffer):
-            raise rdb.Short(stop)
+            raise rdb.NeedMoreData(stop)
         self._update_checksum(start)
         expected = int.from_bytes(self._buffer[start:stop], "little")
         # A checksum of 0 means that none was computed (`rdbchecksum no`).

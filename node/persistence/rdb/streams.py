@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from ...encodings.errors import RdbFormatError
 from ...native.binding import native
-from ...values.stream.block import SEQUENCE_BITS, UINT64_MAX, checked
+from ...values.stream.block import SEQUENCE_BITS, UINT64_MAX, validate_block
 from ...values.stream.groups import DELIVERIES_MAX, NEVER, READ_UNKNOWN, Consumer, Group
 from ...values.stream.idempotency import (
     DURATION_DEFAULT_SECONDS,
@@ -116,7 +116,7 @@ def _bytes(count: int) -> _Parse:
     def parse(buffer: bytes, position: int) -> tuple[bytes, int]:
         stop = position + count
         if stop > len(buffer):
-            raise rdb.Short(stop)
+            raise rdb.NeedMoreData(stop)
         return buffer[position:stop], stop
 
     return parse
@@ -145,7 +145,7 @@ class StreamReader(PartsReader):
                 self._wanted = self._parts.send(value)
         except StopIteration:
             self.remaining = 0
-        except rdb.Short:
+        except rdb.NeedMoreData:
             if position == start:
                 raise
         except RdbFormatError as error:
@@ -166,7 +166,7 @@ class StreamReader(PartsReader):
             block_id = int.from_bytes(name)
             if len(name) != ID_BYTES or block_id <= last_id:
                 raise RdbFormatError("stream block with a wrong ID")
-            block, ids = checked(block_id, blob)
+            block, ids = validate_block(block_id, blob)
             last_id = ids[-1] if ids else block_id
             if block is not None:
                 first_id = first_id or ids[0]

@@ -131,12 +131,12 @@ def unpack(block_id: int, blob: bytes) -> Entries:
     return _decode_cached(block_id, blob) if len(blob) <= CACHED_MAX_BYTES else _decode(block_id, blob)
 
 
-def opened(block_id: int, blob: bytes) -> OpenBlock:
+def open_block(block_id: int, blob: bytes) -> OpenBlock:
     """Unpack a block for modification. O(n)."""
     return OpenBlock(block_id, *_decode(block_id, blob))
 
 
-def checked(block_id: int, blob: bytes) -> tuple[bytes | None, list[int]]:
+def validate_block(block_id: int, blob: bytes) -> tuple[bytes | None, list[int]]:
     """Validate a block from an RDB file or a RESTORE payload. O(n).
 
     Returns:
@@ -155,7 +155,7 @@ def checked(block_id: int, blob: bytes) -> tuple[bytes | None, list[int]]:
     return blob if has_canonical_header else OpenBlock(block_id, ids, entries).packed(), ids
 
 
-def size(block: bytes | OpenBlock) -> int:
+def entry_count(block: bytes | OpenBlock) -> int:
     """Return the number of entries in a block. O(1)."""
     if isinstance(block, bytes):
         first = block[listpack.HEADER_BYTES]
@@ -178,7 +178,7 @@ class OpenBlock:
         self._reset_encoding()
 
     @classmethod
-    def begun(cls, entry_id: int, entry: Entry, text_bytes: int) -> OpenBlock:
+    def with_entry(cls, entry_id: int, entry: Entry, text_bytes: int) -> OpenBlock:
         """Create a block with one entry."""
         result = cls(entry_id, [entry_id], [entry])
         # The header repeats the fields, and is no longer than an entry.
@@ -208,7 +208,7 @@ class OpenBlock:
         fits = self.bytes_max + text_bytes < (bytes_max or TEXT_MAX_BYTES)
         return fits and (not entries_max or len(self.ids) + self.deleted < entries_max)
 
-    def takes(self, text_bytes: int, entries_max: int, bytes_max: int) -> bool:
+    def can_append(self, text_bytes: int, entries_max: int, bytes_max: int) -> bool:
         """Return whether another entry fits, computing the exact size if necessary. Amortized O(1)."""
         if self.has_room(text_bytes, entries_max, bytes_max):
             return True

@@ -267,8 +267,8 @@ class Group:
             return self._order.since(first, self.pending.__contains__)
         return consumer.order.since(first, self._is_of(consumer))
 
-    def last_pending(self) -> int:
-        """last_pending() -> the highest pending ID; there is one."""
+    def last_pending_id(self) -> int:
+        """last_pending_id() -> the highest pending ID; there is one."""
         return self._order.last(self.pending.__contains__)
 
     def by_name(self) -> list[Consumer]:

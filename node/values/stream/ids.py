@@ -95,7 +95,7 @@ def format_entries(ids: list[int], entries: list[Entry]) -> bytes:
     )
 
 
-def claimed(name: bytes, group_name: bytes, group: Group, entry_id: int, last_id: int) -> list[bytes]:
+def claim_command(name: bytes, group_name: bytes, group: Group, entry_id: int, last_id: int) -> list[bytes]:
     """Return the XCLAIM command that recreates a pending entry on a replica or in the AOF."""
     consumer, when_ms, count = group.pending[entry_id]
     return [

@@ -13,7 +13,7 @@ from sys import getsizeof
 from typing import Final
 
 from ...encodings.listpack import HEADER_BYTES
-from .block import ID_MAX, SEQUENCE_BITS, UINT64_MAX, Entries, Entry, OpenBlock, opened, size, unpack
+from .block import ID_MAX, SEQUENCE_BITS, UINT64_MAX, Entries, Entry, OpenBlock, entry_count, open_block, unpack
 from .groups import READ_UNKNOWN, Group
 from .idempotency import Producers
 
@@ -111,10 +111,10 @@ class Stream:
         if blocks:
             last = blocks[-1]
             if type(last) is bytes:
-                last = blocks[-1] = opened(self._starts[-1], last)
+                last = blocks[-1] = open_block(self._starts[-1], last)
                 is_new = True
             assert isinstance(last, OpenBlock)
-            if last.takes(text_bytes, entries_max, bytes_max):
+            if last.can_append(text_bytes, entries_max, bytes_max):
                 last.append(entry_id, entry, text_bytes)
             else:
                 blocks[-1] = last.packed()
@@ -131,7 +131,7 @@ class Stream:
 
     def _start_block(self, entry_id: int, entry: Entry, text_bytes: int) -> None:
         self._starts.append(entry_id)
-        self._blocks.append(OpenBlock.begun(entry_id, entry, text_bytes))
+        self._blocks.append(OpenBlock.with_entry(entry_id, entry, text_bytes))
 
     # Reading
 
@@ -245,7 +245,7 @@ class Stream:
         block that would exceed it. O(deleted blocks).
         """
         blocks = self._blocks
-        if length is not None and whole_blocks and blocks and self.length - size(blocks[0]) < length:
+        if length is not None and whole_blocks and blocks and self.length - entry_count(blocks[0]) < length:
             return 0  # the usual outcome of XADD with MAXLEN ~
         candidates = len(blocks) if length is not None and not first_id else self._blocks_before(first_id)
         excess = self.length - (length or 0)
@@ -255,7 +255,7 @@ class Stream:
             # `entry_count`, inlined for speed.
             count = block[HEADER_BYTES] if type(block) is bytes else 0x80
             if count >= 0x80:
-                count = size(block)
+                count = entry_count(block)
             if deleted + count > most:
                 break
             deleted += count
@@ -335,7 +335,7 @@ class Stream:
         if not count:
             return 0
         if not isinstance(block, OpenBlock):
-            block = self._blocks[0] = opened(self._starts[0], block)
+            block = self._blocks[0] = open_block(self._starts[0], block)
         block.remove(slice(count))
         return count
 
@@ -432,7 +432,7 @@ class Stream:
         for start, block in zip(self._starts[first:], self._blocks[first:], strict=True):
             yield start, block.packed() if isinstance(block, OpenBlock) else block
 
-    def rest(self) -> None:
+    def pack_open_blocks(self) -> None:
         """Pack the open blocks, except one that holds a single large entry."""
         for index in {0, len(self._blocks) - 1} if self._blocks else ():
             block = self._blocks[index]
@@ -454,7 +454,7 @@ class Stream:
         assert len(self._starts) == len(self._blocks)
         ids, entries = self.range(0, ID_MAX)
         assert ids == sorted(set(ids))
-        assert len(ids) == len(entries) == self.length == sum(map(size, self._blocks))
+        assert len(ids) == len(entries) == self.length == sum(map(entry_count, self._blocks))
         assert self.first_id == (ids[0] if ids else 0)
         assert not ids or ids[-1] <= self.last_id
         for index, block in enumerate(self._blocks):

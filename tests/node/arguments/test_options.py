@@ -72,7 +72,7 @@ def test_leading_options_end_where_an_argument_is_none() -> None:
 def test_a_command_may_name_the_argument_that_is_none() -> None:
     class Naming(Base):
         @classmethod
-        def refusal(cls, word: bytes) -> CommandError:
+        def rejection(cls, word: bytes) -> CommandError:
             return CommandError(f"Unsupported option {word.decode()}")
 
     with pytest.raises(CommandError, match="Unsupported option FOO"):

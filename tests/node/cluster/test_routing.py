@@ -191,7 +191,7 @@ def test_a_parked_client_that_asked_is_served(node: ClusterNode) -> None:
     waiting = Client(node.server, 2)
     node.ask("ASKING", client=waiting)
     node.ask("BLPOP", THERE, 0, client=waiting)
-    assert waiting.parked is not None
+    assert waiting.blocked is not None
     node.ask("ASKING")
     assert node.ask("RPUSH", THERE, "x") == 1
     assert bytes(waiting.out).endswith(b"$1\r\nx\r\n")

@@ -37,10 +37,10 @@ def test_setbit_answers_the_bit_before_and_creates_the_string(node: Node) -> Non
 def test_a_string_is_copied_once_and_then_changed_in_place(node: Node) -> None:
     node.ask("SET", "k", bytes(1000), "EX", 100)
     node.ask("SETBIT", "k", 1, 1)
-    value = node.client.db.peek(b"k")
+    value = node.client.db.get_raw(b"k")
     node.ask("SETBIT", "k", 2, 1)
     node.ask("SETBIT", "k", 9000, 1)
-    assert node.client.db.peek(b"k") is value
+    assert node.client.db.get_raw(b"k") is value
     assert node.ask("TTL", "k") == 100
     node.ask("COPY", "k", "other")
     node.ask("SETBIT", "k", 1, 0)

@@ -56,7 +56,7 @@ def test_pops_answer_the_element_and_delete_an_emptied_list(node: Node) -> None:
     node.ask("RPUSH", "l", "a", "b")
     assert node.ask("LPOP", "l") == b"a"
     assert node.ask("RPOP", "l") == b"b"
-    assert node.client.db.find(b"l") is None
+    assert node.client.db.lookup_write(b"l") is None
     assert node.ask("LPOP", "l") is None
     assert node.ask("RPOP", "l") is None
 
@@ -106,7 +106,7 @@ def test_range_and_trim_take_the_same_bounds(node: Node, start: int, stop: int, 
     assert b"".join(node.ask("LRANGE", "l", start, stop)) == expected
     assert node.run(b"LTRIM", b"l", b"%d" % start, b"%d" % stop) == b"+OK\r\n"
     assert b"".join(elements(node)) == expected
-    assert (node.client.db.find(b"l") is None) is (expected == b"")
+    assert (node.client.db.lookup_write(b"l") is None) is (expected == b"")
 
 
 def test_range_of_elements_of_different_lengths(node: Node) -> None:
@@ -151,7 +151,7 @@ def test_remove_counts_from_the_side_that_its_sign_names(node: Node) -> None:
     assert b"".join(elements(node)) == b"bcd"
     for element in "bcd":
         assert node.ask("LREM", "l", 5, element) == 1
-    assert node.client.db.find(b"l") is None
+    assert node.client.db.lookup_write(b"l") is None
     assert node.error("LREM", "l", "x", "a") == NOT_INTEGER
 
 
@@ -196,18 +196,18 @@ def test_position_options_are_refused_in_redis_words(node: Node) -> None:
 def test_another_type_is_refused_and_left_alone(node: Node, request_line: str) -> None:
     node.client.db.set(b"s", b"text")
     assert node.error(*request_line.split()) == WRONG_TYPE
-    assert node.client.db.find(b"s") == b"text"
+    assert node.client.db.lookup_write(b"s") == b"text"
     assert node.propagated() == []
 
 
 def test_the_configured_size_decides_the_encoding(node: Node) -> None:
     node.server.config.list_max_listpack_size = 2
     node.ask("RPUSH", "l", "a", "b")
-    assert node.client.db.find(b"l").encoding == b"listpack"
+    assert node.client.db.lookup_write(b"l").encoding == b"listpack"
     node.ask("LPUSH", "l", "c")
-    assert node.client.db.find(b"l").encoding == b"quicklist"
+    assert node.client.db.lookup_write(b"l").encoding == b"quicklist"
     node.ask("RPOP", "l", 2)
-    assert node.client.db.find(b"l").encoding == b"listpack"
+    assert node.client.db.lookup_write(b"l").encoding == b"listpack"
 
 
 def test_lrem_refuses_the_count_whose_opposite_is_none(node: Node) -> None:
@@ -250,7 +250,7 @@ def test_move_within_one_list_rotates_it(node: Node) -> None:
 def test_move_of_the_last_element_deletes_the_source_and_creates_the_destination(node: Node) -> None:
     node.ask("RPUSH", "s", "a")
     assert node.ask("RPOPLPUSH", "s", "d") == b"a"
-    assert node.client.db.find(b"s") is None
+    assert node.client.db.lookup_write(b"s") is None
     assert node.ask("LRANGE", "d", 0, -1) == [b"a"]
 
 
@@ -302,7 +302,7 @@ def wait(node: Node, *args: str) -> Client:
     """Another client, parked on that command."""
     client = node.connect()
     assert node.run(*(arg.encode() for arg in args), client=client) == b""
-    assert client.parked is not None
+    assert client.blocked is not None
     return client
 
 
@@ -353,13 +353,13 @@ def test_a_list_that_the_transaction_deletes_again_serves_nobody(node: Node) -> 
     for command in (("MULTI",), ("RPUSH", "l", "1"), ("LPOP", "l"), ("EXEC",)):
         node.ask(*command)
     assert served(client) is None
-    assert client.parked is not None
+    assert client.blocked is not None
 
 
 def test_a_value_of_another_type_does_not_wake(node: Node) -> None:
     client = wait(node, "BLPOP", "l", "0")
     node.ask("SADD", "l", "member")
-    assert client.parked is not None
+    assert client.blocked is not None
     node.client.db.remove(b"l")
     node.ask("RPUSH", "l", "a")
     assert served(client) == [b"l", b"a"]
@@ -404,10 +404,10 @@ def test_the_timeout_ends_the_wait_with_a_null_array(node: Node, command: str) -
     client = wait(node, *command.split())
     node.advance(49)
     node.server.blocking.expire(node.server.clock.now_ms)
-    assert client.parked is not None
+    assert client.blocked is not None
     node.advance(1)
     node.server.blocking.expire(node.server.clock.now_ms)
-    assert client.parked is None
+    assert client.blocked is None
     assert bytes(client.out) == NULL_ARRAY
     node.ask("RPUSH", "l", "a")
     assert node.ask("LRANGE", "l", 0, -1) == [b"a"]

@@ -40,12 +40,12 @@ def prepared(node: Node, *, pack: bool, keys: Iterable[bytes] = WRITERS) -> Node
         node.client.db.remove(key)
     for key in keys:
         node.run(*WRITERS[key])
-        value = node.client.db.peek(key)
+        value = node.client.db.get_raw(key)
         if pack:
             node.client.db.pack(key)
         elif isinstance(value, Packed):
-            node.client.db.opened(key, value, kind_of(value))
-        assert isinstance(node.client.db.peek(key), Packed) is (pack and key != b"string")
+            node.client.db.unpack_for_write(key, value, kind_of(value))
+        assert isinstance(node.client.db.get_raw(key), Packed) is (pack and key != b"string")
     node.propagated()
     return node
 
@@ -110,7 +110,7 @@ def test_opening_a_packed_value_is_no_change(node: Node) -> None:
     node.run(b"WATCH", b"hash", client=other)
     dirty = node.server.keyspace.dirty
     assert node.ask("HSETNX", "hash", "f", "w") == 0
-    assert not isinstance(node.client.db.peek(b"hash"), Packed)
+    assert not isinstance(node.client.db.get_raw(b"hash"), Packed)
     assert node.server.keyspace.dirty == dirty
     assert node.run(b"MULTI", client=other) == b"+OK\r\n"
     assert node.run(b"PING", client=other) == b"+QUEUED\r\n"
@@ -125,10 +125,10 @@ def test_what_is_noted_is_packed_after_a_while_and_opened_by_a_command(node: Nod
     node.advance(10_000)
     while reclaimer.slice():
         pass
-    assert all(isinstance(database.peek(key), Packed) for key in WRITERS if key != b"string")
+    assert all(isinstance(database.get_raw(key), Packed) for key in WRITERS if key != b"string")
     assert len(database.unpacked) == 0
     assert node.ask("HSETNX", "hash", "g", "2") == 1
-    assert [*database.unpacked.noted] == [b"hash"]
+    assert [*database.unpacked.recent] == [b"hash"]
 
 
 def test_each_new_collection_is_noted_whatever_else_is_in_its_slot(node: Node) -> None:
@@ -143,7 +143,7 @@ def test_a_large_collection_and_one_of_a_large_encoding_stay_unpacked(node: Node
     node.ask("HSET", "hash", "f", "v" * 65)
     for key in (b"list", b"hash"):
         node.client.db.pack(key)
-        assert not isinstance(node.client.db.peek(key), Packed)
+        assert not isinstance(node.client.db.get_raw(key), Packed)
 
 
 def test_restored_and_copied_collections_come_packed(node: Node) -> None:
@@ -152,14 +152,14 @@ def test_restored_and_copied_collections_come_packed(node: Node) -> None:
     node.ask("RESTORE", "other", 0, payload)
     node.ask("COPY", "zset", "third")
     for key in (b"zset", b"other", b"third"):
-        assert isinstance(node.client.db.peek(key), Packed)
+        assert isinstance(node.client.db.get_raw(key), Packed)
         assert node.ask("ZRANGE", key, 0, -1) == [b"g", b"1", b"f"]
 
 
 def test_a_packed_value_unpacks_to_an_equal_one(node: Node) -> None:
     prepared(node, pack=False)
     for key in WRITERS:
-        value = node.client.db.peek(key)
+        value = node.client.db.get_raw(key)
         again = packed(value)
         if key != b"string":
             assert isinstance(again, Packed)

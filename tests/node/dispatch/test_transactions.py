@@ -138,9 +138,9 @@ def test_a_constant_error_gathers_no_frames(node: Node) -> None:
     for _ in range(3):
         assert node.error("SET", "k", "v") == "READONLY You can't write against a read only replica."
     dispatcher = node.server.dispatcher
-    refusal = dispatcher.refusal(node.client, dispatcher.table.get(b"set"), [b"SET", b"k", b"v"])
-    assert refusal is not None
-    assert refusal.__traceback__ is None
+    rejection = dispatcher.check_admission(node.client, dispatcher.table.get(b"set"), [b"SET", b"k", b"v"])
+    assert rejection is not None
+    assert rejection.__traceback__ is None
 
 
 def test_a_parked_command_is_refused_when_the_node_may_not_write_any_more(node: Node) -> None:
@@ -148,7 +148,7 @@ def test_a_parked_command_is_refused_when_the_node_may_not_write_any_more(node: 
     node.server.replication.primary.open_backlog()
     assert node.run(b"BLPOP", b"list", b"0", client=waiting) == b""
     refused = CommandError("not you", "NOPERM")
-    node.server.dispatcher.close_gate("test", 1, 1, lambda who, _, args: refused if who is waiting else None)
+    node.server.dispatcher.add_admission_check("test", 1, 1, lambda who, _, args: refused if who is waiting else None)
     node.run(b"RPUSH", b"list", b"x")
     assert bytes(waiting.out) == b"-NOPERM not you\r\n"
     assert node.ask("LLEN", "list") == 1

@@ -53,7 +53,7 @@ def test_it_ends_when_the_replicas_have_all(lagging: Any) -> None:
 def test_writes_wait_meanwhile(lagging: Any) -> None:
     lagging.run(b"SHUTDOWN", b"NOSAVE", client=lagging.connect())
     assert lagging.run(b"SET", b"k", b"v") == b""
-    assert lagging.client.parked is not None
+    assert lagging.client.blocked is not None
 
 
 def test_it_ends_at_the_timeout(lagging: Any) -> None:

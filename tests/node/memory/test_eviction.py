@@ -44,7 +44,7 @@ def evicted(node: Node, policy: str, room_for: int) -> set[int]:
     """evicted(full, "allkeys-lru", 8) -> the numbers of the keys that went when there was room for so many."""
     node.ask("CONFIG", "SET", "maxmemory-policy", policy, "maxmemory", KEY_BYTES * room_for)
     for _ in range(KEYS):
-        node.server.eviction.relieve()
+        node.server.eviction.evict_if_needed()
     node.ask("CONFIG", "SET", "maxmemory", 0)
     return {number for number in range(KEYS) if not node.ask("EXISTS", f"key:{number}")}
 
@@ -83,7 +83,7 @@ def test_what_does_not_fit_is_refused_before_anything_changed(full: Node) -> Non
     assert full.error("SET", "key:0", "w").startswith("OOM command not allowed")
     assert full.ask("GET", "key:0") == b"v" * 900
     assert full.ask("DEL", "key:1", "key:2") == 2
-    full.server.eviction.relieve()
+    full.server.eviction.evict_if_needed()
     assert full.ask("SET", "key:0", "w") == b"OK"
 
 

@@ -76,7 +76,7 @@ def test_commands_leave_large_values_to_the_reclaimer_and_count_as_in_redis(
     lazy_free = node.server.reclaimer.lazy_free
     members = [b"%d" % number for number in range(5_000)]
     node.run(b"SADD", b"set", *members)
-    partitions = node.server.keyspace.databases[0].peek(b"set").entries._partitions
+    partitions = node.server.keyspace.databases[0].get_raw(b"set").entries._partitions
     node.run(*command.split())
     assert node.ask("DBSIZE") == 0
     assert lazy_free.pending == counted
@@ -94,7 +94,7 @@ def test_commands_leave_large_values_to_the_reclaimer_and_count_as_in_redis(
 def test_what_replaces_a_large_value_leaves_it_to_the_reclaimer(node: Any, command: bytes) -> None:
     node.run(b"SADD", b"set", *(b"%d" % number for number in range(5_000)))
     node.ask("SADD", "other", "m")
-    partitions = node.server.keyspace.databases[0].peek(b"set").entries._partitions
+    partitions = node.server.keyspace.databases[0].get_raw(b"set").entries._partitions
     node.run(*command.split())
     lazy_free = node.server.reclaimer.lazy_free
     assert sum(map(len, {id(each): each for each in partitions}.values())) == 5_000

@@ -20,7 +20,7 @@ from pyredis_cluster.node.keyspace.digest import value_digest
 from pyredis_cluster.node.migration import export, snapshot
 from pyredis_cluster.node.migration import key_commands as rebuild
 from pyredis_cluster.node.migration.job import JobState
-from pyredis_cluster.node.networking.client import GUARD_PRIMARY
+from pyredis_cluster.node.networking.client import CLIENT_PRIMARY
 from pyredis_cluster.node.networking.connection import Connection
 from pyredis_cluster.node.values.expiring_hash import ExpiringHash
 from pyredis_cluster.node.values.packed import unpacked
@@ -95,7 +95,7 @@ def contents(node: Node, slots: Any) -> dict[tuple[int, bytes], object]:
     found: dict[tuple[int, bytes], object] = {}
     for database in node.server.keyspace.databases:
         for key in [key for slot in slots for key in database.keys_in_slot(slot)]:
-            value, metadata = unpacked(database.peek(key)), None
+            value, metadata = unpacked(database.get_raw(key)), None
             if type(value) is Stream:
                 metadata = stream_metadata(value)
             elif type(value) is ExpiringHash:
@@ -177,7 +177,7 @@ def test_target_and_replica_equal_the_source(seed: int, monkeypatch: pytest.Monk
             target.ask("RANDOMKEY")  # It deletes a key whose TTL has passed.
 
     errors: list[tuple[bytes, str]] = []
-    replica.client.guard = GUARD_PRIMARY
+    replica.client.flags = CLIENT_PRIMARY
     replay = Replay(replica.server, replica.client, lambda reply, name: errors.append((reply, name)))
     replay.apply(journal)
     expected = contents(source, SLOTS)

@@ -78,10 +78,10 @@ def test_a_write_that_waits_is_run_when_the_handover_fails(node: Node, begin: An
     target.until_finish()
     client = node.connect()
     assert node.run(b"SET", b"{a}k", b"1", client=client) == b""
-    assert client.parked is not None
+    assert client.blocked is not None
     assert node.ask("GET", "{a}k") is None
     target.answer(b"-ERR no")
-    assert client.parked is None
+    assert client.blocked is None
 
 
 def test_removing_the_keys_is_not_told_to_the_target(node: Node, cluster: FakeCluster, begin: Any) -> None:

@@ -87,7 +87,7 @@ def test_finish_claims_the_slots_under_the_epoch_that_was_reserved(
 def test_the_connection_is_an_ordinary_one_after_the_claim(node: Node, source: ScriptedSource) -> None:
     source.finish(11)
     assert not node.server.keyspace.importing_slots
-    assert source.connection.client.guard == 0
+    assert source.connection.client.flags == 0
     source.send([b"PING"])
     assert not source.connection.closed
 
@@ -101,7 +101,7 @@ def test_writes_wait_until_the_source_has_ceded_the_slots(
     assert node.run(b"SET", b"{a}k", b"1", client=client) == b""
     source.send([b"CLUSTER", b"SYNCSLOTS", b"CEDED", OTHER.encode()])
     node.server.migrations.slot_map_changed()
-    assert client.parked is None
+    assert client.blocked is None
 
 
 def test_writes_do_not_wait_for_long_for_a_silent_source(
@@ -113,7 +113,7 @@ def test_writes_do_not_wait_for_long_for_a_silent_source(
     assert node.run(b"SET", b"{b}k", b"1", client=client) == b""
     node.advance(CESSION_WAIT_MS)
     node.server.blocking.expire(node.server.clock.now_ms)
-    assert client.parked is None
+    assert client.blocked is None
 
 
 def test_a_claim_that_is_refused_at_last_is_answered_and_holds_no_write_back(

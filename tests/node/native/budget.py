@@ -73,7 +73,7 @@ def main() -> None:
     """budget.py: {"plane": "c", "counts": {"GET 16": {"called": {...}, "instructions": 3267}, ...}}"""
     gc.disable()
     # Counting makes everything slow, but no slice or turn may end early for it.
-    vars(connection).update(SLICE_NS=FOREVER_NS, TURN_NS=FOREVER_NS)
+    vars(connection).update(BATCH_NS=FOREVER_NS, TIME_SLICE_NS=FOREVER_NS)
     counts = {}
     for name in REQUESTS:
         for depth in PIPELINES:

@@ -105,7 +105,11 @@ def test_without_a_module_the_log_says_how_to_get_one(package: Path) -> None:
 @pytest.mark.parametrize(
     ("file", "name", "reason"),
     [
-        ("keyspace/database.py", "shrunk", "Database.shrunk is no Python method: node/native/registry.h stands in for"),
+        (
+            "keyspace/database.py",
+            "shrunk",
+            "Database.mark_shrunk is no Python method: node/native/registry.h stands in for",
+        ),
         ("dispatch/dispatcher.py", "_admit", "Dispatcher._admit is no Python method: node/native/registry.h calls it"),
         ("values/score_index.py", "JOINED_MAX_ENTRIES", "has no attribute 'JOINED_MAX_ENTRIES'"),
         ("journal/journal.py", "held", "Journal.held is no slot"),

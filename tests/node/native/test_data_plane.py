@@ -44,8 +44,8 @@ LEAK_MAX_BLOCKS = 100
 def test_every_stand_in_has_its_python_method() -> None:
     assert len(originals) > 10
     with python_plane():
-        assert type(Database.read) is type(python_method)
-    assert type(Database.read) is not type(python_method)
+        assert type(Database.lookup_read) is type(python_method)
+    assert type(Database.lookup_read) is not type(python_method)
 
 
 # -- encoding and parsing
@@ -159,7 +159,7 @@ def test_databases_change_alike(steps: list[tuple[str, bytes]], more: int) -> No
         for number, (step, key) in enumerate(steps):
             arguments: tuple[Any, ...] = (key, b"%d" % number) if step in ("put", "set") else (key,)
             if step == "expiry":
-                if database.peek(key) is not None:
+                if database.get_raw(key) is not None:
                     database.set_expiry(key, clock.now_ms + 2)
             elif step == "watch":
                 database.watched[key] = []
@@ -171,7 +171,7 @@ def test_databases_change_alike(steps: list[tuple[str, bytes]], more: int) -> No
                 seen.append(python_method(Database, step)(database, *arguments))
         database._check()
         seen += [keyspace.dirty, keyspace.hits, keyspace.misses, keyspace.expired_keys, database.size]
-        found.append([*seen, sorted((key, database.peek(key)) for key in [*database.keys()])])
+        found.append([*seen, sorted((key, database.get_raw(key)) for key in [*database.keys()])])
     assert found[0] == found[1]
 
 
@@ -182,7 +182,7 @@ def test_a_large_slots_keys_are_read_and_written_without_python() -> None:
         called: list[str] = []
         sys.setprofile(lambda frame, event, argument: called.append(frame.f_code.co_qualname))
         try:
-            found = [database.read(b"{k0}more%d" % number) for number in range(LARGE_SLOT_KEYS)]
+            found = [database.lookup_read(b"{k0}more%d" % number) for number in range(LARGE_SLOT_KEYS)]
             database.set(b"{k0}more7", b"w")
         finally:
             sys.setprofile(None)
@@ -221,7 +221,7 @@ def test_a_collection_that_shrank_is_counted_or_removed_alike() -> None:
             if listened:
                 database.blocked[b"5"] = {}
             for number, value in enumerate(made):
-                database.shrunk(b"%d" % number, value)
+                database.mark_shrunk(b"%d" % number, value)
         return [sorted(database.keys()), database.keyspace.dirty, database.keyspace.ready]
 
     on_both_planes(work)
@@ -259,7 +259,10 @@ def test_keys_with_a_time_are_found_and_replaced_alike(policy: ExpiryPolicy) -> 
         for number, when_ms in enumerate((999, 1000, 1001, 5000, 999, 5000)):
             database.put(b"%d" % number, b"value")
             database.set_expiry(b"%d" % number, when_ms)
-        seen = [database.read(b"%d" % number) for number in range(4)] + [database.find(b"4"), database.find(b"5")]
+        seen = [database.lookup_read(b"%d" % number) for number in range(4)] + [
+            database.lookup_write(b"4"),
+            database.lookup_write(b"5"),
+        ]
         database.set(b"3", b"again")
         database._check()
         return [*seen, sorted(database.expires), keyspace.hits, keyspace.misses, keyspace.dirty, keyspace.expiring_here]

@@ -40,8 +40,8 @@ def test_bits_are_combined_and_counted_alike(texts: list[bytes], operation: int)
     if bits.OPERATIONS[operation] == b"not":
         texts = texts[:1]
     size = max(map(len, texts))
-    expected = PLAIN_BITS.combined_bits(operation, texts, size)
-    assert bits.combined_bits(operation, texts, size) == expected
+    expected = PLAIN_BITS.combine_bits(operation, texts, size)
+    assert bits.combine_bits(operation, texts, size) == expected
     assert bits.count_ones(expected) == PLAIN_BITS.count_ones(expected)
 
 

@@ -66,5 +66,5 @@ def test_a_small_collection_stands_packed_at_once_and_stays_so_for_readers() -> 
             *READ,
         ):
             assert not node.exchange(encode_command(command)).startswith(b"-")
-        values = [node.server.keyspace.databases[0].peek(key) for key in (HASHES, SETS, ZSETS, LISTS)]
+        values = [node.server.keyspace.databases[0].get_raw(key) for key in (HASHES, SETS, ZSETS, LISTS)]
     assert {*map(type, values)} == {Packed}

@@ -68,7 +68,7 @@ def integers(rng: Random) -> list[bytes]:
 
 def expiring_hash(rng: Random) -> Any:
     entries = dict.fromkeys(texts(rng), b"v")
-    return ExpiringHash.of_times(entries, {next(iter(entries)): 1 << 41}, 512, 64)
+    return ExpiringHash.with_ttls(entries, {next(iter(entries)): 1 << 41}, 512, 64)
 
 
 def stream(rng: Random) -> Stream:

@@ -27,15 +27,15 @@ def test_an_http_request_ends_its_connection_and_nothing_of_it_runs(plane: type,
         assert node.exchange(REQUESTS[name]) == b""
         assert node.connection.closed
         assert not node.server.clients
-        assert node.server.keyspace.databases[0].peek(b"pwned") is None
+        assert node.server.keyspace.databases[0].get_raw(b"pwned") is None
 
 
 def test_one_attempt_a_minute_is_logged_with_its_address(caplog: pytest.LogCaptureFixture) -> None:
     with in_process_node() as node:
-        client, clock, guard = node.connection.client, node.server.clock, node.server.http_requests
+        client, clock, flags = node.connection.client, node.server.clock, node.server.http_requests
         for wait_ms, logged in ((0, 1), (LOG_INTERVAL_MS - 1, 1), (1, 2)):
             clock.now_ms += wait_ms
-            guard.abort(client)
+            flags.abort(client)
             assert len(caplog.records) == logged
     assert "SECURITY ATTACK" in caplog.text
     assert "in-process:0" in caplog.text

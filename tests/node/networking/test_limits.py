@@ -112,12 +112,12 @@ def test_a_command_beyond_the_query_buffer_limit_closes_the_client(node: Node, b
 
 
 def test_idle_clients_are_closed_and_parked_ones_are_not(node: Node) -> None:
-    with connect(node) as idle, connect(node) as parked:
-        parked.sendall(encode("BLPOP", "idle-queue", 0))
+    with connect(node) as idle, connect(node) as blocked:
+        blocked.sendall(encode("BLPOP", "idle-queue", 0))
         set_config(node, "timeout", "1")
         assert idle.recv(1) == b""
         node.call("RPUSH", "idle-queue", "x")
-        receive(parked, b"*2\r\n$10\r\nidle-queue\r\n$1\r\nx\r\n")
+        receive(blocked, b"*2\r\n$10\r\nidle-queue\r\n$1\r\nx\r\n")
     set_config(node, "timeout", "0")
 
 

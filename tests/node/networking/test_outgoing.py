@@ -39,7 +39,7 @@ class Recorder:
     def on_data(self, data: bytes) -> None:
         self.told.append(data)
 
-    def on_room(self) -> None:
+    def on_drained(self) -> None:
         self.told.append("room")
 
     def on_lost(self, why: Lost, detail: str) -> None:

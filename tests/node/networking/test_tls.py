@@ -225,23 +225,23 @@ def test_handshakes_leave_most_of_the_time_to_clients_that_wait(
     def work(handshake: object) -> None:
         nonlocal now_ns
         begun.append(handshake)
-        now_ns += 2 * handshakes.TURN_NS
+        now_ns += 2 * handshakes.TIME_SLICE_NS
 
     monkeypatch.setattr(handshakes, "perf_counter_ns", lambda: now_ns)
     monkeypatch.setattr(server.handshakes, "_go_on", work)
     server.handshakes._waiting.extend(range(9))
-    server.handshakes.on_turn()
+    server.handshakes.on_time_slice()
     assert len(begun) == 1
     server.stats.reads_processed += 10
-    server.handshakes.on_turn()  # all who had sent something were served
+    server.handshakes.on_time_slice()  # all who had sent something were served
     assert len(begun) == 2
     for _ in range(handshakes.OTHERS_SHARE):
         server.stats.reads_processed += EVENTS_PER_POLL
-        server.handshakes.on_turn()
+        server.handshakes.on_time_slice()
         assert len(begun) == 2
-        now_ns += 2 * handshakes.TURN_NS
+        now_ns += 2 * handshakes.TIME_SLICE_NS
     server.stats.reads_processed += EVENTS_PER_POLL
-    server.handshakes.on_turn()
+    server.handshakes.on_time_slice()
     assert len(begun) == 3
 
 

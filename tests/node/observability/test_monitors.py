@@ -109,14 +109,14 @@ def test_a_monitor_may_not_use_the_keyspace_until_reset(node: Any, watching: Wat
     assert node.run(b"RESET", client=watching.client) == b"+RESET\r\n"
     node.ask("GET", "k")
     assert watching.is_silent()
-    assert node.server.dispatcher.gates == 0
+    assert node.server.dispatcher.check_mask == 0
 
 
 def test_the_last_monitor_gone_nothing_is_watched(node: Any, watching: Watching) -> None:
     assert node.server.dispatcher.observers
     node.ask("CLIENT", "KILL", "ID", watching.client.id)
     assert not node.server.dispatcher.observers
-    assert node.server.dispatcher.gates == 0
+    assert node.server.dispatcher.check_mask == 0
 
 
 def test_monitor_is_refused_where_a_reply_is_expected(node: Any) -> None:

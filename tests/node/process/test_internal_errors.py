@@ -86,8 +86,8 @@ class Echo:
         self._may_break("flush")
         self.reactor.continue_later(self)
 
-    def on_turn(self) -> None:
-        self._may_break("on_turn")
+    def on_time_slice(self) -> None:
+        self._may_break("on_time_slice")
         self.sock.send(b"done")
 
     def on_fault(self) -> None:
@@ -103,7 +103,7 @@ async def exchange(peer: socket.socket) -> bytes:
     return peer.recv(100)
 
 
-@pytest.mark.parametrize("method", ["on_readable", "on_writable", "flush", "on_turn"])
+@pytest.mark.parametrize("method", ["on_readable", "on_writable", "flush", "on_time_slice"])
 async def test_a_handler_that_raises_is_given_up_and_others_are_served(method: str) -> None:
     pairs = [socket.socketpair(), socket.socketpair()]
     reactor = Reactor(Clock())

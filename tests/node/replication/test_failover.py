@@ -32,7 +32,7 @@ class Caller:
 
     def reply(self) -> bytes:
         """caller.reply() -> what came by now; b"" while the command waits."""
-        self.connection.on_turn()
+        self.connection.on_time_slice()
         try:
             return self.sock.recv(1000, socket.MSG_DONTWAIT)
         except BlockingIOError:

@@ -87,11 +87,11 @@ def test_a_writable_replicas_own_keys_expire_and_no_others(node: Any) -> None:
     node.advance(20)
     node.server.replication.cron()
     node.server.replication.link.close()
-    assert database.peek(b"ours") is None
-    assert database.peek(b"later") == b"1"
-    assert database.peek(b"primarys") == b"5"
+    assert database.get_raw(b"ours") is None
+    assert database.get_raw(b"later") == b"1"
+    assert database.get_raw(b"primarys") == b"5"
     assert node.ask("EXISTS", "primarys") == 0
-    assert database.peek(b"primarys") == b"5"
+    assert database.get_raw(b"primarys") == b"5"
     assert node.ask("INCR", "primarys") == 1
     assert node.ask("TTL", "primarys") == -1
 

@@ -52,7 +52,7 @@ def replica(make_node: Any) -> tuple[Any, PrimaryLink]:
 
 def counters(node: Any) -> tuple[Any, Any]:
     database = node.server.keyspace.databases[3]
-    return database.peek(b"a"), database.peek(b"b")
+    return database.get_raw(b"a"), database.get_raw(b"b")
 
 
 @pytest.fixture(scope="module")
@@ -61,7 +61,7 @@ def expected(make_node: Any) -> str:
     link._received(DATA)
     assert node.server.journal.offset == len(DATA)
     assert counters(node) == (b"2", b"2")
-    assert node.server.keyspace.databases[3].peek(b"last") == b"1"
+    assert node.server.keyspace.databases[3].get_raw(b"last") == b"1"
     return str(dataset_digest(node.server.keyspace))
 
 
@@ -119,7 +119,7 @@ def test_a_command_that_fails_here_is_logged_and_the_stream_goes_on(make_node: A
         link._received(
             encode_commands([[b"NOSUCH", b"x"], [b"LPUSH", b"l", b"1"], [b"INCR", b"l"], [b"SET", b"k", b"v"]])
         )
-    assert node.server.keyspace.databases[0].peek(b"k") == b"v"
+    assert node.server.keyspace.databases[0].get_raw(b"k") == b"v"
     texts = [record.getMessage() for record in caplog.records]
     assert len(texts) == 2
     assert "NOSUCH" in texts[0]
@@ -143,10 +143,10 @@ def test_keys_of_the_primary_live_until_its_del(make_node: Any) -> None:
     node.advance(20)
     assert node.ask("GET", "k") is None
     link._received(encode_commands([[b"INCR", b"k"]]))
-    assert node.server.keyspace.databases[0].peek(b"k") == b"6"
+    assert node.server.keyspace.databases[0].get_raw(b"k") == b"6"
     assert node.ask("EXISTS", "k") == 0
     link._received(encode_commands([[b"DEL", b"k"]]))
-    assert node.server.keyspace.databases[0].peek(b"k") is None
+    assert node.server.keyspace.databases[0].get_raw(b"k") is None
 
 
 def test_a_broken_stream_loses_the_link(make_node: Any) -> None:

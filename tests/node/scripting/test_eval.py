@@ -20,7 +20,7 @@ def test_a_refused_call_leaves_nothing_behind(node: Any) -> None:
     node.server.replication.follow("127.0.0.1", 1, connect=False)
     assert node.ask("EVAL", "for i = 1, 3 do redis.pcall('set', 'k', i) end return redis.pcall('set', 'k', 4).err", 0)
     dispatcher = node.server.dispatcher
-    refusal = dispatcher.refusal(node.client, dispatcher.table.get(b"set"), [b"SET", b"k", b"v"])
+    refusal = dispatcher.check_admission(node.client, dispatcher.table.get(b"set"), [b"SET", b"k", b"v"])
     assert refusal.__traceback__ is None
 
 

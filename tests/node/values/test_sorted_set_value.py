@@ -123,13 +123,13 @@ def test_a_small_set_is_ordered_only_when_asked() -> None:
 def test_a_listpack_becomes_a_skiplist_and_never_turns_back() -> None:
     zset = SortedSet()
     zset.put(b"a", 1.0)
-    zset.outgrow(2, 4, 1)
+    zset.convert_if_large(2, 4, 1)
     assert zset.encoding is LISTPACK
     zset.put(b"longer", 1.0)
-    zset.outgrow(2, 4, 6)
+    zset.convert_if_large(2, 4, 6)
     assert zset.encoding is SKIPLIST
     zset.remove(b"longer")
-    zset.outgrow(2, 4, 0)
+    zset.convert_if_large(2, 4, 0)
     assert zset.encoding is SKIPLIST
 
 

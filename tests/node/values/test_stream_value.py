@@ -7,7 +7,7 @@ from random import Random
 import pytest
 from pyredis_cluster.node.encodings import listpack
 from pyredis_cluster.node.encodings.errors import RdbFormatError
-from pyredis_cluster.node.values.stream.block import ID_MAX, Entry, OpenBlock, checked, unpack
+from pyredis_cluster.node.values.stream.block import ID_MAX, Entry, OpenBlock, unpack, validate_block
 from pyredis_cluster.node.values.stream.groups import READ_UNKNOWN, Group
 from pyredis_cluster.node.values.stream.stream import Stream
 
@@ -59,7 +59,7 @@ def test_a_stream_holds_what_a_dict_would(seed: int) -> None:
             assert stream.trim(None, first) == sum(entry_id < first for entry_id in model)
             model = {entry_id: entry for entry_id, entry in model.items() if entry_id >= first}
         elif dice < 0.9:
-            stream.rest()
+            stream.pack_open_blocks()
         elif dice < 0.95:
             stream = stream.copy()
         else:
@@ -123,7 +123,7 @@ def test_a_block_ends_where_one_of_redis_ends() -> None:
 
 def test_a_block_opened_again_goes_on_where_it_was() -> None:
     stream = filled(3)
-    stream.rest()
+    stream.pack_open_blocks()
     append(stream, 4 * MS, b"g", b"new")
     stream._check()
     assert len(stream.block_ids()) == 1
@@ -138,7 +138,7 @@ def test_a_changed_byte_of_a_block_gives_an_error_or_a_block_that_holds_together
         changed = blob[:]
         changed[damage % len(blob)] ^= bits
         try:
-            block, ids = checked(5 * MS, bytes(changed))
+            block, ids = validate_block(5 * MS, bytes(changed))
         except RdbFormatError:
             continue
         if block is not None:
@@ -148,7 +148,7 @@ def test_a_changed_byte_of_a_block_gives_an_error_or_a_block_that_holds_together
 
 def test_deleted_entries_of_redis_are_left_out() -> None:
     texts = [b"1", b"1", b"1", b"f", b"0", b"3", b"0", b"0", b"gone", b"4", b"2", b"1", b"0", b"here", b"4"]
-    block, ids = checked(7 * MS, listpack.encode(texts))
+    block, ids = validate_block(7 * MS, listpack.encode(texts))
     assert block is not None
     assert unpack(7 * MS, block) == ([8 * MS], [(b"f", b"here")])
     assert ids == [8 * MS]
@@ -202,7 +202,7 @@ def test_pending_entries_are_in_order_whoever_has_them(seed: int) -> None:
         assert {entry_id: delivery[0].name for entry_id, delivery in group.pending.items()} == owner
         group._check()
         if owner:
-            assert group.last_pending() == max(owner)
+            assert group.last_pending_id() == max(owner)
             first = rng.randrange(top + 1)
             assert [*group.since(first)] == sorted(each for each in owner if each >= first)
         if now > 1200:

@@ -14,9 +14,9 @@ from pyredis_cluster.node.values.table import (
     PARTITION_MAX_ENTRIES,
     SCAN_EMPTY_FACTOR,
     Table,
-    grown,
     random_key,
     scan_step,
+    table_if_large,
 )
 
 
@@ -117,12 +117,12 @@ TestTable.settings = settings(max_examples=40, stateful_step_count=25)
 
 def test_a_dict_turns_into_a_table_past_the_bound() -> None:
     entries: dict[bytes, int] = {b"%d" % number: number for number in range(DICT_MAX_ENTRIES)}
-    assert grown(entries) is entries
+    assert table_if_large(entries) is entries
     entries[b"one more"] = 1
-    table = grown(entries)
+    table = table_if_large(entries)
     assert isinstance(table, Table)
     assert dict(table.items()) == entries
-    assert grown(table) is table
+    assert table_if_large(table) is table
 
 
 def test_a_dict_is_scanned_whole_whatever_the_cursor() -> None:
@@ -147,7 +147,7 @@ def test_a_scan_of_an_emptied_table_is_bounded_and_ends() -> None:
 @pytest.mark.parametrize("size", [3, 40, 3000])
 def test_every_key_is_as_likely_as_any_other(size: int) -> None:
     rng = Random(7)
-    mapping = grown({b"k%d" % number: number for number in range(size)})
+    mapping = table_if_large({b"k%d" % number: number for number in range(size)})
     draws = 20 * size
     counts = Counter(random_key(mapping, rng) for _ in range(draws))
     expected = draws / size

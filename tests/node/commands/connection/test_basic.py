@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from pyredis_cluster.node.networking.client import GUARD_AUTH
+from pyredis_cluster.node.networking.client import CLIENT_AUTH
 from pyredis_cluster.node.version import REDIS_VERSION
 
 
@@ -14,7 +14,7 @@ def secure(node: Any, password: str = "secret") -> Any:
     node.server.config.set({"requirepass": password})
     client = node.connect()
     client.authenticated = False
-    client.guard |= GUARD_AUTH
+    client.flags |= CLIENT_AUTH
     return client
 
 

@@ -220,9 +220,9 @@ def test_pause_holds_commands_back_until_unpause(node: Any) -> None:
     assert node.run(b"CLIENT", b"PAUSE", b"100000", b"WRITE", client=operator) == b"+OK\r\n"
     assert node.ask("GET", "k") is None
     assert node.run(b"SET", b"k", b"v") == b""
-    assert node.client.parked is not None
+    assert node.client.blocked is not None
     node.ask("CLIENT", "UNPAUSE", client=operator)
-    assert node.client.parked is None
+    assert node.client.blocked is None
 
 
 @pytest.mark.parametrize(

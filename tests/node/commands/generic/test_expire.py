@@ -69,10 +69,10 @@ def test_a_replica_never_deletes_on_its_own(node: Node, policy: ExpiryPolicy) ->
     node.ask("SET", "k", "v")
     node.server.keyspace.expiry_policy = policy
     assert node.ask("PEXPIREAT", "k", 1) == 1
-    assert node.client.db.peek(b"k") == b"v"
+    assert node.client.db.get_raw(b"k") == b"v"
     assert node.client.db.expiry_ms(b"k") == 1
     assert node.ask("GET", "k") == (None if policy is ExpiryPolicy.HIDE else b"v")
-    assert node.client.db.peek(b"k") == b"v"
+    assert node.client.db.get_raw(b"k") == b"v"
 
 
 def test_an_expired_key_is_deleted_by_who_meets_it_and_propagated_once(node: Node) -> None:

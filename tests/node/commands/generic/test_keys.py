@@ -154,7 +154,7 @@ def test_copy_to_another_database(node: Node) -> None:
     node.ask("SET", "a", "1")
     assert node.ask("COPY", "a", "a", "DB", 3) == 1
     assert node.ask("COPY", "a", "a", "DB", 3) == 0
-    assert node.server.keyspace.databases[3].find(b"a") == b"1"
+    assert node.server.keyspace.databases[3].lookup_write(b"a") == b"1"
     same = "ERR source and destination objects are the same"
     assert node.error("COPY", "a", "a") == same
     assert node.error("COPY", "a", "a", "DB", 0) == same

@@ -112,7 +112,7 @@ def test_a_new_value_has_no_time_and_a_changed_number_keeps_its_time(node: Node)
 
 def test_a_hash_is_a_plain_one_whenever_no_field_has_a_time(node: Node) -> None:
     def value(key: bytes) -> object:
-        return unpacked(node.client.db.peek(key))
+        return unpacked(node.client.db.get_raw(key))
 
     node.ask("HSET", "h", "a", 1, "b", 2)
     assert type(value(b"h")) is Hash

@@ -31,7 +31,7 @@ def test_keys_matches_patterns_and_hides_expired_keys(node: Node) -> None:
     node.ask("PEXPIRE", "other", 10)
     node.advance(10)
     assert len(node.ask("KEYS", "*")) == 3
-    assert node.client.db.peek(b"other") is not None
+    assert node.client.db.get_raw(b"other") is not None
 
 
 @pytest.mark.parametrize("count", [1, 10, 1000])

@@ -20,7 +20,7 @@ def test_so_many_calls_fail_without_an_effect(debug: Node) -> None:
     assert debug.ask("SET", "other", 1) == b"OK"
     assert debug.error("INCR", "n") == "LOADING please wait"
     assert debug.ask("INCR", "n") == 1
-    assert debug.server.dispatcher.gates == 0, "nothing is left that would cost time"
+    assert debug.server.dispatcher.check_mask == 0, "nothing is left that would cost time"
 
 
 def test_an_error_without_a_code_is_err_and_a_subcommand_has_a_name(debug: Node) -> None:
@@ -79,7 +79,7 @@ def test_the_last_commands_of_others_are_recorded(debug: Node) -> None:
     assert [words[1:] for words in debug.ask("DEBUG", "RECORDED")] == [[b"SET", b"b", b"1"], [b"SET", b"c", b"1"]]
     debug.ask("DEBUG", "RECORD", 0)
     assert debug.ask("DEBUG", "RECORDED") == []
-    assert debug.server.dispatcher.gates == 0
+    assert debug.server.dispatcher.check_mask == 0
 
 
 def test_emptying_takes_everything_and_tells_what_ran(debug: Node) -> None:

@@ -33,7 +33,7 @@ def wait(node: Node, *args: str) -> Client:
     """Another client, parked on that command."""
     client = node.connect()
     assert node.run(*(arg.encode() for arg in args), client=client) == b""
-    assert client.parked is not None
+    assert client.blocked is not None
     return client
 
 
@@ -63,7 +63,7 @@ def test_a_stream_may_have_had_more_entries_than_there_can_be(node: Node) -> Non
     node.ask("XSETID", "s", f"{START_MS}-9", "ENTRIESADDED", (1 << 63) - 1)
     for _ in range(3):
         node.ask("XADD", "s", "*", "f", "v")
-    assert (node.ask("XLEN", "s"), node.client.db.peek(b"s").entries_added) == (4, (1 << 63) + 2)
+    assert (node.ask("XLEN", "s"), node.client.db.get_raw(b"s").entries_added) == (4, (1 << 63) + 2)
 
 
 def test_the_journal_gets_the_id_and_what_trimming_came_to(node: Node) -> None:
@@ -280,18 +280,18 @@ def test_a_changed_payload_gives_an_error_or_a_stream_that_holds_together(filled
             reply = filled.ask("RESTORE", "t", 0, seal(bytes(changed)), "REPLACE")
             replies.add(str(reply))
             if reply == b"OK":
-                filled.client.db.peek(b"t")._check()
+                filled.client.db.get_raw(b"t")._check()
                 assert type(filled.ask("XINFO", "STREAM", "t", "FULL")) is list
     assert replies == {"b'OK'", "ERR Bad data format"}
 
 
 def test_a_stream_that_is_not_in_use_stands_packed_and_goes_on_where_it_was(filled: Node) -> None:
     db = filled.client.db
-    stream = db.peek(b"s")
+    stream = db.get_raw(b"s")
     filled.ask("XTRIM", "s", "MAXLEN", 2)
     for number in (4, 5):
         assert b"s" in db.unpacked
-        db.unpacked.noted.clear()
+        db.unpacked.recent.clear()
         db.pack(b"s")
         assert [type(block) for block in stream._blocks] == [bytes]
         assert filled.ask("XADD", "s", f"{number}-1", "f", number) == b"%d-1" % number
@@ -314,7 +314,7 @@ def test_a_large_stream_moves_entry_by_entry(filled: Node) -> None:
     filled.ask("XREADGROUP", "GROUP", "g", "a", "COUNT", 700, "STREAMS", "s", ">")
     filled.ask("XDEL", "s", "899-1", "800-1")
     target = Node()
-    commands = [*rebuild(b"s", filled.client.db.peek(b"s"), None)]
+    commands = [*rebuild(b"s", filled.client.db.get_raw(b"s"), None)]
     assert max(map(len, commands)) < 20
     for args in commands:
         target.ask(*args)

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from pyredis_cluster.node.memory import reclaiming
 from pyredis_cluster.node.migration.key_commands import rebuild
-from pyredis_cluster.node.networking.client import GUARD_PRIMARY, Client
+from pyredis_cluster.node.networking.client import CLIENT_PRIMARY, Client
 from pyredis_cluster.node.persistence.rdb import format as rdb
 
 from tests.node.commands.stream.test_basic import served, wait
@@ -189,7 +189,7 @@ def test_idempotent_ids_are_bounded_in_number_and_time(node: Node, monkeypatch: 
     node.advance(10_000)
     monkeypatch.setattr(reclaiming, "STREAMS_PER_SLICE", 1 << 30)  # other tests left some
     node.server.reclaimer.slice()
-    assert len(node.client.db.peek(b"s").producers) == 0
+    assert len(node.client.db.get_raw(b"s").producers) == 0
 
 
 # -- elsewhere
@@ -198,7 +198,7 @@ def test_idempotent_ids_are_bounded_in_number_and_time(node: Node, monkeypatch: 
 def state(node: Node, key: str = "s") -> list[Any]:
     """All that can be told of the stream but when consumers were seen."""
     info = ask(node, f"XINFO STREAM {key} FULL COUNT 0")
-    stream = node.client.db.peek(key.encode())
+    stream = node.client.db.get_raw(key.encode())
     groups = [[name, group.last_id, group.entries_read, group.released_ids()] for name, group in stream.groups.items()]
     remembered = [*stream.producers.items()] if stream.producers else []
     return [
@@ -228,17 +228,17 @@ def test_replicas_copies_dumps_and_moved_slots_are_the_same(filled: Node, seed: 
     rng = Random(seed)
     commands = "|".join(COMMANDS.strip().splitlines()).split("|")
     replica = Node()
-    for args in rebuild(b"s", filled.client.db.peek(b"s"), None):
+    for args in rebuild(b"s", filled.client.db.get_raw(b"s"), None):
         replica.ask(*args)
     assert state(replica) == state(filled)
-    replica.client.guard = GUARD_PRIMARY
+    replica.client.flags = CLIENT_PRIMARY
     for _ in range(60):
         ask(filled, rng.choice(commands).strip().replace("{n}", str(rng.randrange(1, 9))))
         filled.advance(3)
         replica.advance(3)
         for args in filled.propagated():
             replica.ask(*args)
-        stream = filled.client.db.peek(b"s")
+        stream = filled.client.db.get_raw(b"s")
         stream._check()
         assert state(replica) == state(filled)
         payload = filled.ask("DUMP", "s")
@@ -253,7 +253,7 @@ def test_replicated_delivery_time_is_kept_when_the_replicas_clock_is_behind(node
     node.ask("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM")
     node.ask("XADD", "s", "1-0", "f", "v")
     delivered_ms = node.server.clock.now_ms + 60_000
-    node.client.guard = GUARD_PRIMARY
+    node.client.flags = CLIENT_PRIMARY
     node.ask("XCLAIM", "s", "g", "c", 0, "1-0", "TIME", delivered_ms, "FORCE", "JUSTID")
-    node.client.guard = 0
+    node.client.flags = 0
     assert str(delivered_ms) in repr(node.ask("XINFO", "STREAM", "s", "FULL"))

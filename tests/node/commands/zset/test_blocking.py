@@ -27,7 +27,7 @@ def wait(node: Node, *args: str) -> Client:
     """Another client, parked on that command."""
     client = node.connect()
     assert node.run(*(arg.encode() for arg in args), client=client) == b""
-    assert client.parked is not None
+    assert client.blocked is not None
     return client
 
 
@@ -126,7 +126,7 @@ def test_whatever_creates_the_key_wakes(node: Node, command: tuple[str | int, ..
 def test_a_value_of_another_type_does_not_wake(node: Node) -> None:
     client = wait(node, "BZPOPMIN", "z", "0")
     node.ask("RPUSH", "z", "element")
-    assert client.parked is not None
+    assert client.blocked is not None
     node.ask("DEL", "z")
     node.ask("ZADD", "z", 1, "a")
     assert served(client) == [b"z", b"a", b"1"]
@@ -151,7 +151,7 @@ def test_a_deadline_that_passes_gives_the_null_array(node: Node) -> None:
     client = wait(node, "BZPOPMIN", "z", "0.05")
     node.advance(49)
     node.server.blocking.expire(node.server.clock.now_ms)
-    assert client.parked is not None
+    assert client.blocked is not None
     node.advance(1)
     node.server.blocking.expire(node.server.clock.now_ms)
     assert bytes(client.out) == NULL_ARRAY

@@ -160,4 +160,4 @@ def test_ranges_of_a_large_set_are_exact_at_both_ends(node: Node) -> None:
     assert node.ask("ZREVRANK", "z", "0000") == 4999
     assert node.ask("ZREMRANGEBYSCORE", "z", "(10", 90) == len(chosen)
     assert node.ask("ZCARD", "z") == 5000 - len(chosen)
-    node.client.db.find(b"z")._check()
+    node.client.db.lookup_write(b"z")._check()

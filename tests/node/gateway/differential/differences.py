@@ -70,7 +70,7 @@ depends_on_node_state = _matcher(r"save|bgsave|bgrewriteaof|hotkeys\|.*")
 # These replies also differ between two standalone servers.
 is_random = _matcher(r"time|lolwut|randomkey|.randmember|hrandfield|scan|dump|acl\|genpass|object\|.*|function\|dump")
 is_unordered = _matcher(r"keys|smembers|sinter|sunion|sdiff|spop|hkeys|hvals|hgetall|[hs]scan|pubsub\|.*channels")
-has_times = _matcher(r"h?p?ttl|h?p?expiretime|xpending|xinfo\|(stream|consumers)")
+has_field_ttls = _matcher(r"h?p?ttl|h?p?expiretime|xpending|xinfo\|(stream|consumers)")
 has_client_id = _matcher(r"hello|client\|(id|getredir|trackinginfo)")
 
 
@@ -83,7 +83,7 @@ def is_equivalent(name: str, expected: Frame, actual: Frame, client_ids: dict[by
     if is_random(name):
         return True
     if expected.kind == ":":
-        if has_times(name):
+        if has_field_ttls(name):
             low, high = sorted((int(expected.value), int(actual.value)))
             return low >= 0 and high - low < 100_000
         return bool(has_client_id(name)) and client_ids.get(expected.value) == actual.value

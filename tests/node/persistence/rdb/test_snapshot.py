@@ -62,7 +62,7 @@ def expiring_hash(fields: dict[bytes, tuple[bytes, int | None]]) -> Hash:
     """A hash of field -> (value, time or None)."""
     entries = {field: text for field, (text, _) in fields.items()}
     times = {field: when_ms for field, (_, when_ms) in fields.items() if when_ms is not None}
-    return ExpiringHash.of_times(entries, times, 512, 64)
+    return ExpiringHash.with_ttls(entries, times, 512, 64)
 
 
 def plain(value: Any) -> Any:
