@@ -17,7 +17,7 @@ from pathlib import Path
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ..admin.connections import Access
-from ..admin.plan import Move, plan_layout
+from ..admin.plan import plan_layout
 from ..admin.topology import Member
 from ..admin.waiting import wait_for
 from ..diagnostics.check import plan_repairs
@@ -26,7 +26,6 @@ from ..local.fork_server import ForkServer
 from ..local.launcher import NodeCommand, prepare
 from ..local.ports import PortClaims
 from ..resharding.fix import fix_slots
-from ..resharding.reshard import Resharder, goals_of
 from . import snapshots
 from .arena import Arena, Injection, Shard, list_shards
 from .clients import BundledClient, Client, DirectClient, GatewayClient
@@ -223,7 +222,6 @@ class _Run:
             with self._arena.read() as topology:
                 fix_slots(topology, plan_repairs(topology), False, lambda _: None)
         self._excuse_unscheduled_failovers(episode, before)
-        self._merge_split_shard()
         for injection in injections:
             for request in injection.reads:
                 driver.execute_until_ok(request)
@@ -271,20 +269,6 @@ class _Run:
                 kind, port, now_s = "unscheduled-failover", shard.primary.address.port, self._history.now()
                 self._history.add(Incident(kind, f"{port} was replaced for no scheduled reason", now_s, False))
                 self._history.add(LossWindow(kind, port, ((0, SLOT_COUNT - 1),), self._replicated_s, now_s))
-
-    def _merge_split_shard(self) -> None:
-        """Restore the cluster's shape if a migration target came back with slots that its successor never heard of."""
-        arena = self._arena
-        with arena.read() as topology:
-            extra, *others = sorted(list_shards(topology), key=lambda shard: len(shard.slots))
-            if len(others) < self._options.shards:
-                return
-            successor = min(others, key=lambda shard: len(shard.replicas)).primary
-            goals = goals_of([Move(extra.primary.node_id, successor.node_id, tuple(sorted(extra.slots)))], topology)
-        detail = f"{extra.primary.address} was replaced, but kept {len(extra.slots)} slots and has no replica"
-        self._history.add(Incident("split-shard", detail, self._history.now(), is_violation=False))
-        Resharder(arena.cluster.addresses, arena.access, goals, lambda _: None).run()
-        arena.wait_until_healed()
 
     def _check_slots(self) -> None:
         def damaged() -> str | None:

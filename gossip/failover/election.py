@@ -147,6 +147,8 @@ class Election:
         core = self._core
         if not primary.replaceable or not core.myself.record.priority or core.config.replica_no_failover:
             return False
+        if core.handover.may_hide_claim(primary):
+            return False
         return primary.is_behind or (self._data_is_fresh() and not primary.has_saved_beyond(core.roles.offset()))
 
     def _fenced_at_ms(self) -> float:

@@ -81,6 +81,7 @@ class Reservation:
         ballot = _Ballot(core.current_epoch, now_ms + request_timeout_ms(core), now_ms)
         if core.voter.ready() and core.voter.reserve(ballot.epoch, core.myself, node):
             ballot.granted[core.myself.id] = None
+        core.handover.record_offer(core.myself, node, ballot.epoch)
         core.persist()
         self._ballots[node.id] = ballot
         self._ask(node, ballot)

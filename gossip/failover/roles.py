@@ -128,6 +128,8 @@ class Roles:
         core.handover.settle()
         if self._may_collide and not core.handover.under_way():  # a new epoch decides whose slots are
             self._may_collide = self._collides() and not self.renew_epoch()
+        if core.handover.blocks_failover() and not core.handover.under_way():
+            self.renew_epoch()
 
     def max_epoch(self) -> int:
         """max_epoch() -> the greatest epoch this node knows of."""
@@ -161,6 +163,7 @@ class Roles:
         core.current_epoch = max(core.current_epoch, epoch)
         core.emit(EpochTaken(epoch))
         core.change_self(config_epoch=epoch, slots=core.myself.record.slots & ~self._ceded() | claimed)
+        core.handover.settle()
 
     def set_primary(self, primary: Node) -> None:
         """Turn into a replica of `primary`; whatever this node claimed is given up."""
@@ -251,18 +254,11 @@ class Roles:
         return self._history if self._has_history() else None
 
     def _has_history(self) -> bool:
-        """Whether the data are the present primary's.
-
-        They are not where it took a new epoch while the link was down: it may have been another's replica meanwhile,
-        or been given slots, and has what this replica never got.
-        """
+        """Return whether the local data was replicated from the current primary, under any of its epochs."""
         primary = self._core.my_primary()
         if primary is None:
             return not self._core.myself.record.primary_id
-        if self._history is None or not primary.is_primary:
-            return False
-        # The data can be newer than the record: nodes.conf is saved lazily.
-        return self._history[0] == primary.id and self._history[1] >= primary.config_epoch
+        return self._history is not None and primary.is_primary and self._history[0] == primary.id
 
     def offset(self) -> int:
         """offset() -> the replication offset, or 0 on a replica that has never been in step with its primary.
@@ -275,8 +271,11 @@ class Roles:
     def data_age_ms(self) -> float:
         """Return the age of this replica's copy of its primary's data, or infinity if it is missing or unknown."""
         core, primary = self._core, self._core.my_primary()
-        if primary is None or not self._has_history() or self.synced_at_ms == NEVER:
+        history = self.history()
+        if primary is None or history is None or self.synced_at_ms == NEVER:
             return inf
+        if history[1] < primary.config_epoch:
+            return inf  # The primary took a new epoch while the link was down, so it may have imported slots.
         age_ms = core.replication.age_ms()
         # A busy primary sends nothing on the replication link.
         return min(age_ms, core.now_ms - primary.busy_at_ms) if core.replication.in_sync() else age_ms

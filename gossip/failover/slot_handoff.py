@@ -7,6 +7,7 @@ no claim. And no claim undoes what an elected successor has acknowledged: its ep
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from ..membership.convergence import Agreement
@@ -17,6 +18,20 @@ if TYPE_CHECKING:
     from ..core import ClusterCore
 
 
+OFFER_TIMEOUT_MS = 10_000
+"""A source that still answers this long after reserving an epoch, and has not overridden it, never used it."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Offer:
+    """An epoch that a source has reserved for a target, which may have saved a claim under it without announcing it."""
+
+    epoch: int
+    slots: int
+    """All slots that the source owned at the time. The voters do not know which of them migrate."""
+    expires_at_ms: float
+
+
 class Handover:
     """The part of a ClusterCore that knows which of its own slots it may not serve yet (`SlotMap.unceded`)."""
 
@@ -25,6 +40,39 @@ class Handover:
         self._claimed: dict[str, int] = {}
         """Whose slots, by the id of who has yet to cede them."""
         self._agreement = Agreement(core)
+        self._offers: dict[tuple[Node, Node], _Offer] = {}
+        """The offers whose outcome is unknown, by source and target."""
+
+    def record_offer(self, source: Node, target: Node, epoch: int) -> None:
+        """Remember that `target` may claim slots of `source` under `epoch`."""
+        known = self._offers.get((source, target))
+        if source is not target and (known is None or known.epoch < epoch):
+            self._offers[source, target] = _Offer(epoch, source.owned, self._core.now_ms + OFFER_TIMEOUT_MS)
+
+    def _is_open(self, source: Node, target: Node, offer: _Offer) -> bool:
+        """Return whether a claim under the offered epoch could still turn up and win."""
+        core = self._core
+        return (
+            target.is_primary
+            and source.id in core.nodes
+            and target.id in core.nodes
+            and max(source.config_epoch, target.config_epoch) < offer.epoch
+            and bool(offer.slots & (source.owned | core.slot_map.unassigned))
+            and source.contact_at_ms < offer.expires_at_ms
+        )
+
+    def may_hide_claim(self, primary: Node) -> bool:
+        """Return whether `primary` may have failed with an unannounced claim, which a successor would not inherit."""
+        return primary.failed and any(target is primary for _, target in self._offers)
+
+    def offered_epoch(self) -> int:
+        """Return the highest epoch under which a target may still claim slots of this node, or 0."""
+        myself = self._core.myself
+        return max((offer.epoch for (source, _), offer in self._offers.items() if source is myself), default=0)
+
+    def blocks_failover(self) -> bool:
+        """Return whether a failed target cannot be replaced until this node overrides its offer with a later epoch."""
+        return any(source is self._core.myself and target.failed for source, target in self._offers)
 
     def under_way(self) -> bool:
         """under_way() -> whether slots go from or to this node: a new epoch of it would decide whose they are."""
@@ -48,6 +96,8 @@ class Handover:
 
     def settle(self) -> None:
         """settle(): serve what has been ceded since, and what nobody is left to cede."""
+        if self._offers:
+            self._drop_settled_offers()
         slot_map = self._core.slot_map
         if not self._claimed and not slot_map.unceded:
             return
@@ -61,6 +111,12 @@ class Handover:
         if unceded != slot_map.unceded:
             slot_map.unceded = unceded
             self._core.emit(SlotMapChanged())
+
+    def _drop_settled_offers(self) -> None:
+        for (source, target), offer in list(self._offers.items()):
+            if not self._is_open(source, target, offer):
+                del self._offers[source, target]
+                self._core.persist_lazily()
 
     def _left(self, node_id: str, slots: int, agreed: bool) -> int:
         """What of `slots` that node may still serve, or take back. Its death counts if others know of the claim."""

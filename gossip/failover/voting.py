@@ -171,7 +171,7 @@ class Voter:
         if not self.open_epoch(epoch) or epoch <= primary.reserved_epoch:
             return False
         lacks_data = primary.has_saved_beyond(sender.offset) or self._is_emptier(sender, primary)
-        if not manual and (not primary.replaceable or lacks_data):
+        if not manual and (not primary.replaceable or lacks_data or self._core.handover.may_hide_claim(primary)):
             return False
         chosen, at_ms = self._chosen.get(primary.id, (sender.id, 0.0))
         return chosen == sender.id or self._core.now_ms - at_ms >= VOTE_HOLD_MS
@@ -210,6 +210,7 @@ class Voter:
         if not self.open_epoch(epoch):
             return False
         self._vote(epoch, primary.id)
+        self._core.handover.record_offer(primary, heir, epoch)
         for node in (primary, heir):
             node.reserved_epoch = max(node.reserved_epoch, epoch)
         return True

@@ -111,7 +111,7 @@ def snapshot(core: ClusterCore) -> Callable[[], str]:
     lines = [_saved_line(core, node) for node in core.nodes.values()]
     whole = core.whole_databases
     is_agreed = whole.epoch > 0 or whole.databases != core.config.whole_databases
-    epochs = core.current_epoch, core.last_vote_epoch, core.voter.ceded_epoch
+    epochs = core.current_epoch, core.last_vote_epoch, max(core.voter.ceded_epoch, core.handover.offered_epoch())
     return partial(_render, lines, _moves_text(core), epochs, (whole.epoch, whole.databases) if is_agreed else None)
 
 

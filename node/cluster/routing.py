@@ -118,6 +118,7 @@ class ClusterRouter:
             return None
         readonly = bool(client.guard & GUARD_READONLY) and not command.is_write
         error = self._decide(client, keys, command.is_write, asking, readonly, moves_keys=moves_keys)
+        error = error or self._check_unceded(client, keys, command.may_write)
         return error or self._check_patterns(client, command, args)
 
     def _redirect_transaction(self, client: Client, transaction: Transaction, asking: bool) -> RedirectError | None:
@@ -130,9 +131,18 @@ class ClusterRouter:
                 return error  # Shard channels are not pinned to the database's slot.
         readonly = bool(client.guard & GUARD_READONLY) and not transaction.has_write
         error = self._decide(client, keys, transaction.has_write, asking, readonly)
+        error = error or self._check_unceded(client, keys, transaction.may_write)
         for command, args in transaction.commands:
             error = error or self._check_patterns(client, command, args)
         return error
+
+    def _check_unceded(self, client: Client, keys: list[bytes], may_write: bool) -> RedirectError | None:
+        """Reject possible writes to a slot that this node has claimed and that its previous owner has not released.
+
+        Scripts are rejected before they start, because a client cannot retry one that has failed halfway.
+        """
+        unceded = self._core.slot_map.unceded
+        return DOWN_UNBOUND if may_write and keys and unceded >> client.db.slot_of(keys[0]) & 1 else None
 
     def _check_patterns(self, client: Client, command: Command, args: list[bytes]) -> RedirectError | None:
         """Reject SORT with BY or GET in a half-migrated slot, where keys on the other node would seem not to exist."""
@@ -184,8 +194,6 @@ class ClusterRouter:
                     return None  # A gateway asks only after the source has reported every key as missing.
                 is_in_doubt = len(set(keys)) > 1 or client.origin.backend is not None
                 return TRYAGAIN if missing and is_in_doubt else None
-        if is_write and owner is core.myself and slot_map.unceded >> slot & 1:
-            return DOWN_UNBOUND  # writes were held back for a while; its former owner is silent
         if owner is core.myself or (readonly and core.myself.primary_id == owner.id):
             return None
         return self.moved(client, slot, owner)

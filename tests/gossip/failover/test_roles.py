@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from math import inf
+
 from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.effects import BecomeReplica
@@ -66,14 +68,14 @@ def test_a_replica_that_is_told_to_follow_an_emptied_primary_stays_with_it() -> 
     assert bench.core.myself.primary_id == "1" * 40
 
 
-def test_data_of_a_primary_that_took_an_epoch_while_the_link_was_down_do_not_count() -> None:
+def test_data_from_before_the_primarys_new_epoch_is_stale_but_keeps_its_offset() -> None:
     """It may have been another's replica in between, or been given slots."""
     bench = replica()
     assert bench.core.roles.history() == ("1" * 40, 4)
     bench.replication.synced = False
     bench.core.merge(record(1, version=2, slots=KEPT, config_epoch=9))
-    assert bench.core.roles.history() is None
-    assert bench.core.roles.offset() == 0
+    assert bench.core.roles.data_age_ms() == inf
+    assert bench.core.roles.offset() == bench.replication.position
     bench.core.roles.synced()
     assert bench.core.roles.history() == ("1" * 40, 9)
 
@@ -87,7 +89,7 @@ def test_an_epoch_that_the_replication_stream_told_of_goes_with_the_data_before_
     bench.core.merge(record(1, version=2, slots=KEPT, config_epoch=9))
     assert bench.core.roles.history() == ("1" * 40, 9)
     bench.core.merge(record(1, version=3, slots=KEPT, config_epoch=10))
-    assert bench.core.roles.history() is None
+    assert bench.core.roles.data_age_ms() == inf
 
 
 def test_data_of_a_primary_that_takes_an_epoch_while_it_feeds_the_replica_go_on_counting() -> None:

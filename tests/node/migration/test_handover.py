@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import threading
 from collections.abc import Callable
 
 import pytest
+from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.node.migration.export import HANDOVER_TIMEOUT_MS
 
@@ -182,3 +184,69 @@ def test_busy_and_foreign_slots_are_refused(lab: Lab) -> None:
     with pytest.raises(ResponseError, match="Slots are being moved with CLUSTER SETSLOT"):
         lab.migrate()
     lab.nodes.call(lab.source, "CLUSTER", "SETSLOT", lab.slots[0], "STABLE")
+
+
+def test_target_that_returns_empty_with_an_unannounced_claim_loses_no_keys(lab: Lab) -> None:
+    others = [port for port in lab.nodes.ports if port != lab.target]
+    crashed = threading.Event()
+
+    def crash() -> bool:
+        lab.signal(lab.source, signal.SIGSTOP)
+        lab.signal(lab.target, signal.SIGKILL)
+        crashed.set()
+        return False
+
+    tap = lab.tap(lab.target)
+    tap.on(b"FINISH", lambda: lab.nodes.call(lab.target, "DEBUG", "CUT-OFF", "OUTBOUND", *others) and None)
+    tap.on(b"FINISH", crash, answer=True)
+    lab.migrate()
+    wait_until(crashed.is_set, "the target has claimed the slots")
+    lab.nodes.local.start([lab.nodes.local.node_at(lab.target)], Access())
+    target_id = lab.nodes.node_id(lab.target)
+
+    def is_back() -> bool:
+        return any(words[0] == target_id and f":{lab.target}@" in words[1] for words in lab.nodes.nodes(lab.third))
+
+    wait_until(is_back, "the others have heard from the target")
+    lab.heal()
+    lab.assert_sound()
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_script_on_an_unreleased_slot_gets_a_retryable_error(lab: Lab, in_transaction: bool) -> None:
+    tap = lab.tap(lab.target)
+    tap.on(b"FINISH", lambda: lab.signal(lab.source, signal.SIGSTOP))
+    lab.migrate()
+    wait_until(lambda: lab.nodes.owners(lab.target)[lab.slots[0]] == tap.port, "the target has claimed the slots")
+    script = ("EVAL", "return redis.call('INCR', KEYS[1])", 1, lab.key(0, "counter"))
+    replies = lab.nodes.pipeline(lab.target, [("MULTI",), script, ("EXEC",)] if in_transaction else [script])
+    assert any("Hash slot not served" in str(reply) for reply in replies), replies
+    lab.heal()
+    lab.assert_sound()
+
+
+@pytest.mark.parametrize("side", ["source", "target"])
+@pytest.mark.parametrize("delay", ["rdb-key-save-delay", "key-load-delay"])
+def test_slots_move_while_a_replica_is_in_a_full_sync(lab: Lab, side: str, delay: str) -> None:
+    primary = getattr(lab, side)
+    replica = lab.nodes.replica_of(primary)
+    slowed = primary if delay == "rdb-key-save-delay" else replica
+    own = max(slot for slot, owner in lab.nodes.owners(primary).items() if owner == primary)
+    lab.nodes.pipeline(primary, [("SET", f"{{{TAG_OF_SLOT[own]}}}{n}", os.urandom(2000)) for n in range(1000)])
+
+    def is_syncing() -> bool:
+        return b"master_sync_in_progress:1" in lab.nodes.call(replica, "INFO", "replication")
+
+    lab.load()
+    lab.nodes.call(slowed, "CONFIG", "SET", delay, 2000)
+    try:
+        lab.nodes.call(primary, "DEBUG", "CHANGE-REPL-ID")
+        lab.nodes.call(primary, "CLIENT", "KILL", "TYPE", "replica")
+        wait_until(is_syncing, "the full sync has begun")
+        lab.migrate()
+        assert lab.wait_until_state(*ENDED) == "success", lab.jobs(lab.source)[0]
+    finally:
+        lab.nodes.call(slowed, "CONFIG", "SET", delay, 0)
+    lab.assert_sound()
+    lab.assert_no_failed_request()
+    assert lab.owner() == lab.target
