@@ -137,7 +137,7 @@ def reset(core: ClusterCore, *, hard: bool, has_keys: bool, now_ms: float) -> No
     core.membership.reset()
     core.proofs.reset()
     core.rumors.clear()
-    core.whole_databases.forget()
+    core.unsharded_databases.forget()
     record = replace(core.myself.record, primary_id="", slots=0, flags=core.myself.record.flags & ~LEARNER)
     if hard:
         core.current_epoch = 0
@@ -170,7 +170,7 @@ def add_slots(core: ClusterCore, slots: Sequence[int], now_ms: float) -> None:
         mask |= 1 << slot
     _drop_moves(core.slot_map.importing, mask)
     core.change_self(slots=core.myself.record.slots | mask)
-    core.whole_databases.found()
+    core.unsharded_databases.found()
 
 
 def del_slots(core: ClusterCore, slots: Sequence[int], now_ms: float) -> None:

@@ -26,7 +26,7 @@ from .membership.broadcast import EAGER_ALL_MAX, RumorMill
 from .membership.join import Membership
 from .membership.rediscovery import Rediscovery
 from .membership.replay_protection import FIRST_SEQUENCE, Proofs, new_boot
-from .membership.unsharded_databases import WholeDatabases
+from .membership.unsharded_databases import UnshardedDatabases
 from .model.config import ClusterConfig
 from .model.deltas import History, record_rumor
 from .model.effects import Effect, Log, Persist, Send, SlotMapChanged, Sync
@@ -112,7 +112,7 @@ class ClusterCore:
         self.health = Health(self, confirmed=saved is None or len(saved.records) == 1)
         if saved is not None:
             self._restore(saved)
-        self.whole_databases = WholeDatabases(self, saved)
+        self.unsharded_databases = UnshardedDatabases(self, saved)
         self.voter = Voter(self, saved, restarted=not self.health.confirmed)
         self._handlers = message_handlers(self)
         self.slot_map.update(self.myself, self.nodes.values())
@@ -273,7 +273,7 @@ class ClusterCore:
         self.voter.update()
         self.election.tick()
         self.health.update()
-        self.whole_databases.tick()
+        self.unsharded_databases.tick()
         self._send_eagerly()
         effects = self._effects
         if self._persist_now or self.now_ms >= self._persist_by_ms:
@@ -286,7 +286,7 @@ class ClusterCore:
         idle = self.election.idle()
         due_ms = min(self._persist_by_ms, inf if idle else self.election.deadline_ms())
         due_ms = min(due_ms, min(self.membership.deadline_ms(), self.health.deadline_ms()))
-        self._other_due_ms = min(due_ms, self.rumors.deadline_ms(), self.whole_databases.deadline_ms())
+        self._other_due_ms = min(due_ms, self.rumors.deadline_ms(), self.unsharded_databases.deadline_ms())
         primary = self.my_primary()
         self._electing = not idle or (primary is not None and primary.failed)
         self._calm = self.health.confirmed and not self._electing

@@ -29,6 +29,6 @@ def message_handlers(core: ClusterCore) -> dict[int, Callable[[Node, Message], N
         Kind.MF_CANCEL: core.election.pause.on_cancel,
         Kind.CHALLENGE: core.proofs.on_challenge,
         Kind.PROOF: lambda sender, message: None,
-        Kind.WHOLE_REQUEST: core.whole_databases.on_request,
-        Kind.WHOLE_ANSWER: core.whole_databases.on_answer,
+        Kind.UNSHARDED_REQUEST: core.unsharded_databases.on_request,
+        Kind.UNSHARDED_ANSWER: core.unsharded_databases.on_answer,
     }

@@ -120,8 +120,8 @@ class Server:
         self.rng = Random(secrets.randbits(128))
         self.stats = Stats()
         databases = config.cluster_databases if config.cluster_enabled else config.databases
-        whole = config.cluster_whole_databases if config.cluster_enabled else ()
-        self.keyspace = Keyspace(databases, self.clock, self.rng, whole)
+        unsharded = config.cluster_unsharded_databases if config.cluster_enabled else ()
+        self.keyspace = Keyspace(databases, self.clock, self.rng, unsharded)
         self.keyspace.on_expired = self._propagate_expiry
         self.journal = Journal()
         self.reactor = Reactor(self.clock)

@@ -21,10 +21,11 @@ from ..admin.connections import Access, NodeLink, in_parallel
 from ..admin.plan import Address
 from ..admin.topology import Member, Topology, read_member, read_topology
 from ..errors import OperatorError
-from ..resharding.slot_keys import whole_databases
+from ..resharding.slot_keys import unsharded_databases
 from .fetch_rdb import SnapshotLink
 
 MANIFEST = "manifest.json"
+_UNSHARDED_FIELD = "whole_databases"  # The manifest keeps the name that version 0.1.0 uses.
 FORMAT = 1
 PAUSE_MAX_MS = 2_000
 """Writes wait no longer, even if this process dies meanwhile."""
@@ -50,12 +51,14 @@ class Manifest:
 
     created_at: float
     shards: tuple[ShardFile, ...]
-    whole_databases: tuple[int, ...] = ()
+    unsharded_databases: tuple[int, ...] = ()
     """Those whose keys shared a slot."""
 
     def render(self) -> str:
         """render() -> the text of manifest.json."""
-        return json.dumps({"format": FORMAT, **asdict(self)}, indent=2) + "\n"
+        fields = asdict(self)
+        fields[_UNSHARDED_FIELD] = fields.pop("unsharded_databases")
+        return json.dumps({"format": FORMAT, **fields}, indent=2) + "\n"
 
 
 def read_manifest(directory: Path) -> Manifest:
@@ -68,7 +71,7 @@ def read_manifest(directory: Path) -> Manifest:
             ShardFile(**{**shard, "slots": tuple((first, last) for first, last in shard["slots"])})
             for shard in fields["shards"]
         )
-        return Manifest(float(fields["created_at"]), shards, tuple(fields.get("whole_databases", ())))
+        return Manifest(float(fields["created_at"]), shards, tuple(fields.get(_UNSHARDED_FIELD, ())))
     except FileNotFoundError:
         raise OperatorError(f"{directory} is no backup: it has no {MANIFEST}") from None
     except (OSError, ValueError, KeyError, TypeError) as error:
@@ -93,8 +96,8 @@ def take_backup(seeds: Sequence[Address], access: Access, directory: Path, tell:
         with ExitStack() as links:
             begun = _begin(seeds, access, links)
             with closing(NodeLink(begun[0][0].address, access)) as link:
-                whole = tuple(sorted(whole_databases(link)))
-            manifest = Manifest(time.time(), _save(begun, unfinished, tell), whole)
+                unsharded = tuple(sorted(unsharded_databases(link)))
+            manifest = Manifest(time.time(), _save(begun, unfinished, tell), unsharded)
         with open(unfinished / MANIFEST, "x") as file:
             file.write(manifest.render())
             file.flush()

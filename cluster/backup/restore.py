@@ -28,7 +28,7 @@ from ..admin.connections import Access, NodeLink, command_text, in_parallel
 from ..admin.plan import Address
 from ..admin.topology import Topology, read_topology
 from ..errors import NodeRefused, OperatorError
-from ..resharding.slot_keys import slot_in, whole_databases
+from ..resharding.slot_keys import slot_in, unsharded_databases
 from .create import MANIFEST, ShardFile, read_manifest
 
 DATABASES_MAX = 16_384
@@ -71,8 +71,8 @@ class Owners:
 
     addresses: dict[str, Address]
     by_slot: dict[int, str]
-    whole: frozenset[int]
-    """The whole databases of this cluster."""
+    unsharded: frozenset[int]
+    """The unsharded databases of this cluster."""
     access: Access
 
     @classmethod
@@ -82,11 +82,11 @@ class Owners:
         by_slot = {slot: owner for slot, owner in topology.owners.items() if owner in addresses}
         if len(by_slot) < SLOT_COUNT:
             raise OperatorError(f"{SLOT_COUNT - len(by_slot)} slots have no primary that answers")
-        return cls(addresses, by_slot, whole_databases(topology.primaries[0].link), access)
+        return cls(addresses, by_slot, unsharded_databases(topology.primaries[0].link), access)
 
     def find_owner(self, database: int, key: bytes) -> str:
         """Return the ID of the primary that serves a key."""
-        return self.by_slot[slot_in(database, key, self.whole)]
+        return self.by_slot[slot_in(database, key, self.unsharded)]
 
     def links(self, stack: ExitStack) -> dict[str, NodeLink]:
         """links(stack) -> a link to each owner, closed with the stack."""
@@ -112,7 +112,7 @@ def restore(seeds: Sequence[Address], access: Access, directory: Path, *, replac
         owners = Owners.of(topology, access)
 
     def read(shard: ShardFile) -> Iterator[_Chunk]:
-        return _read_shard(directory, shard, manifest.whole_databases)
+        return _read_shard(directory, shard, manifest.unsharded_databases)
 
     in_parallel(lambda shard: _validate(read(shard), owners), manifest.shards)
     in_parallel(lambda shard: _write(read(shard), owners, tell, replace=replace), manifest.shards)
@@ -129,8 +129,8 @@ class _Chunk:
     entries: Sequence[Entry]
 
 
-def _read_shard(directory: Path, shard: ShardFile, whole: Collection[int]) -> Iterator[_Chunk]:
-    """Parse a shard's file. `whole` lists the databases that were unsharded when the backup was taken."""
+def _read_shard(directory: Path, shard: ShardFile, unsharded: Collection[int]) -> Iterator[_Chunk]:
+    """Parse a shard's file. `unsharded` lists the databases that were unsharded when the backup was taken."""
     path = directory / shard.file
     slots = {slot for first, last in shard.slots for slot in range(first, last + 1)}
     reader = SnapshotReader(DefaultLimits(), DATABASES_MAX)
@@ -145,7 +145,7 @@ def _read_shard(directory: Path, shard: ShardFile, whole: Collection[int]) -> It
             except RdbFormatError as error:
                 raise OperatorError(f"{path}: {error}") from error
             # Keys in other slots were being imported. Their owner's file has the complete slot.
-            owned = [entry for entry in entries if slot_in(entry[0], entry[1], whole) in slots]
+            owned = [entry for entry in entries if slot_in(entry[0], entry[1], unsharded) in slots]
             yield _Chunk(len(data), reader.functions[functions_seen:], owned)
 
 

@@ -28,7 +28,7 @@ TWEMPROXY = "nutcracker"
 START_S = 0.5
 NOTES = (
     f"{CLIENTS} clients, and the CPU time of all six nodes for each operation: the first value is through the gateway "
-    "of a node that doesn't have the keys, the second is sent to the node that has them. Spread: a database that all "
+    "of a node that doesn't have the keys, the second is sent to the node that has them. Sharded: a database that all "
     "shards share, and `redis-benchmark --cluster` for the second. twemproxy, where it is installed: redis-server "
     "behind it, and alone."
 )
@@ -95,8 +95,8 @@ def measure_gateway(site: Site, scale: Scale, repeats: Repeats) -> Section:
         database = next(each for each in range(1, 16) if cluster.primary_for("", each) is not cluster.nodes[0])
         selected = ("--dbnum", str(database))
         owner = Way(cluster.primary_for("", database).port, selected, everybody)
-        spread = Way(cluster.nodes[0].port, ("--cluster",), everybody)
-        pairs = [("", Way(gateway, selected, everybody), owner), (", spread", Way(gateway, (), everybody), spread)]
+        sharded = Way(cluster.nodes[0].port, ("--cluster",), everybody)
+        pairs = [("", Way(gateway, selected, everybody), owner), (", sharded", Way(gateway, (), everybody), sharded)]
         if proxy is not None:
             alone = Way(redis.port, (), redis.primaries)
             pairs.append((", twemproxy", Way(proxy[0], (), (*redis.primaries, proxy[1])), alone))

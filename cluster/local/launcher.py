@@ -261,7 +261,7 @@ class LocalCluster:
             directives += [
                 ("cluster-secret-file", quote_argument(str(self.directory / SECRET_NAME))),
                 ("cluster-databases", str(DATABASES)),
-                ("cluster-whole-databases", f"1-{DATABASES - 1}"),
+                ("cluster-unsharded-databases", f"1-{DATABASES - 1}"),
                 ("gateway-port", str(port + GATEWAY_PORT_OFFSET)),
             ]
         given = {name for name, _ in self.settings}

@@ -9,7 +9,7 @@ import re
 from collections.abc import Collection, Iterator, Sequence
 
 from pyredis_cluster.client.protocol.errors import ResponseError
-from pyredis_cluster.gossip.model.slots import home_slot, key_slot
+from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
 from pyredis_cluster.node.config.special import Databases
 
 from ..admin.connections import NodeLink
@@ -34,16 +34,16 @@ def each_database(source: NodeLink, *others: NodeLink) -> Iterator[int]:
             link.call("SELECT", 0)
 
 
-def whole_databases(link: NodeLink) -> frozenset[int]:
-    """whole_databases(link) -> those whose keys share a slot (`cluster-whole-databases`); a node of Redis has none."""
-    name = "cluster-whole-databases"
+def unsharded_databases(link: NodeLink) -> frozenset[int]:
+    """Return the databases whose keys all share one slot. A Redis node has none."""
+    name = "cluster-whole-databases"  # The old name is the only one that version 0.1.0 knows.
     found = link.call("CONFIG", "GET", name)
     return frozenset(Databases(name, ()).parse([found[1].decode()], None) if found else ())
 
 
-def slot_in(database: int, key: bytes, whole: Collection[int]) -> int:
+def slot_in(database: int, key: bytes, unsharded: Collection[int]) -> int:
     """slot_in(1, b"key", {1, 2}) -> the hash slot of a key in that database."""
-    return home_slot(database) if database in whole else key_slot(key)
+    return pinned_slot_of(database) if database in unsharded else key_slot(key)
 
 
 def count_keys(link: NodeLink, slots: Sequence[int]) -> list[int]:

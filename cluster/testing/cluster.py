@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 
-from pyredis_cluster.gossip.model.slots import home_slot, key_slot
+from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
 
 from ..admin.connections import NodeLink
 from ..admin.membership import fail_over
@@ -47,17 +47,17 @@ class LocalCluster(Managed):
 
     @property
     def gateway_url(self) -> str:
-        """The `redis://` URL for clients that know no cluster, such as celery: a gateway, and a whole database."""
+        """The `redis://` URL for clients that know no cluster, such as celery: a gateway, and an unsharded database."""
         node = next((node for node in self.nodes if node.responsive), self.nodes[0])
         return f"redis://127.0.0.1:{node.port + GATEWAY_PORT_OFFSET}/1"
 
     def primary_for(self, key: str | bytes, database: int = 0) -> Node:
         """primary_for("cart:7") -> the node that owns the key's slot now.
 
-        Databases 1 to 15 are whole: one node has all keys of each. After `kill` that is the dead one until its replica
+        Databases 1 to 15 are unsharded: each lives on one node. After `kill` that is the dead one until its replica
         has taken over: `wait_until_ok` waits for that.
         """
-        slot = home_slot(database) if database else _slot_of(key)
+        slot = pinned_slot_of(database) if database else _slot_of(key)
         with self._topology() as topology:
             owner = topology.owners.get(slot)
             if owner is None:

@@ -97,9 +97,9 @@ class SyncExchange:
 
     def _frame(self, body: list[Any]) -> bytes:
         core = self.core
-        whole = core.whole_databases
+        unsharded = core.unsharded_databases
         header = [bytes.fromhex(core.myself.id), core.current_epoch, self._nonce, self._their_nonce]
-        header += [whole.epoch, pack_databases(whole.databases)]
+        header += [unsharded.epoch, pack_databases(unsharded.databases)]
         payload: bytes = msgpack.packb([*header, body])
         tag = self._keyring.tag(payload, _PURPOSE)
         return (len(payload) + TAG_BYTES).to_bytes(4, "big") + tag + payload
@@ -127,15 +127,20 @@ class SyncExchange:
             raise Dropped("malformed") from None
         if type(fields) is not list or [type(part) for part in fields[:7]] != [bytes, int, int, int, int, bytes, list]:
             raise Dropped("malformed")
-        sender, epoch, theirs, ours, whole_epoch, whole, body = fields[:7]  # later versions may add to them
-        if not 0 <= min(epoch, theirs, whole_epoch) <= max(epoch, theirs, whole_epoch) <= COUNTER_MAX or not body:
+        sender, epoch, theirs, ours, unsharded_epoch, unsharded, body = fields[:7]  # later versions may add to them
+        if (
+            not 0 <= min(epoch, theirs, unsharded_epoch) <= max(epoch, theirs, unsharded_epoch) <= COUNTER_MAX
+            or not body
+        ):
             raise Dropped("malformed")
         if sender.hex() not in self.core.nodes:
             raise Dropped("unknown_sender")
         if (self._initiator or self._frames > 1) and ours != self._nonce:
             raise Dropped("replayed")
         if ours == self._nonce:  # not the first frame, which may be a recorded one
-            self.core.whole_databases.hear(whole_epoch, int.from_bytes(whole, "little"), self.core.nodes[sender.hex()])
+            self.core.unsharded_databases.hear(
+                unsharded_epoch, int.from_bytes(unsharded, "little"), self.core.nodes[sender.hex()]
+            )
         self._their_nonce = theirs
         self.proved = True
         return epoch, body

@@ -22,8 +22,8 @@ def on_rumor(core: ClusterCore, rumor: Rumor, sender: Node) -> None:
     if kind == _RECORD:
         core.merge(unpack_record(rumor[1]))
         return
-    if kind == RumorKind.WHOLE_DATABASES:
-        core.whole_databases.hear(rumor[2], int.from_bytes(rumor[1], "little"), sender)
+    if kind == RumorKind.UNSHARDED_DATABASES:
+        core.unsharded_databases.hear(rumor[2], int.from_bytes(rumor[1], "little"), sender)
         return
     if kind == RumorKind.LOADING:
         sender.offset_at_ms = NEVER

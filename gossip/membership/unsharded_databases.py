@@ -1,4 +1,4 @@
-"""Which databases are whole (`cluster-whole-databases`): one value for the cluster, under an epoch of its own.
+"""Which databases are whole (`cluster-unsharded-databases`): one value for the cluster, under an epoch of its own.
 
 Laws: a later epoch wins everywhere. The value changes only when every owner of slots has promised that the databases
 concerned are empty, and that they stay so until it knows what came of it. An owner promises that to one change at a
@@ -12,7 +12,7 @@ from hashlib import blake2b
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from ..model.effects import KeepEmpty, WholeDatabasesChanged, WholeDatabasesDecided
+from ..model.effects import KeepEmpty, UnshardedDatabasesChanged, UnshardedDatabasesDecided
 from ..model.errors import ClusterError
 from ..model.member import DIGEST_BITS, Node
 from ..model.messages import Kind, Message, RumorKind
@@ -44,7 +44,7 @@ class _Change:
     promised: dict[str, None] = field(default_factory=dict)
 
 
-class WholeDatabases:
+class UnshardedDatabases:
     """The part of a ClusterCore that knows them: `databases` is a set, a bit for each number.
 
     Under epoch 0 nothing was agreed: it is what this node was configured with, or what the owners of slots have.
@@ -53,14 +53,14 @@ class WholeDatabases:
     def __init__(self, core: ClusterCore, saved: SavedState | None) -> None:
         self._core = core
         self.epoch = 0
-        self.databases = core.config.whole_databases
+        self.databases = core.config.unsharded_databases
         self.digest = 0
         """Its part in the core's digest."""
         self._change: _Change | None = None
         self._promised_to = (0, "")
         self._promised_until_ms = -inf
-        if saved is not None and saved.whole_databases is not None:
-            self._set(*saved.whole_databases)
+        if saved is not None and saved.unsharded_databases is not None:
+            self._set(*saved.unsharded_databases)
         elif core.myself.record.slots:
             self.found()
 
@@ -94,23 +94,23 @@ class WholeDatabases:
         self._set(epoch, databases)
         core.persist()
         if epoch:
-            rumor = (int(RumorKind.WHOLE_DATABASES), pack_databases(databases), epoch)
+            rumor = (int(RumorKind.UNSHARDED_DATABASES), pack_databases(databases), epoch)
             core.tell(rumor, b"", origin=origin)
         self._promised_until_ms = -inf
         if databases != before:
-            core.emit(WholeDatabasesChanged())
+            core.emit(UnshardedDatabasesChanged())
 
     # A change
 
     def change(self, databases: int, now_ms: float) -> None:
-        """change(databases, now): CONFIG SET. `WholeDatabasesDecided` says what came of it, within CHANGE_MAX_MS.
+        """change(databases, now): CONFIG SET. `UnshardedDatabasesDecided` says what came of it, within CHANGE_MAX_MS.
 
         Raises ClusterError where it can't even begin.
         """
         core = self._core
         core.advance(now_ms)
         if self._change is not None:
-            raise ClusterError("another change of cluster-whole-databases is under way")
+            raise ClusterError("another change of cluster-unsharded-databases is under way")
         if databases >= 1 << DATABASES_MAX:
             raise ClusterError(f"databases from {DATABASES_MAX} on can't be whole")
         self._change = _Change(self.epoch + 1, databases, now_ms + CHANGE_MAX_MS, now_ms)
@@ -134,7 +134,7 @@ class WholeDatabases:
         elif core.now_ms >= change.repeat_at_ms:
             change.repeat_at_ms = core.now_ms + REPEAT_MS
             for node in waiting:
-                core.send_to(node, Kind.WHOLE_REQUEST, (change.epoch, pack_databases(change.databases), True))
+                core.send_to(node, Kind.UNSHARDED_REQUEST, (change.epoch, pack_databases(change.databases), True))
 
     def deadline_ms(self) -> float:
         """deadline_ms() -> when `tick` has something to do."""
@@ -144,14 +144,14 @@ class WholeDatabases:
         core, change = self._core, self._change
         assert change is not None
         self._change = None
-        core.emit(WholeDatabasesDecided(failure))
+        core.emit(UnshardedDatabasesDecided(failure))
         if not failure:
             return
         for node in core.nodes.values():
             if node is core.myself:
                 self._release((change.epoch, node.id))
             elif node.owned:
-                core.send_to(node, Kind.WHOLE_REQUEST, (change.epoch, pack_databases(change.databases), False))
+                core.send_to(node, Kind.UNSHARDED_REQUEST, (change.epoch, pack_databases(change.databases), False))
 
     def _promise(self, epoch: int, asker: str, databases: int) -> tuple[bool, int]:
         """Whether the databases concerned are empty and stay so; and those that aren't."""
@@ -176,7 +176,7 @@ class WholeDatabases:
             self._release((epoch, sender.id))
             return
         promised, in_use = self._promise(epoch, sender.id, int.from_bytes(packed, "little"))
-        self._core.send_to(sender, Kind.WHOLE_ANSWER, (epoch, promised, pack_databases(in_use)))
+        self._core.send_to(sender, Kind.UNSHARDED_ANSWER, (epoch, promised, pack_databases(in_use)))
 
     def on_answer(self, sender: Node, message: Message) -> None:
         """An owner of slots has promised, or not."""

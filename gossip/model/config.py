@@ -31,7 +31,7 @@ class ClusterConfig:
     repl_ping_replica_period_ms: int = 10_000
     announce_ip: str = ""
     """The address that the configuration fixes, or "" if the node learns it from its peers."""
-    whole_databases: int = 0
+    unsharded_databases: int = 0
     """Those that are whole where nothing has been agreed on: a bit for each number."""
     tls_replication: bool = False
     """Replicas connect to their primary's TLS port."""

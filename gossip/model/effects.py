@@ -116,19 +116,19 @@ class StateChanged:
 
 @dataclass(frozen=True, slots=True)
 class KeepEmpty:
-    """Refuse writes to these databases (a set) until then, or until WholeDatabasesChanged; with none, no more."""
+    """Refuse writes to these databases (a set) until then, or until UnshardedDatabasesChanged; with none, no more."""
 
     databases: int
     until_ms: float
 
 
 @dataclass(frozen=True, slots=True)
-class WholeDatabasesChanged:
-    """`core.whole_databases.databases` has changed."""
+class UnshardedDatabasesChanged:
+    """`core.unsharded_databases.databases` has changed."""
 
 
 @dataclass(frozen=True, slots=True)
-class WholeDatabasesDecided:
+class UnshardedDatabasesDecided:
     """The change that was asked for here has been made; or it was not, and `failure` says why."""
 
     failure: str
@@ -166,8 +166,8 @@ Effect = (
     | EpochReserved
     | StateChanged
     | KeepEmpty
-    | WholeDatabasesChanged
-    | WholeDatabasesDecided
+    | UnshardedDatabasesChanged
+    | UnshardedDatabasesDecided
     | DropData
     | Log
 )

@@ -56,8 +56,8 @@ class Kind(IntEnum):
     CHALLENGE = 14
     PROOF = 15
     EPOCH_REQUEST = 16
-    WHOLE_REQUEST = 17
-    WHOLE_ANSWER = 18
+    UNSHARDED_REQUEST = 17
+    UNSHARDED_ANSWER = 18
     MF_REQUEST = 19
     BUSY = 20
 
@@ -80,8 +80,8 @@ KIND_NAMES = {
     Kind.CHALLENGE: "challenge",
     Kind.PROOF: "proof",
     Kind.EPOCH_REQUEST: "epoch-req",
-    Kind.WHOLE_REQUEST: "whole-req",
-    Kind.WHOLE_ANSWER: "whole-answer",
+    Kind.UNSHARDED_REQUEST: "unsharded-req",
+    Kind.UNSHARDED_ANSWER: "unsharded-answer",
     Kind.MF_REQUEST: "mfrequest",
     Kind.BUSY: "busy",
 }
@@ -105,8 +105,8 @@ BODIES: dict[int, tuple[type, ...]] = {
     Kind.CHALLENGE: (int, bool),  # nonce, whether the node is not known either
     Kind.PROOF: (int,),  # nonce
     Kind.EPOCH_REQUEST: (int, bytes, int),  # epoch, the primary that it is for, digest of the sender's slots
-    Kind.WHOLE_REQUEST: (int, bytes, bool),  # epoch, whole databases, whether that is still wanted
-    Kind.WHOLE_ANSWER: (int, bool, bytes),  # epoch, promised, databases that have keys
+    Kind.UNSHARDED_REQUEST: (int, bytes, bool),  # epoch, unsharded databases, whether that is still wanted
+    Kind.UNSHARDED_ANSWER: (int, bool, bytes),  # epoch, promised, databases that have keys
     Kind.MF_REQUEST: (bytes, int),  # the primary to replace, its configEpoch
     Kind.BUSY: (),
 }
@@ -129,7 +129,7 @@ class RumorKind(IntEnum):
     FAIL = 3  # id, version
     FORGET = 4  # id, milliseconds for which it is not to be taken back
     DELTA = 5  # id, record without slots, digest of the record with them, steps (see `deltas`)
-    WHOLE_DATABASES = 6  # a set of databases, the epoch of that
+    UNSHARDED_DATABASES = 6  # a set of databases, the epoch of that
     LOADING = 7  # the sender is a replica that does not know its offset yet; never relayed
     MOVED = 8  # id, the IP in its record, the IP that its datagrams come from; sent only to that member
 
@@ -141,7 +141,7 @@ _RUMOR_FIELDS: dict[int, tuple[type, ...]] = {
     RumorKind.FAIL: (bytes, int),
     RumorKind.FORGET: (bytes, int),
     RumorKind.DELTA: (bytes, bytes, int, bytes),
-    RumorKind.WHOLE_DATABASES: (bytes, int),
+    RumorKind.UNSHARDED_DATABASES: (bytes, int),
     RumorKind.LOADING: (),
     RumorKind.MOVED: (bytes, bytes, bytes),
 }

@@ -109,10 +109,12 @@ def dump(core: ClusterCore) -> str:
 def snapshot(core: ClusterCore) -> Callable[[], str]:
     """snapshot(core) -> a function that gives the text of nodes.conf as of now, whenever it is called."""
     lines = [_saved_line(core, node) for node in core.nodes.values()]
-    whole = core.whole_databases
-    is_agreed = whole.epoch > 0 or whole.databases != core.config.whole_databases
+    unsharded = core.unsharded_databases
+    is_agreed = unsharded.epoch > 0 or unsharded.databases != core.config.unsharded_databases
     epochs = core.current_epoch, core.last_vote_epoch, max(core.voter.ceded_epoch, core.handover.offered_epoch())
-    return partial(_render, lines, _moves_text(core), epochs, (whole.epoch, whole.databases) if is_agreed else None)
+    return partial(
+        _render, lines, _moves_text(core), epochs, (unsharded.epoch, unsharded.databases) if is_agreed else None
+    )
 
 
 def initial_text(records: Iterable[NodeRecord], my_id: str) -> str:
@@ -121,7 +123,9 @@ def initial_text(records: Iterable[NodeRecord], my_id: str) -> str:
     return _render(lines, "", (max(line.record.config_epoch for line in lines), 0, 0), None)
 
 
-def _render(lines: list[SavedLine], moves: str, its_epochs: tuple[int, int, int], whole: tuple[int, int] | None) -> str:
+def _render(
+    lines: list[SavedLine], moves: str, its_epochs: tuple[int, int, int], unsharded: tuple[int, int] | None
+) -> str:
     current_epoch, last_vote_epoch, ceded_epoch = its_epochs
     epochs = {line.record.id: line.record.config_epoch for line in lines}
     text = ""
@@ -142,8 +146,8 @@ def _render(lines: list[SavedLine], moves: str, its_epochs: tuple[int, int, int]
         text += f" zones {zones}"
     if ceded_epoch:
         text += f" cededEpoch {ceded_epoch}"
-    if whole is not None:
-        text += f" wholeDatabases {whole[0]}:{whole[1]:x}"
+    if unsharded is not None:
+        text += f" wholeDatabases {unsharded[0]}:{unsharded[1]:x}"
     return text + "\n"
 
 
@@ -185,7 +189,7 @@ class SavedState:
     current_epoch: int = 0
     last_vote_epoch: int = 0
     ceded_epoch: int = 0
-    whole_databases: tuple[int, int] | None = None
+    unsharded_databases: tuple[int, int] | None = None
     """(the epoch, the set); None: nothing has been agreed on, or the file is older than that."""
 
 
@@ -233,7 +237,7 @@ def _read_vars(words: list[str], state: SavedState) -> dict[str, int]:
             state.ceded_epoch = int(value)
         elif name.lower() == "wholedatabases":
             epoch, _, databases = value.partition(":")
-            state.whole_databases = int(epoch), int(databases, 16)
+            state.unsharded_databases = int(epoch), int(databases, 16)
         elif name.lower() in _FLAGS_IN_VARS:
             for node_id in map(_node_id, value.split(",")):
                 state.flags[node_id] = state.flags.get(node_id, 0) | _FLAGS_IN_VARS[name.lower()]

@@ -59,8 +59,8 @@ def key_slot(key: bytes) -> int:
 
 
 @lru_cache(maxsize=1024)
-def home_slot(database: int) -> int:
-    """home_slot(1) -> the hash slot of all keys of that database, if it is a whole one (`cluster-whole-databases`)."""
+def pinned_slot_of(database: int) -> int:
+    """Return the slot that holds all keys of `database` if it is unsharded."""
     return key_slot(b"database:%d" % database)
 
 

@@ -39,7 +39,7 @@ def assemble(nodes: Sequence[SimNode], replicas: int, *, diskless: bool = False)
         assert core is not None
         core.health.confirm()
         core.health.led = True
-        core.digest = digest ^ core.whole_databases.digest
+        core.digest = digest ^ core.unsharded_databases.digest
         now_ms = node.clock()
         for member in core.nodes.values():
             member.record = records[member.id]

@@ -330,11 +330,11 @@ def bump(stage: Stage, rest: str) -> None:
     _operate(stage.node(rest), admin.bump_epoch)
 
 
-def whole(stage: Stage, rest: str) -> None:
-    """whole 1-3 at a: CONFIG SET cluster-whole-databases, sent to a; `whole none at a`."""
-    databases, at = _match(r"(\S+) at (\w)", rest, "whole 1-3 at a")
+def unshard(stage: Stage, rest: str) -> None:
+    """unshard 1-3 at a: CONFIG SET cluster-unsharded-databases, sent to a; `unshard none at a`."""
+    databases, at = _match(r"(\S+) at (\w)", rest, "unshard 1-3 at a")
     wanted = 0 if databases == "none" else slots_of(databases)
-    _operate(stage.node(at), lambda core, now_ms: core.whole_databases.change(wanted, now_ms))
+    _operate(stage.node(at), lambda core, now_ms: core.unsharded_databases.change(wanted, now_ms))
 
 
 def use(stage: Stage, rest: str) -> None:
@@ -403,6 +403,6 @@ COMMANDS: dict[str, Callable[[Stage, str], None]] = {
     for command in (
         cluster, config, start, tick, kill, stop, restart, freeze, thaw, stall,
         partition, cut, heal, drop, duplicate, strip, delay, keep, replay, refuse,
-        failover, meet, forget, reset, bump, whole, use, replicate, reshard, show, trace, expect,
+        failover, meet, forget, reset, bump, unshard, use, replicate, reshard, show, trace, expect,
     )
 }  # fmt: skip

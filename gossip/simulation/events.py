@@ -19,8 +19,8 @@ from ..model.effects import (
     PauseWrites,
     ResumeWrites,
     Send,
-    WholeDatabasesChanged,
-    WholeDatabasesDecided,
+    UnshardedDatabasesChanged,
+    UnshardedDatabasesDecided,
 )
 from ..model.member import NEVER
 from ..model.messages import KIND_NAMES, Evidence, Kind
@@ -128,12 +128,12 @@ class Observer:
                 self._add(node.id, "holds writes back for a manual failover")
             elif isinstance(effect, ResumeWrites):
                 self._add(node.id, "takes writes again")
-            elif isinstance(effect, WholeDatabasesChanged):
-                found = core.whole_databases
+            elif isinstance(effect, UnshardedDatabasesChanged):
+                found = core.unsharded_databases
                 numbers = ",".join(str(number) for number in slot_set.slots_of(found.databases)) or "none"
-                self._add(node.id, f"whole databases {numbers} under epoch {found.epoch}")
-            elif isinstance(effect, WholeDatabasesDecided) and effect.failure:
-                self._add(node.id, "whole databases stay as they are")
+                self._add(node.id, f"unsharded databases {numbers} under epoch {found.epoch}")
+            elif isinstance(effect, UnshardedDatabasesDecided) and effect.failure:
+                self._add(node.id, "unsharded databases stay as they are")
 
     def take(self) -> list[Event]:
         """take() -> the events since the last call, in their order; a failure that has not held yet comes later."""

@@ -41,7 +41,7 @@ from .resolver import Resolver
 from .routing import ClusterRouter
 from .secret_file import read_secrets
 from .streams import BusStreams
-from .unsharded_databases import WholeDatabases, set_of
+from .unsharded_databases import UnshardedDatabases, set_of
 
 if TYPE_CHECKING:
     import socket
@@ -115,7 +115,7 @@ class Bus(LocalReplication):
         self._cluster_config = ClusterConfig(
             voters_primaries_only=config.cluster_voters == "primaries",
             tags_prove_membership=self.keyring.has_secret,
-            whole_databases=set_of(config.cluster_whole_databases),
+            unsharded_databases=set_of(config.cluster_unsharded_databases),
         )
         self._read_config()
         if saved is None:
@@ -130,7 +130,7 @@ class Bus(LocalReplication):
         self.core = ClusterCore(self._cluster_config, record, server.rng, self.now_ms(), self, saved)
         self.router = ClusterRouter(server, self.core)
         server.dispatcher.route(self.router)
-        self.whole_databases = WholeDatabases(server, self)
+        self.unsharded_databases = UnshardedDatabases(server, self)
         self._fence = Fence(server, self.core, self._serve_once)
         self._heartbeat = BusyHeartbeat(self.core, config, self.now_ms, self._send)
         server.reactor.update_clock = self._update_clock
@@ -328,9 +328,9 @@ class Bus(LocalReplication):
             effects.EpochReserved: lambda effect: self.server.migrations.epoch_reserved(),
             effects.StateChanged: lambda effect: self.router.refresh(),
             effects.DropData: self._drop_data,
-            effects.KeepEmpty: lambda effect: self.whole_databases.keep_empty(effect),
-            effects.WholeDatabasesChanged: lambda effect: self.whole_databases.apply(),
-            effects.WholeDatabasesDecided: lambda effect: self.whole_databases.decided(effect),
+            effects.KeepEmpty: lambda effect: self.unsharded_databases.keep_empty(effect),
+            effects.UnshardedDatabasesChanged: lambda effect: self.unsharded_databases.apply(),
+            effects.UnshardedDatabasesDecided: lambda effect: self.unsharded_databases.decided(effect),
             effects.Log: lambda effect: log.log(_LEVELS[effect.level], "%s", effect.text),
         }
 

@@ -39,8 +39,8 @@ class ClusterRouter:
         self.on_refresh: list[Callable[[], None]] = []
         """Called after each `refresh`."""
         self._served = bytearray(SLOT_COUNT)
-        self._served_whole: dict[int, bytearray] = {}
-        """For each slot that is the home of whole databases: all ones, or all zeros."""
+        self._served_pinned: dict[int, bytearray] = {}
+        """For each slot that is the home of unsharded databases: all ones, or all zeros."""
         self.on_slots_lost: list[Callable[[int], None]] = []
         """Called with a bitmap of slots whose keys may be written on another node from now on."""
         self._was_ok = False
@@ -62,7 +62,7 @@ class ClusterRouter:
                 self._served[slot] = 0
         else:
             self._served[:] = bytes(SLOT_COUNT)
-        for home, served in self._served_whole.items():
+        for home, served in self._served_pinned.items():
             served[:] = bytes((self._served[home],)) * SLOT_COUNT
         self._report_lost_slots()
         self._redirect_parked()
@@ -82,16 +82,16 @@ class ClusterRouter:
             self._server.tracking.lose_slots(range(SLOT_COUNT))  # The majority may be electing a successor.
         self._was_ok = self._core.health.ok
         if lost:
-            has_homes = any(lost >> home & 1 for home in self._served_whole)
+            has_homes = any(lost >> home & 1 for home in self._served_pinned)
             self._server.tracking.lose_slots(range(SLOT_COUNT) if has_homes else [*slot_set.slots_of(lost)])
             for callback in self.on_slots_lost:
                 callback(lost)
 
     def served_in(self, database: Database) -> bytearray:
         """served_in(database): see dispatch's `Router`."""
-        if database.home is None:
+        if database.pinned_slot is None:
             return self._served
-        return self._served_whole.setdefault(database.home, bytearray(SLOT_COUNT))
+        return self._served_pinned.setdefault(database.pinned_slot, bytearray(SLOT_COUNT))
 
     # Deciding
 
@@ -110,7 +110,7 @@ class ClusterRouter:
         if "pubsub" in command.flags:
             return self._redirect_channels(client, keys)
         moves_keys = command.name == "migrate"
-        if not keys and command.group == "scripting" and client.db.home is not None:
+        if not keys and command.group == "scripting" and client.db.pinned_slot is not None:
             # A script that names no keys may use any; here it's known where they all are.
             keys, moves_keys = [b""], True
         slots = set(map(client.db.slot_of, keys))
@@ -125,7 +125,7 @@ class ClusterRouter:
         keys: list[bytes] = []
         for command, args in transaction.commands:
             names = [args[at] for at in command.key_positions(args)]
-            if "pubsub" not in command.flags or client.db.home is None:
+            if "pubsub" not in command.flags or client.db.pinned_slot is None:
                 keys += names
             elif (error := self._redirect_channels(client, names)) is not None:
                 return error  # Shard channels are not pinned to the database's slot.

@@ -1,4 +1,4 @@
-"""`cluster-whole-databases` on this node: keyspace, router and CONFIG GET have what the cluster has agreed on.
+"""`cluster-unsharded-databases` on this node: keyspace, router and CONFIG GET have what the cluster has agreed on.
 
 Law: the gossip core decides; here its word is carried out, and CONFIG SET waits for it.
 """
@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from pyredis_cluster.gossip.model import slot_set
-from pyredis_cluster.gossip.model.effects import KeepEmpty, WholeDatabasesDecided
+from pyredis_cluster.gossip.model.effects import KeepEmpty, UnshardedDatabasesDecided
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ..config.kinds import ConfigError
@@ -25,9 +25,9 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("pyredis")
 
-DIRECTIVE: Final = "cluster-whole-databases"
+DIRECTIVE: Final = "cluster-unsharded-databases"
 DECIDED_WITHIN_MS: Final = 5000
-_GATE = "whole-databases"
+_GATE = "unsharded-databases"
 _RANK = 45
 
 
@@ -36,7 +36,7 @@ def set_of(databases: Iterable[int]) -> int:
     return sum(1 << number for number in databases)
 
 
-class WholeDatabases:
+class UnshardedDatabases:
     """`change` is CONFIG SET; the rest are the core's effects."""
 
     def __init__(self, server: Server, bus: Bus) -> None:
@@ -50,10 +50,10 @@ class WholeDatabases:
 
     def apply(self) -> None:
         """apply(): the keyspace is as the cluster wants it. O(databases)."""
-        server, agreed = self._server, self._bus.core.whole_databases.databases
-        whole = tuple(slot_set.slots_of(agreed))
-        server.config.cluster_whole_databases = whole
-        changed = server.keyspace.set_whole(frozenset(whole))
+        server, agreed = self._server, self._bus.core.unsharded_databases.databases
+        unsharded = tuple(slot_set.slots_of(agreed))
+        server.config.cluster_unsharded_databases = unsharded
+        changed = server.keyspace.set_unsharded(frozenset(unsharded))
         for database in changed:
             database.served = self._bus.router.served_in(database)
             if database.size:
@@ -88,7 +88,7 @@ class WholeDatabases:
 
     def _refuse(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         if self._kept_empty.databases >> client.db.index & 1:
-            return CommandError("cluster-whole-databases is being changed", "TRYAGAIN")
+            return CommandError("cluster-unsharded-databases is being changed", "TRYAGAIN")
         return None
 
     # CONFIG SET
@@ -105,7 +105,7 @@ class WholeDatabases:
         if not client.may_block:
             raise _error("not possible in a transaction or a script")
         core, self._failure = self._bus.core, None
-        server.cluster.run(lambda: core.whole_databases.change(set_of(wanted), self._bus.now_ms()))
+        server.cluster.run(lambda: core.unsharded_databases.change(set_of(wanted), self._bus.now_ms()))
         reply = self._reply()
         if reply is not None:
             return reply
@@ -117,7 +117,7 @@ class WholeDatabases:
             return None
         return _error(self._failure).encode() if self._failure else OK
 
-    def decided(self, effect: WholeDatabasesDecided) -> None:
+    def decided(self, effect: UnshardedDatabasesDecided) -> None:
         """decided(effect): who waits for it goes on."""
         self._failure = effect.failure
         self._server.blocking.check_conditions()

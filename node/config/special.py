@@ -26,7 +26,7 @@ from .kinds import (
 )
 
 BIND_ADDRESSES_MAX = 16
-WHOLE_DATABASES_MAX = 1024
+UNSHARDED_DATABASES_MAX = 1024
 PORT_MAX = 65535
 NOTIFY_ALL = "g$lshzxetd"
 """The classes of keyspace events that A stands for."""
@@ -214,7 +214,7 @@ class Addresses(Directive):
 
 
 class Databases(Directive):
-    """`cluster-whole-databases 1-15` -> their numbers, ascending; several ranges are separated by commas."""
+    """`cluster-unsharded-databases 1-15` -> their numbers, ascending; several ranges are separated by commas."""
 
     def parse(self, args: Sequence[str], current: Any) -> tuple[int, ...]:
         found: set[int] = set()
@@ -223,8 +223,8 @@ class Databases(Directive):
             if not (first.isdecimal() and (last or first).isdecimal() and int(first) <= int(last or first) <= INT_MAX):
                 raise ConfigError(f"{self.name} takes database numbers, such as 1-15")
             found.update(range(int(first), int(last or first) + 1))
-            if len(found) > WHOLE_DATABASES_MAX:
-                raise ConfigError(f"{self.name} takes {WHOLE_DATABASES_MAX} databases at most")
+            if len(found) > UNSHARDED_DATABASES_MAX:
+                raise ConfigError(f"{self.name} takes {UNSHARDED_DATABASES_MAX} databases at most")
         return (*sorted(found),)
 
     def text(self, value: Any) -> str:

@@ -252,7 +252,7 @@ CLUSTER: tuple[Directive, ...] = (
     Int("cluster-node-timeout", CLUSTER_NODE_TIMEOUT_DEFAULT_MS, 0, LONG_MAX),
     Int("cluster-busy-timeout", 15_000, 0, LONG_MAX, HIDDEN),
     Int("cluster-databases", 1, 1, INT_MAX, IMMUTABLE | HIDDEN),
-    Databases("cluster-whole-databases", (), IMMUTABLE | HIDDEN),
+    Databases("cluster-unsharded-databases", (), IMMUTABLE | HIDDEN, alias="cluster-whole-databases"),
     Int("cluster-ping-interval", 0, 0, LONG_MAX, HIDDEN | IGNORED),
     Int("cluster-port", 0, 0, PORT_MAX, IMMUTABLE),
     String("cluster-announce-ip", ""),

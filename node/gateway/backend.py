@@ -224,8 +224,8 @@ class Backend:
         if can_use_undeclared_keys(command) or any(can_use_undeclared_keys(each) for each, _ in queued):
             if self._rules_differ:
                 return _RULES_DIFFER
-            if client.db.home is not None:
-                required |= 1 << client.db.home
+            if client.db.pinned_slot is not None:
+                required |= 1 << client.db.pinned_slot
         if not required and not client.guard & GUARD_SCOPED:
             return None
         served = self._cluster.router.served_slots

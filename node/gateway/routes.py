@@ -59,7 +59,7 @@ def route_of(command: Command, args: Sequence[bytes] = ()) -> Route:
         directives = [directive.lower() for directive in args[2::2]]
         if any(directive.startswith(_PER_NODE_DIRECTIVES) for directive in directives):
             return Route.UNSUPPORTED
-        if directives == [b"cluster-whole-databases"]:
+        if directives in ([b"cluster-unsharded-databases"], [b"cluster-whole-databases"]):
             return Route.PRIMARY  # The nodes agree on it over the cluster bus.
     if name in _ROUTES:
         return _ROUTES[name]

@@ -37,8 +37,8 @@ def check_script_scope(client: Client, pinned_slot: int | None) -> None:
 
 
 def _scope(client: Client) -> int | None:
-    check_script_scope(client, client.db.home)
-    return None if client.backend is None or client.db.home is not None else client.backend.covered_slots
+    check_script_scope(client, client.db.pinned_slot)
+    return None if client.backend is None or client.db.pinned_slot is not None else client.backend.covered_slots
 
 
 def visible_slots(client: Client) -> list[Mapping[Value]] | None:

@@ -92,12 +92,12 @@ class Session:
     @property
     def _default_slot(self) -> int:
         """The slot whose owner answers commands without keys."""
-        return self._client.db.home or 0
+        return self._client.db.pinned_slot or 0
 
     def _run_pipelined(self) -> Operation[bool]:
         """Send the queue's leading data commands for one node as a batch. Return False if there are none."""
         client, queue, owner = self._client, self.queue, self._topology.owner
-        pipelined, pinned_slot, user = self._routes.pipelined, client.db.home, client.user
+        pipelined, pinned_slot, user = self._routes.pipelined, client.db.pinned_slot, client.user
         is_restricted = user.commands is not self._dispatcher.by_name
         commands: list[Command] = []
         slots: list[int] = []
@@ -185,7 +185,7 @@ class Session:
     def _execute(self, command: Command, args: Args) -> Operation[bytes]:
         client, forwarder, name = self._client, self._forwarder, command.full_name
         route = route_of(command, args)
-        if name == "script|exists" and client.db.home is not None:
+        if name == "script|exists" and client.db.pinned_slot is not None:
             route = Route.PRIMARY
         if route is Route.CLUSTER:
             raise CommandError("This instance has cluster support disabled")
@@ -216,7 +216,7 @@ class Session:
             self.is_broadcasting = False
 
     def _run_on_owner(self, command: Command, args: Args, route: Route) -> Operation[bytes]:
-        slots = slots_of(command, args, self._client.db.home)
+        slots = slots_of(command, args, self._client.db.pinned_slot)
         if len(slots) > 1 and command.full_name in SPLITTABLE:
             return (yield from self._forwarder.split(command, args, self._client.resp))
         slot = self._only_slot(slots)
@@ -229,7 +229,7 @@ class Session:
         return batch.replies
 
     def _run_on_keyspace(self, command: Command, args: Args) -> Operation[bytes]:
-        slots, slot = self._keyspace_slots(command), self._client.db.home
+        slots, slot = self._keyspace_slots(command), self._client.db.pinned_slot
         if command.is_write:
             return (yield from self._forwarder.flush(args, slots))
         if slot is None:
@@ -241,12 +241,12 @@ class Session:
         return batch.replies
 
     def _keyspace_slots(self, command: Command) -> int:
-        return database_slots(None if command.name == "flushall" else self._client.db.home)
+        return database_slots(None if command.name == "flushall" else self._client.db.pinned_slot)
 
     def _only_slot(self, slots: set[int]) -> int:
         if len(slots) > 1:
-            hint = "Use a hash tag, or an unsharded database (cluster-whole-databases)."
-            if self._client.db.home is not None:
+            hint = "Use a hash tag, or an unsharded database (cluster-unsharded-databases)."
+            if self._client.db.pinned_slot is not None:
                 hint = "Shard channels have their own slots, even in an unsharded database."
             raise RedirectError(f"{CROSSSLOT.message}. {hint}", CROSSSLOT.code)
         return next(iter(slots), self._default_slot)
@@ -254,7 +254,7 @@ class Session:
     # Transactions
 
     def _watch(self, command: Command, args: Args) -> Operation[bytes]:
-        slot = self._only_slot(slots_of(command, args, self._client.db.home))
+        slot = self._only_slot(slots_of(command, args, self._client.db.pinned_slot))
         _, batch = yield from self._forwarder.send(slot, [args], is_repeatable=True)
         if batch.replies == OK:
             self._watched_slots.add(slot)
@@ -262,7 +262,7 @@ class Session:
         return batch.replies
 
     def _queue(self, transaction: Transaction, command: Command, args: Args, route: Route) -> bytes:
-        pinned_slot, topology = self._client.db.home, self._topology
+        pinned_slot, topology = self._client.db.pinned_slot, self._topology
         slots = self._queued_slots | slots_of(command, args, pinned_slot)
         if route is Route.KEYSPACE:
             runs_on_one_node = not self._keyspace_slots(command) & ~topology.slots(topology.owner(self._default_slot))

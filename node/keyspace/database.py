@@ -54,8 +54,23 @@ _NO_KEYS: Mapping[Value] = CompactDict()
 class Database(PackedValues):
     """One numbered database. Keys are bytes; a value's type is its class; strings are bytes or bytearray."""
 
-    __slots__ = ("accesses", "blocked", "expires", "home", "index", "keyspace", "large_slots", "listener", "notes",
-                 "served", "size", "slots", "subexpires", "unpacked", "watched")  # fmt: skip
+    __slots__ = (
+        "accesses",
+        "blocked",
+        "expires",
+        "index",
+        "keyspace",
+        "large_slots",
+        "listener",
+        "notes",
+        "pinned_slot",
+        "served",
+        "size",
+        "slots",
+        "subexpires",
+        "unpacked",
+        "watched",
+    )  # fmt: skip
 
     def __init__(self, keyspace: Keyspace, index: int) -> None:
         self.keyspace = keyspace
@@ -63,8 +78,8 @@ class Database(PackedValues):
         self.accesses: Accesses | None = None
         self.notes: Table[int] = Table()
         """What `accesses` knows of each key, in plain Python."""
-        self.home: int | None = None
-        """The hash slot of all its keys, in a cluster that keeps this database whole; None: each key has its own."""
+        self.pinned_slot: int | None = None
+        """The slot of all keys of an unsharded database, or None if each key has its own."""
         self.served: bytearray | None = None
         """For each slot of a key, whether a command on it may run here without another thought; None: any may."""
         self.slots: list[Mapping[Value]] = [_NO_KEYS] * SLOT_COUNT
@@ -426,19 +441,19 @@ class Database(PackedValues):
 
     def slot_of(self, key: bytes) -> int:
         """slot_of(key) -> the hash slot by which a cluster finds the key."""
-        return key_slot(key) if self.home is None else self.home
+        return key_slot(key) if self.pinned_slot is None else self.pinned_slot
 
     def keys_in_slot(self, slot: int) -> Keys:
         """keys_in_slot(slot) -> the hash slot's keys; read-only, and its len() is O(1)."""
-        if self.home is None:
+        if self.pinned_slot is None:
             return self.slots[slot]
-        return AllKeys(self.slots, self.size) if slot == self.home else ()
+        return AllKeys(self.slots, self.size) if slot == self.pinned_slot else ()
 
     def scan_slot(self, slot: int, cursor: int, count: int) -> tuple[int, list[tuple[bytes, Value]]]:
         """scan_slot(slot, cursor, count) -> as `scan`, for the keys of one hash slot."""
-        if self.home is None:
+        if self.pinned_slot is None:
             return scan_step(self.slots[slot], cursor, count)
-        return self.scan(cursor, count) if slot == self.home else (0, [])
+        return self.scan(cursor, count) if slot == self.pinned_slot else (0, [])
 
     def is_expired(self, key: bytes) -> bool:
         """is_expired(key) -> whether its time has come; deletes nothing."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from random import Random
 
-from pyredis_cluster.gossip.model.slots import home_slot
+from pyredis_cluster.gossip.model.slots import pinned_slot_of
 
 from ..clock import Clock
 from .accesses import Accesses
@@ -40,7 +40,7 @@ class Keyspace:
         "rng",
     )
 
-    def __init__(self, database_count: int, clock: Clock, rng: Random, whole: Iterable[int] = ()) -> None:
+    def __init__(self, database_count: int, clock: Clock, rng: Random, unsharded: Iterable[int] = ()) -> None:
         self.clock = clock
         self.rng = rng
         self.dirty = 0
@@ -67,13 +67,17 @@ class Keyspace:
         steps; None frees it at once."""
         self.observers: tuple[Observer, ...] = ()
         self.databases = [Database(self, index) for index in range(database_count)]
-        self.set_whole(frozenset(whole))
+        self.set_unsharded(frozenset(unsharded))
 
-    def set_whole(self, whole: frozenset[int]) -> list[Database]:
-        """set_whole({1, 2}) -> the databases that have become whole by that, or are it no longer."""
-        changed = [database for database in self.databases if (database.home is not None) != (database.index in whole)]
+    def set_unsharded(self, unsharded: frozenset[int]) -> list[Database]:
+        """Set which databases are unsharded, and return those whose setting has changed."""
+        changed = [
+            database
+            for database in self.databases
+            if (database.pinned_slot is not None) != (database.index in unsharded)
+        ]
         for database in changed:
-            database.home = home_slot(database.index) if database.index in whole else None
+            database.pinned_slot = pinned_slot_of(database.index) if database.index in unsharded else None
         return changed
 
     def observe(self, observer: Observer, *, wanted: bool) -> None:

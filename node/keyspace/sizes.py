@@ -95,7 +95,7 @@ def slot_bytes(database: Database, slot: int, samples: int) -> int:
     if not keys:
         return 0
     rng = database.keyspace.rng
-    if database.home is None:
+    if database.pinned_slot is None:
         chosen = spread(database.slots[slot], samples, rng)
     else:
         chosen = some_keys(database.slots, database.large_slots, len(keys), samples, rng)

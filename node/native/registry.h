@@ -63,7 +63,7 @@
 #define CONNECTION_SLOTS(X) \
     X(client) X(clock) X(close_after_reply) X(closed) X(dispatcher) X(fd) X(messages) X(parser) X(queued) X(reactor) \
     X(slice_commands) X(sock) X(stats) X(writing)
-#define DATABASE_SLOTS(X) X(accesses) X(blocked) X(expires) X(home) X(index) X(keyspace) X(listener) X(served) X(size) \
+#define DATABASE_SLOTS(X) X(accesses) X(blocked) X(expires) X(pinned_slot) X(index) X(keyspace) X(listener) X(served) X(size) \
     X(slots) X(watched)
 #define DISPATCHER_SLOTS(X) \
     X(by_name) X(caller) X(gates) X(journal) X(keyspace) X(observers) X(reply_max_bytes) X(slow_ns) X(tracking)

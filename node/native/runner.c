@@ -25,8 +25,8 @@ static int begin(PyObject *runner, PyObject *const *args, Py_ssize_t keys) {
     set(&FIELD(runner, runner, _killed), Py_False);
     set(&FIELD(runner, runner, _started_us), native_zero);
     PyObject *database = FIELD(client, client, db);
-    /* All keys of a whole database share a slot. */
-    bool keeps_slot = args[FLAGS] != Py_None && FIELD(database, database, home) == Py_None;
+    /* All keys of an unsharded database share a slot. */
+    bool keeps_slot = args[FLAGS] != Py_None && FIELD(database, database, pinned_slot) == Py_None;
     set(&FIELD(runner, runner, _keeps_slot), keeps_slot ? Py_True : Py_False);
     PyObject *started_ns = PyLong_FromLongLong(native_now_ns());
     PyObject *slot = keeps_slot && keys > 0

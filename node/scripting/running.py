@@ -175,7 +175,7 @@ class Runner:
         self.allows_oom = flags is not None and ScriptFlags.ALLOW_OOM in flags
         self._wrote = self._busy = self._killed = False
         self._started_ns, self._started_us = perf_counter_ns(), 0
-        may_cross = flags is None or ScriptFlags.ALLOW_CROSS_SLOT_KEYS in flags or client.db.home is not None
+        may_cross = flags is None or ScriptFlags.ALLOW_CROSS_SLOT_KEYS in flags or client.db.pinned_slot is not None
         self._keeps_slot = not may_cross
         self._slot = key_slot(args[3]) if keys and self._keeps_slot else None
         dirty = keyspace.dirty

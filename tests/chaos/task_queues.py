@@ -23,7 +23,7 @@ from pathlib import Path
 
 import redis
 from pyredis_cluster.errors import OperatorError
-from pyredis_cluster.gossip.model.slots import home_slot
+from pyredis_cluster.gossip.model.slots import pinned_slot_of
 from pyredis_cluster.local.ports import GATEWAY_PORT_OFFSET
 from pyredis_cluster.testing import LocalCluster, Node
 
@@ -185,7 +185,7 @@ class Disturbance:
         while not self.ended.wait(MOVE_EVERY_S):
             name = next(names)
             with suppress(OperatorError):  # while slots are between two owners
-                self._move(home_slot(DATABASES[name]))
+                self._move(pinned_slot_of(DATABASES[name]))
                 if time.monotonic() > kill_at:
                     self._kill(self._cluster.primary_for("", DATABASES[name]))
                     kill_at = time.monotonic() + KILL_EVERY_S

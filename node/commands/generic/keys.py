@@ -235,7 +235,7 @@ def _database(client: Client, index: int) -> Database:
 
 
 def _check_slot(database: Database, name: bytes, target: Database, new_name: bytes) -> None:
-    """In a cluster a key of a whole database lives elsewhere than one of that name in another database."""
+    """In a cluster a key of an unsharded database lives elsewhere than one of that name in another database."""
     if database.served is not None and database.slot_of(name) != target.slot_of(new_name):
         raise RedirectError("Keys in request don't hash to the same slot", "CROSSSLOT")
 

@@ -125,7 +125,7 @@ def _sorted(
 ) -> Sequence[bytes | bytearray | None]:
     """What SORT answers or stores: the elements of the range in order, or what each GET finds for them."""
     name = args[1]
-    if client.server.config.cluster_enabled and client.db.home is None:
+    if client.server.config.cluster_enabled and client.db.pinned_slot is None:
         _check_slots(name, options)
     _check_permission(client, args, options)
     value = unpacked(client.db.read(name))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from ...cluster.unsharded_databases import DIRECTIVE as WHOLE_DATABASES
+from ...cluster.unsharded_databases import DIRECTIVE as UNSHARDED_DATABASES
 from ...config.rewrite import rewrite
 from ...dispatch.command import command
 from ...dispatch.docs import container_help
@@ -43,8 +43,12 @@ def config_set(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N) where N is the number of parameters
     """
     config = client.server.config
-    if len(args) == 4 and as_text(args[2]).lower() == WHOLE_DATABASES and config.cluster_enabled:
-        return client.server.cluster.bus.whole_databases.change(client, args)
+    if (
+        len(args) == 4
+        and config.table.get(as_text(args[2]).lower()) is config.table[UNSHARDED_DATABASES]
+        and config.cluster_enabled
+    ):
+        return client.server.cluster.bus.unsharded_databases.change(client, args)
     config.set_pairs(
         [as_text(arg) for arg in args[2:]],
         protected=is_allowed(client, config.enable_protected_configs),

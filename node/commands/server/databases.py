@@ -131,7 +131,7 @@ def flushdb(client: Client, args: list[bytes]) -> bytes:
     Remove all keys from the current database.
     Complexity: O(N) where N is the number of keys in the selected database
     """
-    check_script_scope(client, client.db.home)
+    check_script_scope(client, client.db.pinned_slot)
     if not client.db.flush(lazily=True, counted=_counts_as_lazy(client, args)):
         client.db.keyspace.dirty += 1  # replicas may hold more than we do
     return OK

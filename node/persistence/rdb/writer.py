@@ -91,10 +91,10 @@ def _body(
     yield b"".join(head)
     for database in keyspace.databases:
         # To look at each slot here would take a reference to it.
-        if slots is None or database.home in slots:
+        if slots is None or database.pinned_slot in slots:
             mappings = database.slots
         else:
-            mappings = [] if database.home is not None else [database.slots[slot] for slot in slots]
+            mappings = [] if database.pinned_slot is not None else [database.slots[slot] for slot in slots]
         if size := database.size if slots is None else sum(map(len, mappings)):
             yield _database_header(database, size)
             yield from EntryWriter(database.expires, mappings, progress).chunks()

@@ -101,7 +101,7 @@ def test_the_config_has_the_nodes_port_directory_secret_and_settings(tmp_path: P
         "cluster-config-file nodes.conf",
         f'cluster-secret-file "{tmp_path}/a b/cluster.secret"',
         "cluster-databases 16",
-        "cluster-whole-databases 1-15",
+        "cluster-unsharded-databases 1-15",
         f"gateway-port {port + GATEWAY_PORT_OFFSET}",
         "repl-diskless-sync-delay 0",
         "masterauth secret",

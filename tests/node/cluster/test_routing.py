@@ -11,7 +11,7 @@ import pytest
 from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.member import NodeRecord
-from pyredis_cluster.gossip.model.slots import home_slot, key_slot
+from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.networking.client import Client
 from pyredis_cluster.node.server import Server
@@ -158,9 +158,9 @@ def test_a_transaction_of_a_demoted_primary_is_redirected_not_aborted(node: Clus
     assert node.error("EXEC") == f"MOVED {HERE_SLOT} 127.0.0.2:7001"
 
 
-def test_a_script_without_keys_goes_to_who_has_the_whole_database(tmp_path: Path) -> None:
-    node = ClusterNode(tmp_path, cluster_databases="16", cluster_whole_databases="1-15")
-    homes = {home_slot(database): database for database in range(1, 16)}
+def test_a_script_without_keys_goes_to_who_has_an_unsharded_database(tmp_path: Path) -> None:
+    node = ClusterNode(tmp_path, cluster_databases="16", cluster_unsharded_databases="1-15")
+    homes = {pinned_slot_of(database): database for database in range(1, 16)}
     there, here = max(homes), min(homes)
     assert node.ask("EVAL", "return 1", 0) == 1
     node.ask("SELECT", homes[here])

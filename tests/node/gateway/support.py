@@ -9,7 +9,7 @@ from typing import Any
 
 import hiredis
 from pyredis_cluster.client.protocol.resp import encode_commands
-from pyredis_cluster.gossip.model.slots import home_slot, key_slot
+from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
 from pyredis_cluster.local.ports import GATEWAY_PORT_OFFSET
 from pyredis_cluster.testing import LocalCluster, Node
 
@@ -67,7 +67,7 @@ class Deployment:
 
     def migrate(self, database: int = 0) -> None:
         """Move key `a` of a database from `far` to `near` with an atomic migration."""
-        slot = home_slot(database) if database else key_slot(b"a")
+        slot = pinned_slot_of(database) if database else key_slot(b"a")
         self.far.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", self.near.call("CLUSTER", "MYID"))
         wait_until(lambda: b"success" in self.far.call("CLUSTER", "GETSLOTMIGRATIONS")[0], "the slot has moved")
 

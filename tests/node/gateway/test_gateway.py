@@ -75,10 +75,12 @@ def test_unsharded_database_allows_any_keys_together(gateway: Deployment) -> Non
 def test_changing_the_unsharded_databases_reaches_every_node(gateway: Deployment) -> None:
     client = gateway.connect("SELECT 3", "MSET a 1 b 2")
     with pytest.raises(NodeRefused, match="database 3 has keys at"):
-        gateway.far.call("CONFIG", "SET", "cluster-whole-databases", "1-2")
-    assert client.pipeline("FLUSHDB", "CONFIG SET cluster-whole-databases 1-2") == ["OK", "OK"]
+        gateway.far.call("CONFIG", "SET", "cluster-unsharded-databases", "1-2")
+    assert client.pipeline("FLUSHDB", "CONFIG SET cluster-unsharded-databases 1-2") == ["OK", "OK"]
     for node in gateway.cluster.nodes:
-        wait_until(lambda node=node: node.call("CONFIG", "GET", "cluster-whole-databases")[1] == b"1-2", "it agrees")
+        wait_until(
+            lambda node=node: node.call("CONFIG", "GET", "cluster-unsharded-databases")[1] == b"1-2", "it agrees"
+        )
     assert codes(client.pipeline("MSET a 1 b 2", "RENAME a b")) == ["OK", "-CROSSSLOT"]
 
 

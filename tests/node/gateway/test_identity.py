@@ -91,7 +91,7 @@ def test_client_never_runs_as_the_user_of_the_nodes_certificate(
     processes: Processes, certificates: Certificates, node_rules: str
 ) -> None:
     tls = {"tls_cluster": "yes", "tls_auth_clients_user": "CN"}
-    options = {"cluster_enabled": "yes", "cluster_databases": "16", "cluster_whole_databases": "1-15", **tls}
+    options = {"cluster_enabled": "yes", "cluster_databases": "16", "cluster_unsharded_databases": "1-15", **tls}
     if "+@all" not in node_rules:
         options["masteruser"] = "server"
     port, relay_port, directives = free_port(), free_port(), certificates.directives(**options)

@@ -45,7 +45,7 @@ def test_while_a_script_runs_others_are_answered_and_can_kill_it(url: str) -> No
         assert client.get("cart:7") == b"apple"
 
 
-def test_a_script_with_flags_may_use_any_keys_of_a_whole_database(url: str) -> None:
+def test_a_script_with_flags_may_use_any_keys_of_an_unsharded_database(url: str) -> None:
     with redis.Redis.from_url(url) as client:
         script = "#!lua\nreturn redis.call('SET', KEYS[1], 1) and redis.call('INCR', KEYS[2])"
         client.delete("another")

@@ -25,7 +25,7 @@ TIMEOUT_S = 30.0
 FAILOVER = ("SENTINEL", "FAILOVER", "mymaster")
 OPTIONS = {
     "cluster_databases": "16",
-    "cluster_whole_databases": "1-15",
+    "cluster_unsharded_databases": "1-15",
     "enable_debug_command": "yes",
     # The rights that docs/operating.md asks for.
     "user": "node on >secret +psync +replconf +ping +cluster|syncslots +cluster|syncchannels",

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 from pyredis_cluster.errors import NodeRefused
-from pyredis_cluster.gossip.model.slots import home_slot
+from pyredis_cluster.gossip.model.slots import pinned_slot_of
 
 from tests.support.processes import Processes, free_port, wait_until
 
@@ -169,7 +169,7 @@ def test_scans_miss_nothing_on_a_node_with_another_hash_seed(gateway: Deployment
     gateway.far.call("FUNCTION", "LOAD", LIBRARY)
     secret = gateway.far.call("CONFIG", "GET", "cluster-secret-file")[1].decode()
     target = processes.node(
-        cluster_enabled="yes", cluster_secret_file=secret, cluster_databases="16", cluster_whole_databases="1-15"
+        cluster_enabled="yes", cluster_secret_file=secret, cluster_databases="16", cluster_unsharded_databases="1-15"
     )
     target.call("CLUSTER", "MEET", "127.0.0.1", gateway.far.port)
     target_id = target.call("CLUSTER", "MYID")
@@ -184,7 +184,9 @@ def test_scans_miss_nothing_on_a_node_with_another_hash_seed(gateway: Deployment
         scans = [client.scan_iter("{a}*"), client.sscan_iter("set")]
         scans += [(name for name, _ in pairs) for pairs in (client.hscan_iter("hash"), client.zscan_iter("zset"))]
         halves = [{next(scan) for _ in range(2500)} for scan in scans]
-        gateway.far.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", home_slot(2), home_slot(2), "NODE", target_id)
+        gateway.far.call(
+            "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", pinned_slot_of(2), pinned_slot_of(2), "NODE", target_id
+        )
         wait_until(lambda: b"db2" not in gateway.far.call("INFO", "keyspace"), "the database has moved")
         for half, scan in zip(halves, scans, strict=True):
             assert half | {*scan} == names.keys()
@@ -248,7 +250,7 @@ def test_sort_patterns_wait_for_a_half_migrated_slot(gateway: Deployment, moved:
 def test_changing_the_kind_of_database_invalidates_and_fails_watches(gateway: Deployment) -> None:
     cache = gateway.connect("HELLO 3", "SELECT 2", "CLIENT TRACKING ON", "GET b")
     watcher = gateway.connect("SELECT 2", "WATCH b")
-    writer = gateway.connect("CONFIG SET cluster-whole-databases 1", "SELECT 2")
+    writer = gateway.connect("CONFIG SET cluster-unsharded-databases 1", "SELECT 2")
     assert writer.call("SET b 1") == "OK"
     assert cache.read() == ["invalidate", ["b"]]
     assert watcher.pipeline("MULTI", "PING", "EXEC")[-1] is None

@@ -14,7 +14,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from pyredis_cluster.gossip.model.slots import home_slot, key_slot
+from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
 from pyredis_cluster.node.journal.stream import Stream as Replay
 from pyredis_cluster.node.keyspace.digest import value_digest
 from pyredis_cluster.node.migration import export, snapshot
@@ -32,7 +32,7 @@ from .fakes import ME, OTHER, with_cluster
 
 TAGS = ("{a}", "{b}", "{stays}")
 UNSHARDED = 2
-SLOTS = (key_slot(b"{a}"), key_slot(b"{b}"), home_slot(UNSHARDED))
+SLOTS = (key_slot(b"{a}"), key_slot(b"{b}"), pinned_slot_of(UNSHARDED))
 
 # A capital letter is a key of some type, K any key, N a small number, T a TTL, I a stream ID and G a consumer group.
 WRITES = """
@@ -73,7 +73,7 @@ def write_randomly(node: Node, rng: Random) -> None:
     node.ask("SELECT", rng.choice([0, 0, 0, 1, UNSHARDED]))
     tag = rng.choice(TAGS)
     commands = [random_write(rng, tag) for _ in range(rng.randrange(1, 4))]
-    commands = [args for args in commands if node.client.db.home is None or not {"MOVE", "DB"} & {*args}]
+    commands = [args for args in commands if node.client.db.pinned_slot is None or not {"MOVE", "DB"} & {*args}]
     for args in [["MULTI"], *commands, ["EXEC"]] if rng.random() < 0.2 else commands:
         node.ask(*args)
 
@@ -106,7 +106,7 @@ def contents(node: Node, slots: Any) -> dict[tuple[int, bytes], object]:
 
 def make_node(renames: dict[str, str], skew_ms: int = 0, limits: dict[str, int] | None = None) -> Node:
     node = Node()
-    node.server.keyspace.set_whole(frozenset({UNSHARDED}))
+    node.server.keyspace.set_unsharded(frozenset({UNSHARDED}))
     node.advance(skew_ms)
     for name, value in (limits or {}).items():
         assert node.ask("CONFIG", "SET", name, value) == b"OK"

@@ -19,7 +19,7 @@ from pyredis_cluster.admin.topology import Member, read_member
 from pyredis_cluster.admin.waiting import unready
 from pyredis_cluster.client.protocol.errors import ClientError
 from pyredis_cluster.client.transport.connection import Connection
-from pyredis_cluster.gossip.model.slots import home_slot, key_slot
+from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
 from pyredis_cluster.local.launcher import NodeCommand, prepare
 from pyredis_cluster.local.ports import GATEWAY_PORT_OFFSET, PortClaims
 from pyredis_cluster.node.native.binding import DISABLED_BY
@@ -153,7 +153,7 @@ class Cluster(Standalone):
         return (self._owner(0) if entry == "primary" else self._replica(0)).address.port + GATEWAY_PORT_OFFSET
 
     def restore_slots(self) -> None:
-        for slot in (*SLOTS.values(), home_slot(1), home_slot(2)):
+        for slot in (*SLOTS.values(), pinned_slot_of(1), pinned_slot_of(2)):
             if self._owner(slot) is not self._owner(slot + 1):
                 self.change("classic", slot, lambda: None)
 

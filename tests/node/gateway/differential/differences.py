@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from pyredis_cluster.gossip.model.slots import home_slot, key_slot
+from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
 from pyredis_cluster.node.dispatch.command import Command
 
 from .grammar import CONSTANTS
@@ -118,7 +118,7 @@ class Session:
 
     def slots(self, command: Command, args: list[bytes]) -> set[int]:
         if self.database and (command.has_keys or is_keyspace_wide(command.full_name)):
-            return {home_slot(self.database)}
+            return {pinned_slot_of(self.database)}
         return {key_slot(args[position]) for position in command.key_positions(args)}
 
     def predict_rejection(self, command: Command, args: list[bytes]) -> Rejection | None:

@@ -23,7 +23,7 @@ from threading import Event
 from hypothesis import HealthCheck, Phase, given, seed, settings
 from hypothesis.strategies import SearchStrategy
 from pyredis_cluster.client.transport.connection import Connection
-from pyredis_cluster.gossip.model.slots import home_slot
+from pyredis_cluster.gossip.model.slots import pinned_slot_of
 
 from . import differences
 from .deployment import SLOTS, TIMEOUT_S, Cluster, Standalone, list_clients, wait_for
@@ -397,7 +397,7 @@ class Run(ExitStack):
 
     def _start_change(self, change: Change) -> Future[None]:
         database, midway = self.scenario.database, Event()
-        slot = home_slot(database) if database else SLOTS[change.slot]
+        slot = pinned_slot_of(database) if database else SLOTS[change.slot]
         self.has_topology_changed = True
         kind = "failovers" if change.kind == "failover" else f"migrations ({change.kind})"
         self.counts[f"{kind} {'during' if self.step.pipelines else 'between'} pipelines"] += 1
