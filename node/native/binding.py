@@ -53,9 +53,6 @@ def _why_missing() -> str:
 
 native, _why_python = _load()
 
-SENDS_BY = "send" if native is None else native.sends_by()
-"""What a round's replies reach the kernel by: "io_uring", all of them in one call, or "send", a call for each."""
-
 originals: dict[tuple[type, str], Callable[..., Any]] = {}
 """The Python methods that C stands in for, by class and name."""
 

@@ -89,9 +89,9 @@ static Py_ssize_t run_by_runner(PyObject *self, PyObject *commands) {
 
 /* Connection._run where all of them fit into one slice: how many were run, -1 with an exception. */
 static Py_ssize_t run_slice(PyObject *self, PyObject *commands, Py_ssize_t slice) {
-    long long began = native_ticks();
+    long long began = native_now_ns();
     Py_ssize_t done = run_by_runner(self, commands);
-    long long took_ns = native_ticks_ns(native_ticks() - began);
+    long long took_ns = native_now_ns() - began;
     Py_ssize_t next = slice;
     if (took_ns > constants.SLICE_NS) {
         next = (Py_ssize_t)(slice * constants.SLICE_NS / took_ns);
@@ -141,12 +141,6 @@ static int native_schedule(PyObject *self) {
     }
     Round *round = round_of(self);
     if (round != NULL && round->count < ROUND_MAX_READY && !round->is_flushing) {
-        /* The buffers of a batch are all sent before any is cleared, so a second entry would repeat the replies. */
-        for (size_t i = 0; i < round->count; i++) {
-            if (round->ready[i] == self) {
-                return 0;
-            }
-        }
         round->ready[round->count++] = Py_NewRef(self);
         return 0;
     }
@@ -254,10 +248,15 @@ static PyObject *read_more(PyObject *self, int fd) {
                                             most == constants.READ_CHUNK_LARGE_BYTES);
 }
 
-bool native_reads_plainly(PyObject *self, Transfer *input) {
+bool native_receive(PyObject *self, Transfer *input) {
     input->connection = self;
     input->fd = native_file_descriptor(self);
-    return input->fd >= 0 && reads_plainly(self) && is_between_commands(FIELD(self, connection, parser));
+    if (input->fd < 0 || !reads_plainly(self) || !is_between_commands(FIELD(self, connection, parser))) {
+        return false;
+    }
+    Py_ssize_t size = recv(input->fd, input->data, (size_t)constants.READ_CHUNK_BYTES, MSG_DONTWAIT);
+    input->done = size < 0 ? -errno : size;
+    return true;
 }
 
 PyObject *native_parse_input(const Transfer *input, Py_ssize_t *end) {
@@ -287,9 +286,8 @@ PyObject *native_received(const Transfer *input, PyObject *commands, Py_ssize_t 
 
 PyObject *native_on_readable(PyObject *self) {
     char chunk[CHUNK_MAX_BYTES];
-    Transfer input = {.data = chunk, .size = (size_t)constants.READ_CHUNK_BYTES};
-    if (native_reads_plainly(self, &input)) {
-        native_receive(&input, 1);
+    Transfer input = {.data = chunk};
+    if (native_receive(self, &input)) {
         return native_received(&input, NULL, 0);
     }
     return input.fd >= 0 && reads_plainly(self) ? read_more(self, input.fd)
@@ -338,25 +336,8 @@ PyObject *connection_on_readable(PyObject *self, PyObject *Py_UNUSED(ignored)) {
     return IS(self, connection) ? native_on_readable(self) : read_by_sock(self);
 }
 
-bool native_flushes_plainly(PyObject *self, Transfer *output) {
-    PyObject *client = FIELD(self, connection, client);
-    PyObject *out = IS(client, client) ? FIELD(client, client, out) : NULL;
-    int fd = native_file_descriptor(self);
-    if (fd < 0 || FIELD(self, connection, closed) != Py_False || !IS(FIELD(self, connection, stats), stats) || out == NULL
-        || !PyByteArray_CheckExact(out) || PyByteArray_GET_SIZE(out) == 0) {
-        return false;
-    }
-    *output = (Transfer){.connection = self, .fd = fd, .data = PyByteArray_AS_STRING(out),
-                         .size = (size_t)PyByteArray_GET_SIZE(out)};
-    return true;
-}
-
-PyObject *native_flushed(const Transfer *output) {
-    PyObject *self = output->connection;
-    if (FIELD(self, connection, closed) != Py_False) {
-        Py_RETURN_NONE; /* by what another connection's end brought about */
-    }
-    Py_ssize_t sent = output->done;
+/* Finish a flush. `sent` is the number of bytes sent, or -errno. */
+static PyObject *finish_flush(PyObject *self, PyObject *out, Py_ssize_t sent) {
     if (sent < 0) {
         if (sent != -EAGAIN && sent != -EWOULDBLOCK && sent != -EINTR) {
             return call_taking(self, name__write_failed, PyLong_FromSsize_t(-sent));
@@ -364,7 +345,6 @@ PyObject *native_flushed(const Transfer *output) {
         sent = 0;
     }
     PyObject *client = FIELD(self, connection, client);
-    PyObject *out = FIELD(client, client, out);
     bool is_plain = PyByteArray_GET_SIZE(out) == sent && FIELD(self, connection, writing) == Py_False
         && FIELD(self, connection, close_after_reply) == Py_False && FIELD(client, client, replica) == Py_None;
     if (!is_plain) {
@@ -382,48 +362,27 @@ PyObject *native_flushed(const Transfer *output) {
     Py_RETURN_NONE;
 }
 
-/* Whether its output has gone already: a message may schedule a connection that has its own turn, too. */
-static bool has_flushed(PyObject *self) {
-    PyObject *client = FIELD(self, connection, client), *out = IS(client, client) ? FIELD(client, client, out) : NULL;
-    return out != NULL && PyByteArray_CheckExact(out) && PyByteArray_GET_SIZE(out) == 0
-        && FIELD(self, connection, close_after_reply) == Py_False && FIELD(self, connection, writing) == Py_False;
-}
-
-PyObject *native_flush(PyObject *self) {
-    Transfer output;
-    if (has_flushed(self)) {
-        Py_RETURN_NONE;
-    }
-    if (!native_flushes_plainly(self, &output)) {
-        return native_apply(ORIGINAL(connection_flush), self, NULL, NULL);
-    }
-    native_send(&output, 1);
-    return native_flushed(&output);
-}
-
-static PyObject *flush_by_sock(PyObject *self) {
-    Transfer output;
-    if (has_flushed(self)) {
-        Py_RETURN_NONE;
-    }
-    if (!native_flushes_plainly(self, &output)) {
-        return native_apply(ORIGINAL(connection_flush), self, NULL, NULL);
-    }
-    PyObject *out = FIELD(FIELD(self, connection, client), client, out);
-    PyObject *sent = native_call(FIELD(self, connection, sock), name_send, out, NULL);
-    if (sent == NULL) {
-        int error = take_os_error();
-        if (error == 0) {
-            return NULL;
-        }
-        output.done = -error;
-    } else {
-        output.done = PyLong_AsSsize_t(sent);
-        Py_DECREF(sent);
-    }
-    return native_flushed(&output);
-}
-
 PyObject *connection_flush(PyObject *self, PyObject *Py_UNUSED(ignored)) {
-    return IS(self, connection) ? native_flush(self) : flush_by_sock(self);
+    PyObject *client = FIELD(self, connection, client), *out = IS(client, client) ? FIELD(client, client, out) : NULL;
+    Py_ssize_t size = out != NULL && PyByteArray_CheckExact(out) ? PyByteArray_GET_SIZE(out) : -1;
+    /* A connection can be scheduled more than once in an iteration. */
+    if (size == 0 && FIELD(self, connection, close_after_reply) == Py_False && FIELD(self, connection, writing) == Py_False) {
+        Py_RETURN_NONE;
+    }
+    int fd = native_file_descriptor(self);
+    if (size <= 0 || fd < 0 || FIELD(self, connection, closed) != Py_False || !IS(FIELD(self, connection, stats), stats)) {
+        return native_apply(ORIGINAL(connection_flush), self, NULL, NULL);
+    }
+    if (IS(self, connection)) {
+        Py_ssize_t sent = send(fd, PyByteArray_AS_STRING(out), (size_t)size, MSG_DONTWAIT | MSG_NOSIGNAL);
+        return finish_flush(self, out, sent < 0 ? -errno : sent);
+    }
+    PyObject *result = native_call(FIELD(self, connection, sock), name_send, out, NULL); /* a TLS connection */
+    if (result == NULL) {
+        int error = take_os_error();
+        return error == 0 ? NULL : finish_flush(self, out, -error);
+    }
+    Py_ssize_t sent = PyLong_AsSsize_t(result);
+    Py_DECREF(result);
+    return finish_flush(self, out, sent);
 }

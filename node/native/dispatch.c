@@ -112,7 +112,7 @@ int native_stood_out(PyObject *dispatcher, PyObject *client, PyObject *command, 
 
 /* A command was run. A parked one has not ended, and counts when it does; one that was refused never began. */
 static int count_call(Run *run, PyObject *args, PyObject *reply) {
-    long long now = native_ticks(), took_ns = native_ticks_ns(now - run->began);
+    long long now = native_now_ns(), took_ns = now - run->began;
     Py_ssize_t size = PyBytes_GET_SIZE(reply);
     run->began = now;
     if (run->timed == NULL) {
@@ -192,8 +192,8 @@ static PyObject *call(Run *run, PyObject *command, PyObject *args) {
 /* What follows from a reply to a client that tracks keys: the reply, or what is left of it; `reply` is taken. */
 static PyObject *tracked(Run *run, PyObject *args, PyObject *reply) {
     PyObject *client = run->client, *tracking = FIELD(run->dispatcher, dispatcher, tracking);
-    PyObject *stack[] = {client, run->timed, args};
-    PyObject *told = IS(tracking, tracking) ? tracking_remember(tracking, stack, 3) : NULL;
+    PyObject *stack[] = {tracking, client, run->timed, args};
+    PyObject *told = PyObject_VectorcallMethod(name_remember, stack, 4, NULL);
     if (told == NULL) {
         Py_DECREF(reply);
         return NULL;
@@ -298,7 +298,7 @@ Py_ssize_t native_run(PyObject *dispatcher, PyObject *client, PyObject *commands
         .keyspace = FIELD(dispatcher, dispatcher, keyspace),
         .journal = FIELD(dispatcher, dispatcher, journal),
         .out = FIELD(client, client, out),
-        .began = native_ticks(),
+        .began = native_now_ns(),
     };
     if (!IS(run.keyspace, keyspace) || !IS(run.journal, journal) || run.out == NULL
         || !PyByteArray_CheckExact(run.out) || !PyList_CheckExact(commands)) {
@@ -359,7 +359,7 @@ PyObject *dispatcher_call(PyObject *self, PyObject *const *args, Py_ssize_t coun
         .keyspace = FIELD(self, dispatcher, keyspace),
         .journal = FIELD(self, dispatcher, journal),
         .timed = command,
-        .began = native_ticks(),
+        .began = native_now_ns(),
     };
     if (!IS(client, client) || !IS(command, command) || !IS(run.keyspace, keyspace) || !IS(run.journal, journal)
         || FIELD(client, client, silent) != Py_False || FIELD(command, command, function) == NULL

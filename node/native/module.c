@@ -277,7 +277,6 @@ PyMODINIT_FUNC PyInit__native(void) {
     if (!fits_python()) {
         return NULL;
     }
-    native_start_clock();
     PyObject *module = PyModule_Create(&definition);
     if (module != NULL
         && (make_constants() < 0 || PyType_Ready(&native_snapshot_type) < 0 || PyType_Ready(&native_compact_iterator_type) < 0
@@ -298,7 +297,6 @@ PyMODINIT_FUNC PyInit__native(void) {
             || PyModule_AddFunctions(module, native_slot_functions) < 0
             || PyModule_AddFunctions(module, native_sort_functions) < 0
             || PyModule_AddFunctions(module, native_stream_functions) < 0
-            || PyModule_AddFunctions(module, native_uring_functions) < 0
             || PyModule_AddStringConstant(module, "SOURCES_DIGEST", SOURCES_DIGEST) < 0
             || PyModule_AddStringConstant(module, "VERSION", VERSION) < 0)) {
         Py_CLEAR(module);

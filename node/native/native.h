@@ -77,11 +77,6 @@ static inline void store(PyObject **slot, PyObject *value) {
 /* time.perf_counter_ns(). */
 long long native_now_ns(void);
 
-/* A cheaper clock for short times (clock.c): ticks since some moment, and how many nanoseconds so many are. */
-void native_start_clock(void);
-long long native_ticks(void);
-long long native_ticks_ns(long long ticks);
-
 /* One more call of the command took so long: its histogram. -1 with an exception. */
 int native_count_time(PyObject *command, long long took_ns);
 
@@ -402,35 +397,22 @@ PyObject *native_raised(PyObject *dispatcher, PyObject *client, PyObject *comman
 /* The connection's socket; -1 where there is none. */
 int native_file_descriptor(PyObject *connection);
 
-/* Connection.on_readable and Connection.flush. */
+/* Connection.on_readable. */
 PyObject *native_on_readable(PyObject *connection);
-PyObject *native_flush(PyObject *connection);
 
-/* What a connection's socket is to take or to give. */
+/* The result of one recv() on a connection. */
 typedef struct {
     PyObject *connection; /* borrowed */
     int fd;
     char *data;
-    size_t size;
-    Py_ssize_t done; /* how many bytes that were, 0 at the end of the input, or -errno */
+    Py_ssize_t done; /* bytes received, 0 at end of input, or -errno */
 } Transfer;
 
-/* Have the kernel do them all (uring.c). Nothing waits. */
-void native_send(Transfer *all, size_t count);
-void native_receive(Transfer *all, size_t count);
-
-/* Connection.flush in two steps, with native_send for many connections in between. Whether it is plain; changes
-   nothing. */
-bool native_flushes_plainly(PyObject *connection, Transfer *output);
-
-/* What follows from `done`: None, or NULL with an exception. */
-PyObject *native_flushed(const Transfer *output);
-
-/* Connection.on_readable in three steps, with native_receive for many connections behind the first. Whether it is plain;
-   changes nothing. `data` and `size` are the caller's to set. */
+/* Connection.on_readable in three steps, so that the reactor can read ahead. Receive into `input->data`; false, with
+   nothing read, if the fast path does not apply. */
 #define CHUNK_MAX_BYTES (16 * 1024) /* READ_CHUNK_BYTES is no more */
 #define CHUNK_LARGE_MAX_BYTES (256 * 1024) /* READ_CHUNK_LARGE_BYTES is no more */
-bool native_reads_plainly(PyObject *connection, Transfer *input);
+bool native_receive(PyObject *connection, Transfer *input);
 
 /* The commands that are whole, and where the last one ends; NULL with an exception, or where nothing came. */
 PyObject *native_parse_input(const Transfer *input, Py_ssize_t *end);
@@ -515,6 +497,5 @@ extern PyMethodDef native_parse_functions[];
 extern PyMethodDef native_slot_functions[];
 extern PyMethodDef native_sort_functions[];
 extern PyMethodDef native_stream_functions[];
-extern PyMethodDef native_uring_functions[];
 
 #endif

@@ -55,25 +55,13 @@ static int ready(PyObject *self, PyObject *handlers, PyObject *fd, long mask) {
 }
 
 static int flush(PyObject *self, PyObject *handler) {
-    PyObject *result = IS(handler, connection) ? native_flush(handler) : native_call(handler, name_flush, NULL, NULL);
+    PyObject *result = IS(handler, connection) ? connection_flush(handler, NULL) : native_call(handler, name_flush, NULL, NULL);
     return settle(self, handler, result);
 }
 
-/* Send the output of these handlers, the plain ones' at once; changes their order. Whoever calls it holds them. */
-static int flush_together(PyObject *self, PyObject **handlers, size_t count) {
-    Transfer outputs[ROUND_MAX_READY];
-    size_t plain = 0;
+static int flush_all(PyObject *self, PyObject *const *handlers, size_t count) {
     for (size_t i = 0; i < count; i++) {
-        PyObject *handler = handlers[i];
-        if (IS(handler, connection) && native_flushes_plainly(handler, &outputs[plain])) {
-            handlers[i] = handlers[plain];
-            handlers[plain++] = handler;
-        }
-    }
-    native_send(outputs, plain);
-    for (size_t i = 0; i < count; i++) {
-        int result = i < plain ? settle(self, handlers[i], native_flushed(&outputs[i])) : flush(self, handlers[i]);
-        if (result < 0) {
+        if (flush(self, handlers[i]) < 0) {
             return -1;
         }
     }
@@ -96,16 +84,10 @@ static int flush_pending(PyObject *self) {
             return -1;
         }
         FIELD(self, reactor, _pending) = next; /* `pending` is ours now */
-        PyObject *handlers[ROUND_MAX_READY];
-        Py_ssize_t at = 0;
-        bool is_more = true;
+        PyObject *handler;
         int result = 0;
-        while (result == 0 && is_more) {
-            size_t count = 0;
-            while (count < ROUND_MAX_READY && (is_more = PyDict_Next(pending, &at, &handlers[count], NULL))) {
-                count++;
-            }
-            result = flush_together(self, handlers, count);
+        for (Py_ssize_t at = 0; result == 0 && PyDict_Next(pending, &at, &handler, NULL);) {
+            result = flush(self, handler);
         }
         Py_DECREF(pending);
         if (result < 0) {
@@ -147,7 +129,7 @@ static int flush_round(PyObject *self, Round *round) {
         return -1;
     }
     round->is_flushing = true;
-    int result = before_send(self) < 0 || flush_pending(self) < 0 || flush_together(self, round->ready, round->count) < 0
+    int result = before_send(self) < 0 || flush_pending(self) < 0 || flush_all(self, round->ready, round->count) < 0
         ? -1 : flush_pending(self);
     round->is_flushing = false;
     return result;
@@ -168,7 +150,7 @@ typedef struct {
     int count;
 } Events;
 
-/* What several connections sent, read before the first of their commands runs: in one system call, and so that the
+/* What several connections sent, read before the first of their commands runs: so that the
    processor waits for the memory of all their keys at once. */
 #define AHEAD_MAX PREFETCHED_KEYS
 #define AHEAD_PARSED_BYTES 512 /* longer pipelines are parsed when it is their turn, lest they fill the cache */
@@ -222,14 +204,12 @@ static void read_ahead(PyObject *handlers, const struct epoll_event *at, int cou
     for (int i = 0; i < count; i++) {
         PyObject *handler = at[i].events == EPOLLIN ? handler_of(handlers, &at[i]) : NULL;
         Transfer *input = &ahead->inputs[ahead->count];
-        if (IS(handler, connection) && native_reads_plainly(handler, input)) {
+        input->data = ahead_memory.chunks[ahead->count];
+        if (IS(handler, connection) && native_receive(handler, input)) {
             Py_INCREF(handler);
-            input->size = (size_t)constants.READ_CHUNK_BYTES;
-            input->data = ahead_memory.chunks[ahead->count];
             ahead->events[ahead->count++] = i;
         }
     }
-    native_receive(ahead->inputs, (size_t)ahead->count);
     for (int i = 0; i < ahead->count; i++) {
         const Transfer *input = &ahead->inputs[i];
         ahead->commands[i] = input->done > AHEAD_PARSED_BYTES ? NULL : native_parse_input(input, &ahead->ends[i]);

@@ -28,7 +28,6 @@
     X("pubsub.channels", PubSub, pubsub, PUBSUB_SLOTS) \
     X("resp.parser", RequestParser, parser, PARSER_SLOTS) \
     X("persistence.rdb.writer", Progress, progress, PROGRESS_SLOTS) \
-    X("networking.outgoing", Outgoing, outgoing, OUTGOING_SLOTS) \
     X("networking.reactor", Reactor, reactor, REACTOR_SLOTS) \
     X("replication.replica_link", ReplicaLink, replica_link, REPLICA_LINK_SLOTS) \
     X("resp.reply", Resp3, resp3, NO_SLOTS) \
@@ -43,11 +42,9 @@
     X("server", Stats, stats, STATS_SLOTS) \
     X("journal.stream", Stream, stream, STREAM_SLOTS) \
     X("values.table", Table, table, TABLE_SLOTS) \
-    X("networking.connection", TlsSocket, tls_socket, TLS_SOCKET_SLOTS) \
     X("security.user", User, user, USER_SLOTS) \
     X("pubsub.channels", Topic, topic, TOPIC_SLOTS) \
-    X("pubsub.tracking", Tracked, tracked, TRACKED_SLOTS) \
-    X("pubsub.tracking", Tracking, tracking, TRACKING_SLOTS) \
+    X("pubsub.tracking", Tracking, tracking, NO_SLOTS) \
     X("values.score_index", array, array, NO_SLOTS) \
     X("values.list", deque, deque, NO_SLOTS)
 
@@ -59,7 +56,7 @@
 #define CLOCK_SLOTS(X) X(now_ms)
 #define COMMAND_SLOTS(X) \
     X(args_max) X(args_min) X(calls) X(event) X(function) X(gates) X(is_write) X(key_count) X(key_first) X(key_last) \
-    X(key_step) X(latencies) X(nanoseconds) X(reads_keys) X(scriptable) X(single_key) X(subcommands)
+    X(key_step) X(latencies) X(nanoseconds) X(scriptable) X(single_key) X(subcommands)
 #define CONNECTION_SLOTS(X) \
     X(client) X(clock) X(close_after_reply) X(closed) X(dispatcher) X(fd) X(messages) X(parser) X(queued) X(reactor) \
     X(slice_commands) X(sock) X(stats) X(writing)
@@ -75,9 +72,6 @@
 #define KEYSPACE_EVENTS_SLOTS(X) X(_by_event) X(_by_key) X(_dispatcher) X(_pubsub) X(_wanted)
 #define LIST_SLOTS(X) X(_look_at_bytes) X(encoding) X(hidden) X(items) X(size_bytes)
 #define NO_SLOTS(X)
-#define OUTGOING_SLOTS(X) \
-    X(_answer) X(_output_max_bytes) X(_owner) X(_server) X(_watching) X(connected) X(eager) X(fd) X(last_heard_ms) X(output) \
-    X(reading)
 #define PARSER_SLOTS(X) \
     X(_args) X(_args_bytes) X(_buffer) X(_bulk_bytes) X(_large) X(_large_bytes) X(_remaining) X(authenticated) \
     X(bulk_max_bytes) X(error) X(pending_bytes) X(tail_bytes) X(takes_lines)
@@ -99,11 +93,8 @@
 #define SET_SLOTS(X) X(encoding) X(entries)
 #define SORTED_SET_SLOTS(X) X(_index) X(encoding) X(scores)
 #define TABLE_SLOTS(X) X(_depths) X(_mask) X(_partitions) X(_size)
-#define TLS_SOCKET_SLOTS(X) X(_ahead) X(_decrypt) X(_encrypt) X(_encrypted) X(_fd) X(_feed) X(_incoming) X(_outgoing) X(_take)
 #define USER_SLOTS(X) X(commands) X(databases) X(reads) X(writes)
 #define TOPIC_SLOTS(X) X(subscribers)
-#define TRACKED_SLOTS(X) X(alone) X(is_broadcast) X(opt_in) X(opt_out)
-#define TRACKING_SLOTS(X) X(_items) X(_keys) X(_keys_max) X(_slots)
 #define SNAPSHOT_READER_SLOTS(X) X(_buffer) X(_database) X(_expiry_ms) X(_position) X(_thresholds)
 #define STATS_SLOTS(X) X(net_input_bytes) X(net_output_bytes) X(reads_processed)
 
@@ -135,8 +126,6 @@
     X(keyspace_events, changed, FASTCALL) \
     X(list, append, FASTCALL) \
     X(list, appendleft, FASTCALL) \
-    X(outgoing, flush, NOARGS) \
-    X(outgoing, on_readable, NOARGS) \
     X(packed_values, add_members, FASTCALL) \
     X(packed_values, push, FASTCALL) \
     X(packed_values, put_fields, FASTCALL) \
@@ -169,10 +158,7 @@
     X(table, get, FASTCALL) \
     X(table, pop, FASTCALL) \
     X(table, random_key, O) \
-    X(table, swap, FASTCALL) \
-    X(tls_socket, recv, O) \
-    X(tls_socket, send, O) \
-    X(tracking, remember, FASTCALL)
+    X(table, swap, FASTCALL)
 
 /* X(class's name here, method): called from here, as `name__admit`. */
 #define EACH_CALLED(X) \
@@ -195,7 +181,6 @@
     X(entry_writer, written) \
     X(expiry, _leave) \
     X(journal, commit) \
-    X(outgoing, _read_failed) \
     X(parser, _feed_strict) \
     X(reactor, _before_send) \
     X(reactor, fault) \
@@ -208,11 +193,10 @@
     X(runner, _overdue) \
     X(score_index, _adjust) \
     X(stream, _failing) \
-    X(tls_socket, _nothing) \
-    X(tls_socket, _rest)
+    X(tracking, remember)
 
 /* X(method): called on objects of Python's own, or of several classes. */
-#define EACH_NAME(X) X(append) X(appendleft) X(changed) X(clock) X(errno) X(flush) X(getrandbits) X(insert) X(on_data) X(on_readable) X(pending) \
+#define EACH_NAME(X) X(append) X(appendleft) X(changed) X(errno) X(flush) X(getrandbits) X(insert) X(on_readable) \
     X(recv) X(send)
 
 /* X(module below node/, name): an int, here as `constants.GATE_KEYS`. */
@@ -243,10 +227,8 @@
     X("networking.connection", READ_CHUNK_LARGE_BYTES) \
     X("networking.connection", SLICE_COMMANDS_MAX) \
     X("networking.connection", SLICE_NS) \
-    X("networking.outgoing", READ_BYTES) \
     X("networking.reactor", DRAIN_TARGET_NS) \
     X("networking.reactor", STALL_NS) \
-    X("networking.reactor", READABLE) \
     X("networking.reactor", EVENTS_PER_POLL) \
     X("networking.reactor", EVENTS_PER_POLL_MIN) \
     X("dispatch.histogram", BUCKETS) \

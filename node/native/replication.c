@@ -136,7 +136,7 @@ static int apply(PyObject *self, PyObject *command, PyObject *args, long long *b
         return -1;
     }
     int result = native_add(&FIELD(command, command, calls), 1);
-    long long now = native_ticks(), took_ns = native_ticks_ns(now - *began);
+    long long now = native_now_ns(), took_ns = now - *began;
     *began = now;
     if (result == 0 && took_ns >= slow_ns) {
         result = native_stood_out(FIELD(self, stream, _dispatcher), client, command, args, took_ns, reply);
@@ -171,7 +171,7 @@ PyObject *stream__run_ordinary(PyObject *self, PyObject *const *args, Py_ssize_t
     }
     PyObject *commands = Py_NewRef(args[0]);
     Py_INCREF(by_name);
-    long long began = native_ticks(), slow_ns = PyLong_AsLongLong(FIELD(dispatcher, dispatcher, slow_ns));
+    long long began = native_now_ns(), slow_ns = PyLong_AsLongLong(FIELD(dispatcher, dispatcher, slow_ns));
     int result = PyErr_Occurred() ? -1 : 0;
     Py_ssize_t first = done;
     for (; result == 0 && FIELD(self, stream, _open) == Py_None && done < PyList_GET_SIZE(commands); done++) {

@@ -273,10 +273,6 @@ class Outgoing:
         if data:
             self._owner.on_data(data)
 
-    def _read_failed(self, number: int) -> None:
-        """The same for the compiled data plane, which has read that error."""
-        self._lose(Lost.CLOSED, os.strerror(number))
-
     def _answered(self, answer: bytearray, data: bytes) -> bytes:
         """What follows the answer to AUTH in `data`."""
         answer += data

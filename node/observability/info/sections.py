@@ -12,7 +12,7 @@ import resource
 import sys
 from typing import TYPE_CHECKING
 
-from ...native.binding import SENDS_BY, data_plane, why_python
+from ...native.binding import data_plane, why_python
 from ...networking.client_info import client_type, memory_bytes, query_bytes
 from ...process.allocated import allocator_stats
 from ...process.memory import container_limit_bytes, human_bytes, resident_bytes, system_memory_bytes
@@ -57,7 +57,6 @@ def server_fields(server: Server) -> Fields:
         "pyredis_version": VERSION,
         "data_plane": data_plane(),
         "data_plane_why_python": why_python(),
-        "data_plane_sends_by": SENDS_BY,
         "executable": os.path.abspath(sys.argv[0]),
         "config_file": config.path or "",
         "io_threads_active": 0,

@@ -1,19 +1,14 @@
-"""A round serves many clients together: their input is read in one call, and their replies are sent in one, where
-io_uring is there. Each of them must see what it would see alone."""
+"""The reactor reads from many clients before it runs their commands. Each client must see what it would see alone."""
 
 from __future__ import annotations
 
-import os
 import socket
-import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
 
 import pytest
 from pyredis_cluster.bench.inprocess import InProcessNode, in_process_node
 from pyredis_cluster.client.protocol.resp import encode_command
-from pyredis_cluster.node.native.binding import native
 from pyredis_cluster.node.networking.connection import Connection
 
 from .planes import python_plane
@@ -22,24 +17,6 @@ pytestmark = pytest.mark.requires("c-extension")
 
 CLIENTS = 20
 LARGE = b"x" * 4_000_000
-TIMEOUT_S = 60.0
-
-SESSION = """
-from pyredis_cluster.node.native.binding import SENDS_BY
-from pyredis_cluster.bench.inprocess import in_process_node
-from pyredis_cluster.node.networking.connection import Connection
-import socket
-with in_process_node() as node:
-    far = []
-    for number in range(20):
-        near, client = socket.socketpair()
-        near.setblocking(False)
-        node.server.accept(Connection(node.server, near, number + 100), b"in-process:0")
-        client.sendall(b"ECHO %d\\r\\n" % number)
-        far.append(client)
-    node.round()
-    print(SENDS_BY, *[client.recv(100) for client in far])
-"""
 
 
 @contextmanager
@@ -56,24 +33,6 @@ def clients(node: InProcessNode, count: int = CLIENTS) -> Iterator[list[tuple[Co
     for connection, far in made:
         connection.close("the end")
         far.close()
-
-
-def test_replies_are_the_same_where_io_uring_is_refused() -> None:
-    found = []
-    for refused in ("", "1"):
-        environment = os.environ | {"PYREDIS_NO_IO_URING": refused}
-        done = subprocess.run(
-            [sys.executable, "-c", SESSION],
-            env=environment,
-            capture_output=True,
-            text=True,
-            timeout=TIMEOUT_S,
-            check=True,
-        )
-        found.append(done.stdout.split(maxsplit=1))
-    assert found[1][0] == "send"
-    assert found[0][1] == found[1][1]
-    assert "19" in found[0][1]
 
 
 def test_what_one_socket_does_not_take_keeps_no_reply_from_the_others() -> None:
@@ -95,16 +54,6 @@ def test_what_one_socket_does_not_take_keeps_no_reply_from_the_others() -> None:
             node.round()
         assert read == expected
         assert not slow[0].writing
-
-
-def test_a_forked_child_leaves_the_ring_to_its_parent() -> None:
-    assert native is not None
-    before = native.sends_by()
-    pid = os.fork()
-    if not pid:
-        os._exit(native.sends_by() != "send")
-    assert os.waitpid(pid, 0)[1] == 0
-    assert native.sends_by() == before
 
 
 @pytest.fixture(params=["c", "python"])
