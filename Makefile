@@ -5,7 +5,7 @@ PACKAGE_LINKS := build/typing/pyredis_cluster
 
 # setuptools leaves out what doesn't compile. With a compiler and Python's headers, that is an error here.
 PYTHON_HEADER := import sysconfig; print(sysconfig.get_path('include') + '/Python.h')
-DATA_PLANE := from pyredis_cluster.node.native import binding; binding.native or exit(binding.described())
+CHECK_EXTENSION := from pyredis_cluster.node.native import binding; binding.native or exit(binding.describe_extension())
 
 # Each node is a process of its own, which would compile the package anew.
 unexport PYTHONDONTWRITEBYTECODE
@@ -16,7 +16,7 @@ $(BIN)/.installed: pyproject.toml node/version.py $(wildcard node/native/*.[ch])
 	$(PYTHON) -m venv $(VENV)
 	$(BIN)/pip install --quiet --disable-pip-version-check -e '.[dev]'
 	@! command -v cc >/dev/null || ! test -e "$$($(BIN)/python -c "$(PYTHON_HEADER)")" || \
-		$(BIN)/python -c "$(DATA_PLANE)"
+		$(BIN)/python -c "$(CHECK_EXTENSION)"
 	touch $@
 
 # redis-server 8 as conda-forge builds it. A few tests compare ours with it; without it they are skipped.

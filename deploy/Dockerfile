@@ -11,7 +11,7 @@ COPY client client
 RUN python -m venv /opt/pyredis && /opt/pyredis/bin/pip install --no-cache-dir .
 # So the image is built only if it is there.
 RUN /opt/pyredis/bin/python -c "import pyredis_cluster.node.server; \
-    from pyredis_cluster.node.native.binding import data_plane; assert data_plane() == 'c', data_plane()"
+    from pyredis_cluster.node.native.binding import native, describe_extension; assert native, describe_extension()"
 
 FROM python:3.12-slim
 RUN useradd --system --uid 10001 --home-dir /data --create-home pyredis

@@ -8,11 +8,11 @@ from typing import Any
 import redis
 
 
-def test_the_data_plane_is_compiled_where_there_is_no_compiler(redis_node: Any) -> None:
+def test_wheel_includes_c_extension(redis_node: Any) -> None:
     assert not any(map(shutil.which, ("cc", "gcc", "clang")))
     with redis.Redis.from_url(redis_node.url) as client:
         server = client.info("server")
-    assert server["data_plane"] == "c", server["data_plane_why_python"]
+    assert server["c_extension"] == "enabled", server["c_extension_disabled_reason"]
 
 
 def test_a_cluster_survives_the_death_of_a_primary(redis_cluster: Any) -> None:

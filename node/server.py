@@ -40,7 +40,7 @@ from .memory.eviction import Eviction
 from .memory.heap import Heap
 from .memory.reclaiming import Reclaimer, seconds_to_tick
 from .migration.migrations import Migrations
-from .native.binding import bind, described
+from .native.binding import bind, describe_extension
 from .networking.client import GUARD_FORWARDING, GUARD_MONITOR, GUARD_PARKED, GUARD_PUBSUB, GUARD_REPLICA, Client
 from .networking.connection import Connection
 from .networking.cross_protocol import HttpRequests
@@ -330,7 +330,7 @@ class Server:
         self.listeners.open()
         mode = "cluster" if self.config.cluster_enabled else "standalone"
         log.info("Running in %s mode on port %d, PID: %d", mode, self.config.port or self.config.tls_port, os.getpid())
-        log.info("The data plane is %s", described())
+        log.info(describe_extension())
         log.info("Server initialized")
         try:
             async with trio.open_nursery() as nursery:

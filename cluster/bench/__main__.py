@@ -181,7 +181,7 @@ def _environment(scale: Scale, ours: BenchServer, redis: BenchServer, cores: Cor
     others = f"{count} other{'s' if count > 1 else ''}"
     return {
         "pyredis_version": ours.info("server")["pyredis_version"],
-        "data_plane": {"c": "compiled", "python": "plain Python"}[ours.info("server")["data_plane"]],
+        "c_extension": ours.info("server")["c_extension"],
         "redis_version": redis.info("server")["redis_version"],
         "python": platform.python_version(),
         "cpu": _cpu_model(),

@@ -17,7 +17,7 @@ from statistics import median
 from time import perf_counter_ns
 
 import click
-from pyredis_cluster.node.native.binding import data_plane
+from pyredis_cluster.node.native.binding import extension_status
 from pyredis_cluster.node.resp.parser import RequestParser
 from rich.table import Table
 
@@ -213,8 +213,7 @@ def profile(names: list[str], depths: list[int], rounds: int, cprofile: bool) ->
                     results.append((name, depth, profiler.stages()))
     if results:
         console.print(table_of(results))
-    plane = {"c": "compiled", "python": "plain Python"}[data_plane()]
-    console.print(f"data plane: {plane}; microseconds for each operation")
+    console.print(f"C extension {extension_status()}; microseconds for each operation")
 
 
 if __name__ == "__main__":

@@ -134,7 +134,7 @@ def overruns(sections: Sequence[Section]) -> dict[str, list[str]]:
 def describe(environment: Mapping[str, Any]) -> str:
     """describe(environment) -> one sentence on what was measured, and how."""
     return (
-        f"pyredis-cluster {environment['pyredis_version']} (data plane: {environment['data_plane']}) on Python "
+        f"pyredis-cluster {environment['pyredis_version']} (C extension {environment['c_extension']}) on Python "
         f"{environment['python']} and redis-server {environment['redis_version']}, without persistence, in turn on one "
         f"core of {environment['cpu']}, the clients on {environment['client_cores']}; {environment['keyspace']:,} "
         f"random keys; medians of up to {environment['repeats']} interleaved runs."

@@ -9,7 +9,7 @@ import re
 from math import inf, isinf
 
 from ..errors import CommandError, NotFloatError, NotIntegerError
-from ..native.binding import native
+from ..native.binding import overridden_in_c
 
 INT64_MIN = -(1 << 63)
 INT_MAX = (1 << 31) - 1
@@ -35,6 +35,7 @@ _INFINITY = re.compile(rb"([+-]?)inf(?:inity)?", re.IGNORECASE)
 _CURSOR = re.compile(rb"(?:[+-]?\d+)?")
 
 
+@overridden_in_c("int64")
 def integer_or_none(text: bytes | bytearray) -> int | None:
     """integer_or_none(b"-7") -> -7, or None if `text` is no canonical 64-bit integer (Redis: string2ll).
 
@@ -52,14 +53,10 @@ def integer_or_none(text: bytes | bytearray) -> int | None:
     return None
 
 
+@overridden_in_c("plain_float")
 def plain_float(text: bytes) -> float | None:
     """plain_float(b"07.5") -> 7.5 for a short unsigned decimal, else None: then ask `float_or_none`."""
     return float(text) if len(text) <= EXACT_DIGITS_MAX and text.replace(b".", b"", 1).isdigit() else None
-
-
-if native is not None:
-    integer_or_none = native.int64
-    plain_float = native.plain_float
 
 
 def parse_integer(text: bytes | bytearray, message: str | None = None) -> int:

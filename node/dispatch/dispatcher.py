@@ -17,6 +17,7 @@ from pyredis_cluster.gossip.model.slots import key_slot
 
 from ..arguments.glob import matches
 from ..errors import CommandError, RedirectError
+from ..native.binding import overridden_in_c
 from ..networking.client import (
     GUARD_ASKING,
     GUARD_AUTH,
@@ -180,6 +181,7 @@ class Dispatcher:
 
     # -- the hot path
 
+    @overridden_in_c("dispatcher_run")
     def run(self, client: Client, commands: list[list[bytes]]) -> int:
         """run(client, commands) -> how many of them were run; fewer when the client was parked or is closing.
 
@@ -258,6 +260,7 @@ class Dispatcher:
         if command is not None and (reply or client.parked is None):
             self.server.observation.stood_out(client, command, args, took_ns, len(reply))
 
+    @overridden_in_c("dispatcher__changed")
     def _changed(self, client: Client, args: list[bytes]) -> None:
         """After a command that raised `dirty`: journal it, and serve who waits for the keys it changed."""
         server = self.server
@@ -445,6 +448,7 @@ class Dispatcher:
         refusal = self.refusal(client, command, args)
         return self.call(client, command, args) if refusal is None else self.reject(client, command, refusal)
 
+    @overridden_in_c("dispatcher_call")
     def call(self, client: Client, command: Command, args: list[bytes]) -> bytes:
         """call(client, command, args) -> the reply; with statistics and the journal, without admission.
 

@@ -1,6 +1,6 @@
 """How long a command's calls took: counts on a logarithmic scale of nanoseconds.
 
-Law: one call is one increment. The compiled data plane (native/latency.c) counts each on the same scale; without it equal
+Law: one call is one increment. The C extension (native/latency.c) counts each on the same scale; without it equal
 commands in a row of one pipeline all count with their mean.
 """
 

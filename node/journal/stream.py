@@ -15,6 +15,7 @@ from pyredis_cluster.client.protocol.resp import encode_command
 
 from ..arguments.numbers import integer_or_none
 from ..errors import CommandError
+from ..native.binding import overridden_in_c
 from .optional import plain
 
 if TYPE_CHECKING:
@@ -82,6 +83,7 @@ class Stream:
                 self._apply_unusual(commands[done])
                 done += 1
 
+    @overridden_in_c("stream__run_ordinary")
     def _run_ordinary(self, commands: list[list[bytes]], done: int) -> int:
         """Run the commands from that place on -> the place of the first one that is not ordinary, or their number."""
         by_name = self._dispatcher.by_name

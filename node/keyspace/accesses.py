@@ -12,6 +12,7 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from ..clock import Clock
+from ..native.binding import overridden_in_c
 
 if TYPE_CHECKING:
     from .database import Database
@@ -73,11 +74,13 @@ class Accesses:
         self.log_factor = 10
         self.decay_minutes = 1
 
+    @overridden_in_c("accesses__get")
     def _get(self, database: Database, key: bytes) -> int:
         """The key's note, or -1."""
         note = database.notes.get(key) or 0
         return note & NOTE_MAX if note >> NOTE_BITS == self.kind else -1
 
+    @overridden_in_c("accesses__put")
     def _put(self, database: Database, key: bytes, note: int) -> None:
         """Nothing is noted of a key that isn't there."""
         if database.peek(key) is not None:
@@ -135,6 +138,7 @@ class Accesses:
         """set_frequency(database, key, 5): so often it was used, as of now."""
         self._put(database, key, self._minute() << FREQUENCY_BITS | frequency)
 
+    @overridden_in_c("accesses_rank")
     def rank(self, database: Database, key: bytes) -> int:
         """rank(database, key) -> the lower, the sooner it may go."""
         return self.frequency(database, key) if self.noted is Noted.FREQUENCY else self.last_ms(database, key)

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, hash_tag, key_slot
 
 from ..errors import WrongTypeError
+from ..native.binding import overridden_in_c
 from ..values.common import SHARED_MAX_DIGITS, SHARED_STRINGS
 from ..values.expiring_hash import ExpiringHash
 from ..values.expiry_index import ExpiryIndex, FewTimes, Times
@@ -101,6 +102,7 @@ class Database(PackedValues):
 
     # -- reading
 
+    @overridden_in_c("database_read")
     def read(self, key: bytes) -> Value | None:
         """read(key) -> the value for a reading command, or None; counts a keyspace hit or miss. O(1)."""
         # 123 is `{`; to look for it as a number takes a tenth of the time that `b"{" in key` takes.
@@ -116,6 +118,7 @@ class Database(PackedValues):
             self.keyspace.on_miss(self, key)
         return None
 
+    @overridden_in_c("database_look")
     def look(self, key: bytes) -> Value | None:
         """look(key): as `read`, but that isn't noted as a use of the key. O(1)."""
         return self._unnoted(self.read, key)
@@ -127,6 +130,7 @@ class Database(PackedValues):
         finally:
             self.accesses = accesses
 
+    @overridden_in_c("database_find")
     def find(self, key: bytes) -> Value | None:
         """find(key) -> the value for a writing command, or None; no statistics. O(1)."""
         slot = crc_hqx(hash_tag(key) if 123 in key else key, 0) & 16383
@@ -163,6 +167,7 @@ class Database(PackedValues):
 
     # -- writing
 
+    @overridden_in_c("database_modified")
     def modified(self, key: bytes, event: Event = None) -> None:
         """modified(key): the key's value was changed in place (or inserted). O(1)."""
         self.keyspace.dirty += 1
@@ -196,6 +201,7 @@ class Database(PackedValues):
                 del self.blocked[key]
                 self.listen()
 
+    @overridden_in_c("database__tell")
     def _tell(self, key: bytes, created: bool, event: Event) -> None:
         for watch in self.watched.get(key, ()):
             watch.touched(self, key)
@@ -204,6 +210,7 @@ class Database(PackedValues):
         for observer in self.keyspace.observers:
             observer.changed(self, key, created, event)
 
+    @overridden_in_c("database_set")
     def set(self, key: bytes, value: Value) -> None:
         """set(key, value) stores a value, whatever was there, and drops its time to live. O(1)."""
         if self.accesses is not None:
@@ -214,6 +221,7 @@ class Database(PackedValues):
             self.expires.discard(key)
         self.put(key, value)
 
+    @overridden_in_c("database_put")
     def put(self, key: bytes, value: Value, event: Event = None) -> None:
         """put(key, value) stores a value and keeps the key's time to live.
 
@@ -259,6 +267,7 @@ class Database(PackedValues):
             self.keyspace.dirty -= 1
         self.store(key, value)
 
+    @overridden_in_c("database_delete")
     def delete(self, key: bytes, counted: int = 0) -> bool:
         """delete(key) -> whether a living key was removed (DEL's count); see `drop`. O(1)."""
         if (self.find(key) if self.accesses is None else self._unnoted(self.find, key)) is None:
@@ -292,6 +301,7 @@ class Database(PackedValues):
         slot = key_slot(key)
         self.slots[slot] = self.slots[slot] or _NO_KEYS
 
+    @overridden_in_c("database_shrunk")
     def shrunk(self, key: bytes, value: Any, event: Event = None) -> None:
         """shrunk(key, collection): entries were taken out in place; an empty collection's key goes. O(1)."""
         if len(value) == 0:

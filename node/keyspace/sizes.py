@@ -6,12 +6,12 @@ they are in; elements of large collections are sampled. That is within a fifth o
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from itertools import islice
 from sys import getsizeof
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
-from ..native.binding import native
+from ..native.binding import overridden_in_c
 from ..values.expiring_hash import ExpiringHash
 from ..values.hash import Hash
 from ..values.list import List
@@ -46,8 +46,10 @@ def _dict_entry_bytes(key: bytes, value: object) -> int:
     return _size(key) + (_size(value) if value is not None else 0) + DICT_ENTRY_BYTES
 
 
-_entry_bytes: Final[Callable[[bytes, object], int]] = _dict_entry_bytes if native is None else native.entry_bytes
-"""An entry of a `CompactDict`, with its value but not with what that contains."""
+@overridden_in_c("entry_bytes")
+def _entry_bytes(key: bytes, value: object) -> int:
+    """Return the size of a `CompactDict` entry, including its value but not the value's elements."""
+    return _dict_entry_bytes(key, value)
 
 
 def _time_bytes(key: bytes) -> int:

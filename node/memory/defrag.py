@@ -11,7 +11,7 @@ from sys import getrefcount
 from typing import TYPE_CHECKING
 
 from ..config.kinds import ConfigError
-from ..native.binding import data_plane, native
+from ..native.binding import native
 from ..process.allocated import allocator_stats
 
 if TYPE_CHECKING:
@@ -53,7 +53,7 @@ class Defragmenter:
     @property
     def is_possible(self) -> bool:
         """Whether the process has the compiled data plane, and its allocator."""
-        return self._server.allocated.is_current and data_plane() == "c"
+        return self._server.allocated.is_current
 
     def _configure(self) -> None:
         if self._server.config.activedefrag and not self.is_possible:

@@ -1,1 +1,1 @@
-"""The optional compiled data plane: C sources, and `binding.py`, which puts them in the place of Python methods."""
+"""The optional C extension: its sources, its build step, and the code that binds it to the Python classes."""

@@ -1,7 +1,10 @@
-"""Which data plane runs: the compiled module (node/native), or plain Python where it isn't there, isn't wanted or
-doesn't fit.
+"""Load the optional C extension and let it override Python functions and methods.
 
-Law: both do the same. C stands in for a method's plainest case and hands the rest to the Python method.
+The extension is either fully active or not used at all. If it is missing, disabled or built from other sources,
+`native` is None and the node runs in pure Python. If it loads but does not match the Python code, `bind` raises.
+
+Both modes behave the same for clients, with three exceptions. Pure Python does not compress RDB strings, does not
+defragment, and its forked snapshot process copies most of the dataset.
 """
 
 from __future__ import annotations
@@ -12,80 +15,117 @@ from collections.abc import Callable
 from importlib import import_module
 from pathlib import Path
 from types import ModuleType
-from typing import Any
+from typing import Any, TypeVar
 
 from ..version import VERSION
 from .sources import sources_digest
 
 DISABLED_BY = "PYREDIS_NO_SPEEDUPS"
-"""The environment variable that keeps the compiled module out."""
+"""The environment variable that disables the C extension."""
 
-HERE = Path(__file__).parent
+_HERE = Path(__file__).parent
+_NODE_PACKAGE = __name__.removesuffix(".native.binding")
 
-NODE = __name__.removesuffix(".native.binding")
+_Function = TypeVar("_Function", bound=Callable[..., Any])
+
+
+class BindError(ImportError):
+    """The C extension does not match the Python code."""
 
 
 def _load() -> tuple[ModuleType | None, str]:
-    """The compiled module; or None, and why it isn't used."""
+    """Return the extension module, or None and the reason why it cannot be used."""
     if os.environ.get(DISABLED_BY):
         return None, f"{DISABLED_BY} is set"
     try:
-        found = import_module("._native", __package__)
+        module = import_module("._native", __package__)
     except ModuleNotFoundError:
-        return None, _why_missing()
-    except ImportError as error:  # a symbol of the C library, for one
-        return None, f"the compiled one can't be loaded: {error}"
-    if found.VERSION != VERSION:
-        return None, f"the compiled one belongs to version {found.VERSION}, and this is {VERSION}: install it anew"
-    if sources_digest(HERE) not in (None, found.SOURCES_DIGEST):
-        return None, "the compiled one was built from other sources than these; `pip install -e .` builds it anew"
-    return found, ""
+        return None, _explain_missing()
+    except ImportError as error:  # An undefined symbol, or a failed self-check.
+        return None, f"it cannot be loaded: {error}"
+    if module.VERSION != VERSION:
+        return None, f"it was built for version {module.VERSION}, not {VERSION}; reinstall the package"
+    if sources_digest(_HERE) not in (None, module.SOURCES_DIGEST):
+        return None, "its sources have changed; run `pip install -e .` to rebuild it"
+    return module, ""
 
 
-def _why_missing() -> str:
-    """Whether there is one for another Python."""
-    mine = sysconfig.get_config_var("SOABI")
-    others = ", ".join(sorted(path.name.split(".")[1] for path in HERE.glob("_native.*.so")))
-    if others:
-        return f"the compiled one is for {others}, and this Python is {mine}: install it anew"
-    return f"there is no compiled one for {mine}; with a C compiler, `pip install` makes it"
+def _explain_missing() -> str:
+    abi = sysconfig.get_config_var("SOABI")
+    other_abis = ", ".join(sorted(path.name.split(".")[1] for path in _HERE.glob("_native.*.so")))
+    if other_abis:
+        return f"it was built for {other_abis}, not {abi}; reinstall the package"
+    return f"it was not built for {abi}; install a C compiler and reinstall the package"
 
 
-native, _why_python = _load()
+native, disabled_reason = _load()
+
+_marked_methods: dict[str, Callable[..., Any]] = {}
+"""The methods marked with `overridden_in_c`, by the name of the C function."""
 
 originals: dict[tuple[type, str], Callable[..., Any]] = {}
-"""The Python methods that C stands in for, by class and name."""
+"""The Python methods that `bind` has replaced, by class and method name."""
+
+
+def overridden_in_c(c_name: str) -> Callable[[_Function], _Function]:
+    """Replace the decorated function or method with the C function `c_name`, if the extension is loaded.
+
+    A function is replaced immediately, and its Python body never runs. A method is replaced by `bind`. Its C version
+    handles the common case and calls the Python body for everything else. Other C code may call that version
+    directly, bypassing subclasses and mocks. Either way, change both implementations together, and pass arguments by
+    position.
+    """
+
+    def decorate(function: _Function) -> _Function:
+        if native is None:
+            return function
+        if "." in function.__qualname__:
+            _marked_methods[c_name] = function
+            return function
+        replacement: _Function = getattr(native, c_name)
+        return replacement
+
+    return decorate
 
 
 def bind() -> None:
-    """bind(): C stands in for the hot methods from now on; once in a process, when their modules are imported.
+    """Replace every marked method with its C version. Call this once, before any command runs.
 
-    If node/ no longer has what C needs (native/registry.h), all methods stay as they are, and `described` says why.
+    Raises:
+        BindError: If a marked method has no C version, or a class, attribute, method or constant that registry.h
+            names does not exist. No method is replaced in that case.
     """
-    global _why_python
     if native is None:
         return
-    try:
-        originals.update(native.bind(_find))
-    except (ImportError, AttributeError, TypeError, ValueError) as error:
-        _why_python = f"the compiled one doesn't fit: {error}"
+    problems: list[object] = []
+    descriptors = native.bind(_lookup, _marked_methods, problems)
+    problems += [
+        f"{method.__qualname__} is marked as overridden by {c_name}, which is not in EACH_OVERRIDE"
+        for c_name, method in _marked_methods.items()
+        if c_name not in descriptors
+    ]
+    if problems:
+        raise BindError(
+            f"The C extension does not match the Python code. Update its registry.h, or set {DISABLED_BY}=1 to run "
+            "without it." + "".join(f"\n  {problem}" for problem in problems)
+        )
+    for c_name, descriptor in descriptors.items():
+        owner, method = descriptor.__objclass__, _marked_methods[c_name]
+        originals[owner, method.__name__] = method
+        setattr(owner, method.__name__, descriptor)
 
 
-def _find(module: str, name: str) -> Any:
-    """What C asks for: _find("keyspace.database", "Database")."""
-    return getattr(import_module(f"{NODE}.{module}"), name)
+def _lookup(module: str, name: str) -> Any:
+    return getattr(import_module(f"{_NODE_PACKAGE}.{module}"), name)
 
 
-def data_plane() -> str:
-    """data_plane() -> "c" or "python", as INFO has it."""
-    return "c" if originals else "python"
+def extension_status() -> str:
+    """Return "enabled" or "disabled", as INFO reports it."""
+    return "disabled" if native is None else "enabled"
 
 
-def why_python() -> str:
-    """why_python() -> why the data plane is plain Python; "" where it is compiled."""
-    return _why_python
-
-
-def described() -> str:
-    """described() -> the data plane for the log, and if that is plain Python, why."""
-    return f"plain Python: {_why_python}" if _why_python else "compiled (C)"
+def describe_extension() -> str:
+    """Return the start-up log line that says whether the extension is in use, and if not, why."""
+    return (
+        f"C extension disabled, running in pure Python: {disabled_reason}" if native is None else "C extension enabled"
+    )

@@ -1,7 +1,4 @@
-"""setuptools' build_ext for the compiled data plane: it tells the C compiler what the sources are.
-
-Law: this runs before the package can be imported, and never in a node.
-"""
+"""The setuptools command that builds the C extension. It runs before the package can be imported."""
 
 from pathlib import Path
 from runpy import run_path
@@ -16,15 +13,15 @@ sources_digest = run_path(str(HERE / "sources.py"))["sources_digest"]
 VERSION = run_path(str(HERE.parent / "version.py"))["VERSION"]
 
 
-class BuildDataPlane(build_ext):
-    """Always compiles: a file's time says nothing of its content."""
+class BuildExtension(build_ext):
+    """Compile with the package version and a digest of the sources embedded, so that a stale build is detected."""
 
     def initialize_options(self) -> None:
         super().initialize_options()
-        self.force = True
+        self.force = True  # Modification times are unreliable, and setuptools ignores headers.
 
     def build_extension(self, ext: Extension) -> None:
         if get_config_var("Py_GIL_DISABLED"):
-            raise CompileError("the compiled data plane needs a Python with a GIL; plain Python serves on this one")
+            raise CompileError("The C extension requires a Python with a GIL. The node will run in pure Python.")
         ext.define_macros += [("SOURCES_DIGEST", f'"{sources_digest(HERE)}"'), ("VERSION", f'"{VERSION}"')]
         super().build_extension(ext)

@@ -81,7 +81,7 @@ static Py_ssize_t run_by_runner(PyObject *self, PyObject *commands) {
     if (IS(runner, dispatcher)) {
         return native_run(runner, client, commands);
     }
-    PyObject *done = PyObject_CallMethod(runner, "run", "OO", client, commands);
+    PyObject *done = native_call(runner, name_run, client, commands);
     Py_ssize_t count = done == NULL ? -1 : PyLong_AsSsize_t(done);
     Py_XDECREF(done);
     return count;

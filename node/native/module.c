@@ -73,7 +73,7 @@ PyObject *native_apply_all(PyObject *function, PyObject *self, PyObject *const *
     return PyObject_Vectorcall(function, stack, (size_t)count + 1, NULL);
 }
 
-/* -- binding: `find(module, name)` gives what stands there in node/ */
+/* -- Binding. `lookup(module, name)` returns an attribute of a module below node/. */
 
 typedef struct {
     const char *module, *name;
@@ -90,147 +90,136 @@ EACH_CLASS(DEFINE_SLOT_NAMES)
     {module, #class_name, &name##_layout.type, (Py_ssize_t *)(&name##_layout.type + 1), name##_slots},
 static const ClassEntry classes[] = {EACH_CLASS(CLASS_ENTRY)};
 
-static PyObject *find_type(PyObject *find, const ClassEntry *entry) {
-    PyObject *type = PyObject_CallFunction(find, "ss", entry->module, entry->name);
-    if (type != NULL && !PyType_Check(type)) {
-        PyErr_Format(PyExc_TypeError, "%s.%s is no class", entry->module, entry->name);
-        Py_CLEAR(type);
+/* Move the pending exception, if any, to the list `problems`, so that one run reports every mismatch. */
+static void collect_error(PyObject *problems) {
+    if (PyErr_Occurred()) {
+        PyObject *error = native_take_error();
+        PyList_Append(problems, error);
+        Py_DECREF(error);
     }
-    return type;
 }
 
-static int bind_class(PyObject *find, const ClassEntry *entry) {
-    PyObject *type = find_type(find, entry);
-    if (type == NULL) {
-        return -1;
+static void bind_class(PyObject *lookup, const ClassEntry *entry, PyObject *problems) {
+    PyObject *type = PyObject_CallFunction(lookup, "ss", entry->module, entry->name);
+    if (type != NULL && !PyType_Check(type)) {
+        PyErr_Format(PyExc_TypeError, "%s.%s is not a class", entry->module, entry->name);
+        Py_CLEAR(type);
     }
+    collect_error(problems);
     *entry->type = (PyTypeObject *)type;
-    for (Py_ssize_t i = 0; entry->slots[i] != NULL; i++) {
+    for (Py_ssize_t i = 0; type != NULL && entry->slots[i] != NULL; i++) {
         PyObject *descriptor = PyObject_GetAttrString(type, entry->slots[i]);
-        bool is_slot = descriptor != NULL && Py_IS_TYPE(descriptor, &PyMemberDescr_Type)
-            && ((PyMemberDescrObject *)descriptor)->d_member->type == T_OBJECT_EX;
-        if (!is_slot) {
-            PyErr_Format(PyExc_TypeError, "%s.%s is no slot", entry->name, entry->slots[i]);
-            Py_XDECREF(descriptor);
-            return -1;
+        if (descriptor != NULL && Py_IS_TYPE(descriptor, &PyMemberDescr_Type)
+            && ((PyMemberDescrObject *)descriptor)->d_member->type == T_OBJECT_EX) {
+            entry->offsets[i] = ((PyMemberDescrObject *)descriptor)->d_member->offset;
+        } else {
+            PyErr_Format(PyExc_TypeError, "%s.%s is not in __slots__", entry->name, entry->slots[i]);
+            collect_error(problems);
         }
-        entry->offsets[i] = ((PyMemberDescrObject *)descriptor)->d_member->offset;
-        Py_DECREF(descriptor);
+        Py_XDECREF(descriptor);
     }
-    return 0;
 }
 
 typedef struct {
     const char *module, *name;
-    Py_ssize_t *value; /* of an int */
+    Py_ssize_t *value; /* NULL for a tuple */
     PyObject **tuple;
 } ConstantEntry;
 
 #define CONSTANT_ENTRY(module, name) {module, #name, &constants.name, NULL},
 #define TUPLE_ENTRY(module, name) {module, #name, NULL, &name},
-static const ConstantEntry handed_over[] = {EACH_CONSTANT(CONSTANT_ENTRY) EACH_TUPLE(TUPLE_ENTRY)};
+static const ConstantEntry constant_entries[] = {EACH_CONSTANT(CONSTANT_ENTRY) EACH_TUPLE(TUPLE_ENTRY)};
 
-static int bind_constant(PyObject *find, const ConstantEntry *entry) {
-    PyObject *value = PyObject_CallFunction(find, "ss", entry->module, entry->name);
-    if (value != NULL && !(entry->tuple != NULL ? PyTuple_CheckExact(value) : PyLong_CheckExact(value))) {
-        PyErr_Format(PyExc_TypeError, "%s.%s is a %s", entry->module, entry->name, Py_TYPE(value)->tp_name);
-        Py_CLEAR(value);
-    }
+static void bind_constant(PyObject *lookup, const ConstantEntry *entry) {
+    PyObject *value = PyObject_CallFunction(lookup, "ss", entry->module, entry->name);
     if (value == NULL) {
-        return -1;
+        return;
     }
-    if (entry->tuple != NULL) {
-        *entry->tuple = value;
-        return 0;
+    if (entry->tuple != NULL && PyTuple_CheckExact(value)) {
+        *entry->tuple = Py_NewRef(value);
+    } else if (entry->value != NULL && PyLong_CheckExact(value)) {
+        *entry->value = PyLong_AsSsize_t(value);
+    } else {
+        PyErr_Format(PyExc_TypeError, "%s.%s has the wrong type %s", entry->module, entry->name, Py_TYPE(value)->tp_name);
     }
-    *entry->value = PyLong_AsSsize_t(value);
     Py_DECREF(value);
-    return PyErr_Occurred() ? -1 : 0;
 }
 
-/* A Python method of a class: `original` is NULL for one that is only called. */
+static void check_buffer_sizes(void) {
+    if (constants.READ_CHUNK_BYTES > CHUNK_MAX_BYTES || constants.READ_CHUNK_LARGE_BYTES > CHUNK_LARGE_MAX_BYTES
+        || constants.EVENTS_PER_POLL > ROUND_MAX_READY) {
+        PyErr_Format(PyExc_ValueError, "READ_CHUNK_BYTES, READ_CHUNK_LARGE_BYTES and EVENTS_PER_POLL must not exceed %d, %d "
+                     "and %d, the buffer sizes in native.h", CHUNK_MAX_BYTES, CHUNK_LARGE_MAX_BYTES, ROUND_MAX_READY);
+    }
+}
+
 typedef struct {
     PyTypeObject **type;
     PyMethodDef definition;
-    PyObject **original;
 } MethodEntry;
 
-#define STAND_IN_ENTRY(class, method, kind) \
-    {&class##_layout.type, {#method, (PyCFunction)(void (*)(void))class##_##method, METH_##kind, "Stands in for the Python method."}, \
-     &native_originals[ORIGINAL_##class##_##method]},
-#define CALLED_ENTRY(class, method) {&class##_layout.type, {#method}, NULL},
-static MethodEntry methods[] = {EACH_STAND_IN(STAND_IN_ENTRY) EACH_CALLED(CALLED_ENTRY)};
+#define CALLED_ENTRY(class, method) {&class##_layout.type, {#method}},
+static const MethodEntry called_methods[] = {EACH_CALLED(CALLED_ENTRY)};
 
-static int find_method(const MethodEntry *entry) {
+#define OVERRIDE_ENTRY(class, function, kind) \
+    {&class##_layout.type, {#function, (PyCFunction)(void (*)(void))function, METH_##kind}},
+static MethodEntry overrides[] = {EACH_OVERRIDE(OVERRIDE_ENTRY)}; /* in the order of `native_originals` */
+
+static void check_called_method(const MethodEntry *entry) {
     PyTypeObject *type = *entry->type;
-    PyObject *method = PyDict_GetItemString(type->tp_dict, entry->definition.ml_name);
-    if (method == NULL || (entry->original != NULL && !PyFunction_Check(method))) {
-        PyErr_Format(PyExc_TypeError, "%s.%s is no Python method: node/native/registry.h %s", type->tp_name,
-                     entry->definition.ml_name, entry->original == NULL ? "calls it" : "stands in for it");
-        return -1;
+    if (type != NULL && !PyObject_HasAttrString((PyObject *)type, entry->definition.ml_name)) {
+        PyErr_Format(PyExc_TypeError, "%s.%s is called from C but does not exist", type->tp_name, entry->definition.ml_name);
     }
-    if (entry->original != NULL) {
-        *entry->original = Py_NewRef(method);
-    }
-    return 0;
 }
 
-static int replace_method(MethodEntry *entry, PyObject *originals) {
-    if (entry->original == NULL) {
-        return 0;
-    }
+/* Return a method descriptor for an override and store its Python method in `*original`. NULL on a mismatch. */
+static PyObject *bind_override(MethodEntry *entry, PyObject *marked, PyObject **original) {
     PyTypeObject *type = *entry->type;
-    PyObject *name = Py_BuildValue("(Os)", type, entry->definition.ml_name);
-    PyObject *descriptor = PyDescr_NewMethod(type, &entry->definition);
-    int failed = name == NULL || descriptor == NULL || PyDict_SetItem(originals, name, *entry->original) < 0
-        || PyObject_SetAttrString((PyObject *)type, entry->definition.ml_name, descriptor) < 0;
-    Py_XDECREF(name);
-    Py_XDECREF(descriptor);
-    return failed ? -1 : 0;
+    const char *c_name = entry->definition.ml_name;
+    PyObject *method = PyDict_GetItemString(marked, c_name);
+    if (type == NULL) {
+        return NULL; /* already reported */
+    }
+    if (method == NULL || !PyFunction_Check(method)
+        || PyDict_GetItem(type->tp_dict, ((PyFunctionObject *)method)->func_name) != method) {
+        return PyErr_Format(PyExc_TypeError, "%s has no method marked @overridden_in_c(\"%s\")", type->tp_name, c_name);
+    }
+    int flags = entry->definition.ml_flags, count = ((PyCodeObject *)PyFunction_GetCode(method))->co_argcount - 1;
+    if (flags == METH_FASTCALL ? count > APPLIED_MAX : count != (flags == METH_O)) {
+        return PyErr_Format(PyExc_TypeError, "%s does not accept the %d parameters of its Python method", c_name, count);
+    }
+    *original = Py_NewRef(method);
+    return PyDescr_NewMethod(type, &entry->definition);
 }
 
-/* What C has room for. */
-static int check_constants(void) {
-    if (constants.READ_CHUNK_BYTES > CHUNK_MAX_BYTES || constants.READ_CHUNK_LARGE_BYTES > CHUNK_LARGE_MAX_BYTES
-        || constants.EVENTS_PER_POLL > ROUND_MAX_READY) {
-        PyErr_Format(PyExc_ValueError, "READ_CHUNK_BYTES, READ_CHUNK_LARGE_BYTES and EVENTS_PER_POLL may be %d, %d and %d at "
-                     "most: see node/native/native.h", CHUNK_MAX_BYTES, CHUNK_LARGE_MAX_BYTES, ROUND_MAX_READY);
-        return -1;
-    }
-    return 0;
-}
-
-static int bind_all(PyObject *find) {
-    for (size_t i = 0; i < Py_ARRAY_LENGTH(classes); i++) {
-        if (bind_class(find, &classes[i]) < 0) {
-            return -1;
-        }
-    }
-    for (size_t i = 0; i < Py_ARRAY_LENGTH(handed_over); i++) {
-        if (bind_constant(find, &handed_over[i]) < 0) {
-            return -1;
-        }
-    }
-    for (size_t i = 0; i < Py_ARRAY_LENGTH(methods); i++) {
-        if (find_method(&methods[i]) < 0) {
-            return -1;
-        }
-    }
-    return check_constants();
-}
-
-static PyObject *bind(PyObject *module, PyObject *find) {
-    if (client_layout.type != NULL) {
-        PyErr_SetString(PyExc_RuntimeError, "the classes are bound already");
+static PyObject *bind(PyObject *module, PyObject *args) {
+    PyObject *lookup, *marked, *problems;
+    if (!PyArg_ParseTuple(args, "OO!O!", &lookup, &PyDict_Type, &marked, &PyList_Type, &problems)) {
         return NULL;
     }
-    PyObject *originals = bind_all(find) < 0 ? NULL : PyDict_New();
-    for (size_t i = 0; originals != NULL && i < Py_ARRAY_LENGTH(methods); i++) {
-        if (replace_method(&methods[i], originals) < 0) {
-            Py_CLEAR(originals);
-        }
+    for (size_t i = 0; i < Py_ARRAY_LENGTH(classes); i++) {
+        bind_class(lookup, &classes[i], problems);
     }
-    return originals;
+    for (size_t i = 0; i < Py_ARRAY_LENGTH(constant_entries); i++) {
+        bind_constant(lookup, &constant_entries[i]);
+        collect_error(problems);
+    }
+    for (size_t i = 0; i < Py_ARRAY_LENGTH(called_methods); i++) {
+        check_called_method(&called_methods[i]);
+        collect_error(problems);
+    }
+    check_buffer_sizes();
+    collect_error(problems);
+    PyObject *descriptors = PyDict_New();
+    for (size_t i = 0; descriptors != NULL && i < Py_ARRAY_LENGTH(overrides); i++) {
+        PyObject *descriptor = bind_override(&overrides[i], marked, &native_originals[i]);
+        collect_error(problems);
+        if (PyDict_SetItemString(descriptors, overrides[i].definition.ml_name, descriptor ? descriptor : Py_None) < 0) {
+            Py_CLEAR(descriptors);
+        }
+        Py_XDECREF(descriptor);
+    }
+    return descriptors;
 }
 
 PyObject *native_zero;
@@ -250,9 +239,8 @@ static int make_constants(void) {
 }
 
 static PyMethodDef functions[] = {
-    {"bind", bind, METH_O,
-     "bind(find) -> the Python methods that C stands in for now, by class and name; once in a process. "
-     "find(\"keyspace.database\", \"Database\") gives what stands there in node/."},
+    {"bind", bind, METH_VARARGS,
+     "Resolve every name in registry.h, append mismatches to `problems`, and return the method descriptors by C name."},
     {NULL},
 };
 

@@ -36,12 +36,12 @@ EACH_TUPLE(DECLARE_TUPLE)
 #define SIGNATURE_NOARGS PyObject *self, PyObject *ignored
 #define SIGNATURE_O PyObject *self, PyObject *argument
 #define SIGNATURE_FASTCALL PyObject *self, PyObject *const *args, Py_ssize_t count
-#define DECLARE_STAND_IN(class, method, kind) PyObject *class##_##method(SIGNATURE_##kind);
-EACH_STAND_IN(DECLARE_STAND_IN)
+#define DECLARE_OVERRIDE(class, function, kind) PyObject *function(SIGNATURE_##kind);
+EACH_OVERRIDE(DECLARE_OVERRIDE)
 
 /* ORIGINAL(database_read): the Python function that this one stands in for. */
-#define ENUMERATE_ORIGINAL(class, method, kind) ORIGINAL_##class##_##method,
-enum { EACH_STAND_IN(ENUMERATE_ORIGINAL) ORIGINALS };
+#define ENUMERATE_ORIGINAL(class, function, kind) ORIGINAL_##function,
+enum { EACH_OVERRIDE(ENUMERATE_ORIGINAL) ORIGINALS };
 extern PyObject *native_originals[ORIGINALS];
 #define ORIGINAL(function) native_originals[ORIGINAL_##function]
 

@@ -98,67 +98,68 @@
 #define SNAPSHOT_READER_SLOTS(X) X(_buffer) X(_database) X(_expiry_ms) X(_position) X(_thresholds)
 #define STATS_SLOTS(X) X(net_input_bytes) X(net_output_bytes) X(reads_processed)
 
-/* X(class's name here, method, how it is called): the function `database_read` stands in for Database.read. */
-#define EACH_STAND_IN(X) \
-    X(accesses, _get, FASTCALL) \
-    X(accesses, _put, FASTCALL) \
-    X(accesses, rank, FASTCALL) \
-    X(connection, flush, NOARGS) \
-    X(connection, on_readable, NOARGS) \
-    X(database, _tell, FASTCALL) \
-    X(database, delete, FASTCALL) \
-    X(database, find, O) \
-    X(database, look, O) \
-    X(database, modified, FASTCALL) \
-    X(database, put, FASTCALL) \
-    X(database, read, O) \
-    X(database, set, FASTCALL) \
-    X(database, shrunk, FASTCALL) \
-    X(dispatcher, _changed, FASTCALL) \
-    X(dispatcher, call, FASTCALL) \
-    X(dispatcher, run, FASTCALL) \
-    X(engine, _start, FASTCALL) \
-    X(entry_writer, chunks, NOARGS) \
-    X(expiry, discard, O) \
-    X(expiry, get, O) \
-    X(expiry, set, FASTCALL) \
-    X(hash, set, FASTCALL) \
-    X(keyspace_events, changed, FASTCALL) \
-    X(list, append, FASTCALL) \
-    X(list, appendleft, FASTCALL) \
-    X(packed_values, add_members, FASTCALL) \
-    X(packed_values, push, FASTCALL) \
-    X(packed_values, put_fields, FASTCALL) \
-    X(packed_values, put_scores, FASTCALL) \
-    X(parser, feed, O) \
-    X(primary_side, flush, NOARGS) \
-    X(pubsub, _deliver, FASTCALL) \
-    X(pubsub, publish, FASTCALL) \
-    X(reactor, _drain, O) \
-    X(reactor, _flush, NOARGS) \
-    X(reactor, _rounds, O) \
-    X(replica_link, push, O) \
-    X(runner, run, FASTCALL) \
-    X(score_index, insert, FASTCALL) \
-    X(score_index, pop_first, NOARGS) \
-    X(score_index, remove, FASTCALL) \
-    X(set, add, FASTCALL) \
-    X(set, pop, O) \
-    X(snapshot_reader, _read_entries, O) \
-    X(sorted_set, pop_lowest, NOARGS) \
-    X(sorted_set, put, FASTCALL) \
-    X(sorted_set, remove, O) \
-    X(stream, _run_ordinary, FASTCALL) \
-    X(stream_value, add, FASTCALL) \
-    X(table, __contains__, O) \
-    X(table, __delitem__, O) \
-    X(table, __len__, NOARGS) \
-    X(table, __setitem__, FASTCALL) \
-    X(table, _fill, O) \
-    X(table, get, FASTCALL) \
-    X(table, pop, FASTCALL) \
-    X(table, random_key, O) \
-    X(table, swap, FASTCALL)
+/* X(class alias, C function, calling convention): the C functions that override methods. Which method each one overrides
+   is declared in Python, with `@overridden_in_c("database_read")`. */
+#define EACH_OVERRIDE(X) \
+    X(accesses, accesses__get, FASTCALL) \
+    X(accesses, accesses__put, FASTCALL) \
+    X(accesses, accesses_rank, FASTCALL) \
+    X(connection, connection_flush, NOARGS) \
+    X(connection, connection_on_readable, NOARGS) \
+    X(database, database__tell, FASTCALL) \
+    X(database, database_delete, FASTCALL) \
+    X(database, database_find, O) \
+    X(database, database_look, O) \
+    X(database, database_modified, FASTCALL) \
+    X(database, database_put, FASTCALL) \
+    X(database, database_read, O) \
+    X(database, database_set, FASTCALL) \
+    X(database, database_shrunk, FASTCALL) \
+    X(dispatcher, dispatcher__changed, FASTCALL) \
+    X(dispatcher, dispatcher_call, FASTCALL) \
+    X(dispatcher, dispatcher_run, FASTCALL) \
+    X(engine, engine__start, FASTCALL) \
+    X(entry_writer, entry_writer_chunks, NOARGS) \
+    X(expiry, expiry_discard, O) \
+    X(expiry, expiry_get, O) \
+    X(expiry, expiry_set, FASTCALL) \
+    X(hash, hash_set, FASTCALL) \
+    X(keyspace_events, keyspace_events_changed, FASTCALL) \
+    X(list, list_append, FASTCALL) \
+    X(list, list_appendleft, FASTCALL) \
+    X(packed_values, packed_values_add_members, FASTCALL) \
+    X(packed_values, packed_values_push, FASTCALL) \
+    X(packed_values, packed_values_put_fields, FASTCALL) \
+    X(packed_values, packed_values_put_scores, FASTCALL) \
+    X(parser, parser_feed, O) \
+    X(primary_side, primary_side_flush, NOARGS) \
+    X(pubsub, pubsub__deliver, FASTCALL) \
+    X(pubsub, pubsub_publish, FASTCALL) \
+    X(reactor, reactor__drain, O) \
+    X(reactor, reactor__flush, NOARGS) \
+    X(reactor, reactor__rounds, O) \
+    X(replica_link, replica_link_push, O) \
+    X(runner, runner_run, FASTCALL) \
+    X(score_index, score_index_insert, FASTCALL) \
+    X(score_index, score_index_pop_first, NOARGS) \
+    X(score_index, score_index_remove, FASTCALL) \
+    X(set, set_add, FASTCALL) \
+    X(set, set_pop, O) \
+    X(snapshot_reader, snapshot_reader__read_entries, O) \
+    X(sorted_set, sorted_set_pop_lowest, NOARGS) \
+    X(sorted_set, sorted_set_put, FASTCALL) \
+    X(sorted_set, sorted_set_remove, O) \
+    X(stream, stream__run_ordinary, FASTCALL) \
+    X(stream_value, stream_value_add, FASTCALL) \
+    X(table, table___contains__, O) \
+    X(table, table___delitem__, O) \
+    X(table, table___len__, NOARGS) \
+    X(table, table___setitem__, FASTCALL) \
+    X(table, table__fill, O) \
+    X(table, table_get, FASTCALL) \
+    X(table, table_pop, FASTCALL) \
+    X(table, table_random_key, O) \
+    X(table, table_swap, FASTCALL)
 
 /* X(class's name here, method): called from here, as `name__admit`. */
 #define EACH_CALLED(X) \
@@ -174,13 +175,17 @@
     X(connection, _run) \
     X(connection, _sent) \
     X(connection, _write_failed) \
+    X(connection, flush) \
+    X(connection, on_readable) \
     X(connection, on_writable) \
     X(dispatcher, _admit) \
     X(dispatcher, _raised) \
+    X(dispatcher, run) \
     X(dispatcher, stood_out) \
     X(entry_writer, written) \
     X(expiry, _leave) \
     X(journal, commit) \
+    X(keyspace_events, changed) \
     X(parser, _feed_strict) \
     X(reactor, _before_send) \
     X(reactor, fault) \
@@ -196,7 +201,7 @@
     X(tracking, remember)
 
 /* X(method): called on objects of Python's own, or of several classes. */
-#define EACH_NAME(X) X(append) X(appendleft) X(changed) X(errno) X(flush) X(getrandbits) X(insert) X(on_readable) \
+#define EACH_NAME(X) X(append) X(appendleft) X(errno) X(getrandbits) X(insert) \
     X(recv) X(send)
 
 /* X(module below node/, name): an int, here as `constants.GATE_KEYS`. */

@@ -1,4 +1,4 @@
-"""What the compiled data plane was built from. It takes the standard library alone: the build loads it by itself."""
+"""A digest of the C sources. The build runs this file on its own, so it imports only the standard library."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ DIGEST_BYTES = 16
 
 
 def sources_digest(directory: Path) -> str | None:
-    """sources_digest(directory) -> one value for the names and contents of its C files; None if there are none."""
-    files = sorted([*directory.glob("*.c"), *directory.glob("*.h")])
+    """Hash the names and contents of all C files below `directory`. Return None if there are none, as in a wheel."""
+    files = sorted(directory.rglob("*.[ch]"))
     digest = blake2b(digest_size=DIGEST_BYTES)
     for path in files:
         text = path.read_bytes()

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
+from ..native.binding import overridden_in_c
 from ..resp.parser import RequestParser
 from .client import GUARD_CLOSING, GUARD_FORWARDING, GUARD_PARKED, GUARD_PUSHED, GUARD_REPLICA, GUARD_TRUSTED, Client
 from .reactor import READABLE, WRITABLE
@@ -133,6 +134,7 @@ class Connection:
 
     # -- reading
 
+    @overridden_in_c("connection_on_readable")
     def on_readable(self) -> None:
         client = self.client
         if client.guard & GUARD_FORWARDING:
@@ -351,6 +353,7 @@ class Connection:
         self.client.last_interaction_ms = self.server.clock.now_ms
         self.reactor.schedule(self)
 
+    @overridden_in_c("connection_flush")
     def flush(self) -> None:
         """flush() sends what the socket takes; the rest waits for WRITABLE, within the class's limits."""
         if self.closed:

@@ -19,6 +19,7 @@ from typing import Protocol, TypeVar
 import trio
 
 from ..clock import Clock
+from ..native.binding import overridden_in_c
 from ..process.internal_errors import contained, report
 
 T = TypeVar("T")
@@ -251,6 +252,7 @@ class Reactor:
         for condition in self.commit_barrier[:]:
             contained("commit barrier", condition)
 
+    @overridden_in_c("reactor__flush")
     def _flush(self) -> None:
         self._before_send()
         while self._pending:
@@ -267,6 +269,7 @@ class Reactor:
         report(f"{type(handler).__name__}, which is given up", error)
         contained("end", handler.on_fault)
 
+    @overridden_in_c("reactor__drain")
     def _drain(self, events: list[tuple[int, int]]) -> None:
         self._working = True
         self.update_clock()
@@ -304,6 +307,7 @@ class Reactor:
             self._events_max *= 2
         return took_ns
 
+    @overridden_in_c("reactor__rounds")
     def _rounds(self, until_ns: int) -> bool:
         """One round after the other until then: True; False if there was nothing to do for `linger_ms`."""
         while self._round():

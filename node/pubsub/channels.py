@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
 from ..arguments.glob import Matcher, matcher
+from ..native.binding import overridden_in_c
 from ..networking.client import GUARD_PUBSUB, Client
 from ..resp.reply import RESP2, bulk, bulk_array, integer
 
@@ -97,6 +98,7 @@ class PubSub:
 
     # -- messages
 
+    @overridden_in_c("pubsub_publish")
     def publish(self, channel: bytes, message: bytes) -> int:
         """publish(channel, message) -> how many subscriptions on this node got it.
 
@@ -118,6 +120,7 @@ class PubSub:
         subscribers = self.shard_channels.subscribers.get(channel)
         return 0 if subscribers is None else self._deliver(subscribers, bulk_array([b"smessage", channel, message]))
 
+    @overridden_in_c("pubsub__deliver")
     def _deliver(self, subscribers: Subscribers, message: bytes) -> int:
         """How many they were. The message is an array; in RESP3 it has another first byte."""
         pushed = b""

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from ..config.special import NOTIFY_ALL
 from ..keyspace.database import Database
 from ..keyspace.observer import Event
+from ..native.binding import overridden_in_c
 
 if TYPE_CHECKING:
     from ..server import Server
@@ -70,6 +71,7 @@ class KeyspaceEvents:
         keyspace.observe(self, wanted=is_heard and not self._wanted <= {b"keymiss"})
         keyspace.on_miss = self._missed if is_heard and b"keymiss" in self._wanted else None
 
+    @overridden_in_c("keyspace_events_changed")
     def changed(self, database: Database, key: bytes, created: bool, event: Event) -> None:
         """changed(database, key, created, event): a key that is new has the event `new` before its own."""
         caller = self._dispatcher.caller

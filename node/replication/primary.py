@@ -14,6 +14,7 @@ from ..dispatch.command import GATE_WRITE, Command
 from ..dispatch.pausing import PausePurpose
 from ..errors import CommandError
 from ..journal.backlog import Backlog
+from ..native.binding import overridden_in_c
 from ..networking.client import Client
 from ..resp.reply import NO_REPLY
 from .full_sync import FullSync
@@ -72,6 +73,7 @@ class PrimarySide:
         """The backlog has more: replicas get it before the reactor waits again."""
         self.server.reactor.schedule(self)
 
+    @overridden_in_c("primary_side_flush")
     def flush(self) -> None:
         """flush(): replicas are sent what the journal has for them. O(replicas), and what is copied."""
         backlog = self.backlog

@@ -11,6 +11,7 @@ import enum
 import socket
 from typing import TYPE_CHECKING
 
+from ..native.binding import overridden_in_c
 from ..networking.client import GUARD_REPLICA
 
 if TYPE_CHECKING:
@@ -161,6 +162,7 @@ class ReplicaLink:
         copied = len(self.client.out) if self.in_sync else 0
         return backlog.end - self.next_offset + copied
 
+    @overridden_in_c("replica_link_push")
     def push(self, backlog: Backlog) -> None:
         """push(backlog): the next part of the stream to its socket, or into its output. O(STREAM_OUTPUT_HIGH_BYTES).
 

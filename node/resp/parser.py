@@ -17,6 +17,7 @@ import hiredis
 from pyredis_cluster.client.protocol.resp import encode_command
 
 from ..errors import ProtocolError
+from ..native.binding import overridden_in_c
 from .quoting import split_args
 
 INLINE_MAX_BYTES = 64 * 1024
@@ -108,6 +109,7 @@ class RequestParser:
         """How much memory the incomplete command takes, at most: buffers and blocks have up to an eighth to spare."""
         return (self.pending_bytes + len(self._large or b"") + ARGUMENT_OVERHEAD_BYTES * len(self._args)) * 9 // 8
 
+    @overridden_in_c("parser_feed")
     def feed(self, data: bytes) -> list[list[bytes]]:
         """feed(data) -> complete commands, each a non-empty list of bytes. O(len(data))."""
         if self._remaining or self._buffer or not self.authenticated:

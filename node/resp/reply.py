@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from math import copysign
 
-from ..native.binding import native
+from ..native.binding import overridden_in_c
 
 OK = b"+OK\r\n"
 PONG = b"+PONG\r\n"
@@ -33,11 +33,13 @@ UNIFORM_MIN_BULKS = 8
 """From so many bulks on it pays to see whether all have one length: a single join then formats them."""
 
 
+@overridden_in_c("integer")
 def integer(value: int) -> bytes:
     """integer(7) -> b":7\\r\\n"."""
     return b":%d\r\n" % value
 
 
+@overridden_in_c("bulk")
 def bulk(value: bytes | bytearray) -> bytes:
     """bulk(b"ab") -> b"$2\\r\\nab\\r\\n"."""
     return b"$%d\r\n%b\r\n" % (len(value), value)
@@ -53,6 +55,7 @@ def array(items: Sequence[bytes]) -> bytes:
     return b"*%d\r\n%b" % (len(items), b"".join(items))
 
 
+@overridden_in_c("bulk_array")
 def bulk_array(values: Sequence[bytes | bytearray]) -> bytes:
     """bulk_array([b"a", b"b"]) -> an array of bulk strings; no nulls in it (see `Resp2.bulks`)."""
     count = len(values)
@@ -62,12 +65,14 @@ def bulk_array(values: Sequence[bytes | bytearray]) -> bytes:
     return b"*%d\r\n%b" % (len(values), b"".join([b"$%d\r\n%b\r\n" % (len(v), v) for v in values]))
 
 
+@overridden_in_c("nullable_array")
 def nullable_array(values: Sequence[object], null: bytes) -> bytes:
     """nullable_array([b"a", None], b"_\r\n") -> an array of bulk strings, with `null` for what is none."""
     strings = (bytes, bytearray)
     return array([b"$%d\r\n%b\r\n" % (len(v), v) if isinstance(v, strings) else null for v in values])
 
 
+@overridden_in_c("format_integral")
 def format_integral(value: float) -> bytes | None:
     """format_integral(2.0) -> b"2"; None for a number with a fraction, or out of the range of integers."""
     if value.is_integer() and -INTEGRAL_DOUBLE_MAX <= value <= INTEGRAL_DOUBLE_MAX:
@@ -75,21 +80,11 @@ def format_integral(value: float) -> bytes | None:
     return None
 
 
+@overridden_in_c("scored_integral")
 def scored_integral(member: bytes, score: float) -> bytes | None:
     """scored_integral(b"a", 2.0) -> an array of both as bulks; None where `format_integral` is."""
     text = format_integral(score)
     return None if text is None else bulk_array([member, text])
-
-
-if native is not None:
-    integer, bulk, bulk_array, nullable_array, format_integral, scored_integral = (
-        native.integer,
-        native.bulk,
-        native.bulk_array,
-        native.nullable_array,
-        native.format_integral,
-        native.scored_integral,
-    )
 
 
 def format_double(value: float) -> bytes:

@@ -19,6 +19,7 @@ from lupa import lua51
 from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime
 
 from ..native import binding
+from ..native.binding import overridden_in_c
 from ..process.internal_errors import report
 from ..resp.reply import bulk, format_double, integer
 from . import bits, packing
@@ -113,7 +114,7 @@ def number_text(value: float) -> bytes:
 
 def _bridge() -> bytes | None:
     """The compiled data plane's file, if it runs and finds what it needs of lupa's Lua."""
-    if binding.native is None or binding.data_plane() != "c" or not binding.native.bind_lua(lua51.__file__):
+    if binding.native is None or not binding.originals or not binding.native.bind_lua(lua51.__file__):
         return None
     return os.fsencode(binding.native.__file__ or "")
 
@@ -242,6 +243,7 @@ class Engine:
             return result
         raise ScriptError(*result)
 
+    @overridden_in_c("engine__start")
     def _start(
         self, function: LuaFunction, is_eval: bool, resp: int, keys: int, keys_and_arguments: list[bytes]
     ) -> Outcome:

@@ -21,6 +21,7 @@ from ..dispatch.command import GATE_ANY, GATE_DENYOOM, GATE_KEYS, Command
 from ..dispatch.dispatcher import may_use_key
 from ..errors import CommandError, RedirectError
 from ..memory.eviction import LARGE_BYTES
+from ..native.binding import overridden_in_c
 from ..networking.client import (
     GUARD_ASKING,
     GUARD_READONLY,
@@ -148,6 +149,7 @@ class Runner:
 
     # -- running
 
+    @overridden_in_c("runner_run")
     def run(
         self,
         caller: Client,

@@ -5,7 +5,7 @@ Law: bit 0 is the highest bit of the first byte. Nothing here changes a string.
 
 from __future__ import annotations
 
-from ..native.binding import native
+from ..native.binding import overridden_in_c
 
 _STRIDE_BYTES = 4096
 _STRIDES = {skipped: skipped * _STRIDE_BYTES for skipped in (b"\0", b"\xff")}
@@ -14,6 +14,7 @@ OPERATIONS = (b"and", b"or", b"xor", b"not", b"diff", b"diff1", b"andor", b"one"
 """What BITOP can do, in the order that the compiled data plane knows."""
 
 
+@overridden_in_c("combined_bits")
 def combined_bits(operation: int, values: list[bytes | bytearray], size: int) -> bytearray:
     """combined_bits(0, [b"\\x03", b"\\x05"], 1) -> bytearray(b"\\x01"): what that operation makes of them. O(n)."""
     name = OPERATIONS[operation]
@@ -41,6 +42,7 @@ def combined_bits(operation: int, values: list[bytes | bytearray], size: int) ->
     return bytearray(found.to_bytes(size, "little"))
 
 
+@overridden_in_c("count_ones")
 def count_ones(data: bytes | bytearray | memoryview) -> int:
     """count_ones(b"\\x07") -> 3. O(n)."""
     return int.from_bytes(data, "little").bit_count()
@@ -73,7 +75,3 @@ def _after_run(data: bytes | bytearray, skipped: bytes, at: int) -> int:
             return at + len(part) - left
         at += len(part)
     return size
-
-
-if native is not None:
-    combined_bits, count_ones = native.combined_bits, native.count_ones

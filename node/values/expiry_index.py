@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from itertools import chain, islice
 from random import Random
 
+from ..native.binding import overridden_in_c
 from ..values.table import CompactDict, Mapping, Table, grown, scan_step
 
 BUCKET_SHIFT = 8
@@ -62,11 +63,13 @@ class ExpiryIndex:
     def __iter__(self) -> Iterator[bytes]:
         return chain.from_iterable(self._when)
 
+    @overridden_in_c("expiry_get")
     def get(self, key: bytes) -> int | None:
         """get(key) -> its expiry time in Unix milliseconds, or None."""
         entry = self._when[hash(key) & (SHARDS - 1)].get(key)
         return None if entry is None else entry >> LAG_BITS
 
+    @overridden_in_c("expiry_set")
     def set(self, key: bytes, when_ms: int) -> None:
         """set(key, when_ms) stores or moves the key's time."""
         times = self._when[hash(key) & (SHARDS - 1)]
@@ -84,6 +87,7 @@ class ExpiryIndex:
         times[key] = when_ms << LAG_BITS
         self._enter(key, bucket)
 
+    @overridden_in_c("expiry_discard")
     def discard(self, key: bytes) -> bool:
         """discard(key) -> whether the key had a time; now it has none."""
         entry = self._when[hash(key) & (SHARDS - 1)].pop(key, None)

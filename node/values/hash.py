@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import chain
 
+from ..native.binding import overridden_in_c
 from .table import DICT_MAX_ENTRIES, Mapping, Table, grown
 
 LISTPACK = b"listpack"
@@ -40,6 +41,7 @@ class Hash:
     def __len__(self) -> int:
         return len(self.fields)
 
+    @overridden_in_c("hash_set")
     def set(self, name: bytes, value: bytes, entries_max: int, value_max_bytes: int) -> bool:
         """set(field, value, 128, 64) -> whether the field is new. O(1)."""
         fields = self.fields

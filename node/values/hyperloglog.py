@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterator
 from math import inf, sqrt
 
-from ..native.binding import native
+from ..native.binding import native, overridden_in_c
 
 MAGIC = b"HYLL"
 DENSE = 0
@@ -75,15 +75,12 @@ def murmur64(data: bytes) -> int:
     return found ^ found >> 47
 
 
+@overridden_in_c("register_of")
 def register_of(element: bytes) -> tuple[int, int]:
     """register_of(b"a") -> (register, value): one more than the zeros that end the rest of the hash."""
     hashed = murmur64(element)
     rest = hashed >> _INDEX_BITS | 1 << _HASH_BITS
     return hashed & REGISTERS - 1, (rest & -rest).bit_length()
-
-
-if native is not None:
-    register_of = native.register_of
 
 
 def is_dense(value: bytes | bytearray) -> bool:
@@ -145,6 +142,7 @@ def registers(value: bytes | bytearray) -> bytes:
     return found
 
 
+@overridden_in_c("run_registers")
 def _run_registers(encoded: memoryview) -> bytes | None:
     """All registers out of the runs alone; None if they are too few or too many."""
     found = bytearray()
@@ -158,10 +156,6 @@ def _run_registers(encoded: memoryview) -> bytes | None:
     return bytes(found) if len(found) == REGISTERS else None
 
 
-if native is not None:
-    _run_registers = native.run_registers
-
-
 def dense(value: bytes | bytearray) -> bytearray:
     """dense(sparse) -> the same registers with six bits each; CorruptedError. O(REGISTERS)."""
     made = bytearray(value[:HEADER_BYTES])
@@ -169,6 +163,7 @@ def dense(value: bytes | bytearray) -> bytearray:
     return made + packed_registers(registers(value))
 
 
+@overridden_in_c("packed_registers")
 def packed_registers(all_registers: bytes) -> bytes:
     """packed_registers(registers) -> them with six bits each."""
     digits = "".join([_OCTAL[number] for number in reversed(all_registers)])
@@ -190,6 +185,7 @@ def sparse(all_registers: bytes) -> bytearray | None:
     return made
 
 
+@overridden_in_c("raise_dense")
 def _raise_dense(value: bytearray, register: int, number: int) -> bool:
     bit = register * 6
     at, shift = HEADER_BYTES + (bit >> 3), bit & 7
@@ -206,6 +202,7 @@ def _raise_dense(value: bytearray, register: int, number: int) -> bool:
     return True
 
 
+@overridden_in_c("add_dense")
 def add_dense(value: bytearray, element: bytes) -> bool | None:
     """add_dense(dense, b"a") -> whether a register was raised; None, and nothing done, for another value. O(1)."""
     if not is_valid(value) or not is_dense(value):
@@ -216,10 +213,7 @@ def add_dense(value: bytearray, element: bytes) -> bool | None:
     return raised
 
 
-if native is not None:
-    add_dense, _raise_dense = native.add_dense, native.raise_dense
-
-
+@overridden_in_c("find_run")
 def _find_run(value: bytearray, register: int) -> tuple[int, int, int] | None:
     """(place of the run that has the register, its first register, place of the run before or 0), or None."""
     first, at, before = 0, HEADER_BYTES, 0
@@ -230,10 +224,6 @@ def _find_run(value: bytearray, register: int) -> tuple[int, int, int] | None:
         at += size
         first += length
     return None
-
-
-if native is not None:
-    _find_run = native.find_run
 
 
 def _zeros(count: int) -> bytes:
@@ -320,18 +310,16 @@ def raised(value: bytes | bytearray, all_registers: bytes, sparse_max_bytes: int
     return found
 
 
+@overridden_in_c("register_union")
 def union(first: bytes, second: bytes) -> bytes:
     """union(registers, registers) -> the larger one of each two. O(REGISTERS)."""
     return bytes(map(max, first, second))
 
 
+@overridden_in_c("register_counts")
 def _counts(all_registers: bytes) -> list[int]:
     """How many registers are 0, 1, and so on, up to the largest that a hash gives."""
     return [all_registers.count(number) for number in range(_HASH_BITS + 2)]
-
-
-if native is not None:
-    union, _counts, packed_registers = native.register_union, native.register_counts, native.packed_registers
 
 
 # -- the estimate: Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches", arXiv:1702.01284

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import chain, islice
 
+from ..native.binding import overridden_in_c
 from .list_blocks import (
     BLOCK_ELEMENTS,
     BLOCK_MAX_BYTES,
@@ -120,6 +121,7 @@ class List:
 
     # -- the ends
 
+    @overridden_in_c("list_append")
     def append(self, element: bytes, fill: int) -> int:
         """append(element, fill) at the tail -> the length. O(1)."""
         length = len(element)
@@ -129,6 +131,7 @@ class List:
         self.size_bytes += length + 2 if length < 64 else length + 4
         return len(self.items) + self.hidden
 
+    @overridden_in_c("list_appendleft")
     def appendleft(self, element: bytes, fill: int) -> int:
         """appendleft(element, fill) at the head -> the length. O(1)."""
         length = len(element)

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from msgpack import Packer, unpackb
 
-from ..native.binding import native
+from ..native.binding import overridden_in_c
 
 BLOCK_ELEMENTS: Final = 128
 BLOCK_MAX_BYTES: Final = 1 << 16
@@ -42,13 +42,10 @@ Entry = Any
 Entries = deque[Entry]
 
 
+@overridden_in_c("packed_text")
 def block_of(elements: list[bytes]) -> Block:
     """block_of([b"a", ...]) -> a block of them."""
     return _pack(elements).decode("latin-1")
-
-
-if native is not None:
-    block_of = native.packed_text
 
 
 def elements_in(block: Block) -> list[bytes]:

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from msgpack import Packer, unpackb
 
-from ..native.binding import native
+from ..native.binding import overridden_in_c
 from . import hash as hash_values
 from . import list as list_values
 from . import set as set_values
@@ -147,15 +147,13 @@ def unpack(value: Packed) -> Any:
     return _FORMS[value[0]].unpack(value[1:].encode("latin-1"))
 
 
-def _find_unpacked(value: Packed, key: bytes) -> Any:
+@overridden_in_c("packed_find")
+def find_in(value: Packed, key: bytes) -> Any:
+    """Return a hash field's value, a sorted set member's score, or True for a set member; None if absent. O(n)."""
     found = unpack(value)
     if type(found) is Set:
         return key in found or None
     return (found.scores if type(found) is SortedSet else found.fields).get(key)
-
-
-find_in: Final[Callable[[Packed, bytes], Any]] = _find_unpacked if native is None else native.packed_find
-"""find_in(value, key) -> a field's value, a member's score, True for a set's member; None if there is none. O(n)."""
 
 
 def unpacked(value: Any) -> Any:

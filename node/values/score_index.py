@@ -14,6 +14,8 @@ from collections.abc import Iterable
 from itertools import chain, islice
 from operator import itemgetter, lt
 
+from ..native.binding import overridden_in_c
+
 BLOCK_MAX_ENTRIES = 384
 """A longer block is split in two."""
 
@@ -73,6 +75,7 @@ class ScoreIndex:
 
     # -- changing
 
+    @overridden_in_c("score_index_insert")
     def insert(self, member: bytes, score: float) -> None:
         """insert(b"a", 1.5) adds an entry; the member must not be there. O(log n)."""
         maxima = self._max_scores
@@ -109,6 +112,7 @@ class ScoreIndex:
         elif self._tree is not None:
             self._adjust(at, 1)
 
+    @overridden_in_c("score_index_remove")
     def remove(self, member: bytes, score: float) -> None:
         """remove(b"a", 1.5) takes out an entry that is there, with exactly that score. O(log n)."""
         at, offset = self.before(score, member)
@@ -159,6 +163,7 @@ class ScoreIndex:
         del self._scores[at][start:stop]
         return removed
 
+    @overridden_in_c("score_index_pop_first")
     def pop_first(self) -> tuple[bytes, float]:
         """pop_first() -> the entry of rank 0, taken out; the index must not be empty. O(1)."""
         member = self._members[0].pop(0)

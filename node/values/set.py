@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from random import Random
 from typing import Protocol
 
+from ..native.binding import overridden_in_c
 from .table import DICT_MAX_ENTRIES, Mapping, Table, grown, random_key, scan_step
 
 INTSET = b"intset"
@@ -96,6 +97,7 @@ class Set:
             return iter(sorted(self.entries, key=int))
         return iter(self.entries)
 
+    @overridden_in_c("set_add")
     def add(self, member: bytes, limits: SetLimits) -> bool:
         """add(member, limits) -> whether it was new. O(1)."""
         entries = self.entries
@@ -133,6 +135,7 @@ class Set:
         """random(rng) -> a member, each with the same probability; KeyError if empty. O(1) expected."""
         return random_key(self.entries, rng)
 
+    @overridden_in_c("set_pop")
     def pop(self, rng: Random) -> bytes:
         """pop(rng) -> a member, each equally probable, now gone; KeyError if empty. O(1) expected."""
         entries = self.entries

@@ -10,6 +10,7 @@ from __future__ import annotations
 from math import isnan
 from random import Random
 
+from ..native.binding import overridden_in_c
 from .score_index import ScoreIndex
 from .table import Mapping, Table, grown, random_key, scan_step
 
@@ -82,6 +83,7 @@ class SortedSet:
 
     # -- changing
 
+    @overridden_in_c("sorted_set_put")
     def put(self, member: bytes, score: float) -> float | None:
         """put(b"a", 1.5) -> the score the member had, or None if it is new: then callers ask `outgrow`. O(log n)."""
         scores = self.scores
@@ -107,6 +109,7 @@ class SortedSet:
             self.scores[member] = before  # 0 and -0 are equal: nothing was to be changed
         return before
 
+    @overridden_in_c("sorted_set_remove")
     def remove(self, member: bytes) -> bool:
         """remove(b"a") -> whether the member was there; it is gone. O(log n)."""
         score = self.scores.pop(member, None)
@@ -124,6 +127,7 @@ class SortedSet:
             del scores[member]
         return removed
 
+    @overridden_in_c("sorted_set_pop_lowest")
     def pop_lowest(self) -> tuple[bytes, float]:
         """pop_lowest() -> (member, score) of rank 0, taken out of a non-empty set. O(1)."""
         index = self._index

@@ -16,7 +16,7 @@ from itertools import chain, islice
 from random import Random
 from typing import TYPE_CHECKING, Generic, TypeVar
 
-from ..native.binding import native
+from ..native.binding import native, overridden_in_c
 
 if TYPE_CHECKING or native is None:
     CompactDict = dict
@@ -78,25 +78,30 @@ class Table(Generic[V]):
             if len(self._partitions[index]) > PARTITION_MAX_ENTRIES:
                 self._split(index)
 
+    @overridden_in_c("table__fill")
     def _fill(self, entries: CompactDict[bytes, V]) -> None:
         """Each entry into its partition, whatever becomes of its size. In C one partition after the other is filled."""
         partitions, mask = self._partitions, self._mask
         for key, value in entries.items():
             partitions[hash(key) & mask][key] = value
 
+    @overridden_in_c("table___len__")
     def __len__(self) -> int:
         return self._size
 
+    @overridden_in_c("table___contains__")
     def __contains__(self, key: object) -> bool:
         return key in self._partitions[hash(key) & self._mask]
 
     def __getitem__(self, key: bytes) -> V:
         return self._partitions[hash(key) & self._mask][key]
 
+    @overridden_in_c("table_get")
     def get(self, key: bytes, default: V | None = None) -> V | None:
         """get(key) -> the value, or `default`."""
         return self._partitions[hash(key) & self._mask].get(key, default)
 
+    @overridden_in_c("table___setitem__")
     def __setitem__(self, key: bytes, value: V) -> None:
         index = hash(key) & self._mask
         partition = self._partitions[index]
@@ -108,6 +113,7 @@ class Table(Generic[V]):
             if after > PARTITION_MAX_ENTRIES:
                 self._split(index)
 
+    @overridden_in_c("table_swap")
     def swap(self, key: bytes, value: V) -> V | None:
         """swap(key, value) -> the value that was there, or None; `value` is stored now."""
         index = hash(key) & self._mask
@@ -127,6 +133,7 @@ class Table(Generic[V]):
         self[key] = value
         return value
 
+    @overridden_in_c("table___delitem__")
     def __delitem__(self, key: bytes) -> None:
         index = hash(key) & self._mask
         partition = self._partitions[index]
@@ -135,6 +142,7 @@ class Table(Generic[V]):
         if len(partition) < MERGE_BELOW_ENTRIES:
             self._merge(index)
 
+    @overridden_in_c("table_pop")
     def pop(self, key: bytes, default: V | None = None) -> V | None:
         """pop(key) -> the value that was removed, or `default`. Values are never None where that matters."""
         index = hash(key) & self._mask
@@ -235,6 +243,7 @@ class Table(Generic[V]):
                 break
         return position, found
 
+    @overridden_in_c("table_random_key")
     def random_key(self, rng: Random) -> bytes:
         """random_key(rng) -> a key, each with the same probability. O(1) expected; KeyError if empty.
 

@@ -132,7 +132,7 @@ def test_what_the_image_copies_is_there_and_not_ignored() -> None:
     assert "**/*.so" in ignored
 
 
-def test_the_image_is_built_with_a_compiler_and_fails_without_the_compiled_data_plane() -> None:
+def test_the_image_is_built_with_a_compiler_and_fails_without_the_c_extension() -> None:
     runs = image_steps("RUN")
     installs = next(number for number, step in enumerate(runs) if "pip install" in step)
     assert any("apt-get install" in step and " gcc " in step for step in runs[:installs])
@@ -140,7 +140,7 @@ def test_the_image_is_built_with_a_compiler_and_fails_without_the_compiled_data_
     assert check[0] == "/opt/pyredis/bin/python"
     without = {**os.environ, DISABLED_BY: "1"}
     done = subprocess.run([sys.executable, *check[1:]], capture_output=True, text=True, env=without, check=False)
-    assert (done.returncode, "AssertionError: python" in done.stderr) == (1, True)
+    assert (done.returncode, "AssertionError: C extension disabled" in done.stderr) == (1, True)
 
 
 def test_what_joins_the_nodes_is_a_command_that_there_is() -> None:

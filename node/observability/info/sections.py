@@ -12,7 +12,7 @@ import resource
 import sys
 from typing import TYPE_CHECKING
 
-from ...native.binding import data_plane, why_python
+from ...native.binding import disabled_reason, extension_status
 from ...networking.client_info import client_type, memory_bytes, query_bytes
 from ...process.allocated import allocator_stats
 from ...process.memory import container_limit_bytes, human_bytes, resident_bytes, system_memory_bytes
@@ -55,8 +55,8 @@ def server_fields(server: Server) -> Fields:
         "configured_hz": config.hz,
         "lru_clock": server.clock.now_ms // 1000 & LRU_CLOCK_MASK,
         "pyredis_version": VERSION,
-        "data_plane": data_plane(),
-        "data_plane_why_python": why_python(),
+        "c_extension": extension_status(),
+        "c_extension_disabled_reason": disabled_reason,
         "executable": os.path.abspath(sys.argv[0]),
         "config_file": config.path or "",
         "io_threads_active": 0,

@@ -12,6 +12,7 @@ from typing import Final
 from ...encodings.crc64 import crc64
 from ...encodings.errors import RdbFormatError
 from ...keyspace.database import Value
+from ...native.binding import overridden_in_c
 from . import format as rdb
 from .decode_values import Limits, packed_thresholds, read_value
 from .incremental import PartsReader
@@ -136,6 +137,7 @@ class SnapshotReader:
         self._position = HEADER_BYTES
         self._state = SnapshotReader._read_entries
 
+    @overridden_in_c("snapshot_reader__read_entries")
     def _read_entries(self, entries: list[Entry]) -> None:
         """Strings with their keys, up to and with the first opcode or value of another type.
 

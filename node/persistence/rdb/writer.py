@@ -12,6 +12,7 @@ from typing import Final
 from ...encodings.crc64 import crc64
 from ...keyspace.database import Database, Value
 from ...keyspace.keyspace import Keyspace
+from ...native.binding import overridden_in_c
 from ...values.expiry_index import ExpiryIndex
 from ...values.table import Mapping
 from ...version import REDIS_VERSION
@@ -126,6 +127,7 @@ class EntryWriter:
         self.mappings = mappings
         self.progress = progress
 
+    @overridden_in_c("entry_writer_chunks")
     def chunks(self) -> Iterator[bytes]:
         """chunks() -> bytes, at most CHUNK_BYTES and some at a time."""
         return self.written(self.mappings)

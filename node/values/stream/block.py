@@ -17,7 +17,7 @@ from typing import Final
 
 from ...encodings import listpack
 from ...encodings.errors import RdbFormatError
-from ...native.binding import native
+from ...native.binding import native, overridden_in_c
 
 SEQUENCE_BITS: Final = 64
 UINT64_MAX: Final = (1 << 64) - 1
@@ -56,6 +56,7 @@ def _distance(of: int, from_: int) -> int:
     return distance - (1 << 64) if distance & _INT64_SIGN else distance
 
 
+@overridden_in_c("stream_encoded")
 def encode_entries(block_id: int, fields: Entry, ids: list[int], entries: list[Entry]) -> tuple[bytes, int]:
     """encode_entries(block_id, fields, ids, entries) -> (their part of the listpack, its elements' number). O(n)."""
     texts: list[bytes] = []
@@ -112,9 +113,6 @@ def decode_entries(block_id: int, blob: bytes) -> Entries:
     if at != len(texts) or len(ids) != living:
         raise RdbFormatError("stream block with a wrong count")
     return ids, entries
-
-
-_encoded = encode_entries if native is None else native.stream_encoded
 
 
 def _decoded(block_id: int, blob: bytes) -> Entries:
@@ -232,7 +230,7 @@ class OpenBlock:
     def _encode(self) -> None:
         """Encode what hasn't been encoded. O(1) for each entry, amortized."""
         done = self._encoded
-        body, elements = _encoded(self.id, self.fields, self.ids[done:], self.entries[done:])
+        body, elements = encode_entries(self.id, self.fields, self.ids[done:], self.entries[done:])
         self._body += body
         self._elements += elements
         self._encoded = len(self.ids)

@@ -9,7 +9,7 @@ import re
 from typing import Final
 
 from ...errors import CommandError
-from ...native.binding import native
+from ...native.binding import overridden_in_c
 from ...resp.reply import bulk_array
 from .block import ID_MAX, SEQUENCE_BITS, UINT64_MAX, Entry
 from .groups import Group
@@ -20,13 +20,10 @@ _ID = re.compile(rb"\+?(\d+)(?:-\+?(\d+))?")
 INVALID: Final = CommandError("Invalid stream ID specified as stream command argument")
 
 
+@overridden_in_c("stream_id")
 def _plain_id(text: bytes, missing_sequence: int) -> int | None:
     """The ID where C reads it, which is in the plainest case; else None."""
     return None
-
-
-if native is not None:
-    _plain_id = native.stream_id
 
 
 def id_or_none(text: bytes, missing_sequence: int = 0) -> int | None:
@@ -81,11 +78,13 @@ def parse_end(text: bytes) -> int:
     return found - 1
 
 
+@overridden_in_c("stream_id_text")
 def format_id(entry_id: int) -> bytes:
     """format_id(5 << 64 | 1) -> b"5-1"."""
     return b"%d-%d" % (entry_id >> SEQUENCE_BITS, entry_id & UINT64_MAX)
 
 
+@overridden_in_c("stream_reply")
 def format_entries(ids: list[int], entries: list[Entry]) -> bytes:
     """format_entries(ids, entries) -> each as [ID, [field, value, ...]] for a reply, one behind the other. O(n)."""
     return b"".join(
@@ -103,7 +102,3 @@ def claimed(name: bytes, group_name: bytes, group: Group, entry_id: int, last_id
         *(b"XCLAIM", name, group_name, consumer.name, b"0", format_id(entry_id), b"TIME", b"%d" % when_ms),
         *(b"RETRYCOUNT", b"%d" % count, b"FORCE", b"JUSTID", b"LASTID", format_id(last_id)),
     ]
-
-
-if native is not None:
-    format_id, format_entries = native.stream_id_text, native.stream_reply

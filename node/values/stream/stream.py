@@ -13,6 +13,7 @@ from sys import getsizeof
 from typing import Final
 
 from ...encodings.listpack import HEADER_BYTES
+from ...native.binding import overridden_in_c
 from .block import ID_MAX, SEQUENCE_BITS, UINT64_MAX, Entries, Entry, OpenBlock, opened, size, unpack
 from .groups import READ_UNKNOWN, Group
 from .idempotency import Producers
@@ -81,6 +82,7 @@ class Stream:
 
     # -- appending
 
+    @overridden_in_c("stream_value_add")
     def add(self, args: list[bytes], first: int, now_ms: int, entries_max: int, bytes_max: int) -> int:
         """add(args, 3, now_ms, 100, 4096) -> the ID of the next entry, which is args[3:].
 

@@ -16,7 +16,7 @@ def test_each_command_has_a_line_for_each_depth() -> None:
     lines = [line.split() for line in done.output.splitlines()]
     found = [(words[0], words[1]) for words in lines if words and words[0] in REQUESTS]
     assert found == [(name, depth) for depth in ("1", "16") for name in REQUESTS]
-    assert "data plane:" in done.output
+    assert "C extension " in done.output
 
 
 def test_functions_are_listed_by_name() -> None:

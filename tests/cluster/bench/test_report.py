@@ -36,7 +36,7 @@ HEADER = '"test","rps","avg_latency_ms","min_latency_ms","p50_latency_ms","p95_l
 FAR_FUTURE_S = float("inf")
 ENVIRONMENT = {
     "pyredis_version": "0.1.0",
-    "data_plane": "Python",
+    "c_extension": "disabled",
     "redis_version": "7.0.15",
     "python": "3.11.2",
     "cpu": "a CPU",

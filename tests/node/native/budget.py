@@ -14,7 +14,7 @@ from types import FrameType
 from typing import Any
 
 from pyredis_cluster.bench.inprocess import REQUESTS, InProcessNode, in_process_node
-from pyredis_cluster.node.native.binding import data_plane
+from pyredis_cluster.node.native.binding import native
 from pyredis_cluster.node.networking import connection
 
 PIPELINES = (1, 16)
@@ -79,7 +79,7 @@ def main() -> None:
         for depth in PIPELINES:
             called, instructions = min((count_command(name, depth) for _ in range(TRIES)), key=lambda found: found[1])
             counts[f"{name} {depth}"] = {"called": called, "instructions": instructions}
-    print(json.dumps({"plane": data_plane(), "counts": counts}))
+    print(json.dumps({"plane": "python" if native is None else "c", "counts": counts}))
 
 
 if __name__ == "__main__":

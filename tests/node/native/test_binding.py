@@ -1,4 +1,4 @@
-"""A compiled module that doesn't fit is noticed when a node starts: plain Python serves, and the log says why."""
+"""A node falls back to pure Python if the C extension cannot be loaded, and refuses to start if it cannot be bound."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ from pyredis_cluster.node.version import VERSION
 
 from tests.support.processes import free_port
 
-FITS = "compiled (C)"
-LINE = "The data plane is "
+ENABLED = "C extension enabled"
+DISABLED = "C extension disabled, running in pure Python: "
 
 pytestmark = pytest.mark.requires("c-extension")
 
 
 @pytest.fixture
 def package(tmp_path: Path) -> Path:
-    """The package as it is installed here; only node/ is a copy, which may be changed."""
+    """Mirror the installed package, and return its node/ directory, which is a copy that a test may edit."""
     root = tmp_path / "pyredis_cluster"
     root.mkdir()
     for path in Path(pyredis_cluster.__path__[0]).iterdir():
@@ -36,19 +36,21 @@ def package(tmp_path: Path) -> Path:
     return root / "node"
 
 
-def described(package: Path) -> str:
-    """described(package) -> what a node of that package says of its data plane in its log."""
+def start_node(package: Path) -> str:
+    """Return the node's log line about the C extension, or all of its output if it exits before that line."""
     environment = os.environ | {"PYTHONPATH": str(package.parent.parent), "PYTHONUNBUFFERED": "1", DISABLED_BY: ""}
     command = [sys.executable, "-P", "-m", "pyredis_cluster.node", "--port", str(free_port()), "--bind", "127.0.0.1"]
-    with subprocess.Popen(command, env=environment, cwd=package.parent, stdout=subprocess.PIPE, text=True) as process:
+    with subprocess.Popen(
+        command, env=environment, cwd=package.parent, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    ) as process:
         assert process.stdout is not None
-        lines = []
+        output = ""
         for line in process.stdout:
-            lines.append(line)
-            if LINE in line:
+            output += line
+            if ENABLED in line or DISABLED in line:
                 process.terminate()
-                return line.partition(LINE)[2].strip()
-    pytest.fail("".join(lines))
+                return line[line.index("C extension") :].strip()
+    return output
 
 
 def edit(path: Path, change: Callable[[str], str]) -> None:
@@ -57,62 +59,57 @@ def edit(path: Path, change: Callable[[str], str]) -> None:
     assert path.read_text() != before
 
 
-def test_the_module_fits_the_sources_that_it_was_built_from(package: Path) -> None:
-    assert described(package) == FITS
+def test_matching_extension_is_enabled(package: Path) -> None:
+    assert start_node(package) == ENABLED
 
 
-def test_a_module_that_was_built_from_other_sources_is_not_used(package: Path) -> None:
-    edit(package / "native" / "encode.c", lambda text: text + "\n")
-    assert described(package) == (
-        "plain Python: the compiled one was built from other sources than these; `pip install -e .` builds it anew"
-    )
+def test_stale_build_is_not_used(package: Path) -> None:
+    edit(next(package.rglob("parse.c")), lambda text: text + "\n")
+    assert start_node(package) == DISABLED + "its sources have changed; run `pip install -e .` to rebuild it"
 
 
-def test_an_installed_module_without_sources_has_nothing_to_be_compared_with(package: Path) -> None:
-    for path in [*(package / "native").glob("*.[ch]")]:
+def test_extension_without_sources_is_enabled(package: Path) -> None:
+    for path in [*package.rglob("*.[ch]")]:
         path.unlink()
-    assert described(package) == FITS
+    assert start_node(package) == ENABLED
 
 
-def test_a_module_of_another_version_is_not_used(package: Path) -> None:
+def test_extension_of_another_version_is_not_used(package: Path) -> None:
     edit(package / "version.py", lambda text: text.replace(f'"{VERSION}"', '"99.0"'))
-    assert described(package) == (
-        f"plain Python: the compiled one belongs to version {VERSION}, and this is 99.0: install it anew"
-    )
+    assert start_node(package) == DISABLED + f"it was built for version {VERSION}, not 99.0; reinstall the package"
 
 
-def test_a_module_for_another_python_is_named(package: Path) -> None:
+def test_extension_for_another_python_is_reported(package: Path) -> None:
     (module,) = (package / "native").glob("_native.*.so")
     module.rename(module.with_name("_native.cpython-310-x86_64-linux-gnu.so"))
-    found = described(package)
-    assert found.startswith("plain Python: the compiled one is for cpython-310-x86_64-linux-gnu, and this Python is ")
+    assert start_node(package).startswith(DISABLED + "it was built for cpython-310-x86_64-linux-gnu, not ")
 
 
-def test_a_module_that_the_system_cannot_load_is_not_used(package: Path) -> None:
+def test_unloadable_extension_is_not_used(package: Path) -> None:
     (module,) = (package / "native").glob("_native.*.so")
     module.write_bytes(module.read_bytes().replace(b"PyList_Append\0", b"PyList_Absent\0"))
-    found = described(package)
-    assert found.startswith("plain Python: the compiled one can't be loaded: ")
-    assert "undefined symbol: PyList_Absent" in found
+    line = start_node(package)
+    assert line.startswith(DISABLED + "it cannot be loaded: ")
+    assert "undefined symbol: PyList_Absent" in line
 
 
-def test_without_a_module_the_log_says_how_to_get_one(package: Path) -> None:
+def test_log_explains_how_to_build_a_missing_extension(package: Path) -> None:
     (module,) = (package / "native").glob("_native.*.so")
     module.unlink()
-    assert "with a C compiler, `pip install` makes it" in described(package)
+    assert "install a C compiler and reinstall the package" in start_node(package)
 
 
-@pytest.mark.parametrize(
-    ("file", "name", "reason"),
-    [
-        ("keyspace/database.py", "shrunk", "Database.shrunk is no Python method: node/native/registry.h stands in for"),
-        ("dispatch/dispatcher.py", "_admit", "Dispatcher._admit is no Python method: node/native/registry.h calls it"),
-        ("values/score_index.py", "JOINED_MAX_ENTRIES", "has no attribute 'JOINED_MAX_ENTRIES'"),
-        ("journal/journal.py", "held", "Journal.held is no slot"),
-    ],
-)
-def test_what_the_module_needs_and_node_has_no_more_is_named(package: Path, file: str, name: str, reason: str) -> None:
-    edit(package / file, lambda text: text.replace(name, f"{name}_before"))
-    found = described(package)
-    assert found.startswith("plain Python: the compiled one doesn't fit: ")
-    assert reason in found
+def test_failed_bind_is_fatal_and_names_every_mismatch(package: Path) -> None:
+    edit(package / "values/score_index.py", lambda text: text.replace("JOINED_MAX_ENTRIES", "RENAMED"))
+    edit(package / "values/score_index.py", lambda text: text.replace("_max_scores", "_renamed"))
+    edit(package / "values/score_index.py", lambda text: text.replace("_adjust", "_renamed_method"))
+    edit(package / "values/score_index.py", lambda text: text.replace('"score_index_insert"', '"misspelled"'))
+    edit(package / "values/score_index.py", lambda text: text.replace("def pop_first(self", "def pop_first(self, n"))
+    output = start_node(package)
+    assert "BindError" in output
+    assert "has no attribute 'JOINED_MAX_ENTRIES'" in output
+    assert "ScoreIndex._max_scores is not in __slots__" in output
+    assert "ScoreIndex._adjust is called from C but does not exist" in output
+    assert 'ScoreIndex has no method marked @overridden_in_c("score_index_insert")' in output
+    assert "ScoreIndex.insert is marked as overridden by misspelled" in output
+    assert "score_index_pop_first does not accept the 1 parameters" in output

@@ -2,31 +2,18 @@
 
 from __future__ import annotations
 
-from importlib.util import find_spec, module_from_spec
 from math import inf
 from random import Random
-from types import ModuleType
-from unittest.mock import patch
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from pyredis_cluster.node.native import binding
 from pyredis_cluster.node.values import bits, geohash, hyperloglog
 from pyredis_cluster.node.values.score_index import ScoreIndex
 
+from .planes import in_python
+
 pytestmark = pytest.mark.requires("c-extension")
-
-
-def in_python(module: ModuleType) -> ModuleType:
-    """in_python(bits) -> the module as it is without the compiled data plane."""
-    spec = find_spec(module.__name__)
-    assert spec is not None
-    assert spec.loader is not None
-    made = module_from_spec(spec)
-    with patch.object(binding, "native", None), patch.dict("sys.modules", {module.__name__: made}):
-        spec.loader.exec_module(made)
-    return made
 
 
 PLAIN_BITS, PLAIN_GEOHASH, PLAIN_HYPERLOGLOG = map(in_python, (bits, geohash, hyperloglog))

@@ -13,15 +13,19 @@ from hypothesis import strategies as st
 from pyredis_cluster.node.encodings.errors import RdbFormatError
 from pyredis_cluster.node.native.binding import native
 from pyredis_cluster.node.resp.reply import array, bulk, bulk_array
+from pyredis_cluster.node.values.stream import block
 from pyredis_cluster.node.values.stream.block import (
     ID_MAX,
     UINT64_MAX,
     Entry,
     OpenBlock,
     decode_entries,
-    encode_entries,
 )
 from pyredis_cluster.node.values.stream.ids import id_or_none
+
+from .planes import in_python
+
+PYTHON_STREAM_BLOCK = in_python(block)
 
 pytestmark = pytest.mark.requires("c-extension")
 
@@ -36,7 +40,7 @@ def test_blocks_are_written_and_read_alike(chosen: list[Entry], their_ids: list[
     assert native is not None
     their_ids = their_ids[: len(chosen)]
     arguments = their_ids[0], chosen[0][::2], their_ids, chosen
-    assert native.stream_encoded(*arguments) == encode_entries(*arguments)
+    assert native.stream_encoded(*arguments) == PYTHON_STREAM_BLOCK.encode_entries(*arguments)
     blob = OpenBlock(their_ids[0], their_ids, chosen).packed()
     assert native.stream_decoded(their_ids[0], blob) == decode_entries(their_ids[0], blob) == (their_ids, chosen)
 
