@@ -39,8 +39,8 @@ class ClusterRouter:
         self.on_refresh: list[Callable[[], None]] = []
         """Called after each `refresh`."""
         self._served = bytearray(SLOT_COUNT)
-        self._served_whole: dict[int, bytearray] = {}
-        """For each slot that is the home of whole databases: all ones, or all zeros."""
+        self._served_pinned: dict[int, bytearray] = {}
+        """For each slot that is the home of unsharded databases: all ones, or all zeros."""
         self.on_slots_lost: list[Callable[[int], None]] = []
         """Called with a bitmap of slots whose keys may be written on another node from now on."""
         self._was_ok = False
@@ -62,7 +62,7 @@ class ClusterRouter:
                 self._served[slot] = 0
         else:
             self._served[:] = bytes(SLOT_COUNT)
-        for home, served in self._served_whole.items():
+        for home, served in self._served_pinned.items():
             served[:] = bytes((self._served[home],)) * SLOT_COUNT
         self._report_lost_slots()
         self._redirect_parked()
@@ -82,16 +82,16 @@ class ClusterRouter:
             self._server.tracking.lose_slots(range(SLOT_COUNT))  # The majority may be electing a successor.
         self._was_ok = self._core.health.ok
         if lost:
-            has_homes = any(lost >> home & 1 for home in self._served_whole)
+            has_homes = any(lost >> home & 1 for home in self._served_pinned)
             self._server.tracking.lose_slots(range(SLOT_COUNT) if has_homes else [*slot_set.slots_of(lost)])
             for callback in self.on_slots_lost:
                 callback(lost)
 
     def served_in(self, database: Database) -> bytearray:
         """served_in(database): see dispatch's `Router`."""
-        if database.home is None:
+        if database.pinned_slot is None:
             return self._served
-        return self._served_whole.setdefault(database.home, bytearray(SLOT_COUNT))
+        return self._served_pinned.setdefault(database.pinned_slot, bytearray(SLOT_COUNT))
 
     # Deciding
 
@@ -110,7 +110,7 @@ class ClusterRouter:
         if "pubsub" in command.flags:
             return self._redirect_channels(client, keys)
         moves_keys = command.name == "migrate"
-        if not keys and command.group == "scripting" and client.db.home is not None:
+        if not keys and command.group == "scripting" and client.db.pinned_slot is not None:
             # A script that names no keys may use any; here it's known where they all are.
             keys, moves_keys = [b""], True
         slots = set(map(client.db.slot_of, keys))
@@ -118,21 +118,31 @@ class ClusterRouter:
             return None
         readonly = bool(client.flags & CLIENT_READONLY) and not command.is_write
         error = self._decide(client, keys, command.is_write, asking, readonly, moves_keys=moves_keys)
+        error = error or self._check_unceded(client, keys, command.may_write)
         return error or self._check_patterns(client, command, args)
 
     def _redirect_transaction(self, client: Client, transaction: Transaction, asking: bool) -> RedirectError | None:
         keys: list[bytes] = []
         for command, args in transaction.commands:
             names = [args[at] for at in command.key_positions(args)]
-            if "pubsub" not in command.flags or client.db.home is None:
+            if "pubsub" not in command.flags or client.db.pinned_slot is None:
                 keys += names
             elif (error := self._redirect_channels(client, names)) is not None:
                 return error  # Shard channels are not pinned to the database's slot.
         readonly = bool(client.flags & CLIENT_READONLY) and not transaction.has_write
         error = self._decide(client, keys, transaction.has_write, asking, readonly)
+        error = error or self._check_unceded(client, keys, transaction.may_write)
         for command, args in transaction.commands:
             error = error or self._check_patterns(client, command, args)
         return error
+
+    def _check_unceded(self, client: Client, keys: list[bytes], may_write: bool) -> RedirectError | None:
+        """Reject possible writes to a slot that this node has claimed and that its previous owner has not released.
+
+        Scripts are rejected before they start, because a client cannot retry one that has failed halfway.
+        """
+        unceded = self._core.slot_map.unceded
+        return DOWN_UNBOUND if may_write and keys and unceded >> client.db.slot_of(keys[0]) & 1 else None
 
     def _check_patterns(self, client: Client, command: Command, args: list[bytes]) -> RedirectError | None:
         """Reject SORT with BY or GET in a half-migrated slot, where keys on the other node would seem not to exist."""
@@ -184,8 +194,6 @@ class ClusterRouter:
                     return None  # A gateway asks only after the source has reported every key as missing.
                 is_in_doubt = len(set(keys)) > 1 or client.origin.backend is not None
                 return TRYAGAIN if missing and is_in_doubt else None
-        if is_write and owner is core.myself and slot_map.unceded >> slot & 1:
-            return DOWN_UNBOUND  # writes were held back for a while; its former owner is silent
         if owner is core.myself or (readonly and core.myself.primary_id == owner.id):
             return None
         return self.moved(client, slot, owner)

@@ -16,6 +16,7 @@ from pyredis_cluster.gossip.model.slots import key_slot
 
 from ..arguments.glob import matches
 from ..errors import CommandError, RedirectError
+from ..native.binding import overridden_in_c
 from ..networking.client import (
     CLIENT_ASKING,
     CLIENT_AUTH,
@@ -177,6 +178,7 @@ class Dispatcher:
 
     # The fast path
 
+    @overridden_in_c("dispatcher_run")
     def run(self, client: Client, commands: list[list[bytes]]) -> int:
         """Run commands until the client blocks or closes, and return how many ran.
 
@@ -257,6 +259,7 @@ class Dispatcher:
         if command is not None and (reply or client.blocked is None):
             self.server.observation.log_slow_command(client, command, args, took_ns, len(reply))
 
+    @overridden_in_c("dispatcher__changed")
     def _changed(self, client: Client, args: list[bytes]) -> None:
         """Journal a command that changed data, and serve the clients that are blocked on its keys."""
         server = self.server
@@ -441,6 +444,7 @@ class Dispatcher:
         rejection = self.check_admission(client, command, args)
         return self.call(client, command, args) if rejection is None else self.reject(client, command, rejection)
 
+    @overridden_in_c("dispatcher_call")
     def call(self, client: Client, command: Command, args: list[bytes]) -> bytes:
         """Run, count and journal an admitted command from EXEC's queue, a script or a blocked client."""
         before = self.server.keyspace.dirty

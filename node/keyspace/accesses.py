@@ -12,6 +12,7 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from ..clock import Clock
+from ..native.binding import overridden_in_c
 
 if TYPE_CHECKING:
     from .database import Database
@@ -73,11 +74,13 @@ class Accesses:
         self.log_factor = 10
         self.decay_minutes = 1
 
+    @overridden_in_c("accesses__get")
     def _get(self, database: Database, key: bytes) -> int:
         """Return the key's metadata, or -1."""
         metadata = database.access_metadata.get(key) or 0
         return metadata & METADATA_MAX if metadata >> METADATA_BITS == self.kind else -1
 
+    @overridden_in_c("accesses__put")
     def _put(self, database: Database, key: bytes, metadata: int) -> None:
         """Set the key's metadata, if the key exists."""
         if database.get_raw(key) is not None:
@@ -137,6 +140,7 @@ class Accesses:
     def set_frequency(self, database: Database, key: bytes, frequency: int) -> None:
         self._put(database, key, self._minute() << FREQUENCY_BITS | frequency)
 
+    @overridden_in_c("accesses_rank")
     def rank(self, database: Database, key: bytes) -> int:
         """Return the key's eviction rank. Lower ranks are evicted first."""
         return self.frequency(database, key) if self.metric is AccessMetric.FREQUENCY else self.last_ms(database, key)

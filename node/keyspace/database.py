@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, hash_tag, key_slot
 
 from ..errors import WrongTypeError
+from ..native.binding import overridden_in_c
 from ..values.common import SHARED_MAX_DIGITS, SHARED_STRINGS
 from ..values.expiring_hash import ExpiringHash
 from ..values.expiry_index import ExpiryIndex, SmallExpiryIndex, Times
@@ -58,11 +59,11 @@ class Database(PackedValues):
         "accesses",
         "blocked",
         "expires",
-        "home",
         "index",
         "keyspace",
         "large_slots",
         "listener",
+        "pinned_slot",
         "served",
         "size",
         "slots",
@@ -77,7 +78,7 @@ class Database(PackedValues):
         self.accesses: Accesses | None = None
         self.access_metadata: Table[int] = Table()
         """The LRU or LFU metadata of each key. The C extension stores it with the key instead."""
-        self.home: int | None = None
+        self.pinned_slot: int | None = None
         """The hash slot of all keys if the database is unsharded, otherwise None."""
         self.served: bytearray | None = None
         """For each slot, whether a single-key command may run without asking the router. None outside a cluster."""
@@ -100,6 +101,7 @@ class Database(PackedValues):
 
     # Lookups
 
+    @overridden_in_c("database_lookup_read")
     def lookup_read(self, key: bytes) -> Value | None:
         """Return a key's value for a read command, or None. Count a keyspace hit or miss."""
         # 123 is `{`. Searching for an integer is ten times as fast as `b"{" in key`.
@@ -115,6 +117,7 @@ class Database(PackedValues):
             self.keyspace.on_miss(self, key)
         return None
 
+    @overridden_in_c("database_lookup_notouch")
     def lookup_notouch(self, key: bytes) -> Value | None:
         """Like `lookup_read`, but leave the key's LRU and LFU metadata unchanged."""
         return self._without_touching(self.lookup_read, key)
@@ -126,6 +129,7 @@ class Database(PackedValues):
         finally:
             self.accesses = accesses
 
+    @overridden_in_c("database_lookup_write")
     def lookup_write(self, key: bytes) -> Value | None:
         """Return a key's value for a write command, or None. This does not count as a hit or miss."""
         slot = crc_hqx(hash_tag(key) if 123 in key else key, 0) & 16383
@@ -162,6 +166,7 @@ class Database(PackedValues):
 
     # Modification
 
+    @overridden_in_c("database_mark_modified")
     def mark_modified(self, key: bytes, event: Event = None) -> None:
         """Record that a key's value was modified in place."""
         self.keyspace.dirty += 1
@@ -195,6 +200,7 @@ class Database(PackedValues):
                 del self.blocked[key]
                 self.update_listener()
 
+    @overridden_in_c("database__notify_listeners")
     def _notify_listeners(self, key: bytes, created: bool, event: Event) -> None:
         for watch in self.watched.get(key, ()):
             watch.touched(self, key)
@@ -203,6 +209,7 @@ class Database(PackedValues):
         for observer in self.keyspace.observers:
             observer.changed(self, key, created, event)
 
+    @overridden_in_c("database_set")
     def set(self, key: bytes, value: Value) -> None:
         """Store a value and remove the key's TTL."""
         if self.accesses is not None:
@@ -213,6 +220,7 @@ class Database(PackedValues):
             self.expires.discard(key)
         self.put(key, value)
 
+    @overridden_in_c("database_put")
     def put(self, key: bytes, value: Value, event: Event = None) -> None:
         """Store a value and keep the key's TTL. A large old value is freed in the background."""
         slot = crc_hqx(hash_tag(key) if 123 in key else key, 0) & 16383
@@ -255,6 +263,7 @@ class Database(PackedValues):
             self.keyspace.dirty -= 1
         self.store(key, value)
 
+    @overridden_in_c("database_delete")
     def delete(self, key: bytes, counted: int = 0) -> bool:
         """Delete a key and return whether it existed and had not expired. See `drop`."""
         if (
@@ -290,6 +299,7 @@ class Database(PackedValues):
         slot = key_slot(key)
         self.slots[slot] = self.slots[slot] or _NO_KEYS
 
+    @overridden_in_c("database_mark_shrunk")
     def mark_shrunk(self, key: bytes, value: Any, event: Event = None) -> None:
         """Record that elements were removed from a collection, and delete the key if none remain."""
         if len(value) == 0:
@@ -445,19 +455,19 @@ class Database(PackedValues):
 
     def slot_of(self, key: bytes) -> int:
         """Return the cluster slot of a key."""
-        return key_slot(key) if self.home is None else self.home
+        return key_slot(key) if self.pinned_slot is None else self.pinned_slot
 
     def keys_in_slot(self, slot: int) -> Keys:
         """Return a read-only view of a slot's keys, whose `len` is O(1)."""
-        if self.home is None:
+        if self.pinned_slot is None:
             return self.slots[slot]
-        return AllKeys(self.slots, self.size) if slot == self.home else ()
+        return AllKeys(self.slots, self.size) if slot == self.pinned_slot else ()
 
     def scan_slot(self, slot: int, cursor: int, count: int) -> tuple[int, list[tuple[bytes, Value]]]:
         """Like `scan`, for the keys of one slot."""
-        if self.home is None:
+        if self.pinned_slot is None:
             return scan_step(self.slots[slot], cursor, count)
-        return self.scan(cursor, count) if slot == self.home else (0, [])
+        return self.scan(cursor, count) if slot == self.pinned_slot else (0, [])
 
     def is_expired(self, key: bytes) -> bool:
         """Return whether the key has expired, without deleting it."""

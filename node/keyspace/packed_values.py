@@ -6,28 +6,34 @@ and that the caller must unpack the value and take the general path.
 
 from __future__ import annotations
 
+from ..native.binding import overridden_in_c
+
 
 class PackedValues:
     """The operations of `Database` on keys that are missing or hold a packed value."""
 
     __slots__ = ()
 
+    @overridden_in_c("packed_values_put_fields")
     def put_fields(self, key: bytes, pairs: list[bytes], entries_max: int, value_max_bytes: int) -> int | None:
         """Set hash fields and return how many were new."""
         return None
 
+    @overridden_in_c("packed_values_add_members")
     def add_members(
         self, key: bytes, members: list[bytes], intset_max: int, entries_max: int, value_max_bytes: int
     ) -> int | None:
         """Add set members and return how many were new."""
         return None
 
+    @overridden_in_c("packed_values_put_scores")
     def put_scores(
         self, key: bytes, members: list[bytes], scores: list[float], entries_max: int, value_max_bytes: int
     ) -> int | None:
         """Set sorted set scores and return how many members were new."""
         return None
 
+    @overridden_in_c("packed_values_push")
     def push(self, key: bytes, elements: list[bytes], at_head: bool, fill: int) -> int | None:
         """Push list elements and return the new length."""
         return None

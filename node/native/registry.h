@@ -28,7 +28,6 @@
     X("pubsub.channels", PubSub, pubsub, PUBSUB_SLOTS) \
     X("resp.parser", RequestParser, parser, PARSER_SLOTS) \
     X("persistence.rdb.writer", Progress, progress, PROGRESS_SLOTS) \
-    X("networking.outgoing", Outgoing, outgoing, OUTGOING_SLOTS) \
     X("networking.reactor", Reactor, reactor, REACTOR_SLOTS) \
     X("replication.replica_link", ReplicaLink, replica_link, REPLICA_LINK_SLOTS) \
     X("resp.reply", Resp3, resp3, NO_SLOTS) \
@@ -43,11 +42,9 @@
     X("server", Stats, stats, STATS_SLOTS) \
     X("journal.stream", Stream, stream, STREAM_SLOTS) \
     X("values.table", Table, table, TABLE_SLOTS) \
-    X("networking.connection", TlsSocket, tls_socket, TLS_SOCKET_SLOTS) \
     X("security.user", User, user, USER_SLOTS) \
     X("pubsub.channels", Topic, topic, TOPIC_SLOTS) \
-    X("pubsub.tracking", Tracked, tracked, TRACKED_SLOTS) \
-    X("pubsub.tracking", Tracking, tracking, TRACKING_SLOTS) \
+    X("pubsub.tracking", Tracking, tracking, NO_SLOTS) \
     X("values.score_index", array, array, NO_SLOTS) \
     X("values.list", deque, deque, NO_SLOTS)
 
@@ -59,11 +56,11 @@
 #define CLOCK_SLOTS(X) X(now_ms)
 #define COMMAND_SLOTS(X) \
     X(args_max) X(args_min) X(calls) X(event) X(function) X(check_mask) X(is_write) X(key_count) X(key_first) X(key_last) \
-    X(key_step) X(latencies) X(nanoseconds) X(reads_keys) X(scriptable) X(single_key) X(subcommands)
+    X(key_step) X(latencies) X(nanoseconds) X(scriptable) X(single_key) X(subcommands)
 #define CONNECTION_SLOTS(X) \
     X(client) X(clock) X(close_after_reply) X(closed) X(dispatcher) X(fd) X(messages) X(parser) X(queued) X(reactor) \
     X(batch_commands) X(sock) X(stats) X(writing)
-#define DATABASE_SLOTS(X) X(accesses) X(blocked) X(expires) X(home) X(index) X(keyspace) X(listener) X(served) X(size) \
+#define DATABASE_SLOTS(X) X(accesses) X(blocked) X(expires) X(pinned_slot) X(index) X(keyspace) X(listener) X(served) X(size) \
     X(slots) X(watched)
 #define DISPATCHER_SLOTS(X) \
     X(by_name) X(caller) X(check_mask) X(journal) X(keyspace) X(observers) X(reply_max_bytes) X(slow_ns) X(tracking)
@@ -75,9 +72,6 @@
 #define KEYSPACE_EVENTS_SLOTS(X) X(_by_event) X(_by_key) X(_dispatcher) X(_pubsub) X(_wanted)
 #define LIST_SLOTS(X) X(_check_at_bytes) X(encoding) X(hidden) X(items) X(size_bytes)
 #define NO_SLOTS(X)
-#define OUTGOING_SLOTS(X) \
-    X(_answer) X(_output_max_bytes) X(_owner) X(_server) X(_watching) X(connected) X(eager) X(fd) X(last_heard_ms) X(output) \
-    X(reading)
 #define PARSER_SLOTS(X) \
     X(_args) X(_args_bytes) X(_buffer) X(_bulk_bytes) X(_large) X(_large_bytes) X(_remaining) X(authenticated) \
     X(bulk_max_bytes) X(error) X(pending_bytes) X(tail_bytes) X(takes_lines)
@@ -99,80 +93,73 @@
 #define SET_SLOTS(X) X(encoding) X(entries)
 #define SORTED_SET_SLOTS(X) X(_index) X(encoding) X(scores)
 #define TABLE_SLOTS(X) X(_depths) X(_mask) X(_partitions) X(_size)
-#define TLS_SOCKET_SLOTS(X) X(_ahead) X(_decrypt) X(_encrypt) X(_encrypted) X(_fd) X(_feed) X(_incoming) X(_outgoing) X(_take)
 #define USER_SLOTS(X) X(commands) X(databases) X(reads) X(writes)
 #define TOPIC_SLOTS(X) X(subscribers)
-#define TRACKED_SLOTS(X) X(alone) X(is_broadcast) X(opt_in) X(opt_out)
-#define TRACKING_SLOTS(X) X(_items) X(_keys) X(_keys_max) X(_slots)
 #define SNAPSHOT_READER_SLOTS(X) X(_buffer) X(_database) X(_expiry_ms) X(_position) X(_thresholds)
 #define STATS_SLOTS(X) X(net_input_bytes) X(net_output_bytes) X(reads_processed)
 
-/* X(class's name here, method, how it is called): the function `database_lookup_read` stands in for Database.lookup_read. */
-#define EACH_STAND_IN(X) \
-    X(accesses, _get, FASTCALL) \
-    X(accesses, _put, FASTCALL) \
-    X(accesses, rank, FASTCALL) \
-    X(connection, flush, NOARGS) \
-    X(connection, on_readable, NOARGS) \
-    X(database, _notify_listeners, FASTCALL) \
-    X(database, delete, FASTCALL) \
-    X(database, lookup_write, O) \
-    X(database, lookup_notouch, O) \
-    X(database, mark_modified, FASTCALL) \
-    X(database, put, FASTCALL) \
-    X(database, lookup_read, O) \
-    X(database, set, FASTCALL) \
-    X(database, mark_shrunk, FASTCALL) \
-    X(dispatcher, _changed, FASTCALL) \
-    X(dispatcher, call, FASTCALL) \
-    X(dispatcher, run, FASTCALL) \
-    X(engine, _start, FASTCALL) \
-    X(entry_writer, chunks, NOARGS) \
-    X(expiry, discard, O) \
-    X(expiry, get, O) \
-    X(expiry, set, FASTCALL) \
-    X(hash, set, FASTCALL) \
-    X(keyspace_events, changed, FASTCALL) \
-    X(list, append, FASTCALL) \
-    X(list, appendleft, FASTCALL) \
-    X(outgoing, flush, NOARGS) \
-    X(outgoing, on_readable, NOARGS) \
-    X(packed_values, add_members, FASTCALL) \
-    X(packed_values, push, FASTCALL) \
-    X(packed_values, put_fields, FASTCALL) \
-    X(packed_values, put_scores, FASTCALL) \
-    X(parser, feed, O) \
-    X(primary_side, flush, NOARGS) \
-    X(pubsub, _deliver, FASTCALL) \
-    X(pubsub, publish, FASTCALL) \
-    X(reactor, _drain, O) \
-    X(reactor, _flush, NOARGS) \
-    X(reactor, _rounds, O) \
-    X(replica_link, push, O) \
-    X(runner, run, FASTCALL) \
-    X(score_index, insert, FASTCALL) \
-    X(score_index, pop_first, NOARGS) \
-    X(score_index, remove, FASTCALL) \
-    X(set, add, FASTCALL) \
-    X(set, pop, O) \
-    X(snapshot_reader, _read_entries, O) \
-    X(sorted_set, pop_lowest, NOARGS) \
-    X(sorted_set, put, FASTCALL) \
-    X(sorted_set, remove, O) \
-    X(stream, _run_ordinary, FASTCALL) \
-    X(stream_value, add, FASTCALL) \
-    X(table, __contains__, O) \
-    X(table, __delitem__, O) \
-    X(table, __len__, NOARGS) \
-    X(table, __setitem__, FASTCALL) \
-    X(table, _fill, O) \
-    X(table, get, FASTCALL) \
-    X(table, pop, FASTCALL) \
-    X(table, random_key, O) \
-    X(table, swap, FASTCALL) \
-    X(tls_socket, recv, O) \
-    X(tls_socket, send, O) \
-    X(tracking, remember, FASTCALL)
+/* X(class alias, C function, calling convention): the C functions that override methods. Which method each one overrides
+   is declared in Python, with `@overridden_in_c("database_lookup_read")`. */
+#define EACH_OVERRIDE(X) \
+    X(accesses, accesses__get, FASTCALL) \
+    X(accesses, accesses__put, FASTCALL) \
+    X(accesses, accesses_rank, FASTCALL) \
+    X(connection, connection_flush, NOARGS) \
+    X(connection, connection_on_readable, NOARGS) \
+    X(database, database__notify_listeners, FASTCALL) \
+    X(database, database_delete, FASTCALL) \
+    X(database, database_lookup_write, O) \
+    X(database, database_lookup_notouch, O) \
+    X(database, database_mark_modified, FASTCALL) \
+    X(database, database_put, FASTCALL) \
+    X(database, database_lookup_read, O) \
+    X(database, database_set, FASTCALL) \
+    X(database, database_mark_shrunk, FASTCALL) \
+    X(dispatcher, dispatcher__changed, FASTCALL) \
+    X(dispatcher, dispatcher_call, FASTCALL) \
+    X(dispatcher, dispatcher_run, FASTCALL) \
+    X(engine, engine__start, FASTCALL) \
+    X(entry_writer, entry_writer_chunks, NOARGS) \
+    X(expiry, expiry_discard, O) \
+    X(expiry, expiry_get, O) \
+    X(expiry, expiry_set, FASTCALL) \
+    X(hash, hash_set, FASTCALL) \
+    X(keyspace_events, keyspace_events_changed, FASTCALL) \
+    X(list, list_append, FASTCALL) \
+    X(list, list_appendleft, FASTCALL) \
+    X(packed_values, packed_values_add_members, FASTCALL) \
+    X(packed_values, packed_values_push, FASTCALL) \
+    X(packed_values, packed_values_put_fields, FASTCALL) \
+    X(packed_values, packed_values_put_scores, FASTCALL) \
+    X(parser, parser_feed, O) \
+    X(primary_side, primary_side_flush, NOARGS) \
+    X(pubsub, pubsub__deliver, FASTCALL) \
+    X(pubsub, pubsub_publish, FASTCALL) \
+    X(reactor, reactor__drain, O) \
+    X(reactor, reactor__flush, NOARGS) \
+    X(reactor, reactor__rounds, O) \
+    X(replica_link, replica_link_push, O) \
+    X(runner, runner_run, FASTCALL) \
+    X(score_index, score_index_insert, FASTCALL) \
+    X(score_index, score_index_pop_first, NOARGS) \
+    X(score_index, score_index_remove, FASTCALL) \
+    X(set, set_add, FASTCALL) \
+    X(set, set_pop, O) \
+    X(snapshot_reader, snapshot_reader__read_entries, O) \
+    X(sorted_set, sorted_set_pop_lowest, NOARGS) \
+    X(sorted_set, sorted_set_put, FASTCALL) \
+    X(sorted_set, sorted_set_remove, O) \
+    X(stream, stream__run_ordinary, FASTCALL) \
+    X(stream_value, stream_value_add, FASTCALL) \
+    X(table, table___contains__, O) \
+    X(table, table___delitem__, O) \
+    X(table, table___len__, NOARGS) \
+    X(table, table___setitem__, FASTCALL) \
+    X(table, table__fill, O) \
+    X(table, table_get, FASTCALL) \
+    X(table, table_pop, FASTCALL) \
+    X(table, table_random_key, O) \
+    X(table, table_swap, FASTCALL)
 
 /* X(class's name here, method): called from here, as `name__admit`. */
 #define EACH_CALLED(X) \
@@ -188,14 +175,17 @@
     X(connection, _run) \
     X(connection, _sent) \
     X(connection, _write_failed) \
+    X(connection, flush) \
+    X(connection, on_readable) \
     X(connection, on_writable) \
     X(dispatcher, _admit) \
     X(dispatcher, _raised) \
+    X(dispatcher, run) \
     X(dispatcher, log_slow_command) \
     X(entry_writer, written) \
     X(expiry, _leave) \
     X(journal, commit) \
-    X(outgoing, _read_failed) \
+    X(keyspace_events, changed) \
     X(parser, _feed_strict) \
     X(reactor, _before_send) \
     X(reactor, fault) \
@@ -208,11 +198,10 @@
     X(runner, _overdue) \
     X(score_index, _adjust) \
     X(stream, _failing) \
-    X(tls_socket, _nothing) \
-    X(tls_socket, _rest)
+    X(tracking, remember)
 
 /* X(method): called on objects of Python's own, or of several classes. */
-#define EACH_NAME(X) X(append) X(appendleft) X(changed) X(clock) X(errno) X(flush) X(getrandbits) X(insert) X(on_data) X(on_readable) X(pending) \
+#define EACH_NAME(X) X(append) X(appendleft) X(errno) X(getrandbits) X(insert) \
     X(recv) X(send)
 
 /* X(module below node/, name): an int, here as `constants.CHECK_KEYS`. */
@@ -243,10 +232,8 @@
     X("networking.connection", READ_CHUNK_LARGE_BYTES) \
     X("networking.connection", BATCH_COMMANDS_MAX) \
     X("networking.connection", BATCH_NS) \
-    X("networking.outgoing", READ_BYTES) \
     X("networking.reactor", DRAIN_TARGET_NS) \
     X("networking.reactor", STALL_NS) \
-    X("networking.reactor", READABLE) \
     X("networking.reactor", EVENTS_PER_POLL) \
     X("networking.reactor", EVENTS_PER_POLL_MIN) \
     X("dispatch.histogram", BUCKETS) \

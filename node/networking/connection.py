@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
+from ..native.binding import overridden_in_c
 from ..resp.parser import RequestParser
 from .client import (
     CLIENT_BLOCKED,
@@ -139,6 +140,7 @@ class Connection:
 
     # Reading
 
+    @overridden_in_c("connection_on_readable")
     def on_readable(self) -> None:
         client = self.client
         if client.flags & CLIENT_FORWARDING:
@@ -357,6 +359,7 @@ class Connection:
         self.client.last_interaction_ms = self.server.clock.now_ms
         self.reactor.schedule(self)
 
+    @overridden_in_c("connection_flush")
     def flush(self) -> None:
         """Send as much output as the socket accepts, and wait for it to become writable if some remains."""
         if self.closed:

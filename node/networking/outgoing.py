@@ -274,10 +274,6 @@ class Outgoing:
         if data:
             self._owner.on_data(data)
 
-    def _read_failed(self, number: int) -> None:
-        """Handle a read error from the C extension."""
-        self._lose(Lost.CLOSED, os.strerror(number))
-
     def _consume_auth_reply(self, answer: bytearray, data: bytes) -> bytes:
         """Consume the reply to AUTH and return the data after it."""
         answer += data

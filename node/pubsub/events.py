@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from ..config.special import NOTIFY_ALL
 from ..keyspace.database import Database
 from ..keyspace.observer import Event
+from ..native.binding import overridden_in_c
 
 if TYPE_CHECKING:
     from ..server import Server
@@ -70,6 +71,7 @@ class KeyspaceEvents:
         keyspace.observe(self, wanted=is_enabled and not self._wanted <= {b"keymiss"})
         keyspace.on_miss = self._missed if is_enabled and b"keymiss" in self._wanted else None
 
+    @overridden_in_c("keyspace_events_changed")
     def changed(self, database: Database, key: bytes, created: bool, event: Event) -> None:
         """Publish the event of a change, preceded by `new` if the key was created."""
         caller = self._dispatcher.caller

@@ -21,6 +21,7 @@ from ..dispatch.command import CHECK_ANY, CHECK_DENYOOM, CHECK_KEYS, Command
 from ..dispatch.dispatcher import may_use_key
 from ..errors import CommandError, RedirectError
 from ..memory.eviction import LARGE_BYTES
+from ..native.binding import overridden_in_c
 from ..networking.client import (
     CLIENT_ASKING,
     CLIENT_READONLY,
@@ -148,6 +149,7 @@ class Runner:
 
     # -- running
 
+    @overridden_in_c("runner_run")
     def run(
         self,
         caller: Client,
@@ -175,7 +177,7 @@ class Runner:
         self.allows_oom = flags is not None and ScriptFlags.ALLOW_OOM in flags
         self._wrote = self._busy = self._killed = False
         self._started_ns, self._started_us = perf_counter_ns(), 0
-        may_cross = flags is None or ScriptFlags.ALLOW_CROSS_SLOT_KEYS in flags or client.db.home is not None
+        may_cross = flags is None or ScriptFlags.ALLOW_CROSS_SLOT_KEYS in flags or client.db.pinned_slot is not None
         self._keeps_slot = not may_cross
         self._slot = key_slot(args[3]) if keys and self._keeps_slot else None
         dirty = keyspace.dirty

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ..native.binding import native
+from ..native.binding import overridden_in_c
 
 _STRIDE_BYTES = 4096
 _STRIDES = {skipped: skipped * _STRIDE_BYTES for skipped in (b"\0", b"\xff")}
@@ -11,6 +11,7 @@ OPERATIONS = (b"and", b"or", b"xor", b"not", b"diff", b"diff1", b"andor", b"one"
 """The operations of BITOP. The C extension relies on this order."""
 
 
+@overridden_in_c("combine_bits")
 def combine_bits(operation: int, values: list[bytes | bytearray], size: int) -> bytearray:
     """Apply `OPERATIONS[operation]` to `values` and return a result of `size` bytes. O(n)."""
     name = OPERATIONS[operation]
@@ -38,6 +39,7 @@ def combine_bits(operation: int, values: list[bytes | bytearray], size: int) -> 
     return bytearray(found.to_bytes(size, "little"))
 
 
+@overridden_in_c("count_ones")
 def count_ones(data: bytes | bytearray | memoryview) -> int:
     """Return the number of set bits. O(n)."""
     return int.from_bytes(data, "little").bit_count()
@@ -70,7 +72,3 @@ def _skip_run(data: bytes | bytearray, skipped: bytes, at: int) -> int:
             return at + len(part) - left
         at += len(part)
     return size
-
-
-if native is not None:
-    combine_bits, count_ones = native.combine_bits, native.count_ones

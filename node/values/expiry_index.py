@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from itertools import chain, islice
 from random import Random
 
+from ..native.binding import overridden_in_c
 from ..values.table import CompactDict, Mapping, Table, scan_step, table_if_large
 
 BUCKET_SHIFT = 8
@@ -59,10 +60,12 @@ class ExpiryIndex:
     def __iter__(self) -> Iterator[bytes]:
         return chain.from_iterable(self._when)
 
+    @overridden_in_c("expiry_get")
     def get(self, key: bytes) -> int | None:
         entry = self._when[hash(key) & (SHARDS - 1)].get(key)
         return None if entry is None else entry >> LAG_BITS
 
+    @overridden_in_c("expiry_set")
     def set(self, key: bytes, when_ms: int) -> None:
         times = self._when[hash(key) & (SHARDS - 1)]
         entry = times.get(key)
@@ -79,6 +82,7 @@ class ExpiryIndex:
         times[key] = when_ms << LAG_BITS
         self._enter(key, bucket)
 
+    @overridden_in_c("expiry_discard")
     def discard(self, key: bytes) -> bool:
         """Remove the key's expiry time and return whether it had one."""
         entry = self._when[hash(key) & (SHARDS - 1)].pop(key, None)

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import chain, islice
 
+from ..native.binding import overridden_in_c
 from .list_blocks import (
     BLOCK_ELEMENTS,
     BLOCK_MAX_BYTES,
@@ -122,6 +123,7 @@ class List:
 
     # Pushing and popping
 
+    @overridden_in_c("list_append")
     def append(self, element: bytes, fill: int) -> int:
         """Push an element onto the tail and return the new length."""
         length = len(element)
@@ -131,6 +133,7 @@ class List:
         self.size_bytes += length + 2 if length < 64 else length + 4
         return len(self.items) + self.hidden
 
+    @overridden_in_c("list_appendleft")
     def appendleft(self, element: bytes, fill: int) -> int:
         """Push an element onto the head and return the new length."""
         length = len(element)

@@ -13,6 +13,8 @@ from collections.abc import Iterable
 from itertools import chain, islice
 from operator import itemgetter, lt
 
+from ..native.binding import overridden_in_c
+
 BLOCK_MAX_ENTRIES = 384
 """A longer block is split in two."""
 
@@ -70,6 +72,7 @@ class ScoreIndex:
 
     # Insertion and removal
 
+    @overridden_in_c("score_index_insert")
     def insert(self, member: bytes, score: float) -> None:
         """Add a member that is not in the index. O(log n)."""
         maxima = self._max_scores
@@ -106,6 +109,7 @@ class ScoreIndex:
         elif self._tree is not None:
             self._adjust(at, 1)
 
+    @overridden_in_c("score_index_remove")
     def remove(self, member: bytes, score: float) -> None:
         """Remove a member that is in the index with exactly this score. O(log n)."""
         at, offset = self.before(score, member)
@@ -156,6 +160,7 @@ class ScoreIndex:
         del self._scores[at][start:stop]
         return removed
 
+    @overridden_in_c("score_index_pop_first")
     def pop_first(self) -> tuple[bytes, float]:
         """Remove and return the lowest entry of a non-empty index. O(1)."""
         member = self._members[0].pop(0)

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from random import Random
 from typing import Protocol
 
+from ..native.binding import overridden_in_c
 from .table import DICT_MAX_ENTRIES, Mapping, Table, random_key, scan_step, table_if_large
 
 INTSET = b"intset"
@@ -96,6 +97,7 @@ class Set:
             return iter(sorted(self.entries, key=int))
         return iter(self.entries)
 
+    @overridden_in_c("set_add")
     def add(self, member: bytes, limits: SetLimits) -> bool:
         """Add a member and return whether it is new. O(1)."""
         entries = self.entries
@@ -133,6 +135,7 @@ class Set:
         """Return a uniformly random member. Raise `KeyError` if the set is empty."""
         return random_key(self.entries, rng)
 
+    @overridden_in_c("set_pop")
     def pop(self, rng: Random) -> bytes:
         """Remove and return a uniformly random member. Raise `KeyError` if the set is empty."""
         entries = self.entries

@@ -9,6 +9,7 @@ from __future__ import annotations
 from math import isnan
 from random import Random
 
+from ..native.binding import overridden_in_c
 from .score_index import ScoreIndex
 from .table import Mapping, Table, random_key, scan_step, table_if_large
 
@@ -78,6 +79,7 @@ class SortedSet:
 
     # Insertion and removal
 
+    @overridden_in_c("sorted_set_put")
     def put(self, member: bytes, score: float) -> float | None:
         """Set a member's score and return the previous one. If that is None, call `convert_if_large`. O(log n)."""
         scores = self.scores
@@ -103,6 +105,7 @@ class SortedSet:
             self.scores[member] = before  # 0 equals -0, so keep the old sign
         return before
 
+    @overridden_in_c("sorted_set_remove")
     def remove(self, member: bytes) -> bool:
         """Remove a member and return whether it was present. O(log n)."""
         score = self.scores.pop(member, None)
@@ -120,6 +123,7 @@ class SortedSet:
             del scores[member]
         return removed
 
+    @overridden_in_c("sorted_set_pop_lowest")
     def pop_lowest(self) -> tuple[bytes, float]:
         """Remove and return the lowest member and its score. The set must not be empty."""
         index = self._index

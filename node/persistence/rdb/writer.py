@@ -11,6 +11,7 @@ from typing import Final
 from ...encodings.crc64 import crc64
 from ...keyspace.database import Database, Value
 from ...keyspace.keyspace import Keyspace
+from ...native.binding import overridden_in_c
 from ...values.expiry_index import ExpiryIndex
 from ...values.table import Mapping
 from ...version import REDIS_VERSION
@@ -90,10 +91,10 @@ def _body(
     yield b"".join(head)
     for database in keyspace.databases:
         # Iterating over the slots here would write to their reference counts, and so copy pages in a forked child.
-        if slots is None or database.home in slots:
+        if slots is None or database.pinned_slot in slots:
             mappings = database.slots
         else:
-            mappings = [] if database.home is not None else [database.slots[slot] for slot in slots]
+            mappings = [] if database.pinned_slot is not None else [database.slots[slot] for slot in slots]
         if size := database.size if slots is None else sum(map(len, mappings)):
             yield _database_header(database, size)
             yield from EntryWriter(database.expires, mappings, progress).chunks()
@@ -125,6 +126,7 @@ class EntryWriter:
         self.mappings = mappings
         self.progress = progress
 
+    @overridden_in_c("entry_writer_chunks")
     def chunks(self) -> Iterator[bytes]:
         """Yield all entries in chunks of about `CHUNK_BYTES`."""
         return self.written(self.mappings)

@@ -17,7 +17,7 @@ from typing import Final
 
 from ...encodings import listpack
 from ...encodings.errors import RdbFormatError
-from ...native.binding import native
+from ...native.binding import native, overridden_in_c
 
 SEQUENCE_BITS: Final = 64
 UINT64_MAX: Final = (1 << 64) - 1
@@ -56,6 +56,7 @@ def _distance(of: int, from_: int) -> int:
     return distance - (1 << 64) if distance & _INT64_SIGN else distance
 
 
+@overridden_in_c("stream_encoded")
 def encode_entries(block_id: int, fields: Entry, ids: list[int], entries: list[Entry]) -> tuple[bytes, int]:
     """Return the listpack encoding of some entries, and its number of elements. O(n)."""
     elements: list[bytes] = []
@@ -112,9 +113,6 @@ def decode_entries(block_id: int, blob: bytes) -> Entries:
     if at != len(elements) or len(ids) != live:
         raise RdbFormatError("stream block has an invalid entry count")
     return ids, entries
-
-
-_encoded = encode_entries if native is None else native.stream_encoded
 
 
 def _decode(block_id: int, blob: bytes) -> Entries:
@@ -235,7 +233,7 @@ class OpenBlock:
     def _encode(self) -> None:
         """Encode the entries that were appended since the last call."""
         done = self._encoded
-        body, elements = _encoded(self.id, self.fields, self.ids[done:], self.entries[done:])
+        body, elements = encode_entries(self.id, self.fields, self.ids[done:], self.entries[done:])
         self._body += body
         self._elements += elements
         self._encoded = len(self.ids)

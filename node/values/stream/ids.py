@@ -9,7 +9,7 @@ import re
 from typing import Final
 
 from ...errors import CommandError
-from ...native.binding import native
+from ...native.binding import overridden_in_c
 from ...resp.reply import bulk_array
 from .block import ID_MAX, SEQUENCE_BITS, UINT64_MAX, Entry
 from .groups import Group
@@ -20,13 +20,10 @@ _ID = re.compile(rb"\+?(\d+)(?:-\+?(\d+))?")
 INVALID: Final = CommandError("Invalid stream ID specified as stream command argument")
 
 
+@overridden_in_c("stream_id")
 def _parse_fast(text: bytes, missing_sequence: int) -> int | None:
     """Parse the common form of an ID in C. Return None to fall back to the full parser."""
     return None
-
-
-if native is not None:
-    _parse_fast = native.stream_id
 
 
 def id_or_none(text: bytes, missing_sequence: int = 0) -> int | None:
@@ -81,10 +78,12 @@ def parse_end(text: bytes) -> int:
     return found - 1
 
 
+@overridden_in_c("stream_id_text")
 def format_id(entry_id: int) -> bytes:
     return b"%d-%d" % (entry_id >> SEQUENCE_BITS, entry_id & UINT64_MAX)
 
 
+@overridden_in_c("stream_reply")
 def format_entries(ids: list[int], entries: list[Entry]) -> bytes:
     """Encode entries as consecutive RESP arrays of the form [ID, [field, value, ...]]. O(n)."""
     return b"".join(
@@ -102,7 +101,3 @@ def claim_command(name: bytes, group_name: bytes, group: Group, entry_id: int, l
         *(b"XCLAIM", name, group_name, consumer.name, b"0", format_id(entry_id), b"TIME", b"%d" % when_ms),
         *(b"RETRYCOUNT", b"%d" % count, b"FORCE", b"JUSTID", b"LASTID", format_id(last_id)),
     ]
-
-
-if native is not None:
-    format_id, format_entries = native.stream_id_text, native.stream_reply

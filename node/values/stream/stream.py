@@ -13,6 +13,7 @@ from sys import getsizeof
 from typing import Final
 
 from ...encodings.listpack import HEADER_BYTES
+from ...native.binding import overridden_in_c
 from .block import ID_MAX, SEQUENCE_BITS, UINT64_MAX, Entries, Entry, OpenBlock, entry_count, open_block, unpack
 from .groups import READ_UNKNOWN, Group
 from .idempotency import Producers
@@ -81,6 +82,7 @@ class Stream:
 
     # Appending
 
+    @overridden_in_c("stream_value_add")
     def add(self, args: list[bytes], first: int, now_ms: int, entries_max: int, bytes_max: int) -> int:
         """Append `args[first:]` with an automatic ID, and return the ID. This is the fast path of XADD.
 
