@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import pytest
-from pyredis_cluster.node.dispatch.blocking import DEADLINES_SPARE, SERVE_ROUNDS_MAX
+from pyredis_cluster.node.dispatch.blocking import DEADLINES_SPARE, SERVED_KEYS_MAX
 from pyredis_cluster.node.errors import CommandError
 from pyredis_cluster.node.keyspace.database import ExpiryPolicy
 from pyredis_cluster.node.networking.client import CLIENT_BLOCKED, Client
@@ -111,7 +111,7 @@ def test_a_chain_of_moves_runs_to_its_end(node: Node) -> None:
 def test_what_a_round_does_not_serve_is_served_in_the_next(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     later: list[object] = []
     monkeypatch.setattr(type(node.server.reactor), "continue_later", lambda _, handler: later.append(handler))
-    keys = [b"k%d" % number for number in range(SERVE_ROUNDS_MAX + 1)]
+    keys = [b"k%d" % number for number in range(SERVED_KEYS_MAX + 1)]
     block(node, b"BLPOP", *keys[:-1], b"0")
     last = block(node, b"BLPOP", keys[-1], b"0")
     node.run(b"MULTI")

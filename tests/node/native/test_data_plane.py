@@ -31,7 +31,7 @@ from pyredis_cluster.node.values.hash import Hash
 from pyredis_cluster.node.values.list import List
 from pyredis_cluster.node.values.set import HASHTABLE, Set
 from pyredis_cluster.node.values.sorted_set import LISTPACK, SKIPLIST, SortedSet
-from pyredis_cluster.node.values.table import Table, grown, random_key
+from pyredis_cluster.node.values.table import Table, table_if_large, random_key
 
 from .planes import python_method, python_plane
 
@@ -353,7 +353,7 @@ def test_lists_grow_alike(size: int, pushes: list[tuple[bool, int]], fill: int) 
 def test_every_key_is_as_likely_as_any_other_on_both_planes(size: int) -> None:
     def work() -> list[Any]:
         rng = Random(7)
-        mapping = grown({b"k%d" % number: number for number in range(size)})
+        mapping = table_if_large({b"k%d" % number: number for number in range(size)})
         counts = Counter(random_key(mapping, rng) for _ in range(20 * size))
         chi_squared = sum((counts[key] - 20) ** 2 / 20 for key in mapping)
         assert chi_squared < size + 6 * (2 * size) ** 0.5
