@@ -31,7 +31,7 @@ from pyredis_cluster.node.values.hash import Hash
 from pyredis_cluster.node.values.list import List
 from pyredis_cluster.node.values.set import HASHTABLE, Set
 from pyredis_cluster.node.values.sorted_set import LISTPACK, SKIPLIST, SortedSet
-from pyredis_cluster.node.values.table import Table, table_if_large, random_key
+from pyredis_cluster.node.values.table import Table, random_key, table_if_large
 
 from .planes import python_method, python_plane
 
