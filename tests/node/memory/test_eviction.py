@@ -21,7 +21,7 @@ class FakeMemory:
     is_current = False
 
     def __init__(self, measure: Callable[[], int]) -> None:
-        self.look = self.latest = measure
+        self.measure = self.latest = measure
 
 
 @pytest.fixture

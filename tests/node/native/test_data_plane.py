@@ -132,7 +132,7 @@ def test_what_has_the_wrong_type_is_refused(function: str, arguments: tuple[Any,
 # -- the keyspace and its tables
 
 names = st.integers(0, 40).map(lambda number: b"{k%d}" % (number % 3) + b"%d" % number)
-DATABASE_STEPS = ["read", "find", "modified", "put", "set", "expiry", "watch", "later"]
+DATABASE_STEPS = ["lookup_read", "lookup_write", "mark_modified", "put", "set", "expiry", "watch", "later"]
 database_steps = st.lists(st.tuples(st.sampled_from(DATABASE_STEPS), names), max_size=60)
 
 
