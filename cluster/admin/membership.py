@@ -68,6 +68,11 @@ def forget_node(topology: Topology, node_id: str) -> Address | None:
             f"with `rebalance --weight {node_id[:8]}=0`"
         )
     others = [other for other in topology.members.values() if other.node_id != node_id]
+    remedy = "Nothing was changed. Run `fix`, then remove the node again."
+    if view.importing or any(node_id in other.myself.migrating.values() for other in others):
+        raise OperatorError(f"{view.address or node_id} is the target of an unfinished slot migration. {remedy}")
+    if member is not None and member.is_primary and member.key_count:
+        raise OperatorError(f"{member.address} owns no slots but still holds keys. {remedy}")
     for orphan in topology.replicas_of(node_id):
         remaining = with_changes(topology, members={other.node_id: other for other in others})
         orphan.link.call("CLUSTER", "REPLICATE", choose_primary(remaining, orphan.location).node_id)

@@ -21,7 +21,7 @@ from ..admin.connections import Access, NodeLink, in_parallel
 from ..admin.plan import Address
 from ..admin.topology import Member, Topology, read_member, read_topology
 from ..errors import OperatorError
-from ..resharding.slot_keys import unsharded_databases
+from ..resharding.slot_keys import find_stray_slots, unsharded_databases
 from .fetch_rdb import SnapshotLink
 
 MANIFEST = "manifest.json"
@@ -131,7 +131,13 @@ def _begin(seeds: Sequence[Address], access: Access, links: ExitStack) -> list[B
         if attempt:
             time.sleep(RETRY_S)
         with ExitStack() as attempt_links, read_topology(seeds, access) as topology:
-            reason = _obstacle(topology)
+            previous_reason, reason = reason, _obstacle(topology)
+            if reason:
+                continue
+            # Keys are stray for a moment at the end of a migration, so only a repeated finding is final.
+            reason = _describe_stray_keys(topology)
+            if reason and reason == previous_reason:
+                raise OperatorError(f"{reason}, and a backup would miss them. Run `fix`, then try again.")
             if reason:
                 continue
             begun, reason = _begin_once(topology, attempt_links)
@@ -147,7 +153,16 @@ def _obstacle(topology: Topology) -> str:
     if missing:
         return f"{missing} slots have no primary that answers"
     if any(member.myself.migrating or member.myself.importing for member in topology.primaries):
-        return "slots are being moved"
+        return "slots are being migrated. If a migration was interrupted, run `fix`."
+    return ""
+
+
+def _describe_stray_keys(topology: Topology) -> str:
+    primaries = topology.primaries
+    found = in_parallel(lambda primary: find_stray_slots(primary, range(SLOT_COUNT)), primaries)
+    for primary, slots in zip(primaries, found, strict=True):
+        if slots:
+            return f"{primary.address} holds keys of slot {slots[0]}, which it does not own"
     return ""
 
 
@@ -162,8 +177,10 @@ def _begin_once(topology: Topology, links: ExitStack) -> tuple[list[Begun], str]
         if not all(began) or time.monotonic() > deadline:
             return [], "a node was busy with another snapshot"
         # A slot may have moved since the topology was read.
-        if any(read_member(primary.link).myself.ranges != primary.myself.ranges for primary in primaries):
-            return [], "slots were moved"
+        for primary in primaries:
+            current = read_member(primary.link).myself
+            if current.ranges != primary.myself.ranges or current.migrating:
+                return [], "slots were moved"
     return list(zip(primaries, snapshots, strict=True)), ""
 
 

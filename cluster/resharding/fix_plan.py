@@ -91,13 +91,17 @@ def _plan_owned(
 ) -> SlotRepair:
     target_id = owner.migrating.get(slot)
     target = next((p for p in open_on if p.node_id == target_id and p.importing.get(slot) == owner.node_id), None)
-    settled = target or owner
+    if target is None and target_id is not None:
+        # The target lost its IMPORTING state, for example in a failover. Finish the migration anyway: closing the
+        # slot first would let clients see the keys that have already moved as missing.
+        candidates = [holder for holder in holders if holder is not owner]
+        target = max(candidates, key=lambda p: (p.node_id == target_id, _keys(p, slot)), default=None)
     strangers = [holder for holder in holders if holder not in (owner, target)]
     collect = tuple(stranger.node_id for stranger in strangers)
     if target is not None:
         close = tuple(p.node_id for p in open_on if p not in (owner, target, *strangers))
         problem = "was being moved"
-        return SlotRepair(slot, problem, settled.node_id, False, owner.node_id, collect, close)
+        return SlotRepair(slot, problem, target.node_id, False, owner.node_id, collect, close)
     close = tuple(p.node_id for p in open_on if p not in strangers)
     problem = "is open" if open_on else "has keys on a node that does not own it"
     return SlotRepair(slot, problem, owner.node_id, False, None, collect, close)

@@ -125,7 +125,7 @@ def _credentials(access: Access) -> list[str]:
 
 def _equal_or_alone(key: bytes, source: NodeLink, target: NodeLink) -> bool:
     """Whether the two have equal values, or only one of them has the key."""
-    ours = source.pipeline([("DUMP", key)])[0]
+    ours = source.pipeline([("ASKING",), ("DUMP", key)])[1]
     # Keys that were not in the way have gone over with the same MIGRATE: a migrating source redirects us then.
     if ours is None or isinstance(ours, AskError):
         return True

@@ -17,7 +17,7 @@ from ..admin.waiting import disagreement, wait_for
 from ..errors import ClusterUnready, MigrationFailed, NodeRefused, NodeUnreachable
 from .migrate_keys import move_slot
 from .migrate_slots import MigrationJob, cancel_jobs, list_jobs, start_job, supports_atomic
-from .slot_keys import count_keys
+from .slot_keys import count_keys, find_stray_slots
 
 # A batch is what an interruption can cost: its slots start again from the beginning.
 BATCH_SLOTS_MAX = 512
@@ -27,6 +27,8 @@ FAILED_BATCHES_MAX = 10
 # How long nothing may move at all; a failover of source or target has to fit in.
 STALL_TIMEOUT_S = 60.0
 AGREEMENT_TIMEOUT_S = 10.0
+# A node needs a moment to drop the keys of a migration that has just failed or finished.
+STRAY_KEYS_TIMEOUT_S = 2.0
 _RETRY_PAUSE_S = 0.25
 _POLL_S = 0.02
 
@@ -98,6 +100,7 @@ class Resharder:
         self.progress = Progress(slots_total=sum(len(goal.slots) for goal in goals))
         self._started = self._last_moved = time.monotonic()
         self._failed_batches = 0
+        self._checked_targets: set[str] = set()
 
     def run(self) -> Progress:
         """run() -> Progress, everything moved and the nodes agreed, or nearly.
@@ -174,9 +177,30 @@ class Resharder:
             self._wait_for(f"{missing} that answers")
             return
         try:
+            self._reject_stray_keys(topology, target, goal)
             self._move(topology, self._batch(topology, source, target, goal))
         except (NodeUnreachable, NodeRefused) as error:
             self._batch_failed(str(error))
+
+    def _reject_stray_keys(self, topology: Topology, target: Member, goal: Goal) -> None:
+        """Raise MigrationFailed if the target holds keys of a slot that it is about to receive."""
+        if target.node_id in self._checked_targets:
+            return
+        slots = set(goal.slots)
+        if not supports_atomic(target.link):
+            # An interrupted key-by-key migration resumes with the keys that it has already moved.
+            slots.difference_update(*(primary.myself.migrating for primary in topology.primaries))
+
+        def describe_stray_keys() -> str | None:
+            stray = find_stray_slots(target, slots)
+            return f"{target.address} holds keys of slot {stray[0]}, which it does not own" if stray else None
+
+        if problem := describe_stray_keys():
+            try:
+                wait_for(describe_stray_keys, STRAY_KEYS_TIMEOUT_S)
+            except ClusterUnready:
+                raise MigrationFailed(self._summary(f"{problem}. Run `fix`, then try again.")) from None
+        self._checked_targets.add(target.node_id)
 
     def _batch(self, topology: Topology, source: Member, target: Member, goal: Goal) -> Batch:
         slots = [slot for slot in goal.slots if topology.owners.get(slot) == source.node_id][:BATCH_SLOTS_MAX]

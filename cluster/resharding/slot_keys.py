@@ -6,14 +6,16 @@ Law: a link leaves here with database 0 selected, or closed.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
 from pyredis_cluster.node.config.special import Databases
 
 from ..admin.connections import NodeLink
+from ..admin.topology import Member
 from ..errors import NodeRefused
+from .migrate_slots import list_jobs, supports_atomic
 
 
 def each_database(source: NodeLink, *others: NodeLink) -> Iterator[int]:
@@ -55,3 +57,17 @@ def count_keys(link: NodeLink, slots: Sequence[int]) -> list[int]:
                 raise NodeRefused(link.address, "CLUSTER COUNTKEYSINSLOT", reply.message)
             totals[at] += reply
     return totals
+
+
+def find_stray_slots(primary: Member, slots: Iterable[int]) -> list[int]:
+    """Return those of `slots` in which a primary holds keys without owning the slot.
+
+    Slots in a running atomic migration are ignored, because their owner still has every key.
+    """
+    if not primary.key_count:
+        return []
+    foreign = sorted(set(slots).difference(primary.myself.slots))
+    stray = {slot for slot, count in zip(foreign, count_keys(primary.link, foreign), strict=True) if count}
+    if stray and supports_atomic(primary.link):
+        stray.difference_update(*(job.slots for job in list_jobs(primary.link) if job.active))
+    return sorted(stray)

@@ -145,3 +145,8 @@ def test_after_any_repair_all_keys_are_with_one_owner_and_nothing_is_open(drawn:
     closed = {*emptied, *repair.close} | ({owner} if repair.assign or repair.finish_from else set())
     assert open_on <= closed
     assert repair.assign or claimants == {repair.finish_from or owner}
+
+
+def test_migration_is_finished_to_the_promoted_replica_of_its_target() -> None:
+    repair = repair_of(primary("a", owns=True, migrating="dead", keys=3), primary("b", keys=4))
+    assert repair == SlotRepair(SLOT, "was being moved", "b", finish_from="a")
