@@ -17,10 +17,10 @@ from pathlib import Path
 
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
+from pyredis_cluster.node.datatypes.base import DefaultLimits
+from pyredis_cluster.node.datatypes.payload import dump_value, encoded
 from pyredis_cluster.node.encodings.errors import RdbFormatError
 from pyredis_cluster.node.keyspace.database import Value
-from pyredis_cluster.node.persistence.rdb.decode_values import DefaultLimits
-from pyredis_cluster.node.persistence.rdb.encode_values import dump_value, encoded
 from pyredis_cluster.node.persistence.rdb.reader import Entry, SnapshotReader
 from pyredis_cluster.node.values.stream.stream import Stream
 

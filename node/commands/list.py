@@ -21,7 +21,7 @@ from ..dispatch.command import KeySpec, command, key, keys, numkeys
 from ..errors import CommandError, NoSuchKeyError, OutOfRangeError, SyntaxError_
 from ..networking.client import Client
 from ..resp.reply import EMPTY_ARRAY, MINUS_ONE, OK, ZERO, array, bulk, bulk_array, integer
-from ..values.list import List
+from ..values.list.list import List
 
 
 def find_list(client: Client, name: bytes) -> List | None:

@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, hash_tag, key_slot
 
+from ..datatypes.string import SHARED_MAX_DIGITS, SHARED_STRINGS
 from ..errors import WrongTypeError
 from ..native.binding import overridden_in_c
-from ..values.common import SHARED_MAX_DIGITS, SHARED_STRINGS
 from ..values.expiring_hash import ExpiringHash
 from ..values.expiry_index import ExpiryIndex, SmallExpiryIndex, Times
 from ..values.hash import Hash
-from ..values.list import List
+from ..values.list.list import List
 from ..values.packed import COLLECTIONS, Packed, has_field_ttls, kind_of, packed, unpack
 from ..values.stream.stream import Stream
 from ..values.table import CompactDict, Mapping, Table, scan_step

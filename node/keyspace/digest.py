@@ -11,11 +11,11 @@ from hashlib import sha1
 from struct import pack
 from typing import TYPE_CHECKING, Any
 
+from ..datatypes.string import type_name
 from ..resp.reply import format_shortest
-from ..values.common import type_name
 from ..values.expiring_hash import ExpiringHash
 from ..values.hash import Hash
-from ..values.list import List
+from ..values.list.list import List
 from ..values.packed import unpacked
 from ..values.set import Set
 from ..values.sorted_set import SortedSet

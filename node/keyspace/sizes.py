@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from ..native.binding import overridden_in_c
 from ..values.expiring_hash import ExpiringHash
 from ..values.hash import Hash
-from ..values.list import List
+from ..values.list.list import List
 from ..values.set import Set
 from ..values.sorted_set import SortedSet
 from ..values.stream.stream import Stream

@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING
 
 from pyredis_cluster.client.protocol.resp import encode_command
 
+from ..datatypes.rewrite import rebuild
 from ..journal.optional import plain
 from ..keyspace.database import Database
 from ..persistence.files import write_pipe
 from ..persistence.fork import Child, Report
-from .key_commands import rebuild
 
 if TYPE_CHECKING:
     from ..networking.reactor import Reactor

@@ -317,7 +317,7 @@ static PyObject *packed_text(PyObject *module, PyObject *values) {
 }
 
 PyMethodDef native_encode_functions[] = {
-    {"packed_text", packed_text, METH_O, "packed_text([b\"a\", ...]) -> their msgpack, as Latin-1 (node/values/list_blocks.py)."},
+    {"packed_text", packed_text, METH_O, "packed_text([b\"a\", ...]) -> their msgpack, as Latin-1 (node/values/list/blocks.py)."},
     {"scored_integral", (PyCFunction)(void (*)(void))scored_integral, METH_FASTCALL,
      "scored_integral(member, 2.0) -> an array of both as bulks; None where format_integral is."},
     {"format_integral", format_integral, METH_O,

@@ -1,4 +1,4 @@
-/* Lengths and strings of the RDB format, as node/persistence/rdb/format.py reads them, LZF, and the listpacks of collections.
+/* Lengths and strings of the RDB format, as node/encodings/rdb.py reads them, LZF, and the listpacks of collections.
 
    What isn't whole or valid isn't read: then Python looks at it, and says what is wrong. */
 

@@ -1,4 +1,4 @@
-/* Lengths and strings of the RDB format, as node/persistence/rdb/format.py writes them, into memory that grows. */
+/* Lengths and strings of the RDB format, as node/encodings/rdb.py writes them, into memory that grows. */
 
 #include "rdb.h"
 

@@ -22,7 +22,7 @@
     X("values.hash", Hash, hash, HASH_SLOTS) \
     X("journal.journal", Journal, journal, JOURNAL_SLOTS) \
     X("keyspace.keyspace", Keyspace, keyspace, KEYSPACE_SLOTS) \
-    X("values.list", List, list, LIST_SLOTS) \
+    X("values.list.list", List, list, LIST_SLOTS) \
     X("pubsub.events", KeyspaceEvents, keyspace_events, KEYSPACE_EVENTS_SLOTS) \
     X("replication.primary", PrimarySide, primary_side, PRIMARY_SIDE_SLOTS) \
     X("pubsub.channels", PubSub, pubsub, PUBSUB_SLOTS) \
@@ -46,7 +46,7 @@
     X("pubsub.channels", Topic, topic, TOPIC_SLOTS) \
     X("pubsub.tracking", Tracking, tracking, NO_SLOTS) \
     X("values.score_index", array, array, NO_SLOTS) \
-    X("values.list", deque, deque, NO_SLOTS)
+    X("values.list.list", deque, deque, NO_SLOTS)
 
 #define ACCESSES_SLOTS(X) X(clock) X(decay_minutes) X(kind) X(log_factor) X(tracks_reads)
 #define BACKLOG_SLOTS(X) X(_block_bytes) X(_on_data) X(_starts) X(_tail) X(quiet)
@@ -239,20 +239,20 @@
     X("dispatch.histogram", BUCKETS) \
     X("dispatch.histogram", STEP_BITS) \
     X("dispatch.histogram", TIME_MAX_NS) \
-    X("persistence.rdb.encode_values", NODE_MAX_BYTES) \
-    X("persistence.rdb.format", OPCODE_EXPIRETIME_MS) \
-    X("persistence.rdb.format", OPCODE_RESIZEDB) \
-    X("persistence.rdb.format", OPCODE_SLOT_INFO) \
-    X("persistence.rdb.format", QUICKLIST_NODE_PACKED) \
-    X("persistence.rdb.format", TYPE_HASH) \
-    X("persistence.rdb.format", TYPE_HASH_LISTPACK) \
-    X("persistence.rdb.format", TYPE_LIST_QUICKLIST_2) \
-    X("persistence.rdb.format", TYPE_SET) \
-    X("persistence.rdb.format", TYPE_SET_INTSET) \
-    X("persistence.rdb.format", TYPE_SET_LISTPACK) \
-    X("persistence.rdb.format", TYPE_STRING) \
-    X("persistence.rdb.format", TYPE_ZSET_2) \
-    X("persistence.rdb.format", TYPE_ZSET_LISTPACK) \
+    X("datatypes.payload", NODE_MAX_BYTES) \
+    X("encodings.rdb", OPCODE_EXPIRETIME_MS) \
+    X("encodings.rdb", OPCODE_RESIZEDB) \
+    X("encodings.rdb", OPCODE_SLOT_INFO) \
+    X("encodings.rdb", QUICKLIST_NODE_PACKED) \
+    X("encodings.rdb", TYPE_HASH) \
+    X("encodings.rdb", TYPE_HASH_LISTPACK) \
+    X("encodings.rdb", TYPE_LIST_QUICKLIST_2) \
+    X("encodings.rdb", TYPE_SET) \
+    X("encodings.rdb", TYPE_SET_INTSET) \
+    X("encodings.rdb", TYPE_SET_LISTPACK) \
+    X("encodings.rdb", TYPE_STRING) \
+    X("encodings.rdb", TYPE_ZSET_2) \
+    X("encodings.rdb", TYPE_ZSET_LISTPACK) \
     X("persistence.rdb.writer", CHUNK_BYTES) \
     X("replication.replica_link", STREAM_OUTPUT_HIGH_BYTES) \
     X("resp.parser", INLINE_MAX_BYTES) \
@@ -260,9 +260,9 @@
     X("scripting.engine", FAILED) \
     X("scripting.engine", TEXT_UNCHECKED_BYTES) \
     X("scripting.running", LONG_CALL_NS) \
-    X("values.list_limits", ANY_FITS_BYTES) \
-    X("values.list_limits", HEADER_BYTES) \
-    X("values.list_limits", LONG_MIN_BYTES) \
+    X("values.list.limits", ANY_FITS_BYTES) \
+    X("values.list.limits", HEADER_BYTES) \
+    X("values.list.limits", LONG_MIN_BYTES) \
     X("values.packed", PACKED_HASH) \
     X("values.packed", PACKED_INTSET) \
     X("values.packed", PACKED_LIST) \
@@ -288,6 +288,6 @@
     X("values.table", SAMPLE_BOUND_FACTOR)
 
 /* X(module below node/, name): a tuple, here by its name. */
-#define EACH_TUPLE(X) X("values.common", SHARED_INTEGERS)
+#define EACH_TUPLE(X) X("datatypes.string", SHARED_INTEGERS)
 
 #endif

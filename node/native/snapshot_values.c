@@ -1,4 +1,4 @@
-/* Values as bytes of the RDB format, as node/persistence/rdb/encode_values.py writes them, and without a reference to anything.
+/* Values as bytes of the RDB format, as node/datatypes/payload.py writes them, and without a reference to anything.
 
    Plain: strings, hashes, sets, sorted sets and lists, packed or not. Python writes streams, and hashes with fields that
    expire. */

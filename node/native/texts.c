@@ -1,5 +1,5 @@
 /* The elements of collections, one after the other, whatever these are held in: dicts and Tables, the msgpack of what is
-   at rest (node/values/packed.py), the deque of a list and the blocks in it (node/values/list_blocks.py). */
+   at rest (node/values/packed.py), the deque of a list and the blocks in it (node/values/list/blocks.py). */
 
 #include "rdb.h"
 

@@ -14,10 +14,10 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any
 
+from ..datatypes.payload import seal, unseal
+from ..encodings import rdb
 from ..encodings.errors import RdbFormatError
 from ..errors import CommandError, as_text
-from ..persistence.rdb import format as rdb
-from ..persistence.rdb.encode_values import seal, unseal
 from ..resp.quoting import split_args
 from .engine import FAILED, Answer, CompileError, ScriptError
 from .flags import ScriptFlags, parse_flags

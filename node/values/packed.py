@@ -16,12 +16,12 @@ from msgpack import Packer, unpackb
 
 from ..native.binding import overridden_in_c
 from . import hash as hash_values
-from . import list as list_values
 from . import set as set_values
 from . import sorted_set as sorted_set_values
 from .expiring_hash import LISTPACK_EX, ExpiringHash, enable_field_expiry
 from .hash import Hash
-from .list import List
+from .list import list as list_values
+from .list.list import List
 from .set import Set
 from .sorted_set import SortedSet
 from .stream.stream import Stream

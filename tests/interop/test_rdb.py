@@ -11,15 +11,15 @@ from typing import Any
 import pytest
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.node.clock import Clock
+from pyredis_cluster.node.datatypes.base import DefaultLimits
+from pyredis_cluster.node.datatypes.payload import dump_value, load_value
 from pyredis_cluster.node.keyspace.digest import hexadecimal, value_digest
 from pyredis_cluster.node.keyspace.keyspace import Keyspace
 from pyredis_cluster.node.persistence.files import write_file
-from pyredis_cluster.node.persistence.rdb.decode_values import DefaultLimits
-from pyredis_cluster.node.persistence.rdb.encode_values import dump_value, load_value
 from pyredis_cluster.node.persistence.rdb.load import FileLoad
 from pyredis_cluster.node.persistence.rdb.writer import aux_fields, write_snapshot
 from pyredis_cluster.node.values.hash import Hash
-from pyredis_cluster.node.values.list import List
+from pyredis_cluster.node.values.list.list import List
 from pyredis_cluster.node.values.packed import unpacked
 from pyredis_cluster.node.values.set import Set
 from pyredis_cluster.node.values.sorted_set import SortedSet

@@ -6,15 +6,15 @@ import logging
 
 from ...arguments.numbers import INT64_MAX, parse_integer
 from ...arguments.options import Options, flag, option
+from ...datatypes.payload import PayloadFooterError, dump_value, load_value
 from ...dispatch.command import command, key
 from ...encodings.errors import RdbFormatError
+from ...encodings.rdb import ENCODING_NAMES
 from ...errors import CommandError
 from ...keyspace.accesses import AccessMetric
 from ...keyspace.expiry_rule import ExpiryPolicy
 from ...keyspace.sizes import value_bytes
 from ...networking.client import Client
-from ...persistence.rdb.encode_values import PayloadFooterError, dump_value, load_value
-from ...persistence.rdb.format import ENCODING_NAMES
 from ...process.logging import VERBOSE
 from ...resp.reply import OK, bulk
 from ...values.packed import packed

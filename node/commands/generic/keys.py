@@ -11,6 +11,7 @@ from itertools import repeat
 
 from ...arguments.numbers import INT_MAX, parse_integer_between
 from ...arguments.options import Options, flag, option
+from ...datatypes.string import copied, type_name
 from ...dispatch.command import KeySpec, command, key, keys
 from ...errors import CommandError, NoSuchKeyError, RedirectError
 from ...gateway.scope import visible_slots
@@ -18,7 +19,6 @@ from ...keyspace.database import Database
 from ...keyspace.slots import random_key
 from ...networking.client import Client
 from ...resp.reply import OK, ONE, ZERO, bulk, integer, simple
-from ...values.common import copied, type_name
 
 RANDOM_KEY_TRIES_MAX = 100
 """RANDOMKEY draws again when it met an expired key, so many times at most (Redis: dbRandomKey)."""

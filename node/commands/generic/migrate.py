@@ -10,13 +10,13 @@ from pyredis_cluster.client.protocol.resp import encode_command
 
 from ...arguments.numbers import parse_integer
 from ...arguments.options import Options, as_given, everything, flag, option
+from ...datatypes.payload import dump_value
 from ...dispatch.command import KeySpec, command
 from ...errors import CommandError
 from ...keyspace.database import Value
 from ...networking.client import Client
 from ...networking.outgoing import Address, Lost
 from ...networking.peer_links import Link, LinkError
-from ...persistence.rdb.encode_values import dump_value
 from ...resp.reply import OK, simple
 
 _KEY = 3

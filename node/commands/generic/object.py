@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from typing import Any
 
+from ...datatypes.string import encoding, references
 from ...dispatch.command import command, key
 from ...dispatch.docs import container_help
 from ...errors import CommandError
 from ...keyspace.accesses import AccessMetric
 from ...networking.client import Client
 from ...resp.reply import bulk, integer
-from ...values.common import encoding, references
 
 
 def _value(client: Client, args: list[bytes]) -> Any:

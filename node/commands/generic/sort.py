@@ -19,7 +19,7 @@ from ...native.binding import native
 from ...networking.client import CLIENT_SCRIPT, Client
 from ...resp.reply import bulk_array, integer
 from ...values.hash import Hash
-from ...values.list import List
+from ...values.list.list import List
 from ...values.packed import has_field_ttls, unpacked
 from ...values.set import Set
 from ...values.sorted_set import SortedSet

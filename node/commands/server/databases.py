@@ -12,13 +12,13 @@ from ...arguments.glob import matcher
 from ...arguments.numbers import INT_MAX, parse_cursor, parse_integer_between
 from ...arguments.options import option
 from ...arguments.scan_options import ScanOptions, scan_reply
+from ...datatypes.string import type_name
 from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_
 from ...gateway.scope import check_script_scope, scan_database, visible_slots
 from ...keyspace.database import Database, Value
 from ...networking.client import Client
 from ...resp.reply import OK, bulk_array, integer
-from ...values.common import type_name
 
 
 @command(

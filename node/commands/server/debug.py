@@ -22,6 +22,8 @@ from ...arguments.numbers import parse_integer, parse_non_negative
 from ...arguments.options import Options, flag
 from ...config.kinds import parse_memory
 from ...config.rewrite import rewrite
+from ...datatypes.payload import dump_value
+from ...datatypes.string import encoding
 from ...dispatch.command import command
 from ...errors import CommandError, NoSuchKeyError, SyntaxError_, as_text, subcommand_error
 from ...keyspace.accesses import AccessMetric
@@ -29,10 +31,8 @@ from ...keyspace.digest import dataset_digest, hexadecimal, value_digest
 from ...keyspace.field_expiry import shift_expiry_times
 from ...networking.client import CLIENT_SCRIPT, Client
 from ...observability.info.sections import LRU_CLOCK_MASK
-from ...persistence.rdb.encode_values import dump_value
 from ...resp.reply import OK, array, bulk, help_lines, integer, simple
 from ...security.protected import is_allowed
-from ...values.common import encoding
 from ...values.hash import Hash
 from ...values.packed import unpacked
 from ...values.sorted_set import SortedSet

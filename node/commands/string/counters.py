@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from ...arguments.long_double import add, format_long_double, overflows, parse_long_double
 from ...arguments.numbers import INT64_MAX, INT64_MIN, integer_or_none, parse_integer
+from ...datatypes.string import SHARED_COUNT, SHARED_INTEGERS
 from ...dispatch.command import command, key
 from ...errors import CommandError, NotIntegerError, WrongTypeError
 from ...networking.client import Client
 from ...resp.reply import bulk, integer
-from ...values.common import SHARED_COUNT, SHARED_INTEGERS
 
 
 def _increment(client: Client, name: bytes, delta: int) -> bytes:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from pyredis_cluster.client.protocol.resp import encode_command
 
-from ...migration.key_commands import rebuild
+from ...datatypes.rewrite import rebuild
 from ..files import temporary_path, write_file
 from ..fork import Child, Report
 from ..rdb.writer import Progress

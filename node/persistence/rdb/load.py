@@ -7,13 +7,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from ...datatypes.base import Limits
 from ...encodings.errors import RdbFormatError
 from ...keyspace.field_expiry import index_hash
 from ...keyspace.keyspace import Keyspace
 from ...native.binding import native
 from ...values.expiring_hash import ExpiringHash
 from ...values.packed import COLLECTIONS, packed
-from .decode_values import Limits
 from .reader import Entry, SnapshotReader
 
 log = logging.getLogger("pyredis")

@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from ...datatypes.base import Limits, packed_thresholds, read_value
+from ...datatypes.readers import PartsReader
+from ...encodings import rdb
 from ...encodings.crc64 import crc64
 from ...encodings.errors import RdbFormatError
 from ...keyspace.database import Value
 from ...native.binding import overridden_in_c
-from . import format as rdb
-from .decode_values import Limits, packed_thresholds, read_value
-from .incremental import PartsReader
 
 HEADER_BYTES: Final = 9
 CHECKSUM_BYTES: Final = 8

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
+from ...datatypes.payload import ENCODERS
+from ...encodings import rdb
 from ...encodings.crc64 import crc64
 from ...keyspace.database import Database, Value
 from ...keyspace.keyspace import Keyspace
@@ -15,8 +17,6 @@ from ...native.binding import overridden_in_c
 from ...values.expiry_index import ExpiryIndex
 from ...values.table import Mapping
 from ...version import REDIS_VERSION
-from . import format as rdb
-from .encode_values import ENCODERS
 
 CHUNK_BYTES: Final = 1 << 16
 _SHORT_BYTES: Final = 64

@@ -7,9 +7,9 @@ from random import Random
 from typing import TYPE_CHECKING
 
 import pytest
+from pyredis_cluster.node.datatypes.string import encoding, type_name
 from pyredis_cluster.node.dispatch.command import Command
 from pyredis_cluster.node.dispatch.docs import subcommands_of
-from pyredis_cluster.node.values.common import encoding, type_name
 from pyredis_cluster.node.values.packed import Packed, kind_of, packed, unpacked
 
 if TYPE_CHECKING:

@@ -7,8 +7,7 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from pyredis_cluster.node.encodings import lzf
-from pyredis_cluster.node.persistence.rdb import format as rdb
+from pyredis_cluster.node.encodings import lzf, rdb
 
 pytestmark = pytest.mark.requires("c-extension")
 PART = st.binary(min_size=1, max_size=12)

@@ -15,10 +15,10 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
+from pyredis_cluster.node.datatypes import rewrite as rebuild
 from pyredis_cluster.node.journal.stream import Stream as Replay
 from pyredis_cluster.node.keyspace.digest import value_digest
 from pyredis_cluster.node.migration import export, snapshot
-from pyredis_cluster.node.migration import key_commands as rebuild
 from pyredis_cluster.node.migration.job import JobState
 from pyredis_cluster.node.networking.client import CLIENT_PRIMARY
 from pyredis_cluster.node.networking.connection import Connection

@@ -28,7 +28,7 @@ from pyredis_cluster.node.keyspace.keyspace import Keyspace
 from pyredis_cluster.node.native.binding import native, originals
 from pyredis_cluster.node.values.expiry_index import ExpiryIndex
 from pyredis_cluster.node.values.hash import Hash
-from pyredis_cluster.node.values.list import List
+from pyredis_cluster.node.values.list.list import List
 from pyredis_cluster.node.values.set import HASHTABLE, Set
 from pyredis_cluster.node.values.sorted_set import LISTPACK, SKIPLIST, SortedSet
 from pyredis_cluster.node.values.table import Table, random_key, table_if_large

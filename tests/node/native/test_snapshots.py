@@ -12,16 +12,10 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.node.clock import Clock
+from pyredis_cluster.node.datatypes.base import DefaultLimits, build_hash, build_list, build_set, build_sorted_set
 from pyredis_cluster.node.keyspace.digest import dataset_digest
 from pyredis_cluster.node.keyspace.keyspace import Keyspace
 from pyredis_cluster.node.persistence.fork import private_dirty_bytes
-from pyredis_cluster.node.persistence.rdb.decode_values import (
-    DefaultLimits,
-    build_hash,
-    build_list,
-    build_set,
-    build_sorted_set,
-)
 from pyredis_cluster.node.persistence.rdb.load import load_entries
 from pyredis_cluster.node.persistence.rdb.reader import SnapshotReader
 from pyredis_cluster.node.persistence.rdb.writer import write_snapshot

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from pyredis_cluster.node.values.list import LISTPACK, QUICKLIST, List
+from pyredis_cluster.node.values.list.list import LISTPACK, QUICKLIST, List
 
 FILL = -2
 

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 import hiredis
 import pytest
-from pyredis_cluster.node.migration.key_commands import rebuild
-from pyredis_cluster.node.persistence.rdb.encode_values import seal
+from pyredis_cluster.node.datatypes.payload import seal
+from pyredis_cluster.node.datatypes.rewrite import rebuild
 
 from tests.support.node import START_MS, Node
 

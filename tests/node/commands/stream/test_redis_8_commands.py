@@ -7,10 +7,10 @@ from random import Random
 from typing import Any
 
 import pytest
+from pyredis_cluster.node.datatypes.rewrite import rebuild
+from pyredis_cluster.node.encodings import rdb
 from pyredis_cluster.node.memory import reclaiming
-from pyredis_cluster.node.migration.key_commands import rebuild
 from pyredis_cluster.node.networking.client import CLIENT_PRIMARY, Client
-from pyredis_cluster.node.persistence.rdb import format as rdb
 
 from tests.node.commands.stream.test_basic import served, wait
 from tests.support.node import START_MS, Node

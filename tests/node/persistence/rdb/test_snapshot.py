@@ -12,18 +12,17 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.node.clock import Clock
-from pyredis_cluster.node.encodings import intset, listpack
+from pyredis_cluster.node.datatypes import payload as encode
+from pyredis_cluster.node.datatypes.base import DefaultLimits
+from pyredis_cluster.node.encodings import intset, listpack, rdb
 from pyredis_cluster.node.encodings.crc64 import crc64
 from pyredis_cluster.node.encodings.errors import RdbFormatError
 from pyredis_cluster.node.keyspace.keyspace import Keyspace
-from pyredis_cluster.node.persistence.rdb import encode_values as encode
-from pyredis_cluster.node.persistence.rdb import format as rdb
-from pyredis_cluster.node.persistence.rdb.decode_values import DefaultLimits
 from pyredis_cluster.node.persistence.rdb.reader import Entry, SnapshotReader
 from pyredis_cluster.node.persistence.rdb.writer import aux_fields, write_snapshot
 from pyredis_cluster.node.values.expiring_hash import ExpiringHash
 from pyredis_cluster.node.values.hash import Hash
-from pyredis_cluster.node.values.list import List
+from pyredis_cluster.node.values.list.list import List
 from pyredis_cluster.node.values.packed import unpacked
 from pyredis_cluster.node.values.set import Set
 from pyredis_cluster.node.values.sorted_set import LISTPACK, SKIPLIST, SortedSet

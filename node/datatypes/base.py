@@ -11,22 +11,21 @@ from itertools import chain
 from math import isnan
 from typing import Final, Protocol
 
-from ...encodings import intset, listpack, ziplist, zipmap
-from ...encodings.errors import RdbFormatError
-from ...keyspace.database import Value
-from ...native.binding import native
-from ...values.hash import Hash
-from ...values.list import List
-from ...values.list_limits import SAFETY_BYTES, size_class_bytes
-from ...values.packed import PACKED_MAX_ELEMENTS
-from ...values.set import Set, SetLimits
-from ...values.sorted_set import LISTPACK as ZSET_LISTPACK
-from ...values.sorted_set import SKIPLIST, SortedSet
-from ...values.table import DICT_MAX_ENTRIES
-from . import format as rdb
-from .expiring_hashes import read_expiring_hash
-from .incremental import PartsReader
-from .streams import StreamReader
+from ..encodings import intset, listpack, rdb, ziplist, zipmap
+from ..encodings.errors import RdbFormatError
+from ..keyspace.database import Value
+from ..native.binding import native
+from ..values.hash import Hash
+from ..values.list.limits import SAFETY_BYTES, size_class_bytes
+from ..values.list.list import List
+from ..values.packed import PACKED_MAX_ELEMENTS
+from ..values.set import Set, SetLimits
+from ..values.sorted_set import LISTPACK as ZSET_LISTPACK
+from ..values.sorted_set import SKIPLIST, SortedSet
+from ..values.table import DICT_MAX_ENTRIES
+from .hash import read_expiring_hash
+from .readers import PartsReader
+from .stream import StreamReader
 
 
 class Limits(SetLimits, Protocol):

@@ -11,8 +11,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import chain, islice
 
-from ..native.binding import overridden_in_c
-from .list_blocks import (
+from ...native.binding import overridden_in_c
+from .blocks import (
     BLOCK_ELEMENTS,
     BLOCK_MAX_BYTES,
     END_ELEMENTS,
@@ -32,7 +32,7 @@ from .list_blocks import (
     runs,
     without,
 )
-from .list_limits import (
+from .limits import (
     ANY_FITS_BYTES,
     HEADER_BYTES,
     NONE_SHRINKS_BYTES,

@@ -10,24 +10,23 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
 from typing import Any, Final
 
-from ...encodings import intset, listpack
-from ...encodings.crc64 import crc64
-from ...encodings.errors import RdbFormatError
-from ...keyspace.database import Value
-from ...resp.reply import format_double
-from ...values import hash as hash_values
-from ...values import list as list_values
-from ...values import set as set_values
-from ...values import sorted_set as sorted_set_values
-from ...values.expiring_hash import ExpiringHash
-from ...values.list_limits import entry_bytes
-from ...values.packed import Packed, unpack
-from ...values.stream.stream import Stream
-from . import format as rdb
-from .decode_values import Limits, flatten_scores, read_value
-from .expiring_hashes import encode_expiring_hash
-from .incremental import PartsReader
-from .streams import encode_stream, stream_type
+from ..encodings import intset, listpack, rdb
+from ..encodings.crc64 import crc64
+from ..encodings.errors import RdbFormatError
+from ..keyspace.database import Value
+from ..resp.reply import format_double
+from ..values import hash as hash_values
+from ..values import set as set_values
+from ..values import sorted_set as sorted_set_values
+from ..values.expiring_hash import ExpiringHash
+from ..values.list import list as list_values
+from ..values.list.limits import entry_bytes
+from ..values.packed import Packed, unpack
+from ..values.stream.stream import Stream
+from .base import Limits, flatten_scores, read_value
+from .hash import encode_expiring_hash
+from .readers import PartsReader
+from .stream import encode_stream, stream_type
 
 PIECE_MAX_STRINGS: Final = 512
 """A large collection is written so many strings at a time."""

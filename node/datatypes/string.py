@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from ..arguments.numbers import INT64_MAX_CHARS, integer_or_none
-from .packed import Packed, encoding_of, type_name_of
+from ..values.packed import Packed, encoding_of, type_name_of
 
 EMBEDDED_STRING_MAX_BYTES = 44
 """Redis: OBJ_ENCODING_EMBSTR_SIZE_LIMIT."""

@@ -11,20 +11,20 @@ from collections.abc import Callable, Container, Generator, Iterator
 from itertools import islice
 from typing import Any, Final
 
-from ...encodings.errors import RdbFormatError
-from ...native.binding import native
-from ...values.stream.block import SEQUENCE_BITS, UINT64_MAX, validate_block
-from ...values.stream.groups import DELIVERIES_MAX, NEVER, READ_UNKNOWN, Consumer, Group
-from ...values.stream.idempotency import (
+from ..encodings import rdb
+from ..encodings.errors import RdbFormatError
+from ..native.binding import native
+from ..values.stream.block import SEQUENCE_BITS, UINT64_MAX, validate_block
+from ..values.stream.groups import DELIVERIES_MAX, NEVER, READ_UNKNOWN, Consumer, Group
+from ..values.stream.idempotency import (
     DURATION_DEFAULT_SECONDS,
     DURATION_MAX_SECONDS,
     ENTRIES_DEFAULT,
     ENTRIES_MAX,
     Producers,
 )
-from ...values.stream.stream import Stream
-from . import format as rdb
-from .incremental import PartsReader
+from ..values.stream.stream import Stream
+from .readers import PartsReader
 
 ID_BYTES: Final = 16
 PIECE_MAX_ENTRIES: Final = 512

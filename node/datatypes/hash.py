@@ -11,14 +11,13 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
-from ...encodings import listpack
-from ...encodings.errors import RdbFormatError
-from ...values.expiring_hash import LISTPACK_EX, ExpiringHash
-from . import format as rdb
-from .incremental import PartsReader
+from ..encodings import listpack, rdb
+from ..encodings.errors import RdbFormatError
+from ..values.expiring_hash import LISTPACK_EX, ExpiringHash
+from .readers import PartsReader
 
 if TYPE_CHECKING:
-    from .decode_values import Limits
+    from .base import Limits
 
 TIME_MAX_MS: Final = (1 << 48) - 1
 """Redis: EB_EXPIRE_TIME_MAX."""

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from msgpack import Packer, unpackb
 
-from ..native.binding import overridden_in_c
+from ...native.binding import overridden_in_c
 
 BLOCK_ELEMENTS: Final = 128
 BLOCK_MAX_BYTES: Final = 1 << 16

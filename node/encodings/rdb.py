@@ -9,10 +9,10 @@ from __future__ import annotations
 import struct
 from typing import Final
 
-from ...arguments.numbers import integer_or_none
-from ...encodings.errors import RdbFormatError
-from ...encodings.lzf import compress, decompress
-from ...native.binding import native
+from ..arguments.numbers import integer_or_none
+from ..native.binding import native
+from .errors import RdbFormatError
+from .lzf import compress, decompress
 
 MAGIC: Final = b"REDIS"
 MAGIC_VALKEY: Final = b"VALKEY"

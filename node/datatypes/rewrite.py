@@ -13,11 +13,10 @@ from typing import Final
 
 from ..journal.optional import configuration_entry, if_known
 from ..keyspace.database import Value
-from ..persistence.rdb.encode_values import dump_value
 from ..resp.reply import format_double
 from ..values.expiring_hash import ExpiringHash
 from ..values.hash import Hash
-from ..values.list import List
+from ..values.list.list import List
 from ..values.packed import unpacked
 from ..values.set import Set
 from ..values.sorted_set import SortedSet
@@ -25,6 +24,7 @@ from ..values.stream.groups import Group
 from ..values.stream.idempotency import Producers
 from ..values.stream.ids import claim_command, format_id
 from ..values.stream.stream import Stream
+from .payload import dump_value
 
 ELEMENTS_MAX: Final = 512
 """The most elements in one command. Even, because hashes and sorted sets are written in pairs."""
