@@ -17,8 +17,8 @@ from pathlib import Path
 
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
-from pyredis_cluster.node.datatypes.base import DefaultLimits
-from pyredis_cluster.node.datatypes.payload import dump_value, encoded
+from pyredis_cluster.node.datatypes.base import DefaultLimits, encode_value
+from pyredis_cluster.node.datatypes.payload import dump_value
 from pyredis_cluster.node.encodings.errors import RdbFormatError
 from pyredis_cluster.node.keyspace.database import Value
 from pyredis_cluster.node.persistence.rdb.reader import Entry, SnapshotReader
@@ -158,7 +158,7 @@ def _validate(chunks: Iterator[_Chunk], owners: Owners) -> None:
             for database, key, value, _ in chunk.entries:
                 owner = owners.find_owner(database, key)
                 # A stream's RDB type depends on the features that it uses.
-                case = owner, database, encoded(value)[0] if isinstance(value, Stream) else type(value)
+                case = owner, database, encode_value(value)[0] if isinstance(value, Stream) else type(value)
                 if case not in tried:
                     tried.add(case)
                     _try_restore(links[owner], owners, database, key, value)

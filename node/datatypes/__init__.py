@@ -1,1 +1,8 @@
-"""x"""
+"""The registry of value types, and the built-in types.
+
+`values` holds the data structures. This package describes how each is saved, loaded, measured, hashed and rewritten.
+"""
+
+from . import hash, list, set, stream, string, zset
+
+__all__ = ["hash", "list", "set", "stream", "string", "zset"]

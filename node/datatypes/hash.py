@@ -1,152 +1,196 @@
-"""Hashes of which fields have times, as bytes of the RDB format: Redis's forms since 7.4, and Valkey's since 9.0.
+"""The hash type, with and without field TTLs.
 
-Redis: the earliest time, then either one listpack of (field, value, time or 0), with the earliest first, or each field
-with its time, counted from the earliest one: 1 is that itself, 0 is none. Before the release of 7.4 the earliest time
-was left out, and times were absolute. Valkey: each field with its value and its time, or -1.
+Redis (since 7.4) saves a hash with TTLs as its earliest expiry time, followed either by a listpack of (field, value,
+time or 0) or by each field with a relative time: 0 for none, 1 for the earliest. The PRE_GA types have no earliest time
+and use absolute times. Valkey (since 9.0) saves each field with its value and its absolute time, or -1.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from itertools import chain, groupby, islice
+from typing import Final
 
-from ..encodings import listpack, rdb
+from ..encodings import listpack, rdb, ziplist, zipmap
 from ..encodings.errors import RdbFormatError
 from ..values.expiring_hash import LISTPACK_EX, ExpiringHash
-from .readers import PartsReader
-
-if TYPE_CHECKING:
-    from .base import Limits
+from ..values.hash import LISTPACK, Hash
+from ..values.table import Mapping
+from .base import Commands, Encoded, Limits, Loaded, ValueType, register
+from .digest import hash_pair, mix_unordered
+from .readers import CHUNK_ELEMENTS, PartsReader, StringsReader, read_blob, write_strings
+from .rewrite import batched_commands, batches
+from .sizes import extrapolate, mapping_bytes, ttl_bytes
 
 TIME_MAX_MS: Final = (1 << 48) - 1
 """Redis: EB_EXPIRE_TIME_MAX."""
 
-PIECE_MAX_FIELDS: Final = 256
-_NEVER: Final = -1
+_VALKEY_NO_TTL: Final = -1
+_BLOB_DECODERS: Final = {
+    rdb.TYPE_HASH_ZIPMAP: zipmap.decode,
+    rdb.TYPE_HASH_ZIPLIST: ziplist.decode,
+    rdb.TYPE_HASH_LISTPACK: listpack.decode,
+}
+_TYPES_WITH_TTLS: Final = (
+    rdb.TYPE_HASH_METADATA_PRE_GA,
+    rdb.TYPE_HASH_LISTPACK_EX_PRE_GA,
+    rdb.TYPE_HASH_METADATA,
+    rdb.TYPE_HASH_LISTPACK_EX,
+    rdb.TYPE_VALKEY_HASH_2,
+)
 
 
-def encode_expiring_hash(value: ExpiringHash) -> tuple[int, Iterator[bytes]]:
-    """encode_expiring_hash(hash) -> its type in the RDB format, and its bytes in pieces."""
-    if value.encoding == LISTPACK_EX:
-        return rdb.TYPE_HASH_LISTPACK_EX, _listpack(value)
-    return rdb.TYPE_HASH_METADATA, _fields(value)
+@register
+class HashType(ValueType[Hash]):
+    name = b"hash"
+    classes = (Hash, ExpiringHash)
+    group = acl_category = "hash"
+    event_class = "h"
+    rdb_types = (rdb.TYPE_HASH, *_BLOB_DECODERS, *_TYPES_WITH_TTLS)
+    object_type = 4
+
+    def encoding(self, value: Hash) -> bytes:
+        return value.encoding
+
+    def copy(self, value: Hash) -> Hash:
+        return value.copy()
+
+    def content_bytes(self, value: Hash, samples: int) -> int:
+        size = mapping_bytes(_all_fields(value), samples)
+        if isinstance(value, ExpiringHash):
+            size += extrapolate(map(ttl_bytes, value.fields.times), len(value.fields.times), samples)
+        return size
+
+    def digest(self, value: Hash, digest: int) -> int:
+        with_ttl = value.fields.times if isinstance(value, ExpiringHash) else ()
+        items = _all_fields(value).items()
+        return mix_unordered(digest, (hash_pair(*item, has_ttl=item[0] in with_ttl) for item in items))
+
+    def save(self, value: Hash) -> Encoded:
+        if isinstance(value, ExpiringHash):
+            if value.encoding == LISTPACK_EX:
+                return rdb.TYPE_HASH_LISTPACK_EX, _write_listpack_with_ttls(value)
+            return rdb.TYPE_HASH_METADATA, _write_fields_with_ttls(value)
+        strings = chain.from_iterable(value.fields.items())
+        if value.encoding == LISTPACK:
+            return rdb.TYPE_HASH_LISTPACK, (rdb.encode_string(listpack.encode(strings)),)
+        return rdb.TYPE_HASH, write_strings(len(value), strings)
+
+    def load(self, rdb_type: int, buffer: bytes, position: int, limits: Limits) -> Loaded:
+        if rdb_type in _TYPES_WITH_TTLS:
+            return _load_with_ttls(rdb_type, buffer, position, limits)
+        if rdb_type in _BLOB_DECODERS:
+            return read_blob(buffer, position, lambda blob: build_hash(_BLOB_DECODERS[rdb_type](blob), limits))
+        count, position = rdb.read_length(buffer, position)
+        return StringsReader(2 * count, build_hash), position
+
+    def rewrite(self, key: bytes, value: Hash) -> Commands:
+        yield from batched_commands([b"HSET", key], chain.from_iterable(_all_fields(value).items()))
+        if isinstance(value, ExpiringHash):
+            times = value.fields.times
+            for when_ms, run in groupby(times, times.get):
+                for fields in batches(run):
+                    yield [b"HPEXPIREAT", key, b"%d" % (when_ms or 0), b"FIELDS", b"%d" % len(fields), *fields]
 
 
-def _listpack(value: ExpiringHash) -> Iterator[bytes]:
+def _all_fields(value: Hash) -> Mapping[bytes]:
+    """Return the fields, including expired ones."""
+    return value.fields.entries if isinstance(value, ExpiringHash) else value.fields
+
+
+def build_hash(elements: list[bytes], limits: Limits) -> Hash | None:
+    if not elements:
+        return None
+    if len(elements) & 1:
+        raise RdbFormatError("hash field has no value")
+    items = zip(elements[::2], elements[1::2], strict=True)
+    value = Hash.of(items, limits.hash_max_listpack_entries, limits.hash_max_listpack_value)
+    if len(value) * 2 != len(elements):
+        raise RdbFormatError("duplicate hash fields")
+    return value
+
+
+def _write_listpack_with_ttls(value: ExpiringHash) -> Iterator[bytes]:
     entries, times = value.fields.entries, value.fields.times
-    # Redis deletes from the front until it meets a field that lives on.
-    set_expiry_time = sorted((when_ms, field) for field in times if (when_ms := times.get(field)) is not None)
-    parts = [part for when_ms, field in set_expiry_time for part in (field, entries[field], b"%d" % when_ms)]
-    parts += [part for field, text in entries.items() if field not in times for part in (field, text, b"0")]
+    # Sorted by time, because Redis expires fields from the front until it meets a live one.
+    expiring = sorted((when_ms, field) for field in times if (when_ms := times.get(field)) is not None)
+    parts = [part for when_ms, field in expiring for part in (field, entries[field], b"%d" % when_ms)]
+    parts += [part for field, data in entries.items() if field not in times for part in (field, data, b"0")]
     yield rdb.INT64.pack(times.first_ms())
     yield rdb.encode_string(listpack.encode(parts))
 
 
-def _fields(value: ExpiringHash) -> Iterator[bytes]:
-    fields = value.fields
-    first_ms = fields.times.first_ms()
-    yield rdb.INT64.pack(first_ms) + rdb.encode_length(len(fields))
-    encode_string, encode_length, time_of = rdb.encode_string, rdb.encode_length, fields.times.get
-    rest = iter(fields.entries.items())
-    while piece := [*islice(rest, PIECE_MAX_FIELDS)]:
-        yield b"".join(
-            [
-                encode_length(0 if (when_ms := time_of(field)) is None else when_ms - first_ms + 1)
-                + encode_string(field)
-                + encode_string(text)
-                for field, text in piece
-            ]
-        )
+def _write_fields_with_ttls(value: ExpiringHash) -> Iterator[bytes]:
+    times = value.fields.times
+    first_ms = times.first_ms()
+    yield rdb.INT64.pack(first_ms) + rdb.encode_length(len(value))
+
+    def encode(item: tuple[bytes, bytes]) -> bytes:
+        when_ms = times.get(item[0])
+        relative_ms = 0 if when_ms is None else when_ms - first_ms + 1
+        return rdb.encode_length(relative_ms) + rdb.encode_string(item[0]) + rdb.encode_string(item[1])
+
+    remaining = iter(value.fields.entries.items())
+    while chunk := b"".join(map(encode, islice(remaining, CHUNK_ELEMENTS))):
+        yield chunk
 
 
-def read_listpack(blob: bytes, limits: Limits) -> Any:
-    """read_listpack(blob, limits) -> the hash of (field, value, time or 0) in a listpack; None if it is empty. O(n)."""
-    parts = listpack.decode(blob)
+def _load_with_ttls(rdb_type: int, buffer: bytes, position: int, limits: Limits) -> Loaded:
+    first_ms = 1
+    if rdb_type in (rdb.TYPE_HASH_METADATA, rdb.TYPE_HASH_LISTPACK_EX):
+        first_ms, position = rdb.read_int64(buffer, position)
+        if not 0 <= first_ms <= TIME_MAX_MS + 1:
+            raise RdbFormatError("earliest expiry time of a hash is out of range", position)
+    if rdb_type in (rdb.TYPE_HASH_LISTPACK_EX, rdb.TYPE_HASH_LISTPACK_EX_PRE_GA):
+        return read_blob(buffer, position, lambda blob: _build_from_triples(listpack.decode(blob), limits))
+    count, position = rdb.read_length(buffer, position)
+    return _FieldsReader(rdb_type, count, first_ms - 1), position
+
+
+def _build_from_triples(parts: list[bytes], limits: Limits) -> Hash | None:
     if len(parts) % 3:
-        raise RdbFormatError("hash field without a value or a time")
-    times = {}
-    for field, text in zip(parts[::3], parts[2::3], strict=True):
-        if not text.isdigit():
-            raise RdbFormatError("time of a hash field that is no number")
-        times[field] = int(text)
-    return _built(dict(zip(parts[::3], parts[1::3], strict=True)), times, len(parts) // 3, limits)
+        raise RdbFormatError("hash field has no value or no expiry time")
+    if not all(map(bytes.isdigit, parts[2::3])):
+        raise RdbFormatError("expiry time of a hash field is not a number")
+    entries = dict(zip(parts[::3], parts[1::3], strict=True))
+    times = dict(zip(parts[::3], map(int, parts[2::3]), strict=True))
+    return _build_with_ttls(entries, times, len(parts) // 3, limits)
 
 
-def _built(entries: dict[bytes, bytes], times: dict[bytes, int], count: int, limits: Limits) -> Any:
+def _build_with_ttls(entries: dict[bytes, bytes], times: dict[bytes, int], count: int, limits: Limits) -> Hash | None:
     if len(entries) != count:
         raise RdbFormatError("duplicate hash fields")
     if not entries:
         return None
-    if max(times.values()) > TIME_MAX_MS:
-        raise RdbFormatError("time of a hash field that is out of range")
+    if min(times.values()) < 0 or max(times.values()) > TIME_MAX_MS:
+        raise RdbFormatError("expiry time of a hash field is out of range")
     times = {field: when_ms for field, when_ms in times.items() if when_ms}
-    entries_max, value_max_bytes = limits.hash_max_listpack_entries, limits.hash_max_listpack_value
-    return ExpiringHash.with_ttls(entries, times, entries_max, value_max_bytes)
+    return ExpiringHash.with_ttls(entries, times, limits.hash_max_listpack_entries, limits.hash_max_listpack_value)
 
 
-class ExpiringHashReader(PartsReader):
-    """Reads a hash that is written field by field; `first_ms` is what Redis's times are counted from, 0 if absolute."""
+class _FieldsReader(PartsReader):
+    """Decodes fields with TTLs. Redis's expiry times are relative to `base_ms`."""
 
-    __slots__ = ("_count", "_entries", "_first_ms", "_read_one", "_times")
-
-    def __init__(self, value_type: int, count: int, first_ms: int = 0) -> None:
+    def __init__(self, rdb_type: int, count: int, base_ms: int) -> None:
         super().__init__(count)
+        self._is_valkey = rdb_type == rdb.TYPE_VALKEY_HASH_2
         self._count = count
-        self._first_ms = first_ms
+        self._base_ms = base_ms
         self._entries: dict[bytes, bytes] = {}
         self._times: dict[bytes, int] = {}
-        self._read_one = self._read_valkey if value_type == rdb.TYPE_VALKEY_HASH_2 else self._read_redis
 
-    def read(self, buffer: bytes, position: int) -> int:
-        """read(buffer, position) -> the position after what was taken. Raises Short if that is nothing."""
-        start = position
-        try:
-            while self.remaining:
-                position = self._read_one(buffer, position)
-                self.remaining -= 1
-        except rdb.NeedMoreData:
-            if position == start:
-                raise
+    def read_parts(self, buffer: bytes, position: int) -> int:
+        if not self._is_valkey:
+            relative_ms, position = rdb.read_length(buffer, position)
+            when_ms = relative_ms and relative_ms + self._base_ms
+        field, position = rdb.read_string(buffer, position)
+        data, position = rdb.read_string(buffer, position)
+        if self._is_valkey:
+            when_ms, position = rdb.read_int64(buffer, position)
+        self._entries[field] = data
+        self._times[field] = 0 if when_ms == _VALKEY_NO_TTL else when_ms
+        self.remaining -= 1
         return position
 
-    def _read_redis(self, buffer: bytes, position: int) -> int:
-        after_ms, position = rdb.read_length(buffer, position)
-        field, position = rdb.read_string(buffer, position)
-        self._entries[field], position = rdb.read_string(buffer, position)
-        self._times[field] = after_ms and after_ms + self._first_ms
-        return position
-
-    def _read_valkey(self, buffer: bytes, position: int) -> int:
-        field, position = rdb.read_string(buffer, position)
-        text, position = rdb.read_string(buffer, position)
-        stop = position + rdb.INT64.size
-        if stop > len(buffer):
-            raise rdb.NeedMoreData(stop)
-        when_ms = rdb.INT64.unpack_from(buffer, position)[0]
-        if when_ms < _NEVER:
-            raise RdbFormatError("time of a hash field that is out of range", position)
-        self._entries[field] = text
-        self._times[field] = 0 if when_ms == _NEVER else when_ms
-        return stop
-
-    def build(self, limits: Limits) -> Any:
-        """build(limits) -> the hash, or None if it has no field. `remaining` is 0."""
-        return _built(self._entries, self._times, self._count, limits)
-
-
-def read_expiring_hash(value_type: int, buffer: bytes, position: int, limits: Limits) -> tuple[Any, int]:
-    """read_expiring_hash(type, buffer, position, limits) -> (hash or a `PartsReader`, position), as `read_value`."""
-    first_ms = 0
-    if value_type in (rdb.TYPE_HASH_METADATA, rdb.TYPE_HASH_LISTPACK_EX):
-        if position + rdb.INT64.size > len(buffer):
-            raise rdb.NeedMoreData(position + rdb.INT64.size)
-        first_ms = rdb.INT64.unpack_from(buffer, position)[0]
-        if not 0 <= first_ms <= TIME_MAX_MS + 1:
-            raise RdbFormatError("earliest time of a hash that is out of range", position)
-        position += rdb.INT64.size
-    if value_type in (rdb.TYPE_HASH_LISTPACK_EX, rdb.TYPE_HASH_LISTPACK_EX_PRE_GA):
-        blob, after = rdb.read_string(buffer, position)
-        return read_listpack(blob, limits), after
-    count, position = rdb.read_length(buffer, position)
-    return ExpiringHashReader(value_type, count, first_ms - 1 if value_type == rdb.TYPE_HASH_METADATA else 0), position
+    def build(self, limits: Limits) -> Hash | None:
+        return _build_with_ttls(self._entries, self._times, self._count, limits)

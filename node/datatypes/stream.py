@@ -1,18 +1,22 @@
-"""The RDB encoding of streams: the blocks as they are in memory, then the IDs, groups and consumers.
+"""The stream type.
 
-Streams are written as type 19, which Redis 7.0 can read, unless they use features of Redis 8.6 (type 26) or 8.8
-(type 27). Input is validated completely, so an accepted stream is consistent here and in Redis.
+A stream is saved as its blocks, followed by its IDs, groups and consumers. It is written as RDB type 19, which Redis
+7.0 can read, unless it uses features of Redis 8.6 (type 26) or 8.8 (type 27). Input is validated completely, so an
+accepted stream is consistent here and in Redis.
 """
 
 from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Container, Generator, Iterator
-from itertools import islice
+from heapq import merge
+from itertools import groupby, islice
+from operator import itemgetter
 from typing import Any, Final
 
 from ..encodings import rdb
 from ..encodings.errors import RdbFormatError
+from ..journal.optional import configuration_entry, if_known
 from ..native.binding import native
 from ..values.stream.block import SEQUENCE_BITS, UINT64_MAX, validate_block
 from ..values.stream.groups import DELIVERIES_MAX, NEVER, READ_UNKNOWN, Consumer, Group
@@ -23,15 +27,62 @@ from ..values.stream.idempotency import (
     ENTRIES_MAX,
     Producers,
 )
+from ..values.stream.ids import claim_command, format_id
 from ..values.stream.stream import Stream
-from .readers import PartsReader
+from . import rewrite
+from .base import Commands, Encoded, Limits, Loaded, ValueType, register
+from .digest import mix_ordered
+from .readers import CHUNK_ELEMENTS, PartsReader
 
 ID_BYTES: Final = 16
-PIECE_MAX_ENTRIES: Final = 512
-"""The number of pending entries per chunk."""
-
 _PENDING = struct.Struct("<16sq")
-_TIME = struct.Struct("<q")
+
+
+@register
+class StreamType(ValueType[Stream]):
+    name = b"stream"
+    classes = (Stream,)
+    group = acl_category = "stream"
+    event_class = "t"
+    rdb_types = (
+        rdb.TYPE_STREAM_LISTPACKS,
+        rdb.TYPE_STREAM_LISTPACKS_2,
+        rdb.TYPE_STREAM_LISTPACKS_3,
+        rdb.TYPE_STREAM_LISTPACKS_4,
+        rdb.TYPE_STREAM_LISTPACKS_5,
+    )
+    object_type = 6
+
+    def encoding(self, value: Stream) -> bytes:
+        return b"stream"
+
+    def copy(self, value: Stream) -> Stream:
+        return value.copy()
+
+    def content_bytes(self, value: Stream, samples: int) -> int:
+        return value.size_bytes(samples)
+
+    def digest(self, value: Stream, digest: int) -> int:
+        for entry_id, entry in value.items():
+            digest = mix_ordered(digest, (b"%d.%d" % _halves(entry_id), *entry))
+        return digest
+
+    def save(self, value: Stream) -> Encoded:
+        return _oldest_rdb_type(value), _write_stream(value)
+
+    def load(self, rdb_type: int, buffer: bytes, position: int, limits: Limits) -> Loaded:
+        count, position = rdb.read_length(buffer, position)
+        return _StreamReader(rdb_type, count), position
+
+    def rewrite(self, key: bytes, value: Stream) -> Commands:
+        elements = value.length + sum(map(len, value.groups.values()))
+        if elements > rewrite.ELEMENTS_MAX or value.size_bytes(samples=0) > rewrite.COMMAND_MAX_BYTES:
+            yield from _rewrite_large(key, value)
+        else:
+            yield rewrite.restore_command(key, value)
+
+
+# Saving
 
 
 def _numbers(*values: int) -> bytes:
@@ -42,55 +93,57 @@ def _halves(entry_id: int) -> tuple[int, int]:
     return entry_id >> SEQUENCE_BITS, entry_id & UINT64_MAX
 
 
-def stream_type(value: Stream) -> int:
+def _oldest_rdb_type(value: Stream) -> int:
     """Return the oldest RDB type that can represent the stream. O(groups)."""
     if any(group.released for group in value.groups.values()):
         return rdb.TYPE_STREAM_LISTPACKS_5
     return rdb.TYPE_STREAM_LISTPACKS_2 if value.producers is None else rdb.TYPE_STREAM_LISTPACKS_4
 
 
-def encode_stream(value: Stream) -> Iterator[bytes]:
-    """Yield the stream's encoding as `stream_type(value)`, in chunks. O(n)."""
-    value_type = stream_type(value)
+def _write_stream(value: Stream) -> Iterator[bytes]:
+    """Yield the stream's encoding as `_oldest_rdb_type(value)`, in chunks. O(n)."""
+    rdb_type = _oldest_rdb_type(value)
     yield rdb.encode_length(len(value.block_ids()))
-    yield from _blocks(value)
+    yield from _write_blocks(value)
     ids = (*_halves(value.last_id), *_halves(value.first_id), *_halves(value.max_deleted_id))
     yield _numbers(value.length, *ids, value.entries_added, len(value.groups))
     for name, group in value.groups.items():
         yield rdb.encode_string(name) + _numbers(*_halves(group.last_id), group.entries_read & UINT64_MAX, len(group))
-        yield from _pending(group)
+        yield from _write_pending(group)
         yield rdb.encode_length(len(group.consumers))
         for consumer in group.consumers.values():
-            active = _TIME.pack(consumer.active_ms) if value_type >= rdb.TYPE_STREAM_LISTPACKS_3 else b""
-            yield rdb.encode_string(consumer.name) + _TIME.pack(consumer.seen_ms) + active
-            yield from _ids(len(consumer), group.since(0, consumer))
-        if value_type >= rdb.TYPE_STREAM_LISTPACKS_5:
+            active = rdb.INT64.pack(consumer.active_ms) if rdb_type >= rdb.TYPE_STREAM_LISTPACKS_3 else b""
+            yield rdb.encode_string(consumer.name) + rdb.INT64.pack(consumer.seen_ms) + active
+            yield from _write_ids(len(consumer), group.pending_from(0, consumer))
+        if rdb_type >= rdb.TYPE_STREAM_LISTPACKS_5:
             released = group.released_ids()
-            yield from _ids(len(released), iter(released))
-    if value_type >= rdb.TYPE_STREAM_LISTPACKS_4:
+            yield from _write_ids(len(released), iter(released))
+    if rdb_type >= rdb.TYPE_STREAM_LISTPACKS_4:
         producers = value.producers
-        yield from _producers(Producers(DURATION_DEFAULT_SECONDS, ENTRIES_DEFAULT) if producers is None else producers)
+        yield from _write_producers(
+            Producers(DURATION_DEFAULT_SECONDS, ENTRIES_DEFAULT) if producers is None else producers
+        )
 
 
-def _blocks(value: Stream) -> Iterator[bytes]:
+def _write_blocks(value: Stream) -> Iterator[bytes]:
     """Yield the ID and listpack of each block. The C version does not touch the reference counts of packed blocks."""
     block_ids, blocks, index = value.block_ids(), value.blocks, 0
     while native is not None and index < len(blocks):
-        piece, index = native.stream_blocks(block_ids, blocks, index)
-        if not piece:
+        chunk, index = native.stream_blocks(block_ids, blocks, index)
+        if not chunk:
             break
-        yield piece
+        yield chunk
     for block_id, block in value.packed_blocks(index):
         yield b"\x10%b%b" % (block_id.to_bytes(ID_BYTES), rdb.encode_string(block))
 
 
-def _ids(count: int, ids: Iterator[int]) -> Iterator[bytes]:
+def _write_ids(count: int, ids: Iterator[int]) -> Iterator[bytes]:
     yield rdb.encode_length(count)
-    while piece := [each.to_bytes(ID_BYTES) for each in islice(ids, PIECE_MAX_ENTRIES)]:
-        yield b"".join(piece)
+    while chunk := [each.to_bytes(ID_BYTES) for each in islice(ids, CHUNK_ELEMENTS)]:
+        yield b"".join(chunk)
 
 
-def _producers(producers: Producers) -> Iterator[bytes]:
+def _write_producers(producers: Producers) -> Iterator[bytes]:
     yield _numbers(producers.duration_seconds, producers.entries_max, len(producers))
     for name, entries in producers.items():
         yield rdb.encode_string(name) + rdb.encode_length(len(entries))
@@ -98,56 +151,41 @@ def _producers(producers: Producers) -> Iterator[bytes]:
     yield _numbers(producers.added, producers.duplicates)
 
 
-def _pending(group: Group) -> Iterator[bytes]:
-    ids = group.since(0)
-    while piece := [*islice(ids, PIECE_MAX_ENTRIES)]:
+def _write_pending(group: Group) -> Iterator[bytes]:
+    ids = group.pending_from(0)
+    while chunk := [*islice(ids, CHUNK_ELEMENTS)]:
         out = []
-        for entry_id in piece:
+        for entry_id in chunk:
             _, when_ms, count = group.delivery(entry_id)
             out.append(_PENDING.pack(entry_id.to_bytes(ID_BYTES), when_ms) + rdb.encode_length(count))
         yield b"".join(out)
 
 
+# Loading
+
 _Parse = Callable[[bytes, int], tuple[Any, int]]
 """A function like `read_string`, which returns a value and the position after it."""
 
 
-def _bytes(count: int) -> _Parse:
-    def parse(buffer: bytes, position: int) -> tuple[bytes, int]:
-        stop = position + count
-        if stop > len(buffer):
-            raise rdb.NeedMoreData(stop)
-        return buffer[position:stop], stop
-
-    return parse
+def _id(buffer: bytes, position: int) -> tuple[bytes, int]:
+    return rdb.read_bytes(buffer, position, ID_BYTES)
 
 
-_id = _bytes(ID_BYTES)
-_time = _bytes(_TIME.size)
-
-
-class StreamReader(PartsReader):
+class _StreamReader(PartsReader):
     """Decodes a stream of `count` blocks."""
 
-    __slots__ = ("_parts", "_stream", "_wanted")
-
-    def __init__(self, value_type: int, count: int) -> None:
+    def __init__(self, rdb_type: int, count: int) -> None:
         super().__init__(1)
         self._stream = Stream()
-        self._parts = self._read(value_type, count)
+        self._parts = self._read(rdb_type, count)
         self._wanted = next(self._parts)
 
-    def read(self, buffer: bytes, position: int) -> int:
-        start = position
+    def read_parts(self, buffer: bytes, position: int) -> int:
         try:
-            while True:
-                value, position = self._wanted(buffer, position)
-                self._wanted = self._parts.send(value)
+            value, position = self._wanted(buffer, position)
+            self._wanted = self._parts.send(value)
         except StopIteration:
             self.remaining = 0
-        except rdb.NeedMoreData:
-            if position == start:
-                raise
         except RdbFormatError as error:
             raise RdbFormatError(error.reason, max(position, error.offset)) from None
         return position
@@ -155,7 +193,7 @@ class StreamReader(PartsReader):
     def build(self, limits: object) -> Stream:
         return self._stream
 
-    def _read(self, value_type: int, count: int) -> Generator[_Parse, Any, None]:
+    def _read(self, rdb_type: int, count: int) -> Generator[_Parse, Any, None]:
         """Yield a parser for each field in turn, and receive the parsed value."""
         starts: list[int] = []
         blocks: list[bytes] = []
@@ -165,7 +203,7 @@ class StreamReader(PartsReader):
             blob = yield rdb.read_string
             block_id = int.from_bytes(name)
             if len(name) != ID_BYTES or block_id <= last_id:
-                raise RdbFormatError("stream block with a wrong ID")
+                raise RdbFormatError("stream block has an invalid ID")
             block, ids = validate_block(block_id, blob)
             last_id = ids[-1] if ids else block_id
             if block is not None:
@@ -174,18 +212,18 @@ class StreamReader(PartsReader):
                 starts.append(block_id)
                 blocks.append(block)
         if (yield rdb.read_length) != length:
-            raise RdbFormatError("stream of another length than its blocks")
+            raise RdbFormatError("stream length does not match its blocks")
         stream = self._stream = Stream.of(starts, blocks, length, first_id)
         stream.last_id = yield from _read_id()
         if stream.last_id < last_id:
-            raise RdbFormatError("stream with an entry beyond its last ID")
-        if value_type >= rdb.TYPE_STREAM_LISTPACKS_2:
+            raise RdbFormatError("stream has an entry beyond its last ID")
+        if rdb_type >= rdb.TYPE_STREAM_LISTPACKS_2:
             yield from _read_id()  # the first entry's ID, which is already known
             stream.max_deleted_id = yield from _read_id()
             stream.entries_added = yield rdb.read_length
         for _ in range((yield rdb.read_length)):
-            yield from _read_group(stream, value_type)
-        if value_type >= rdb.TYPE_STREAM_LISTPACKS_4:
+            yield from _read_group(stream, rdb_type)
+        if rdb_type >= rdb.TYPE_STREAM_LISTPACKS_4:
             yield from _read_producers(stream)
 
 
@@ -196,18 +234,18 @@ def _read_id() -> Generator[_Parse, Any, int]:
 
 
 def _read_time(first_ms: int = 0) -> Generator[_Parse, Any, int]:
-    when_ms = _TIME.unpack((yield _time))[0]
+    when_ms = yield rdb.read_int64
     if when_ms < first_ms:
-        raise RdbFormatError("stream group with an impossible time")
+        raise RdbFormatError("stream group has an invalid time")
     return int(when_ms)
 
 
-def _read_group(stream: Stream, value_type: int) -> Generator[_Parse, Any, None]:
+def _read_group(stream: Stream, rdb_type: int) -> Generator[_Parse, Any, None]:
     name = yield rdb.read_string
     if name in stream.groups:
-        raise RdbFormatError("stream with two groups of one name")
+        raise RdbFormatError("duplicate stream group name")
     group = stream.groups[name] = Group((yield from _read_id()))
-    if value_type >= rdb.TYPE_STREAM_LISTPACKS_2:
+    if rdb_type >= rdb.TYPE_STREAM_LISTPACKS_2:
         read = yield rdb.read_length
         group.entries_read = READ_UNKNOWN if read == UINT64_MAX else read
     else:
@@ -217,20 +255,20 @@ def _read_group(stream: Stream, value_type: int) -> Generator[_Parse, Any, None]
         entry_id = int.from_bytes((yield _id))
         when_ms = yield from _read_time()
         if entry_id in pending:
-            raise RdbFormatError("stream group with an entry that is pending twice")
+            raise RdbFormatError("duplicate pending stream entry")
         pending[entry_id] = when_ms, min((yield rdb.read_length), DELIVERIES_MAX)
     owners: dict[int, Consumer] = {}
     for _ in range((yield rdb.read_length)):
-        yield from _read_consumer(group, value_type, pending, owners)
+        yield from _read_consumer(group, rdb_type, pending, owners)
     released: dict[int, None] = {}
-    if value_type >= rdb.TYPE_STREAM_LISTPACKS_5:
+    if rdb_type >= rdb.TYPE_STREAM_LISTPACKS_5:
         for _ in range((yield rdb.read_length)):
             entry_id = int.from_bytes((yield _id))
             if entry_id not in pending or entry_id in owners or entry_id in released:
-                raise RdbFormatError("stream group with a released entry that isn't its own")
+                raise RdbFormatError("released stream entry is not pending, or has an owner")
             released[entry_id] = None
     if len(owners) + len(released) != len(pending):
-        raise RdbFormatError("stream group with a pending entry that is no consumer's")
+        raise RdbFormatError("pending stream entry has no consumer")
     for entry_id in sorted(owners):
         group.deliver(entry_id, owners[entry_id], *pending[entry_id])
     for entry_id in released:
@@ -238,19 +276,19 @@ def _read_group(stream: Stream, value_type: int) -> Generator[_Parse, Any, None]
 
 
 def _read_consumer(
-    group: Group, value_type: int, pending: Container[int], owners: dict[int, Consumer]
+    group: Group, rdb_type: int, pending: Container[int], owners: dict[int, Consumer]
 ) -> Generator[_Parse, Any, None]:
     name = yield rdb.read_string
     if name in group.consumers:
-        raise RdbFormatError("stream group with two consumers of one name")
+        raise RdbFormatError("duplicate stream consumer name")
     consumer = group.add_consumer(name, (yield from _read_time()))
     consumer.active_ms = consumer.seen_ms
-    if value_type >= rdb.TYPE_STREAM_LISTPACKS_3:
+    if rdb_type >= rdb.TYPE_STREAM_LISTPACKS_3:
         consumer.active_ms = yield from _read_time(NEVER)
     for _ in range((yield rdb.read_length)):
         entry_id = int.from_bytes((yield _id))
         if entry_id not in pending or entry_id in owners:
-            raise RdbFormatError("stream consumer with an entry that isn't its own")
+            raise RdbFormatError("consumer's stream entry is not pending, or has another owner")
         owners[entry_id] = consumer
 
 
@@ -258,7 +296,7 @@ def _read_producers(stream: Stream) -> Generator[_Parse, Any, None]:
     duration_seconds = yield rdb.read_length
     entries_max = yield rdb.read_length
     if not (0 < duration_seconds <= DURATION_MAX_SECONDS and 0 < entries_max <= ENTRIES_MAX):
-        raise RdbFormatError("stream with impossible limits of idempotent IDs")
+        raise RdbFormatError("stream has invalid IDMP limits")
     producers = Producers(duration_seconds, entries_max)
     for _ in range((yield rdb.read_length)):
         name = yield rdb.read_string
@@ -272,3 +310,60 @@ def _read_producers(stream: Stream) -> Generator[_Parse, Any, None]:
     is_default = (duration_seconds, entries_max) == (DURATION_DEFAULT_SECONDS, ENTRIES_DEFAULT)
     if not is_default or producers.added or producers.duplicates:
         stream.producers = producers
+
+
+# Rewriting
+
+
+def _rewrite_large(key: bytes, stream: Stream) -> Commands:
+    """Yield a RESTORE of the metadata, then one command per entry, pending entry and idempotent ID.
+
+    An entry can be pending after it was deleted, but XCLAIM accepts only entries that exist. Such entries are
+    therefore added as placeholders, claimed and deleted again.
+    """
+    yield rewrite.restore_command(key, _without_entries(stream))
+    placeholders = ((entry_id, (b"", b"")) for entry_id in _deleted_pending_ids(stream))
+    for entry_id, entry in merge(stream.items(), placeholders, key=itemgetter(0)):
+        yield [b"XADD", key, format_id(entry_id), *entry]
+    for name, group in stream.groups.items():
+        yield from _pending_entries(key, name, group)
+    for entry_id in _deleted_pending_ids(stream):
+        # XDEL raises the stream's max-deleted-entry-id, and XSETID cannot reset that to zero. XTRIM leaves it alone.
+        if stream.length and entry_id > stream.first_id:
+            yield [b"XDEL", key, format_id(entry_id)]
+        else:
+            yield [b"XTRIM", key, b"MINID", format_id(entry_id + 1)]
+    counters = [b"ENTRIESADDED", b"%d" % stream.entries_added, b"MAXDELETEDID", format_id(stream.max_deleted_id)]
+    yield [b"XSETID", key, format_id(stream.last_id), *counters]
+    if stream.producers is not None:
+        yield configuration_entry(key, stream.producers)
+        for producer, entries in stream.producers.items():
+            for idempotent_id, entry_id in entries:
+                yield if_known(key, b"XIDMPRECORD", key, producer, idempotent_id, format_id(entry_id))
+
+
+def _without_entries(stream: Stream) -> Stream:
+    empty = Stream()
+    for name, group in stream.groups.items():
+        empty.groups[name] = Group(group.last_id, group.entries_read)
+        for consumer in group.consumers.values():
+            empty.groups[name].add_consumer(consumer.name, consumer.seen_ms).active_ms = consumer.active_ms
+    if (producers := stream.producers) is not None:
+        empty.producers = Producers(producers.duration_seconds, producers.entries_max)
+        empty.producers.added = max(0, producers.added - producers.count())  # Each XIDMPRECORD adds one.
+        empty.producers.duplicates = producers.duplicates
+    return empty
+
+
+def _deleted_pending_ids(stream: Stream) -> Iterator[int]:
+    pending = merge(*(group.pending_from(0) for group in stream.groups.values()))
+    return (entry_id for entry_id, _ in groupby(pending) if stream.get(entry_id) is None)
+
+
+def _pending_entries(key: bytes, name: bytes, group: Group) -> Commands:
+    for entry_id in group.pending_from(0):
+        if group.pending[entry_id][0] is not group.released:
+            yield claim_command(key, name, group, entry_id, group.last_id)
+    for entry_id in group.released_ids():
+        options = [b"IDS", b"1", format_id(entry_id), b"RETRYCOUNT", b"%d" % group.pending[entry_id][2], b"FORCE"]
+        yield if_known(key, b"XNACK", key, name, b"FAIL", *options)

@@ -1,61 +1,62 @@
-"""What holds for values of every type: its Redis name, its encoding's name, a copy.
-
-Law: a string is `bytes`, or `bytearray` after a change in place; every other type is a class of its own with
-`type_name`, `encoding` and `copy()`, or stands packed.
-"""
+"""The string type. A value is `bytes`, or a `bytearray` once it has been modified in place."""
 
 from __future__ import annotations
 
-from typing import Any
-
 from ..arguments.numbers import INT64_MAX_CHARS, integer_or_none
-from ..values.packed import Packed, encoding_of, type_name_of
+from ..encodings import rdb
+from . import rewrite
+from .base import Commands, Encoded, Limits, Loaded, ValueType, register
+from .digest import mix
 
 EMBEDDED_STRING_MAX_BYTES = 44
 """Redis: OBJ_ENCODING_EMBSTR_SIZE_LIMIT."""
 
 SHARED_COUNT = 10_000
 SHARED_INTEGERS = tuple(b"%d" % number for number in range(SHARED_COUNT))
-"""Redis keeps each of them once, however many keys have it (OBJ_SHARED_INTEGERS). So does plain Python."""
+"""Small integers are stored once, however many keys hold them (Redis: OBJ_SHARED_INTEGERS)."""
 
 SHARED_MAX_DIGITS = len(b"%d" % (SHARED_COUNT - 1))
-SHARED_STRINGS = {text: text for text in SHARED_INTEGERS}
+SHARED_STRINGS = {number: number for number in SHARED_INTEGERS}
 
-SHARED_REFERENCES = (1 << 31) - 1
-"""What OBJECT REFCOUNT answers for a shared object (Redis: OBJ_SHARED_REFCOUNT)."""
-
-
-def type_name(value: Any) -> bytes:
-    """type_name(value) -> what TYPE answers: b"string", b"list", ..."""
-    if type(value) is bytes or type(value) is bytearray:
-        return b"string"
-    if type(value) is Packed:
-        return type_name_of(value)
-    name: bytes = value.type_name
-    return name
+_SHARED_REFCOUNT = (1 << 31) - 1
 
 
-def encoding(value: Any) -> bytes:
-    """encoding(value) -> what OBJECT ENCODING answers: b"int", b"embstr", b"raw", b"listpack", ..."""
-    if type(value) is bytes:
-        if len(value) <= INT64_MAX_CHARS and integer_or_none(value) is not None:
-            return b"int"
-        return b"embstr" if len(value) <= EMBEDDED_STRING_MAX_BYTES else b"raw"
-    if type(value) is bytearray:
-        return b"raw"
-    if type(value) is Packed:
-        return encoding_of(value)
-    name: bytes = value.encoding
-    return name
+def refcount(value: object) -> int:
+    """Return the reply to OBJECT REFCOUNT."""
+    return _SHARED_REFCOUNT if type(value) is bytes and value in SHARED_STRINGS else 1
 
 
-def references(value: Any) -> int:
-    """references(value) -> what OBJECT REFCOUNT answers: 1, or SHARED_REFERENCES for a shared integer."""
-    return SHARED_REFERENCES if type(value) is bytes and value in SHARED_STRINGS else 1
+@register
+class StringType(ValueType[bytes | bytearray]):
+    name = b"string"
+    classes = (bytes, bytearray)
+    group = acl_category = "string"
+    event_class = "$"
+    rdb_types = (rdb.TYPE_STRING,)
+    object_type = 0
 
+    def encoding(self, value: bytes | bytearray) -> bytes:
+        if type(value) is bytearray or len(value) > EMBEDDED_STRING_MAX_BYTES:
+            return b"raw"
+        return b"int" if len(value) <= INT64_MAX_CHARS and integer_or_none(value) is not None else b"embstr"
 
-def copied(value: Any) -> Any:
-    """copied(value) -> an independent value; what never changes in place is shared. O(n)."""
-    if type(value) is bytes or type(value) is Packed:
-        return value
-    return value.copy()
+    def copy(self, value: bytes | bytearray) -> bytes | bytearray:
+        return value[:]
+
+    def content_bytes(self, value: bytes | bytearray, samples: int) -> int:
+        return 0
+
+    def digest(self, value: bytes | bytearray, digest: int) -> int:
+        return mix(digest, value)
+
+    def save(self, value: bytes | bytearray) -> Encoded:
+        return rdb.TYPE_STRING, (rdb.encode_string(value),)
+
+    def load(self, rdb_type: int, buffer: bytes, position: int, limits: Limits) -> Loaded:
+        return rdb.read_string(buffer, position)
+
+    def rewrite(self, key: bytes, value: bytes | bytearray) -> Commands:
+        step = rewrite.COMMAND_MAX_BYTES
+        yield [b"SET", key, bytes(value[:step])]
+        for start in range(step, len(value), step):
+            yield [b"APPEND", key, bytes(value[start : start + step])]

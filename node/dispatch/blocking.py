@@ -7,11 +7,12 @@ milliseconds on the node's clock.
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Callable, Iterator
 from itertools import count
 from time import perf_counter_ns
 from typing import TYPE_CHECKING
+
+from sortedcontainers import SortedList
 
 from ..errors import CommandError
 from ..networking.client import CLIENT_ASKING, CLIENT_BLOCKED, CLIENT_REPLICA, CLIENT_TRUSTED, BlockedState, Client
@@ -32,16 +33,13 @@ _NEVER_PAUSED = frozenset({"client|unpause", "cluster|gateway"})
 SERVED_KEYS_MAX = 1000
 """The most keys served in one go. Serving one key can make others ready, as in a chain of BLMOVEs."""
 
-DEADLINES_SPARE = 64
-"""The heap may keep this many stale deadlines, plus one per blocked client."""
-
 
 class Blocking:
     """The blocked clients of a node."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
-        self._deadlines: list[tuple[int, int, Client, BlockedState]] = []
+        self._timers: SortedList[tuple[int, int, Client]] = SortedList()
         self._sequence = count()
         self._writers: list[Client] = []
         self._serving = False
@@ -135,26 +133,23 @@ class Blocking:
         client.blocked = blocked
         client.flags |= CLIENT_BLOCKED
         self.clients[client] = None
-        if blocked.deadline_ms is not None:
-            self._add_deadline(blocked.deadline_ms, client, blocked)
+        self._set_timer(client, blocked, blocked.deadline_ms)
 
-    def _add_deadline(self, when_ms: int, client: Client, blocked: BlockedState) -> None:
-        deadlines = self._deadlines
-        if len(deadlines) > 2 * len(self.clients) + DEADLINES_SPARE:
-            deadlines[:] = [entry for entry in deadlines if entry[2].blocked is entry[3]]
-            heapq.heapify(deadlines)
-        entry = when_ms, next(self._sequence), client, blocked
-        heapq.heappush(deadlines, entry)
-        if deadlines[0] is entry:
-            self.on_deadline()
+    def _set_timer(self, client: Client, blocked: BlockedState, when_ms: int | None) -> None:
+        if blocked.timer is not None:
+            self._timers.remove(blocked.timer)
+        blocked.timer = None if when_ms is None else (when_ms, next(self._sequence), client)
+        if blocked.timer is not None:
+            self._timers.add(blocked.timer)
+            if self._timers[0] is blocked.timer:
+                self.on_deadline()
 
     def run_again_at(self, client: Client, when_ms: int) -> None:
-        """Run a blocked client's command again at `when_ms`, unless an earlier retry is already scheduled."""
+        """Run a blocked client's command again at `when_ms`, unless it is due to retry or time out sooner."""
         blocked = client.blocked
         assert blocked is not None
-        if blocked.again_ms is None or when_ms < blocked.again_ms:
-            blocked.again_ms = when_ms
-            self._add_deadline(when_ms, client, blocked)
+        if blocked.timer is None or when_ms < blocked.timer[0]:
+            self._set_timer(client, blocked, when_ms)
 
     def release(self, client: Client) -> None:
         """Remove a client's blocked state without sending a reply. O(keys)."""
@@ -162,6 +157,7 @@ class Blocking:
         blocked = client.blocked
         if blocked is None:
             return
+        self._set_timer(client, blocked, None)
         client.blocked = None
         client.flags &= ~CLIENT_BLOCKED
         self.clients.pop(client, None)
@@ -268,26 +264,20 @@ class Blocking:
 
     def next_deadline_ms(self) -> int | None:
         """Return the time at which `expire` must next be called, or None."""
-        deadlines = self._deadlines
-        while deadlines and deadlines[0][2].blocked is not deadlines[0][3]:
-            heapq.heappop(deadlines)
-        pause_ms = self.pauses.next_end_ms()
-        if not deadlines:
-            return pause_ms
-        return deadlines[0][0] if pause_ms is None else min(pause_ms, deadlines[0][0])
+        times = [self.pauses.next_end_ms(), self._timers[0][0] if self._timers else None]
+        return min((each for each in times if each is not None), default=None)
 
     def expire(self, now_ms: int) -> None:
         """Time out the blocked clients and end the pauses whose deadlines have passed."""
         if self.pauses.active:
             self.pauses.drop_ended(now_ms)
             self._pauses_changed()
-        while True:
-            next_ms = self.next_deadline_ms()
-            if next_ms is None or next_ms > now_ms or not self._deadlines:
-                return
-            _, _, client, blocked = heapq.heappop(self._deadlines)
+        while self._timers and self._timers[0][0] <= now_ms:
+            client = self._timers[0][2]
+            blocked = client.blocked
+            assert blocked is not None
             if blocked.deadline_ms is None or blocked.deadline_ms > now_ms:
-                blocked.again_ms = None
+                self._set_timer(client, blocked, blocked.deadline_ms)
                 self._rerun(client, blocked)
                 continue
             if blocked.kind == "pause":  # an injected delay; pauses have no per-client deadline
@@ -295,6 +285,7 @@ class Blocking:
                 self._delayed.add(client)
                 self._server.resume(client, [blocked.args])
                 continue
+            self._set_timer(client, blocked, None)
             self._server.dispatcher.ended(client, blocked)
             self.complete(client, blocked.on_timeout(client))
 

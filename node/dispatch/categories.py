@@ -1,53 +1,39 @@
-"""The ACL categories: which there are, and those of a command (Redis: setImplicitACLCategories)."""
+"""ACL categories (Redis: setImplicitACLCategories)."""
 
 from __future__ import annotations
 
+from functools import cache
+
+from ..datatypes.base import VALUE_TYPES
 from .command import Command
 
-CATEGORIES = (
-    *(
-        "keyspace",
-        "read",
-        "write",
-        "set",
-        "sortedset",
-        "list",
-        "hash",
-        "string",
-        "bitmap",
-        "hyperloglog",
-        "geo",
-    ),
-    *(
-        "stream",
-        "pubsub",
-        "admin",
-        "fast",
-        "slow",
-        "blocking",
-        "dangerous",
-        "connection",
-        "transaction",
-        "scripting",
-    ),
-)
+_REDIS_CATEGORIES = """keyspace read write set sortedset list hash string bitmap hyperloglog geo stream pubsub admin
+    fast slow blocking dangerous connection transaction scripting"""
+
 _CATEGORY_OF_GROUP = {
-    **{name: name for name in ("set", "list", "hash", "string", "bitmap", "hyperloglog", "geo", "stream", "pubsub")},
+    **{name: name for name in ("bitmap", "hyperloglog", "geo", "pubsub", "connection", "scripting")},
     "generic": "keyspace",
-    "sorted-set": "sortedset",
-    "sorted_set": "sortedset",
     "transactions": "transaction",
-    "connection": "connection",
-    "scripting": "scripting",
 }
 
 
+@cache
+def all_categories() -> tuple[str, ...]:
+    """Return the category names in the order of ACL CAT. The commands must have been discovered."""
+    return (*dict.fromkeys([*_REDIS_CATEGORIES.split(), *(each.acl_category for each in VALUE_TYPES)]),)
+
+
+@cache
+def _category_of_group() -> dict[str, str]:
+    return _CATEGORY_OF_GROUP | {each.group: each.acl_category for each in VALUE_TYPES}
+
+
 def acl_categories(command: Command) -> list[str]:
-    """acl_categories(command) -> its categories, e.g. ["read", "string", "fast"], those that flags imply included."""
+    """Return a command's categories, including those implied by its group and flags."""
     flags = command.flags
     found = set(command.categories)
     if not command.subcommands and not (found and command.group == "generic"):
-        found |= {_CATEGORY_OF_GROUP[command.group]} if command.group in _CATEGORY_OF_GROUP else set()
+        found.add(_category_of_group().get(command.group, ""))
     if "write" in flags:
         found.add("write")
     if "readonly" in flags and "scripting" not in found:
@@ -56,4 +42,4 @@ def acl_categories(command: Command) -> list[str]:
         found |= {"admin", "dangerous"}
     found |= flags & {"pubsub", "blocking"}
     found.add("fast" if "fast" in flags else "slow")
-    return [name for name in CATEGORIES if name in found]
+    return [name for name in all_categories() if name in found]

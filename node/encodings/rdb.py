@@ -165,6 +165,18 @@ def encode_string(text: bytes | bytearray) -> bytes:
     return (_SHORT_LENGTHS[size] if size < 1024 else _length(size)) + text
 
 
+def read_bytes(buffer: bytes, position: int, count: int) -> tuple[bytes, int]:
+    stop = position + count
+    if stop > len(buffer):
+        raise NeedMoreData(stop)
+    return buffer[position:stop], stop
+
+
+def read_int64(buffer: bytes, position: int) -> tuple[int, int]:
+    data, position = read_bytes(buffer, position, INT64.size)
+    return INT64.unpack(data)[0], position
+
+
 def read_length(buffer: bytes, position: int) -> tuple[int, int]:
     end = len(buffer)
     if position >= end:

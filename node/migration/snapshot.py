@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from pyredis_cluster.client.protocol.resp import encode_command
 
-from ..datatypes.rewrite import rebuild
+from ..datatypes.rewrite import rewrite_key
 from ..journal.optional import plain
 from ..keyspace.database import Database
 from ..persistence.files import write_pipe
@@ -76,7 +76,7 @@ def _slot_steps(database: Database, keys: Iterable[bytes]) -> Iterator[_Step]:
                 yield [b"MSET", *pairs], MSET_MAX_KEYS
                 pairs = []
         else:
-            for index, args in enumerate(rebuild(key, value, expiry_ms)):
+            for index, args in enumerate(rewrite_key(key, value, expiry_ms)):
                 yield plain(args), int(index == 0)
     if pairs:
         yield [b"MSET", *pairs], len(pairs) // 2

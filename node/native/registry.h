@@ -239,7 +239,7 @@
     X("dispatch.histogram", BUCKETS) \
     X("dispatch.histogram", STEP_BITS) \
     X("dispatch.histogram", TIME_MAX_NS) \
-    X("datatypes.payload", NODE_MAX_BYTES) \
+    X("datatypes.list", NODE_MAX_BYTES) \
     X("encodings.rdb", OPCODE_EXPIRETIME_MS) \
     X("encodings.rdb", OPCODE_RESIZEDB) \
     X("encodings.rdb", OPCODE_SLOT_INFO) \

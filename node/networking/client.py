@@ -6,6 +6,7 @@ This module does no I/O. Replication and AOF loading use a `Client` without a co
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from ..keyspace.database import Database
@@ -87,50 +88,22 @@ class Transaction:
         return QUEUED
 
 
+@dataclass(slots=True, eq=False)
 class BlockedState:
-    """The state of a blocked client. See `Blocking.block` for the attributes.
+    """The state of a blocked client. See `Blocking.block` for the attributes. Times are Unix milliseconds."""
 
-    Times are Unix milliseconds. At `again_ms`, if set, the command is retried even though no key has changed.
-    """
-
-    __slots__ = (
-        "again_ms",
-        "args",
-        "command",
-        "database",
-        "deadline_ms",
-        "keys",
-        "kind",
-        "on_timeout",
-        "since_ns",
-        "until_gone",
-        "value_type",
-    )
-
-    def __init__(
-        self,
-        kind: str,
-        command: Command,
-        args: list[bytes],
-        database: Database,
-        keys: list[bytes],
-        deadline_ms: int | None,
-        on_timeout: Callable[[Client], bytes],
-        since_ns: int,
-        value_type: type | None = None,
-        until_gone: bool = False,
-    ) -> None:
-        self.kind = kind
-        self.command = command
-        self.args = args
-        self.database = database
-        self.keys = keys
-        self.deadline_ms = deadline_ms
-        self.again_ms: int | None = None
-        self.on_timeout = on_timeout
-        self.since_ns = since_ns
-        self.value_type = value_type
-        self.until_gone = until_gone
+    kind: str
+    command: Command
+    args: list[bytes]
+    database: Database
+    keys: list[bytes]
+    deadline_ms: int | None
+    on_timeout: Callable[[Client], bytes]
+    since_ns: int
+    value_type: type | None = None
+    until_gone: bool = False
+    timer: tuple[int, int, Client] | None = None
+    """The entry in `Blocking`'s timers, for the deadline or an earlier retry."""
 
 
 class Client:

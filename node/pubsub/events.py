@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from ..config.special import NOTIFY_ALL
+from ..datatypes.base import VALUE_TYPES
 from ..keyspace.database import Database
 from ..keyspace.observer import Event
 from ..native.binding import overridden_in_c
@@ -17,18 +18,8 @@ from ..native.binding import overridden_in_c
 if TYPE_CHECKING:
     from ..server import Server
 
-CLASS_OF_GROUP = {
-    "string": "$",
-    "bitmap": "$",
-    "hyperloglog": "$",
-    "list": "l",
-    "set": "s",
-    "hash": "h",
-    "sorted-set": "z",
-    "geo": "z",
-    "stream": "t",
-}
-"""A command's group -> the class of its events, in notify-keyspace-events; of all other groups it is GENERIC."""
+CLASS_OF_GROUP = {"bitmap": "$", "hyperloglog": "$", "geo": "z"}
+"""The event classes of command groups that use another group's value type. Groups without a type are GENERIC."""
 
 GENERIC = "g"
 CLASS_OF_EVENT = {
@@ -63,7 +54,8 @@ class KeyspaceEvents:
         letters = self._server.config.notify_keyspace_events
         letters += NOTIFY_ALL if "A" in letters else ""
         commands = self._dispatcher.table.each() if letters else ()
-        classes = {command.event: CLASS_OF_GROUP.get(command.group, GENERIC) for command in commands} | CLASS_OF_EVENT
+        by_group = CLASS_OF_GROUP | {each.group: each.event_class for each in VALUE_TYPES}
+        classes = {command.event: by_group.get(command.group, GENERIC) for command in commands} | CLASS_OF_EVENT
         self._wanted = frozenset(event for event, letter in classes.items() if letter in letters and event)
         self._by_key, self._by_event = "K" in letters, "E" in letters
         is_enabled = self._by_key or self._by_event

@@ -12,7 +12,7 @@ from enum import IntEnum, IntFlag
 from functools import lru_cache
 
 from ..arguments.glob import matches
-from ..dispatch.categories import CATEGORIES, acl_categories
+from ..dispatch.categories import acl_categories, all_categories
 from ..dispatch.command import Command, CommandTable, KeyAccess
 from ..resp.quoting import split_args
 from .database_rules import databases_used, parse_databases
@@ -181,7 +181,7 @@ class Selector:
 
     def _change_category(self, rule: bytes) -> None:
         category = rule[2:].decode("utf-8", "replace")
-        if category not in CATEGORIES:
+        if category not in all_categories():
             raise RuleError(UNKNOWN_COMMAND)
         for command in [*self._commands.original.values()]:
             if category in acl_categories(command):

@@ -7,10 +7,11 @@ old bucket comes due. The times are sharded and large buckets become `Table`s, s
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Iterator
 from itertools import chain, islice
 from random import Random
+
+from sortedcontainers import SortedList
 
 from ..native.binding import overridden_in_c
 from ..values.table import CompactDict, Mapping, Table, scan_step, table_if_large
@@ -29,9 +30,6 @@ LAG_MAX = (1 << LAG_BITS) - 1
 SMALL_INDEX_MAX = 512
 """The size limit of a `SmallExpiryIndex`. An empty `ExpiryIndex` takes 18 KB."""
 
-STALE_BUCKETS_MAX = 64
-"""The heap is not rebuilt until it has more entries than this."""
-
 
 def _bucket_of(entry: int) -> int:
     return (entry >> LAG_BITS + BUCKET_SHIFT) - (entry & LAG_MAX)
@@ -43,13 +41,13 @@ class ExpiryIndex:
     `get`, `set` and `discard` are O(1), and `due` is linear in the number of keys returned.
     """
 
-    __slots__ = ("_buckets", "_heap", "_when", "count")
+    __slots__ = ("_buckets", "_order", "_when", "count")
 
     def __init__(self) -> None:
         self.count = 0
         self._when: list[CompactDict[bytes, int]] = [CompactDict() for _ in range(SHARDS)]
         self._buckets: dict[int, Mapping[None]] = {}
-        self._heap: list[int] = []
+        self._order: SortedList[int] = SortedList()
 
     def __len__(self) -> int:
         return self.count
@@ -96,7 +94,7 @@ class ExpiryIndex:
         keys = self._buckets.get(bucket)
         if keys is None:
             self._buckets[bucket] = CompactDict([(key, None)])
-            heapq.heappush(self._heap, bucket)
+            self._order.add(bucket)
             return
         keys[key] = None
         self._buckets[bucket] = table_if_large(keys)
@@ -105,10 +103,8 @@ class ExpiryIndex:
         keys = self._buckets[bucket]
         del keys[key]
         if not keys:
-            # The heap keeps the bucket's number. Stale numbers are skipped when they reach the top.
             del self._buckets[bucket]
-            if len(self._heap) > STALE_BUCKETS_MAX and len(self._heap) > 4 * len(self._buckets):
-                self._heap = sorted(self._buckets)
+            self._order.remove(bucket)
 
     def due(self, now_ms: int, limit: int) -> list[bytes] | None:
         """Return up to `limit` expired keys from the earliest bucket, or None if no key has expired.
@@ -117,12 +113,8 @@ class ExpiryIndex:
         extended
         TTLs and were moved to later buckets, so the caller should ask again.
         """
-        heap = self._heap
-        while heap and heap[0] not in self._buckets:
-            heapq.heappop(heap)
-        if not heap or heap[0] > now_ms >> BUCKET_SHIFT:
+        if not self._order or (bucket := self._order[0]) > now_ms >> BUCKET_SHIFT:
             return None
-        bucket = heap[0]
         keys = self._buckets[bucket]
         if bucket == now_ms >> BUCKET_SHIFT:
             return self._due_now(keys, now_ms, limit) or None
@@ -131,10 +123,7 @@ class ExpiryIndex:
 
     def first_ms(self) -> int:
         """Return a lower bound of all expiry times. The index must not be empty."""
-        heap = self._heap
-        while heap[0] not in self._buckets:
-            heapq.heappop(heap)
-        return heap[0] << BUCKET_SHIFT
+        return int(self._order[0]) << BUCKET_SHIFT
 
     def _move_if_extended(self, key: bytes, bucket: int) -> bool:
         """Move a key whose TTL was extended to its proper bucket. Return whether it was moved."""
@@ -177,7 +166,7 @@ class ExpiryIndex:
         assert len(entries) == self.count == sum(map(len, self._buckets.values()))
         assert all(key in self._buckets[_bucket_of(entry)] for key, entry in entries.items())
         assert all(hash(key) & (SHARDS - 1) == at for at, shard in enumerate(self._when) for key in shard)
-        assert set(self._buckets) <= set(self._heap)
+        assert sorted(self._buckets) == [*self._order]
         assert all(self._buckets.values())
 
 

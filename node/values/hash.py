@@ -21,8 +21,6 @@ class Hash:
 
     __slots__ = ("encoding", "fields")
 
-    type_name = b"hash"
-
     def __init__(self) -> None:
         self.fields: Mapping[bytes] = {}
         self.encoding = LISTPACK

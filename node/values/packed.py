@@ -39,7 +39,6 @@ _pack: Final[Callable[[object], bytes]] = Packer(use_bin_type=False).pack
 
 class _Format(NamedTuple):
     kind: type
-    type_name: bytes
     encoding: bytes
     unpack: Callable[[bytes], Any]
 
@@ -84,13 +83,13 @@ PACKED_HASH, PACKED_SET, PACKED_INTSET, PACKED_SORTED_SET, PACKED_LIST, PACKED_Q
 )
 """For the C extension, which writes packed values to snapshots without unpacking them."""
 _FORMATS: Final[dict[str, _Format]] = {
-    _HASH: _Format(Hash, Hash.type_name, hash_values.LISTPACK, _hash),
-    _EXPIRING_HASH: _Format(Hash, Hash.type_name, LISTPACK_EX, _expiring_hash),
-    _SET: _Format(Set, Set.type_name, set_values.LISTPACK, lambda data: _set(data, set_values.LISTPACK)),
-    _INTSET: _Format(Set, Set.type_name, set_values.INTSET, lambda data: _set(data, set_values.INTSET)),
-    _SORTED_SET: _Format(SortedSet, SortedSet.type_name, sorted_set_values.LISTPACK, _sorted_set),
-    _LIST: _Format(List, List.type_name, list_values.LISTPACK, lambda data: _list(data, list_values.LISTPACK)),
-    _QUICKLIST: _Format(List, List.type_name, list_values.QUICKLIST, lambda data: _list(data, list_values.QUICKLIST)),
+    _HASH: _Format(Hash, hash_values.LISTPACK, _hash),
+    _EXPIRING_HASH: _Format(Hash, LISTPACK_EX, _expiring_hash),
+    _SET: _Format(Set, set_values.LISTPACK, lambda data: _set(data, set_values.LISTPACK)),
+    _INTSET: _Format(Set, set_values.INTSET, lambda data: _set(data, set_values.INTSET)),
+    _SORTED_SET: _Format(SortedSet, sorted_set_values.LISTPACK, _sorted_set),
+    _LIST: _Format(List, list_values.LISTPACK, lambda data: _list(data, list_values.LISTPACK)),
+    _QUICKLIST: _Format(List, list_values.QUICKLIST, lambda data: _list(data, list_values.QUICKLIST)),
 }
 
 
@@ -169,10 +168,6 @@ def kind_of(value: Any) -> type:
 def has_field_ttls(value: Any) -> bool:
     """Return whether the value is a hash, packed or not, with field TTLs."""
     return type(value) is ExpiringHash or (type(value) is Packed and value[0] == _EXPIRING_HASH)
-
-
-def type_name_of(value: Packed) -> bytes:
-    return _FORMATS[value[0]].type_name
 
 
 def encoding_of(value: Packed) -> bytes:

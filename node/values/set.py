@@ -51,8 +51,6 @@ class Set:
 
     __slots__ = ("encoding", "entries")
 
-    type_name = b"set"
-
     def __init__(self, members: Iterable[bytes] = (), encoding: bytes = INTSET) -> None:
         self.entries: Mapping[None] = table_if_large(dict.fromkeys(members))
         self.encoding = _ENCODINGS[encoding]

@@ -32,8 +32,6 @@ class SortedSet:
 
     __slots__ = ("_index", "encoding", "scores")
 
-    type_name = b"zset"
-
     def __init__(self, scores: dict[bytes, float] | None = None, encoding: bytes = LISTPACK) -> None:
         self.encoding = LISTPACK if encoding == LISTPACK else SKIPLIST
         if self.encoding is LISTPACK and scores:

@@ -111,8 +111,8 @@ def plain(value: Any) -> Any:
     if isinstance(value, SortedSet):
         return value.items()
     if isinstance(value, Stream):
-        pending = [(group.last_id >> 64, *map(len, group.by_name())) for group in value.groups.values()]
-        return [*value.texts()], pending, value.entries_added
+        pending = [(group.last_id >> 64, *map(len, group.sorted_consumers())) for group in value.groups.values()]
+        return [*value.items()], pending, value.entries_added
     return bytes(value)
 
 

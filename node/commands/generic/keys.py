@@ -11,7 +11,7 @@ from itertools import repeat
 
 from ...arguments.numbers import INT_MAX, parse_integer_between
 from ...arguments.options import Options, flag, option
-from ...datatypes.string import copied, type_name
+from ...datatypes.base import copy_value, type_of
 from ...dispatch.command import KeySpec, command, key, keys
 from ...errors import CommandError, NoSuchKeyError, RedirectError
 from ...gateway.scope import visible_slots
@@ -128,7 +128,7 @@ def type_(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     value = client.db.lookup_notouch(args[1])
-    return simple(b"none" if value is None else type_name(value))
+    return simple(b"none" if value is None else type_of(value).name)
 
 
 @command(
@@ -303,7 +303,7 @@ def copy(client: Client, args: list[bytes]) -> bytes:
     if value is None or (target.lookup_write(new_name) is not None and not options.replace):
         return ZERO
     when_ms = db.expiry_ms(name)
-    target.replace(new_name, copied(value))
+    target.replace(new_name, copy_value(value))
     if when_ms is not None:
         target.set_expiry(new_name, when_ms)
     return ONE

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from ...datatypes.string import encoding, references
+from ...datatypes.base import encoding
+from ...datatypes.string import refcount
 from ...dispatch.command import command, key
 from ...dispatch.docs import container_help
 from ...errors import CommandError
@@ -70,7 +71,7 @@ def object_refcount(client: Client, args: list[bytes]) -> bytes:
     value = _value(client, args)
     if value is None:
         return client.resp.null
-    return integer(references(value) if client.server.eviction.shares_integers else 1)
+    return integer(refcount(value) if client.server.eviction.shares_integers else 1)
 
 
 @command(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 
 from ...arguments.numbers import parse_integer
-from ...dispatch.categories import CATEGORIES, acl_categories
+from ...dispatch.categories import acl_categories, all_categories
 from ...dispatch.command import command
 from ...dispatch.docs import container_help
 from ...errors import CommandError, as_text, subcommand_error
@@ -150,9 +150,9 @@ def acl_cat(client: Client, args: list[bytes]) -> bytes:
     if len(args) > 3:
         raise subcommand_error(args)
     if len(args) == 2:
-        return bulk_array([name.encode() for name in CATEGORIES])
+        return bulk_array([name.encode() for name in all_categories()])
     category = args[2].lower().decode("utf-8", "replace")
-    if category not in CATEGORIES:
+    if category not in all_categories():
         raise CommandError(f"Unknown category '{as_text(args[2][:128])}'")
     commands = client.server.dispatcher.table.original
     if client.sentinel is None:

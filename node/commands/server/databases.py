@@ -12,7 +12,7 @@ from ...arguments.glob import matcher
 from ...arguments.numbers import INT_MAX, parse_cursor, parse_integer_between
 from ...arguments.options import option
 from ...arguments.scan_options import ScanOptions, scan_reply
-from ...datatypes.string import type_name
+from ...datatypes.base import type_of
 from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_
 from ...gateway.scope import check_script_scope, scan_database, visible_slots
@@ -75,7 +75,7 @@ class KeyScanOptions(ScanOptions):
         if db.expires.count:
             items = [item for item in items if db.exists(item[0])]
         if self.type is not None:
-            items = [item for item in items if type_name(item[1]) == self.type]
+            items = [item for item in items if type_of(item[1]).name == self.type]
         return [name for name, _ in items]
 
 

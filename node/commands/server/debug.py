@@ -22,8 +22,8 @@ from ...arguments.numbers import parse_integer, parse_non_negative
 from ...arguments.options import Options, flag
 from ...config.kinds import parse_memory
 from ...config.rewrite import rewrite
+from ...datatypes.base import encoding
 from ...datatypes.payload import dump_value
-from ...datatypes.string import encoding
 from ...dispatch.command import command
 from ...errors import CommandError, NoSuchKeyError, SyntaxError_, as_text, subcommand_error
 from ...keyspace.accesses import AccessMetric

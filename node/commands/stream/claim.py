@@ -220,7 +220,7 @@ def xautoclaim(client: Client, args: list[bytes]) -> bytes:
     attempts = rest * ATTEMPTS_PER_CLAIM
     deleted: list[bytes] = []
     next_id = 0
-    for entry_id in group.since(first):
+    for entry_id in group.pending_from(first):
         if not (attempts and rest):
             next_id = entry_id
             break

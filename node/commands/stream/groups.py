@@ -256,9 +256,11 @@ def _summary(client: Client, group: Group) -> bytes:
     if not group.pending:
         return array([ZERO, null, null, client.resp.null_array])
     owners = [
-        array([bulk(consumer.name), bulk(b"%d" % len(consumer))]) for consumer in group.by_name() if len(consumer)
+        array([bulk(consumer.name), bulk(b"%d" % len(consumer))])
+        for consumer in group.sorted_consumers()
+        if len(consumer)
     ]
-    ends = bulk(format_id(next(group.since(0)))), bulk(format_id(group.last_pending_id()))
+    ends = bulk(format_id(next(group.pending_from(0)))), bulk(format_id(group.last_pending_id()))
     return array([integer(len(group)), *ends, array(owners)])
 
 
@@ -299,7 +301,7 @@ def xpending(client: Client, args: list[bytes]) -> bytes:
             return EMPTY_ARRAY
     now_ms = client.server.clock.now_ms
     replies: list[bytes] = []
-    for entry_id in group.since(first, owner) if count > 0 else ():
+    for entry_id in group.pending_from(first, owner) if count > 0 else ():
         if entry_id > last:
             break
         consumer, when_ms, deliveries = group.pending[entry_id]

@@ -66,7 +66,7 @@ def _inactive_ms(consumer: Consumer, now_ms: int) -> int:
 def _pending(group: Group, count: int, owner: Consumer | None = None) -> bytes:
     """Pending entries, with their consumers unless one is given; all of them for a count of 0."""
     found = []
-    for entry_id in islice(group.since(0, owner), count or None):
+    for entry_id in islice(group.pending_from(0, owner), count or None):
         consumer, when_ms, deliveries = group.delivery(entry_id)
         name = [] if owner is not None else [bulk(consumer.name)]
         found.append(array([bulk(format_id(entry_id)), *name, integer(when_ms), integer(deliveries)]))
@@ -85,7 +85,7 @@ def _full_group(client: Client, stream: Stream, name: bytes, count: int) -> byte
                 *(bulk(b"pending"), _pending(group, count, consumer)),
             ]
         )
-        for consumer in group.by_name()
+        for consumer in group.sorted_consumers()
     ]
     return client.resp.map(
         [
@@ -227,7 +227,7 @@ def xinfo_consumers(client: Client, args: list[bytes]) -> bytes:
                     *(bulk(b"inactive"), integer(_inactive_ms(consumer, now_ms))),
                 ]
             )
-            for consumer in group.by_name()
+            for consumer in group.sorted_consumers()
         ]
     )
 

@@ -335,7 +335,7 @@ def _read_history(
     """What the consumer hasn't acknowledged, with null for what was deleted meanwhile."""
     now_ms = client.server.clock.now_ms
     replies = []
-    for entry_id in group.since(after + 1, consumer):
+    for entry_id in group.pending_from(after + 1, consumer):
         entry = stream.get(entry_id)
         if entry is None:
             replies.append(b"*2\r\n%b%b" % (bulk(format_id(entry_id)), client.resp.null_array))

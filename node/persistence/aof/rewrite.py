@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from pyredis_cluster.client.protocol.resp import encode_command
 
-from ...datatypes.rewrite import rebuild
+from ...datatypes.rewrite import rewrite_key
 from ..files import temporary_path, write_file
 from ..fork import Child, Report
 from ..rdb.writer import Progress
@@ -77,7 +77,7 @@ class Rewriting:
             if len(database):
                 chunk += encode_command([b"SELECT", b"%d" % database.index])
             for key in database.keys():  # noqa: SIM118 - it is no dict
-                for args in rebuild(key, database.get_raw(key), database.expiry_ms(key)):
+                for args in rewrite_key(key, database.get_raw(key), database.expiry_ms(key)):
                     chunk += encode_command(args)
                     if len(chunk) >= CHUNK_BYTES:
                         yield bytes(chunk)

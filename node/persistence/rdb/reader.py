@@ -9,13 +9,16 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from ...datatypes.base import Limits, packed_thresholds, read_value
+from ...datatypes.base import Limits, read_value
 from ...datatypes.readers import PartsReader
 from ...encodings import rdb
 from ...encodings.crc64 import crc64
 from ...encodings.errors import RdbFormatError
 from ...keyspace.database import Value
 from ...native.binding import overridden_in_c
+from ...values.list.limits import SAFETY_BYTES, size_class_bytes
+from ...values.packed import PACKED_MAX_ELEMENTS
+from ...values.table import DICT_MAX_ENTRIES
 
 HEADER_BYTES: Final = 9
 CHECKSUM_BYTES: Final = 8
@@ -25,6 +28,22 @@ EMPTY_KEYS_MAX: Final = 10
 
 Entry = tuple[int, bytes, Value, int | None]
 """A database index, a key, its value, and its expiry time in Unix milliseconds or None."""
+
+
+def _packing_limits(limits: Limits) -> tuple[int, ...]:
+    """Return the sizes up to which the C extension loads collections packed, in the order that it expects."""
+    fill = limits.list_max_listpack_size
+    return (
+        min(limits.hash_max_listpack_entries, DICT_MAX_ENTRIES),
+        limits.hash_max_listpack_value,
+        min(limits.set_max_intset_entries, PACKED_MAX_ELEMENTS),
+        min(limits.set_max_listpack_entries, PACKED_MAX_ELEMENTS),
+        limits.set_max_listpack_value,
+        min(limits.zset_max_listpack_entries, DICT_MAX_ENTRIES),
+        limits.zset_max_listpack_value,
+        size_class_bytes(fill) if fill < 0 else SAFETY_BYTES,
+        PACKED_MAX_ELEMENTS if fill < 0 else max(1, fill),
+    )
 
 
 class SnapshotReader:
@@ -54,7 +73,7 @@ class SnapshotReader:
         self.version = 0
         self._is_valkey = False
         self._limits = limits
-        self._thresholds = packed_thresholds(limits)
+        self._thresholds = _packing_limits(limits)
         self._database_count = database_count
         self._verify_checksum = verify_checksum
         self._state: Callable[[SnapshotReader, list[Entry]], None] = SnapshotReader._read_header

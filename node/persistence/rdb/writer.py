@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
-from ...datatypes.payload import ENCODERS
+from ...datatypes.base import encode_value
 from ...encodings import rdb
 from ...encodings.crc64 import crc64
 from ...keyspace.database import Database, Value
@@ -147,7 +147,7 @@ class EntryWriter:
                 if type(value) is bytes and len(value) < CHUNK_BYTES:
                     out += b"\x00%b%b" % (encode_string(key), encode_string(value))
                 else:
-                    value_type, pieces = ENCODERS[type(value)](value)
+                    value_type, pieces = encode_value(value)
                     out += b"%c%b" % (value_type, encode_string(key))
                     for piece in pieces:
                         if len(out) + len(piece) > CHUNK_BYTES:

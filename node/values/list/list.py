@@ -75,8 +75,6 @@ class List:
 
     __slots__ = ("_check_at_bytes", "_first_block", "_pack_from", "encoding", "hidden", "items", "size_bytes")
 
-    type_name = b"list"
-
     def __init__(self) -> None:
         self.items: Entries = deque()
         self.hidden = 0

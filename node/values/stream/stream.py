@@ -14,7 +14,7 @@ from typing import Final
 
 from ...encodings.listpack import HEADER_BYTES
 from ...native.binding import overridden_in_c
-from .block import ID_MAX, SEQUENCE_BITS, UINT64_MAX, Entries, Entry, OpenBlock, entry_count, open_block, unpack
+from .block import ID_MAX, SEQUENCE_BITS, Entries, Entry, OpenBlock, entry_count, open_block, unpack
 from .groups import READ_UNKNOWN, Group
 from .idempotency import Producers
 
@@ -47,9 +47,6 @@ class Stream:
         "max_deleted_id",
         "producers",
     )
-
-    type_name = b"stream"
-    encoding = b"stream"
 
     def __init__(self) -> None:
         self._starts: list[int] = []
@@ -311,7 +308,7 @@ class Stream:
     def first_referenced(self, *, unread: bool) -> int:
         """Return the lowest ID that is pending in any group or, with `unread`, not yet delivered to one."""
         groups = self.groups.values()
-        firsts = [next(group.since(self.first_id), ID_MAX) for group in groups]
+        firsts = [next(group.pending_from(self.first_id), ID_MAX) for group in groups]
         return min(firsts + [group.last_id + 1 for group in groups if unread], default=ID_MAX)
 
     def unreferenced(self, ids: list[int]) -> list[int]:
@@ -396,7 +393,7 @@ class Stream:
             if count and len(found) == count:
                 break
         if removed:
-            group.overlook(removed)
+            group.exclude_from_idle(removed)
         return found
 
     # Iteration and memory
@@ -405,12 +402,6 @@ class Stream:
         """Yield each ID and entry in order. The stream must not be modified meanwhile."""
         for index in range(len(self._blocks)):
             yield from zip(*self._entries(index), strict=True)
-
-    def texts(self) -> Iterator[bytes]:
-        """Yield the strings that DEBUG DIGEST hashes: each entry's ID, fields and values."""
-        for entry_id, entry in self.items():
-            yield b"%d.%d" % (entry_id >> SEQUENCE_BITS, entry_id & UINT64_MAX)
-            yield from entry
 
     def size_bytes(self, samples: int) -> int:
         """Estimate the memory used, from the first `samples` blocks (all if 0)."""

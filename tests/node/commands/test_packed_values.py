@@ -7,7 +7,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 import pytest
-from pyredis_cluster.node.datatypes.string import encoding, type_name
+from pyredis_cluster.node.datatypes.base import encoding, type_of
 from pyredis_cluster.node.dispatch.command import Command
 from pyredis_cluster.node.dispatch.docs import subcommands_of
 from pyredis_cluster.node.values.packed import Packed, kind_of, packed, unpacked
@@ -163,7 +163,11 @@ def test_a_packed_value_unpacks_to_an_equal_one(node: Node) -> None:
         again = packed(value)
         if key != b"string":
             assert isinstance(again, Packed)
-            assert (kind_of(again), type_name(again), encoding(again)) == (type(value), value.type_name, value.encoding)
+            assert (kind_of(again), type_of(again).name, encoding(again)) == (
+                type(value),
+                type_of(value).name,
+                value.encoding,
+            )
             again = unpacked(again)
             again._check()
             assert again.encoding is value.encoding

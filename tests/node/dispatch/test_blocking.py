@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import pytest
-from pyredis_cluster.node.dispatch.blocking import DEADLINES_SPARE, SERVED_KEYS_MAX
+from pyredis_cluster.node.dispatch.blocking import SERVED_KEYS_MAX
 from pyredis_cluster.node.errors import CommandError
 from pyredis_cluster.node.keyspace.database import ExpiryPolicy
 from pyredis_cluster.node.networking.client import CLIENT_BLOCKED, Client
@@ -77,10 +77,10 @@ def test_only_an_earlier_deadline_moves_the_timer(node: Node) -> None:
 
 
 def test_deadlines_of_served_clients_do_not_pile_up(node: Node) -> None:
-    for _ in range(10 * DEADLINES_SPARE):
+    for _ in range(100):
         block(node, b"BLPOP", b"q", b"3600")
         node.run(b"RPUSH", b"q", b"x")
-    assert len(node.server.blocking._deadlines) <= DEADLINES_SPARE + 2
+    assert len(node.server.blocking._timers) == len(node.server.blocking.clients)
 
 
 def test_a_key_of_another_type_serves_nobody(node: Node) -> None:

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
-from pyredis_cluster.node.datatypes import rewrite as rebuild
+from pyredis_cluster.node.datatypes import rewrite
 from pyredis_cluster.node.journal.stream import Stream as Replay
 from pyredis_cluster.node.keyspace.digest import value_digest
 from pyredis_cluster.node.migration import export, snapshot
@@ -157,8 +157,8 @@ def test_target_and_replica_equal_the_source(seed: int, monkeypatch: pytest.Monk
     monkeypatch.setattr(snapshot, "INLINE_MAX_ARGUMENTS", 0 if is_forked else 1 << 30)
     monkeypatch.setattr(snapshot, "BATCH_BYTES", 2000)
     monkeypatch.setattr(export, "WINDOW_BYTES", rng.choice([1, 1 << 20]))
-    monkeypatch.setattr(rebuild, "ELEMENTS_MAX", rng.choice([2, 6, 512]))
-    monkeypatch.setattr(rebuild, "COMMAND_MAX_BYTES", rng.choice([16, 1 << 20]))
+    monkeypatch.setattr(rewrite, "ELEMENTS_MAX", rng.choice([2, 6, 512]))
+    monkeypatch.setattr(rewrite, "COMMAND_MAX_BYTES", rng.choice([16, 1 << 20]))
     source = make_node(RENAMED_ON_SOURCE)
     target = make_node({"EVAL": "", "RESTORE": "", "SADD": "ADD", "DEL": "SADD"}, rng.choice([-500, 500]), OTHER_LIMITS)
     replica = make_node({"EVAL": "", "XADD": "", "HSET": "PUT", "SET": "HSET"}, 500, OTHER_LIMITS)
@@ -190,7 +190,7 @@ def test_target_and_replica_equal_the_source(seed: int, monkeypatch: pytest.Monk
 
 
 def test_a_large_stream_keeps_its_consumers_times_and_its_counters(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rebuild, "ELEMENTS_MAX", 2)
+    monkeypatch.setattr(rewrite, "ELEMENTS_MAX", 2)
     source, target = make_node({}), make_node({}, skew_ms=5000)
     ids = [source.ask("XADD", "{a}", "IDMP", "p", number // 2, "*", "f", "v") for number in range(12)]
     source.ask("XGROUP", "CREATE", "{a}", "g", 0)
@@ -215,4 +215,4 @@ def test_no_command_carries_more_than_a_megabyte_of_a_large_value() -> None:
     for _ in migrate(source, target, extra_rounds=0):
         pass
     assert contents(target, SLOTS) == contents(source, SLOTS)
-    assert max(sum(map(len, args)) for args in target.propagated()) < rebuild.COMMAND_MAX_BYTES + 100
+    assert max(sum(map(len, args)) for args in target.propagated()) < rewrite.COMMAND_MAX_BYTES + 100

@@ -12,7 +12,11 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.node.clock import Clock
-from pyredis_cluster.node.datatypes.base import DefaultLimits, build_hash, build_list, build_set, build_sorted_set
+from pyredis_cluster.node.datatypes.base import DefaultLimits
+from pyredis_cluster.node.datatypes.hash import build_hash
+from pyredis_cluster.node.datatypes.list import build_list
+from pyredis_cluster.node.datatypes.set import build_set
+from pyredis_cluster.node.datatypes.zset import build_sorted_set
 from pyredis_cluster.node.keyspace.digest import dataset_digest
 from pyredis_cluster.node.keyspace.keyspace import Keyspace
 from pyredis_cluster.node.persistence.fork import private_dirty_bytes

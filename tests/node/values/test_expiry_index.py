@@ -84,4 +84,4 @@ def test_moving_a_time_over_and_over_leaves_no_waste_behind() -> None:
     for step in range(100_000):
         index.set(b"k", START_MS + step * 1000)
     index._check()
-    assert len(index._heap) < 1000
+    assert len(index._order) < 1000

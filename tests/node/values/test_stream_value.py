@@ -204,7 +204,7 @@ def test_pending_entries_are_in_order_whoever_has_them(seed: int) -> None:
         if owner:
             assert group.last_pending_id() == max(owner)
             first = rng.randrange(top + 1)
-            assert [*group.since(first)] == sorted(each for each in owner if each >= first)
+            assert [*group.pending_from(first)] == sorted(each for each in owner if each >= first)
         if now > 1200:
             idle = sorted((when, each) for each, (_, when, _) in group.pending.items() if when <= now - 50)
             assert [*group.idle_since(now - 50)] == [each for _, each in idle]

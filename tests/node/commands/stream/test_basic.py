@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import hiredis
 import pytest
 from pyredis_cluster.node.datatypes.payload import seal
-from pyredis_cluster.node.datatypes.rewrite import rebuild
+from pyredis_cluster.node.datatypes.rewrite import rewrite_key
 
 from tests.support.node import START_MS, Node
 
@@ -314,7 +314,7 @@ def test_a_large_stream_moves_entry_by_entry(filled: Node) -> None:
     filled.ask("XREADGROUP", "GROUP", "g", "a", "COUNT", 700, "STREAMS", "s", ">")
     filled.ask("XDEL", "s", "899-1", "800-1")
     target = Node()
-    commands = [*rebuild(b"s", filled.client.db.get_raw(b"s"), None)]
+    commands = [*rewrite_key(b"s", filled.client.db.get_raw(b"s"), None)]
     assert max(map(len, commands)) < 20
     for args in commands:
         target.ask(*args)

@@ -7,7 +7,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from pyredis_cluster.node.datatypes.rewrite import rebuild
+from pyredis_cluster.node.datatypes.rewrite import rewrite_key
 from pyredis_cluster.node.encodings import rdb
 from pyredis_cluster.node.memory import reclaiming
 from pyredis_cluster.node.networking.client import CLIENT_PRIMARY, Client
@@ -228,7 +228,7 @@ def test_replicas_copies_dumps_and_moved_slots_are_the_same(filled: Node, seed: 
     rng = Random(seed)
     commands = "|".join(COMMANDS.strip().splitlines()).split("|")
     replica = Node()
-    for args in rebuild(b"s", filled.client.db.get_raw(b"s"), None):
+    for args in rewrite_key(b"s", filled.client.db.get_raw(b"s"), None):
         replica.ask(*args)
     assert state(replica) == state(filled)
     replica.client.flags = CLIENT_PRIMARY
