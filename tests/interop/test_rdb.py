@@ -112,7 +112,8 @@ def plain(value: Any) -> Any:
         return value.items()
     if isinstance(value, Stream):
         pending = [(group.last_id >> 64, *map(len, group.sorted_consumers())) for group in value.groups.values()]
-        return [*value.items()], pending, value.entries_added
+        entries = [(b"%d.%d" % divmod(entry_id, 1 << 64), *entry) for entry_id, entry in value.items()]
+        return [part for entry in entries for part in entry], pending, value.entries_added
     return bytes(value)
 
 

@@ -286,7 +286,7 @@ def test_values_that_are_wrong_or_unknown_are_refused(value_type: int, blob: byt
 
 def test_a_modules_value_is_refused_by_its_name() -> None:
     """The number is what Redis 8.2 writes for a vector set."""
-    with pytest.raises(RdbFormatError, match="module type vectorset, which this node doesn't have: delete such keys"):
+    with pytest.raises(RdbFormatError, match="unsupported module type vectorset: delete such keys"):
         read([snapshot_of(record(rdb.TYPE_MODULE_2, b"\x81" + (0xBDE72DA2BB1EB400).to_bytes(8, "big")))])
 
 
