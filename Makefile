@@ -113,15 +113,18 @@ SANITIZED := build/sanitized
 SANITIZERS := -fsanitize=address,undefined -fno-sanitize-recover=undefined -fno-omit-frame-pointer -g
 REQUESTS ?= 200000
 
-# The C data plane with AddressSanitizer and UndefinedBehaviorSanitizer, under its own tests and so many random requests.
-# Python's allocator would hide from them what is freed. TESTS=tests runs the whole suite so, in about two hours.
+# Test the C extension under AddressSanitizer and UndefinedBehaviorSanitizer. TESTS=tests takes about two hours.
+# Half of the random requests use the node's own allocator, which poisons unused memory. The other half and the tests use
+# malloc, whose quarantine catches more use-after-free bugs.
 TESTS ?= tests/node/native
+RUN_SANITIZED = PYTHONPATH=$(CURDIR)/$(SANITIZED) ASAN_OPTIONS=detect_leaks=0 \
+	LD_PRELOAD="$$(gcc -print-file-name=libasan.so) $$(gcc -print-file-name=libubsan.so)" $(BIN)/python -m
 sanitize: $(BIN)/.installed $(SANITIZED)/.built
-	set -e; export PYTHONPATH=$(CURDIR)/$(SANITIZED) PYTHONMALLOC=malloc ASAN_OPTIONS=detect_leaks=0 \
-		LD_PRELOAD="$$(gcc -print-file-name=libasan.so) $$(gcc -print-file-name=libubsan.so)"; \
-	$(BIN)/python -m tests.chaos.fuzz --requests $(REQUESTS); \
-	$(BIN)/pytest --numprocesses 2 --dist loadfile --timeout 600 --ignore tests/node/native/test_binding.py \
-		-k "not copies_next_to_nothing" $(TESTS)
+	$(RUN_SANITIZED) tests.chaos.fuzz --requests $$(($(REQUESTS) / 2))
+	PYTHONMALLOC=malloc $(RUN_SANITIZED) tests.chaos.fuzz --requests $$(($(REQUESTS) / 2))
+	PYTHONMALLOC=malloc $(RUN_SANITIZED) pytest --numprocesses 2 --dist loadfile --timeout 600 \
+		--ignore tests/node/native/test_binding.py -k "not copies_next_to_nothing" \
+		$(TESTS) tests/node/native/test_allocator.py
 
 $(SANITIZED)/.built: $(wildcard node/native/*.[ch])
 	rm -rf $(SANITIZED)

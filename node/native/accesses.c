@@ -4,7 +4,7 @@
 #include "native.h"
 #include <stdint.h>
 
-enum { USED = 1, MODIFIED, FREQUENCY }; /* accesses.AccessMetric */
+enum { USED = 1, MODIFIED, FREQUENCY }; /* accesses.Noted */
 
 /* Whether it is the one among so many (xorshift). */
 static bool is_drawn(uint32_t among) {

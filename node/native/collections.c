@@ -2,14 +2,14 @@
 
 #include "native.h"
 
-Py_ssize_t native_collection_size(PyObject *collection) {
+PyObject *native_collection_mapping(PyObject *collection) {
     if (IS(collection, sorted_set)) {
-        return native_mapping_size(FIELD(collection, sorted_set, scores));
+        return FIELD(collection, sorted_set, scores);
     }
     if (IS(collection, set)) {
-        return native_mapping_size(FIELD(collection, set, entries));
+        return FIELD(collection, set, entries);
     }
-    return IS(collection, hash) ? native_mapping_size(FIELD(collection, hash, fields)) : -1;
+    return IS(collection, hash) ? FIELD(collection, hash, fields) : NULL;
 }
 
 static bool at_most(PyObject *limit, Py_ssize_t value) {

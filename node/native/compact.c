@@ -79,11 +79,6 @@ static size_t note_bytes(const Entry *entry) {
     return entry->note != 0 ? sizeof entry->note : 0;
 }
 
-/* Where the key, or its address, stands in the block that the entry was read from. */
-static char *key_place(const Entry *entry) {
-    return (char *)entry->text.data - key_bytes(entry);
-}
-
 /* How large a block for the entry is. */
 static size_t room_for(const Entry *entry) {
     size_t key = key_bytes(entry), value = (size_t)entry->text.size;
@@ -448,29 +443,33 @@ void native_compact_join(CompactDict *one, CompactDict *other, CompactDict *join
 
 /* -- defragmentation */
 
-size_t native_defragment_compact(PyObject *self, size_t first, size_t count, Visit *visit, PyObject *pending) {
-    CompactDict *dict = (CompactDict *)self;
-    dict->cells = native_defragmented(dict->cells);
+/* A long string is a bytes object and cannot move, but it is immutable, so a fresh copy can take its place. */
+static void reallocate_string(CompactDict *dict, size_t at, const Entry *entry) {
+    if (Py_REFCNT(entry->object) > 1 || !native_should_move(entry->object)) {
+        return;
+    }
+    PyObject *copy = PyBytes_FromStringAndSize(PyBytes_AS_STRING(entry->object), PyBytes_GET_SIZE(entry->object));
+    if (copy != NULL) {
+        Entry value;
+        native_describe(copy, &value);
+        replace(dict, at, &value, entry);
+        Py_DECREF(copy);
+    }
+    PyErr_Clear(); /* out of memory: keep the old string */
+}
+
+size_t native_compact_defragment(CompactDict *dict, size_t first, size_t count, PyObject *pending) {
+    dict->cells = first == 0 ? native_defrag_block(dict->cells) : dict->cells;
     for (size_t at = first; at < dict->size && at < first + count; at++) {
-        void *block = native_defragmented(block_of(dict->cells[at]));
-        point(dict, at, block);
-        Entry entry = read_block(block);
-        if (entry.key_object != NULL) {
-            visit(&entry.key_object, pending);
-            memcpy(key_place(&entry), &entry.key_object, sizeof entry.key_object);
-        }
-        if (entry.kind == HELD_OBJECT) {
-            visit(&entry.object, pending);
-            memcpy((char *)entry.text.data, &entry.object, sizeof entry.object);
+        point(dict, at, native_defrag_block(block_of(dict->cells[at])));
+        Entry entry = native_compact_at(dict, at);
+        if (entry.kind == HELD_OBJECT && PyBytes_CheckExact(entry.object)) {
+            reallocate_string(dict, at, &entry);
+        } else if (entry.kind == HELD_OBJECT) {
+            native_defrag_later(pending, entry.object);
         }
     }
     return first + count < dict->size ? first + count : 0;
-}
-
-void *native_compact_key_place(const CompactDict *dict, PyObject *key) {
-    Entry entry;
-    bool is_there = native_compact_find(dict, text_of(key), PyObject_Hash(key), &entry);
-    return is_there && entry.key_object == key ? key_place(&entry) : NULL;
 }
 
 /* -- what Python sees of it */

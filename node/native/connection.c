@@ -1,6 +1,6 @@
 /* Connection.on_readable and Connection.flush (node/networking/connection.py).
 
-   Plain: nothing is queued, half-parsed, parked or being closed, and the socket gives whole commands, takes all output.
+   Plain: nothing is queued, half-parsed, blocked or being closed, and the socket gives whole commands, takes all output.
    The socket is non-blocking: neither call waits, and the GIL is held. */
 
 #include "native.h"
@@ -28,7 +28,7 @@ static bool reads_plainly(PyObject *self) {
     PyObject *client = FIELD(self, connection, client);
     PyObject *parser = FIELD(self, connection, parser);
     PyObject *queued = FIELD(self, connection, queued);
-    if (!IS(client, client) || !has_no_flags(FIELD(client, client, flags)) || !IS(parser, parser) || queued == NULL
+    if (!IS(client, client) || !is_unguarded(FIELD(client, client, flags)) || !IS(parser, parser) || queued == NULL
         || PyObject_Size(queued) != 0) {
         PyErr_Clear();
         return false;
@@ -209,7 +209,7 @@ static PyObject *take(PyObject *self, PyObject *commands, const char *rest, Py_s
         is_unusual = told == NULL ? -1 : is_unusual;
         Py_XDECREF(told);
     }
-    if (is_unusual > 0 || (is_unusual == 0 && !has_no_flags(FIELD(FIELD(self, connection, client), client, flags)))) {
+    if (is_unusual > 0 || (is_unusual == 0 && !is_unguarded(FIELD(FIELD(self, connection, client), client, flags)))) {
         result = received(self, commands, size);
     } else if (is_unusual == 0) {
         Py_INCREF(self);

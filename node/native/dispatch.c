@@ -2,7 +2,7 @@
 
    An ordinary command costs a dict lookup, a few tests of slots and the call of its Python function. What the tests
    don't let pass goes to Dispatcher._admit, what a function raised to Dispatcher._raised, what changed the keyspace
-   and concerns a journal or parked clients to Dispatcher._changed (journal.c). */
+   and concerns a journal or blocked clients to Dispatcher._changed (journal.c). */
 
 #include "keys.h"
 
@@ -41,7 +41,7 @@ static PyObject *ordinary(Run *run, PyObject *args) {
             return NULL;
         }
     }
-    if (!has_no_flags(FIELD(run->client, client, flags))) {
+    if (!is_unguarded(FIELD(run->client, client, flags))) {
         return NULL;
     }
     Py_ssize_t check_mask = number(FIELD(command, command, check_mask), -1);
@@ -110,7 +110,7 @@ int native_stood_out(PyObject *dispatcher, PyObject *client, PyObject *command, 
     return told == NULL ? -1 : 0;
 }
 
-/* A command was run. A parked one has not ended, and counts when it does; one that was refused never began. */
+/* A command was run. A blocked one has not ended, and counts when it does; one that was refused never began. */
 static int count_call(Run *run, PyObject *args, PyObject *reply) {
     long long now = native_now_ns(), took_ns = now - run->began;
     Py_ssize_t size = PyBytes_GET_SIZE(reply);
@@ -210,7 +210,7 @@ static PyObject *tracked(Run *run, PyObject *args, PyObject *reply) {
     return rest;
 }
 
-/* Whether a change concerns anybody: the journal's subscribers, or parked clients. If not, then what the function
+/* Whether a change concerns anybody: the journal's subscribers, or blocked clients. If not, then what the function
    propagates doesn't, either. */
 static bool concerns(const Run *run) {
     PyObject *ready = FIELD(run->keyspace, keyspace, ready);

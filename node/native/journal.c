@@ -1,6 +1,6 @@
 /* Dispatcher._changed with Journal.append and Backlog.journal_entry (node/dispatch/dispatcher.py, journal.py, replication/backlog.py).
 
-   Plain: no transaction, nobody parked who waits for the key, one entry in the database that the stream has selected,
+   Plain: no transaction, nobody blocked who waits for the key, one entry in the database that the stream has selected,
    and the backlog as the only subscriber, with room in its last block. The entry is encoded where it stays. */
 
 #include "native.h"

@@ -106,7 +106,7 @@ static inline bool matches_any(PyObject *key, PyObject *patterns) {
     return false;
 }
 
-/* What the client's user may call in the selected database, borrowed; NULL if nothing (User.fast_path_rules). */
+/* What the client's user may call in the selected database, borrowed; NULL if nothing (User.plain_calls). */
 static inline PyObject *commands_of(PyObject *client) {
     PyObject *user = FIELD(client, client, user), *databases = FIELD(user, user, databases);
     if (databases != Py_None) {

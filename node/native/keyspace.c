@@ -181,7 +181,7 @@ static bool nobody_listens(PyObject *database) {
     return FIELD(database, database, listener) == Py_None;
 }
 
-/* Count a change and tell the listener, as Database.mark_modified does. The event is NULL where it wasn't given. */
+/* Count a change and tell the listener, as Database.modified does. The event is NULL where it wasn't given. */
 static int changed(PyObject *database, PyObject *key, bool created, PyObject *event) {
     if (native_add(&FIELD(FIELD(database, database, keyspace), keyspace, dirty), 1) < 0) {
         return -1;
@@ -313,7 +313,7 @@ PyObject *database_mark_shrunk(PyObject *self, PyObject *const *args, Py_ssize_t
         PyErr_SetString(PyExc_TypeError, "shrunk(key, collection, event)");
         return NULL;
     }
-    if (native_collection_size(args[1]) <= 0 || !has_keyspace(self)) {
+    if (native_mapping_size(native_collection_mapping(args[1])) <= 0 || !has_keyspace(self)) {
         return native_apply_all(ORIGINAL(database_mark_shrunk), self, args, count);
     }
     if (changed(self, args[0], false, count == 3 ? args[2] : NULL) < 0) {

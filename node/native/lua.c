@@ -8,6 +8,22 @@
 struct lua_api lua;
 Script *native_script;
 
+/* lua.h copies constants from Lua 5.1's headers and assumes that numbers are doubles. Check both on a scratch state. */
+static bool check_lua_abi(void *library) {
+    lua_State *(*new_state)(void) = NULL;
+    *(void **)&new_state = dlsym(library, "luaL_newstate");
+    lua_State *L = new_state == NULL ? NULL : new_state();
+    if (L == NULL) {
+        return false;
+    }
+    lua.pushnumber(L, 0.1);
+    lua.pushlstring(L, "", 0);
+    bool ok = lua.type(L, 1) == TYPE_NUMBER && lua.tonumber(L, 1) == 0.1 && lua.type(L, 2) == TYPE_STRING
+        && lua.type(L, REGISTRY) == TYPE_TABLE && lua.gc(L, COUNT_KB, 0) > 0;
+    lua.close(L);
+    return ok;
+}
+
 static PyObject *bind_lua(PyObject *module, PyObject *path) {
     const char *name = PyUnicode_AsUTF8(path);
     void *library = name != NULL ? dlopen(name, RTLD_NOW | RTLD_NOLOAD) : NULL;
@@ -17,7 +33,7 @@ static PyObject *bind_lua(PyObject *module, PyObject *path) {
     bool found = library != NULL;
 #define FIND_LUA(result, name, parameters) found = found && (*(void **)&lua.name = dlsym(library, "lua_" #name)) != NULL;
     EACH_LUA(FIND_LUA)
-    found = found && (*(void **)&lua.ref = dlsym(library, "luaL_ref")) != NULL;
+    found = found && (*(void **)&lua.ref = dlsym(library, "luaL_ref")) != NULL && check_lua_abi(library);
     if (!found) {
         lua.ref = NULL;
     }

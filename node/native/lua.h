@@ -18,6 +18,7 @@ typedef int (*lua_CFunction)(lua_State *);
 /* X(result, name, parameters): `lua.gettop(L)` is lua_gettop(L). */
 #define EACH_LUA(X) \
     X(void, call, (lua_State *, int arguments, int results)) \
+    X(void, close, (lua_State *)) \
     X(void, createtable, (lua_State *, int items, int fields)) \
     X(int, gc, (lua_State *, int what, int data)) \
     X(int, gettop, (lua_State *)) \

@@ -56,11 +56,24 @@ static __attribute__((noinline)) bool add_slab(Span **bin, size_t size) {
     return true;
 }
 
+/* Mark the first `size` bytes of a block as accessible and the rest as poisoned. */
+static inline void *expose(const Span *span, void *block, size_t size) {
+    POISON(block, span->block_bytes);
+    UNPOISON(block, size);
+    return block;
+}
+
+static inline size_t exposed_bytes(const Span *span, void *block) {
+    const char *end = FIRST_POISONED(block, span->block_bytes);
+    return end != NULL ? (size_t)(end - (char *)block) : span->block_bytes;
+}
+
 /* A block of the bin's first slab. Where none was freed, those in use are the slab's first. */
-static inline void *take_block(Span **bin) {
+static inline void *take_block(Span **bin, size_t size) {
     Span *slab = *bin;
     void *block = slab->free_block;
     if (block != NULL) {
+        UNPOISON(block, sizeof(void *));
         slab->free_block = *(void **)block;
     } else {
         block = start_of(slab) + (size_t)slab->used * slab->block_bytes;
@@ -69,7 +82,7 @@ static inline void *take_block(Span **bin) {
         unlink_span(bin, slab);
     }
     allocated_bytes += slab->block_bytes;
-    return block;
+    return expose(slab, block, size);
 }
 
 static inline void free_block(Span *span, void *block) {
@@ -78,7 +91,8 @@ static inline void free_block(Span *span, void *block) {
         native_free_span(span);
         return;
     }
-    *(void **)block = span->free_block;
+    *(void **)block = span->free_block; /* a double free is reported here */
+    POISON(block, span->block_bytes);
     span->free_block = block;
     if (span->used-- == span->blocks) {
         link_span(span->bin, span);
@@ -90,22 +104,25 @@ static inline void free_block(Span *span, void *block) {
     }
 }
 
-bool native_is_sparse(const void *inside) {
-    const Span *slab = span_of(inside);
+bool native_should_move(const void *block) {
+    const Span *slab = span_of(block);
     bool is_sparse = slab != NULL && slab->bin != NULL && slab != *slab->bin
         && (slab->blocks - slab->used) * SPARSE_SHARE >= slab->blocks;
+    hits += is_sparse;
     misses += !is_sparse;
+    moved_bytes += is_sparse ? slab->block_bytes : 0;
     return is_sparse;
 }
 
-void *native_move(void *inside) {
-    Span *slab = span_of(inside);
-    size_t offset = (size_t)((char *)inside - start_of(slab)) % slab->block_bytes;
-    char *block = (char *)inside - offset, *moved = memcpy(take_block(slab->bin), block, slab->block_bytes);
-    hits++;
-    moved_bytes += slab->block_bytes;
+void *native_defrag_block(void *block) {
+    if (!native_should_move(block)) {
+        return block;
+    }
+    Span *slab = span_of(block);
+    size_t size = exposed_bytes(slab, block);
+    void *moved = memcpy(take_block(slab->bin, size), block, size);
     free_block(slab, block);
-    return moved + offset;
+    return moved;
 }
 
 /* -- what CPython calls */
@@ -121,7 +138,7 @@ static __attribute__((noinline)) void *take_large(Domain *domain, size_t size, b
     }
     span->bin = NULL;
     allocated_bytes += span->block_bytes = (uint32_t)bytes_of(span->count);
-    return start_of(span);
+    return expose(span, start_of(span), size);
 }
 
 static void *own_malloc(void *domain, size_t size) {
@@ -130,7 +147,7 @@ static void *own_malloc(void *domain, size_t size) {
     }
     size += size == 0;
     Span **bin = &((Domain *)domain)->bins[class_of((size - 1) / STEP_BYTES)];
-    return *bin != NULL || add_slab(bin, size) ? take_block(bin) : NULL;
+    return *bin != NULL || add_slab(bin, size) ? take_block(bin, size) : NULL;
 }
 
 /* CPython has seen to it that the product doesn't overflow. */
@@ -172,11 +189,12 @@ static void *own_realloc(void *context, void *block, size_t size) {
         return block == NULL ? own_malloc(domain, size) : domain->former.realloc(domain->former.ctx, block, size);
     }
     if (resize(span, size)) {
-        return block;
+        return expose(span, block, size + (size == 0));
     }
     void *moved = own_malloc(domain, size);
     if (moved != NULL) {
-        memcpy(moved, block, size < span->block_bytes ? size : span->block_bytes);
+        size_t old_size = exposed_bytes(span, block);
+        memcpy(moved, block, size < old_size ? size : old_size);
         free_block(span, block);
     }
     return moved;

@@ -8,6 +8,18 @@
 
 #include "native.h"
 
+/* Under AddressSanitizer, everything in the arena is poisoned except the bytes that a caller has asked for. */
+#ifdef __SANITIZE_ADDRESS__
+#include <sanitizer/asan_interface.h>
+#define POISON(start, size) __asan_poison_memory_region(start, size)
+#define UNPOISON(start, size) __asan_unpoison_memory_region(start, size)
+#define FIRST_POISONED(start, size) __asan_region_is_poisoned(start, size)
+#else
+#define POISON(start, size) ((void)0)
+#define UNPOISON(start, size) ((void)0)
+#define FIRST_POISONED(start, size) NULL
+#endif
+
 /* A free span is dirty while it is resident. A clean one reads as zeros. */
 typedef enum { SPAN_DIRTY, SPAN_CLEAN, SPAN_USED } SpanState;
 
@@ -91,30 +103,18 @@ void native_purge(size_t size);
 /* The process is about to grow by so much: dirty pages, which were of no use for it, go instead. */
 void native_purge_for(size_t size);
 
-/* -- memory.c */
+/* -- Defragmentation */
 
-/* Whether the block that this points into had better be in another slab. Counts a miss if not. */
-bool native_is_sparse(const void *inside);
+/* Whether a block is in a sparse slab. Counts a defragmentation hit or miss. */
+bool native_should_move(const void *block);
 
-/* Move such a block: where the same byte is now. */
-void *native_move(void *inside);
+/* Move a block from PyMem_Malloc out of a sparse slab, and return its address. The caller holds the only pointer to it. */
+void *native_defrag_block(void *block);
 
-static inline void *native_defragmented(void *inside) {
-    return native_is_sparse(inside) ? native_move(inside) : inside;
-}
+/* Push `object` onto the walk's stack if it can contain a CompactDict. */
+void native_defrag_later(PyObject *pending, PyObject *object);
 
-/* -- what defrag.c needs of containers. Each moves the container's own blocks, and has `visit` look at the elements from `first`
-   on, `count` at most. It returns where to go on, 0 at the end. */
-
-typedef void Visit(PyObject **element, PyObject *pending);
-
-size_t native_defragment_compact(PyObject *dict, size_t first, size_t count, Visit *visit, PyObject *pending);
-size_t native_defragment_dict(PyObject *dict, size_t first, size_t count, Visit *visit, PyObject *pending);
-size_t native_defragment_deque(PyObject *deque, size_t first, size_t count, Visit *visit, PyObject *pending);
-void native_defragment_array(PyObject *array); /* or bytearray */
-
-/* Where the dict has the address of this very object as a key, not aligned; or NULL. */
-void *native_compact_key_place(const CompactDict *dict, PyObject *key);
-void *native_dict_key_place(PyObject *dict, PyObject *key);
+/* Move up to `count` entries starting at `first`. Returns the position to resume at, or 0 at the end. */
+size_t native_compact_defragment(CompactDict *dict, size_t first, size_t count, PyObject *pending);
 
 #endif

@@ -252,41 +252,21 @@ static struct PyModuleDef definition = {
     .m_methods = functions,
 };
 
-/* CPython's inside, which cpython.h, memory.c and peek.c know, is that of the version this was compiled for. */
-static bool fits_python(void) {
-    if (Py_Version >> 16 == PY_VERSION_HEX >> 16) {
-        return true;
-    }
-    PyErr_Format(PyExc_ImportError, "it was compiled for Python %d.%d", PY_MAJOR_VERSION, PY_MINOR_VERSION);
-    return false;
-}
+static PyMethodDef *const function_tables[] = {
+    native_bits_functions, native_compact_functions, native_crash_functions, native_defrag_functions, native_encode_functions,
+    native_geo_functions, native_hyperloglog_functions, native_input_functions, native_keyspace_functions, native_lua_functions,
+    native_lzf_functions, native_memory_functions, native_packed_functions, native_parse_functions, native_slot_functions,
+    native_sort_functions, native_stream_functions};
 
 PyMODINIT_FUNC PyInit__native(void) {
-    if (!fits_python()) {
-        return NULL;
+    PyObject *module = make_constants() == 0 && native_check_internals() ? PyModule_Create(&definition) : NULL;
+    bool failed = module == NULL || PyType_Ready(&native_snapshot_type) < 0 || PyType_Ready(&native_compact_iterator_type) < 0
+        || PyModule_AddType(module, &native_compact_type) < 0 || PyModule_AddStringMacro(module, SOURCES_DIGEST) < 0
+        || PyModule_AddStringMacro(module, VERSION) < 0;
+    for (size_t i = 0; !failed && i < Py_ARRAY_LENGTH(function_tables); i++) {
+        failed = PyModule_AddFunctions(module, function_tables[i]) < 0;
     }
-    PyObject *module = PyModule_Create(&definition);
-    if (module != NULL
-        && (make_constants() < 0 || PyType_Ready(&native_snapshot_type) < 0 || PyType_Ready(&native_compact_iterator_type) < 0
-            || PyModule_AddType(module, &native_compact_type) < 0 || PyModule_AddFunctions(module, native_bits_functions) < 0
-            || PyModule_AddFunctions(module, native_compact_functions) < 0
-            || PyModule_AddFunctions(module, native_crash_functions) < 0
-            || PyModule_AddFunctions(module, native_encode_functions) < 0
-            || PyModule_AddFunctions(module, native_geo_functions) < 0
-            || PyModule_AddFunctions(module, native_hyperloglog_functions) < 0
-            || PyModule_AddFunctions(module, native_lzf_functions) < 0
-            || PyModule_AddFunctions(module, native_input_functions) < 0
-            || PyModule_AddFunctions(module, native_keyspace_functions) < 0
-            || PyModule_AddFunctions(module, native_lua_functions) < 0
-            || PyModule_AddFunctions(module, native_memory_functions) < 0
-            || PyModule_AddFunctions(module, native_defrag_functions) < 0
-            || PyModule_AddFunctions(module, native_packed_functions) < 0
-            || PyModule_AddFunctions(module, native_parse_functions) < 0
-            || PyModule_AddFunctions(module, native_slot_functions) < 0
-            || PyModule_AddFunctions(module, native_sort_functions) < 0
-            || PyModule_AddFunctions(module, native_stream_functions) < 0
-            || PyModule_AddStringConstant(module, "SOURCES_DIGEST", SOURCES_DIGEST) < 0
-            || PyModule_AddStringConstant(module, "VERSION", VERSION) < 0)) {
+    if (failed) {
         Py_CLEAR(module);
     }
     return module;

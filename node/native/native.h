@@ -58,7 +58,7 @@ static inline bool is_zero(PyObject *number) {
 }
 
 /* Whether a client's commands may run as they are, by its `flags`: tracking adds something to their replies only. */
-static inline bool has_no_flags(PyObject *flags) {
+static inline bool is_unguarded(PyObject *flags) {
     return is_zero(flags) || (flags != NULL && PyLong_CheckExact(flags) && PyLong_AsLong(flags) == constants.CLIENT_TRACKING);
 }
 
@@ -73,6 +73,9 @@ static inline void store(PyObject **slot, PyObject *value) {
     *slot = value;
     Py_XDECREF(before);
 }
+
+/* Verify the assumptions about CPython's internals. Returns false with an exception set if one does not hold. */
+bool native_check_internals(void);
 
 /* time.perf_counter_ns(). */
 long long native_now_ns(void);
@@ -283,8 +286,8 @@ bool native_entries_of(PyObject *mapping, Entries *entries);
 /* The next one; false at the end. Takes no references. `key.data` is NULL where the key is no bytes. */
 bool native_next_entry(Entries *entries, Entry *entry);
 
-/* How many entries a Hash, Set or SortedSet has; -1 where that is not plain. */
-Py_ssize_t native_collection_size(PyObject *collection);
+/* Return the mapping inside a Hash, Set or SortedSet (borrowed), or NULL for any other object. */
+PyObject *native_collection_mapping(PyObject *collection);
 
 /* A key, each as likely as any other, a new reference; NULL with an exception, or with `*plain` false. */
 PyObject *native_random_key(PyObject *mapping, PyObject *rng, bool *plain);

@@ -148,7 +148,14 @@ static Span *grow(size_t count) {
         return NULL;
     }
     page_count = all;
+    POISON(native_pages.base + bytes_of(first), bytes_of(all - first));
     return enter_bin(new_span(first, all - first), SPAN_CLEAN);
+}
+
+static void zero_pages(const Span *span, size_t count) {
+    UNPOISON(start_of(span), bytes_of(count));
+    memset(start_of(span), 0, bytes_of(count));
+    POISON(start_of(span), bytes_of(count));
 }
 
 void native_purge(size_t size) {
@@ -156,7 +163,7 @@ void native_purge(size_t size) {
         Span *span = cut(best_fit(SPAN_DIRTY, 1), left);
         left -= span->count;
         if (madvise(start_of(span), bytes_of(span->count), MADV_DONTNEED) < 0) {
-            memset(start_of(span), 0, bytes_of(span->count)); /* locked pages stay, and clean ones have to be zeros */
+            zero_pages(span, span->count); /* locked pages stay, and clean ones have to be zeros */
         }
         enter_bin(span, SPAN_CLEAN);
     }
@@ -182,7 +189,7 @@ static Span *use(Span *span, size_t count) {
 Span *native_take_span(size_t count, bool zeroed) {
     Span *span = best_fit(SPAN_DIRTY, count);
     if (span != NULL && zeroed) {
-        memset(start_of(span), 0, bytes_of(count));
+        zero_pages(span, count);
     }
     span = span != NULL ? span : best_fit(SPAN_CLEAN, count);
     span = span != NULL ? span : grow(count);
@@ -190,6 +197,7 @@ Span *native_take_span(size_t count, bool zeroed) {
 }
 
 void native_free_span(Span *span) {
+    POISON(start_of(span), bytes_of(span->count));
     native_pages.active_bytes -= bytes_of(span->count);
     enter_bin(span, SPAN_DIRTY);
 }

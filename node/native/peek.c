@@ -1,14 +1,11 @@
-/* The inside of deques, arrays and dicts. Snapshots read it without a reference to anything: who takes one writes to that
-   object's page. Defragmentation moves it.
+/* Read-only access to private CPython structs, and the self-checks that flags it.
 
-   It is no public interface of CPython. On versions where it isn't known here, it is neither read like this nor moved. */
+   A forked snapshot process reads deques and arrays without taking references, because changing a reference count
+   copies the page. CPython has no public API for that. If a self-check fails, the extension refuses to load. */
 
-#include "memory.h"
 #include "rdb.h"
 
-#if PY_VERSION_HEX >= 0x030B0000 && PY_VERSION_HEX < 0x030F0000 && !defined(Py_GIL_DISABLED)
-
-#define BLOCK_ITEMS 64 /* CPython's BLOCKLEN */
+#define BLOCK_ITEMS 64 /* BLOCKLEN in CPython's _collectionsmodule.c */
 
 typedef struct Block {
     struct Block *left;
@@ -17,18 +14,23 @@ typedef struct Block {
 } Block;
 
 typedef struct {
-    PyObject_VAR_HEAD
+    PyVarObject head;
     Block *first, *last;
     Py_ssize_t first_index, last_index;
-    size_t state; /* an iterator that finds another one refuses to go on */
 } Deque;
 
+typedef struct {
+    PyVarObject head;
+    double *items;
+} Array;
+
+static PyTypeObject *deque_type, *array_type;
+
 bool native_items_of(PyObject *deque, Items *items) {
-    if (!IS(deque, deque)) {
+    if (deque == NULL || !Py_IS_TYPE(deque, deque_type)) {
         return false;
     }
-    const Deque *opened = (const Deque *)deque;
-    *items = (Items){.block = opened->first, .index = opened->first_index, .left = Py_SIZE(deque)};
+    *items = (Items){.block = ((Deque *)deque)->first, .index = ((Deque *)deque)->first_index, .left = Py_SIZE(deque)};
     return true;
 }
 
@@ -45,123 +47,92 @@ PyObject *native_next_item(Items *items) {
     return block->items[items->index++];
 }
 
-typedef struct {
-    PyObject_VAR_HEAD
-    double *items;
-} Array;
-
 const double *native_doubles(PyObject *array) {
-    return IS(array, array) ? ((const Array *)array)->items : NULL;
+    return Py_IS_TYPE(array, array_type) ? ((const Array *)array)->items : NULL;
 }
 
-void native_defragment_array(PyObject *array) {
-    PyByteArrayObject *bytes = (PyByteArrayObject *)array;
-    if (IS(array, array)) {
-        ((Array *)array)->items = native_defragmented(((Array *)array)->items);
-    } else if (native_is_sparse(bytes->ob_bytes)) {
-        Py_ssize_t skipped = bytes->ob_start - bytes->ob_bytes;
-        bytes->ob_bytes = native_move(bytes->ob_bytes);
-        bytes->ob_start = bytes->ob_bytes + skipped;
-    }
+/* -- Self-checks */
+
+static PyTypeObject *import_type(const char *module_name, const char *name) {
+    PyObject *module = PyImport_ImportModule(module_name);
+    PyObject *type = module == NULL ? NULL : PyObject_GetAttrString(module, name);
+    Py_XDECREF(module);
+    return (PyTypeObject *)type;
 }
 
-size_t native_defragment_deque(PyObject *self, size_t first, size_t count, Visit *visit, PyObject *pending) {
-    Deque *deque = (Deque *)self;
-    size_t size = (size_t)Py_SIZE(self), index = (size_t)deque->first_index + first;
-    if (first >= size) {
-        return 0;
+/* Fill two blocks of a deque. Compare the integer fields first, so that no pointer is followed in an unknown layout. */
+static bool check_deque(void) {
+    PyObject *deque = PyObject_CallFunction((PyObject *)deque_type, "N", PyObject_CallFunction((PyObject *)&PyRange_Type, "i", BLOCK_ITEMS));
+    const Deque *fields = (Deque *)deque;
+    Items items;
+    bool ok = deque != NULL && deque_type->tp_basicsize >= (Py_ssize_t)sizeof(Deque) && Py_SIZE(deque) == BLOCK_ITEMS
+        && fields->first_index > 0 && fields->first_index < BLOCK_ITEMS && fields->last_index == fields->first_index - 1
+        && fields->first->right == fields->last && native_items_of(deque, &items);
+    for (Py_ssize_t i = 0; ok && i < BLOCK_ITEMS; i++) {
+        PyObject *expected = PySequence_GetItem(deque, i);
+        ok = native_next_item(&items) == expected;
+        Py_XDECREF(expected);
     }
-    count += first / BLOCK_ITEMS; /* the way to `first` takes so many steps: it isn't gone for a few elements only */
-    Block *block = deque->first;
-    for (size_t at = first; at < size && at < first + count; at++, index++) {
-        for (; index >= BLOCK_ITEMS; index -= BLOCK_ITEMS) {
-            block = block->right;
+    Py_XDECREF(deque);
+    return ok;
+}
+
+static bool check_array(void) {
+    PyObject *array = PyObject_CallFunction((PyObject *)array_type, "s(dd)", "d", 0.5, 1.5);
+    Py_buffer view;
+    bool ok = array != NULL && PyObject_GetBuffer(array, &view, PyBUF_SIMPLE) == 0;
+    if (ok) {
+        ok = Py_SIZE(array) == 2 && native_doubles(array) == view.buf;
+        PyBuffer_Release(&view);
+    }
+    Py_XDECREF(array);
+    return ok;
+}
+
+/* native_append and native_clear change the size of a bytearray in place. */
+static bool check_bytearray(void) {
+    PyObject *array = PyByteArray_FromStringAndSize("before", 6), *expected = PyBytes_FromString("new");
+    bool ok = array != NULL && expected != NULL && native_clear(array) == 0 && native_append(array, "new", 3) == 0
+        && PyObject_RichCompareBool(array, expected, Py_EQ) == 1;
+    Py_XDECREF(array);
+    Py_XDECREF(expected);
+    return ok;
+}
+
+/* CompactDict hashes raw bytes and expects the result of hash(). A build with Py_HASH_CUTOFF differs for short keys. */
+static bool check_hash(void) {
+    PyObject *key = PyBytes_FromString("k");
+    bool ok = key != NULL && PyObject_Hash(key) == native_hash(text_of(key));
+    Py_XDECREF(key);
+    return ok;
+}
+
+/* is_zero compares by identity. */
+static bool check_zero(void) {
+    PyObject *large = PyLong_FromLongLong(LLONG_MAX), *zero = large == NULL ? NULL : PyNumber_Subtract(large, large);
+    bool ok = is_zero(zero);
+    Py_XDECREF(large);
+    Py_XDECREF(zero);
+    return ok;
+}
+
+bool native_check_internals(void) {
+    if (Py_Version >> 16 != PY_VERSION_HEX >> 16) {
+        PyErr_Format(PyExc_ImportError, "it was compiled for Python %d.%d", PY_MAJOR_VERSION, PY_MINOR_VERSION);
+        return false;
+    }
+    if (!(deque_type = import_type("collections", "deque")) || !(array_type = import_type("array", "array"))) {
+        return false;
+    }
+    static const struct {
+        const char *name;
+        bool (*passes)(void);
+    } checks[] = {{"deque", check_deque}, {"array", check_array}, {"bytearray", check_bytearray}, {"hash", check_hash}, {"int", check_zero}};
+    for (size_t i = 0; i < Py_ARRAY_LENGTH(checks); i++) {
+        if (!checks[i].passes()) {
+            PyErr_Format(PyExc_ImportError, "this Python's %s implementation failed the self-check", checks[i].name);
+            return false;
         }
-        if ((at == 0 || index == 0) && native_is_sparse(block)) {
-            Block **from_left = block == deque->first ? &deque->first : &block->left->right;
-            Block **from_right = block == deque->last ? &deque->last : &block->right->left;
-            *from_left = *from_right = block = native_move(block);
-            deque->state++;
-        }
-        visit(&block->items[index], pending);
     }
-    return first + count < size ? first + count : 0;
+    return true;
 }
-
-typedef struct {
-    Py_ssize_t references;
-    uint8_t log2_size, log2_index_bytes, kind;
-    uint32_t version;
-    Py_ssize_t usable, entries;
-    char indices[];
-} DictKeys;
-
-typedef struct {
-    Py_hash_t hash;
-    PyObject *key, *value; /* NULL where one was deleted */
-} DictEntry;
-
-#define KEYS_GENERAL 0 /* CPython's DICT_KEYS_GENERAL; a dict of str has other entries, and may share them */
-
-/* How many entries there are, from `*entries` on. */
-static size_t entries_of(PyObject *dict, DictEntry **entries) {
-    DictKeys *keys = (DictKeys *)((PyDictObject *)dict)->ma_keys;
-    *entries = (DictEntry *)(keys->indices + ((size_t)1 << keys->log2_index_bytes));
-    return keys->kind == KEYS_GENERAL ? (size_t)keys->entries : 0;
-}
-
-size_t native_defragment_dict(PyObject *dict, size_t first, size_t count, Visit *visit, PyObject *pending) {
-    DictEntry *entries;
-    if (entries_of(dict, &entries) > 0) {
-        ((PyDictObject *)dict)->ma_keys = native_defragmented(((PyDictObject *)dict)->ma_keys);
-    }
-    size_t size = entries_of(dict, &entries);
-    for (size_t at = first; at < size && at < first + count; at++) {
-        PyObject *key = entries[at].key;
-        if (key != NULL && (PyBytes_CheckExact(key) || PyLong_CheckExact(key))) { /* others may be hashed by their address */
-            visit(&entries[at].key, pending);
-        }
-        visit(&entries[at].value, pending);
-    }
-    return first + count < size ? first + count : 0;
-}
-
-void *native_dict_key_place(PyObject *dict, PyObject *key) {
-    DictEntry *entries = NULL;
-    for (size_t left = PyDict_CheckExact(dict) ? entries_of(dict, &entries) : 0; left > 0; left--, entries++) {
-        if (entries->key == key) {
-            return &entries->key;
-        }
-    }
-    return NULL;
-}
-
-#else
-
-void native_defragment_array(PyObject *array) {}
-
-size_t native_defragment_deque(PyObject *self, size_t first, size_t count, Visit *visit, PyObject *pending) {
-    return 0;
-}
-
-size_t native_defragment_dict(PyObject *dict, size_t first, size_t count, Visit *visit, PyObject *pending) {
-    return 0;
-}
-
-void *native_dict_key_place(PyObject *dict, PyObject *key) {
-    return NULL;
-}
-
-bool native_items_of(PyObject *deque, Items *items) {
-    return false;
-}
-
-PyObject *native_next_item(Items *items) {
-    return NULL;
-}
-
-const double *native_doubles(PyObject *array) {
-    return NULL;
-}
-
-#endif

@@ -1,4 +1,4 @@
-/* Keyspace events and published messages on their way to this node's subscribers (Database._notify_listeners, KeyspaceEvents.changed,
+/* Keyspace events and published messages on their way to this node's subscribers (Database._tell, KeyspaceEvents.changed,
    PubSub.publish and PubSub._deliver).
 
    Plain: nobody watches or waits for keys; a message is short, the reactor will flush, and each subscriber is at rest and

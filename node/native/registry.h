@@ -44,9 +44,7 @@
     X("values.table", Table, table, TABLE_SLOTS) \
     X("security.user", User, user, USER_SLOTS) \
     X("pubsub.channels", Topic, topic, TOPIC_SLOTS) \
-    X("pubsub.tracking", Tracking, tracking, NO_SLOTS) \
-    X("values.score_index", array, array, NO_SLOTS) \
-    X("values.list", deque, deque, NO_SLOTS)
+    X("pubsub.tracking", Tracking, tracking, NO_SLOTS)
 
 #define ACCESSES_SLOTS(X) X(clock) X(decay_minutes) X(kind) X(log_factor) X(tracks_reads)
 #define BACKLOG_SLOTS(X) X(_block_bytes) X(_on_data) X(_starts) X(_tail) X(quiet)

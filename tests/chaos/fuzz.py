@@ -120,6 +120,8 @@ class Node:
         self.port = free_port()
         self._log = directory / "log"
         options = ["--port", str(self.port), "--dir", str(directory), "--save", ""]
+        # Defragment as often as possible, so that passes overlap with the requests.
+        options += ["--active-defrag-ignore-bytes", "1", "--active-defrag-threshold-lower", "0"]
         with open(self._log, "wb") as log:
             self._process = subprocess.Popen([*command, *options], stdout=log, stderr=log)
         deadline = time.monotonic() + ANSWER_TIMEOUT_S

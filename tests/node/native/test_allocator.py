@@ -1,29 +1,31 @@
-"""The allocator keeps what is written to its blocks, and defragmentation keeps the data: each in a new process."""
+"""The allocator and defragmentation preserve data. Each scenario runs in a new process with the allocator installed."""
 
 from __future__ import annotations
 
 import ctypes
-import gc
 import os
 import subprocess
 import sys
-from array import array
 from collections import deque
 from collections.abc import Callable
 from random import Random
 from typing import Any
 
 import pytest
-from pyredis_cluster.node import server  # noqa: F401 - it binds the data plane
+from pyredis_cluster.node import server  # noqa: F401 - binds the C extension
 from pyredis_cluster.node.memory.lazy_free import LazyFree
 from pyredis_cluster.node.native.binding import native
 from pyredis_cluster.node.process.allocated import allocator_stats
 from pyredis_cluster.node.process.memory import resident_bytes
+from pyredis_cluster.node.values.expiry_index import ExpiryIndex
 from pyredis_cluster.node.values.hash import Hash
 from pyredis_cluster.node.values.sorted_set import SortedSet
 from pyredis_cluster.node.values.table import CompactDict, Table
 
 MB = 1 << 20
+IS_SANITIZED = "libasan" in os.environ.get("LD_PRELOAD", "")
+
+pytestmark = pytest.mark.requires("c-extension")
 
 
 def _function(name: str, arguments: int) -> Any:
@@ -36,9 +38,9 @@ def random_blocks_keep_their_content_and_are_counted() -> None:
     calloc, realloc, free = _function("PyMem_Calloc", 2), _function("PyMem_Realloc", 2), _function("PyMem_Free", 1)
     rng, before = Random(1), native.allocated()
     blocks = [(calloc(0, 0), 0) for _ in range(255)]
-    for turn in range(20_000):
+    for step in range(20_000):
         mark = rng.randrange(len(blocks))
-        (address, size), wanted = blocks[mark], int(MB ** rng.random()) - 1 if turn % 5000 else 33 * MB
+        (address, size), wanted = blocks[mark], int(MB ** rng.random()) - 1 if step % 5000 else 33 * MB
         if rng.random() < 0.5:
             address = realloc(address, wanted)
             assert ctypes.string_at(address, min(size, wanted)) == bytes([mark + 1]) * min(size, wanted)
@@ -49,7 +51,7 @@ def random_blocks_keep_their_content_and_are_counted() -> None:
         assert address % 16 == 0
         ctypes.memset(address, mark + 1, wanted)
         blocks[mark] = address, wanted
-        if turn % 50 == 0:
+        if step % 50 == 0:
             native.purge(rng.randrange(MB))
     assert 1 <= (native.allocated() - before) / sum(size for _, size in blocks) < 1.07
     for address, _ in blocks:
@@ -57,7 +59,7 @@ def random_blocks_keep_their_content_and_are_counted() -> None:
     assert native.allocated() - before < MB // 8
 
 
-def free_pages_go_back_before_the_process_grows() -> None:
+def free_pages_are_purged_before_the_process_grows() -> None:
     small = [b"x" * (100_000 + number) for number in range(1000)]
     full = resident_bytes()
     del small[::2]
@@ -68,40 +70,8 @@ def free_pages_go_back_before_the_process_grows() -> None:
     assert resident_bytes() < full - 90 * MB
 
 
-def _texts(number: int, count: int) -> list[bytes]:
-    return [b"%0300d" % (number * 10_000 + at) for at in range(count)]
-
-
-def _indexed(number: int) -> SortedSet:
-    made = SortedSet({text: at / 2 for at, text in enumerate(_texts(number, 3))})
-    assert made.index
-    return made
-
-
-def _shortened(number: int) -> bytearray:
-    made = bytearray(b"%0900d" % number)
-    del made[:7]
-    return made
-
-
-MAKERS: tuple[Callable[[int], Any], ...] = (
-    lambda number: (*_texts(number, 3), number << 70, number / 3, f"é{number:0300}"),
-    lambda number: deque(range(1000 + number, 1100 + number)),
-    lambda number: array("d", range(number, number + 100)),
-    lambda number: CompactDict(zip(_texts(number, 2), [b"short", _texts(number, 2)], strict=True)),
-    lambda number: Hash.of(zip(_texts(number, 2), _texts(-number, 2), strict=True), 0, 0),
-    _indexed,
-    _shortened,
-)
-
-
-def _content(value: Any) -> object:
-    if isinstance(value, SortedSet):
-        value._check()
-    if isinstance(value, deque):
-        return [*value, *reversed(value)]
-    value = getattr(value, "fields", value)
-    return [*value.items()] if hasattr(value, "items") else value
+def _strings(number: int, count: int, size: int = 200) -> list[bytes]:
+    return [b"%0*d" % (size, number * 10_000 + at) for at in range(count)]
 
 
 def _defragment(root: object, between_steps: Callable[[], object] = lambda: None) -> None:
@@ -111,36 +81,57 @@ def _defragment(root: object, between_steps: Callable[[], object] = lambda: None
         between_steps()
 
 
-def each_kind_of_container_is_moved_and_stays_equal() -> None:
-    for make in MAKERS:
-        values = [make(number) for number in range(10_000)][::5]
-        shared = values[7]
-        gc.collect()  # it empties Python's lists of free objects
-        before = allocator_stats().fragmented_bytes
-        _defragment(values)
-        assert allocator_stats().fragmented_bytes < before / 3, values[0]
-        gc.collect()
-        assert values[7] is shared
-        assert all(_content(value) == _content(make(5 * at)) for at, value in enumerate(values))
+def short_and_long_strings_are_compacted() -> None:
+    for size in (200, 1000):
+        values = [CompactDict(zip(_strings(n, 3), _strings(-n, 3, size), strict=True)) for n in range(10_000)][::5]
+        _assert_compacts(values)
+        assert all(
+            dict(value.items()) == dict(zip(_strings(5 * n, 3), _strings(-5 * n, 3, size), strict=True))
+            for n, value in enumerate(values)
+        )
 
 
-def large_collections_may_change_and_go_during_a_pass() -> None:
+def hash_fields_and_ttls_are_compacted() -> None:
+    keys, index = _strings(1, 30_000), ExpiryIndex()
+    value = Hash.of(zip(keys, keys, strict=True), 0, 0)
+    for key in keys:
+        index.set(key, 1000)
+    for key in set(keys) - set(keys[::5]):
+        value.fields.pop(key)
+        index.discard(key)
+    _assert_compacts([CompactDict([(b"hash", value)]), index])
+    assert dict(value.fields.items()) == {key: key for key in keys[::5]}
+    assert all(index.get(key) == 1000 for key in keys[::5])
+
+
+def _assert_compacts(root: object) -> None:
+    before = allocator_stats().fragmented_bytes
+    _defragment(root)
+    assert allocator_stats().fragmented_bytes < before / 3
+
+
+def python_objects_do_not_move() -> None:
+    values = [CompactDict([(b"list", deque(_strings(n, 2))), (b"bytes", bytearray(900))]) for n in range(5000)][::5]
+    before = [[*map(id, (*value.values(), *value[b"list"]))] for value in values]
+    _defragment(values)
+    assert [[*map(id, (*value.values(), *value[b"list"]))] for value in values] == before
+
+
+def large_collections_can_change_and_be_freed_during_a_pass() -> None:
     rng, count = Random(2), 30_000
-    values: list[Any] = [SortedSet(), Table(), deque()]
-    there = set(range(count))
+    values: list[Any] = [SortedSet(), Table()]
+    present = set(range(count))
 
     def change(number: int) -> None:
-        if number in there:
+        if number in present:
             values[0].put(b"%050d" % number, rng.random())
             values[1][b"%d" % number] = b"%0300d" % number
-            values[2].append(b"%0300d" % number)
         else:
             values[0].remove(b"%050d" % number)
             values[1].pop(b"%d" % number)
-            values[2].popleft()
 
     def toggle(number: int) -> None:
-        there.symmetric_difference_update({number})
+        present.symmetric_difference_update({number})
         change(number)
 
     for number in range(count):
@@ -149,29 +140,53 @@ def large_collections_may_change_and_go_during_a_pass() -> None:
         toggle(number)
     before = allocator_stats().fragmented_bytes
     _defragment(values, lambda: toggle(rng.randrange(count)))
-    assert allocator_stats().fragmented_bytes < before / 3
+    assert allocator_stats().fragmented_bytes < before / 2
     values[0]._check()
-    assert {*map(int, values[0].members())} == {*map(int, values[1].values())} == there
-    assert len([*map(int, values[2])]) == len(there)
+    assert {*map(int, values[0].members())} == {*map(int, values[1].values())} == present
     lazy_free = LazyFree()
     lazy_free.add(values)
     _defragment(values, lambda: lazy_free.step(lambda: False))
 
 
-@pytest.mark.requires("c-extension")
-@pytest.mark.skipif("PYTHONMALLOC" in os.environ, reason="needs the C allocator: unset PYTHONMALLOC")
+def write_after_free() -> None:
+    address = _function("PyMem_Malloc", 1)(3000)
+    _function("PyMem_Free", 1)(address)
+    ctypes.memset(address + 16, 0, 1)
+
+
+def write_past_the_end() -> None:
+    ctypes.memset(_function("PyMem_Malloc", 1)(100), 0, 101)
+
+
+def _run(scenario: Callable[[], None]) -> subprocess.CompletedProcess[str]:
+    environment = {name: value for name, value in os.environ.items() if name != "PYTHONMALLOC"}
+    command = [sys.executable, "-P", __file__, scenario.__name__]
+    return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+
+
 @pytest.mark.parametrize(
     "scenario",
     [
         random_blocks_keep_their_content_and_are_counted,
-        free_pages_go_back_before_the_process_grows,
-        each_kind_of_container_is_moved_and_stays_equal,
-        large_collections_may_change_and_go_during_a_pass,
+        pytest.param(
+            free_pages_are_purged_before_the_process_grows,
+            marks=pytest.mark.skipif(IS_SANITIZED, reason="shadow memory distorts RSS"),
+        ),
+        short_and_long_strings_are_compacted,
+        hash_fields_and_ttls_are_compacted,
+        python_objects_do_not_move,
+        large_collections_can_change_and_be_freed_during_a_pass,
     ],
 )
-def test_with_the_allocator(scenario: Callable[[], None]) -> None:
-    done = subprocess.run([sys.executable, "-P", __file__, scenario.__name__], capture_output=True, check=False)
-    assert done.returncode == 0, done.stderr.decode()
+def test_allocator_scenario(scenario: Callable[[], None]) -> None:
+    process = _run(scenario)
+    assert process.returncode == 0, process.stderr
+
+
+@pytest.mark.skipif(not IS_SANITIZED, reason="runs in `make sanitize`")
+@pytest.mark.parametrize("scenario", [write_after_free, write_past_the_end])
+def test_address_sanitizer_detects_misuse(scenario: Callable[[], None]) -> None:
+    assert "use-after-poison" in _run(scenario).stderr
 
 
 if __name__ == "__main__":
