@@ -1,12 +1,11 @@
-/* Accesses (node/keyspace/accesses.py), with each note in its key's block: `read` and `written` for the lookups and writes
-   that C does, `_get` and `_put` for all others, and `rank`. */
+/* LRU, LRM and LFU metadata (node/keyspace/accesses.py), stored in each key's entry block. */
 
 #include "native.h"
 #include <stdint.h>
 
-enum { USED = 1, MODIFIED, FREQUENCY }; /* accesses.Noted */
+enum { USED = 1, MODIFIED, FREQUENCY }; /* kinds of metadata, numbered as in Python */
 
-/* Whether it is the one among so many (xorshift). */
+/* Return true with probability 1 / `among` (xorshift). */
 static bool is_drawn(uint32_t among) {
     static uint32_t state = 2463534242u;
     state ^= state << 13;
@@ -15,13 +14,13 @@ static bool is_drawn(uint32_t among) {
     return among <= 1 || state % among == 0;
 }
 
-/* accesses._past */
+/* Return the time since `then` on a clock that wraps at `most`. A time slightly in the future counts as now. */
 static long past_of(long long now, uint32_t then, Py_ssize_t most) {
     long long past = (now - then) & most;
     return (most - past) * constants.AHEAD_SHARE > most ? (long)past : 0;
 }
 
-/* How often the key of that note is used now. */
+/* Return the LFU counter after decay (Redis: LFUDecrAndReturn). */
 static long frequency_of(PyObject *accesses, uint32_t note, uint32_t minute) {
     long decay_minutes = PyLong_AsLong(FIELD(accesses, accesses, decay_minutes));
     long past = past_of(minute, note >> constants.FREQUENCY_BITS, constants.MINUTE_MAX);
@@ -29,7 +28,7 @@ static long frequency_of(PyObject *accesses, uint32_t note, uint32_t minute) {
     return frequency > 0 ? frequency : 0;
 }
 
-/* The note of one more use of a key that was used so often. */
+/* Return the LFU metadata after one more access (Redis: LFULogIncr). */
 static uint32_t counted(PyObject *accesses, long frequency, uint32_t minute) {
     long above = frequency > constants.FREQUENCY_INITIAL ? frequency - constants.FREQUENCY_INITIAL : 0;
     long log_factor = PyLong_AsLong(FIELD(accesses, accesses, log_factor));
@@ -39,7 +38,7 @@ static uint32_t counted(PyObject *accesses, long frequency, uint32_t minute) {
     return minute << constants.FREQUENCY_BITS | (uint32_t)frequency;
 }
 
-/* A key's note, and what time it is. */
+/* A key's location and metadata, and the current time. */
 typedef struct {
     CompactDict *keys;
     size_t at;
@@ -48,7 +47,7 @@ typedef struct {
     bool is_known;
 } Place;
 
-/* Whether the key is there. */
+/* Fill `place`. Returns false if the key does not exist. */
 static bool locate(PyObject *accesses, PyObject *database, PyObject *key, Place *place) {
     uint32_t note;
     bool is_plain = IS(accesses, accesses) && IS(database, database) && PyBytes_CheckExact(key);
@@ -84,7 +83,7 @@ void native_note_access(PyObject *database, PyObject *key, bool written) {
     } else if (!written) {
         long frequency = place.is_known ? frequency_of(accesses, place.note, place.minute) : constants.FREQUENCY_INITIAL;
         put(&place, counted(accesses, frequency, place.minute));
-    } else if (!place.is_known) { /* else it was counted when it was looked up */
+    } else if (!place.is_known) { /* an existing key was already counted by its lookup */
         put(&place, place.minute << constants.FREQUENCY_BITS | (uint32_t)constants.FREQUENCY_INITIAL);
     }
 }

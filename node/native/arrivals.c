@@ -1,7 +1,7 @@
-/* Entries of a snapshot as the keyspace holds them (SnapshotReader._read_entries, node/persistence/rdb/reader.py).
+/* Loading snapshot entries (node/persistence/rdb/reader.py).
 
-   Plain: strings, and small collections, which come out packed (node/values/packed.py) without ever having been anything
-   else. With the first entry that isn't plain, or isn't whole, Python goes on. */
+   Strings and small collections are read here, the latter directly into packed form (node/values/packed.py). Python
+   continues at the first entry that is unsupported, invalid or incomplete. */
 
 #include "rdb.h"
 #include <math.h>
@@ -9,24 +9,24 @@
 #define SCORE_TEXT_MAX_BYTES 40
 #define HEADER_MAX_BYTES 5
 
-/* In the order of `SnapshotReader._thresholds`. */
+/* In the order of the reader's tuple of encoding thresholds. */
 enum { HASH_ENTRIES, HASH_VALUE, INTSET_ENTRIES, SET_ENTRIES, SET_VALUE, ZSET_ENTRIES, ZSET_VALUE, LIST_BYTES, LIST_ENTRIES, THRESHOLDS };
 
 typedef struct {
-    uint32_t place, size; /* in `body`; 0 for a free one */
+    uint32_t place, size; /* offset and length in `body`; offset 0 marks a free cell */
 } Name;
 
 typedef struct {
-    Input in, inner;       /* the snapshot; a listpack in it */
+    Input in, inner;       /* the snapshot, and a listpack within it */
     Py_ssize_t threshold[THRESHOLDS];
-    Output body;           /* the elements as msgpack */
-    Output names;          /* a hash table of those that must be distinct */
+    Output body;           /* the elements, as msgpack */
+    Output names;          /* a hash table that detects duplicate fields and members */
     size_t names_mask;
     Py_ssize_t count, longest, list_bytes;
     bool valid;
 } Arrival;
 
-/* -- the elements */
+/* -- Elements */
 
 static void add_text(Arrival *arrival, Text text) {
     char *at = native_room(&arrival->body, (size_t)text.size + HEADER_MAX_BYTES);
@@ -66,7 +66,7 @@ static void expect_names(Arrival *arrival, size_t count) {
     }
 }
 
-/* A field or a member: not valid if it was there. */
+/* Add a field or member. A duplicate makes the value invalid. */
 static void add_name(Arrival *arrival, Text text) {
     add_text(arrival, text);
     Name *table = (Name *)arrival->names.data;
@@ -106,14 +106,14 @@ static void add_score_text(Arrival *arrival, Text text) {
     add_score(arrival, score);
 }
 
-/* The collection: its form's letter, a header for its elements, and these. NULL where it isn't to be packed. */
+/* Build the packed value: format byte, msgpack header, elements. Returns NULL if it cannot be packed. */
 static PyObject *packed(Arrival *arrival, Py_ssize_t form, Py_ssize_t elements, unsigned small, unsigned large) {
     if (!arrival->valid || arrival->body.failed || arrival->names.failed || elements == 0) {
         return NULL;
     }
     unsigned char header[HEADER_MAX_BYTES + 1] = {(unsigned char)form};
     size_t size = (size_t)(native_put_packed_header(header + 1, (size_t)elements, (unsigned char)small, 15, (unsigned char)large) - header);
-    PyObject *text = PyUnicode_New((Py_ssize_t)(size + arrival->body.size), 255); /* the header is beyond ASCII */
+    PyObject *text = PyUnicode_New((Py_ssize_t)(size + arrival->body.size), 255); /* the header is never ASCII */
     if (text != NULL) {
         memcpy(PyUnicode_1BYTE_DATA(text), header, size);
         memcpy(PyUnicode_1BYTE_DATA(text) + size, arrival->body.data, arrival->body.size);
@@ -121,9 +121,9 @@ static PyObject *packed(Arrival *arrival, Py_ssize_t form, Py_ssize_t elements, 
     return text;
 }
 
-/* -- the collections */
+/* -- Collections */
 
-/* Where the next text comes from: the snapshot itself, or a listpack in it. */
+/* Reads the next string, either from the snapshot or from a listpack. */
 typedef bool (*Next)(Input *in, Text *text);
 
 static PyObject *read_hash(Arrival *arrival, Next next, Input *in, size_t fields) {
@@ -161,9 +161,9 @@ static PyObject *read_set(Arrival *arrival, Next next, Input *in, size_t members
     return !fits ? NULL : packed(arrival, has_integers ? constants.PACKED_INTSET : constants.PACKED_SET, (Py_ssize_t)members, 0x90, 0xDC);
 }
 
-/* An intset, which is in order (Redis: intset.c). */
+/* Read an intset, which must be sorted (Redis: intset.c). */
 static PyObject *read_integers(Arrival *arrival, Text blob) {
-    uint32_t header[2] = {0, 0}; /* how many bytes an integer takes, and how many there are */
+    uint32_t header[2] = {0, 0}; /* integer width and count */
     long long last = 0;
     if (blob.size >= (Py_ssize_t)sizeof header) {
         memcpy(header, blob.data, sizeof header);
@@ -184,7 +184,7 @@ static PyObject *read_integers(Arrival *arrival, Text blob) {
     return packed(arrival, constants.PACKED_INTSET, members, 0x90, 0xDC);
 }
 
-/* In a listpack scores are texts, else doubles. */
+/* Scores are strings in a listpack, and binary doubles otherwise. */
 static PyObject *read_sorted_set(Arrival *arrival, Next next, Input *in, size_t members, bool has_texts) {
     Py_ssize_t longest = 0;
     Text text;
@@ -213,7 +213,7 @@ static PyObject *read_sorted_set(Arrival *arrival, Next next, Input *in, size_t 
     return longest > arrival->threshold[ZSET_VALUE] ? NULL : packed(arrival, constants.PACKED_SORTED_SET, (Py_ssize_t)members, 0x80, 0xDE);
 }
 
-/* An integer of the kind that msgpack takes for it. */
+/* Append an integer in its shortest msgpack encoding. */
 static void add_number(Output *body, uint32_t number) {
     int width = number < 128 ? 0 : number <= UINT8_MAX ? 1 : number <= UINT16_MAX ? 2 : 4;
     unsigned char bytes[5] = {(unsigned char)(width == 0 ? number : width == 1 ? 0xCC : width == 2 ? 0xCD : 0xCE)};
@@ -257,7 +257,7 @@ static PyObject *read_list(Arrival *arrival, size_t nodes) {
         : packed(arrival, is_small ? constants.PACKED_LIST : constants.PACKED_QUICKLIST, arrival->count + 1, 0x90, 0xDC);
 }
 
-/* What is written as one listpack. */
+/* Read a collection that is stored as one listpack. */
 static PyObject *read_small(Arrival *arrival, Py_ssize_t type) {
     Text blob;
     Py_ssize_t told;
@@ -275,7 +275,7 @@ static PyObject *read_small(Arrival *arrival, Py_ssize_t type) {
     return value;
 }
 
-/* NULL where it isn't plain, or not whole; maybe with an exception. */
+/* Returns NULL, possibly with an exception set, if Python must read the value. */
 static PyObject *read_value(Arrival *arrival, Py_ssize_t type) {
     Text text;
     uint64_t count;
@@ -302,9 +302,9 @@ static PyObject *read_value(Arrival *arrival, Py_ssize_t type) {
         : read_list(arrival, count);
 }
 
-/* -- the entries */
+/* -- Entries */
 
-/* What stands between entries and is plain: whether it was that, and is read. */
+/* Consume an opcode between entries. Returns false if Python must handle it. */
 static bool pass_opcode(Arrival *arrival, PyObject **expiry_ms) {
     Input *in = &arrival->in;
     Py_ssize_t opcode = *in->at;
@@ -330,7 +330,7 @@ static bool pass_opcode(Arrival *arrival, PyObject **expiry_ms) {
     return passed;
 }
 
-/* One entry: false where Python has to go on, with `in.at` where it was. */
+/* Read one entry. Returns false, with the position unchanged, if Python must continue. */
 static bool read_entry(Arrival *arrival, PyObject *self, PyObject *entries) {
     const unsigned char *start = arrival->in.at;
     PyObject **expiry_ms = &FIELD(self, snapshot_reader, _expiry_ms);

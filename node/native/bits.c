@@ -1,8 +1,8 @@
-/* Bits of whole strings at once, for BITCOUNT and BITOP. */
+/* The inner loops of BITCOUNT and BITOP. */
 
 #include "native.h"
 
-/* Four sums run side by side: one would wait for the one before it. */
+/* Four independent sums let the CPU overlap the additions. */
 #define COUNT_ALL(data, size) \
     uint64_t sums[4] = {0}; \
     Py_ssize_t at = 0; \
@@ -48,7 +48,7 @@ enum { AND, OR, XOR, NOT, DIFF, DIFF1, ANDOR, ONE, OPERATIONS };
         to[i] = (unsigned char)(expression); \
     }
 
-/* Takes one more string into the result; `twice` has the bits that two had already. */
+/* Combine one more string into the result. For ONE, `twice` collects the bits that are set in more than one string. */
 static void combine(int operation, unsigned char *restrict to, unsigned char *restrict twice,
                     const unsigned char *restrict from, Py_ssize_t size, Py_ssize_t all) {
     if (operation == AND) {
@@ -66,7 +66,7 @@ static void combine(int operation, unsigned char *restrict to, unsigned char *re
     }
 }
 
-/* DIFF and its like: `to` is what the others have, and `from` is the first string, which is `size` long. */
+/* The last step of DIFF, DIFF1 and ANDOR: `from` is the first string, and `to` is the OR of all the others. */
 static void compare_first(int operation, unsigned char *restrict to, const unsigned char *restrict from, Py_ssize_t size,
                           Py_ssize_t all) {
     if (operation == DIFF1) {

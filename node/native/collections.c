@@ -1,4 +1,5 @@
-/* Hash.set, List.append, List.appendleft, Set.add and Set.pop (node/values/). Plain: the encoding stays as it is, and so does the kind of mapping. */
+/* Fast paths of Hash, List and Set (node/values/), for writes that change neither the encoding nor the type of
+   mapping. */
 
 #include "native.h"
 
@@ -18,7 +19,7 @@ static bool at_most(PyObject *limit, Py_ssize_t value) {
     return value <= most;
 }
 
-/* Whether a hash of that many fields has the same encoding with one more. */
+/* Whether a hash of `size` fields keeps its encoding when one is added. */
 static bool keeps_encoding(PyObject *self, Py_ssize_t size, PyObject *const *args) {
     if (has_encoding(FIELD(self, hash, encoding), "hashtable")) {
         return true;
@@ -43,7 +44,7 @@ PyObject *hash_set(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     return done == PUT_FAILED ? NULL : PyBool_FromLong(done == PUT_ADDED);
 }
 
-/* An element more at an end: `name` is the deque's method for it. Plain while the list need not look at its size. */
+/* Push an element with the deque method `name`. Python takes over when the list must check its size limits. */
 static PyObject *push(PyObject *original, PyObject *self, PyObject *const *args, Py_ssize_t count, PyObject *name) {
     if (count != 2) {
         PyErr_SetString(PyExc_TypeError, "append(element, fill)");
@@ -65,7 +66,7 @@ static PyObject *push(PyObject *original, PyObject *self, PyObject *const *args,
         return NULL;
     }
     Py_DECREF(done);
-    size = PyLong_FromLongLong(size_bytes + length + (length < 64 ? 2 : 4)); /* entry_bytes */
+    size = PyLong_FromLongLong(size_bytes + length + (length < 64 ? 2 : 4)); /* listpack overhead */
     if (size == NULL) {
         return NULL;
     }

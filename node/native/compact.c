@@ -1,36 +1,35 @@
-/* CompactDict: what a dict does for keys of bytes, with one block of memory for each entry and no object.
+/* CompactDict: a dict with bytes keys that stores each entry as one block of memory instead of Python objects.
 
-   The block holds key and value one after the other. Where it is stands in `cells`, with 16 bits of the key's hash, its
-   tag. Cells are in the order of their tags. These are spread evenly, so a key's place is known to within a few cells; and
-   there is no room between them. An insertion moves the cells behind it: for thousands of entries there are Tables.
+   A block holds a header, the key and the value. Each element of `cells` combines a block's address with a tag of 16
+   hash bits. The cells are sorted by tag and have no gaps. Tags are evenly distributed, so a key's position can be
+   estimated to within a few cells. Insertion shifts the later cells, so large mappings are partitioned into a Table.
 
-   Short strings, packed collections, numbers and None are copied into the block, and become objects again for who asks.
-   Other values are objects all the time, and stay the same ones; so are long keys, and the members of sorted sets, to
-   which the set's index refers, too. None of them refers to a CompactDict, so the garbage collector need not look into
-   it. */
+   Short strings, packed collections, numbers and None are copied into the block, and reading creates a new object.
+   Other values are stored by reference, as are long keys and sorted set members (which the score index shares). None of
+   these can refer back to the CompactDict, so it does not take part in garbage collection. */
 
 #include "memory.h"
 
 #define TAG_SHIFT 48
 #define ADDRESS_MASK (((uint64_t)1 << TAG_SHIFT) - 1)
-#define HASH_SHIFT 32 /* Tables and the other tables of keys go by a hash's other bits */
-#define STEP_BYTES 16 /* what the allocator gives is a multiple of this */
+#define HASH_SHIFT 32 /* Table and ExpiryIndex use the low bits of the hash */
+#define STEP_BYTES 16 /* allocation granularity */
 #define SMALL_MAX_BYTES 512 /* larger blocks have coarser size classes */
-#define INLINE_MAX_BYTES 256 /* longer strings are objects: to copy them takes longer than their header is worth */
+#define INLINE_MAX_BYTES 256 /* longer strings stay objects: copying would cost more than their header saves */
 #define ROOM_STEP 2
-#define ROOM_MORE 8 /* one more cell for so many, so that few insertions have to move them all */
+#define ROOM_MORE 8 /* reserve one spare cell per 8 entries, so that few insertions reallocate */
 
 typedef struct {
     unsigned char kind, key_size;
     uint16_t value_size;
-} Header; /* a size that is too large for it follows in 8 bytes */
+} Header; /* a size that does not fit its field follows in 8 bytes */
 
-#define KEY_IS_OBJECT 0x80 /* in `kind`: in the key's place stands its address */
-#define HAS_NOTE 0x40      /* in `kind`: the note stands right behind the header */
+#define KEY_IS_OBJECT 0x80 /* flag in `kind`: the block stores a pointer to the key */
+#define HAS_NOTE 0x40      /* flag in `kind`: LRU/LFU metadata follows the header */
 #define KEY_LONG UINT8_MAX
 #define VALUE_LONG UINT16_MAX
 
-/* -- blocks */
+/* -- Blocks */
 
 static void *block_of(uint64_t cell) {
     return (void *)(uintptr_t)(cell & ADDRESS_MASK);
@@ -79,7 +78,6 @@ static size_t note_bytes(const Entry *entry) {
     return entry->note != 0 ? sizeof entry->note : 0;
 }
 
-/* How large a block for the entry is. */
 static size_t room_for(const Entry *entry) {
     size_t key = key_bytes(entry), value = (size_t)entry->text.size;
     size_t size = sizeof(Header) + note_bytes(entry) + (key < KEY_LONG ? key : key + sizeof key)
@@ -95,7 +93,7 @@ static char *put_size(char *at, size_t size, size_t is_long) {
     return at;
 }
 
-/* The entry's references belong to the block from now on. The key may be this block's own. */
+/* Write an entry, whose references the block now owns. The key may already be in this block. */
 static void write_block(void *block, const Entry *entry) {
     size_t key = key_bytes(entry), value = (size_t)entry->text.size;
     Header header = {(unsigned char)(entry->kind | (entry->key_object != NULL ? KEY_IS_OBJECT : 0)),
@@ -110,7 +108,7 @@ static void write_block(void *block, const Entry *entry) {
     memcpy(at + key, entry->text.data == NULL ? (const char *)&entry->number : entry->text.data, value);
 }
 
-/* Room for the entry, at an address that a cell can hold; or NULL. */
+/* Allocate a block for an entry. Returns NULL if out of memory, or if the address does not fit in a cell. */
 static void *new_block(const Entry *entry) {
     void *block = PyMem_Malloc(room_for(entry));
     if ((uintptr_t)block > ADDRESS_MASK) {
@@ -129,12 +127,12 @@ static void free_block(void *block) {
     }
 }
 
-/* -- values as objects */
+/* -- Converting values */
 
 void native_describe(PyObject *value, Entry *entry) {
     entry->kind = HELD_OBJECT;
     entry->object = value;
-    entry->text = (Text){NULL, sizeof entry->number}; /* and of what shares its place */
+    entry->text = (Text){NULL, sizeof entry->number}; /* also the size of the other union members */
     if (PyBytes_CheckExact(value) && PyBytes_GET_SIZE(value) <= INLINE_MAX_BYTES) {
         entry->kind = HELD_TEXT;
         entry->text = text_of(value);
@@ -178,7 +176,7 @@ PyObject *native_key_of(const Entry *entry) {
     return entry->key_object != NULL ? Py_NewRef(entry->key_object) : PyBytes_FromStringAndSize(entry->key.data, entry->key.size);
 }
 
-/* -- finding */
+/* -- Lookup */
 
 Py_hash_t native_hash(Text text) {
     static PyHash_FuncDef *function;
@@ -186,14 +184,14 @@ Py_hash_t native_hash(Text text) {
         function = PyHash_GetFuncDef();
     }
     Py_hash_t hash = text.size == 0 ? 0 : function->hash(text.data, text.size);
-    return hash == -1 ? -2 : hash; /* as bytes have it */
+    return hash == -1 ? -2 : hash; /* as in bytes.__hash__ */
 }
 
 static uint64_t tag_of(Py_hash_t hash) {
     return ((uint64_t)hash >> HASH_SHIFT & 0xFFFF) << TAG_SHIFT;
 }
 
-/* The first cell whose tag isn't lower. */
+/* Return the index of the first cell whose tag is at least `tag`. */
 static size_t first_of(const CompactDict *dict, uint64_t tag) {
     const uint64_t *cells = dict->cells;
     size_t size = dict->size, at = size * (tag >> TAG_SHIFT) >> 16;
@@ -206,7 +204,7 @@ static size_t first_of(const CompactDict *dict, uint64_t tag) {
     return at;
 }
 
-/* Where the key is, with its `entry`; or would be, if `*is_there` says that it isn't. */
+/* Return the key's index and fill `entry`. If the key is absent, return the insertion point. */
 static size_t find(const CompactDict *dict, Text key, uint64_t tag, Entry *entry, bool *is_there) {
     size_t at = first_of(dict, tag);
     for (*is_there = false; at < dict->size && (dict->cells[at] ^ tag) <= ADDRESS_MASK; at++) {
@@ -239,14 +237,14 @@ const void *native_compact_block(const CompactDict *dict, Py_hash_t hash) {
     return at < dict->size && (dict->cells[at] ^ tag) <= ADDRESS_MASK ? block_of(dict->cells[at]) : NULL;
 }
 
-/* -- changing */
+/* -- Modification */
 
-/* How many cells there is room for with so many entries. */
+/* Return the capacity to allocate for `size` entries. */
 static size_t room_of(size_t size) {
     return (size + size / ROOM_MORE + ROOM_STEP - 1) / ROOM_STEP * ROOM_STEP;
 }
 
-/* Room for so many entries; false without memory. */
+/* Ensure capacity for `size` entries. Returns false if out of memory. */
 static bool reserve(CompactDict *dict, size_t size) {
     if (size <= dict->room) {
         return true;
@@ -261,7 +259,7 @@ static bool reserve(CompactDict *dict, size_t size) {
     return true;
 }
 
-/* Give back the room that isn't needed. */
+/* Release unused capacity. */
 static void fit(CompactDict *dict) {
     size_t room = room_of(dict->size);
     uint64_t *moved = dict->size == 0 ? NULL : PyMem_Realloc(dict->cells, room * sizeof *moved);
@@ -292,7 +290,7 @@ static int insert(CompactDict *dict, size_t at, uint64_t tag, const Entry *entry
     return PUT_ADDED;
 }
 
-/* The value of the entry at that place, which is `before`, is another one from now on; the key and its note stay. */
+/* Replace the value of the entry `before` at index `at`, keeping its key and LRU/LFU metadata. */
 static int replace(CompactDict *dict, size_t at, const Entry *value, const Entry *before) {
     void *block = block_of(dict->cells[at]), *moved = NULL;
     Entry entry = *value;
@@ -441,7 +439,7 @@ void native_compact_join(CompactDict *one, CompactDict *other, CompactDict *join
     fit(other);
 }
 
-/* -- defragmentation */
+/* -- Defragmentation */
 
 /* A long string is a bytes object and cannot move, but it is immutable, so a fresh copy can take its place. */
 static void reallocate_string(CompactDict *dict, size_t at, const Entry *entry) {
@@ -472,7 +470,7 @@ size_t native_compact_defragment(CompactDict *dict, size_t first, size_t count, 
     return first + count < dict->size ? first + count : 0;
 }
 
-/* -- what Python sees of it */
+/* -- Python interface */
 
 static bool is_key(PyObject *key) {
     if (!PyBytes_CheckExact(key)) {
@@ -482,7 +480,7 @@ static bool is_key(PyObject *key) {
     return true;
 }
 
-/* The value, or NULL: without an exception if there is none. */
+/* Return the value, or NULL without an exception if the key is absent. */
 static PyObject *get(CompactDict *self, PyObject *key) {
     Entry entry;
     if (!is_key(key)) {

@@ -1,13 +1,13 @@
-/* Connection.on_readable and Connection.flush (node/networking/connection.py).
+/* Reading from and writing to client connections (node/networking/connection.py).
 
-   Plain: nothing is queued, half-parsed, blocked or being closed, and the socket gives whole commands, takes all output.
-   The socket is non-blocking: neither call waits, and the GIL is held. */
+   Fast path: the client has no queued commands and is not blocked or closing. Sockets are non-blocking, so the GIL is
+   not released around system calls. */
 
 #include "native.h"
 #include <errno.h>
 #include <sys/socket.h>
 
-/* Call a method with a new reference as its argument, which is taken; NULL if that is NULL. */
+/* Call a method and steal the reference to its argument. Returns NULL if the argument is NULL. */
 static PyObject *call_taking(PyObject *self, PyObject *name, PyObject *argument) {
     PyObject *result = argument == NULL ? NULL : native_call(self, name, argument, NULL);
     Py_XDECREF(argument);
@@ -23,7 +23,7 @@ int native_file_descriptor(PyObject *self) {
     return (int)value;
 }
 
-/* Whether what is read next may run at once. */
+/* Whether new input can be run immediately. */
 static bool reads_plainly(PyObject *self) {
     PyObject *client = FIELD(self, connection, client);
     PyObject *parser = FIELD(self, connection, parser);
@@ -39,12 +39,11 @@ static bool reads_plainly(PyObject *self) {
         && IS(FIELD(self, connection, stats), stats) && IS(FIELD(self, connection, reactor), reactor);
 }
 
-/* Whether the next byte is a command's first one. */
 static bool is_between_commands(PyObject *parser) {
     return is_zero(FIELD(parser, parser, _remaining)) && PyByteArray_GET_SIZE(FIELD(parser, parser, _buffer)) == 0;
 }
 
-/* The round that this connection is drained in, and whose counters are its own; NULL if there is none. */
+/* Return the current iteration if it belongs to this connection's reactor and statistics, else NULL. */
 static Round *round_of(PyObject *self) {
     Round *round = native_round;
     if (round == NULL || round->reactor != FIELD(self, connection, reactor)) {
@@ -75,7 +74,7 @@ static int count_read(PyObject *self, Py_ssize_t size) {
     return native_add(&FIELD(stats, stats, reads_processed), 1);
 }
 
-/* Runner.run, the dispatcher's or another's: how many were run, -1 with an exception. */
+/* Run commands on the connection's dispatcher, which may be a gateway's. Returns how many were run. */
 static Py_ssize_t run_by_runner(PyObject *self, PyObject *commands) {
     PyObject *runner = FIELD(self, connection, dispatcher), *client = FIELD(self, connection, client);
     if (IS(runner, dispatcher)) {
@@ -87,7 +86,7 @@ static Py_ssize_t run_by_runner(PyObject *self, PyObject *commands) {
     return count;
 }
 
-/* Connection._run where all of them fit into one slice: how many were run, -1 with an exception. */
+/* Run commands that fit into one time slice, and adapt the slice size. Returns how many were run. */
 static Py_ssize_t run_slice(PyObject *self, PyObject *commands, Py_ssize_t slice) {
     long long began = native_now_ns();
     Py_ssize_t done = run_by_runner(self, commands);
@@ -102,7 +101,7 @@ static Py_ssize_t run_slice(PyObject *self, PyObject *commands, Py_ssize_t slice
     return done < 0 || next == slice || native_store_number(&FIELD(self, connection, batch_commands), next) == 0 ? done : -1;
 }
 
-/* Connection._run and what follows it there. */
+/* Run commands, and hand those that could not run yet back to the connection's queue. */
 static int run(PyObject *self, PyObject *commands) {
     Py_ssize_t count = PyList_GET_SIZE(commands);
     PyObject *batch_commands = FIELD(self, connection, batch_commands);
@@ -131,7 +130,7 @@ static int run(PyObject *self, PyObject *commands) {
     return 0;
 }
 
-/* Send the connection's output at the end of the iteration. Returns -1 with an exception. */
+/* Send the connection's output at the end of the iteration. */
 static int native_schedule(PyObject *self) {
     PyObject *out = FIELD(FIELD(self, connection, client), client, out);
     bool is_pending = out != NULL && PyByteArray_CheckExact(out) && PyByteArray_GET_SIZE(out) > 0;
@@ -154,7 +153,7 @@ static int native_schedule(PyObject *self) {
     return told == NULL ? -1 : 0;
 }
 
-/* Connection._received: it keeps the limits on what is held of a command, and closes where the parser gave up. */
+/* Hand parsed commands to Python, which enforces the query buffer limit and handles protocol errors. */
 static PyObject *received(PyObject *self, PyObject *commands, Py_ssize_t size) {
     PyObject *count = PyLong_FromSsize_t(size);
     PyObject *result = count == NULL ? NULL : native_call(self, name__received, commands, count);
@@ -162,7 +161,7 @@ static PyObject *received(PyObject *self, PyObject *commands, Py_ssize_t size) {
     return result;
 }
 
-/* What recv gave where that is no data. */
+/* Handle end of input or an error from recv(). */
 static PyObject *nothing_received(PyObject *self, Py_ssize_t size, int error) {
     if (size == 0) {
         return native_call(self, name__read_end, NULL, NULL);
@@ -173,18 +172,17 @@ static PyObject *nothing_received(PyObject *self, Py_ssize_t size, int error) {
     return call_taking(self, name__read_failed, PyLong_FromLong(error));
 }
 
-/* Parse the chunk: where the last whole command ends, which are appended; -1 with an exception. */
+/* Append the chunk's complete commands to `commands`, and return the number of bytes consumed. */
 static Py_ssize_t parse(PyObject *self, PyObject *commands, const char *chunk, Py_ssize_t size) {
     PyObject *limit = FIELD(FIELD(self, connection, parser), parser, bulk_max_bytes);
     Py_ssize_t bulk_max = limit == NULL ? -1 : PyLong_AsSsize_t(limit);
     return PyErr_Occurred() ? -1 : native_parse(chunk, size, bulk_max, true, commands);
 }
 
-/* No client-query-buffer-limit is below it (node/config/table.py). */
+/* The lowest allowed value of client-query-buffer-limit. */
 #define PENDING_FREE_BYTES (1 << 20)
 
-/* Parse what comes behind the commands, which are the first ones of that chunk: whether Connection._received has to look
-   at the outcome; -1 with an exception. */
+/* Parse the rest of a chunk. Returns 1 if Python must check the result for errors or limits, else 0. */
 static int parse_rest(PyObject *self, PyObject *commands, const char *rest, Py_ssize_t size) {
     PyObject *parser = FIELD(self, connection, parser);
     Py_ssize_t end = native_feed(parser, rest, size, commands, IS(self, connection));
@@ -198,8 +196,8 @@ static int parse_rest(PyObject *self, PyObject *commands, const char *rest, Py_s
     return failed ? -1 : 1;
 }
 
-/* Run the commands, which are taken, and those of `rest`, which came behind them. `size` bytes were read; `had_much`: of
-   the first command, more than READ_CHUNK_BYTES had come before. */
+/* Run `commands` (stolen) and any commands in `rest`. `size` is the number of bytes read. `is_large` means that at
+   least READ_CHUNK_BYTES of the first command had arrived earlier. */
 static PyObject *take(PyObject *self, PyObject *commands, const char *rest, Py_ssize_t rest_size, Py_ssize_t size,
                       bool had_much) {
     int is_unusual = rest_size > 0 ? parse_rest(self, commands, rest, rest_size) : 0;
@@ -222,7 +220,7 @@ static PyObject *take(PyObject *self, PyObject *commands, const char *rest, Py_s
     return result;
 }
 
-/* More of a command that is not whole. */
+/* Read more of an incomplete command. */
 static PyObject *read_more(PyObject *self, int fd) {
     char chunk[CHUNK_LARGE_MAX_BYTES];
     PyObject *parser = FIELD(self, connection, parser);
@@ -272,7 +270,7 @@ PyObject *native_received(const Transfer *input, PyObject *commands, Py_ssize_t 
     PyObject *self = input->connection;
     PyObject *flags = FIELD(FIELD(self, connection, client), client, flags);
     if (FIELD(self, connection, closed) == Py_True || (!is_zero(flags) && (PyLong_AsLong(flags) & constants.CLIENT_CLOSING))) {
-        Py_XDECREF(commands); /* what others did meanwhile came first: nothing more is read */
+        Py_XDECREF(commands); /* another client closed this connection after its input was read */
         Py_RETURN_NONE;
     }
     if (input->done <= 0) {
@@ -294,7 +292,7 @@ PyObject *native_on_readable(PyObject *self) {
                                                 : native_apply(ORIGINAL(connection_on_readable), self, NULL, NULL);
 }
 
-/* What `sock` raised where it has, or takes, nothing: the error's number, 0 with the exception where that is another one. */
+/* Clear a pending OSError and return its errno. Returns 0, and leaves the exception set, for any other type. */
 static int take_os_error(void) {
     if (!PyErr_ExceptionMatches(PyExc_OSError)) {
         return 0;
@@ -308,7 +306,7 @@ static int take_os_error(void) {
     return (int)value;
 }
 
-/* Another kind of connection (TLS) reads by its `sock`, whole requests as plainly as they come. */
+/* Read through the Python socket object. Used by subclasses such as TLS connections. */
 static PyObject *read_by_sock(PyObject *self) {
     if (!reads_plainly(self) || !is_between_commands(FIELD(self, connection, parser))) {
         return native_apply(ORIGINAL(connection_on_readable), self, NULL, NULL);

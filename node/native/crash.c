@@ -1,5 +1,5 @@
-/* A line in the log when a signal ends the process (node/process/crash_log.py): `crashed by signal: 11`, which tools look
-   for in Redis's log. The handler that was there before, the faulthandler's, comes after it. */
+/* Log `crashed by signal: N` on a fatal signal, as Redis does, then chain to the previous handler (faulthandler's). See
+   node/process/crash_log.py. */
 
 #include "native.h"
 #include <signal.h>
@@ -7,11 +7,11 @@
 
 static const int numbers[] = {SIGSEGV, SIGABRT, SIGBUS, SIGFPE, SIGILL};
 static struct sigaction previous[Py_ARRAY_LENGTH(numbers)];
-static char line[128]; /* the text, and room for the number */
+static char line[128]; /* the message, with space for the signal number */
 static size_t text_size;
 static int log_fd = -1;
 
-/* Takes nothing that a crash may have broken: no memory, no Python. */
+/* Async-signal-safe: it allocates nothing and does not call Python. */
 static void on_crash(int number) {
     size_t size = text_size;
     if (number >= 10) {
@@ -20,7 +20,7 @@ static void on_crash(int number) {
     line[size++] = (char)('0' + number % 10);
     line[size++] = '\n';
     if (write(log_fd, line, size) < 0) {
-        /* nobody is left to be told */
+        /* nothing more can be done */
     }
     for (size_t i = 0; i < Py_ARRAY_LENGTH(numbers); i++) {
         if (numbers[i] == number) {

@@ -1,24 +1,23 @@
-/* Dispatcher.run (node/dispatch/dispatcher.py): from parsed commands to replies in `client.out`.
+/* Command dispatch (node/dispatch/dispatcher.py): from parsed commands to replies in `client.out`.
 
-   An ordinary command costs a dict lookup, a few tests of slots and the call of its Python function. What the tests
-   don't let pass goes to Dispatcher._admit, what a function raised to Dispatcher._raised, what changed the keyspace
-   and concerns a journal or blocked clients to Dispatcher._changed (journal.c). */
+   The fast path is a dict lookup, a few checks and a call to the command's Python handler. Commands that fail a check,
+   and exceptions, go to the Python dispatcher. Writes are propagated by journal.c. */
 
 #include "keys.h"
 
-/* What a run looks up once. */
+/* The state of one batch of commands. */
 typedef struct {
     PyObject *dispatcher, *client, *keyspace, *journal, *out;
-    PyObject *user, *commands; /* the client's, and by name what it may call, or NULL; kept */
-    const char *served; /* 16,384 flags; NULL outside of a cluster */
-    PyObject *timed;    /* borrowed: the command whose calls are counted together, or NULL */
-    Py_ssize_t counted; /* how many of its calls have ended */
+    PyObject *user, *commands; /* owned: the client's user, and that user's command table or NULL */
+    const char *served; /* one flag per hash slot; NULL outside cluster mode */
+    PyObject *timed;    /* borrowed: the command whose statistics are being accumulated, or NULL */
+    Py_ssize_t counted; /* its completed calls */
     Py_ssize_t done;
-    long long spent_ns; /* what they took */
-    long long began;    /* when the present command did, in ticks */
-    long long slow_ns;  /* what takes so long, or answers so much, stands out */
+    long long spent_ns; /* their total duration */
+    long long began;    /* start of the current command, in nanoseconds */
+    long long slow_ns;  /* latency and reply-size thresholds for the command logs */
     Py_ssize_t reply_max_bytes;
-    PyObject *last_name, *last_command; /* borrowed from this run's arguments and the table */
+    PyObject *last_name, *last_command; /* borrowed: the result of the last lookup */
 } Run;
 
 bool native_takes(PyObject *command, Py_ssize_t count) {
@@ -28,7 +27,8 @@ bool native_takes(PyObject *command, Py_ssize_t count) {
         && count <= number(FIELD(command, command, args_max), -1);
 }
 
-/* The command that may run at once, borrowed; NULL where `_admit` has to look at it. Never an exception. */
+/* Return the command (borrowed) if it can run immediately, or NULL if it needs the full admission checks. Never
+   raises. */
 static PyObject *ordinary(Run *run, PyObject *args) {
     PyObject *name = PyList_GET_ITEM(args, 0);
     PyObject *command;
@@ -66,7 +66,7 @@ static PyObject *ordinary(Run *run, PyObject *args) {
     return command;
 }
 
-/* An int that seldom changes, and its value: to look at it again would take memory that isn't in the cache. */
+/* Caches the value of an int that rarely changes, to avoid a cache miss. */
 typedef struct {
     PyObject *number;
     Py_ssize_t value;
@@ -86,7 +86,7 @@ static void read_limits(Run *run) {
     run->reply_max_bytes = known_number(&reply_max_bytes, FIELD(run->dispatcher, dispatcher, reply_max_bytes));
 }
 
-/* Another command comes: what is known of the calls of the last one is its own now (Command.count). */
+/* Add the accumulated statistics to the previous command, and start accumulating for `command`. */
 static int change_timed(Run *run, PyObject *command) {
     PyObject *before = run->timed;
     if (before != NULL && (run->counted != 0 || run->spent_ns != 0)
@@ -110,7 +110,7 @@ int native_stood_out(PyObject *dispatcher, PyObject *client, PyObject *command, 
     return told == NULL ? -1 : 0;
 }
 
-/* A command was run. A blocked one has not ended, and counts when it does; one that was refused never began. */
+/* Record a call. A blocked command is counted when it completes, and a rejected one is not counted. */
 static int count_call(Run *run, PyObject *args, PyObject *reply) {
     long long now = native_now_ns(), took_ns = now - run->began;
     Py_ssize_t size = PyBytes_GET_SIZE(reply);
@@ -143,14 +143,14 @@ PyObject *native_raised(PyObject *dispatcher, PyObject *client, PyObject *comman
     return reply;
 }
 
-/* Who the client is now, and where: the last command may have changed that. */
+/* Reload the user and the command table. The last command may have been AUTH or SELECT. */
 static void read_user(Run *run) {
     store(&run->user, Py_NewRef(FIELD(run->client, client, user)));
     store(&run->commands, Py_XNewRef(commands_of(run->client)));
     run->last_name = NULL;
 }
 
-/* The slow path; its reply. */
+/* Run a command through the slow path, and return its reply. */
 static PyObject *admit(Run *run, PyObject *args) {
     if (change_timed(run, NULL) < 0) {
         return NULL;
@@ -163,7 +163,7 @@ static PyObject *admit(Run *run, PyObject *args) {
     return reply;
 }
 
-/* Whether its arguments may be keys that are worth prefetching. */
+/* Whether the command has enough keys to be worth prefetching. */
 static bool has_many_keys(PyObject *command, PyObject *args) {
     return PyList_GET_SIZE(args) > 3 && is_zero(FIELD(command, command, single_key))
         && !is_zero(FIELD(command, command, key_first));
@@ -189,7 +189,8 @@ static PyObject *call(Run *run, PyObject *command, PyObject *args) {
     return reply != NULL ? reply : native_raised(run->dispatcher, run->client, command, args);
 }
 
-/* What follows from a reply to a client that tracks keys: the reply, or what is left of it; `reply` is taken. */
+/* Record the keys that a tracking client has read, and order the reply after pending pushes. Steals `reply`, and
+   returns what remains to be appended. */
 static PyObject *tracked(Run *run, PyObject *args, PyObject *reply) {
     PyObject *client = run->client, *tracking = FIELD(run->dispatcher, dispatcher, tracking);
     PyObject *stack[] = {tracking, client, run->timed, args};
@@ -210,8 +211,8 @@ static PyObject *tracked(Run *run, PyObject *args, PyObject *reply) {
     return rest;
 }
 
-/* Whether a change concerns anybody: the journal's subscribers, or blocked clients. If not, then what the function
-   propagates doesn't, either. */
+/* Whether a write must reach journal subscribers or blocked clients. If not, discard what the handler asked to
+   propagate. */
 static bool concerns(const Run *run) {
     PyObject *ready = FIELD(run->keyspace, keyspace, ready);
     if (FIELD(run->journal, journal, active) != Py_False || ready == NULL || !PyDict_CheckExact(ready)
@@ -232,10 +233,10 @@ static bool is_reply(PyObject *reply) {
     return true;
 }
 
-/* One command; 1 if no other may run now, -1 with an exception. */
+/* Run one command. Returns 1 if the batch must stop, else 0. */
 static int step(Run *run, PyObject *args) {
     PyObject *dirty = FIELD(run->keyspace, keyspace, dirty);
-    Py_XINCREF(dirty); /* kept, so that no other int takes its place in memory */
+    Py_XINCREF(dirty); /* so that no other int can reuse its address */
     PyObject *command = PyList_CheckExact(args) && PyList_GET_SIZE(args) > 0 ? ordinary(run, args) : NULL;
     PyObject *reply = command == NULL ? admit(run, args) : call(run, command, args);
     if (reply != NULL && command != NULL && !is_zero(FIELD(run->client, client, flags)) && run->timed == command) {
@@ -280,8 +281,8 @@ static int finish(Run *run) {
     return 0;
 }
 
-/* The flags of the database that the client has selected; NULL outside of a cluster. They change in place, and their bytes
-   may move when they do. */
+/* Return the served-slot flags of the client's database, or NULL outside cluster mode. Any command can invalidate the
+   pointer. */
 static const char *served_to(PyObject *client) {
     static const char nothing[16384];
     PyObject *served = FIELD(FIELD(client, client, db), database, served);
@@ -350,7 +351,7 @@ bool native_is_observed(PyObject *dispatcher) {
     return observers == NULL || !PyTuple_CheckExact(observers) || PyTuple_GET_SIZE(observers) != 0;
 }
 
-/* Dispatcher.call, unless the effects are kept from replicas, or the client tracks what it reads. */
+/* Run a command inside a transaction or script. Python handles clients that track keys or suppress propagation. */
 PyObject *dispatcher_call(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     PyObject *client = count == 3 ? args[0] : NULL, *command = count == 3 ? args[1] : NULL;
     Run run = {
@@ -366,7 +367,7 @@ PyObject *dispatcher_call(PyObject *self, PyObject *const *args, Py_ssize_t coun
         || native_is_observed(self) || (number(FIELD(client, client, flags), 0) & constants.CLIENT_TRACKING)) {
         return native_apply_all(ORIGINAL(dispatcher_call), self, args, count);
     }
-    PyObject *outer = FIELD(client, client, command), *outer_caller = FIELD(self, dispatcher, caller); /* ours meanwhile */
+    PyObject *outer = FIELD(client, client, command), *outer_caller = FIELD(self, dispatcher, caller); /* owned until restored below */
     FIELD(client, client, command) = Py_NewRef(command);
     FIELD(self, dispatcher, caller) = Py_NewRef(client);
     PyObject *dirty = Py_XNewRef(FIELD(run.keyspace, keyspace, dirty));
@@ -394,7 +395,7 @@ PyObject *dispatcher_call(PyObject *self, PyObject *const *args, Py_ssize_t coun
     return reply;
 }
 
-/* Whether the arguments are so much that maxmemory has a say (Eviction.admit). */
+/* Whether the arguments are large enough to need a maxmemory check. */
 static bool is_large(PyObject *args) {
     Py_ssize_t size = 0;
     for (Py_ssize_t at = 0; at < PyList_GET_SIZE(args); at++) {
@@ -403,7 +404,7 @@ static bool is_large(PyObject *args) {
     return size >= constants.LARGE_BYTES;
 }
 
-/* The command that a script may call with these arguments, borrowed, where nothing forbids it; else NULL. */
+/* Return the command (borrowed) if the script may run it without further checks, else NULL. */
 static PyObject *called(PyObject *runner, PyObject *args) {
     PyObject *dispatcher = FIELD(runner, runner, _dispatcher);
     if (FIELD(runner, runner, _plain) != Py_True || !IS(dispatcher, dispatcher)
@@ -427,7 +428,7 @@ static PyObject *called(PyObject *runner, PyObject *args) {
     return command;
 }
 
-/* What `_broken` says instead of the exception. */
+/* Convert the pending exception to an error for the script. */
 static PyObject *broken(PyObject *runner) {
     PyObject *error = native_take_error();
     PyObject *answer = native_call(runner, name__broken, error, NULL);

@@ -1,5 +1,4 @@
-/* Replies, and the journal's entries: the constructors that formatting in Python makes dear (node/resp/reply.py,
-   client/protocol/resp.py). */
+/* Encoding of RESP replies, journal entries and msgpack headers (node/resp/reply.py). */
 
 #include "native.h"
 #include <math.h>
@@ -26,7 +25,7 @@ Py_ssize_t native_put_number(char *at, char mark, long long number) {
     return at - start;
 }
 
-/* The content of bytes or a bytearray; NULL with TypeError for anything else. */
+/* Return the contents of a bytes or bytearray object. Raises TypeError for other types. */
 static inline const char *content(PyObject *value, Py_ssize_t *size) {
     if (PyBytes_CheckExact(value)) {
         *size = PyBytes_GET_SIZE(value);
@@ -75,7 +74,8 @@ static PyObject *bulk(PyObject *module, PyObject *value) {
 
 #define OUTPUT_KEPT_BYTES 256
 
-/* Whether the bytearray's memory is all its own to use: nothing was cut off its start, and nobody has a view of it. */
+/* Whether a bytearray can be resized in place: it has no exported buffers and no deleted prefix. This relies on CPython
+   internals, which native_check_internals verifies. */
 static inline bool is_simple(const PyByteArrayObject *bytes) {
     return bytes->ob_exports == 0 && bytes->ob_alloc > 0 && bytes->ob_start == bytes->ob_bytes;
 }
@@ -118,7 +118,7 @@ static inline bool is_string(PyObject *value) {
     return PyBytes_CheckExact(value) || PyByteArray_CheckExact(value);
 }
 
-/* How long an array of these bulk strings is, with `null` for each that is none, if that is given; -1 with an exception. */
+/* Return the encoded size of an array of bulk strings. If `null` is given, it replaces items that are not strings. */
 static inline Py_ssize_t array_size(PyObject *const *item, Py_ssize_t count, PyObject *null) {
     Py_ssize_t total = 1 + decimal_digits(count) + 2;
     for (Py_ssize_t i = 0; i < count; i++) {
@@ -225,7 +225,7 @@ Py_ssize_t native_put_integral(char *at, double value) {
     return size - skipped;
 }
 
-/* The same for an object; -1 with an exception. */
+/* native_put_integral for a Python float. */
 static Py_ssize_t put_integral(char *at, PyObject *number) {
     double value = PyFloat_AsDouble(number);
     return value == -1.0 && PyErr_Occurred() ? -1 : native_put_integral(at, value);
@@ -302,7 +302,7 @@ static PyObject *packed_text(PyObject *module, PyObject *values) {
         }
         size += native_put_packed_header(header, (size_t)PyBytes_GET_SIZE(value), 0xa0, 31, 0xda) - header + PyBytes_GET_SIZE(value);
     }
-    PyObject *text = PyUnicode_New(size, 255); /* each header is beyond ASCII */
+    PyObject *text = PyUnicode_New(size, 255); /* the header is never ASCII */
     if (text == NULL) {
         return NULL;
     }

@@ -1,10 +1,9 @@
-/* The plain cases of ExpiryIndex (node/values/expiry_index.py): its dicts are what they should be, and the bucket that a key
-   comes into is there and does not have to become a Table. */
+/* Fast paths of ExpiryIndex (node/values/expiry_index.py). Python creates, converts and deletes buckets. */
 
 #include "native.h"
 
 #define LAG_MAX ((1LL << constants.LAG_BITS) - 1)
-#define PLAIN_MAX_MS (1LL << 44) /* so that an entry is far from the end of a long long */
+#define PLAIN_MAX_MS (1LL << 44) /* keeps the encoded entry well within a long long */
 
 CompactDict *native_times_of(PyObject *expires, Py_hash_t hash) {
     PyObject *shards = FIELD(expires, expiry, _when);
@@ -15,14 +14,14 @@ CompactDict *native_times_of(PyObject *expires, Py_hash_t hash) {
     return is_compact(times) ? (CompactDict *)times : NULL;
 }
 
-/* An int that is not negative; -1 for anything else. */
+/* Return a non-negative int, or -1 for anything else. */
 static long long plain_number(PyObject *number) {
     int overflow = 0;
     long long value = PyLong_CheckExact(number) ? PyLong_AsLongLongAndOverflow(number, &overflow) : -1;
     return value < 0 ? -1 : value;
 }
 
-/* The key's entry, in `entry` if there is one. */
+/* Get the key's encoded entry: its expiry time, and how many buckets earlier it is filed (the lag). */
 static Timed entry_of(PyObject *expires, Text key, Py_hash_t hash, long long *entry) {
     Entry found;
     const CompactDict *times = IS(expires, expiry) ? native_times_of(expires, hash) : NULL;
@@ -36,7 +35,7 @@ static Timed entry_of(PyObject *expires, Text key, Py_hash_t hash, long long *en
     return *entry < 0 ? TIME_UNKNOWN : TIME_SET;
 }
 
-/* The bucket that the key stands in. */
+/* Return the number of the bucket that holds the key. */
 static long long number_of(long long entry) {
     return (entry >> (constants.LAG_BITS + constants.BUCKET_SHIFT)) - (entry & LAG_MAX);
 }
@@ -48,7 +47,7 @@ Timed native_time_of(PyObject *expires, Text key, Py_hash_t hash, long long *whe
     return timed;
 }
 
-/* The bucket of that number, borrowed; NULL if there is none. */
+/* Return a bucket (borrowed), or NULL if it does not exist. */
 static PyObject *bucket_of(PyObject *expires, long long number) {
     PyObject *buckets = FIELD(expires, expiry, _buckets);
     PyObject *key = buckets != NULL && PyDict_CheckExact(buckets) ? PyLong_FromLongLong(number) : NULL;
@@ -58,7 +57,7 @@ static PyObject *bucket_of(PyObject *expires, long long number) {
     return bucket;
 }
 
-/* ExpiryIndex._leave; -1 with an exception. The last one to leave a bucket is for Python. */
+/* Remove a key from its bucket. Python handles the last key. */
 static int leave(PyObject *expires, PyObject *key, long long number) {
     PyObject *bucket = bucket_of(expires, number);
     if (native_mapping_size(bucket) > 1) {
@@ -71,7 +70,7 @@ static int leave(PyObject *expires, PyObject *key, long long number) {
     return left == NULL ? -1 : 0;
 }
 
-/* Whether a key may come in as it is. */
+/* Whether a key can be added without creating or converting the bucket. */
 static bool has_room(PyObject *bucket) {
     return bucket != NULL && (IS(bucket, table) || native_mapping_size(bucket) < constants.DICT_MAX_ENTRIES);
 }
@@ -82,7 +81,6 @@ static int enter(PyObject *bucket, PyObject *key) {
     return plain ? (done == PUT_FAILED ? -1 : 0) : PyObject_SetItem(bucket, key, Py_None);
 }
 
-/* Keep the key's entry; -1 with an exception. */
 static int keep(PyObject *expires, PyObject *key, long long when_ms, long long lag) {
     PyObject *entry = PyLong_FromLongLong(when_ms << constants.LAG_BITS | lag);
     PyObject *times = (PyObject *)native_times_of(expires, PyObject_Hash(key));

@@ -1,13 +1,13 @@
-/* RequestParser.feed (node/resp/parser.py): the commands that are whole, and the beginning of one that is not.
+/* Incremental parsing of requests that arrive in several reads (node/resp/parser.py).
 
-   The state between two calls is the strict parser's: it goes on from there wherever something isn't in its canonical
-   form, or a command's first line is cut. An argument that a connection receives may be kept apart (large.c). */
+   State is kept in the strict parser's slots, so that it can take over at any point: for non-canonical input, or when a
+   command's first line is split. big_arg.c handles large arguments. */
 
 #include "native.h"
 
-#define LINE_MAX_BYTES 16 /* `$4294967296\r\n` has less */
+#define LINE_MAX_BYTES 16 /* longer than `$4294967296\r\n` */
 
-/* A parser's slots while this works on them. */
+/* A working copy of the parser's slots. */
 typedef struct {
     PyObject *parser;
     PyObject *args, *buffer; /* borrowed */
@@ -43,7 +43,7 @@ static int keep_state(const Open *open, Py_ssize_t tail_bytes) {
         ? -1 : 0;
 }
 
-/* An argument is whole: `value`, taken. */
+/* Append a complete argument. Steals `value`. */
 static int take_argument(Open *open, PyObject *value) {
     int failed = value == NULL || PyList_Append(open->args, value) < 0;
     Py_XDECREF(value);
@@ -53,7 +53,7 @@ static int take_argument(Open *open, PyObject *value) {
     return failed ? -1 : 0;
 }
 
-/* Complete the length that the buffer has the beginning of: 1 if it is there now, 0 if not, -1 with an exception. */
+/* Try to complete the length line that starts in the buffer. Returns 1 if it is complete, else 0. */
 static int join_length(Open *open, const char **at, const char *end) {
     Py_ssize_t held = PyByteArray_GET_SIZE(open->buffer);
     if (held >= LINE_MAX_BYTES) {
@@ -73,7 +73,7 @@ static int join_length(Open *open, const char **at, const char *end) {
     return PyByteArray_Resize(open->buffer, 0) < 0 ? -1 : 1;
 }
 
-/* Complete the argument that the buffer has the beginning of: 1 if it is there now, 0 if not, -1 with an exception. */
+/* Try to complete the argument that starts in the buffer. Returns 1 if it is complete, else 0. */
 static int join_argument(Open *open, const char **at, const char *end) {
     Py_ssize_t held = PyByteArray_GET_SIZE(open->buffer);
     Py_ssize_t missing = open->bulk_bytes + LINE_END_BYTES - held;
@@ -92,7 +92,7 @@ static int join_argument(Open *open, const char **at, const char *end) {
     return take_argument(open, value) < 0 || PyByteArray_Resize(open->buffer, 0) < 0 ? -1 : 1;
 }
 
-/* Take the arguments that are whole; `*at` is behind them then, and behind the length of the next one if that is there. */
+/* Consume the complete arguments, and the length line of the next one if it has arrived. */
 static int take_arguments(Open *open, const char **at, const char *end) {
     while (open->remaining > 0) {
         if (open->bulk_bytes < 0) {
@@ -116,7 +116,6 @@ static int take_arguments(Open *open, const char **at, const char *end) {
     return 0;
 }
 
-/* Go on with a command that is not whole. */
 static int go_on(Open *open, const char **at, const char *end) {
     if (PyByteArray_GET_SIZE(open->buffer) > 0) {
         int joined = open->bulk_bytes < 0 ? join_length(open, at, end) : join_argument(open, at, end);
@@ -127,7 +126,6 @@ static int go_on(Open *open, const char **at, const char *end) {
     return take_arguments(open, at, end);
 }
 
-/* The command is whole. */
 static int finish(Open *open, PyObject *commands) {
     PyObject *next = PyList_New(0);
     if (next == NULL || PyList_Append(commands, open->args) < 0) {
@@ -140,7 +138,7 @@ static int finish(Open *open, PyObject *commands) {
     return 0;
 }
 
-/* The first line of a command that is not whole. */
+/* Consume the array header of an incomplete command. */
 static void begin(Open *open, const char **at, const char *end) {
     const char *p = *at;
     Py_ssize_t count = p < end && *p++ == '*' ? native_length(&p, end, COUNT_DIGITS_MAX) : -1;
@@ -150,7 +148,7 @@ static void begin(Open *open, const char **at, const char *end) {
     }
 }
 
-/* Whether what is left may wait for more: an argument that is cut, or its length. */
+/* Whether the remaining input is a partial argument or length line that can be buffered. */
 static bool may_wait(const Open *open, const char *at, const char *end) {
     if (open->remaining == 0 || PyByteArray_GET_SIZE(open->buffer) > 0) {
         return false;
@@ -198,8 +196,8 @@ Py_ssize_t native_feed(PyObject *parser, const char *data, Py_ssize_t size, PyOb
 }
 
 PyObject *native_feed_strictly(PyObject *parser, const char *rest, Py_ssize_t size) {
-    /* Behind a command whose first line was cut it goes on here. Not so behind others: they might all be unusual, each
-       a call deeper. */
+    /* Return to the fast path only after a command whose first line was split. Doing so after every unusual command
+       could recurse without bound. */
     bool is_cut = is_zero(FIELD(parser, parser, _remaining)) && PyByteArray_GET_SIZE(FIELD(parser, parser, _buffer)) > 0;
     PyObject *data = PyBytes_FromStringAndSize(rest, size);
     PyObject *commands = data == NULL ? NULL : native_call(parser, name__feed_strict, data, is_cut ? Py_True : Py_False);

@@ -1,6 +1,7 @@
-/* Which members of a sorted set are places inside a circle or a box: the loops of GEOSEARCH.
+/* The inner loops of GEOADD and GEOSEARCH.
 
-   All sums and products stand in the order of node/values/geohash.py, which is Redis's: the digits are the same. */
+   Floating-point operations are in the same order as in node/values/geohash.py and in Redis, so the results are
+   identical. */
 
 #include "native.h"
 #include <math.h>
@@ -17,7 +18,7 @@ typedef struct {
     double longitude, latitude;
 } Place;
 
-/* Every second bit, from the lowest on. */
+/* Extract bits 0, 2, 4 and so on. */
 static uint32_t even_bits(uint64_t bits) {
     bits &= 0x5555555555555555u;
     bits = (bits | bits >> 1) & 0x3333333333333333u;
@@ -75,10 +76,11 @@ static double distance_m(Place one, Place other) {
     return 2.0 * EARTH_RADIUS_M * asin(fmin(sqrt(a), 1.0));
 }
 
-/* The distance from the centre, or -1 for a place outside. `height` is negative for a circle, whose radius `width` is. */
+/* Return the distance from the center, or -1 if the point is outside. For a circle, `height` is negative and `width` is
+   the radius. */
 static double distance_inside(Place centre, double width, double height, Place place) {
     if (height < 0) {
-        /* What differs by that much in latitude alone is outside: most of what is looked at. */
+        /* The latitude alone rules out most candidates. */
         if (latitude_distance_m(centre.latitude, place.latitude) > width * 1.000001 + 1e-6) {
             return -1;
         }
@@ -92,7 +94,7 @@ static double distance_inside(Place centre, double width, double height, Place p
     return distance_m(centre, place);
 }
 
-/* A decimal without an exponent, as long as most are; false for anything else. */
+/* Parse a short decimal without an exponent. Returns false for anything else. */
 static bool plain_decimal(PyObject *text, double *value) {
     char copy[32];
     if (!PyBytes_CheckExact(text) || PyBytes_GET_SIZE(text) >= (Py_ssize_t)sizeof(copy)) {
@@ -141,7 +143,7 @@ static int steps_for(double reach_m, double latitude) {
 #define CELLS_MAX 9
 
 typedef struct {
-    double low, high; /* scores; `high` is outside */
+    double low, high; /* a score range; `high` is exclusive */
 } Range;
 
 static Range range_of(uint64_t cell, int steps) {
@@ -149,7 +151,7 @@ static Range range_of(uint64_t cell, int steps) {
     return (Range){(double)(cell << shift), (double)((cell + 1) << shift)};
 }
 
-/* The cells that may hold places inside, the middle one first; how many. */
+/* Compute the geohash cells that overlap the search area, the center cell first. Returns their number. */
 static int cells_of(Place centre, double east_m, double north_m, double reach_m, Range *cells) {
     double up = north_m / EARTH_RADIUS_M / RADIANS;
     double narrow = centre.latitude < 0 ? centre.latitude - up : centre.latitude + up;
@@ -188,7 +190,7 @@ static int cells_of(Place centre, double east_m, double north_m, double reach_m,
     return count;
 }
 
-/* What a search is about. `height_m` is negative for a circle, whose radius `width_m` is. */
+/* For a circle, `height_m` is negative and `width_m` is the radius. */
 typedef struct {
     Place centre;
     double width_m, height_m, east_m, north_m, reach_m;
@@ -202,7 +204,7 @@ static int append_found(PyObject *found, double distance, PyObject *member, doub
     return failed;
 }
 
-/* Looks at one block of an index; -1: an exception, 1: the range ends here, or there is enough. */
+/* Search one block of an index. Returns 1 if the range ends here or the limit is reached, else 0. */
 static int search_block(const Search *search, Range range, PyObject *block, PyObject *members, PyObject *found) {
     Py_buffer view;
     if (PyObject_GetBuffer(block, &view, PyBUF_SIMPLE) < 0) {

@@ -1,4 +1,4 @@
-/* The inner loops of node/values/hyperloglog.py, which says what the bytes mean. */
+/* The inner loops of HyperLogLog. node/values/hyperloglog.py describes the format. */
 
 #include "native.h"
 
@@ -31,7 +31,7 @@ static uint64_t murmur64(const unsigned char *data, Py_ssize_t size) {
     return hash ^ hash >> 47;
 }
 
-/* (register, value) of an element. */
+/* Return an element's register index, and set `*value` to its run length. */
 static int place(PyObject *element, int *value) {
     uint64_t hash = murmur64((const unsigned char *)PyBytes_AS_STRING(element), PyBytes_GET_SIZE(element));
     *value = __builtin_ctzll(hash >> INDEX_BITS | (uint64_t)1 << (64 - INDEX_BITS)) + 1;
@@ -47,11 +47,11 @@ static PyObject *register_of(PyObject *module, PyObject *element) {
     return Py_BuildValue("(ii)", at, value);
 }
 
-/* Whether the register was less than `number`, which it is now. */
+/* Raise a register to `number`. Returns whether it was lower. */
 static bool raise_to(unsigned char *registers, int at, unsigned number) {
     unsigned char *data = registers + at * 6 / 8;
     unsigned shift = at * 6 % 8;
-    bool is_split = shift > 2; /* the last register ends with the last byte */
+    bool is_split = shift > 2; /* avoids reading past the last register */
     unsigned both = data[0] | (is_split ? (unsigned)data[1] << 8 : 0);
     if ((both >> shift & 63) >= number) {
         return false;
@@ -71,7 +71,7 @@ static PyObject *add_dense(PyObject *module, PyObject *const *args, Py_ssize_t c
     }
     unsigned char *data = (unsigned char *)PyByteArray_AS_STRING(args[0]);
     if (PyByteArray_GET_SIZE(args[0]) != HEADER_BYTES + PACKED_BYTES || memcmp(data, "HYLL", 5) != 0) {
-        Py_RETURN_NONE; /* the zero behind the magic is the dense encoding */
+        Py_RETURN_NONE; /* the comparison includes the encoding byte, 0 for dense */
     }
     int value, at = place(args[1], &value);
     if (!raise_to(data + HEADER_BYTES, at, (unsigned)value)) {
@@ -92,7 +92,7 @@ static PyObject *raise_dense(PyObject *module, PyObject *const *args, Py_ssize_t
     return PyBool_FromLong(raise_to(registers, (int)at, (unsigned)number));
 }
 
-/* How many registers the run at data[at] has; moves `at` behind it, and 0 for a run without an end. */
+/* Decode the sparse opcode at `*at` and advance. Returns its number of registers, or 0 if it is truncated. */
 static long next_run(const unsigned char *data, Py_ssize_t size, Py_ssize_t *at, unsigned *number) {
     unsigned char code = data[(*at)++];
     *number = 0;

@@ -1,13 +1,13 @@
-/* Lengths and strings of the RDB format, as node/persistence/rdb/format.py reads them, LZF, and the listpacks of collections.
+/* Reading RDB lengths and strings, LZF and listpacks. It mirrors node/persistence/rdb/format.py.
 
-   What isn't whole or valid isn't read: then Python looks at it, and says what is wrong. */
+   Truncated or invalid input is left to Python, which reports the error. */
 
 #include "rdb.h"
 
 #define ENCODING_LZF 3 /* 0, 1 and 2 are integers of 1, 2 and 4 bytes */
-#define EXPANSION_MAX 88 /* node/encodings/lzf.py */
+#define EXPANSION_MAX 88 /* upper bound of LZF's compression ratio */
 
-/* The length; or, with `encoding`, the special encoding that stands there instead. */
+/* Read a length. If `encoding` is not NULL, a special string encoding is accepted in its place. */
 static bool read_length(Input *in, uint64_t *length, int *encoding) {
     if (in->at >= in->end) {
         return false;
@@ -58,7 +58,7 @@ static bool inflate(const unsigned char *data, size_t data_size, unsigned char *
             return false;
         }
         for (const unsigned char *from = to - distance; length > 0; length--) {
-            *to++ = *from++; /* they may overlap */
+            *to++ = *from++; /* the ranges may overlap */
         }
     }
     return to == limit;
@@ -79,7 +79,7 @@ static bool read_compressed(Input *in, Text *text) {
 }
 
 Text native_digits_of(Input *in, int64_t number) {
-    /* The marker and the line's end of a reply are left out. */
+    /* Format as a RESP integer, then drop the type byte and CRLF. */
     return (Text){in->digits + 1, native_put_number(in->digits, ':', number) - 3};
 }
 
@@ -113,7 +113,7 @@ bool native_read_rdb_text(Input *in, Text *text) {
     return true;
 }
 
-/* -- listpacks */
+/* -- Listpacks */
 
 bool native_open_listpack(Text blob, Input *in, Py_ssize_t *count) {
     const unsigned char *data = (const unsigned char *)blob.data;
@@ -136,7 +136,7 @@ bool native_next_of_listpack(Input *in, Text *text) {
     return true;
 }
 
-/* -- for Python: many at once */
+/* -- Python interface */
 
 static int append(PyObject *list, PyObject *item) {
     int failed = item == NULL ? -1 : PyList_Append(list, item);
@@ -179,10 +179,9 @@ static PyObject *lzf_decompressed(PyObject *module, PyObject *const *args, Py_ss
     return text;
 }
 
-/* Strings, each with a double behind it if there is a list for these: the position after what is whole. */
 static PyObject *rdb_strings(PyObject *module, PyObject *const *args, Py_ssize_t count) {
     Py_ssize_t position = count >= 4 && PyBytes_CheckExact(args[0]) ? PyLong_AsSsize_t(args[1]) : -1;
-    int overflow = 0; /* a garbled snapshot may promise any number */
+    int overflow = 0; /* a corrupt snapshot can claim any count */
     long long left = position < 0 ? -1 : PyLong_AsLongLongAndOverflow(args[2], &overflow);
     left = overflow > 0 ? PY_SSIZE_T_MAX : left;
     if (left < 0 || position > PyBytes_GET_SIZE(args[0]) || !PyList_CheckExact(args[3]) || (count > 4 && !PyList_CheckExact(args[4]))) {

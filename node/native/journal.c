@@ -1,11 +1,11 @@
-/* Dispatcher._changed with Journal.append and Backlog.journal_entry (node/dispatch/dispatcher.py, journal.py, replication/backlog.py).
+/* Propagation of a write to the replication backlog (node/dispatch/dispatcher.py, node/journal/).
 
-   Plain: no transaction, nobody blocked who waits for the key, one entry in the database that the stream has selected,
-   and the backlog as the only subscriber, with room in its last block. The entry is encoded where it stays. */
+   Fast path: a single command outside a transaction, in the database that the journal has selected, with no blocked
+   client to wake. The backlog is the only subscriber, and the command is encoded directly into its last block. */
 
 #include "native.h"
 
-/* The backlog, borrowed, if it is the only one who follows the journal; NULL if not. */
+/* Return the backlog (borrowed) if it is the journal's only subscriber, else NULL. */
 static PyObject *only_backlog(PyObject *journal) {
     PyObject *subscribers = FIELD(journal, journal, subscribers);
     if (FIELD(journal, journal, active) != Py_True || subscribers == NULL || !PyList_CheckExact(subscribers)
@@ -17,7 +17,7 @@ static PyObject *only_backlog(PyObject *journal) {
     return tail != NULL && PyByteArray_CheckExact(tail) && FIELD(backlog, backlog, _on_data) != NULL ? backlog : NULL;
 }
 
-/* Whether the stream has that client's database selected. */
+/* Whether the journal has the client's database selected. */
 static bool is_selected(PyObject *journal, PyObject *client) {
     PyObject *database = FIELD(client, client, db);
     PyObject *index = IS(database, database) ? FIELD(database, database, index) : NULL;
@@ -32,7 +32,7 @@ static bool is_selected(PyObject *journal, PyObject *client) {
     return same > 0;
 }
 
-/* What is journalled for `args`, borrowed: that, or the one command that stands for it; NULL for any other number. */
+/* Return the command to propagate (borrowed): `args` or its rewritten form. NULL unless there is exactly one. */
 static PyObject *entry_of(PyObject *client, PyObject *args) {
     PyObject *entry = FIELD(client, client, propagated);
     if (entry == Py_None) {
@@ -44,7 +44,7 @@ static PyObject *entry_of(PyObject *client, PyObject *args) {
     return entry != NULL && PyList_CheckExact(entry) ? entry : NULL;
 }
 
-/* Append the entry to the backlog: its size; 0 if it is not for us, -1 with an exception. */
+/* Append a command to the backlog and return its size, or 0 if it does not fit in the last block. */
 static Py_ssize_t append(PyObject *backlog, PyObject *entry) {
     PyObject *block = FIELD(backlog, backlog, _block_bytes);
     Py_ssize_t block_bytes = block == NULL ? 0 : PyLong_AsSsize_t(block);

@@ -1,11 +1,11 @@
-/* Which arguments are keys, in which slot they are, and whether a user may use them: what dispatch asks of each command. */
+/* Per-command key checks for dispatch: key positions, hash slot, and ACL key patterns. */
 
 #ifndef PYREDIS_KEYS_H
 #define PYREDIS_KEYS_H
 
 #include "native.h"
 
-/* A small int of a slot; `missing` where there is none. */
+/* Return a slot's value as a C integer, or `missing` if it is unset or not a small int. */
 static inline Py_ssize_t number(PyObject *slot, Py_ssize_t missing) {
     if (slot == NULL || !PyLong_CheckExact(slot)) {
         return missing;
@@ -18,12 +18,12 @@ static inline Py_ssize_t number(PyObject *slot, Py_ssize_t missing) {
     return value;
 }
 
-/* Every `step`th argument from `first` to `last`. */
+/* Every `step`th argument from `first` to `last`, inclusive. */
 typedef struct {
     Py_ssize_t first, last, step;
 } Keys;
 
-/* Where the keys are, all of them bytes; `first` is 0 where that isn't plain, or there is none. */
+/* Return the key positions. `first` is 0 if there are no keys, or if Python must find them. */
 static inline Keys keys_of(PyObject *command, PyObject *args) {
     Py_ssize_t count = PyList_GET_SIZE(args);
     Py_ssize_t first = number(FIELD(command, command, single_key), 0);
@@ -51,7 +51,7 @@ static inline Keys keys_of(PyObject *command, PyObject *args) {
     return (Keys){first, last, step};
 }
 
-/* The slot that all keys of the command are in; -1 where that isn't plain, or there is none. */
+/* Return the hash slot that all keys share, or -1 if they differ or are unknown. */
 static inline int slot_of(PyObject *command, PyObject *args) {
     Keys keys = keys_of(command, args);
     if (keys.first == 0) {
@@ -66,8 +66,8 @@ static inline int slot_of(PyObject *command, PyObject *args) {
     return (int)slot;
 }
 
-/* node/arguments/glob.py, for patterns in which only `*` and `?` are special. The last star alone may have to take more:
-   what stands before it has found its leftmost place. */
+/* Match a glob pattern in which only `*` and `?` are special (node/arguments/glob.py). Only the last star needs
+   backtracking, because everything before it has matched at its leftmost position. */
 static inline bool matches(const char *pattern, Py_ssize_t pattern_size, const char *text, Py_ssize_t size) {
     Py_ssize_t at = 0, star = -1, taken = 0;
     if (size == 0) {
@@ -106,7 +106,7 @@ static inline bool matches_any(PyObject *key, PyObject *patterns) {
     return false;
 }
 
-/* What the client's user may call in the selected database, borrowed; NULL if nothing (User.plain_calls). */
+/* Return the user's command table (borrowed), or NULL if the user may not use the selected database. */
 static inline PyObject *commands_of(PyObject *client) {
     PyObject *user = FIELD(client, client, user), *databases = FIELD(user, user, databases);
     if (databases != Py_None) {
@@ -119,7 +119,7 @@ static inline PyObject *commands_of(PyObject *client) {
     return FIELD(user, user, commands);
 }
 
-/* Whether the user's rules let the command use its keys without another thought (node/security/user.py). */
+/* Whether the user's key patterns clearly allow the command (node/security/user.py). If not, Python decides. */
 static inline bool may_use_keys(PyObject *user, PyObject *command, PyObject *args) {
     if (FIELD(user, user, writes) == Py_None || !(number(FIELD(command, command, check_mask), -1) & constants.CHECK_KEYS)) {
         return true;

@@ -1,12 +1,12 @@
-/* The hash slot of a key, and the plain cases of Database's lookups and writes (node/keyspace/database.py).
+/* Key hashing, and the fast paths of Database lookups and writes (node/keyspace/database.py).
 
-   Plain: the key's slot is a CompactDict that isn't about to become a Table, or a Table; the key has not expired, and a
-   value that is written is a string or packed: other collections are noted (node/keyspace/unpacked.py). */
+   Fast path: the key has not expired, its hash slot is not about to become a Table, and any value written is a string
+   or a packed collection. Python must register unpacked collections (node/keyspace/unpacked.py). */
 
 #include "native.h"
 #include <string.h>
 
-/* CRC-16/XMODEM, four bytes at a time: table[n][b] is the CRC of the byte b and n zero bytes. */
+/* CRC-16/XMODEM, four bytes at a time. crc_table[n][b] is the CRC of byte b followed by n zero bytes. */
 static unsigned short crc_table[4][256];
 
 static void fill_crc_table(void) {
@@ -37,7 +37,7 @@ static unsigned crc16(const unsigned char *data, Py_ssize_t size) {
     return crc;
 }
 
-/* The part of the key that is hashed (gossip/model/slots.py: hash_tag). */
+/* Hash the key, or only its {hash tag} if it has one. */
 static unsigned key_slot(const char *data, Py_ssize_t size) {
     const char *open = memchr(data, '{', (size_t)size);
     if (open != NULL) {
@@ -50,7 +50,7 @@ static unsigned key_slot(const char *data, Py_ssize_t size) {
     return crc16((const unsigned char *)data, size) & (constants.SLOT_COUNT - 1);
 }
 
-/* The last keys and their slots: prefetching, routing and each of a command's lookups ask for the same ones. */
+/* A cache of recent keys' hash slots. Prefetching, routing and each lookup all ask for the same keys. */
 #define REMEMBERED_KEYS 32
 #define REMEMBERED_MAX_BYTES 1024
 static struct {
@@ -97,7 +97,7 @@ PyObject *native_slot_mapping(PyObject *database, PyObject *key) {
     return is_compact(keys) || IS(keys, table) ? keys : NULL;
 }
 
-/* Whether the key surely lives: it has no time to live, or one that has not come. */
+/* Whether the key has no TTL or expires in the future. False if unsure. */
 static bool surely_lives(PyObject *database, PyObject *key) {
     PyObject *expires = FIELD(database, database, expires);
     if (!IS(expires, expiry)) {
@@ -125,7 +125,7 @@ bool native_look_up(PyObject *database, PyObject *key, Entry *entry, bool *plain
     return is_there;
 }
 
-/* The entry's value, whose use is noted. */
+/* Return the entry's value and record the access. */
 static PyObject *used(PyObject *database, PyObject *key, const Entry *entry) {
     PyObject *value = native_value_of(entry);
     native_note(database, key, false);
@@ -181,7 +181,7 @@ static bool nobody_listens(PyObject *database) {
     return FIELD(database, database, listener) == Py_None;
 }
 
-/* Count a change and tell the listener, as Database.modified does. The event is NULL where it wasn't given. */
+/* Count a change and notify the listener. `event` may be NULL. */
 static int changed(PyObject *database, PyObject *key, bool created, PyObject *event) {
     if (native_add(&FIELD(FIELD(database, database, keyspace), keyspace, dirty), 1) < 0) {
         return -1;
@@ -212,8 +212,8 @@ PyObject *database_mark_modified(PyObject *self, PyObject *const *args, Py_ssize
     Py_RETURN_NONE;
 }
 
-/* The slot's mapping for a key that may be new, borrowed; NULL where it isn't plain, or about to become a Table. An empty
-   one may be the one that all slots share: the slot gets its own. */
+/* Return the mapping to store a key in (borrowed), or NULL if the fast path does not apply. Empty hash slots share one
+   mapping, so an empty slot gets its own first. */
 static PyObject *mapping_for(PyObject *database, PyObject *key) {
     PyObject *keys = has_keyspace(database) ? native_slot_mapping(database, key) : NULL;
     if (!is_compact(keys)) {
@@ -229,7 +229,7 @@ static PyObject *mapping_for(PyObject *database, PyObject *key) {
     return ((CompactDict *)keys)->size < constants.SLOT_DICT_MAX_ENTRIES ? keys : NULL;
 }
 
-/* Count what was stored, and tell of it; `done` is what storing gave. */
+/* Update the key count and notify the listener. `done` is the PUT_* result. */
 static int stored(PyObject *database, PyObject *key, int done, PyObject *event) {
     bool failed = done == PUT_FAILED || (done == PUT_ADDED && native_add(&FIELD(database, database, size), 1) < 0);
     return failed ? -1 : changed(database, key, done == PUT_ADDED, event);
@@ -247,7 +247,8 @@ int native_put_packed(PyObject *database, PyObject *key, Text packed, long long 
     return stored(database, key, done, NULL) < 0 || native_add(&FIELD(keyspace, keyspace, dirty), changes - 1) < 0 ? -1 : 1;
 }
 
-/* A string, or a collection that is packed; in the place of none but a string, for others are freed in small steps. */
+/* Store a string or packed collection. Only strings are overwritten here, because other values may need lazy
+   freeing. */
 static PyObject *put(PyObject *self, PyObject *key, PyObject *value, PyObject *event) {
     bool is_simple = PyBytes_CheckExact(value) || PyUnicode_CheckExact(value);
     PyObject *keys = is_simple ? mapping_for(self, key) : NULL;
@@ -327,9 +328,9 @@ PyMethodDef native_slot_functions[] = {
     {NULL},
 };
 
-/* -- loading */
+/* -- Loading */
 
-/* The database that an entry of a snapshot belongs to, borrowed; NULL unless that is all, a string or packed value there. */
+/* Return a snapshot entry's database (borrowed) if it is a string or packed value without a TTL, else NULL. */
 static PyObject *plain_home(PyObject *databases, PyObject *entry) {
     if (!PyTuple_CheckExact(entry) || PyTuple_GET_SIZE(entry) != 4 || PyTuple_GET_ITEM(entry, 3) != Py_None) {
         return NULL;

@@ -1,15 +1,13 @@
-/* A large argument that has not arrived as a whole (Redis: PROTO_MBULK_BIG_ARG): it is received into the bytes object that
-   the command's function gets, and is copied nowhere.
+/* Receiving a large argument directly into its final bytes object (Redis: PROTO_MBULK_BIG_ARG).
 
-   The state is the strict parser's (node/resp/parser.py), but for `_large`, which holds what would be in its buffer: from
-   there the strict parser goes on whenever it is called. What is held is bounded by LARGE_MAX_BYTES and one chunk, less
-   than the least client-query-buffer-limit. */
+   The parser's `_large` slot holds the bytes that would otherwise be in its buffer, and the strict parser can resume
+   from it. At most LARGE_MAX_BYTES and one chunk are held, which is below the lowest client-query-buffer-limit. */
 
 #include "native.h"
 #include <string.h>
 #include <sys/uio.h>
 
-#define LARGE_MIN_BYTES 256 /* less is copied sooner than received apart */
+#define LARGE_MIN_BYTES 256 /* smaller arguments are cheaper to copy */
 #define LARGE_MAX_BYTES (512 * 1024)
 
 bool native_is_large(Py_ssize_t size) {
@@ -18,7 +16,7 @@ bool native_is_large(Py_ssize_t size) {
 
 int native_keep_large(PyObject *parser, const char *data, Py_ssize_t size) {
     Py_ssize_t bulk_bytes = PyLong_AsSsize_t(FIELD(parser, parser, _bulk_bytes));
-    PyObject *large = PyBytes_FromStringAndSize(NULL, bulk_bytes + LINE_END_BYTES); /* it loses the line's end later */
+    PyObject *large = PyBytes_FromStringAndSize(NULL, bulk_bytes + LINE_END_BYTES); /* the CRLF is trimmed later */
     PyObject *filled = PyLong_FromSsize_t(size);
     if (large == NULL || filled == NULL) {
         Py_XDECREF(large);
@@ -36,7 +34,8 @@ bool native_has_large(PyObject *parser) {
     return large != NULL && PyBytes_CheckExact(large) && Py_REFCNT(large) == 1;
 }
 
-/* The argument is whole: the command, if that was its last one; NULL with or without an exception if not. */
+/* Append the completed argument. Returns the command if it is now complete, else NULL, possibly with an exception
+   set. */
 static PyObject *finish(PyObject *parser) {
     PyObject *large = FIELD(parser, parser, _large);
     FIELD(parser, parser, _large) = Py_NewRef(Py_None);
@@ -62,7 +61,7 @@ static PyObject *finish(PyObject *parser) {
         Py_XDECREF(next);
         return NULL;
     }
-    FIELD(parser, parser, _args) = next; /* `args` is ours now */
+    FIELD(parser, parser, _args) = next; /* we now own `args` */
     return args;
 }
 

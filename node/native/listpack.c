@@ -1,8 +1,9 @@
-/* The elements of listpacks (Redis: listpack.c), written and read one by one. */
+/* Writing and reading single listpack elements (Redis: listpack.c). */
 
 #include "rdb.h"
 
-/* The length of an element, which stands behind it: seven bits a byte, most significant first, a mark on all but that. */
+/* Write an element's back length: 7 bits per byte, most significant first, with the high bit set on all but the
+   first. */
 static unsigned char *put_back_length(unsigned char *at, uint64_t length) {
     int groups = 1;
     while (length >> (7 * groups)) {

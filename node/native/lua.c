@@ -1,4 +1,4 @@
-/* Engine._start (node/scripting/engine.py): a script's way into Lua and back, without lupa. */
+/* Starting a script and collecting its result without going through lupa (node/scripting/engine.py). */
 
 #include "lua.h"
 #include <dlfcn.h>
@@ -40,12 +40,12 @@ static PyObject *bind_lua(PyObject *module, PyObject *path) {
     return PyBool_FromLong(found);
 }
 
-/* What the Engine keeps of its interpreter. */
+/* A Lua state and references into its registry. The Engine stores this struct as bytes. */
 typedef struct {
     lua_State *state;
-    int start;     /* the references to sandbox.lua's function `start`, */
-    int functions; /* the scripts by their numbers, */
-    int enter;     /* and `enter` below */
+    int start;     /* `start` in sandbox.lua */
+    int functions; /* the table of scripts by number */
+    int enter;     /* `enter` below */
 } Interpreter;
 
 static inline Interpreter interpreter_of(PyObject *engine) {
@@ -54,7 +54,7 @@ static inline Interpreter interpreter_of(PyObject *engine) {
     return interpreter;
 }
 
-/* What is to be run, and what became of it. */
+/* The arguments and result of one script run. */
 typedef struct {
     Script script;
     Interpreter interpreter;
@@ -62,7 +62,7 @@ typedef struct {
     bool is_eval;
     long resp;
     Py_ssize_t keys, first;
-    PyObject *args; /* a list of bytes: from `first` on the keys, then the arguments */
+    PyObject *args; /* list of bytes; the keys start at `first` and are followed by the arguments */
     PyObject *result;
 } Start;
 
@@ -81,7 +81,7 @@ static PyObject *bytes_at(lua_State *L, int index) {
     return PyBytes_FromStringAndSize(text, (Py_ssize_t)size);
 }
 
-/* What sandbox.lua's `finish` gave, as `_start` returns it. */
+/* Convert the values that `finish` in sandbox.lua returned to the result of native_start. */
 static PyObject *result_of(lua_State *L) {
     size_t size = 0;
     const char *text;
@@ -100,14 +100,14 @@ static PyObject *result_of(lua_State *L) {
     }
 }
 
-/* Called by Lua, so that nothing that fails here ends the process. */
+/* Runs inside lua.pcall, so that a Lua error cannot abort the process. */
 static int enter(lua_State *L) {
     Start *start = (Start *)native_script;
     lua.rawgeti(L, REGISTRY, start->interpreter.start);
     lua.rawgeti(L, REGISTRY, start->interpreter.functions);
     lua.rawgeti(L, -1, start->number);
     lua.insert(L, -2);
-    lua.settop(L, -2); /* without `functions` */
+    lua.settop(L, -2); /* drop `functions` */
     lua.pushboolean(L, start->is_eval);
     lua.pushnumber(L, (double)start->resp);
     push_texts(L, start->args, start->first, start->first + start->keys);
@@ -175,7 +175,7 @@ PyObject *engine__start(PyObject *self, PyObject *const *args, Py_ssize_t count)
     return native_start(self, args[0], args[1] == Py_True, PyLong_AsLong(args[2]), PyLong_AsSsize_t(args[3]), args[4], 0);
 }
 
-/* The script that runs ends: `stop` in sandbox.lua. */
+/* Called by `stop` in sandbox.lua. */
 static int stopped(lua_State *L) {
     if (native_script != NULL) {
         native_script->is_stopped = true;
@@ -183,9 +183,9 @@ static int stopped(lua_State *L) {
     return 0;
 }
 
-/* Called by sandbox.lua: open(start, functions, call, pcall, encode, read, memory_max_kb) -> what stands in for `call`, `pcall`
-   and `encode`; `stopped`; and the Interpreter, as a text. Nothing, where this is another copy of the module than the one
-   that Python has. */
+/* Called by sandbox.lua with (start, functions, call, pcall, encode, read, memory_max_kb). Returns the C versions of
+   `call`, `pcall` and `encode`, the `stopped` callback, and the Interpreter as a string. Returns nothing if Lua has
+   loaded a different copy of this library than Python has. */
 __attribute__((visibility("default"))) int pyredis_lua_open(lua_State *L) {
     if (lua.ref == NULL) {
         return 0;

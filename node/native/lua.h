@@ -1,10 +1,10 @@
-/* What the C files that stand between Lua and the commands share.
+/* The bridge between Lua scripts and commands.
 
-   Lua is lupa's: its extension module exports the C API of Lua 5.1, which `native_lua_bind` looks up there at run time.
-   Declared here is the part of it that is needed (Lua 5.1 Reference Manual, chapters 3 and 4).
+   lupa's extension module exports the Lua 5.1 C API, and `bind_lua` looks it up there at run time. Only the functions
+   that are used are declared here (Lua 5.1 Reference Manual, chapters 3 and 4).
 
-   Law: an error of Lua's is a longjmp. It may pass nothing but C frames that own no Python object, no lock and no
-   memory. Whatever may raise one is called below `lua.pcall`. What a script gets is text, numbers, booleans and tables. */
+   A Lua error is a longjmp, so it must not unwind a C frame that owns a Python object, a lock or memory. Anything that
+   can raise one runs inside `lua.pcall`. Scripts receive only strings, numbers, booleans and tables. */
 
 #ifndef PYREDIS_LUA_H
 #define PYREDIS_LUA_H
@@ -50,25 +50,25 @@ enum { TYPE_NIL, TYPE_BOOLEAN, TYPE_LIGHT_USERDATA, TYPE_NUMBER, TYPE_STRING, TY
 #define ALL_RESULTS (-1)
 #define COUNT_KB 3 /* for lua.gc */
 
-/* The script that runs; NULL: none does that was started here. */
+/* The running script. `native_script` is NULL if there is none, or if it was started through lupa. */
 typedef struct Script {
     PyObject *runner; /* borrowed */
-    PyObject *answer; /* what Lua gets next: it stays here, so that an error of Lua's loses nothing */
-    bool is_stopped;  /* it ends, and may call nothing */
+    PyObject *answer; /* the reply being passed to Lua, held here so that a Lua error does not leak it */
+    bool is_stopped;  /* the script is being stopped and may not call commands */
     struct Script *outer;
 } Script;
 extern Script *native_script;
 
-/* redis.call, and redis.pcall, see `open` in lua.c. */
+/* redis.call and redis.pcall. See `pyredis_lua_open`. */
 int native_lua_call(lua_State *L);
 
-/* Push the value that an encoded reply stands for; false, with anything on the stack, where replies.lua has to decode it. */
+/* Push a RESP reply as a Lua value. Returns false, leaving garbage on the stack, if replies.lua must decode it. */
 bool native_lua_push(lua_State *L, PyObject *reply);
 
-/* replies.encode, which does in Lua what isn't plain. */
+/* The fast path of replies.encode. */
 int native_lua_encode(lua_State *L);
 
-/* Call the Lua function in this upvalue, which does all cases, with the same arguments. */
+/* Call the Lua implementation in an upvalue with the current arguments. */
 static inline int native_lua_plainly(lua_State *L, int upvalue) {
     lua.pushvalue(L, UPVALUE(upvalue));
     lua.insert(L, 1);
@@ -76,7 +76,7 @@ static inline int native_lua_plainly(lua_State *L, int upvalue) {
     return lua.gettop(L);
 }
 
-/* A number of Lua's as C makes an integer of it on x86: whatever doesn't fit is the least one. */
+/* Convert a Lua number as a C cast does on x86: values out of range become LLONG_MIN. */
 static inline long long native_lua_integer(double number) {
     return number >= -0x1p63 && number < 0x1p63 ? (long long)number : (-0x7fffffffffffffffLL - 1);
 }

@@ -1,5 +1,5 @@
-/* redis.call and redis.pcall (node/scripting/lua/sandbox.lua): the arguments go from Lua's stack into a list of bytes, and
-   the reply from its encoding onto the stack. */
+/* redis.call and redis.pcall (node/scripting/lua/sandbox.lua): copy the arguments from the Lua stack, run the command,
+   and push its reply. */
 
 #include "lua.h"
 #include <math.h>
@@ -7,9 +7,9 @@
 enum { CALL = 1, READ, IS_CAUGHT, MEMORY_MAX_KB }; /* upvalues, see `pyredis_lua_open` */
 
 #define ARGUMENTS_MAX 1000
-#define INTEGER_MAX 0x1p62 /* INTEGRAL_DOUBLE_MAX in resp/reply.py */
+#define INTEGER_MAX 0x1p62 /* INTEGRAL_DOUBLE_MAX in node/resp/reply.py */
 
-/* Whether the arguments can be copied, and Lua goes on, without another look at the memory (`check_call` in sandbox.lua). */
+/* Whether the arguments and Lua's heap are small enough to skip the memory check (`check_call` in sandbox.lua). */
 static bool has_room(lua_State *L, int count) {
     size_t size = 0, length;
     for (int i = 1; i <= count; i++) {
@@ -21,8 +21,8 @@ static bool has_room(lua_State *L, int count) {
     return size <= (size_t)constants.TEXT_UNCHECKED_BYTES && lua.gc(L, COUNT_KB, 0) <= lua.tonumber(L, UPVALUE(MEMORY_MAX_KB));
 }
 
-/* Short arguments that came before: Lua keeps one text at one address, so those of a loop, and the names of commands, are
-   found again. An address may have a new text, so the texts are compared. */
+/* A cache of short arguments by address. Lua interns strings, so command names and loop constants hit it. Addresses can
+   be reused, so the contents are compared too. */
 #define REMEMBERED 256
 #define REMEMBERED_MAX_BYTES 40
 
@@ -39,7 +39,7 @@ static PyObject *remembered(const char *text, size_t size) {
     return Py_NewRef(*found);
 }
 
-/* The arguments, if they are texts and integers; else NULL. No error of Lua's comes of this. */
+/* Return the arguments as a list of bytes, or NULL unless all are strings or integers. Never raises a Lua error. */
 static PyObject *arguments_of(lua_State *L, int count) {
     PyObject *args = PyList_New(count);
     for (int i = 0; args != NULL && i < count; i++) {
@@ -69,7 +69,7 @@ static PyObject *arguments_of(lua_State *L, int count) {
     return args;
 }
 
-/* Push an `Answer` (engine.py): a value; or a text, and what it is. How many values that are. */
+/* Push an `Answer` (engine.py): a value, or a string and its kind. Returns the number of values pushed. */
 static int push_answer(lua_State *L, PyObject *answer) {
     if (answer == NULL) {
         PyErr_Clear();

@@ -1,16 +1,16 @@
-/* Replies between RESP and Lua's values, both ways: what node/scripting/lua/replies.lua does, for texts, integers, statuses and
-   arrays of them. All else goes there. */
+/* Conversion between RESP and Lua values for strings, integers, statuses and arrays of them.
+   node/scripting/lua/replies.lua handles everything else. */
 
 #include "lua.h"
 
-/* A C function has 20 places on Lua's stack: so many levels of arrays fit, with two places each and some to spare. */
+/* Lua guarantees a C function 20 stack slots, and each level of nesting uses two. */
 #define DEPTH_MAX 6
 
 #define NULL_BYTES 4
 #define INTEGER_DIGITS_MAX 18
 #define ENCODED_MAX_BYTES 16384
 
-/* -- from RESP */
+/* -- RESP to Lua */
 
 static bool push_value(lua_State *L, const char **at, const char *end, int depth);
 
@@ -87,9 +87,9 @@ bool native_lua_push(lua_State *L, PyObject *reply) {
     return size <= constants.TEXT_UNCHECKED_BYTES && push_value(L, &at, at + size, 0);
 }
 
-/* -- to RESP */
+/* -- Lua to RESP */
 
-/* What is being encoded: on the C stack, where an error of Lua's loses nothing. */
+/* The output buffer. It is on the C stack, so a Lua error does not leak it. */
 typedef struct {
     char text[ENCODED_MAX_BYTES];
     size_t size;
@@ -116,7 +116,7 @@ static bool put_number(Encoded *to, char mark, long long number) {
 
 static bool put_value(lua_State *L, Encoded *to, int depth);
 
-/* The table on top of the stack, if its keys are 1, 2, 3 ... and come in that order. */
+/* Encode the table on top of the stack, if iterating over it yields the keys 1, 2, 3 and so on in order. */
 static bool put_array(lua_State *L, Encoded *to, int depth) {
     size_t size = lua.objlen(L, -1), at = 0;
     if (depth == DEPTH_MAX || !put_number(to, '*', (long long)size)) {
@@ -132,7 +132,7 @@ static bool put_array(lua_State *L, Encoded *to, int depth) {
     return at == size;
 }
 
-/* The value on top of the stack. No error of Lua's comes of this. */
+/* Encode the value on top of the stack. Never raises a Lua error. */
 static bool put_value(lua_State *L, Encoded *to, int depth) {
     size_t size;
     const char *text;

@@ -1,4 +1,4 @@
-/* LZF, the compression of long strings in RDB files; node/encodings/lzf.py says what the bytes mean. */
+/* LZF compression of long strings in RDB files. node/encodings/lzf.py describes the format. */
 
 #include "native.h"
 #include <stdint.h>
@@ -12,7 +12,8 @@
 
 static bool enabled = true;
 
-/* Where three bytes were seen last: the place plus `before`, so that what is left of earlier texts is too small. */
+/* The last position of each three-byte hash. Positions are offset by `before`, which makes entries from earlier inputs
+   invalid without clearing the table. */
 static uint32_t places[1 << PLACES_BITS];
 static uint32_t before;
 
@@ -40,7 +41,7 @@ size_t native_compress(const char *text, size_t size, char *into) {
     const unsigned char *in = (const unsigned char *)text;
     unsigned char *out = (unsigned char *)into;
     size_t room = size - LZF_GAIN_MIN, at = 0, run = 0;
-    size_t to = 1; /* behind the run's control byte */
+    size_t to = 1; /* after the first literal run's control byte */
     while (at < size) {
         size_t length = 0, distance = 0;
         if (at + COPY_MIN <= size) {
@@ -83,7 +84,7 @@ size_t native_compress(const char *text, size_t size, char *into) {
         out[to++] = (unsigned char)(distance - 1);
         to++;
         at += length;
-        if (at + 1 < size) { /* the end of what was copied may begin the next copy */
+        if (at + 1 < size) { /* the end of this match may start the next one */
             places[place_of(in + at - 1)] = before + (uint32_t)at;
         }
     }

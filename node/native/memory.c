@@ -1,25 +1,26 @@
-/* The allocator behind PyObject_Malloc and PyMem_Malloc in a node's process (node/process/allocated.py).
+/* A slab allocator that replaces PyObject_Malloc and PyMem_Malloc in a node (node/process/allocated.py).
 
-   CPython's own can't tell how much is in use without a walk, gives memory back only by whole megabytes, shares none with
-   malloc, and doesn't tell which blocks are worth moving. Here a block of up to SLAB_BLOCK_MAX_BYTES lies in a slab with others of
-   its size class, and a larger one is a span. Huge blocks, and those from before `install_allocator`, are the former
-   allocator's; what it takes from malloc is counted, too. */
+   CPython's allocator cannot report its usage in constant time, releases memory only in whole megabytes, and cannot
+   tell which blocks are worth moving. Here, blocks of up to SLAB_BLOCK_MAX_BYTES share slabs by size class, and a
+   larger block is a span. Huge blocks, and those allocated before `install_allocator`, stay with the previous
+   allocator. Its calls to malloc are counted too. */
 
 #include "memory.h"
 #include <malloc.h>
 
 #define STEP_BYTES 16
 #define SLAB_BLOCK_MAX_BYTES (64 << 10)
-#define CLASSES 144 /* up to that size */
+#define CLASSES 144 /* size classes up to SLAB_BLOCK_MAX_BYTES */
 #define SLAB_MIN_BYTES (16 << 10)
-#define SLAB_WASTE_SHARE 64 /* no more than this part of a slab is behind its last block */
-#define SPARSE_SHARE 16     /* a slab of which this part is free is emptied by defragmentation */
-#define HUGE_BYTES (32 << 20) /* malloc maps such a block by itself, and so resizes it without a copy */
-#define CHUNK_HEADER_BYTES 8  /* malloc's own */
+#define SLAB_WASTE_SHARE 64 /* at most 1/64 of a slab is wasted after its last block */
+#define SPARSE_SHARE 16     /* defragmentation empties slabs that are at least 1/16 free */
+#define HUGE_BYTES (32 << 20) /* malloc uses mmap for these, so it can resize them without copying */
+#define CHUNK_HEADER_BYTES 8  /* malloc's overhead per block */
 
-/* Objects have other slabs than plain memory, which most data are: an object that can't move keeps none of those. */
+/* Python objects and raw buffers use separate slabs, so that an immovable object never pins a slab of movable
+   blocks. */
 typedef struct {
-    Span *bins[CLASSES]; /* the slabs that have room; blocks come from the first */
+    Span *bins[CLASSES]; /* slabs with free blocks, by size class; allocation uses the first */
     PyMemAllocatorEx former;
 } Domain;
 
@@ -28,7 +29,7 @@ static PyMemAllocatorEx raw;
 static size_t allocated_bytes, hits, misses, moved_bytes;
 static long long raw_bytes;
 
-/* -- slabs */
+/* -- Slabs */
 
 static size_t class_bytes(size_t size) {
     size_t steps = (size - 1) / STEP_BYTES;
@@ -68,7 +69,7 @@ static inline size_t exposed_bytes(const Span *span, void *block) {
     return end != NULL ? (size_t)(end - (char *)block) : span->block_bytes;
 }
 
-/* A block of the bin's first slab. Where none was freed, those in use are the slab's first. */
+/* Allocate from the bin's first slab. If its free list is empty, the used blocks are contiguous from the start. */
 static inline void *take_block(Span **bin, size_t size) {
     Span *slab = *bin;
     void *block = slab->free_block;
@@ -97,7 +98,7 @@ static inline void free_block(Span *span, void *block) {
     if (span->used-- == span->blocks) {
         link_span(span->bin, span);
     }
-    /* The last small slab of a class stays: each command would make and free it. */
+    /* Keep the last small slab of a class, or every command would allocate and free it. */
     if (span->used == 0 && (span->next != NULL || span->previous != NULL || span->count > pages_for(SLAB_MIN_BYTES))) {
         unlink_span(span->bin, span);
         native_free_span(span);
@@ -125,7 +126,7 @@ void *native_defrag_block(void *block) {
     return moved;
 }
 
-/* -- what CPython calls */
+/* -- PyMemAllocatorEx callbacks */
 
 static __attribute__((noinline)) void *take_large(Domain *domain, size_t size, bool zeroed) {
     if (size >= HUGE_BYTES) {
@@ -150,7 +151,7 @@ static void *own_malloc(void *domain, size_t size) {
     return *bin != NULL || add_slab(bin, size) ? take_block(bin, size) : NULL;
 }
 
-/* CPython has seen to it that the product doesn't overflow. */
+/* CPython has already checked the product for overflow. */
 static void *own_calloc(void *domain, size_t count, size_t size) {
     if (count * size > SLAB_BLOCK_MAX_BYTES) {
         return take_large(domain, count * size, true);
@@ -169,7 +170,7 @@ static void own_free(void *context, void *block) {
     }
 }
 
-/* Whether the block has room for that size now, and not much more, where it is. */
+/* Try to resize a block in place without wasting much space. */
 static bool resize(Span *span, size_t size) {
     if (span->bin != NULL) {
         return size <= span->block_bytes && span->block_bytes - size < STEP_BYTES + size / 8;
@@ -200,13 +201,13 @@ static void *own_realloc(void *context, void *block, size_t size) {
     return moved;
 }
 
-/* -- the raw domain stays malloc's, for it may be used without the GIL */
+/* -- The raw domain can be used without the GIL, so it stays with malloc and is only counted */
 
 static long long chunk_bytes(void *block) {
     return block == NULL ? 0 : (long long)malloc_usable_size(block) + CHUNK_HEADER_BYTES;
 }
 
-/* The block has come in the place of so many bytes. */
+/* Account for `block` replacing an allocation of `before_bytes`. */
 static void *counted(void *block, long long before_bytes) {
     __atomic_fetch_add(&raw_bytes, chunk_bytes(block) - before_bytes, __ATOMIC_RELAXED);
     return block;
@@ -231,7 +232,7 @@ static void raw_free(void *context, void *block) {
     raw.free(context, block);
 }
 
-/* -- what Python sees of it */
+/* -- Python interface */
 
 static void take_over(PyMemAllocatorDomain name, Domain *domain) {
     PyMem_GetAllocator(name, &domain->former);

@@ -1,7 +1,7 @@
-/* The allocator of a node's process: pages.c has runs of pages, memory.c cuts them into blocks, defrag.c moves blocks.
+/* The node's allocator. pages.c manages runs of pages, slab.c divides them into blocks, and defrag.c compacts them.
 
-   Law: who calls any of it holds the GIL. What is known of a page stands outside of it, so a free page can go back to the
-   system as a whole. The terms are tcmalloc's (span) and jemalloc's (slab, dirty, purge). */
+   Every call requires the GIL. Metadata is stored outside the pages, so free pages can be returned to the operating
+   system. The terms come from tcmalloc (span) and jemalloc (slab, dirty, purge). */
 
 #ifndef PYREDIS_MEMORY_H
 #define PYREDIS_MEMORY_H
@@ -20,28 +20,28 @@
 #define FIRST_POISONED(start, size) NULL
 #endif
 
-/* A free span is dirty while it is resident. A clean one reads as zeros. */
+/* A free span is dirty if it is still resident, and clean if it has been purged and reads as zeros. */
 typedef enum { SPAN_DIRTY, SPAN_CLEAN, SPAN_USED } SpanState;
 
-/* A run of pages. In use it is one large block, or a slab of blocks of one size. */
+/* A run of pages. A span in use is either one large block or a slab of equal-sized blocks. */
 typedef struct Span {
-    void *free_block;     /* a slab's first; each has the address of the next */
+    void *free_block;     /* head of the slab's free list */
     uint32_t block_bytes;
     uint16_t used, blocks;
-    struct Span **bin;    /* the list that a slab is in while it has room; NULL for a large block */
+    struct Span **bin;    /* the list that holds this slab while it has free blocks; NULL for a large block */
     struct Span *next, *previous;
-    uint32_t first, count; /* pages */
+    uint32_t first, count; /* in pages */
     SpanState state;
 } Span;
 
 extern struct pages {
     char *base;
     size_t reserved_bytes, active_bytes, dirty_bytes;
-    unsigned shift; /* of a page's size */
-    Span **spans;   /* for each page of a slab; for the first and the last page of any other span */
+    unsigned shift; /* log2 of the page size */
+    Span **spans;   /* by page: set for every page of a slab, and for the first and last page of other spans */
 } native_pages;
 
-/* The span of a block; NULL for memory of another allocator. */
+/* Return the span of a block, or NULL if another allocator owns it. */
 static inline Span *span_of(const void *block) {
     size_t offset = (uintptr_t)block - (uintptr_t)native_pages.base;
     return offset < native_pages.reserved_bytes ? native_pages.spans[offset >> native_pages.shift] : NULL;
@@ -75,7 +75,7 @@ static inline void unlink_span(Span **list, Span *span) {
     }
 }
 
-/* Size classes: each number below 32 has its own, and each doubling from there on has 16. */
+/* Size classes: one for each number below 32, then 16 per doubling. */
 static inline unsigned class_shift(size_t number) {
     return number < 32 ? 0 : 59 - (unsigned)__builtin_clzll(number);
 }
@@ -87,20 +87,20 @@ static inline size_t class_of(size_t number) {
 
 /* -- pages.c */
 
-/* Whether the system gave the addresses for all that follows. Once. */
+/* Reserve the address range of the arena. Call once. */
 bool native_reserve_pages(void);
 
-/* A span of so many pages, filled with zeros if that is asked for; NULL without memory. */
+/* Allocate a span of `count` pages. Returns NULL if out of memory. */
 Span *native_take_span(size_t count, bool zeroed);
 void native_free_span(Span *span);
 
-/* Whether the span has so many pages now, where it is. */
+/* Resize a span in place. Returns false if the following pages are not free. */
 bool native_resize_span(Span *span, size_t count);
 
-/* So many bytes of dirty pages go back to the system, or all that there are. */
+/* Return up to `size` bytes of dirty pages to the operating system. */
 void native_purge(size_t size);
 
-/* The process is about to grow by so much: dirty pages, which were of no use for it, go instead. */
+/* Offset a growth of `size` bytes by purging dirty pages. */
 void native_purge_for(size_t size);
 
 /* -- Defragmentation */

@@ -1,4 +1,4 @@
-/* The module: binding the Python classes and replacing their hot methods. */
+/* Module initialization, binding, and helpers for calling Python. */
 
 #include "rdb.h"
 #include <structmember.h>

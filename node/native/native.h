@@ -1,9 +1,14 @@
-/* What the C files of the data plane share: how they read slots of the Python classes, and each other's functions.
+/* Declarations shared by all C files of the extension.
 
-   The law of this directory: a C function stands in for a Python method and does its plainest case alone.
-   Whatever is unusual goes to the Python method that it stands in for, before anything has been changed.
-   No command's logic lives here, and no state but what `bind` found, caches of pure functions, what is prefetched next,
-   which script runs, and the allocator's (memory.h). */
+   Most functions here override a Python method and implement only its common case, the fast path. In any other case
+   they call the Python method, before changing anything. A `bool *fast_path` parameter reports which of the two
+   applies.
+
+   Commands and policies belong in Python. The exceptions are inner loops that C repeats for speed: writes to packed
+   collections, GEOSEARCH, SORT, BITOP and HyperLogLog. Tests compare both versions.
+
+   Unless stated otherwise, a function that returns an int returns -1 with an exception set on failure, and one that
+   returns an object returns a new reference, or NULL with an exception set. The caller holds the GIL. */
 
 #ifndef PYREDIS_NATIVE_H
 #define PYREDIS_NATIVE_H
@@ -22,52 +27,51 @@
     extern struct name##_layout name##_layout;
 EACH_CLASS(DECLARE_LAYOUT)
 
-/* FIELD(object, client, flags): the slot `flags` of a Client as an lvalue; NULL while it was never set. */
+/* FIELD(object, client, db) is the `db` slot of a Client as an lvalue. It is NULL if the slot was never assigned. */
 #define FIELD(object, name, slot) (*(PyObject **)((char *)(object) + name##_layout.slot))
 #define IS(object, name) ((object) != NULL && Py_TYPE(object) == name##_layout.type)
 
-/* The constants that Python handed over. */
+/* Constants read from Python by `bind`. */
 #define DECLARE_CONSTANT(module, name) Py_ssize_t name;
 extern struct constants { EACH_CONSTANT(DECLARE_CONSTANT) } constants;
 #define DECLARE_TUPLE(module, name) extern PyObject *name;
 EACH_TUPLE(DECLARE_TUPLE)
 
-/* The functions that stand in for Python methods. */
+/* The functions that override Python methods. */
 #define SIGNATURE_NOARGS PyObject *self, PyObject *ignored
 #define SIGNATURE_O PyObject *self, PyObject *argument
 #define SIGNATURE_FASTCALL PyObject *self, PyObject *const *args, Py_ssize_t count
 #define DECLARE_OVERRIDE(class, function, kind) PyObject *function(SIGNATURE_##kind);
 EACH_OVERRIDE(DECLARE_OVERRIDE)
 
-/* ORIGINAL(database_lookup_read): the Python function that this one stands in for. */
+/* ORIGINAL(hash_set) is the Python method that hash_set overrides. */
 #define ENUMERATE_ORIGINAL(class, function, kind) ORIGINAL_##function,
 enum { EACH_OVERRIDE(ENUMERATE_ORIGINAL) ORIGINALS };
 extern PyObject *native_originals[ORIGINALS];
 #define ORIGINAL(function) native_originals[ORIGINAL_##function]
 
-/* function(self, first, second), where a NULL ends the arguments early; and function(self, *args) for up to so many. */
+/* Call an overridden Python method. In the first form a NULL argument ends the argument list. */
 #define APPLIED_MAX 7
 PyObject *native_apply(PyObject *function, PyObject *self, PyObject *first, PyObject *second);
 PyObject *native_apply_all(PyObject *function, PyObject *self, PyObject *const *args, Py_ssize_t count);
 
-/* The int 0, of which there is only one. */
+/* The int 0, which CPython keeps as a singleton. */
 extern PyObject *native_zero;
 
 static inline bool is_zero(PyObject *number) {
     return number == native_zero;
 }
 
-/* Whether a client's commands may run as they are, by its `flags`: tracking adds something to their replies only. */
+/* Whether the client flags allow the fast path. Only the tracking flag may be set. */
 static inline bool is_unguarded(PyObject *flags) {
     return is_zero(flags) || (flags != NULL && PyLong_CheckExact(flags) && PyLong_AsLong(flags) == constants.CLIENT_TRACKING);
 }
 
-/* Whether a collection has that encoding. */
 static inline bool has_encoding(PyObject *encoding, const char *name) {
     return encoding != NULL && PyBytes_CheckExact(encoding) && strcmp(PyBytes_AS_STRING(encoding), name) == 0;
 }
 
-/* Replace a slot's object by a new reference. */
+/* Assign to a slot. Steals the reference to `value`. */
 static inline void store(PyObject **slot, PyObject *value) {
     PyObject *before = *slot;
     *slot = value;
@@ -77,31 +81,30 @@ static inline void store(PyObject **slot, PyObject *value) {
 /* Verify the assumptions about CPython's internals. Returns false with an exception set if one does not hold. */
 bool native_check_internals(void);
 
-/* time.perf_counter_ns(). */
+/* Same clock as time.perf_counter_ns(). */
 long long native_now_ns(void);
 
-/* One more call of the command took so long: its histogram. -1 with an exception. */
+/* Add one call to a command's latency histogram. */
 int native_count_time(PyObject *command, long long took_ns);
 
-/* Add to the int in a slot; -1 with an exception where there is none. */
+/* Add `change` to the int in a slot. */
 int native_add(PyObject **slot, long long change);
 
-/* Put a number into a slot; -1 with an exception. */
 int native_store_number(PyObject **slot, Py_ssize_t value);
 
-/* The names of methods that C calls, interned: `name__admit`. */
+/* Interned names of the methods that C calls: `name_flush` is "flush". */
 #define DECLARE_CALLED(class, method) extern PyObject *name_##method;
 #define DECLARE_NAME(method) extern PyObject *name_##method;
 EACH_CALLED(DECLARE_CALLED)
 EACH_NAME(DECLARE_NAME)
 
-/* self.name(first, second), where a NULL ends the arguments early. */
+/* Call self.name(first, second). A NULL argument ends the argument list. */
 PyObject *native_call(PyObject *self, PyObject *name, PyObject *first, PyObject *second);
 
-/* The hash slot of a key (bytes). */
+/* Return the hash slot of a bytes key. */
 unsigned native_key_slot(PyObject *key);
 
-/* What `Database.accesses` notes, if it isn't None. The key's entry may move by that. */
+/* Update a key's LRU/LFU metadata. This can move its entry. */
 void native_note_access(PyObject *database, PyObject *key, bool written);
 
 static inline void native_note(PyObject *database, PyObject *key, bool written) {
@@ -110,7 +113,7 @@ static inline void native_note(PyObject *database, PyObject *key, bool written) 
     }
 }
 
-/* -- CompactDict, the dict of the data plane's own (compact.c) */
+/* -- CompactDict (compact_dict.c) */
 
 typedef struct {
     const char *data;
@@ -133,16 +136,16 @@ static inline bool is_compact(PyObject *object) {
     return object != NULL && Py_TYPE(object) == &native_compact_type;
 }
 
-/* What an entry holds: None, a string, a packed collection, a float, an int, or an object that is none of these. */
+/* How a value is stored. Every kind except KIND_OBJECT is copied into the entry's block. */
 typedef enum { HELD_NONE, HELD_TEXT, HELD_PACKED, HELD_SCORE, HELD_NUMBER, HELD_OBJECT } Held;
 
-/* An entry of a dict of either kind, as long as it isn't changed. No reference is taken. */
+/* A borrowed view of an entry in a dict or CompactDict. It is valid until the mapping changes. */
 typedef struct {
     Text key;
-    PyObject *key_object; /* the key, where it is held as one; or NULL */
+    PyObject *key_object; /* NULL if the key is stored inline */
     Held kind;
-    uint32_t note; /* of the key's uses (accesses.c); 0: it has none, which takes no room */
-    Text text; /* a string or a packed collection */
+    uint32_t note; /* LRU/LFU metadata (lru_lfu.c); 0 means none and takes no space */
+    Text text; /* for KIND_STRING and KIND_PACKED */
     union {
         double score;
         long long number;
@@ -150,90 +153,88 @@ typedef struct {
     };
 } Entry;
 
-/* Whether the value is a string. */
 static inline bool native_is_string(const Entry *entry) {
     return entry->kind == HELD_TEXT || (entry->kind == HELD_OBJECT && PyBytes_CheckExact(entry->object));
 }
 
-/* What the value is, into all but the key. */
+/* Fill in the value fields of `entry`. */
 void native_describe(PyObject *value, Entry *entry);
 
-/* New references; NULL with an exception. */
 PyObject *native_key_of(const Entry *entry);
 PyObject *native_value_of(const Entry *entry);
 
-/* What PyObject_Hash gives for bytes. */
+/* Return the same hash as PyObject_Hash does for a bytes object. */
 Py_hash_t native_hash(Text text);
 
-/* An empty one with room for so many entries; NULL with an exception. */
 CompactDict *native_compact_new(size_t room);
 
-/* Whether the key is there; then `entry` is filled. */
+/* Fill `entry` and return true if the key exists. */
 bool native_compact_find(const CompactDict *dict, Text key, Py_hash_t hash, Entry *entry);
 
-/* The entry at that place, from 0 to `size` - 1. */
+/* Return the entry at an index below `size`. */
 Entry native_compact_at(const CompactDict *dict, size_t at);
 
-/* The entry for these two, of which no reference is taken. */
+/* Describe a key and a value as an entry, without taking references. */
 Entry native_entry_of(PyObject *key, PyObject *value);
 
-/* Store an entry. With `spares` a value that is no string is left, and nothing is done. `before`, if it isn't NULL, gets a new
-   reference to the value that was replaced. */
+/* Insert or replace an entry. With `strings_only`, an existing value that is not a string is kept, and the result is
+   PUT_SKIPPED. If `before` is not NULL, it receives a new reference to the replaced value. */
 enum { PUT_FAILED = -1, PUT_REPLACED, PUT_ADDED, PUT_SPARED };
 int native_compact_store(CompactDict *dict, Py_hash_t hash, const Entry *entry, bool spares, PyObject **before);
 
-/* Whether the key is there; then `at` is its place, and `note` its note. */
+/* Get a key's index and LRU/LFU metadata. Returns false if the key does not exist. */
 bool native_compact_note(const CompactDict *dict, PyObject *key, size_t *at, uint32_t *note);
 
-/* The entry at that place has this note, which isn't 0, from now on; if there is memory for it. */
+/* Set an entry's LRU/LFU metadata, which must not be 0. Does nothing if memory runs out. */
 void native_compact_set_note(CompactDict *dict, size_t at, uint32_t note);
 
-/* Whether it was there. */
+/* Returns whether the key existed. */
 bool native_compact_remove(CompactDict *dict, PyObject *key);
 
-/* Move all entries into the half that this bit of their hash selects; into `joined`. These have room for all. */
+/* Move all entries into the half that `bit` of their hash selects, or into `joined`. The targets must have the
+   capacity. */
 void native_compact_split(CompactDict *dict, Py_hash_t bit, CompactDict *const half[2]);
 void native_compact_join(CompactDict *one, CompactDict *other, CompactDict *joined);
 
-/* For prefetching: where a key's cell is, about; and where its entry is, or NULL. */
+/* Addresses to prefetch for a hash: its approximate cell, and its likely entry block (or NULL). */
 const void *native_compact_cell(const CompactDict *dict, Py_hash_t hash);
 const void *native_compact_block(const CompactDict *dict, Py_hash_t hash);
 
-/* -- a database's keys */
+/* -- Keys of a database */
 
-/* The CompactDict or Table that the key is, or would be, in; NULL where that is not plain. Borrowed. */
+/* Return the CompactDict or Table of the key's hash slot (borrowed), or NULL if it is of another type. */
 PyObject *native_slot_mapping(PyObject *database, PyObject *key);
 
-/* The same without a look at what it is, for which the processor might have to wait. */
+/* The same without the type check, which could cause a cache miss. */
 PyObject *native_slot_item(PyObject *database, PyObject *key);
 
-/* Whether the key has a value, expired or not: `entry`. `*plain` says whether that is the answer. */
+/* Fill `entry` and return true if the key exists. `*fast_path` is false if the key may have expired. */
 bool native_look_up(PyObject *database, PyObject *key, Entry *entry, bool *plain);
 
-/* Store a packed value in the place of a packed one or of none, as that many changes: 1, 0 where that is not plain, -1 with
-   an exception. */
+/* Store a packed value under a new key or over a packed value, and add `changes` to the dirty counter. Returns 1, or 0
+   if the fast path does not apply. */
 int native_put_packed(PyObject *database, PyObject *key, Text packed, long long changes);
 
 
-/* The CompactDict that the key's time to live is, or would be, in; borrowed, NULL where that is not plain. */
+/* Return the shard of an ExpiryIndex for a key's hash (borrowed), or NULL if it is not a CompactDict. */
 CompactDict *native_times_of(PyObject *expires, Py_hash_t hash);
 
-/* A key's time to live: whether there is one, which is in `when_ms` then. Never an exception. */
+/* Get a key's expiry time. TTL_UNKNOWN means that Python must be asked. Never raises. */
 typedef enum { TIME_NONE, TIME_SET, TIME_UNKNOWN } Timed;
 Timed native_time_of(PyObject *expires, Text key, Py_hash_t hash, long long *when_ms);
 
-/* ExpiryIndex.discard: whether there was one; -1 with an exception. */
+/* ExpiryIndex.discard. Returns 1 if the key had a TTL, else 0. */
 int native_discard_time(PyObject *expires, PyObject *key);
 
-/* Have the processor fetch what looking up the keys of this many commands, from `first` on, will read. */
+/* Prefetch the keys of up to PREFETCHED_KEYS commands, starting at index `first`. */
 #define PREFETCHED_KEYS 16
 void native_prefetch(PyObject *database, PyObject *commands, Py_ssize_t first);
 
-/* The same for so many keys, PREFETCHED_KEYS at most. */
+/* Prefetch up to PREFETCHED_KEYS keys. */
 void native_prefetch_keys(PyObject *database, PyObject *const *keys, Py_ssize_t count);
 
-/* The same for a command of many keys, while it runs: when it looks up the argument `next`, those behind it are fetched.
-   One command at a time has that; `args` is NULL when it has ended. */
+/* Prefetch state of the running multi-key command. When it looks up argument `next`, the following keys are prefetched.
+   `args` is NULL when no such command is running. */
 extern struct ahead {
     PyObject *args; /* borrowed */
     Py_ssize_t next;
@@ -247,60 +248,59 @@ static inline void native_looks_up(PyObject *database, PyObject *key) {
     }
 }
 
-/* -- mappings: what collections and slots hold, a dict, a CompactDict or a Table (table.c). Keys are bytes; each function
-   says whether it was plain, and nothing was done if not. */
+/* -- Mappings: a dict, CompactDict or Table with bytes keys (table.c) */
 
-/* The CompactDict that the key is, or would be, in: the Table's partition, or the mapping itself. Borrowed, NULL where there
-   is none. */
+/* Return the CompactDict responsible for a key (borrowed): a Table's partition or the mapping itself. NULL for a
+   dict. */
 CompactDict *native_compact_of(PyObject *mapping, PyObject *key);
 
-/* The value: a new reference, or NULL, with an exception or where there is none. */
+/* Return the value, or NULL without an exception if the key does not exist. */
 PyObject *native_mapping_get(PyObject *mapping, PyObject *key, bool *plain);
 
-/* mapping[key] = value, as native_compact_store. */
+/* mapping[key] = value. Arguments and result are those of native_compact_store. */
 int native_mapping_put(PyObject *mapping, PyObject *key, PyObject *value, bool spares, PyObject **before, bool *plain);
 
-/* The same for a CompactDict or Table, with the entry made. */
+/* The same with a prepared entry, for a CompactDict or Table only. */
 int native_mapping_store(PyObject *mapping, PyObject *key, const Entry *entry, bool spares, PyObject **before, bool *plain);
 
-/* Whether one entry more leaves the mapping what it is: a dict becomes a Table when it has too many. */
+/* Whether one more entry fits without converting a dict to a Table. */
 static inline bool native_mapping_stays(PyObject *mapping) {
     return !PyDict_CheckExact(mapping) || PyDict_GET_SIZE(mapping) < constants.DICT_MAX_ENTRIES;
 }
 
-/* How many entries; -1 where that is not plain. */
+/* Return the number of entries, or -1 (without an exception) for an unknown type. */
 Py_ssize_t native_mapping_size(PyObject *mapping);
 
-/* del mapping[key]; the caller holds the key. -1 with an exception. */
+/* del mapping[key]. The caller must own a reference to the key. */
 int native_delete(PyObject *mapping, PyObject *key);
 
-/* A walk over a mapping that doesn't change meanwhile, in the order in which Python iterates. */
+/* An iterator in Python's iteration order. The mapping must not change while it is in use. */
 typedef struct {
     PyObject *mapping, *partition; /* borrowed */
-    Py_ssize_t next, at;           /* the next partition's place; where in this one */
+    Py_ssize_t next, at;           /* index of the next partition; position in the current one */
 } Entries;
 
-/* Whether it is plain. */
+/* Start iterating. Returns false for an unknown type. */
 bool native_entries_of(PyObject *mapping, Entries *entries);
 
-/* The next one; false at the end. Takes no references. `key.data` is NULL where the key is no bytes. */
+/* Get the next entry without taking references. Returns false at the end. `key.data` is NULL if the key is not
+   bytes. */
 bool native_next_entry(Entries *entries, Entry *entry);
 
 /* Return the mapping inside a Hash, Set or SortedSet (borrowed), or NULL for any other object. */
 PyObject *native_collection_mapping(PyObject *collection);
 
-/* A key, each as likely as any other, a new reference; NULL with an exception, or with `*plain` false. */
+/* Return a uniformly random key. Also returns NULL if the fast path does not apply. */
 PyObject *native_random_key(PyObject *mapping, PyObject *rng, bool *plain);
 
-/* Parse whole commands of bulk strings; appends lists of bytes to `commands`. Returns where the last one ends, or -1
-   with an exception. */
+/* Parse complete commands and append them to `commands` as lists of bytes. Returns the number of bytes consumed. */
 Py_ssize_t native_parse(const char *data, Py_ssize_t size, Py_ssize_t bulk_max, bool takes_lines, PyObject *commands);
 
 #define COUNT_DIGITS_MAX 9
 #define LENGTH_DIGITS_MAX 10
 #define LINE_END_BYTES 2
 
-/* A canonical decimal and the line's end, e.g. `12\r\n`; the number, with `*at` behind it, or -1. */
+/* Parse a canonical decimal followed by CRLF, and advance `*at` past it. Returns -1 if there is none. */
 static inline Py_ssize_t native_length(const char **at, const char *end, int digits_max) {
     const char *p = *at;
     Py_ssize_t number = 0;
@@ -318,7 +318,7 @@ static inline Py_ssize_t native_length(const char **at, const char *end, int dig
     return number;
 }
 
-/* The number that an argument is, of up to 9 digits; -1 where it isn't written like that, or with zeros before it. */
+/* Parse an argument as a canonical non-negative number of up to 9 digits. Returns -1 if it is not one. */
 static inline Py_ssize_t native_count_in(PyObject *argument) {
     Py_ssize_t digits = PyBytes_CheckExact(argument) ? PyBytes_GET_SIZE(argument) : 0, number = 0;
     const char *text = digits > 0 ? PyBytes_AS_STRING(argument) : "";
@@ -334,73 +334,69 @@ static inline Py_ssize_t native_count_in(PyObject *argument) {
     return number;
 }
 
-/* Whether a text is a canonical 64-bit integer (Redis: string2ll); then `*number` is that. */
+/* Parse a canonical 64-bit integer: no plus sign, no leading zeros, no "-0" (Redis: string2ll). */
 bool native_int64(const char *text, Py_ssize_t size, long long *number);
 
-/* RequestParser.feed: appends the commands that are whole now, and keeps the beginning of the next one. Returns where the
-   strict parser has to go on, `size` if nowhere, -1 with an exception. `receives`: what comes next is read here, too. */
+/* RequestParser.feed: append the complete commands and buffer the start of the next one. Returns the offset at which
+   the strict parser must continue, or `size`. Pass `receives` if the caller supports native_receive_large. */
 Py_ssize_t native_feed(PyObject *parser, const char *data, Py_ssize_t size, PyObject *commands, bool receives);
 
-/* What the strict parser makes of the rest: a list of commands. */
+/* Pass the remaining input to the strict parser, and return its list of commands. */
 PyObject *native_feed_strictly(PyObject *parser, const char *rest, Py_ssize_t size);
 
-/* A large argument that has not arrived as a whole is received where it stays (large.c). */
+/* -- Incomplete large arguments, which are received directly into their final bytes object (big_arg.c) */
 
-/* Whether an argument of that size is one. */
 bool native_is_large(Py_ssize_t size);
 
-/* Keep the beginning of the argument that the parser is at. */
+/* Allocate the argument that the parser is reading, and copy its first bytes in. */
 int native_keep_large(PyObject *parser, const char *data, Py_ssize_t size);
 
-/* Whether there is one that goes on with what the socket has. */
+/* Whether the next bytes from the socket belong to a large argument. */
 bool native_has_large(PyObject *parser);
 
-/* What was received into a large argument. */
 typedef struct {
-    Py_ssize_t size;   /* what readv gave: bytes, 0 at the end, -1 with errno */
-    Py_ssize_t behind; /* how many bytes came behind the argument, in `chunk` */
-    PyObject *command; /* the command that is whole now, or NULL */
+    Py_ssize_t size;   /* result of readv */
+    Py_ssize_t behind; /* number of bytes after the argument, stored in `chunk` */
+    PyObject *command; /* the completed command, or NULL */
 } Received;
 
-/* Receive more of it: -1 with an exception. */
 int native_receive_large(PyObject *parser, int fd, char *chunk, Py_ssize_t chunk_bytes, Received *received);
 
-/* The exception that is set, with its traceback, taken: a new reference. */
+/* Clear the current exception and return it, with its traceback attached. */
 PyObject *native_take_error(void);
 
-/* What one round of a reactor gathers. */
+/* The state of one event-loop iteration. */
 #define ROUND_MAX_READY 256
 typedef struct {
     PyObject *reactor;
-    PyObject *stats; /* of the connections that were counted here; NULL before the first */
+    PyObject *stats; /* receives the counters below; NULL until the first connection is counted */
     long long input_bytes, output_bytes, reads;
-    PyObject *ready[ROUND_MAX_READY]; /* connections with output */
+    PyObject *ready[ROUND_MAX_READY]; /* connections with pending output */
     size_t count;
     long long started_ns;
-    bool is_flushing; /* these go out now: others are told to the reactor */
+    bool is_flushing; /* `ready` is being sent, so new output is scheduled with the reactor instead */
 } Round;
 
-/* This thread's round, NULL outside of one. */
+/* The current iteration of this thread, or NULL. */
 extern _Thread_local Round *native_round;
 
-/* Whether a command of so many arguments may be called as it is: it has no subcommands, and they are as many as it
-   takes. Never an exception. */
+/* Whether a command has no subcommands and accepts `count` arguments. Never raises. */
 bool native_takes(PyObject *command, Py_ssize_t count);
 
-/* Dispatcher.log_slow_command; -1 with an exception. */
+/* Report a slow command or a large reply to the command logs. */
 int native_stood_out(PyObject *dispatcher, PyObject *client, PyObject *command, PyObject *args, long long took_ns,
                      PyObject *reply);
 
-/* Whether somebody watches every command, which only Python tells of. */
+/* Whether an observer such as MONITOR must see every command. Only Python notifies observers. */
 bool native_is_observed(PyObject *dispatcher);
 
-/* The reply to the exception that a command's function raised; NULL if that is no Exception. */
+/* Convert the exception that a command raised to an error reply. Returns NULL if it is not an Exception subclass. */
 PyObject *native_raised(PyObject *dispatcher, PyObject *client, PyObject *command, PyObject *args);
 
-/* The connection's socket; -1 where there is none. */
+/* Return the connection's file descriptor, or -1. Never raises. */
 int native_file_descriptor(PyObject *connection);
 
-/* Connection.on_readable. */
+/* Connection.on_readable for a plaintext connection. */
 PyObject *native_on_readable(PyObject *connection);
 
 /* The result of one recv() on a connection. */
@@ -411,71 +407,71 @@ typedef struct {
     Py_ssize_t done; /* bytes received, 0 at end of input, or -errno */
 } Transfer;
 
-/* Connection.on_readable in three steps, so that the reactor can read ahead. Receive into `input->data`; false, with
-   nothing read, if the fast path does not apply. */
-#define CHUNK_MAX_BYTES (16 * 1024) /* READ_CHUNK_BYTES is no more */
-#define CHUNK_LARGE_MAX_BYTES (256 * 1024) /* READ_CHUNK_LARGE_BYTES is no more */
+/* Connection.on_readable in three steps, so that the reactor can read ahead. Step 1: receive into `input->data`.
+   Returns false, without reading, if the fast path does not apply. */
+#define CHUNK_MAX_BYTES (16 * 1024) /* upper bound of READ_CHUNK_BYTES */
+#define CHUNK_LARGE_MAX_BYTES (256 * 1024) /* upper bound of READ_CHUNK_LARGE_BYTES */
 bool native_receive(PyObject *connection, Transfer *input);
 
-/* The commands that are whole, and where the last one ends; NULL with an exception, or where nothing came. */
+/* Step 2: return the complete commands, and set `*end` to the bytes consumed. Also returns NULL if nothing was
+   received. */
 PyObject *native_parse_input(const Transfer *input, Py_ssize_t *end);
 
-/* Run them: None, or NULL with an exception. `commands` is taken, or NULL where they aren't parsed yet. */
+/* Step 3: run the commands and return None. Steals `commands`, which is NULL if step 2 was skipped. */
 PyObject *native_received(const Transfer *input, PyObject *commands, Py_ssize_t end);
 
-/* Append to a client's output, a bytearray; and empty it, which keeps the memory that an ordinary reply takes, so that
-   the next one needs none. -1 with an exception. */
+/* Append to, or empty, a client's output bytearray. A small buffer keeps its memory for the next reply. */
 int native_append(PyObject *out, const char *data, Py_ssize_t size);
 int native_clear(PyObject *out);
 
-/* So many bytes objects as an array of bulks; NULL with an exception. */
+/* Encode bytes objects as a RESP array of bulk strings. */
 PyObject *native_encoded_array(PyObject *const *words, Py_ssize_t count);
 
-/* Append a command (a list of bytes) to a bytearray: how many bytes that were; 0 and nothing where it would reach
-   `limit`, -1 with an exception. */
+/* Append a RESP-encoded command to a bytearray and return its size. Returns 0, and appends nothing, if the bytearray
+   would reach `limit` bytes. */
 Py_ssize_t native_append_command(PyObject *to, PyObject *args, Py_ssize_t limit);
 
-/* Whether `Keyspace.dirty` isn't what it was. `dirty += 0` makes another object of the same number. */
+/* Compare two values of a counter such as Keyspace.dirty. Identity is not enough: `dirty += 0` creates a new object. */
 static inline bool native_is_changed(PyObject *dirty, PyObject *before) {
     return dirty != before && (dirty == NULL || before == NULL || PyObject_RichCompareBool(dirty, before, Py_NE) != 0);
 }
 
-/* Dispatcher._changed. */
+/* Propagate a write command to the journal and to blocked clients. */
 PyObject *native_changed(PyObject *dispatcher, PyObject *client, PyObject *args);
 
-/* Dispatcher.run; -1 with an exception. */
+/* Run a batch of commands, and return how many were run. */
 Py_ssize_t native_run(PyObject *dispatcher, PyObject *client, PyObject *commands);
 
-/* The answer to what a script calls, an `Answer` (node/scripting/engine.py); or `*is_encoded`, and it is the reply, which is
-   to be decoded. No exception comes of it, but NULL if there is no memory. */
+/* Run a command for a script. Returns an `Answer` (node/scripting/engine.py), or sets `*is_encoded` and returns the
+   RESP reply. Errors become answers; NULL means out of memory. */
 PyObject *native_answer(PyObject *runner, PyObject *args, bool *is_encoded);
 
-/* Engine._start for a list of bytes: bytes, a tuple, or NULL with an exception. */
+/* Run a Lua function with the keys and arguments in `args`, from index `first`. Returns the RESP reply, or a tuple that
+   describes an error. */
 PyObject *native_start(PyObject *engine, PyObject *function, bool is_eval, long resp, Py_ssize_t keys, PyObject *args,
                        Py_ssize_t first);
 
-/* Whether Lua has room for so many bytes more, and the script can be started here. Changes nothing. */
+/* Whether native_start can be used, and the arguments fit within Lua's memory limit. */
 bool native_can_start(PyObject *engine, PyObject *args, Py_ssize_t first);
 
-/* Runner._decoded, which makes an `Answer` of every reply. */
+/* Convert a RESP reply to an `Answer` in Python. */
 PyObject *native_decoded(PyObject *runner, PyObject *reply);
 
-/* Write `:-12\r\n` or `$5\r\n`; how many bytes that were. */
-#define NUMBER_MAX_BYTES 24 /* a marker, a 64-bit integer with its sign, and \r\n */
+/* Write a RESP line such as `:-12\r\n` or `$5\r\n`, and return its length. */
+#define NUMBER_MAX_BYTES 24 /* type byte, signed 64-bit integer, CRLF */
 Py_ssize_t native_put_number(char *at, char mark, long long number);
 
-/* Write the header of a msgpack array (0x90, 15, 0xdc), a map (0x80, 15, 0xde) or a string without type (0xa0, 31, 0xda) of
-   that size: the next free place. */
+/* Write a msgpack header and return its end. The last three arguments select the type: array (0x90, 15, 0xdc), map
+   (0x80, 15, 0xde) or raw string (0xa0, 31, 0xda). */
 unsigned char *native_put_packed_header(unsigned char *at, size_t count, unsigned char small, size_t small_max,
                                         unsigned char large);
 
-/* Write an integral double's digits; how many, 0 for one that has a fraction or is too large. */
+/* Write a double as an integer and return the length. Returns 0 if it has a fraction or is too large. */
 Py_ssize_t native_put_integral(char *at, double value);
 
-/* A text as a bulk string. */
+/* Encode a RESP bulk string or integer. */
 PyObject *native_bulk(const char *data, Py_ssize_t size);
 
-/* An integer reply. */
 PyObject *native_integer(long long value);
 
 extern PyMethodDef native_bits_functions[];
@@ -486,7 +482,8 @@ extern PyMethodDef native_encode_functions[];
 extern PyMethodDef native_geo_functions[];
 extern PyMethodDef native_hyperloglog_functions[];
 
-/* lzf.c: at most `size` less LZF_GAIN_MIN bytes into `into`, which has room for `size`; how many, or 0 if it doesn't pay. */
+/* Compress with LZF into a buffer of `size` bytes. Returns the compressed size, or 0 if fewer than LZF_GAIN_MIN bytes
+   would be saved. */
 #define LZF_TEXT_MIN 20
 #define LZF_GAIN_MIN 4
 size_t native_compress(const char *text, size_t size, char *into);

@@ -1,10 +1,10 @@
-/* Lengths and strings of the RDB format, as node/persistence/rdb/format.py writes them, into memory that grows. */
+/* Writing RDB lengths and strings to a growable buffer. It mirrors node/persistence/rdb/format.py. */
 
 #include "rdb.h"
 
 #define FIRST_ROOM_BYTES 4096
-#define LZF_HEAD_MAX_BYTES 19 /* the kind, and two lengths */
-#define INTEGER_TEXT_MAX_BYTES 11 /* the longest text of a 32-bit integer */
+#define LZF_HEAD_MAX_BYTES 19 /* the encoding byte and two lengths */
+#define INTEGER_TEXT_MAX_BYTES 11 /* length of "-2147483648" */
 
 char *native_room(Output *out, size_t more) {
     if (out->room - out->size >= more && out->data != NULL) {
@@ -30,7 +30,6 @@ void native_put(Output *out, const void *data, size_t size) {
     }
 }
 
-/* So many bytes of a number, the most significant first. */
 static void put_big_endian(unsigned char *at, uint64_t number, int width) {
     for (int i = width - 1; i >= 0; i--) {
         *at++ = (unsigned char)(number >> (8 * i));

@@ -1,36 +1,36 @@
-/* Small collections that are read and written as they are packed (node/values/packed.py): PackedValues
-   (node/keyspace/packed_values.py), and `packed_find`.
+/* Reading and writing small collections in packed form (node/values/packed.py, node/keyspace/packed_values.py).
 
-   Plain: the collection is packed or isn't there, what comes into it is little, and its encoding stays. A look at each
-   element is what it takes; so it does in Redis's listpacks. */
+   Fast path: the key is new or already packed, few elements are added, and the encoding does not change. Operations
+   scan the elements linearly, as with Redis's listpacks. */
 
 #include "rdb.h"
 
-#define ADDED_MAX_ELEMENTS 64 /* each is looked for among all others */
-#define HEAD_BYTES 4 /* the form, and a header of msgpack for up to 65,535 elements */
-#define PUSHED_MAX_ELEMENTS 64 /* a longer list is a queue, or becomes one: as a deque it is faster */
+#define ADDED_MAX_ELEMENTS 64 /* each one needs a linear scan */
+#define HEAD_BYTES 4 /* the format byte, and a msgpack header for up to 65,535 elements */
+#define PUSHED_MAX_ELEMENTS 64 /* a longer list is probably a queue, which is faster as a deque */
 #define SCORE_BYTES 9
 #define SCORE_MARK 0xCB
 
-/* -- a collection that is being changed: its elements, and room before them for what stands there */
+/* -- The edit buffer: a collection's elements, preceded by HEAD_BYTES of space for its header */
 
 static struct {
     Output out;
-    size_t count; /* of entries: members, fields with their values, elements of a list */
+    size_t count; /* members, field-value pairs or list elements */
 } edited;
 
 static unsigned char *first_element(void) {
     return (unsigned char *)edited.out.data + HEAD_BYTES;
 }
 
-/* How many texts an entry has, and whether a score follows. */
+/* The layout of an entry: its number of msgpack items, and whether the second is a score. */
 typedef struct {
     Py_ssize_t form;
     int texts;
     bool is_scored;
 } Shape;
 
-/* Begin with what the value holds; with nothing for NULL. False without memory, or where that isn't packed like this. */
+/* Copy a value into the edit buffer, or start empty for NULL. Returns false if out of memory or if the format
+   differs. */
 static bool begin(const Shape *shape, const Entry *value) {
     Texts texts = {0};
     edited.out.size = 0;
@@ -41,13 +41,13 @@ static bool begin(const Shape *shape, const Entry *value) {
             || !native_texts_of_packed(&texts, value->text)) {
             return false;
         }
-        edited.count = texts.packed.left / (size_t)shape->texts; /* msgpack's maps: a key and its value are two */
+        edited.count = texts.packed.left / (size_t)shape->texts; /* a map's key and value count separately */
         native_put(&edited.out, texts.packed.at, (size_t)(texts.packed.end - texts.packed.at));
     }
     return !edited.out.failed;
 }
 
-/* The whole packed value. */
+/* Write the header and return the complete packed value. */
 static Text end(const Shape *shape, bool is_map, size_t elements) {
     unsigned char head[HEAD_BYTES] = {(unsigned char)shape->form};
     size_t size = (size_t)(native_put_packed_header(head + 1, elements, is_map ? 0x80 : 0x90, 15, is_map ? 0xDE : 0xDC) - head);
@@ -55,7 +55,7 @@ static Text end(const Shape *shape, bool is_map, size_t elements) {
     return (Text){(char *)first_element() - size, (Py_ssize_t)(edited.out.size - HEAD_BYTES + size)};
 }
 
-/* Room for so many bytes in the place of others; NULL without memory. */
+/* Resize the `before` bytes at offset `at` to `size` bytes, and return their address. NULL if out of memory. */
 static unsigned char *make_room(size_t at, size_t before, size_t size) {
     if (size > before && native_room(&edited.out, size - before) == NULL) {
         return NULL;
@@ -86,7 +86,7 @@ static void put_score(unsigned char *at, double score) {
     }
 }
 
-/* Find an entry by its first text: what follows is next then. False if there is none. */
+/* Advance to just after `key`. Returns false if it is absent. */
 static bool find(Packed *packed, const Shape *shape, Text key) {
     Text text, value;
     double score;
@@ -105,12 +105,11 @@ static Packed all_of(const Shape *shape) {
     return (Packed){data + HEAD_BYTES, data + edited.out.size, edited.count * (size_t)shape->texts};
 }
 
-/* How many entries were added and changed by what was put in. */
 typedef struct {
     size_t added, changed;
 } Changes;
 
-/* One more entry: where its value of so many bytes goes; NULL without memory. */
+/* Append a key, and return where its value of `value_bytes` goes. NULL if out of memory. */
 static unsigned char *append(Text key, size_t value_bytes, Changes *changes) {
     unsigned char *data = make_room(edited.out.size, 0, text_bytes(key) + value_bytes);
     if (data == NULL) {
@@ -159,14 +158,13 @@ static bool put_scored(const Shape *shape, Text member, double score, Changes *c
     return true;
 }
 
-/* -- PackedValues */
+/* -- Hashes, sets and sorted sets */
 
-/* An argument that is a limit. */
 static Py_ssize_t limit(PyObject *argument) {
     return PyLong_CheckExact(argument) ? PyLong_AsSsize_t(argument) : -1;
 }
 
-/* Begin to change the key's value for so many new entries. False where that isn't plain. */
+/* Start editing the key's value to add up to `more` entries. Returns false if the fast path does not apply. */
 static bool begin_value(PyObject *database, PyObject *key, const Shape *shape, Py_ssize_t more, Py_ssize_t entries_max) {
     Entry entry;
     bool plain;
@@ -176,7 +174,7 @@ static bool begin_value(PyObject *database, PyObject *key, const Shape *shape, P
         && (Py_ssize_t)edited.count + more <= entries_max;
 }
 
-/* Store it, if there was any change: `result`, or None where that isn't plain. */
+/* Store the value if it changed. Returns `result`, or None if the fast path does not apply. */
 static PyObject *finish(PyObject *database, PyObject *key, Text value, size_t changes, size_t result) {
     int done = edited.out.failed ? 0 : changes == 0 ? 1 : native_put_packed(database, key, value, (long long)changes);
     return done < 0 ? NULL : done == 0 ? Py_NewRef(Py_None) : PyLong_FromSize_t(result);
@@ -217,7 +215,7 @@ static bool are_integers(PyObject *const *texts, Py_ssize_t count) {
     return true;
 }
 
-/* An intset for integers, unless there are other members already. */
+/* Use an intset if all existing and new members are integers. */
 static Shape shape_of_set(PyObject *database, PyObject *key, PyObject *const *members, Py_ssize_t count) {
     Entry entry;
     bool plain, is_there = native_look_up(database, key, &entry, &plain);
@@ -259,13 +257,13 @@ PyObject *packed_values_put_scores(PyObject *self, PyObject *const *args, Py_ssi
         : finish(self, args[0], end(&shape, true, edited.count), changes.added + changes.changed, changes.added);
 }
 
-/* -- lists: behind their elements stands what they take in a listpack */
+/* -- Lists. The elements are followed by the list's size as a listpack. */
 
 static size_t number_bytes(uint64_t number) {
     return number < 0x80 ? 1 : number <= 0xFF ? 2 : 3;
 }
 
-/* As msgpack writes numbers up to 65,535. */
+/* Write a msgpack integer of up to 65,535. */
 static void put_number(unsigned char *at, uint64_t number) {
     size_t size = number_bytes(number);
     if (size > 1) {
@@ -279,7 +277,7 @@ static void put_number(unsigned char *at, uint64_t number) {
     }
 }
 
-/* Take the number from behind the elements; false where it isn't written like that. */
+/* Remove the trailing size from the edit buffer. Returns false if its encoding is unexpected. */
 static bool take_number(uint64_t *number) {
     const unsigned char *data = (const unsigned char *)edited.out.data, *last = data + edited.out.size;
     Packed packed = {data + HEAD_BYTES, last, edited.count};
@@ -332,7 +330,7 @@ PyObject *packed_values_push(PyObject *self, PyObject *const *args, Py_ssize_t c
     return finish(self, args[0], end(&shape, false, edited.count + 1), (size_t)given, edited.count);
 }
 
-/* -- reading */
+/* -- Reading */
 
 static PyObject *packed_find(PyObject *module, PyObject *const *args, Py_ssize_t count) {
     Entry value = {0};

@@ -1,14 +1,14 @@
-/* Runs of pages, cut from one range of addresses, and given back to the system.
+/* The page allocator: spans carved from one reserved address range.
 
-   Laws: free neighbours of the same state are one span. Dirty pages are taken before clean ones. Resident memory grows only
-   while no more than DIRTY_KEPT_BYTES are dirty. */
+   Invariants: adjacent free spans with the same state are merged. Dirty pages are reused before clean ones. Resident
+   memory grows only while at most DIRTY_KEPT_BYTES are dirty. */
 
 #include "memory.h"
 #include <sys/mman.h>
 #include <sys/sysinfo.h>
 #include <unistd.h>
 
-#define RESERVED_FACTOR 4 /* times the machine's memory: addresses cost nothing, and gaps take some */
+#define RESERVED_FACTOR 4 /* multiple of physical memory and swap; address space is free, and gaps use some */
 #define GROWTH_BYTES (16 << 20)
 #define DIRTY_KEPT_BYTES (8 << 20)
 #define BINS 256
@@ -16,11 +16,11 @@
 
 struct pages native_pages;
 
-static size_t page_count;      /* those that may be written to */
-static Span *records, *spare;  /* there is room for one for each page */
+static size_t page_count;      /* pages made writable so far */
+static Span *records, *spare;  /* span records (one reserved per page), and their free list */
 static size_t record_count;
 
-/* The free spans by state and size, and a bit for each list that has any. */
+/* Free spans by state and size class, and a bitmap of the non-empty lists. */
 static Span *bins[2][BINS];
 static uint64_t filled[2][BINS / WORD_BITS];
 
@@ -44,7 +44,7 @@ bool native_reserve_pages(void) {
     return true;
 }
 
-/* -- spans */
+/* -- Spans */
 
 static Span *place(Span *span, size_t first, size_t count) {
     span->first = (uint32_t)first;
@@ -59,7 +59,7 @@ static Span *new_span(size_t first, size_t count) {
     return place(span, first, count);
 }
 
-/* The span keeps so many pages; the result has the others. */
+/* Shrink a span to `count` pages, and return the remainder as a new span. */
 static Span *split(Span *span, size_t count) {
     Span *rest = new_span(span->first + count, span->count - count);
     place(span, span->first, count);
@@ -76,7 +76,7 @@ static Span *span_behind(const Span *span) {
     return span->first + span->count < page_count ? native_pages.spans[span->first + span->count] : NULL;
 }
 
-/* -- those that are free */
+/* -- Free spans */
 
 static size_t bin_of(size_t count) {
     return class_of(count) < BINS ? class_of(count) : BINS - 1;
@@ -93,7 +93,7 @@ static Span *leave_bin(Span *span) {
     return span;
 }
 
-/* The span is free from now on: the one that it is a part of then. */
+/* Mark a span as free, and return it merged with its neighbors. */
 static Span *enter_bin(Span *span, SpanState state) {
     Span *before = span->first > 0 ? native_pages.spans[span->first - 1] : NULL, *behind = span_behind(span);
     if (before != NULL && before->state == state) {
@@ -110,7 +110,7 @@ static Span *enter_bin(Span *span, SpanState state) {
     return span;
 }
 
-/* One of the smallest that have so many pages, or NULL. */
+/* Return a free span of at least `count` pages from the smallest possible size class, or NULL. */
 static Span *best_fit(SpanState state, size_t count) {
     size_t bin = bin_of(count);
     if (bins[state][bin] != NULL && bins[state][bin]->count >= count) {
@@ -125,7 +125,7 @@ static Span *best_fit(SpanState state, size_t count) {
     return NULL;
 }
 
-/* The first pages of a free span, so many at most. */
+/* Take up to `count` pages from the start of a free span. */
 static Span *cut(Span *span, size_t count) {
     SpanState state = span->state;
     if (leave_bin(span)->count > count) {
@@ -134,13 +134,13 @@ static Span *cut(Span *span, size_t count) {
     return span;
 }
 
-/* -- the system */
+/* -- Growing and purging */
 
 static bool allow(void *start, size_t size) {
     return mprotect(start, size, PROT_READ | PROT_WRITE) == 0;
 }
 
-/* A clean span of at least so many pages, or NULL. */
+/* Extend the arena. Returns a clean span of at least `count` pages, or NULL. */
 static Span *grow(size_t count) {
     size_t first = page_count, all = first + count + pages_for(GROWTH_BYTES);
     if (bytes_of(all) > native_pages.reserved_bytes || !allow(native_pages.base, bytes_of(all))
@@ -163,7 +163,7 @@ void native_purge(size_t size) {
         Span *span = cut(best_fit(SPAN_DIRTY, 1), left);
         left -= span->count;
         if (madvise(start_of(span), bytes_of(span->count), MADV_DONTNEED) < 0) {
-            zero_pages(span, span->count); /* locked pages stay, and clean ones have to be zeros */
+            zero_pages(span, span->count); /* madvise fails for locked pages, but clean pages must be zero */
         }
         enter_bin(span, SPAN_CLEAN);
     }
@@ -174,7 +174,7 @@ void native_purge_for(size_t size) {
     native_purge(size < surplus ? size : surplus);
 }
 
-/* -- those in use */
+/* -- Spans in use */
 
 static Span *use(Span *span, size_t count) {
     bool is_clean = span->state == SPAN_CLEAN;

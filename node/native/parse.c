@@ -1,7 +1,7 @@
-/* The request parser's plain case: whole commands of bulk strings, or words in a line, from a command boundary on.
+/* The fast path of request parsing: complete RESP arrays and inline commands, starting at a command boundary.
 
-   It takes what the strict parser (node/resp/parser.py) would take, and less: where a command is incomplete, or anything
-   is not in its canonical form, it stops before that command: the strict parser goes on there, says what is wrong. */
+   It accepts a subset of what the strict parser (node/resp/parser.py) accepts. It stops before a command that is
+   incomplete or not in canonical form, and the strict parser continues there and reports any error. */
 
 #include "native.h"
 #include <limits.h>
@@ -9,10 +9,10 @@
 
 #define BULK_MIN_BYTES 6 /* `$0\r\n\r\n` */
 
-/* A command of more arguments is looked through before objects are made of them: it may not be whole. */
+/* Longer commands are checked for completeness before their arguments are allocated. */
 #define ARGUMENTS_TRIED 16
 
-/* An argument that is the same as the one before it at its place is that object: names and keys of pipelines. */
+/* A short argument that equals the previous command's argument at the same index reuses that object. */
 #define SHARED_MAX_BYTES 64
 
 static inline PyObject *argument(const char *data, Py_ssize_t size, PyObject *previous, Py_ssize_t place) {
@@ -26,7 +26,7 @@ static inline PyObject *argument(const char *data, Py_ssize_t size, PyObject *pr
     return PyBytes_FromStringAndSize(data, size);
 }
 
-/* Whether so many arguments are there. */
+/* Whether `count` complete arguments follow. */
 static bool are_whole(const char *p, const char *end, Py_ssize_t count) {
     for (; count > 0; count--) {
         Py_ssize_t size = p < end && *p++ == '$' ? native_length(&p, end, LENGTH_DIGITS_MAX) : -1;
@@ -38,7 +38,8 @@ static bool are_whole(const char *p, const char *end, Py_ssize_t count) {
     return true;
 }
 
-/* One command at `*at`: its arguments; or NULL where it is not for us, or with an exception. */
+/* Parse the command at `*at` and advance. Returns NULL, possibly with an exception set, if the fast path does not
+   apply. */
 static PyObject *command(const char **at, const char *end, Py_ssize_t bulk_max, PyObject *previous) {
     const char *p = *at;
     if (*p++ != '*') {
@@ -74,7 +75,7 @@ static inline bool is_space(char c) {
     return c == ' ' || (c >= '\t' && c <= '\r');
 }
 
-/* One line at `*at`: its words, none for a blank line; or NULL where it is not for us, or with an exception. */
+/* The same for an inline command. A blank line gives an empty list. */
 static PyObject *inline_command(const char **at, const char *end) {
     const char *p = *at;
     const char *stop = memchr(p, '\n', (size_t)(end - p));
@@ -134,7 +135,6 @@ Py_ssize_t native_parse(const char *data, Py_ssize_t size, Py_ssize_t bulk_max, 
 
 #define INT64_MAX_DIGITS 19
 
-/* A canonical 64-bit decimal (Redis: string2ll): no sign but `-`, no leading zero, no `-0`. */
 bool native_int64(const char *text, Py_ssize_t size, long long *number) {
     bool is_negative = size > 1 && *text == '-';
     text += is_negative;
@@ -168,13 +168,13 @@ static PyObject *int64(PyObject *module, PyObject *text) {
     return PyLong_FromLongLong(number);
 }
 
-#define EXACT_DIGITS_MAX 15 /* a double holds any integer of so many digits */
+#define EXACT_DIGITS_MAX 15 /* a double represents every integer of this many digits exactly */
 
 static PyObject *plain_float(PyObject *module, PyObject *text) {
     if (!PyBytes_CheckExact(text) || PyBytes_GET_SIZE(text) == 0 || PyBytes_GET_SIZE(text) > EXACT_DIGITS_MAX) {
         Py_RETURN_NONE;
     }
-    long long number = 0, scale = 0; /* 0 before the point */
+    long long number = 0, scale = 0; /* `scale` is 0 before the decimal point */
     for (const char *p = PyBytes_AS_STRING(text), *end = p + PyBytes_GET_SIZE(text); p < end; p++) {
         if (*p >= '0' && *p <= '9') {
             number = number * 10 + (*p - '0');
@@ -185,7 +185,7 @@ static PyObject *plain_float(PyObject *module, PyObject *text) {
             Py_RETURN_NONE;
         }
     }
-    /* Both are exact as doubles, so the quotient is rounded once, as strtod's result is. */
+    /* Both operands are exact, so the quotient is rounded only once and equals strtod's result. */
     return PyFloat_FromDouble(scale == 0 ? (double)number : (double)number / (double)scale);
 }
 

@@ -1,14 +1,14 @@
-/* Prefetching: the keys of a pipeline's next commands, or of one command, are looked up in step, so that the processor waits for the cache
-   lines of all of them at once and not for one after the other (Valkey: memory_prefetch.c).
+/* Memory prefetching for pipelines and multi-key commands (Valkey: memory_prefetch.c).
 
-   It only reads, and never decides anything: a wrong guess costs a cache line. */
+   Several lookups advance one step at a time, so that their cache misses overlap. This only reads, and a wrong guess
+   costs one cache line. */
 
 #include "native.h"
 
 #define CACHE_LINE_BYTES 64
 #define LOOKUPS_MAX (2 * PREFETCHED_KEYS)
 
-/* One key on its way: what is fetched for the next step. */
+/* One lookup in progress. */
 typedef struct {
     PyObject *key;
     PyObject *mapping; /* a Table or CompactDict; borrowed */
@@ -18,7 +18,7 @@ static inline void fetch(const void *address) {
     __builtin_prefetch(address);
 }
 
-/* Add a lookup, if there is something to look in: how many there are then. */
+/* Add a lookup unless `mapping` is NULL, and return the new count. */
 static Py_ssize_t add(Lookup *lookups, Py_ssize_t count, PyObject *key, PyObject *mapping) {
     if (mapping == NULL) {
         return count;
@@ -28,7 +28,7 @@ static Py_ssize_t add(Lookup *lookups, Py_ssize_t count, PyObject *key, PyObject
     return count + 1;
 }
 
-/* The keys with the mappings of their slots, and those of their times to live. */
+/* Start a lookup for each key in its hash slot and in the expiry index. */
 static Py_ssize_t begin(PyObject *database, PyObject *const *keys, Py_ssize_t given, Lookup *lookups) {
     PyObject *expires = FIELD(database, database, expires);
     bool timed = IS(expires, expiry) && !is_zero(FIELD(expires, expiry, count));
@@ -42,7 +42,7 @@ static Py_ssize_t begin(PyObject *database, PyObject *const *keys, Py_ssize_t gi
     return count;
 }
 
-/* From Tables to their partitions, and from these to their cells. */
+/* Advance from Tables to their partitions, then from partitions to cells. */
 static void find_cells(Lookup *lookups, Py_ssize_t count) {
     for (Py_ssize_t i = 0; i < count; i++) {
         if (IS(lookups[i].mapping, table)) {
@@ -81,7 +81,7 @@ void native_prefetch_keys(PyObject *database, PyObject *const *keys, Py_ssize_t 
     prefetch(database, keys, count);
 }
 
-#define KEY_PREFETCHED_MAX_BYTES 256 /* a longer one takes longer to hash than its memory to come; it may be EVAL's script */
+#define KEY_PREFETCHED_MAX_BYTES 256 /* longer arguments, such as scripts, cost more to hash than prefetching saves */
 
 void native_prefetch(PyObject *database, PyObject *commands, Py_ssize_t first) {
     PyObject *keys[PREFETCHED_KEYS];

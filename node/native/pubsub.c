@@ -1,8 +1,7 @@
-/* Keyspace events and published messages on their way to this node's subscribers (Database._tell, KeyspaceEvents.changed,
-   PubSub.publish and PubSub._deliver).
+/* Delivery of published messages and keyspace notifications to local subscribers (node/pubsub/).
 
-   Plain: nobody watches or waits for keys; a message is short, the reactor will flush, and each subscriber is at rest and
-   takes what it is sent. */
+   Fast path: the message is short, the reactor is about to flush, and the subscriber has no output backlog. For
+   keyspace notifications, no client watches or blocks on keys. */
 
 #include "native.h"
 
@@ -10,9 +9,9 @@ static bool is_empty(PyObject *container) {
     return container != NULL && PyObject_Size(container) == 0;
 }
 
-/* -- messages */
+/* -- Messages */
 
-/* Whether the message can join the client's output. */
+/* Whether a message can be appended directly to the client's output buffer. */
 static bool takes_plainly(PyObject *client, Py_ssize_t size) {
     PyObject *connection = FIELD(client, client, connection), *flags = FIELD(client, client, flags);
     if (!IS(connection, connection) || FIELD(connection, connection, closed) != Py_False
@@ -26,7 +25,7 @@ static bool takes_plainly(PyObject *client, Py_ssize_t size) {
         && IS(reactor, reactor) && FIELD(reactor, reactor, _working) == Py_True;
 }
 
-/* The message with RESP3's first byte, made once for all clients that need it; borrowed. */
+/* Return the message as a RESP3 push (borrowed). It is created once and cached in `*pushed`. */
 static PyObject *as_push(PyObject *message, PyObject **pushed) {
     if (*pushed == NULL && (*pushed = PyBytes_FromStringAndSize(PyBytes_AS_STRING(message), PyBytes_GET_SIZE(message))) != NULL) {
         PyBytes_AS_STRING(*pushed)[0] = '>';
@@ -34,7 +33,6 @@ static PyObject *as_push(PyObject *message, PyObject **pushed) {
     return *pushed;
 }
 
-/* Client.push: -1 with an exception. */
 static int push(PyObject *client, PyObject *message, PyObject **for_resp3) {
     const char *text = PyBytes_AS_STRING(message);
     Py_ssize_t size = PyBytes_GET_SIZE(message);
@@ -54,14 +52,14 @@ static int push(PyObject *client, PyObject *message, PyObject **for_resp3) {
         PyByteArray_AS_STRING(out)[before] = '>';
     }
     PyObject *pending = FIELD(FIELD(connection, connection, reactor), reactor, _pending);
-    return before == 0 ? PyDict_SetItem(pending, connection, Py_None) : 0; /* else it is there, or runs */
+    return before == 0 ? PyDict_SetItem(pending, connection, Py_None) : 0; /* otherwise already scheduled, or running */
 }
 
 PyObject *pubsub__deliver(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count != 2 || !PyDict_CheckExact(args[0]) || !PyBytes_CheckExact(args[1]) || PyBytes_GET_SIZE(args[1]) == 0) {
         return native_apply_all(ORIGINAL(pubsub__deliver), self, args, count);
     }
-    PyObject *for_resp3 = NULL, *receivers = PyDict_Keys(args[0]); /* one that is closed on the way leaves the others */
+    PyObject *for_resp3 = NULL, *receivers = PyDict_Keys(args[0]); /* copied, since a push can close a client */
     int result = receivers == NULL ? -1 : 0;
     for (Py_ssize_t i = 0; result == 0 && i < PyList_GET_SIZE(receivers); i++) {
         PyObject *client = PyList_GET_ITEM(receivers, i);
@@ -78,7 +76,7 @@ PyObject *pubsub__deliver(PyObject *self, PyObject *const *args, Py_ssize_t coun
     return number;
 }
 
-/* `_deliver` to who subscribed to `name`: how many those were, -1 with an exception. */
+/* Send a message to the subscribers of `name`, and return their number. */
 static Py_ssize_t deliver_to(PyObject *self, PyObject *topic, PyObject *name, PyObject *const *words, Py_ssize_t count) {
     PyObject *subscribers = PyDict_GET_SIZE(topic) == 0 ? NULL : PyDict_GetItemWithError(topic, name);
     if (subscribers == NULL) {
@@ -104,7 +102,7 @@ static int make_words(void) {
     return word_message == NULL || word_pmessage == NULL || event_new == NULL ? -1 : 0;
 }
 
-/* PubSub.publish: how many got it, -1 with an exception. */
+/* Return the number of receivers. */
 static Py_ssize_t publish(PyObject *self, PyObject *channel, PyObject *message) {
     PyObject *to_channel[] = {word_message, channel, message};
     Py_ssize_t total = deliver_to(self, FIELD(self, pubsub, _of_channels), channel, to_channel, 3);
@@ -135,12 +133,12 @@ PyObject *pubsub_publish(PyObject *self, PyObject *const *args, Py_ssize_t count
     return total < 0 ? NULL : PyLong_FromSsize_t(total);
 }
 
-/* -- keyspace events */
+/* -- Keyspace events */
 
-#define KIND_BYTES 11 /* of __keyspace@ and __keyevent@ */
+#define KIND_BYTES 11 /* length of __keyspace@ and __keyevent@ */
 #define INDEX_MAX_BYTES 20
 
-/* Publish `message` in the channel that is `kind`, the database's index, `__:` and `name`. */
+/* Publish `message` to the channel <kind><index>__:<name>. */
 static int publish_event(PyObject *pubsub, const char *kind, PyObject *index, PyObject *name, PyObject *message) {
     char digits[INDEX_MAX_BYTES], *first = digits + INDEX_MAX_BYTES;
     for (long rest = PyLong_AsLong(index); rest > 0 || first == digits + INDEX_MAX_BYTES; rest /= 10) {
@@ -161,7 +159,7 @@ static int publish_event(PyObject *pubsub, const char *kind, PyObject *index, Py
     return total < 0 ? -1 : 0;
 }
 
-/* KeyspaceEvents.tell. */
+/* Publish a keyspace notification if its event is enabled. */
 static int tell(PyObject *self, PyObject *database, PyObject *key, PyObject *event) {
     int wanted = PySet_Contains(FIELD(self, keyspace_events, _wanted), event);
     if (wanted <= 0) {

@@ -1,7 +1,7 @@
-/* The data set as bytes of the RDB format, and listpacks in it: what the C files that write and read them share.
+/* Reading and writing the RDB format and listpacks.
 
-   The law of writing: no reference is taken to anything that the keyspace holds. A forked child that counted references
-   would write to every page, and so copy all of them. */
+   Writers must not take references to anything in the keyspace. In a forked process, changing reference counts would
+   copy every page. */
 
 #ifndef PYREDIS_RDB_H
 #define PYREDIS_RDB_H
@@ -13,45 +13,45 @@
 #error "the format's numbers are copied as they stand in memory; on this machine plain Python serves"
 #endif
 
-/* -- elements of listpacks (listpack.c) */
+/* -- Listpack elements (listpack.c) */
 
 #define LISTPACK_HEADER_BYTES 6
 #define LISTPACK_END 0xFF
 #define LISTPACK_COUNT_UNKNOWN 65535
-#define LISTPACK_ELEMENT_MAX_BYTES 10 /* besides its text */
+#define LISTPACK_ELEMENT_MAX_BYTES 10 /* overhead, excluding the string itself */
 
-/* Write an element: the next free place. */
+/* Write an element and return its end. */
 unsigned char *native_put_listpack_integer(unsigned char *at, int64_t value);
 unsigned char *native_put_listpack_text(unsigned char *at, Text text);
 
 typedef struct {
     const unsigned char *text; /* NULL for an integer */
-    int64_t number;            /* or how long the text is */
+    int64_t number;            /* the integer, or the string's length */
 } Element;
 
-/* The element at `*at`, which is behind it then; false unless it is whole, and its length behind it right. */
+/* Read the element at `*at` and advance. Returns false if it is truncated or its back length is wrong. */
 bool native_next_element(const unsigned char **at, const unsigned char *end, Element *element);
 
-/* -- what is written, in memory that grows (output.c) */
+/* -- A growable output buffer (write.c) */
 
 typedef struct {
     char *data;
     size_t size, room;
-    bool failed; /* there was no memory, or a value isn't what it says: what is written from then on is of no use */
+    bool failed; /* out of memory, or an invalid value; the contents must be discarded */
 } Output;
 
-/* Where so many bytes may be written, behind what is there: who does so adds them to `size`. NULL if there is no memory. */
+/* Reserve `more` bytes at the end and return their address, or NULL if out of memory. The caller updates `size`. */
 char *native_room(Output *out, size_t more);
 void native_put(Output *out, const void *data, size_t size);
 void native_put_rdb_length(Output *out, uint64_t length);
 
-/* In LZF; false if that doesn't pay, or `rdbcompression` is off. */
+/* Write an LZF-compressed string. Returns false if that saves nothing or `rdbcompression` is off. */
 bool native_put_compressed(Output *out, Text text);
 
-/* Integers of up to 32 bits as such, longer texts in LZF. */
+/* Write a string, as an integer if it fits in 32 bits, and compressed if it is long. */
 void native_put_rdb_string(Output *out, Text text);
 
-/* -- what is read (input.c): these functions are false for what isn't whole or not valid */
+/* -- Input (read.c). These functions return false for truncated or invalid data. */
 
 typedef struct {
     const unsigned char *at, *end;
@@ -61,75 +61,76 @@ typedef struct {
 
 bool native_read_rdb_length(Input *in, uint64_t *length);
 
-/* A string, wherever it is: in the input, or until the next one is read in `digits` or `text`, which the caller frees. */
+/* Read a string. The result may point into `in->digits` or `in->text`, and is valid until the next read. The caller
+   frees `in->text`. */
 bool native_read_rdb_text(Input *in, Text *text);
 Text native_digits_of(Input *in, int64_t number);
 
-/* The elements of a listpack become the input; `count` is what it says of their number. */
+/* Point `in` at the elements of a listpack. `count` receives the element count from its header. */
 bool native_open_listpack(Text blob, Input *in, Py_ssize_t *count);
 bool native_next_of_listpack(Input *in, Text *text);
 
-/* -- what CPython's own objects hold (peek.c) */
+/* -- CPython internals (internals.c) */
 
 typedef struct {
     const void *block;
     Py_ssize_t index, left;
-} Items; /* of a deque */
+} Items; /* an iterator over a deque */
 
-/* Whether it is a deque whose inside is known. */
+/* Start iterating. Returns false if the object is not a deque. */
 bool native_items_of(PyObject *deque, Items *items);
 
-/* The next one, borrowed; NULL at the end. */
+/* Return the next item (borrowed), or NULL at the end. */
 PyObject *native_next_item(Items *items);
 
-/* What an array("d") holds; NULL where that isn't known. */
+/* Return the items of an array("d"), or NULL if the object is not an array. */
 const double *native_doubles(PyObject *array);
 
-/* -- what collections hold, one after the other (texts.c) */
+/* -- Iteration over the elements of collections (element_iter.c) */
 
 typedef struct {
     const unsigned char *at, *end;
     size_t left;
-} Packed; /* msgpack's elements */
+} Packed; /* an iterator over msgpack elements */
 
 typedef struct Texts {
     bool (*next)(struct Texts *texts, Text *text);
     Entries entries;
     bool has_values;
-    bool has_value; /* of the last key, still to come */
+    bool has_value; /* `value` has not been returned yet */
     Text value;
     Packed packed;
     Items items;
-    bool failed; /* something was no text */
+    bool failed; /* an element was not a string */
 } Texts;
 
-/* The keys of a mapping, or its keys and values. False where it isn't plain. */
+/* Iterate over a mapping's keys, or keys and values. These functions return false for an unknown type. */
 bool native_texts_of_mapping(Texts *texts, PyObject *mapping, bool has_values);
 
-/* The elements of what node/values/packed.py packed, behind its first character. */
+/* Iterate over a packed collection (node/values/packed.py). */
 bool native_texts_of_packed(Texts *texts, Text packed);
 
-/* The elements of a List's deque. */
+/* Iterate over a List's deque. */
 bool native_texts_of_items(Texts *texts, PyObject *items);
 
-/* The next text, or the next score of a packed sorted set. */
+/* Read the next string, or the next score of a packed sorted set. */
 bool native_next_packed(Packed *packed, Text *text);
 bool native_next_score(Packed *packed, double *score);
 
-/* -- values (snapshot_values.c) */
+/* -- Values (save_values.c) */
 
-/* What is left to be written of a value. */
+/* A state machine that writes one value in bounded steps. */
 typedef struct Rest {
-    void (*write)(struct Rest *rest, Output *out); /* writes the next part, and says what comes then; NULL at the end */
-    void (*then)(struct Rest *rest, Output *out);  /* what comes after `text` */
+    void (*write)(struct Rest *rest, Output *out); /* the next step, which sets its successor; NULL at the end */
+    void (*then)(struct Rest *rest, Output *out);  /* the step after `text` has been written */
     Text text;
     Texts texts;
     Py_ssize_t count, size;
-    PyObject *scores, *members; /* the blocks of a sorted set's index; borrowed */
-    Output scratch, order;      /* kept from value to value, for their memory */
+    PyObject *scores, *members; /* borrowed: the blocks of a sorted set's index */
+    Output scratch, order;      /* buffers that are reused between values */
 } Rest;
 
-/* Begin to write a value: its type in the RDB format; -1 where Python has to write it. Changes nothing but `rest`. */
+/* Prepare to write a value. Returns its RDB type, or -1 if Python must write it. Changes only `writer`. */
 int native_begin_value(Rest *rest, const Entry *entry);
 
 extern PyTypeObject native_snapshot_type;

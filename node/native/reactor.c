@@ -1,7 +1,6 @@
-/* Reactor._rounds, _drain and _flush (node/networking/reactor.py): rounds over the ready sockets.
+/* The event loop (node/networking/reactor.py): poll the sockets, run the handlers, flush the output.
 
-   Connections are read and flushed without a Python call in between; whoever else handles a descriptor is called as
-   Python calls it. What one round's connections have in common (what is counted, who has output) is kept in a Round. */
+   Plaintext client connections are read and flushed directly in C. Other handlers are called through Python. */
 
 #include "native.h"
 #include <errno.h>
@@ -10,7 +9,7 @@
 
 _Thread_local Round *native_round;
 
-/* Reactor.fault, for what a handler's method raised; -1 if that is no Exception. */
+/* Report the exception that a handler raised to the reactor. Returns -1 if it is not an Exception subclass. */
 static int fault(PyObject *self, PyObject *handler) {
     if (!PyErr_ExceptionMatches(PyExc_Exception)) {
         return -1;
@@ -22,7 +21,7 @@ static int fault(PyObject *self, PyObject *handler) {
     return told == NULL ? -1 : 0;
 }
 
-/* What a handler's method returned: dropped; or what it raised: reported. */
+/* Discard a handler's return value, or report its exception. */
 static int settle(PyObject *self, PyObject *handler, PyObject *result) {
     if (result == NULL) {
         return fault(self, handler);
@@ -31,7 +30,6 @@ static int settle(PyObject *self, PyObject *handler, PyObject *result) {
     return 0;
 }
 
-/* One event. */
 static int ready(PyObject *self, PyObject *handlers, PyObject *fd, long mask) {
     PyObject *handler = PyDict_GetItemWithError(handlers, fd);
     if (handler == NULL || PyErr_Occurred()) {
@@ -68,7 +66,7 @@ static int flush_all(PyObject *self, PyObject *const *handlers, size_t count) {
     return 0;
 }
 
-/* The handlers that `schedule` was told of, until there are no more. */
+/* Flush the scheduled handlers, including any that are scheduled in the process. */
 static int flush_pending(PyObject *self) {
     for (;;) {
         PyObject *pending = FIELD(self, reactor, _pending);
@@ -83,7 +81,7 @@ static int flush_pending(PyObject *self) {
         if (next == NULL) {
             return -1;
         }
-        FIELD(self, reactor, _pending) = next; /* `pending` is ours now */
+        FIELD(self, reactor, _pending) = next; /* we now own `pending` */
         PyObject *handler;
         int result = 0;
         for (Py_ssize_t at = 0; result == 0 && PyDict_Next(pending, &at, &handler, NULL);) {
@@ -118,8 +116,8 @@ PyObject *reactor__flush(PyObject *self, PyObject *Py_UNUSED(ignored)) {
     Py_RETURN_NONE;
 }
 
-/* What the round's commands left: first what others get of it, then the replies. So who has the reply to a write knows that
-   clients which track the key have been told. */
+/* Flush output for other clients before the replies. A client that has the reply to a write then knows that the
+   invalidation messages for it have been sent. */
 static int flush_round(PyObject *self, Round *round) {
     PyObject *pending = FIELD(self, reactor, _pending);
     if (round->count == 0 && pending != NULL && PyDict_CheckExact(pending) && PyDict_GET_SIZE(pending) == 0) {
@@ -144,32 +142,31 @@ static int count_traffic(const Round *round) {
         ? -1 : 0;
 }
 
-/* What is ready. */
 typedef struct {
     const struct epoll_event *at;
     int count;
 } Events;
 
-/* What several connections sent, read before the first of their commands runs: so that the
-   processor waits for the memory of all their keys at once. */
+/* Input from several connections, read before any of their commands run so that all their keys can be prefetched
+   together. */
 #define AHEAD_MAX PREFETCHED_KEYS
-#define AHEAD_PARSED_BYTES 512 /* longer pipelines are parsed when it is their turn, lest they fill the cache */
+#define AHEAD_PARSED_BYTES 512 /* longer input is parsed later, to keep it from filling the CPU cache */
 typedef struct {
     Transfer inputs[AHEAD_MAX];
-    PyObject *commands[AHEAD_MAX]; /* NULL where there are none yet */
+    PyObject *commands[AHEAD_MAX]; /* NULL if not parsed yet */
     Py_ssize_t ends[AHEAD_MAX];
-    int events[AHEAD_MAX]; /* which of the events that was */
+    int events[AHEAD_MAX]; /* index into the event array */
     int count, next;
 } Ahead;
 
 static struct {
-    bool is_used; /* by a reactor of another thread, or one around this */
-    char chunks[AHEAD_MAX][CHUNK_MAX_BYTES + 64]; /* no multiple of a page, lest their beginnings share cache lines */
+    bool is_used; /* by a reactor in another thread, or by an enclosing iteration */
+    char chunks[AHEAD_MAX][CHUNK_MAX_BYTES + 64]; /* padded so that the chunks map to different cache sets */
 } ahead_memory;
 
 static _Thread_local Ahead *ahead_now;
 
-/* Run what the next connection had sent. */
+/* Run the commands of the next connection that was read ahead. */
 static int settle_next(PyObject *self, Ahead *ahead) {
     int i = ahead->next++;
     PyObject *commands = ahead->commands[i];
@@ -214,13 +211,13 @@ static void read_ahead(PyObject *handlers, const struct epoll_event *at, int cou
         const Transfer *input = &ahead->inputs[i];
         ahead->commands[i] = input->done > AHEAD_PARSED_BYTES ? NULL : native_parse_input(input, &ahead->ends[i]);
     }
-    PyErr_Clear(); /* raised again when it is that connection's turn */
+    PyErr_Clear(); /* raised again when that connection is served */
     if (ahead->count > 1) {
         fetch_keys(ahead);
     }
 }
 
-/* At most AHEAD_MAX events. */
+/* Handle up to AHEAD_MAX events. */
 static int ready_together(PyObject *self, PyObject *handlers, const struct epoll_event *at, int count) {
     Ahead ahead = {.count = 0};
     bool is_ours = !ahead_memory.is_used && count > 1;
@@ -233,7 +230,7 @@ static int ready_together(PyObject *self, PyObject *handlers, const struct epoll
     int result = 0, passed = 0;
     for (int i = 0; i < count && result == 0; i++) {
         if (passed < ahead.count && ahead.events[passed] == i) {
-            if (passed++ == ahead.next) { /* else `catch_up` was here before */
+            if (passed++ == ahead.next) { /* otherwise `catch_up` has already run it */
                 result = settle_next(self, &ahead);
             }
         } else {
@@ -260,7 +257,8 @@ static int ready_in_events(PyObject *self, PyObject *handlers, const Events *eve
     return result;
 }
 
-/* Reactor.update_clock, at most once per millisecond. The clock alone cannot tell: a slow command may have set it. */
+/* Update the cached clock at most once per millisecond. Its value alone does not show whether the reactor's update has
+   run, because a slow command may have set it. */
 static int update_clock(PyObject *self) {
     static _Thread_local long long updated_ms;
     PyObject *clock = FIELD(self, reactor, clock);
@@ -324,7 +322,8 @@ static int drain(PyObject *self, const Events *events) {
     return result;
 }
 
-/* A round within a round, out of a script that takes long: first what the outer one has read, and has to send. */
+/* A busy script runs nested iterations. Before one starts, serve the input that the outer iteration has read ahead, and
+   send its output. */
 static int catch_up(PyObject *self) {
     int result = 0;
     while (result == 0 && ahead_now != NULL && ahead_now->next < ahead_now->count) {
@@ -358,13 +357,12 @@ PyObject *reactor__drain(PyObject *self, PyObject *list) {
     Py_RETURN_NONE;
 }
 
-/* What several rounds add up to. */
+/* Totals over several iterations. */
 typedef struct {
     long long cycles, busy_ns;
-    int events_max; /* what the next one takes, by what the last one took */
+    int events_max; /* events per poll, adapted to the duration of the last iteration */
 } Work;
 
-/* Reactor._round's end. */
 static void count_round(Work *work, long long took_ns) {
     work->cycles++;
     work->busy_ns += took_ns;

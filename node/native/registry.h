@@ -1,12 +1,10 @@
-/* What C and Python share, in one place: the classes and the slots that C reads or writes, the methods that it stands in
-   for, those that it calls, and the constants that both go by. `bind` looks everything up in node/; what is gone or was
-   renamed there is an error that names it. */
+/* The Python names that C depends on: classes and their slots, overridden methods, called methods and constants. `bind`
+   resolves all of them at start-up and reports each one that is missing. Module names are relative to node/. */
 
 #ifndef PYREDIS_REGISTRY_H
 #define PYREDIS_REGISTRY_H
 
-/* X(module below node/, class, its name here, the slots (`__slots__`) that are used here). A slot's place is looked up
-   once; from then on it costs what a field of a struct costs. */
+/* X(module, class, alias in C, slots used). Slot offsets are resolved once, so FIELD is as fast as a struct access. */
 #define EACH_CLASS(X) \
     X("keyspace.accesses", Accesses, accesses, ACCESSES_SLOTS) \
     X("journal.backlog", Backlog, backlog, BACKLOG_SLOTS) \
@@ -159,7 +157,7 @@
     X(table, table_random_key, O) \
     X(table, table_swap, FASTCALL)
 
-/* X(class's name here, method): called from here, as `name__admit`. */
+/* X(class alias, method): methods that C calls by name. */
 #define EACH_CALLED(X) \
     X(client, answer) \
     X(client, push) \
@@ -198,11 +196,11 @@
     X(stream, _failing) \
     X(tracking, remember)
 
-/* X(method): called on objects of Python's own, or of several classes. */
+/* X(name): attributes of built-in types, which `bind` does not check. */
 #define EACH_NAME(X) X(append) X(appendleft) X(errno) X(getrandbits) X(insert) \
     X(recv) X(send)
 
-/* X(module below node/, name): an int, here as `constants.CHECK_KEYS`. */
+/* X(module, name): integers, available as `constants.NAME`. */
 #define EACH_CONSTANT(X) \
     X("dispatch.command", CHECK_KEYS) \
     X("keyspace.accesses", AHEAD_SHARE) \
@@ -285,7 +283,7 @@
     X("values.table", PARTITION_MAX_ENTRIES) \
     X("values.table", SAMPLE_BOUND_FACTOR)
 
-/* X(module below node/, name): a tuple, here by its name. */
+/* X(module, name): tuples, available as global variables. */
 #define EACH_TUPLE(X) X("values.common", SHARED_INTEGERS)
 
 #endif

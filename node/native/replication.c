@@ -1,15 +1,14 @@
-/* The stream of writes, from a primary's backlog to its replicas' sockets (PrimarySide.flush and ReplicaLink.push,
-   node/replication), and from a replica's parser to its commands (Stream._run_ordinary).
+/* The replication stream: sending the backlog on a primary, and applying commands on a replica (node/replication/).
 
-   Plain: a replica is behind by a part of the backlog's last block, nothing waits in its output, and its socket takes
-   all of it, which is not copied for that. Plain commands are those that any client could send, outside of MULTI. */
+   A primary sends directly from the backlog's last block if the replica's offset is in it and no output is pending. A
+   replica applies ordinary commands outside MULTI. */
 
 #include "native.h"
 #include <sys/socket.h>
 
-/* -- the primary */
+/* -- Primary */
 
-/* The connection of a replica that is sent the stream and has taken all that it was sent, borrowed; NULL if not so. */
+/* Return the connection (borrowed) of a streaming replica with no pending output, else NULL. */
 static PyObject *drained_connection(PyObject *self) {
     PyObject *client = FIELD(self, replica_link, client);
     PyObject *connection = IS(client, client) ? FIELD(client, client, connection) : NULL;
@@ -21,7 +20,7 @@ static PyObject *drained_connection(PyObject *self) {
         ? connection : NULL;
 }
 
-/* Where in the backlog's last block an offset is; -1 if it is not in there. Never an exception. */
+/* Return the position of a replication offset in the backlog's last block, or -1. Never raises. */
 static Py_ssize_t place_in_tail(PyObject *backlog, PyObject *offset) {
     PyObject *starts = FIELD(backlog, backlog, _starts);
     PyObject *tail = FIELD(backlog, backlog, _tail);
@@ -38,7 +37,7 @@ static Py_ssize_t place_in_tail(PyObject *backlog, PyObject *offset) {
     return place >= 0 && place <= PyByteArray_GET_SIZE(tail) ? (Py_ssize_t)place : -1;
 }
 
-/* ReplicaLink.push where it is plain: 1, or 0 if the Python method has something left to do; -1 with an exception. */
+/* Send a replica the rest of the backlog. Returns 1 if done, or 0 if Python must continue. */
 static int push(PyObject *self, PyObject *backlog) {
     PyObject *connection = drained_connection(self);
     Py_ssize_t place = connection == NULL ? -1 : place_in_tail(backlog, FIELD(self, replica_link, next_offset));
@@ -56,7 +55,7 @@ static int push(PyObject *self, PyObject *backlog) {
     }
     Py_ssize_t sent = send(fd, PyByteArray_AS_STRING(tail) + place, (size_t)size, MSG_NOSIGNAL);
     if (sent <= 0) {
-        return 0; /* the Python method meets the same error */
+        return 0; /* Python will get the same error and handle it */
     }
     PyObject *stats = FIELD(connection, connection, stats);
     if (native_add(&FIELD(self, replica_link, next_offset), sent) < 0
@@ -74,7 +73,7 @@ PyObject *replica_link_push(PyObject *self, PyObject *backlog) {
     return done < 0 ? NULL : Py_NewRef(Py_None);
 }
 
-/* Whether every replica has been sent all there is; -1 with an exception. Nothing of Python runs meanwhile. */
+/* Returns 1 if every replica has been sent everything, else 0. No Python code runs, so `links` cannot change. */
 static int push_to_all(PyObject *links, PyObject *backlog) {
     Py_ssize_t at = 0;
     PyObject *link;
@@ -100,9 +99,9 @@ PyObject *primary_side_flush(PyObject *self, PyObject *Py_UNUSED(ignored)) {
     return all < 0 ? NULL : Py_NewRef(Py_None);
 }
 
-/* -- the replica */
+/* -- Replica */
 
-/* The command that may be called as it is, borrowed; NULL if there is none. Never an exception. */
+/* Return the command (borrowed) if it needs no special handling, else NULL. Never raises. */
 static PyObject *ordinary(PyObject *by_name, PyObject *unusual, PyObject *args) {
     if (!PyList_CheckExact(args) || PyList_GET_SIZE(args) == 0) {
         return NULL;
@@ -116,7 +115,7 @@ static PyObject *ordinary(PyObject *by_name, PyObject *unusual, PyObject *args) 
     return command;
 }
 
-/* Stream._run; it began at `*began`, and the next one does when it returns. */
+/* Apply one command. `*began` is its start time, and is set to its end time. */
 static int apply(PyObject *self, PyObject *command, PyObject *args, long long *began, long long slow_ns) {
     PyObject *client = FIELD(self, stream, _client);
     PyObject *function = FIELD(command, command, function);

@@ -1,4 +1,5 @@
-/* Runner.run (node/scripting/running.py) for a script that may write and declares no flags, outside of a transaction. */
+/* Running a script (node/scripting/running.py). Fast path: a script that may write and declares no flags, outside a
+   transaction. */
 
 #include "native.h"
 
@@ -10,7 +11,7 @@ static void set(PyObject **slot, PyObject *value) {
     store(slot, Py_NewRef(value));
 }
 
-/* What the script's calls look at. -1 with an exception. */
+/* Set up the state that the script's commands use. */
 static int begin(PyObject *runner, PyObject *const *args, Py_ssize_t keys) {
     PyObject *client = FIELD(runner, runner, _client), *caller = args[CALLER];
     set(&FIELD(client, client, db), FIELD(caller, client, db));
@@ -41,11 +42,11 @@ static int begin(PyObject *runner, PyObject *const *args, Py_ssize_t keys) {
     if (native_store_number(&FIELD(client, client, flags), constants.CLIENT_SCRIPT) < 0) {
         return -1;
     }
-    set(&FIELD(runner, runner, caller), caller); /* from now on it counts as running */
+    set(&FIELD(runner, runner, caller), caller); /* this marks the script as running */
     return 0;
 }
 
-/* The end of the transaction that `runner_run` began. */
+/* Commit the journal transaction that `runner_run` started. */
 static int commit(PyObject *journal) {
     PyObject *held = FIELD(journal, journal, held);
     if (held != NULL && PyList_CheckExact(held) && PyList_GET_SIZE(held) == 0) {
@@ -58,14 +59,14 @@ static int commit(PyObject *journal) {
     return done != NULL ? 0 : -1;
 }
 
-/* The reply to a script that ended with these parts of a ScriptError. */
+/* Build the error reply from the fields of a ScriptError. */
 static PyObject *failed(PyObject *runner, PyObject *caller, PyObject *parts) {
     PyObject *stack[] = {runner, caller, PyTuple_GET_ITEM(parts, 0), PyTuple_GET_ITEM(parts, 1), PyTuple_GET_ITEM(parts, 2),
                          PyTuple_GET_ITEM(parts, 3)};
     return PyObject_VectorcallMethod(name__failed, stack, Py_ARRAY_LENGTH(stack), NULL);
 }
 
-/* What `begin` and the script left behind. -1 with an exception. */
+/* Commit the script's writes and reset the runner. */
 static int end(PyObject *runner, PyObject *caller, PyObject *resp, PyObject *dirty) {
     PyObject *dispatcher = FIELD(runner, runner, _dispatcher), *keyspace = FIELD(dispatcher, dispatcher, keyspace);
     int result = commit(FIELD(dispatcher, dispatcher, journal));
@@ -77,14 +78,14 @@ static int end(PyObject *runner, PyObject *caller, PyObject *resp, PyObject *dir
         Py_XDECREF(done);
     }
     if (native_is_changed(FIELD(keyspace, keyspace, dirty), dirty)) {
-        PyObject *nothing = PyList_New(0); /* its commands are in the journal */
+        PyObject *nothing = PyList_New(0); /* the script's commands are propagated, not EVAL */
         store(&FIELD(caller, client, propagated), nothing != NULL ? nothing : Py_NewRef(Py_None));
         result = nothing != NULL ? result : -1;
     }
     return result;
 }
 
-/* Whether the script can run as it is: it has no flags, and nothing is open that it would have to fit into. */
+/* Whether the script has no flags, no client flag is set, and no transaction is open. */
 static bool is_plain(PyObject *runner, PyObject *const *args, Py_ssize_t keys) {
     PyObject *engine = FIELD(runner, runner, _engine), *dispatcher = FIELD(runner, runner, _dispatcher);
     return keys >= 0 && keys <= PyList_GET_SIZE(args[ARGS]) - FIRST_KEY && IS(engine, engine) && args[READ_ONLY] == Py_False
@@ -112,7 +113,7 @@ PyObject *runner_run(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     PyObject *dirty = Py_NewRef(FIELD(FIELD(dispatcher, dispatcher, keyspace), keyspace, dirty));
     PyObject *engine = Py_NewRef(FIELD(self, runner, _engine));
     PyObject *resp = Py_NewRef(FIELD(FIELD(self, runner, _client), client, resp));
-    long version = FIELD(caller, client, resp) == resp ? 2 : 3; /* a script begins with RESP2 */
+    long version = FIELD(caller, client, resp) == resp ? 2 : 3; /* the script's client starts in RESP2 */
     PyObject *reply = native_start(engine, args[FUNCTION], args[IS_EVAL] == Py_True, version, keys, args[ARGS], FIRST_KEY);
     if (reply != NULL && !PyBytes_CheckExact(reply)) {
         PyObject *parts = reply;

@@ -1,17 +1,16 @@
-/* The keys of a snapshot with their times and values, a chunk at a time (EntryWriter.chunks, node/persistence/rdb/writer.py).
+/* An iterator that writes a snapshot's keys, TTLs and values in chunks (node/persistence/rdb/writer.py).
 
-   Plain: the slots' mappings are CompactDicts and Tables, and nothing is done after each key. A value that isn't plain is written
-   by Python, as a chunk of its own. */
+   Values that save_values.c does not support are written by Python, as separate chunks. */
 
 #include "rdb.h"
 
 typedef struct {
     PyObject_HEAD
     PyObject *writer;
-    PyObject *pieces;          /* what Python writes of a value, while it does; or NULL */
-    Entry left;                /* the entry that Python is to write; none if its key's data is NULL */
-    Py_ssize_t slot;           /* the next one */
-    Entries entries;           /* of the one before it */
+    PyObject *pieces;          /* Python's chunk iterator for the current value, or NULL */
+    Entry left;                /* the entry waiting for Python; none if `key.data` is NULL */
+    Py_ssize_t slot;           /* index of the next mapping */
+    Entries entries;           /* iterator over the current mapping */
     Rest rest;
     Output out;
 } Snapshot;
@@ -35,7 +34,7 @@ static bool next_key(Snapshot *self, Entry *entry) {
     return true;
 }
 
-/* Write a key with its time, and begin its value. False where Python has to write it all. */
+/* Write a key's TTL, type and name, and start its value. Returns false if Python must write the entry. */
 static bool begin_entry(Snapshot *self, const Entry *entry) {
     PyObject *expires = FIELD(self->writer, entry_writer, expires);
     long long when_ms;
@@ -55,7 +54,7 @@ static bool begin_entry(Snapshot *self, const Entry *entry) {
     return true;
 }
 
-/* Write until there is a chunk, or an entry for Python: how many keys were begun. */
+/* Write until a chunk is full or an entry needs Python. Returns the number of keys started. */
 static Py_ssize_t fill(Snapshot *self) {
     Py_ssize_t keys = 0;
     Entry entry;
@@ -80,7 +79,7 @@ static PyObject *take_chunk(Snapshot *self) {
     return chunk;
 }
 
-/* Have Python write the entry that isn't plain. */
+/* Hand the waiting entry to Python. */
 static int begin_pieces(Snapshot *self) {
     PyObject *key = native_key_of(&self->left), *value = native_value_of(&self->left);
     PyObject *mappings = key == NULL || value == NULL ? NULL : Py_BuildValue("[{OO}]", key, value);

@@ -1,15 +1,14 @@
-/* Values as bytes of the RDB format, as node/persistence/rdb/encode_values.py writes them, and without a reference to anything.
+/* RDB encoding of values without taking references. It mirrors node/persistence/rdb/encode_values.py.
 
-   Plain: strings, hashes, sets, sorted sets and lists, packed or not. Python writes streams, and hashes with fields that
-   expire. */
+   Strings, hashes, sets, sorted sets and lists are supported. Python writes streams and hashes with field TTLs. */
 
 #include "rdb.h"
 #include <math.h>
 #include <stdlib.h>
 
-#define PART_BYTES (1 << 16) /* a longer string is written in several parts */
+#define PART_BYTES (1 << 16) /* longer strings are written in several steps */
 
-/* -- strings */
+/* -- Strings */
 
 static void write_text_on(Rest *rest, Output *out) {
     Py_ssize_t size = rest->text.size < PART_BYTES ? rest->text.size : PART_BYTES;
@@ -38,7 +37,7 @@ static int begin_text(Rest *rest, const char *data, Py_ssize_t size) {
     return (int)constants.TYPE_STRING;
 }
 
-/* -- collections, element by element */
+/* -- Collections written element by element */
 
 static void write_next(Rest *rest, Output *out) {
     rest->write = rest->texts.next(&rest->texts, &rest->text) ? write_text : NULL;
@@ -59,7 +58,7 @@ static int begin_elements(Rest *rest, Py_ssize_t type, Py_ssize_t count) {
     return (int)type;
 }
 
-/* -- collections in one blob, which `scratch` holds */
+/* -- Collections written as one blob, which is built in `scratch` */
 
 static void write_blob(Rest *rest, Output *out) {
     native_put_rdb_string(out, (Text){rest->scratch.data, (Py_ssize_t)rest->scratch.size});
@@ -108,7 +107,7 @@ static int compare_numbers(const void *first, const void *second) {
     return (one > other) - (one < other);
 }
 
-/* An intset: the width of its integers and their number in 4 bytes each, then they in order (Redis: intset.c). */
+/* An intset is the integer width and the count, 4 bytes each, followed by the sorted integers (Redis: intset.c). */
 static int begin_integers(Rest *rest) {
     Output *blob = &rest->scratch;
     uint32_t header[2] = {2, 0};
@@ -138,7 +137,7 @@ static int begin_integers(Rest *rest) {
     return begin_blob(rest, constants.TYPE_SET_INTSET);
 }
 
-/* -- sorted sets */
+/* -- Sorted sets */
 
 typedef struct {
     double score;
@@ -155,7 +154,7 @@ static int compare_scored(const void *first, const void *second) {
     return found != 0 ? found : (size > other_size) - (size < other_size);
 }
 
-/* The score as node/resp/reply.py formats it; false for the few that need its longer part. */
+/* Format a score as node/resp/reply.py does. Returns false for the rare scores that need its full algorithm. */
 static bool add_score(Output *blob, double score) {
     char digits[NUMBER_MAX_BYTES];
     Py_ssize_t size = native_put_integral(digits, score);
@@ -193,7 +192,7 @@ static void put_scored(Output *out, Text member, double score) {
     native_put(out, &score, sizeof score);
 }
 
-/* Highest first, as Redis does: then its skip list inserts each next one at the head. */
+/* Write the highest score first, as Redis does, so that its loader always inserts at the head of the skip list. */
 static void write_ordered(Rest *rest, Output *out) {
     const Scored *scored = (const Scored *)rest->order.data;
     native_put_rdb_length(out, (uint64_t)rest->count);
@@ -204,7 +203,7 @@ static void write_ordered(Rest *rest, Output *out) {
     rest->write = NULL;
 }
 
-/* Members and scores in `order`, of which there are `count`. */
+/* Sort the members and scores collected in `order`, and start writing them. */
 static int begin_ordered(Rest *rest, bool is_small) {
     if (rest->order.failed || rest->texts.failed) {
         return -1;
@@ -235,7 +234,7 @@ static void write_size(Rest *rest, Output *out) {
     write_block(rest, out);
 }
 
-/* `count` is the place of the block that comes next. */
+/* Write from the score index, last block first. `count` is the index of the next block. */
 static int begin_indexed(Rest *rest, PyObject *index, Py_ssize_t size) {
     rest->members = FIELD(index, score_index, _members);
     rest->scores = FIELD(index, score_index, _scores);
@@ -279,9 +278,10 @@ static int begin_packed_sorted_set(Rest *rest) {
     return begin_ordered(rest, true);
 }
 
-/* -- lists */
+/* -- Lists */
 
-/* How many elements the next node has, of at most `size` bytes, but at least one; they go into `scratch` if wanted. */
+/* Consume one quicklist node: up to `size` bytes, but at least one element. Returns the number of elements, and adds
+   them to `scratch` if `is_wanted`. */
 static Py_ssize_t take_node(Rest *rest, bool is_wanted) {
     Py_ssize_t count = 0, used = 0;
     while (rest->text.data != NULL || rest->texts.next(&rest->texts, &rest->text)) {
@@ -325,9 +325,9 @@ static int begin_list(Rest *rest, bool is_small) {
     return (int)constants.TYPE_LIST_QUICKLIST_2;
 }
 
-/* -- any value */
+/* -- Any value */
 
-/* node/values/packed.py */
+/* See node/values/packed.py for the format. */
 static int begin_packed(Rest *rest, Text value) {
     if (!native_texts_of_packed(&rest->texts, value)) {
         return -1;
@@ -346,7 +346,7 @@ static int begin_packed(Rest *rest, Text value) {
         return begin_packed_sorted_set(rest);
     }
     if (form == constants.PACKED_LIST || form == constants.PACKED_QUICKLIST) {
-        rest->texts.packed.left--; /* its size in bytes stands behind the elements */
+        rest->texts.packed.left--; /* the last item is the list's size in bytes */
         return begin_list(rest, form == constants.PACKED_LIST);
     }
     return -1;

@@ -1,15 +1,15 @@
-/* SORT's plainest case: elements in the order of whole numbers. */
+/* The fast path of SORT, for elements whose weights are all integers. */
 
 #include "native.h"
 
-#define EXACT_DIGITS_MAX 15 /* a double holds any integer of so many digits */
+#define EXACT_DIGITS_MAX 15 /* a double represents every integer of this many digits exactly */
 
 typedef struct {
     long long number;
     PyObject *element;
 } Sorted;
 
-/* A missing key counts as 0. False for what is no whole number of a few digits. */
+/* Parse a weight. A missing key counts as 0. Returns false unless it is a short integer. */
 static bool number_of(PyObject *key, long long *number) {
     *number = 0;
     if (key == Py_None) {

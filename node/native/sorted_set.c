@@ -1,17 +1,17 @@
-/* SortedSet.put and pop_lowest, and what they ask of the ScoreIndex (node/values/sorted_set.py, score_index.py).
+/* Fast paths of SortedSet and ScoreIndex (node/values/sorted_set.py, score_index.py).
 
-   Plain: members are bytes and scores floats, the encoding and the kind of mapping stay, and so does the number of
-   blocks: to split and to join them is Python's. */
+   They apply while the encoding, the type of mapping and the number of blocks stay the same. Python splits and merges
+   blocks. */
 
 #include "native.h"
 #include <math.h>
 
-/* -- an index, opened */
+/* A validated view of a ScoreIndex's slots. */
 
 typedef struct {
     PyObject *self;
-    PyObject *scores, *members;         /* of the blocks */
-    PyObject *max_scores, *max_members; /* of each block */
+    PyObject *scores, *members;         /* one item per block */
+    PyObject *max_scores, *max_members; /* the last entry of each block */
     Py_ssize_t blocks;
 } Index;
 
@@ -32,7 +32,7 @@ static bool open_index(PyObject *self, Index *index) {
     return true;
 }
 
-/* One block of an index: its scores are held in place until `close_block`. */
+/* One block of an index. Its score buffer is pinned until `close_block`. */
 typedef struct {
     PyObject *array, *members;
     Py_buffer view;
@@ -60,7 +60,7 @@ static bool open_block(const Index *index, Py_ssize_t at, Block *block) {
     return true;
 }
 
-/* -- searching */
+/* -- Searching */
 
 static int compare(PyObject *one, PyObject *other) {
     Py_ssize_t one_size = PyBytes_GET_SIZE(one), other_size = PyBytes_GET_SIZE(other);
@@ -69,7 +69,7 @@ static int compare(PyObject *one, PyObject *other) {
     return order != 0 ? order : (one_size > other_size) - (one_size < other_size);
 }
 
-/* The first place from `low` on, before `high`, of a member that is not less; -1 where one is no bytes. */
+/* Return the first index in [low, high) whose member is at least `member`, or -1 if a member is not bytes. */
 static Py_ssize_t first_member(PyObject *members, Py_ssize_t low, Py_ssize_t high, PyObject *member) {
     while (low < high) {
         Py_ssize_t middle = low + (high - low) / 2;
@@ -86,8 +86,7 @@ static Py_ssize_t first_member(PyObject *members, Py_ssize_t low, Py_ssize_t hig
     return low;
 }
 
-/* The block that the entry is, or would be, in; the number of blocks if it comes after all of them; -1 where that is
-   not plain. */
+/* Return the block for an entry, the number of blocks if it sorts after all of them, or -1 on an unexpected type. */
 static Py_ssize_t find_block(const Index *index, double score, PyObject *member) {
     Py_ssize_t low = 0, high = index->blocks, after = index->blocks;
     while (low < high) {
@@ -128,7 +127,7 @@ static Py_ssize_t find_block(const Index *index, double score, PyObject *member)
     return first_member(index->max_members, first, after, member);
 }
 
-/* Where the entry is, or would be, in its block; -1 where that is not plain. */
+/* Return the entry's position or insertion point in a block, or -1 on an unexpected type. */
 static Py_ssize_t find_offset(const Block *block, double score, PyObject *member) {
     Py_ssize_t low = 0, high = block->size;
     while (low < high) {
@@ -155,7 +154,7 @@ static Py_ssize_t find_offset(const Block *block, double score, PyObject *member
     return first_member(block->members, first, after, member);
 }
 
-/* -- changing */
+/* -- Modification */
 
 static int call_with(PyObject *self, PyObject *name, Py_ssize_t first, Py_ssize_t second) {
     PyObject *one = PyLong_FromSsize_t(first);
@@ -167,7 +166,7 @@ static int call_with(PyObject *self, PyObject *name, Py_ssize_t first, Py_ssize_
     return done == NULL ? -1 : 0;
 }
 
-/* The size, and where ranks are known, how many entries the blocks have. */
+/* Update the size, and the rank tree if it has been built. */
 static int count(const Index *index, Py_ssize_t at, int change) {
     if (native_add(&FIELD(index->self, score_index, _size), change) < 0) {
         return -1;
@@ -179,7 +178,6 @@ static int replace_item(PyObject *list, Py_ssize_t at, PyObject *item) {
     return PyList_SetItem(list, at, Py_NewRef(item));
 }
 
-/* array.insert(offset, score) */
 static int insert_score(PyObject *array, Py_ssize_t offset, PyObject *score) {
     PyObject *place = PyLong_FromSsize_t(offset);
     PyObject *done = place == NULL ? NULL : native_call(array, name_insert, place, score);
@@ -188,7 +186,6 @@ static int insert_score(PyObject *array, Py_ssize_t offset, PyObject *score) {
     return done == NULL ? -1 : 0;
 }
 
-/* ScoreIndex.insert */
 static PyObject *insert(PyObject *self, PyObject *member, PyObject *score) {
     Index index;
     Block block;
@@ -227,7 +224,7 @@ PyObject *score_index_insert(PyObject *self, PyObject *const *args, Py_ssize_t c
     return insert(self, args[0], args[1]);
 }
 
-/* Whether the block of that many entries is left as it is: not joined with a neighbour. */
+/* Whether a block with `left` entries stays as it is, without being deleted or merged with a neighbor. */
 static bool stands_alone(const Index *index, Py_ssize_t at, Py_ssize_t left) {
     if (left == 0 || left >= constants.BLOCK_MIN_ENTRIES) {
         return left != 0;
@@ -243,7 +240,7 @@ static bool stands_alone(const Index *index, Py_ssize_t at, Py_ssize_t left) {
     return true;
 }
 
-/* Take out the entry at that place of a block, of which `block` is the state before. */
+/* Remove an entry. `block` describes the block before the removal, and `left_max` is its second-highest score. */
 static int take_out(const Index *index, Py_ssize_t at, Py_ssize_t offset, const Block *block, double left_max) {
     if (PySequence_DelItem(block->array, offset) < 0 || PySequence_DelItem(block->members, offset) < 0) {
         return -1;
@@ -259,7 +256,6 @@ static int take_out(const Index *index, Py_ssize_t at, Py_ssize_t offset, const 
     return count(index, at, -1);
 }
 
-/* ScoreIndex.remove */
 static PyObject *remove_entry(PyObject *self, PyObject *member, PyObject *score) {
     Index index;
     Block block;
@@ -318,7 +314,7 @@ PyObject *score_index_pop_first(PyObject *self, PyObject *Py_UNUSED(ignored)) {
     return pair;
 }
 
-/* -- the sorted set */
+/* -- SortedSet */
 
 PyObject *sorted_set_pop_lowest(PyObject *self, PyObject *Py_UNUSED(ignored)) {
     PyObject *index = FIELD(self, sorted_set, _index);
@@ -351,14 +347,14 @@ PyObject *sorted_set_remove(PyObject *self, PyObject *member) {
     return done == NULL ? NULL : Py_NewRef(Py_True);
 }
 
-/* Whether a new entry leaves the mapping what it is, and needs no index that isn't there. */
+/* Whether an entry can be added without converting the mapping or building an index. */
 static bool stays(PyObject *scores, PyObject *index) {
     Py_ssize_t size = native_mapping_size(scores);
     return (IS(index, score_index) || (index == Py_None && size < constants.UNORDERED_MAX_ENTRIES))
         && native_mapping_stays(scores);
 }
 
-/* The index follows a change of the member's score; `before` is NULL for a new member. */
+/* Update the index after a score change. `before` is NULL for a new member. */
 static int reorder(PyObject *index, PyObject *member, PyObject *before, PyObject *score) {
     if (index == Py_None) {
         return 0;
@@ -372,7 +368,7 @@ static int reorder(PyObject *index, PyObject *member, PyObject *before, PyObject
     return done == NULL ? -1 : 0;
 }
 
-/* A listpack has none. */
+/* Python handles negative zero, which a listpack cannot store. */
 static bool is_negative_zero(PyObject *score) {
     return PyFloat_AS_DOUBLE(score) == 0 && signbit(PyFloat_AS_DOUBLE(score));
 }
@@ -393,7 +389,7 @@ PyObject *sorted_set_put(PyObject *self, PyObject *const *args, Py_ssize_t count
         return native_apply(ORIGINAL(sorted_set_put), self, member, score);
     }
     bool is_same = before != NULL && PyFloat_CheckExact(before) && PyFloat_AS_DOUBLE(before) == PyFloat_AS_DOUBLE(score);
-    if (is_same && is_negative_zero(before)) { /* equal to 0: nothing was to be changed */
+    if (is_same && is_negative_zero(before)) { /* -0 equals 0, so restore the old score */
         done = native_mapping_put(scores, member, before, false, NULL, &plain);
     }
     if (done == PUT_FAILED || (!is_same && reorder(index, member, before, score) < 0)) {

@@ -1,5 +1,6 @@
-/* Blocks of streams to and from Redis's listpacks, and entries as replies (node/values/stream/block.py,
-   node/values/stream/ids.py). What isn't plain gives None: then Python looks at it, and says what is wrong. */
+/* Stream IDs, replies, and conversion of blocks to and from Redis's listpacks (node/values/stream/).
+
+   Parsing functions return None for unusual or invalid input, and Python then handles it or reports the error. */
 
 #include "rdb.h"
 
@@ -12,9 +13,9 @@
 #define ID_BYTES 16
 #define DIGITS_MAX 20
 #define ID_TEXT_MAX_BYTES (2 * DIGITS_MAX + 1)
-#define INTEGERS_MAX_BYTES 64              /* five integers, each of 9 bytes and one for its length */
+#define INTEGERS_MAX_BYTES 64              /* five integers of 9 bytes, each with a back length */
 #define NEAR 4096
-#define NEAR_ENTRY_MAX_BYTES 17            /* flags in 2 bytes, two distances and two counts in 3 each, and some */
+#define NEAR_ENTRY_MAX_BYTES 17            /* 2 bytes of flags, 3 bytes each for two ID deltas and two counts, and a margin */
 #define SAME_FIELDS 2
 #define DELETED 1
 
@@ -70,7 +71,7 @@ static PyObject *stream_id_text(PyObject *module, PyObject *number) {
     return read_id(number, &id) ? PyBytes_FromStringAndSize(text, put_id(text, &id) - text) : NULL;
 }
 
-/* Decimal digits that surely fit, and where they end; false if there are none, or too many. */
+/* Parse 1 to 19 decimal digits, which always fit in 64 bits, and advance. */
 static bool take_digits(const char **at, const char *end, uint64_t *number) {
     const char *start = *at;
     *number = 0;
@@ -98,7 +99,7 @@ static PyObject *stream_id(PyObject *module, PyObject *const *args, Py_ssize_t c
     return is_plain ? new_id(id.ms, id.sequence) : Py_NewRef(Py_None);
 }
 
-/* -- replies */
+/* -- Replies */
 
 static char *put_count(char *at, char mark, Py_ssize_t count) {
     *at++ = mark;
@@ -114,7 +115,8 @@ static char *put_bulk(char *at, const char *text, Py_ssize_t size) {
     return at + size + 2;
 }
 
-/* Two lists of one length; the second one's items are tuples of bytes. How much text they have; -1 with TypeError. */
+/* Check that `ids` and `entries` are lists of equal length, the latter of tuples of bytes. Returns the total string
+   size. */
 static Py_ssize_t text_bytes(PyObject *ids, PyObject *entries, Py_ssize_t *elements) {
     Py_ssize_t total = 0;
     *elements = 0;
@@ -168,7 +170,7 @@ static PyObject *stream_reply(PyObject *module, PyObject *const *args, Py_ssize_
     return _PyBytes_Resize(&reply, at - PyBytes_AS_STRING(reply)) < 0 ? NULL : reply;
 }
 
-/* -- listpacks */
+/* -- Listpacks */
 
 static bool has_fields(PyObject *entry, PyObject *fields) {
     Py_ssize_t width = PyTuple_GET_SIZE(fields);
@@ -246,7 +248,8 @@ static PyObject *next_text(const unsigned char **at, const unsigned char *end) {
     return PyBytes_FromStringAndSize(start, stop - start);
 }
 
-/* So many texts: with the fields between them if there are any. NULL, maybe with an exception. */
+/* Read `count` strings into a tuple, interleaved with `fields` if given. Returns NULL, possibly with an exception
+   set. */
 static PyObject *next_texts(const unsigned char **at, const unsigned char *end, int64_t count, PyObject *fields) {
     if (count < 0 || count > end - *at) {
         return NULL;
@@ -266,7 +269,7 @@ static PyObject *next_texts(const unsigned char **at, const unsigned char *end, 
     return texts;
 }
 
-/* The entry at `*at`: how many elements it has; 0 if it isn't valid, or with an exception. Deleted ones are left out. */
+/* Decode an entry and append it unless it is deleted. Returns its number of listpack elements, or 0 on any failure. */
 static int64_t decode_entry(const unsigned char **at, const unsigned char *end, const Id *block, PyObject *fields, PyObject *ids,
                             PyObject *entries) {
     int64_t flags, ms, sequence, elements = 0, width = PyTuple_GET_SIZE(fields);
@@ -321,7 +324,7 @@ static PyObject *stream_decoded(PyObject *module, PyObject *const *args, Py_ssiz
     return result;
 }
 
-/* -- snapshots */
+/* -- Snapshots */
 
 #define BLOCKS_BYTES (1 << 16)
 
@@ -353,16 +356,17 @@ static PyObject *stream_blocks(PyObject *module, PyObject *const *args, Py_ssize
     return result;
 }
 
-/* -- adding */
+/* -- Adding */
 
-/* Append to a list; the reference is taken, also where it fails. */
+/* Append to a list. Steals `item`, even on failure. */
 static int append(PyObject *list, PyObject *item) {
     int failed = item == NULL ? -1 : PyList_Append(list, item);
     Py_XDECREF(item);
     return failed;
 }
 
-/* The next entry's ID: the present millisecond's first, or the one after the last. False where there is none. */
+/* Generate the next ID: the first of the current millisecond, or the last ID plus one. Returns false if IDs are
+   exhausted. */
 static bool next_id(PyObject *last_id, PyObject *now_ms, Id *id) {
     uint64_t now = PyLong_AsUnsignedLongLong(now_ms);
     if (PyErr_Occurred() || !read_id(last_id, id)) {
@@ -376,7 +380,7 @@ static bool next_id(PyObject *last_id, PyObject *now_ms, Id *id) {
     return true;
 }
 
-/* Plain: all that Stream.add does, if the last block is open. */
+/* Fast path: the last block is open. */
 PyObject *stream_value_add(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     PyObject *blocks = FIELD(self, stream_value, _blocks), *block = NULL;
     if (blocks != NULL && PyList_CheckExact(blocks) && PyList_GET_SIZE(blocks) > 0) {
@@ -389,7 +393,7 @@ PyObject *stream_value_add(PyObject *self, PyObject *const *args, Py_ssize_t cou
     Py_ssize_t first = PyLong_AsSsize_t(args[1]), entries_max = PyLong_AsSsize_t(args[3]);
     Py_ssize_t bytes_max = PyLong_AsSsize_t(args[4]), used = PyLong_AsSsize_t(FIELD(block, open_block, bytes_max));
     Py_ssize_t deleted = PyLong_AsSsize_t(FIELD(block, open_block, deleted)), elements = PyList_GET_SIZE(args[0]) - first;
-    Py_ssize_t added = PyLong_AsSsize_t(FIELD(self, stream_value, entries_added)); /* XSETID may set it to anything */
+    Py_ssize_t added = PyLong_AsSsize_t(FIELD(self, stream_value, entries_added)); /* XSETID can set any value */
     Id id;
     if (PyErr_Occurred() || added == PY_SSIZE_T_MAX || first < 0 || elements < 0 || !PyList_CheckExact(ids) || !PyList_CheckExact(entries)
         || !next_id(FIELD(self, stream_value, last_id), args[2], &id)) {
@@ -408,7 +412,7 @@ PyObject *stream_value_add(PyObject *self, PyObject *const *args, Py_ssize_t cou
     for (Py_ssize_t i = 0; entry != NULL && i < elements; i++) {
         PyTuple_SET_ITEM(entry, i, Py_NewRef(PyList_GET_ITEM(args[0], first + i)));
     }
-    /* In the millisecond of the block's ID, or a few seconds later, an entry takes less. */
+    /* An ID close to the block's ID has shorter deltas. */
     Id block_id;
     bool is_near = read_id(FIELD(block, open_block, id), &block_id) && id.ms - block_id.ms < NEAR
         && id.sequence - block_id.sequence < NEAR;

@@ -1,9 +1,8 @@
-/* Table's work on single entries, and on its partitions (node/values/table.py). Plain: its lists are what they should
-   be, and the key is bytes. */
+/* Operations on mappings, and the fast paths of Table (node/values/table.py). They require bytes keys. */
 
 #include "native.h"
 
-/* A table whose lists are as they should be, opened. */
+/* A validated view of a Table's slots. */
 typedef struct {
     PyObject *self, *partitions, *depths;
     Py_ssize_t mask;
@@ -26,7 +25,7 @@ static bool open_table(PyObject *self, Opened *table) {
     return PyList_GET_SIZE(table->partitions) == table->mask + 1 && PyList_GET_SIZE(table->depths) == table->mask + 1;
 }
 
-/* How many bits of the hash select that partition; -1 where the table has no such depth. */
+/* Return the number of hash bits that select a partition, or -1 if it is invalid. */
 static long depth_of(const Opened *table, Py_ssize_t index) {
     PyObject *depth = PyList_GET_ITEM(table->depths, index);
     long bits = PyLong_CheckExact(depth) ? PyLong_AsLong(depth) : -1;
@@ -38,7 +37,7 @@ static CompactDict *partition_at(const Opened *table, Py_ssize_t index) {
     return is_compact(partition) ? (CompactDict *)partition : NULL;
 }
 
-/* Where the key's partition is; -1 where that is not plain. */
+/* Return the index of the key's partition, or -1 if the fast path does not apply. */
 static Py_ssize_t index_of(const Opened *table, PyObject *key) {
     Py_ssize_t index = PyBytes_CheckExact(key) ? PyObject_Hash(key) & table->mask : -1;
     return index >= 0 && partition_at(table, index) != NULL ? index : -1;
@@ -64,7 +63,7 @@ Py_ssize_t native_mapping_size(PyObject *mapping) {
     return size != NULL && PyLong_CheckExact(size) ? PyLong_AsSsize_t(size) : -1;
 }
 
-/* -- walking */
+/* -- Iteration */
 
 bool native_entries_of(PyObject *mapping, Entries *entries) {
     Opened table;
@@ -75,7 +74,7 @@ bool native_entries_of(PyObject *mapping, Entries *entries) {
     return true;
 }
 
-/* Each partition once: it has as many places as its depth leaves bits. */
+/* A partition appears at several indexes. Visit it only at the lowest one. */
 static bool next_partition(Entries *entries) {
     Opened table;
     if (!IS(entries->mapping, table) || !open_table(entries->mapping, &table)) {
@@ -126,9 +125,9 @@ bool native_next_entry(Entries *entries, Entry *entry) {
     return true;
 }
 
-/* -- splitting and merging */
+/* -- Splitting and merging */
 
-/* Put the partition in the place of all partitions whose hashes end in these `depth` bits. */
+/* Install a partition at every index whose low `depth` bits equal `first`. */
 static int place(const Opened *table, Py_ssize_t first, long depth, PyObject *partition) {
     PyObject *bits = PyLong_FromLong(depth);
     if (bits == NULL) {
@@ -146,7 +145,7 @@ static int place(const Opened *table, Py_ssize_t first, long depth, PyObject *pa
     return 0;
 }
 
-/* Twice as many places, each partition in two of them. */
+/* Double the directory. Every partition then appears twice as often. */
 static int widen(Opened *table) {
     Py_ssize_t size = table->mask + 1;
     if (PyList_SetSlice(table->partitions, size, size, table->partitions) < 0
@@ -162,7 +161,6 @@ static int widen(Opened *table) {
     return 0;
 }
 
-/* Table._split. */
 static int split(Opened *table, Py_ssize_t index) {
     long depth = depth_of(table, index);
     CompactDict *old = partition_at(table, index);
@@ -186,7 +184,6 @@ static int split(Opened *table, Py_ssize_t index) {
     return result;
 }
 
-/* Table._merge. */
 static int merge(Opened *table, Py_ssize_t index) {
     long depth = depth_of(table, index);
     if (depth <= 0) {
@@ -208,7 +205,7 @@ static int merge(Opened *table, Py_ssize_t index) {
     return result;
 }
 
-/* An entry came into the key's partition. -1 with an exception. */
+/* Count a new entry, and split its partition if it is too large. */
 static int grew(PyObject *mapping, PyObject *key) {
     Opened table;
     if (native_add(&FIELD(mapping, table, _size), 1) < 0) {
@@ -218,11 +215,11 @@ static int grew(PyObject *mapping, PyObject *key) {
     return index < 0 || partition_at(&table, index)->size <= constants.PARTITION_MAX_ENTRIES ? 0 : split(&table, index);
 }
 
-/* -- making one of a dict */
+/* -- Conversion to a Table */
 
 typedef struct { PyObject *key, *value; } Pair;
 
-/* Where the pairs of each partition end, by counting them; `ends` is all zeros before. False where that isn't plain. */
+/* Compute where each partition's pairs end. `ends` must be zeroed. Returns false if the fast path does not apply. */
 static bool count_pairs(const Opened *table, PyObject *entries, Py_ssize_t *ends) {
     PyObject *key, *value;
     for (Py_ssize_t at = 0; PyDict_Next(entries, &at, &key, &value);) {
@@ -238,7 +235,7 @@ static bool count_pairs(const Opened *table, PyObject *entries, Py_ssize_t *ends
     return true;
 }
 
-/* One partition after the other, so that the processor's cache holds the one that grows. */
+/* Fill one partition at a time, so that it stays in the CPU cache. */
 static int fill(const Opened *table, PyObject *entries, Pair *pairs, Py_ssize_t *ends) {
     Py_ssize_t size = PyDict_GET_SIZE(entries);
     Pair pair;
@@ -257,7 +254,7 @@ static int fill(const Opened *table, PyObject *entries, Pair *pairs, Py_ssize_t 
     return 0;
 }
 
-/* The same for a slot's entries, which keep their notes. */
+/* Fill from a hash slot's CompactDict, preserving LRU/LFU metadata. */
 static PyObject *fill_from_slot(const Opened *table, const CompactDict *slot) {
     for (size_t at = 0; at < slot->size; at++) {
         Entry entry = native_compact_at(slot, at);
@@ -291,7 +288,7 @@ PyObject *table__fill(PyObject *self, PyObject *entries) {
     return failed < 0 ? NULL : Py_NewRef(Py_None);
 }
 
-/* -- single entries */
+/* -- Single entries */
 
 PyObject *native_mapping_get(PyObject *mapping, PyObject *key, bool *plain) {
     Entry entry;
@@ -435,9 +432,9 @@ PyObject *table_pop(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     return value;
 }
 
-/* -- drawing */
+/* -- Random sampling */
 
-/* SplitMix64: the next of a row of numbers that `state` began. */
+/* SplitMix64. */
 static uint64_t next_random(uint64_t *state) {
     uint64_t mixed = *state += 0x9E3779B97F4A7C15u;
     mixed = (mixed ^ (mixed >> 30)) * 0xBF58476D1CE4E5B9u;
@@ -445,13 +442,13 @@ static uint64_t next_random(uint64_t *state) {
     return mixed ^ (mixed >> 31);
 }
 
-/* A number from 0 to below - 1, below < 2**32. */
+/* Return a number in [0, below). `below` must be less than 2**32. */
 static uint64_t next_below(uint64_t *state, uint64_t below) {
     return (next_random(state) >> 32) * below >> 32;
 }
 
-/* Table.random_key's rejection sampling: a partition with the probability that its size calls for; NULL where that is
-   not plain. */
+/* Pick a partition with probability proportional to its size, by rejection sampling. Returns NULL if the fast path does
+   not apply. */
 static CompactDict *draw_partition(const Opened *table, Py_ssize_t size, uint64_t *state) {
     uint64_t bound = constants.SAMPLE_BOUND_FACTOR * (uint64_t)size;
     while (true) {

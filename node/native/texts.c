@@ -1,9 +1,9 @@
-/* The elements of collections, one after the other, whatever these are held in: dicts and Tables, the msgpack of what is
-   at rest (node/values/packed.py), the deque of a list and the blocks in it (node/values/list_blocks.py). */
+/* Iteration over a collection's elements in any representation: a dict or Table, a packed value
+   (node/values/packed.py), or a list's deque with its packed blocks (node/values/list_blocks.py). */
 
 #include "rdb.h"
 
-/* -- msgpack */
+/* -- Packed values (msgpack) */
 
 static uint64_t take_big_endian(const unsigned char **at, int width) {
     uint64_t number = 0;
@@ -13,7 +13,7 @@ static uint64_t take_big_endian(const unsigned char **at, int width) {
     return number;
 }
 
-/* The element's first byte, and how many bytes of a number behind it: what it says, -1 where that kind isn't among them. */
+/* Read a msgpack header of the given type and return its count, or -1 for another type. */
 static int64_t take_header(Packed *packed, unsigned small, unsigned small_bits, unsigned large) {
     if (packed->at >= packed->end) {
         return -1;
@@ -71,9 +71,9 @@ bool native_texts_of_packed(Texts *texts, Text packed) {
     return open_packed(&texts->packed, (Text){packed.data + 1, packed.size - 1});
 }
 
-/* -- mappings and deques */
+/* -- Mappings and deques */
 
-/* A string as its text; of anything else, `data` is NULL. */
+/* Return the entry's value. `data` is NULL if it is not a string. */
 static Text string_of(const Entry *entry) {
     return !native_is_string(entry) ? (Text){NULL, 0} : entry->kind == HELD_TEXT ? entry->text : text_of(entry->object);
 }
