@@ -98,10 +98,10 @@ static PyObject *combine_bits(PyObject *module, PyObject *args) {
     }
     Py_ssize_t count = PyList_GET_SIZE(values);
     bool has_first = operation == DIFF || operation == DIFF1 || operation == ANDOR;
-    PyObject *made = PyByteArray_FromStringAndSize(NULL, all);
+    PyObject *created = PyByteArray_FromStringAndSize(NULL, all);
     unsigned char *twice = operation == ONE ? PyMem_Calloc((size_t)all + 1, 1) : NULL;
-    int failed = made == NULL || (operation == ONE && twice == NULL) || operation < 0 || operation >= OPERATIONS || count == 0;
-    unsigned char *to = failed ? NULL : (unsigned char *)PyByteArray_AS_STRING(made);
+    int failed = created == NULL || (operation == ONE && twice == NULL) || operation < 0 || operation >= OPERATIONS || count == 0;
+    unsigned char *to = failed ? NULL : (unsigned char *)PyByteArray_AS_STRING(created);
     if (!failed) {
         memset(to, 0, (size_t)all);
     }
@@ -129,17 +129,16 @@ static PyObject *combine_bits(PyObject *module, PyObject *args) {
     }
     PyMem_Free(twice);
     if (failed) {
-        Py_CLEAR(made);
+        Py_CLEAR(created);
         if (!PyErr_Occurred()) {
-            PyErr_SetString(PyExc_ValueError, "combine_bits(operation, values, size)");
+            PyErr_SetString(PyExc_ValueError, "expected combine_bits(operation, values, size)");
         }
     }
-    return made;
+    return created;
 }
 
 PyMethodDef native_bits_functions[] = {
-    {"combine_bits", combine_bits, METH_VARARGS,
-     "combine_bits(operation, values, size) -> what BITOP makes of them; operations are numbered as in node/values/bits.py."},
-    {"count_ones", count_ones, METH_O, "count_ones(b\"\\x07\") -> 3: how many bits are set."},
+    {"combine_bits", combine_bits, METH_VARARGS},
+    {"count_ones", count_ones, METH_O},
     {NULL},
 };

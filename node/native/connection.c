@@ -8,7 +8,7 @@
 #include <sys/socket.h>
 
 /* Call a method and steal the reference to its argument. Returns NULL if the argument is NULL. */
-static PyObject *call_taking(PyObject *self, PyObject *name, PyObject *argument) {
+static PyObject *call_stealing(PyObject *self, PyObject *name, PyObject *argument) {
     PyObject *result = argument == NULL ? NULL : native_call(self, name, argument, NULL);
     Py_XDECREF(argument);
     return result;
@@ -24,11 +24,11 @@ int native_file_descriptor(PyObject *self) {
 }
 
 /* Whether new input can be run immediately. */
-static bool reads_plainly(PyObject *self) {
+static bool can_read_fast(PyObject *self) {
     PyObject *client = FIELD(self, connection, client);
     PyObject *parser = FIELD(self, connection, parser);
     PyObject *queued = FIELD(self, connection, queued);
-    if (!IS(client, client) || !is_unguarded(FIELD(client, client, flags)) || !IS(parser, parser) || queued == NULL
+    if (!IS(client, client) || !has_no_special_flags(FIELD(client, client, flags)) || !IS(parser, parser) || queued == NULL
         || PyObject_Size(queued) != 0) {
         PyErr_Clear();
         return false;
@@ -44,28 +44,28 @@ static bool is_between_commands(PyObject *parser) {
 }
 
 /* Return the current iteration if it belongs to this connection's reactor and statistics, else NULL. */
-static Round *round_of(PyObject *self) {
-    Round *round = native_round;
-    if (round == NULL || round->reactor != FIELD(self, connection, reactor)) {
+static Iteration *current_iteration(PyObject *self) {
+    Iteration *iteration = native_iteration;
+    if (iteration == NULL || iteration->reactor != FIELD(self, connection, reactor)) {
         return NULL;
     }
     PyObject *stats = FIELD(self, connection, stats);
-    if (round->stats == NULL) {
-        round->stats = Py_NewRef(stats);
+    if (iteration->stats == NULL) {
+        iteration->stats = Py_NewRef(stats);
     }
-    return round->stats == stats ? round : NULL;
+    return iteration->stats == stats ? iteration : NULL;
 }
 
 static int count_read(PyObject *self, Py_ssize_t size) {
-    Round *round = round_of(self);
+    Iteration *iteration = current_iteration(self);
     PyObject *stats = FIELD(self, connection, stats);
     PyObject *now_ms = FIELD(FIELD(self, connection, clock), clock, now_ms);
     if (now_ms != NULL) {
         store(&FIELD(FIELD(self, connection, client), client, last_interaction_ms), Py_NewRef(now_ms));
     }
-    if (round != NULL) {
-        round->input_bytes += size;
-        round->reads++;
+    if (iteration != NULL) {
+        iteration->input_bytes += size;
+        iteration->reads++;
         return 0;
     }
     if (native_add(&FIELD(stats, stats, net_input_bytes), size) < 0) {
@@ -75,7 +75,7 @@ static int count_read(PyObject *self, Py_ssize_t size) {
 }
 
 /* Run commands on the connection's dispatcher, which may be a gateway's. Returns how many were run. */
-static Py_ssize_t run_by_runner(PyObject *self, PyObject *commands) {
+static Py_ssize_t dispatch(PyObject *self, PyObject *commands) {
     PyObject *runner = FIELD(self, connection, dispatcher), *client = FIELD(self, connection, client);
     if (IS(runner, dispatcher)) {
         return native_run(runner, client, commands);
@@ -89,7 +89,7 @@ static Py_ssize_t run_by_runner(PyObject *self, PyObject *commands) {
 /* Run commands that fit into one time slice, and adapt the slice size. Returns how many were run. */
 static Py_ssize_t run_slice(PyObject *self, PyObject *commands, Py_ssize_t slice) {
     long long began = native_now_ns();
-    Py_ssize_t done = run_by_runner(self, commands);
+    Py_ssize_t done = dispatch(self, commands);
     long long took_ns = native_now_ns() - began;
     Py_ssize_t next = slice;
     if (took_ns > constants.BATCH_NS) {
@@ -111,7 +111,7 @@ static int run(PyObject *self, PyObject *commands) {
         return -1;
     }
     if (count == 1) {
-        done = run_by_runner(self, commands);
+        done = dispatch(self, commands);
     } else if (count <= slice) {
         done = run_slice(self, commands, slice);
     } else {
@@ -123,24 +123,24 @@ static int run(PyObject *self, PyObject *commands) {
         return -1;
     }
     if (done < count) {
-        PyObject *told = call_taking(self, name__left, PyList_GetSlice(commands, done, count));
-        Py_XDECREF(told);
-        return told == NULL ? -1 : 0;
+        PyObject *returned = call_stealing(self, name__left, PyList_GetSlice(commands, done, count));
+        Py_XDECREF(returned);
+        return returned == NULL ? -1 : 0;
     }
     return 0;
 }
 
 /* Send the connection's output at the end of the iteration. */
-static int native_schedule(PyObject *self) {
+static int schedule_flush(PyObject *self) {
     PyObject *out = FIELD(FIELD(self, connection, client), client, out);
     bool is_pending = out != NULL && PyByteArray_CheckExact(out) && PyByteArray_GET_SIZE(out) > 0;
     if (FIELD(self, connection, closed) == Py_True
         || (!is_pending && FIELD(self, connection, close_after_reply) != Py_True)) {
         return 0;
     }
-    Round *round = round_of(self);
-    if (round != NULL && round->count < ROUND_MAX_READY && !round->is_flushing) {
-        round->ready[round->count++] = Py_NewRef(self);
+    Iteration *iteration = current_iteration(self);
+    if (iteration != NULL && iteration->count < EVENTS_MAX && !iteration->is_flushing) {
+        iteration->ready[iteration->count++] = Py_NewRef(self);
         return 0;
     }
     PyObject *reactor = FIELD(self, connection, reactor);
@@ -148,13 +148,13 @@ static int native_schedule(PyObject *self) {
     if (FIELD(reactor, reactor, _working) == Py_True && pending != NULL && PyDict_CheckExact(pending)) {
         return PyDict_SetItem(pending, self, Py_None);
     }
-    PyObject *told = native_call(reactor, name_schedule, self, NULL);
-    Py_XDECREF(told);
-    return told == NULL ? -1 : 0;
+    PyObject *returned = native_call(reactor, name_schedule, self, NULL);
+    Py_XDECREF(returned);
+    return returned == NULL ? -1 : 0;
 }
 
 /* Hand parsed commands to Python, which enforces the query buffer limit and handles protocol errors. */
-static PyObject *received(PyObject *self, PyObject *commands, Py_ssize_t size) {
+static PyObject *hand_to_python(PyObject *self, PyObject *commands, Py_ssize_t size) {
     PyObject *count = PyLong_FromSsize_t(size);
     PyObject *result = count == NULL ? NULL : native_call(self, name__received, commands, count);
     Py_XDECREF(count);
@@ -162,14 +162,14 @@ static PyObject *received(PyObject *self, PyObject *commands, Py_ssize_t size) {
 }
 
 /* Handle end of input or an error from recv(). */
-static PyObject *nothing_received(PyObject *self, Py_ssize_t size, int error) {
+static PyObject *handle_no_data(PyObject *self, Py_ssize_t size, int error) {
     if (size == 0) {
         return native_call(self, name__read_end, NULL, NULL);
     }
     if (error == EAGAIN || error == EWOULDBLOCK || error == EINTR) {
         Py_RETURN_NONE;
     }
-    return call_taking(self, name__read_failed, PyLong_FromLong(error));
+    return call_stealing(self, name__read_failed, PyLong_FromLong(error));
 }
 
 /* Append the chunk's complete commands to `commands`, and return the number of bytes consumed. */
@@ -190,7 +190,7 @@ static int parse_rest(PyObject *self, PyObject *commands, const char *rest, Py_s
         Py_ssize_t pending = PyLong_AsSsize_t(FIELD(parser, parser, pending_bytes));
         return pending < 0 ? -1 : pending >= PENDING_FREE_BYTES;
     }
-    PyObject *more = end < 0 ? NULL : native_feed_strictly(parser, rest + end, size - end);
+    PyObject *more = end < 0 ? NULL : native_feed_strict(parser, rest + end, size - end);
     int failed = more == NULL || PyList_SetSlice(commands, PY_SSIZE_T_MAX, PY_SSIZE_T_MAX, more) < 0;
     Py_XDECREF(more);
     return failed ? -1 : 1;
@@ -198,21 +198,21 @@ static int parse_rest(PyObject *self, PyObject *commands, const char *rest, Py_s
 
 /* Run `commands` (stolen) and any commands in `rest`. `size` is the number of bytes read. `is_large` means that at
    least READ_CHUNK_BYTES of the first command had arrived earlier. */
-static PyObject *take(PyObject *self, PyObject *commands, const char *rest, Py_ssize_t rest_size, Py_ssize_t size,
-                      bool had_much) {
-    int is_unusual = rest_size > 0 ? parse_rest(self, commands, rest, rest_size) : 0;
+static PyObject *process_input(PyObject *self, PyObject *commands, const char *rest, Py_ssize_t rest_size, Py_ssize_t size,
+                      bool is_large) {
+    int needs_python = rest_size > 0 ? parse_rest(self, commands, rest, rest_size) : 0;
     PyObject *result = NULL;
-    if (had_much && is_unusual >= 0) {
-        PyObject *told = native_call(self, name__on_large_request, commands, NULL);
-        is_unusual = told == NULL ? -1 : is_unusual;
-        Py_XDECREF(told);
+    if (is_large && needs_python >= 0) {
+        PyObject *returned = native_call(self, name__on_large_request, commands, NULL);
+        needs_python = returned == NULL ? -1 : needs_python;
+        Py_XDECREF(returned);
     }
-    if (is_unusual > 0 || (is_unusual == 0 && !is_unguarded(FIELD(FIELD(self, connection, client), client, flags)))) {
-        result = received(self, commands, size);
-    } else if (is_unusual == 0) {
+    if (needs_python > 0 || (needs_python == 0 && !has_no_special_flags(FIELD(FIELD(self, connection, client), client, flags)))) {
+        result = hand_to_python(self, commands, size);
+    } else if (needs_python == 0) {
         Py_INCREF(self);
         int failed = count_read(self, size) < 0 || (PyList_GET_SIZE(commands) > 0 && run(self, commands) < 0)
-            || native_schedule(self) < 0;
+            || schedule_flush(self) < 0;
         Py_DECREF(self);
         result = failed ? NULL : Py_NewRef(Py_None);
     }
@@ -225,31 +225,31 @@ static PyObject *read_more(PyObject *self, int fd) {
     char chunk[CHUNK_LARGE_MAX_BYTES];
     PyObject *parser = FIELD(self, connection, parser);
     Py_ssize_t pending = PyLong_AsSsize_t(FIELD(parser, parser, pending_bytes));
-    Py_ssize_t most = pending < constants.READ_CHUNK_BYTES ? constants.READ_CHUNK_BYTES : constants.READ_CHUNK_LARGE_BYTES;
-    Received found = {.command = NULL};
+    Py_ssize_t limit = pending < constants.READ_CHUNK_BYTES ? constants.READ_CHUNK_BYTES : constants.READ_CHUNK_LARGE_BYTES;
+    LargeRead progress = {.command = NULL};
     if (native_has_large(parser)) {
-        if (native_receive_large(parser, fd, chunk, most, &found) < 0) {
+        if (native_receive_large(parser, fd, chunk, limit, &progress) < 0) {
             return NULL;
         }
     } else {
-        found.size = found.behind = recv(fd, chunk, (size_t)most, MSG_DONTWAIT);
+        progress.size = progress.extra_bytes = recv(fd, chunk, (size_t)limit, MSG_DONTWAIT);
     }
-    if (found.size <= 0) {
-        return nothing_received(self, found.size, errno);
+    if (progress.size <= 0) {
+        return handle_no_data(self, progress.size, errno);
     }
     PyObject *commands = PyList_New(0);
-    if (commands == NULL || (found.command != NULL && PyList_Append(commands, found.command) < 0)) {
+    if (commands == NULL || (progress.command != NULL && PyList_Append(commands, progress.command) < 0)) {
         Py_CLEAR(commands);
     }
-    Py_XDECREF(found.command);
-    return commands == NULL ? NULL : take(self, commands, chunk, found.behind, found.size,
-                                            most == constants.READ_CHUNK_LARGE_BYTES);
+    Py_XDECREF(progress.command);
+    return commands == NULL ? NULL : process_input(self, commands, chunk, progress.extra_bytes, progress.size,
+                                            limit == constants.READ_CHUNK_LARGE_BYTES);
 }
 
-bool native_receive(PyObject *self, Transfer *input) {
+bool native_receive(PyObject *self, ReadResult *input) {
     input->connection = self;
     input->fd = native_file_descriptor(self);
-    if (input->fd < 0 || !reads_plainly(self) || !is_between_commands(FIELD(self, connection, parser))) {
+    if (input->fd < 0 || !can_read_fast(self) || !is_between_commands(FIELD(self, connection, parser))) {
         return false;
     }
     Py_ssize_t size = recv(input->fd, input->data, (size_t)constants.READ_CHUNK_BYTES, MSG_DONTWAIT);
@@ -257,7 +257,7 @@ bool native_receive(PyObject *self, Transfer *input) {
     return true;
 }
 
-PyObject *native_parse_input(const Transfer *input, Py_ssize_t *end) {
+PyObject *native_parse_input(const ReadResult *input, Py_ssize_t *end) {
     PyObject *commands = input->done > 0 ? PyList_New(0) : NULL;
     *end = commands == NULL ? -1 : parse(input->connection, commands, input->data, input->done);
     if (*end < 0) {
@@ -266,7 +266,7 @@ PyObject *native_parse_input(const Transfer *input, Py_ssize_t *end) {
     return commands;
 }
 
-PyObject *native_received(const Transfer *input, PyObject *commands, Py_ssize_t end) {
+PyObject *native_run_input(const ReadResult *input, PyObject *commands, Py_ssize_t end) {
     PyObject *self = input->connection;
     PyObject *flags = FIELD(FIELD(self, connection, client), client, flags);
     if (FIELD(self, connection, closed) == Py_True || (!is_zero(flags) && (PyLong_AsLong(flags) & constants.CLIENT_CLOSING))) {
@@ -274,22 +274,22 @@ PyObject *native_received(const Transfer *input, PyObject *commands, Py_ssize_t 
         Py_RETURN_NONE;
     }
     if (input->done <= 0) {
-        return nothing_received(self, input->done, (int)-input->done);
+        return handle_no_data(self, input->done, (int)-input->done);
     }
     if (commands == NULL && (commands = native_parse_input(input, &end)) == NULL) {
         return NULL;
     }
-    return take(self, commands, input->data + end, input->done - end, input->done, false);
+    return process_input(self, commands, input->data + end, input->done - end, input->done, false);
 }
 
 PyObject *native_on_readable(PyObject *self) {
     char chunk[CHUNK_MAX_BYTES];
-    Transfer input = {.data = chunk};
+    ReadResult input = {.data = chunk};
     if (native_receive(self, &input)) {
-        return native_received(&input, NULL, 0);
+        return native_run_input(&input, NULL, 0);
     }
-    return input.fd >= 0 && reads_plainly(self) ? read_more(self, input.fd)
-                                                : native_apply(ORIGINAL(connection_on_readable), self, NULL, NULL);
+    return input.fd >= 0 && can_read_fast(self) ? read_more(self, input.fd)
+                                                : native_fallback(ORIGINAL(connection_on_readable), self, NULL, NULL);
 }
 
 /* Clear a pending OSError and return its errno. Returns 0, and leaves the exception set, for any other type. */
@@ -307,50 +307,50 @@ static int take_os_error(void) {
 }
 
 /* Read through the Python socket object. Used by subclasses such as TLS connections. */
-static PyObject *read_by_sock(PyObject *self) {
-    if (!reads_plainly(self) || !is_between_commands(FIELD(self, connection, parser))) {
-        return native_apply(ORIGINAL(connection_on_readable), self, NULL, NULL);
+static PyObject *read_via_python(PyObject *self) {
+    if (!can_read_fast(self) || !is_between_commands(FIELD(self, connection, parser))) {
+        return native_fallback(ORIGINAL(connection_on_readable), self, NULL, NULL);
     }
     PyObject *size = PyLong_FromSsize_t(constants.READ_CHUNK_BYTES);
     PyObject *data = size == NULL ? NULL : native_call(FIELD(self, connection, sock), name_recv, size, NULL);
     Py_XDECREF(size);
     if (data == NULL) {
         int error = take_os_error();
-        return error == 0 ? NULL : nothing_received(self, -1, error);
+        return error == 0 ? NULL : handle_no_data(self, -1, error);
     }
     PyObject *result = NULL;
     if (PyBytes_GET_SIZE(data) == 0) {
-        result = nothing_received(self, 0, 0);
+        result = handle_no_data(self, 0, 0);
     } else {
         PyObject *commands = PyList_New(0);
         result = commands == NULL ? NULL
-            : take(self, commands, PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), PyBytes_GET_SIZE(data), false);
+            : process_input(self, commands, PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), PyBytes_GET_SIZE(data), false);
     }
     Py_DECREF(data);
     return result;
 }
 
 PyObject *connection_on_readable(PyObject *self, PyObject *Py_UNUSED(ignored)) {
-    return IS(self, connection) ? native_on_readable(self) : read_by_sock(self);
+    return IS(self, connection) ? native_on_readable(self) : read_via_python(self);
 }
 
 /* Finish a flush. `sent` is the number of bytes sent, or -errno. */
 static PyObject *finish_flush(PyObject *self, PyObject *out, Py_ssize_t sent) {
     if (sent < 0) {
         if (sent != -EAGAIN && sent != -EWOULDBLOCK && sent != -EINTR) {
-            return call_taking(self, name__write_failed, PyLong_FromSsize_t(-sent));
+            return call_stealing(self, name__write_failed, PyLong_FromSsize_t(-sent));
         }
         sent = 0;
     }
     PyObject *client = FIELD(self, connection, client);
-    bool is_plain = PyByteArray_GET_SIZE(out) == sent && FIELD(self, connection, writing) == Py_False
+    bool is_done = PyByteArray_GET_SIZE(out) == sent && FIELD(self, connection, writing) == Py_False
         && FIELD(self, connection, close_after_reply) == Py_False && FIELD(client, client, replica) == Py_None;
-    if (!is_plain) {
-        return call_taking(self, name__sent, PyLong_FromSsize_t(sent));
+    if (!is_done) {
+        return call_stealing(self, name__sent, PyLong_FromSsize_t(sent));
     }
-    Round *round = round_of(self);
-    if (round != NULL) {
-        round->output_bytes += sent;
+    Iteration *iteration = current_iteration(self);
+    if (iteration != NULL) {
+        iteration->output_bytes += sent;
     } else if (native_add(&FIELD(FIELD(self, connection, stats), stats, net_output_bytes), sent) < 0) {
         return NULL;
     }
@@ -369,7 +369,7 @@ PyObject *connection_flush(PyObject *self, PyObject *Py_UNUSED(ignored)) {
     }
     int fd = native_file_descriptor(self);
     if (size <= 0 || fd < 0 || FIELD(self, connection, closed) != Py_False || !IS(FIELD(self, connection, stats), stats)) {
-        return native_apply(ORIGINAL(connection_flush), self, NULL, NULL);
+        return native_fallback(ORIGINAL(connection_flush), self, NULL, NULL);
     }
     if (IS(self, connection)) {
         Py_ssize_t sent = send(fd, PyByteArray_AS_STRING(out), (size_t)size, MSG_DONTWAIT | MSG_NOSIGNAL);

@@ -52,7 +52,6 @@ static PyObject *note_crashes(PyObject *Py_UNUSED(module), PyObject *args) {
 }
 
 PyMethodDef native_crash_functions[] = {
-    {"note_crashes", note_crashes, METH_VARARGS,
-     "note_crashes(fd, text): a signal that ends the process writes that, and its number."},
+    {"note_crashes", note_crashes, METH_VARARGS},
     {NULL, NULL, 0, NULL},
 };

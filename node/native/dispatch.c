@@ -10,7 +10,7 @@ typedef struct {
     PyObject *dispatcher, *client, *keyspace, *journal, *out;
     PyObject *user, *commands; /* owned: the client's user, and that user's command table or NULL */
     const char *served; /* one flag per hash slot; NULL outside cluster mode */
-    PyObject *timed;    /* borrowed: the command whose statistics are being accumulated, or NULL */
+    PyObject *measured;    /* borrowed: the command whose statistics are being accumulated, or NULL */
     Py_ssize_t counted; /* its completed calls */
     Py_ssize_t done;
     long long spent_ns; /* their total duration */
@@ -18,121 +18,121 @@ typedef struct {
     long long slow_ns;  /* latency and reply-size thresholds for the command logs */
     Py_ssize_t reply_max_bytes;
     PyObject *last_name, *last_command; /* borrowed: the result of the last lookup */
-} Run;
+} Batch;
 
-bool native_takes(PyObject *command, Py_ssize_t count) {
+bool native_accepts_arity(PyObject *command, Py_ssize_t count) {
     PyObject *subcommands = FIELD(command, command, subcommands);
     return subcommands != NULL && PyDict_CheckExact(subcommands) && PyDict_GET_SIZE(subcommands) == 0
-        && count >= number(FIELD(command, command, args_min), PY_SSIZE_T_MAX)
-        && count <= number(FIELD(command, command, args_max), -1);
+        && count >= int_or(FIELD(command, command, args_min), PY_SSIZE_T_MAX)
+        && count <= int_or(FIELD(command, command, args_max), -1);
 }
 
 /* Return the command (borrowed) if it can run immediately, or NULL if it needs the full admission checks. Never
    raises. */
-static PyObject *ordinary(Run *run, PyObject *args) {
+static PyObject *lookup_command(Batch *batch, PyObject *args) {
     PyObject *name = PyList_GET_ITEM(args, 0);
     PyObject *command;
-    if (name == run->last_name) {
-        command = run->last_command;
+    if (name == batch->last_name) {
+        command = batch->last_command;
     } else {
-        command = run->commands != NULL ? PyDict_GetItemWithError(run->commands, name) : NULL;
+        command = batch->commands != NULL ? PyDict_GetItemWithError(batch->commands, name) : NULL;
         if (!IS(command, command)) {
             PyErr_Clear();
             return NULL;
         }
     }
-    if (!is_unguarded(FIELD(run->client, client, flags))) {
+    if (!has_no_special_flags(FIELD(batch->client, client, flags))) {
         return NULL;
     }
-    Py_ssize_t check_mask = number(FIELD(command, command, check_mask), -1);
-    PyObject *closed = FIELD(run->dispatcher, dispatcher, check_mask);
-    if (!is_zero(closed) && (check_mask & number(closed, -1))) {
+    Py_ssize_t check_mask = int_or(FIELD(command, command, check_mask), -1);
+    PyObject *active_checks = FIELD(batch->dispatcher, dispatcher, check_mask);
+    if (!is_zero(active_checks) && (check_mask & int_or(active_checks, -1))) {
         return NULL;
     }
-    if (!native_takes(command, PyList_GET_SIZE(args))) {
+    if (!native_accepts_arity(command, PyList_GET_SIZE(args))) {
         return NULL;
     }
-    if (run->served != NULL && (check_mask & constants.CHECK_KEYS)) {
+    if (batch->served != NULL && (check_mask & constants.CHECK_KEYS)) {
         int slot = slot_of(command, args);
-        if (slot < 0 || !run->served[slot]) {
+        if (slot < 0 || !batch->served[slot]) {
             return NULL;
         }
     }
-    if (!may_use_keys(run->user, command, args)) {
+    if (!may_use_keys(batch->user, command, args)) {
         return NULL;
     }
-    run->last_name = name;
-    run->last_command = command;
+    batch->last_name = name;
+    batch->last_command = command;
     return command;
 }
 
 /* Caches the value of an int that rarely changes, to avoid a cache miss. */
 typedef struct {
-    PyObject *number;
+    PyObject *int_or;
     Py_ssize_t value;
-} Known;
+} CachedInt;
 
-static inline Py_ssize_t known_number(Known *known, PyObject *slot) {
-    if (known->number != slot) {
-        known->value = number(slot, PY_SSIZE_T_MAX);
-        store(&known->number, Py_XNewRef(slot));
+static inline Py_ssize_t cached_int(CachedInt *cache, PyObject *slot) {
+    if (cache->int_or != slot) {
+        cache->value = int_or(slot, PY_SSIZE_T_MAX);
+        store(&cache->int_or, Py_XNewRef(slot));
     }
-    return known->value;
+    return cache->value;
 }
 
-static void read_limits(Run *run) {
-    static Known slow_ns, reply_max_bytes;
-    run->slow_ns = known_number(&slow_ns, FIELD(run->dispatcher, dispatcher, slow_ns));
-    run->reply_max_bytes = known_number(&reply_max_bytes, FIELD(run->dispatcher, dispatcher, reply_max_bytes));
+static void read_limits(Batch *batch) {
+    static CachedInt slow_ns, reply_max_bytes;
+    batch->slow_ns = cached_int(&slow_ns, FIELD(batch->dispatcher, dispatcher, slow_ns));
+    batch->reply_max_bytes = cached_int(&reply_max_bytes, FIELD(batch->dispatcher, dispatcher, reply_max_bytes));
 }
 
 /* Add the accumulated statistics to the previous command, and start accumulating for `command`. */
-static int change_timed(Run *run, PyObject *command) {
-    PyObject *before = run->timed;
-    if (before != NULL && (run->counted != 0 || run->spent_ns != 0)
-        && (native_add(&FIELD(before, command, calls), run->counted) < 0
-            || native_add(&FIELD(before, command, nanoseconds), run->spent_ns) < 0)) {
+static int switch_measured(Batch *batch, PyObject *command) {
+    PyObject *before = batch->measured;
+    if (before != NULL && (batch->counted != 0 || batch->spent_ns != 0)
+        && (native_add(&FIELD(before, command, calls), batch->counted) < 0
+            || native_add(&FIELD(before, command, nanoseconds), batch->spent_ns) < 0)) {
         return -1;
     }
-    run->timed = command;
-    run->counted = 0;
-    run->spent_ns = 0;
+    batch->measured = command;
+    batch->counted = 0;
+    batch->spent_ns = 0;
     return 0;
 }
 
-int native_stood_out(PyObject *dispatcher, PyObject *client, PyObject *command, PyObject *args, long long took_ns,
+int native_log_slow_command(PyObject *dispatcher, PyObject *client, PyObject *command, PyObject *args, long long took_ns,
                      PyObject *reply) {
     PyObject *took = PyLong_FromLongLong(took_ns);
     PyObject *stack[] = {dispatcher, client, command, args, took, reply};
-    PyObject *told = took == NULL ? NULL : PyObject_VectorcallMethod(name_log_slow_command, stack, 6, NULL);
+    PyObject *returned = took == NULL ? NULL : PyObject_VectorcallMethod(name_log_slow_command, stack, 6, NULL);
     Py_XDECREF(took);
-    Py_XDECREF(told);
-    return told == NULL ? -1 : 0;
+    Py_XDECREF(returned);
+    return returned == NULL ? -1 : 0;
 }
 
 /* Record a call. A blocked command is counted when it completes, and a rejected one is not counted. */
-static int count_call(Run *run, PyObject *args, PyObject *reply) {
-    long long now = native_now_ns(), took_ns = now - run->began;
+static int count_call(Batch *batch, PyObject *args, PyObject *reply) {
+    long long now = native_now_ns(), took_ns = now - batch->began;
     Py_ssize_t size = PyBytes_GET_SIZE(reply);
-    run->began = now;
-    if (run->timed == NULL) {
+    batch->began = now;
+    if (batch->measured == NULL) {
         return 0;
     }
-    if (size == 0 && FIELD(run->client, client, blocked) != Py_None) {
+    if (size == 0 && FIELD(batch->client, client, blocked) != Py_None) {
         return 0;
     }
-    run->spent_ns += took_ns;
-    run->counted++;
-    if (native_count_time(run->timed, took_ns) < 0) {
+    batch->spent_ns += took_ns;
+    batch->counted++;
+    if (native_record_latency(batch->measured, took_ns) < 0) {
         return -1;
     }
-    if (took_ns < run->slow_ns && size < run->reply_max_bytes) {
+    if (took_ns < batch->slow_ns && size < batch->reply_max_bytes) {
         return 0;
     }
-    return native_stood_out(run->dispatcher, run->client, run->timed, args, took_ns, reply);
+    return native_log_slow_command(batch->dispatcher, batch->client, batch->measured, args, took_ns, reply);
 }
 
-PyObject *native_raised(PyObject *dispatcher, PyObject *client, PyObject *command, PyObject *args) {
+PyObject *native_error_reply(PyObject *dispatcher, PyObject *client, PyObject *command, PyObject *args) {
     if (!PyErr_ExceptionMatches(PyExc_Exception)) {
         return NULL;
     }
@@ -144,22 +144,22 @@ PyObject *native_raised(PyObject *dispatcher, PyObject *client, PyObject *comman
 }
 
 /* Reload the user and the command table. The last command may have been AUTH or SELECT. */
-static void read_user(Run *run) {
-    store(&run->user, Py_NewRef(FIELD(run->client, client, user)));
-    store(&run->commands, Py_XNewRef(commands_of(run->client)));
-    run->last_name = NULL;
+static void read_user(Batch *batch) {
+    store(&batch->user, Py_NewRef(FIELD(batch->client, client, user)));
+    store(&batch->commands, Py_XNewRef(commands_of(batch->client)));
+    batch->last_name = NULL;
 }
 
 /* Run a command through the slow path, and return its reply. */
-static PyObject *admit(Run *run, PyObject *args) {
-    if (change_timed(run, NULL) < 0) {
+static PyObject *admit(Batch *batch, PyObject *args) {
+    if (switch_measured(batch, NULL) < 0) {
         return NULL;
     }
-    PyObject *reply = native_call(run->dispatcher, name__admit, run->client, args);
-    PyObject *command = FIELD(run->client, client, command);
-    run->timed = IS(command, command) ? command : NULL;
-    read_limits(run);
-    read_user(run);
+    PyObject *reply = native_call(batch->dispatcher, name__admit, batch->client, args);
+    PyObject *command = FIELD(batch->client, client, command);
+    batch->measured = IS(command, command) ? command : NULL;
+    read_limits(batch);
+    read_user(batch);
     return reply;
 }
 
@@ -169,41 +169,41 @@ static bool has_many_keys(PyObject *command, PyObject *args) {
         && !is_zero(FIELD(command, command, key_first));
 }
 
-static PyObject *call(Run *run, PyObject *command, PyObject *args) {
-    if (command != run->timed) {
-        if (change_timed(run, command) < 0) {
+static PyObject *call(Batch *batch, PyObject *command, PyObject *args) {
+    if (command != batch->measured) {
+        if (switch_measured(batch, command) < 0) {
             return NULL;
         }
         Py_INCREF(command);
-        store(&FIELD(run->client, client, command), command);
+        store(&FIELD(batch->client, client, command), command);
     }
     PyObject *function = FIELD(command, command, function);
     if (function == NULL) {
         PyErr_SetString(PyExc_AttributeError, "function");
         return NULL;
     }
-    PyObject *stack[] = {run->client, args};
+    PyObject *stack[] = {batch->client, args};
     native_ahead = (struct ahead){has_many_keys(command, args) ? args : NULL, 1};
     PyObject *reply = PyObject_Vectorcall(function, stack, 2, NULL);
     native_ahead.args = NULL;
-    return reply != NULL ? reply : native_raised(run->dispatcher, run->client, command, args);
+    return reply != NULL ? reply : native_error_reply(batch->dispatcher, batch->client, command, args);
 }
 
 /* Record the keys that a tracking client has read, and order the reply after pending pushes. Steals `reply`, and
    returns what remains to be appended. */
-static PyObject *tracked(Run *run, PyObject *args, PyObject *reply) {
-    PyObject *client = run->client, *tracking = FIELD(run->dispatcher, dispatcher, tracking);
-    PyObject *stack[] = {tracking, client, run->timed, args};
-    PyObject *told = PyObject_VectorcallMethod(name_remember, stack, 4, NULL);
-    if (told == NULL) {
+static PyObject *track_keys(Batch *batch, PyObject *args, PyObject *reply) {
+    PyObject *client = batch->client, *tracking = FIELD(batch->dispatcher, dispatcher, tracking);
+    PyObject *stack[] = {tracking, client, batch->measured, args};
+    PyObject *returned = PyObject_VectorcallMethod(name_remember, stack, 4, NULL);
+    if (returned == NULL) {
         Py_DECREF(reply);
         return NULL;
     }
-    Py_DECREF(told);
+    Py_DECREF(returned);
     PyObject *connection = FIELD(client, client, connection), *pushed = FIELD(client, client, pushed);
-    bool waits = PyList_GET_SIZE(pushed) != 0
+    bool has_pending_pushes = PyList_GET_SIZE(pushed) != 0
         || (IS(connection, connection) && PyObject_Size(FIELD(connection, connection, messages)) != 0);
-    if (!waits) {
+    if (!has_pending_pushes) {
         return reply;
     }
     PyObject *rest = native_call(client, name_answer, reply, NULL);
@@ -213,64 +213,64 @@ static PyObject *tracked(Run *run, PyObject *args, PyObject *reply) {
 
 /* Whether a write must reach journal subscribers or blocked clients. If not, discard what the handler asked to
    propagate. */
-static bool concerns(const Run *run) {
-    PyObject *ready = FIELD(run->keyspace, keyspace, ready);
-    if (FIELD(run->journal, journal, active) != Py_False || ready == NULL || !PyDict_CheckExact(ready)
+static bool needs_propagation(const Batch *batch) {
+    PyObject *ready = FIELD(batch->keyspace, keyspace, ready);
+    if (FIELD(batch->journal, journal, active) != Py_False || ready == NULL || !PyDict_CheckExact(ready)
         || PyDict_GET_SIZE(ready) != 0) {
         return true;
     }
-    if (FIELD(run->client, client, propagated) != Py_None) {
-        store(&FIELD(run->client, client, propagated), Py_NewRef(Py_None));
+    if (FIELD(batch->client, client, propagated) != Py_None) {
+        store(&FIELD(batch->client, client, propagated), Py_NewRef(Py_None));
     }
     return false;
 }
 
 static bool is_reply(PyObject *reply) {
     if (!PyBytes_CheckExact(reply)) {
-        PyErr_Format(PyExc_TypeError, "a reply is bytes, not %s", Py_TYPE(reply)->tp_name);
+        PyErr_Format(PyExc_TypeError, "reply must be bytes, not %s", Py_TYPE(reply)->tp_name);
         return false;
     }
     return true;
 }
 
 /* Run one command. Returns 1 if the batch must stop, else 0. */
-static int step(Run *run, PyObject *args) {
-    PyObject *dirty = FIELD(run->keyspace, keyspace, dirty);
+static int step(Batch *batch, PyObject *args) {
+    PyObject *dirty = FIELD(batch->keyspace, keyspace, dirty);
     Py_XINCREF(dirty); /* so that no other int can reuse its address */
-    PyObject *command = PyList_CheckExact(args) && PyList_GET_SIZE(args) > 0 ? ordinary(run, args) : NULL;
-    PyObject *reply = command == NULL ? admit(run, args) : call(run, command, args);
-    if (reply != NULL && command != NULL && !is_zero(FIELD(run->client, client, flags)) && run->timed == command) {
-        reply = tracked(run, args, reply);
+    PyObject *command = PyList_CheckExact(args) && PyList_GET_SIZE(args) > 0 ? lookup_command(batch, args) : NULL;
+    PyObject *reply = command == NULL ? admit(batch, args) : call(batch, command, args);
+    if (reply != NULL && command != NULL && !is_zero(FIELD(batch->client, client, flags)) && batch->measured == command) {
+        reply = track_keys(batch, args, reply);
     }
     if (reply == NULL) {
         Py_XDECREF(dirty);
         return -1;
     }
-    run->done++;
+    batch->done++;
     int result = 0;
-    if (native_is_changed(FIELD(run->keyspace, keyspace, dirty), dirty) && run->timed != NULL && concerns(run)) {
-        PyObject *told = native_changed(run->dispatcher, run->client, args);
-        result = told == NULL ? -1 : 0;
-        Py_XDECREF(told);
+    if (native_is_changed(FIELD(batch->keyspace, keyspace, dirty), dirty) && batch->measured != NULL && needs_propagation(batch)) {
+        PyObject *returned = native_propagate(batch->dispatcher, batch->client, args);
+        result = returned == NULL ? -1 : 0;
+        Py_XDECREF(returned);
     }
     Py_XDECREF(dirty);
     if (result == 0) {
-        result = is_reply(reply) ? count_call(run, args, reply) : -1;
+        result = is_reply(reply) ? count_call(batch, args, reply) : -1;
     }
     if (result == 0) {
         if (PyBytes_GET_SIZE(reply) != 0) {
-            result = native_append(run->out, PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply));
+            result = native_append(batch->out, PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply));
         } else {
-            result = (number(FIELD(run->client, client, flags), 0) & (constants.CLIENT_BLOCKED | constants.CLIENT_CLOSING)) != 0;
+            result = (int_or(FIELD(batch->client, client, flags), 0) & (constants.CLIENT_BLOCKED | constants.CLIENT_CLOSING)) != 0;
         }
     }
     Py_DECREF(reply);
     return result;
 }
 
-static int finish(Run *run) {
-    PyObject *client = run->client;
-    if (change_timed(run, NULL) < 0) {
+static int finish(Batch *batch) {
+    PyObject *client = batch->client;
+    if (switch_measured(batch, NULL) < 0) {
         return -1;
     }
     store(&FIELD(client, client, running), Py_NewRef(Py_False));
@@ -283,17 +283,17 @@ static int finish(Run *run) {
 
 /* Return the served-slot flags of the client's database, or NULL outside cluster mode. Any command can invalidate the
    pointer. */
-static const char *served_to(PyObject *client) {
-    static const char nothing[16384];
+static const char *served_slots(PyObject *client) {
+    static const char no_slots[16384];
     PyObject *served = FIELD(FIELD(client, client, db), database, served);
     if (served == Py_None) {
         return NULL;
     }
-    return PyByteArray_CheckExact(served) && PyByteArray_GET_SIZE(served) == sizeof nothing ? PyByteArray_AS_STRING(served) : nothing;
+    return PyByteArray_CheckExact(served) && PyByteArray_GET_SIZE(served) == sizeof no_slots ? PyByteArray_AS_STRING(served) : no_slots;
 }
 
 Py_ssize_t native_run(PyObject *dispatcher, PyObject *client, PyObject *commands) {
-    Run run = {
+    Batch batch = {
         .dispatcher = dispatcher,
         .client = client,
         .keyspace = FIELD(dispatcher, dispatcher, keyspace),
@@ -301,45 +301,45 @@ Py_ssize_t native_run(PyObject *dispatcher, PyObject *client, PyObject *commands
         .out = FIELD(client, client, out),
         .began = native_now_ns(),
     };
-    if (!IS(run.keyspace, keyspace) || !IS(run.journal, journal) || run.out == NULL
-        || !PyByteArray_CheckExact(run.out) || !PyList_CheckExact(commands)) {
-        PyErr_SetString(PyExc_TypeError, "run(client, commands) of a dispatcher that is set up");
+    if (!IS(batch.keyspace, keyspace) || !IS(batch.journal, journal) || batch.out == NULL
+        || !PyByteArray_CheckExact(batch.out) || !PyList_CheckExact(commands)) {
+        PyErr_SetString(PyExc_TypeError, "expected run(client, commands) on an initialized dispatcher");
         return -1;
     }
-    read_user(&run);
-    PyObject *kept[] = {run.keyspace, run.journal, run.out, client, commands};
-    for (size_t i = 0; i < Py_ARRAY_LENGTH(kept); i++) {
-        Py_INCREF(kept[i]);
+    read_user(&batch);
+    PyObject *owned[] = {batch.keyspace, batch.journal, batch.out, client, commands};
+    for (size_t i = 0; i < Py_ARRAY_LENGTH(owned); i++) {
+        Py_INCREF(owned[i]);
     }
     store(&FIELD(client, client, running), Py_NewRef(Py_True));
-    read_limits(&run);
+    read_limits(&batch);
     PyObject *outer = FIELD(dispatcher, dispatcher, caller);
     FIELD(dispatcher, dispatcher, caller) = Py_NewRef(client);
     int result = 0;
     for (Py_ssize_t i = 0; result == 0 && i < PyList_GET_SIZE(commands); i++) {
-        run.served = served_to(client);
+        batch.served = served_slots(client);
         if (i % PREFETCHED_KEYS == 0) {
             native_prefetch(FIELD(client, client, db), commands, i);
         }
         PyObject *args = Py_NewRef(PyList_GET_ITEM(commands, i));
-        result = step(&run, args);
+        result = step(&batch, args);
         Py_DECREF(args);
     }
     if (result >= 0) {
-        result = finish(&run);
+        result = finish(&batch);
     }
     store(&FIELD(dispatcher, dispatcher, caller), outer);
-    for (size_t i = 0; i < Py_ARRAY_LENGTH(kept); i++) {
-        Py_DECREF(kept[i]);
+    for (size_t i = 0; i < Py_ARRAY_LENGTH(owned); i++) {
+        Py_DECREF(owned[i]);
     }
-    Py_DECREF(run.user);
-    Py_XDECREF(run.commands);
-    return result < 0 ? -1 : run.done;
+    Py_DECREF(batch.user);
+    Py_XDECREF(batch.commands);
+    return result < 0 ? -1 : batch.done;
 }
 
 PyObject *dispatcher_run(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count != 2 || !IS(args[0], client)) {
-        PyErr_SetString(PyExc_TypeError, "run(client, commands)");
+        PyErr_SetString(PyExc_TypeError, "expected run(client, commands)");
         return NULL;
     }
     Py_ssize_t done = native_run(self, args[0], args[1]);
@@ -354,38 +354,38 @@ bool native_is_observed(PyObject *dispatcher) {
 /* Run a command inside a transaction or script. Python handles clients that track keys or suppress propagation. */
 PyObject *dispatcher_call(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     PyObject *client = count == 3 ? args[0] : NULL, *command = count == 3 ? args[1] : NULL;
-    Run run = {
+    Batch batch = {
         .dispatcher = self,
         .client = client,
         .keyspace = FIELD(self, dispatcher, keyspace),
         .journal = FIELD(self, dispatcher, journal),
-        .timed = command,
+        .measured = command,
         .began = native_now_ns(),
     };
-    if (!IS(client, client) || !IS(command, command) || !IS(run.keyspace, keyspace) || !IS(run.journal, journal)
+    if (!IS(client, client) || !IS(command, command) || !IS(batch.keyspace, keyspace) || !IS(batch.journal, journal)
         || FIELD(client, client, silent) != Py_False || FIELD(command, command, function) == NULL
-        || native_is_observed(self) || (number(FIELD(client, client, flags), 0) & constants.CLIENT_TRACKING)) {
-        return native_apply_all(ORIGINAL(dispatcher_call), self, args, count);
+        || native_is_observed(self) || (int_or(FIELD(client, client, flags), 0) & constants.CLIENT_TRACKING)) {
+        return native_fallback_args(ORIGINAL(dispatcher_call), self, args, count);
     }
     PyObject *outer = FIELD(client, client, command), *outer_caller = FIELD(self, dispatcher, caller); /* owned until restored below */
     FIELD(client, client, command) = Py_NewRef(command);
     FIELD(self, dispatcher, caller) = Py_NewRef(client);
-    PyObject *dirty = Py_XNewRef(FIELD(run.keyspace, keyspace, dirty));
+    PyObject *dirty = Py_XNewRef(FIELD(batch.keyspace, keyspace, dirty));
     PyObject *stack[] = {client, args[2]};
     PyObject *reply = PyObject_Vectorcall(FIELD(command, command, function), stack, 2, NULL);
     if (reply == NULL) {
-        reply = native_raised(self, client, command, args[2]);
+        reply = native_error_reply(self, client, command, args[2]);
     }
-    if (reply != NULL && native_is_changed(FIELD(run.keyspace, keyspace, dirty), dirty) && concerns(&run)) {
-        PyObject *told = native_changed(self, client, args[2]);
-        Py_XDECREF(told);
-        if (told == NULL) {
+    if (reply != NULL && native_is_changed(FIELD(batch.keyspace, keyspace, dirty), dirty) && needs_propagation(&batch)) {
+        PyObject *returned = native_propagate(self, client, args[2]);
+        Py_XDECREF(returned);
+        if (returned == NULL) {
             Py_CLEAR(reply);
         }
     }
     if (reply != NULL) {
-        read_limits(&run);
-        if (!is_reply(reply) || count_call(&run, args[2], reply) < 0 || change_timed(&run, NULL) < 0) {
+        read_limits(&batch);
+        if (!is_reply(reply) || count_call(&batch, args[2], reply) < 0 || switch_measured(&batch, NULL) < 0) {
             Py_CLEAR(reply);
         }
     }
@@ -405,7 +405,7 @@ static bool is_large(PyObject *args) {
 }
 
 /* Return the command (borrowed) if the script may run it without further checks, else NULL. */
-static PyObject *called(PyObject *runner, PyObject *args) {
+static PyObject *lookup_script_command(PyObject *runner, PyObject *args) {
     PyObject *dispatcher = FIELD(runner, runner, _dispatcher);
     if (FIELD(runner, runner, _plain) != Py_True || !IS(dispatcher, dispatcher)
         || !is_zero(FIELD(dispatcher, dispatcher, check_mask))) {
@@ -413,51 +413,51 @@ static PyObject *called(PyObject *runner, PyObject *args) {
     }
     PyObject *client = FIELD(runner, runner, _client), *user = FIELD(client, client, user);
     PyObject *commands = commands_of(client);
-    const char *served = served_to(client);
+    const char *served = served_slots(client);
     PyObject *command = commands != NULL ? PyDict_GetItemWithError(commands, PyList_GET_ITEM(args, 0)) : NULL;
     if (!IS(command, command) || FIELD(command, command, scriptable) != Py_True
-        || !native_takes(command, PyList_GET_SIZE(args)) || !may_use_keys(user, command, args) || is_large(args)) {
+        || !native_accepts_arity(command, PyList_GET_SIZE(args)) || !may_use_keys(user, command, args) || is_large(args)) {
         PyErr_Clear();
         return NULL;
     }
-    if (served != NULL && (number(FIELD(command, command, check_mask), 0) & constants.CHECK_KEYS)) {
+    if (served != NULL && (int_or(FIELD(command, command, check_mask), 0) & constants.CHECK_KEYS)) {
         int slot = slot_of(command, args);
-        bool is_free = FIELD(runner, runner, _keeps_slot) == Py_False || number(FIELD(runner, runner, _slot), -1) == slot;
-        return slot >= 0 && served[slot] && is_free ? command : NULL;
+        bool is_allowed = FIELD(runner, runner, _keeps_slot) == Py_False || int_or(FIELD(runner, runner, _slot), -1) == slot;
+        return slot >= 0 && served[slot] && is_allowed ? command : NULL;
     }
     return command;
 }
 
 /* Convert the pending exception to an error for the script. */
-static PyObject *broken(PyObject *runner) {
+static PyObject *script_error(PyObject *runner) {
     PyObject *error = native_take_error();
     PyObject *answer = native_call(runner, name__broken, error, NULL);
     Py_DECREF(error);
     return answer;
 }
 
-PyObject *native_decoded(PyObject *runner, PyObject *reply) {
+PyObject *native_decode_reply(PyObject *runner, PyObject *reply) {
     PyObject *answer = native_call(runner, name__decoded, reply, NULL);
-    return answer != NULL ? answer : broken(runner);
+    return answer != NULL ? answer : script_error(runner);
 }
 
-PyObject *native_answer(PyObject *runner, PyObject *args, bool *is_encoded) {
-    PyObject *command = called(runner, args), *answer = NULL;
+PyObject *native_script_call(PyObject *runner, PyObject *args, bool *is_encoded) {
+    PyObject *command = lookup_script_command(runner, args), *answer = NULL;
     if (command == NULL) {
         answer = native_call(runner, name__answer, args, NULL);
-        return answer != NULL ? answer : broken(runner);
+        return answer != NULL ? answer : script_error(runner);
     }
     if (FIELD(command, command, is_write) == Py_True) {
         store(&FIELD(runner, runner, _wrote), Py_NewRef(Py_True));
     }
     PyObject *stack[] = {FIELD(runner, runner, _client), command, args};
-    Py_ssize_t spent_ns = number(FIELD(command, command, nanoseconds), 0);
+    Py_ssize_t spent_ns = int_or(FIELD(command, command, nanoseconds), 0);
     PyObject *reply = dispatcher_call(FIELD(runner, runner, _dispatcher), stack, 3);
-    *is_encoded = reply != NULL && number(FIELD(command, command, nanoseconds), 0) - spent_ns <= constants.LONG_CALL_NS;
+    *is_encoded = reply != NULL && int_or(FIELD(command, command, nanoseconds), 0) - spent_ns <= constants.LONG_CALL_NS;
     if (reply == NULL || *is_encoded) {
-        return reply != NULL ? reply : broken(runner);
+        return reply != NULL ? reply : script_error(runner);
     }
     answer = native_call(runner, name__overdue, reply, NULL);
     Py_DECREF(reply);
-    return answer != NULL ? answer : broken(runner);
+    return answer != NULL ? answer : script_error(runner);
 }

@@ -35,7 +35,7 @@ static inline const char *content(PyObject *value, Py_ssize_t *size) {
         *size = PyByteArray_GET_SIZE(value);
         return PyByteArray_AS_STRING(value);
     }
-    PyErr_Format(PyExc_TypeError, "bytes are needed, not %s", Py_TYPE(value)->tp_name);
+    PyErr_Format(PyExc_TypeError, "expected bytes, not %s", Py_TYPE(value)->tp_name);
     return NULL;
 }
 
@@ -157,7 +157,7 @@ static inline void put_array(char *at, PyObject *const *item, Py_ssize_t count, 
     }
 }
 
-PyObject *native_encoded_array(PyObject *const *words, Py_ssize_t count) {
+PyObject *native_encode_array(PyObject *const *words, Py_ssize_t count) {
     Py_ssize_t size = array_size(words, count, NULL);
     PyObject *encoded = size < 0 ? NULL : PyBytes_FromStringAndSize(NULL, size);
     if (encoded != NULL) {
@@ -167,7 +167,7 @@ PyObject *native_encoded_array(PyObject *const *words, Py_ssize_t count) {
 }
 
 static PyObject *encoded_array(PyObject *values, PyObject *null) {
-    PyObject *items = PySequence_Fast(values, "a sequence of bytes is needed");
+    PyObject *items = PySequence_Fast(values, "expected a sequence of bytes");
     if (items == NULL) {
         return NULL;
     }
@@ -188,7 +188,7 @@ static PyObject *bulk_array(PyObject *module, PyObject *values) {
 
 static PyObject *nullable_array(PyObject *module, PyObject *const *args, Py_ssize_t count) {
     if (count != 2 || !PyBytes_CheckExact(args[1])) {
-        PyErr_SetString(PyExc_TypeError, "nullable_array(values, null)");
+        PyErr_SetString(PyExc_TypeError, "expected nullable_array(values, null)");
         return NULL;
     }
     return encoded_array(args[0], args[1]);
@@ -242,7 +242,7 @@ static PyObject *format_integral(PyObject *module, PyObject *number) {
 
 static PyObject *scored_integral(PyObject *module, PyObject *const *args, Py_ssize_t count) {
     if (count != 2) {
-        PyErr_SetString(PyExc_TypeError, "scored_integral(member, score)");
+        PyErr_SetString(PyExc_TypeError, "expected scored_integral(member, score)");
         return NULL;
     }
     Py_ssize_t member_size;
@@ -288,7 +288,7 @@ unsigned char *native_put_packed_header(unsigned char *at, size_t count, unsigne
 
 static PyObject *packed_text(PyObject *module, PyObject *values) {
     if (!PyList_CheckExact(values)) {
-        PyErr_SetString(PyExc_TypeError, "a list is needed");
+        PyErr_SetString(PyExc_TypeError, "expected a list");
         return NULL;
     }
     unsigned char header[PACKED_HEADER_MAX_BYTES];
@@ -297,7 +297,7 @@ static PyObject *packed_text(PyObject *module, PyObject *values) {
     for (Py_ssize_t i = 0; i < count; i++) {
         PyObject *value = PyList_GET_ITEM(values, i);
         if (!PyBytes_CheckExact(value) || PyBytes_GET_SIZE(value) > UINT32_MAX) {
-            PyErr_SetString(PyExc_TypeError, "bytes of less than 4 GB are needed");
+            PyErr_SetString(PyExc_TypeError, "expected bytes shorter than 4 GB");
             return NULL;
         }
         size += native_put_packed_header(header, (size_t)PyBytes_GET_SIZE(value), 0xa0, 31, 0xda) - header + PyBytes_GET_SIZE(value);
@@ -316,16 +316,13 @@ static PyObject *packed_text(PyObject *module, PyObject *values) {
     return text;
 }
 
-PyMethodDef native_encode_functions[] = {
-    {"packed_text", packed_text, METH_O, "packed_text([b\"a\", ...]) -> their msgpack, as Latin-1 (node/values/list_blocks.py)."},
-    {"scored_integral", (PyCFunction)(void (*)(void))scored_integral, METH_FASTCALL,
-     "scored_integral(member, 2.0) -> an array of both as bulks; None where format_integral is."},
-    {"format_integral", format_integral, METH_O,
-     "format_integral(2.0) -> b\"2\"; None for a number with a fraction, or out of the range of integers."},
-    {"integer", integer, METH_O, "integer(7) -> b\":7\\r\\n\"."},
-    {"bulk", bulk, METH_O, "bulk(b\"ab\") -> b\"$2\\r\\nab\\r\\n\"."},
-    {"bulk_array", bulk_array, METH_O, "bulk_array([b\"a\", b\"b\"]) -> an array of bulk strings; no nulls in it."},
-    {"nullable_array", (PyCFunction)(void (*)(void))nullable_array, METH_FASTCALL,
-     "nullable_array([b\"a\", None], b\"_\\r\\n\") -> an array of bulk strings, with `null` for what is none."},
+PyMethodDef native_reply_functions[] = {
+    {"packed_text", packed_text, METH_O},
+    {"scored_integral", (PyCFunction)scored_integral, METH_FASTCALL},
+    {"format_integral", format_integral, METH_O},
+    {"integer", integer, METH_O},
+    {"bulk", bulk, METH_O},
+    {"bulk_array", bulk_array, METH_O},
+    {"nullable_array", (PyCFunction)nullable_array, METH_FASTCALL},
     {NULL},
 };

@@ -16,7 +16,7 @@
 
 typedef struct {
     double longitude, latitude;
-} Place;
+} Point;
 
 /* Extract bits 0, 2, 4 and so on. */
 static uint32_t even_bits(uint64_t bits) {
@@ -36,37 +36,37 @@ static uint64_t spread(uint64_t bits) {
     return (bits | bits << 1) & 0x5555555555555555u;
 }
 
-static uint64_t interleaved(uint64_t x, uint64_t y) {
+static uint64_t interleave(uint64_t x, uint64_t y) {
     return spread(x) << 1 | spread(y);
 }
 
-static uint64_t place_of(double value, double most, int steps) {
-    return (uint64_t)((value - -most) / (most - -most) * (double)(1ull << steps));
+static uint64_t cell_index(double value, double limit, int steps) {
+    return (uint64_t)((value - -limit) / (limit - -limit) * (double)(1ull << steps));
 }
 
-static double edge(uint64_t place, double most, int steps) {
-    return -most + (double)place / (double)(1ull << steps) * (most - -most);
+static double edge(uint64_t place, double limit, int steps) {
+    return -limit + (double)place / (double)(1ull << steps) * (limit - -limit);
 }
 
-static double middle(uint32_t place, double most) {
-    double scale = most - -most;
-    double low = -most + (place * 1.0 / CELLS) * scale;
-    double high = -most + ((place + 1.0) / CELLS) * scale;
-    return fmin((low + high) / 2, most);
+static double middle(uint32_t place, double limit) {
+    double scale = limit - -limit;
+    double low = -limit + (place * 1.0 / CELLS) * scale;
+    double high = -limit + ((place + 1.0) / CELLS) * scale;
+    return fmin((low + high) / 2, limit);
 }
 
-static Place decode(double score) {
+static Point decode(double score) {
     uint64_t bits = score >= 0 && score < 18446744073709551616.0 ? (uint64_t)score
         : score < 0 && score >= -9223372036854775808.0           ? (uint64_t)(int64_t)score
                                                                  : 0;
-    return (Place){middle(even_bits(bits >> 1), LONGITUDE_MAX), middle(even_bits(bits), LATITUDE_MAX)};
+    return (Point){middle(even_bits(bits >> 1), LONGITUDE_MAX), middle(even_bits(bits), LATITUDE_MAX)};
 }
 
 static double latitude_distance_m(double latitude_1, double latitude_2) {
     return EARTH_RADIUS_M * fabs(latitude_2 * RADIANS - latitude_1 * RADIANS);
 }
 
-static double distance_m(Place one, Place other) {
+static double distance_m(Point one, Point other) {
     double v = sin((other.longitude * RADIANS - one.longitude * RADIANS) / 2);
     if (v == 0.0) {
         return latitude_distance_m(one.latitude, other.latitude);
@@ -78,24 +78,24 @@ static double distance_m(Place one, Place other) {
 
 /* Return the distance from the center, or -1 if the point is outside. For a circle, `height` is negative and `width` is
    the radius. */
-static double distance_inside(Place centre, double width, double height, Place place) {
+static double distance_inside(Point center, double width, double height, Point place) {
     if (height < 0) {
         /* The latitude alone rules out most candidates. */
-        if (latitude_distance_m(centre.latitude, place.latitude) > width * 1.000001 + 1e-6) {
+        if (latitude_distance_m(center.latitude, place.latitude) > width * 1.000001 + 1e-6) {
             return -1;
         }
-        double distance = distance_m(centre, place);
+        double distance = distance_m(center, place);
         return distance <= width ? distance : -1;
     }
-    if (latitude_distance_m(place.latitude, centre.latitude) > height / 2
-        || distance_m(place, (Place){centre.longitude, place.latitude}) > width / 2) {
+    if (latitude_distance_m(place.latitude, center.latitude) > height / 2
+        || distance_m(place, (Point){center.longitude, place.latitude}) > width / 2) {
         return -1;
     }
-    return distance_m(centre, place);
+    return distance_m(center, place);
 }
 
 /* Parse a short decimal without an exponent. Returns false for anything else. */
-static bool plain_decimal(PyObject *text, double *value) {
+static bool parse_decimal(PyObject *text, double *value) {
     char copy[32];
     if (!PyBytes_CheckExact(text) || PyBytes_GET_SIZE(text) >= (Py_ssize_t)sizeof(copy)) {
         return false;
@@ -120,12 +120,12 @@ static bool plain_decimal(PyObject *text, double *value) {
 
 static PyObject *geo_score(PyObject *module, PyObject *const *args, Py_ssize_t count) {
     double longitude, latitude;
-    if (count != 2 || !plain_decimal(args[0], &longitude) || !plain_decimal(args[1], &latitude)
+    if (count != 2 || !parse_decimal(args[0], &longitude) || !parse_decimal(args[1], &latitude)
         || fabs(longitude) > LONGITUDE_MAX || fabs(latitude) > LATITUDE_MAX) {
         Py_RETURN_NONE;
     }
     return PyLong_FromUnsignedLongLong(
-        interleaved(place_of(longitude, LONGITUDE_MAX, STEPS_MAX), place_of(latitude, LATITUDE_MAX, STEPS_MAX)));
+        interleave(cell_index(longitude, LONGITUDE_MAX, STEPS_MAX), cell_index(latitude, LATITUDE_MAX, STEPS_MAX)));
 }
 
 static int steps_for(double reach_m, double latitude) {
@@ -152,21 +152,21 @@ static Range range_of(uint64_t cell, int steps) {
 }
 
 /* Compute the geohash cells that overlap the search area, the center cell first. Returns their number. */
-static int cells_of(Place centre, double east_m, double north_m, double reach_m, Range *cells) {
+static int cells_of(Point center, double east_m, double north_m, double reach_m, Range *cells) {
     double up = north_m / EARTH_RADIUS_M / RADIANS;
-    double narrow = centre.latitude < 0 ? centre.latitude - up : centre.latitude + up;
+    double narrow = center.latitude < 0 ? center.latitude - up : center.latitude + up;
     double aside = east_m / EARTH_RADIUS_M / cos(narrow * RADIANS) / RADIANS;
-    double west = centre.longitude - aside, east = centre.longitude + aside;
-    double south = centre.latitude - up, north = centre.latitude + up;
-    int steps = steps_for(reach_m, centre.latitude);
-    uint64_t x = place_of(centre.longitude, LONGITUDE_MAX, steps), y = place_of(centre.latitude, LATITUDE_MAX, steps);
+    double west = center.longitude - aside, east = center.longitude + aside;
+    double south = center.latitude - up, north = center.latitude + up;
+    int steps = steps_for(reach_m, center.latitude);
+    uint64_t x = cell_index(center.longitude, LONGITUDE_MAX, steps), y = cell_index(center.latitude, LATITUDE_MAX, steps);
     uint64_t last = (1ull << steps) - 1;
     if (steps > 1
         && (edge(((y + 1) & last) + 1, LATITUDE_MAX, steps) < north || edge((y - 1) & last, LATITUDE_MAX, steps) > south
             || edge(((x + 1) & last) + 1, LONGITUDE_MAX, steps) < east || edge((x - 1) & last, LONGITUDE_MAX, steps) > west)) {
         steps--;
-        x = place_of(centre.longitude, LONGITUDE_MAX, steps);
-        y = place_of(centre.latitude, LATITUDE_MAX, steps);
+        x = cell_index(center.longitude, LONGITUDE_MAX, steps);
+        y = cell_index(center.latitude, LATITUDE_MAX, steps);
         last >>= 1;
     }
     bool fine = steps >= 2;
@@ -174,14 +174,14 @@ static int cells_of(Place centre, double east_m, double north_m, double reach_m,
     bool no_west = fine && edge(x, LONGITUDE_MAX, steps) < west, no_east = fine && edge(x + 1, LONGITUDE_MAX, steps) > east;
     static const int directions[][2] = {{0, 1}, {0, -1}, {1, 0}, {-1, 0}, {1, 1}, {-1, 1}, {1, -1}, {-1, -1}};
     int count = 0;
-    cells[count++] = range_of(interleaved(x, y), steps);
+    cells[count++] = range_of(interleave(x, y), steps);
     uint64_t before = UINT64_MAX;
     for (size_t i = 0; i < Py_ARRAY_LENGTH(directions); i++) {
         int dx = directions[i][0], dy = directions[i][1];
         if ((dy < 0 && no_south) || (dy > 0 && no_north) || (dx < 0 && no_west) || (dx > 0 && no_east)) {
             continue;
         }
-        uint64_t cell = interleaved(dx ? (x + (uint64_t)dx) & last : x, dy ? (y + (uint64_t)dy) & last : y);
+        uint64_t cell = interleave(dx ? (x + (uint64_t)dx) & last : x, dy ? (y + (uint64_t)dy) & last : y);
         if (cell != before) {
             cells[count++] = range_of(cell, steps);
             before = cell;
@@ -192,7 +192,7 @@ static int cells_of(Place centre, double east_m, double north_m, double reach_m,
 
 /* For a circle, `height_m` is negative and `width_m` is the radius. */
 typedef struct {
-    Place centre;
+    Point center;
     double width_m, height_m, east_m, north_m, reach_m;
     Py_ssize_t limit;
 } Search;
@@ -226,7 +226,7 @@ static int search_block(const Search *search, Range range, PyObject *block, PyOb
             result = 1;
             break;
         }
-        double distance = distance_inside(search->centre, search->width_m, search->height_m, decode(scores[low]));
+        double distance = distance_inside(search->center, search->width_m, search->height_m, decode(scores[low]));
         if (distance >= 0) {
             result = append_found(found, distance, PyList_GET_ITEM(members, low), scores[low]);
             if (result == 0 && PyList_GET_SIZE(found) == search->limit) {
@@ -242,15 +242,15 @@ static PyObject *geo_inside(PyObject *module, PyObject *args) {
     PyObject *maxima, *blocks, *members;
     Search search;
     if (!PyArg_ParseTuple(args, "O!O!O!nddddddd", &PyList_Type, &maxima, &PyList_Type, &blocks, &PyList_Type, &members,
-                          &search.limit, &search.centre.longitude, &search.centre.latitude, &search.width_m,
+                          &search.limit, &search.center.longitude, &search.center.latitude, &search.width_m,
                           &search.height_m, &search.east_m, &search.north_m, &search.reach_m)) {
         return NULL;
     }
     Range cells[CELLS_MAX];
-    int count = cells_of(search.centre, search.east_m, search.north_m, search.reach_m, cells);
+    int count = cells_of(search.center, search.east_m, search.north_m, search.reach_m, cells);
     Py_ssize_t size = PyList_GET_SIZE(maxima);
     if (PyList_GET_SIZE(blocks) != size || PyList_GET_SIZE(members) != size) {
-        PyErr_SetString(PyExc_ValueError, "these are not the blocks of an index");
+        PyErr_SetString(PyExc_ValueError, "the block lists differ in length");
         return NULL;
     }
     PyObject *found = PyList_New(0);
@@ -278,9 +278,7 @@ static PyObject *geo_inside(PyObject *module, PyObject *args) {
 }
 
 PyMethodDef native_geo_functions[] = {
-    {"geo_score", (PyCFunction)(void (*)(void))geo_score, METH_FASTCALL,
-     "geo_score(b\"13.36\", b\"38.11\") -> the score of that place; None for what is no plain decimal, or not on the map."},
-    {"geo_inside", geo_inside, METH_VARARGS,
-     "geo_inside(*index.blocks, limit, longitude, latitude, *shape.measures) -> (distance, member, score) of what is inside."},
+    {"geo_score", (PyCFunction)geo_score, METH_FASTCALL},
+    {"geo_inside", geo_inside, METH_VARARGS},
     {NULL},
 };

@@ -32,7 +32,7 @@ static uint64_t murmur64(const unsigned char *data, Py_ssize_t size) {
 }
 
 /* Return an element's register index, and set `*value` to its run length. */
-static int place(PyObject *element, int *value) {
+static int hash_element(PyObject *element, int *value) {
     uint64_t hash = murmur64((const unsigned char *)PyBytes_AS_STRING(element), PyBytes_GET_SIZE(element));
     *value = __builtin_ctzll(hash >> INDEX_BITS | (uint64_t)1 << (64 - INDEX_BITS)) + 1;
     return (int)(hash & (REGISTERS - 1));
@@ -40,10 +40,10 @@ static int place(PyObject *element, int *value) {
 
 static PyObject *register_of(PyObject *module, PyObject *element) {
     if (!PyBytes_CheckExact(element)) {
-        PyErr_SetString(PyExc_TypeError, "an element is bytes");
+        PyErr_SetString(PyExc_TypeError, "element must be bytes");
         return NULL;
     }
-    int value, at = place(element, &value);
+    int value, at = hash_element(element, &value);
     return Py_BuildValue("(ii)", at, value);
 }
 
@@ -66,14 +66,14 @@ static bool raise_to(unsigned char *registers, int at, unsigned number) {
 
 static PyObject *add_dense(PyObject *module, PyObject *const *args, Py_ssize_t count) {
     if (count != 2 || !PyByteArray_CheckExact(args[0]) || !PyBytes_CheckExact(args[1])) {
-        PyErr_SetString(PyExc_TypeError, "add_dense(bytearray, bytes)");
+        PyErr_SetString(PyExc_TypeError, "expected add_dense(bytearray, bytes)");
         return NULL;
     }
     unsigned char *data = (unsigned char *)PyByteArray_AS_STRING(args[0]);
     if (PyByteArray_GET_SIZE(args[0]) != HEADER_BYTES + PACKED_BYTES || memcmp(data, "HYLL", 5) != 0) {
         Py_RETURN_NONE; /* the comparison includes the encoding byte, 0 for dense */
     }
-    int value, at = place(args[1], &value);
+    int value, at = hash_element(args[1], &value);
     if (!raise_to(data + HEADER_BYTES, at, (unsigned)value)) {
         Py_RETURN_FALSE;
     }
@@ -85,7 +85,7 @@ static PyObject *raise_dense(PyObject *module, PyObject *const *args, Py_ssize_t
     long at = count == 3 ? PyLong_AsLong(args[1]) : -1, number = count == 3 ? PyLong_AsLong(args[2]) : -1;
     if (at < 0 || at >= REGISTERS || number < 0 || number > 63 || !PyByteArray_CheckExact(args[0])
         || PyByteArray_GET_SIZE(args[0]) != HEADER_BYTES + PACKED_BYTES) {
-        PyErr_SetString(PyExc_ValueError, "raise_dense(dense, register, number)");
+        PyErr_SetString(PyExc_ValueError, "expected raise_dense(dense, register, number)");
         return NULL;
     }
     unsigned char *registers = (unsigned char *)PyByteArray_AS_STRING(args[0]) + HEADER_BYTES;
@@ -109,7 +109,7 @@ static long next_run(const unsigned char *data, Py_ssize_t size, Py_ssize_t *at,
 static PyObject *find_run(PyObject *module, PyObject *const *args, Py_ssize_t count) {
     long wanted = count == 2 ? PyLong_AsLong(args[1]) : -1;
     if (wanted < 0 || !PyByteArray_CheckExact(args[0])) {
-        PyErr_SetString(PyExc_ValueError, "find_run(sparse, register)");
+        PyErr_SetString(PyExc_ValueError, "expected find_run(sparse, register)");
         return NULL;
     }
     const unsigned char *data = (const unsigned char *)PyByteArray_AS_STRING(args[0]);
@@ -138,7 +138,7 @@ static PyObject *unpacked_registers(PyObject *module, PyObject *packed) {
     }
     PyObject *unpacked = NULL;
     if (view.len != PACKED_BYTES) {
-        PyErr_SetString(PyExc_ValueError, "these are not all registers");
+        PyErr_SetString(PyExc_ValueError, "wrong size for packed registers");
     } else if ((unpacked = PyBytes_FromStringAndSize(NULL, REGISTERS)) != NULL) {
         unsigned char *to = (unsigned char *)PyBytes_AS_STRING(unpacked);
         const unsigned char *from = view.buf;
@@ -185,7 +185,7 @@ static PyObject *run_registers(PyObject *module, PyObject *runs) {
 
 static PyObject *packed_registers(PyObject *module, PyObject *registers) {
     if (!are_registers(registers)) {
-        PyErr_SetString(PyExc_ValueError, "packed_registers(registers)");
+        PyErr_SetString(PyExc_ValueError, "expected packed_registers(registers)");
         return NULL;
     }
     PyObject *packed = PyBytes_FromStringAndSize(NULL, PACKED_BYTES);
@@ -204,7 +204,7 @@ static PyObject *packed_registers(PyObject *module, PyObject *registers) {
 
 static PyObject *register_union(PyObject *module, PyObject *const *args, Py_ssize_t count) {
     if (count != 2 || !are_registers(args[0]) || !are_registers(args[1])) {
-        PyErr_SetString(PyExc_ValueError, "register_union(registers, registers)");
+        PyErr_SetString(PyExc_ValueError, "expected register_union(registers, registers)");
         return NULL;
     }
     PyObject *united = PyBytes_FromStringAndSize(NULL, REGISTERS);
@@ -221,7 +221,7 @@ static PyObject *register_union(PyObject *module, PyObject *const *args, Py_ssiz
 
 static PyObject *register_counts(PyObject *module, PyObject *registers) {
     if (!are_registers(registers)) {
-        PyErr_SetString(PyExc_ValueError, "register_counts(registers)");
+        PyErr_SetString(PyExc_ValueError, "expected register_counts(registers)");
         return NULL;
     }
     long counts[256] = {0};
@@ -242,18 +242,14 @@ static PyObject *register_counts(PyObject *module, PyObject *registers) {
 }
 
 PyMethodDef native_hyperloglog_functions[] = {
-    {"add_dense", (PyCFunction)(void (*)(void))add_dense, METH_FASTCALL,
-     "add_dense(value, element) -> whether a register was raised, or None if the value isn't dense."},
-    {"find_run", (PyCFunction)(void (*)(void))find_run, METH_FASTCALL,
-     "find_run(sparse, register) -> (its run's place, the run's first register, the place of the run before or 0), or None."},
-    {"packed_registers", packed_registers, METH_O, "packed_registers(registers) -> them with six bits each."},
-    {"raise_dense", (PyCFunction)(void (*)(void))raise_dense, METH_FASTCALL,
-     "raise_dense(dense, register, number) -> whether the register was less; it is `number` now."},
-    {"register_counts", register_counts, METH_O, "register_counts(registers) -> how many are 0, 1, ... 51."},
-    {"register_union", (PyCFunction)(void (*)(void))register_union, METH_FASTCALL,
-     "register_union(registers, registers) -> the larger one of each two."},
-    {"register_of", register_of, METH_O, "register_of(element) -> (register, value)."},
-    {"run_registers", run_registers, METH_O, "run_registers(runs) -> a byte for each register, or None if they are not all."},
-    {"unpacked_registers", unpacked_registers, METH_O, "unpacked_registers(packed) -> a byte for each."},
+    {"add_dense", (PyCFunction)add_dense, METH_FASTCALL},
+    {"find_run", (PyCFunction)find_run, METH_FASTCALL},
+    {"packed_registers", packed_registers, METH_O},
+    {"raise_dense", (PyCFunction)raise_dense, METH_FASTCALL},
+    {"register_counts", register_counts, METH_O},
+    {"register_union", (PyCFunction)register_union, METH_FASTCALL},
+    {"register_of", register_of, METH_O},
+    {"run_registers", run_registers, METH_O},
+    {"unpacked_registers", unpacked_registers, METH_O},
     {NULL},
 };

@@ -32,7 +32,7 @@ bool native_read_rdb_length(Input *in, uint64_t *length) {
     return read_length(in, length, NULL);
 }
 
-/* Whether `data` stands for exactly `size` bytes, which are in `out` then. */
+/* Decompress LZF data. Returns false unless it expands to exactly `size` bytes. */
 static bool inflate(const unsigned char *data, size_t data_size, unsigned char *out, size_t size) {
     const unsigned char *at = data, *end = data + data_size;
     unsigned char *to = out, *limit = out + size;
@@ -64,26 +64,26 @@ static bool inflate(const unsigned char *data, size_t data_size, unsigned char *
     return to == limit;
 }
 
-static bool read_compressed(Input *in, Text *text) {
+static bool read_compressed(Input *in, Slice *text) {
     uint64_t size, original_size;
     if (!read_length(in, &size, NULL) || !read_length(in, &original_size, NULL) || size > (uint64_t)(in->end - in->at)
         || original_size > size * EXPANSION_MAX) {
         return false;
     }
     in->text.size = 0;
-    char *out = native_room(&in->text, original_size + 1);
-    *text = (Text){out, (Py_ssize_t)original_size};
+    char *out = native_reserve(&in->text, original_size + 1);
+    *text = (Slice){out, (Py_ssize_t)original_size};
     bool valid = out != NULL && inflate(in->at, size, (unsigned char *)out, original_size);
     in->at += size;
     return valid;
 }
 
-Text native_digits_of(Input *in, int64_t number) {
+Slice native_format_integer(Input *in, int64_t number) {
     /* Format as a RESP integer, then drop the type byte and CRLF. */
-    return (Text){in->digits + 1, native_put_number(in->digits, ':', number) - 3};
+    return (Slice){in->digits + 1, native_put_number(in->digits, ':', number) - 3};
 }
 
-bool native_read_rdb_text(Input *in, Text *text) {
+bool native_read_rdb_string(Input *in, Slice *text) {
     uint64_t length;
     int encoding = -1;
     if (!read_length(in, &length, &encoding)) {
@@ -93,7 +93,7 @@ bool native_read_rdb_text(Input *in, Text *text) {
         return read_compressed(in, text);
     }
     if (encoding < 0) {
-        *text = (Text){(const char *)in->at, (Py_ssize_t)length};
+        *text = (Slice){(const char *)in->at, (Py_ssize_t)length};
         if (length > (uint64_t)(in->end - in->at)) {
             return false;
         }
@@ -109,13 +109,13 @@ bool native_read_rdb_text(Input *in, Text *text) {
         number = number << 8 | in->at[i];
     }
     in->at += width;
-    *text = native_digits_of(in, (int64_t)number);
+    *text = native_format_integer(in, (int64_t)number);
     return true;
 }
 
 /* -- Listpacks */
 
-bool native_open_listpack(Text blob, Input *in, Py_ssize_t *count) {
+bool native_open_listpack(Slice blob, Input *in, Py_ssize_t *count) {
     const unsigned char *data = (const unsigned char *)blob.data;
     if (blob.size <= LISTPACK_HEADER_BYTES || data[blob.size - 1] != LISTPACK_END) {
         return false;
@@ -127,12 +127,12 @@ bool native_open_listpack(Text blob, Input *in, Py_ssize_t *count) {
     return size == (uint64_t)blob.size;
 }
 
-bool native_next_of_listpack(Input *in, Text *text) {
+bool native_next_listpack_string(Input *in, Slice *text) {
     Element element;
     if (!native_next_element(&in->at, in->end, &element)) {
         return false;
     }
-    *text = element.text != NULL ? (Text){(const char *)element.text, element.number} : native_digits_of(in, element.number);
+    *text = element.text != NULL ? (Slice){(const char *)element.text, element.number} : native_format_integer(in, element.number);
     return true;
 }
 
@@ -146,18 +146,18 @@ static int append(PyObject *list, PyObject *item) {
 
 static PyObject *listpack_decoded(PyObject *module, PyObject *blob) {
     Input in = {0};
-    Py_ssize_t told;
-    Text text;
-    if (!PyBytes_CheckExact(blob) || !native_open_listpack((Text){PyBytes_AS_STRING(blob), PyBytes_GET_SIZE(blob)}, &in, &told)) {
+    Py_ssize_t header_count;
+    Slice text;
+    if (!PyBytes_CheckExact(blob) || !native_open_listpack((Slice){PyBytes_AS_STRING(blob), PyBytes_GET_SIZE(blob)}, &in, &header_count)) {
         return Py_NewRef(Py_None);
     }
     PyObject *texts = PyList_New(0);
-    while (texts != NULL && native_next_of_listpack(&in, &text)) {
+    while (texts != NULL && native_next_listpack_string(&in, &text)) {
         if (append(texts, PyBytes_FromStringAndSize(text.data, text.size)) < 0) {
             Py_CLEAR(texts);
         }
     }
-    if (texts != NULL && (in.at != in.end || (told != PyList_GET_SIZE(texts) && told != LISTPACK_COUNT_UNKNOWN))) {
+    if (texts != NULL && (in.at != in.end || (header_count != PyList_GET_SIZE(texts) && header_count != LISTPACK_COUNT_UNKNOWN))) {
         Py_DECREF(texts);
         return Py_NewRef(Py_None);
     }
@@ -185,14 +185,14 @@ static PyObject *rdb_strings(PyObject *module, PyObject *const *args, Py_ssize_t
     long long left = position < 0 ? -1 : PyLong_AsLongLongAndOverflow(args[2], &overflow);
     left = overflow > 0 ? PY_SSIZE_T_MAX : left;
     if (left < 0 || position > PyBytes_GET_SIZE(args[0]) || !PyList_CheckExact(args[3]) || (count > 4 && !PyList_CheckExact(args[4]))) {
-        return PyErr_Format(PyExc_TypeError, "rdb_strings(buffer, position, count, texts, scores)");
+        return PyErr_Format(PyExc_TypeError, "expected rdb_strings(buffer, position, count, texts, scores)");
     }
     const unsigned char *start = (const unsigned char *)PyBytes_AS_STRING(args[0]);
     Input in = {.at = start + position, .end = start + PyBytes_GET_SIZE(args[0])};
-    const unsigned char *whole = in.at;
+    const unsigned char *consumed = in.at;
     int failed = 0;
-    Text text;
-    for (; left > 0 && failed == 0 && native_read_rdb_text(&in, &text); left--) {
+    Slice text;
+    for (; left > 0 && failed == 0 && native_read_rdb_string(&in, &text); left--) {
         if (count > 4) {
             double score;
             if (in.end - in.at < (Py_ssize_t)sizeof score) {
@@ -203,18 +203,15 @@ static PyObject *rdb_strings(PyObject *module, PyObject *const *args, Py_ssize_t
             failed = append(args[4], PyFloat_FromDouble(score));
         }
         failed = failed < 0 ? failed : append(args[3], PyBytes_FromStringAndSize(text.data, text.size));
-        whole = in.at;
+        consumed = in.at;
     }
     PyMem_RawFree(in.text.data);
-    return failed < 0 ? NULL : PyLong_FromSsize_t(whole - start);
+    return failed < 0 ? NULL : PyLong_FromSsize_t(consumed - start);
 }
 
-PyMethodDef native_input_functions[] = {
-    {"listpack_decoded", listpack_decoded, METH_O, "listpack_decoded(blob) -> its entries, or None for what isn't valid."},
-    {"lzf_decompressed", (PyCFunction)(void (*)(void))lzf_decompressed, METH_FASTCALL,
-     "lzf_decompressed(data, size) -> the `size` bytes that it stands for, or None if it doesn't."},
-    {"rdb_strings", (PyCFunction)(void (*)(void))rdb_strings, METH_FASTCALL,
-     "rdb_strings(buffer, position, count, texts, scores) -> the position after what was appended: those that are whole, "
-     "up to `count`; each has a double behind it if there is a list for these."},
+PyMethodDef native_rdb_read_functions[] = {
+    {"listpack_decoded", listpack_decoded, METH_O},
+    {"lzf_decompressed", (PyCFunction)lzf_decompressed, METH_FASTCALL},
+    {"rdb_strings", (PyCFunction)rdb_strings, METH_FASTCALL},
     {NULL},
 };

@@ -6,7 +6,7 @@
 #include "native.h"
 
 /* Return the backlog (borrowed) if it is the journal's only subscriber, else NULL. */
-static PyObject *only_backlog(PyObject *journal) {
+static PyObject *sole_backlog(PyObject *journal) {
     PyObject *subscribers = FIELD(journal, journal, subscribers);
     if (FIELD(journal, journal, active) != Py_True || subscribers == NULL || !PyList_CheckExact(subscribers)
         || PyList_GET_SIZE(subscribers) != 1) {
@@ -33,7 +33,7 @@ static bool is_selected(PyObject *journal, PyObject *client) {
 }
 
 /* Return the command to propagate (borrowed): `args` or its rewritten form. NULL unless there is exactly one. */
-static PyObject *entry_of(PyObject *client, PyObject *args) {
+static PyObject *command_to_propagate(PyObject *client, PyObject *args) {
     PyObject *entry = FIELD(client, client, propagated);
     if (entry == Py_None) {
         entry = args;
@@ -54,19 +54,19 @@ static Py_ssize_t append(PyObject *backlog, PyObject *entry) {
     return native_append_command(FIELD(backlog, backlog, _tail), entry, block_bytes);
 }
 
-PyObject *native_changed(PyObject *self, PyObject *client, PyObject *args) {
+PyObject *native_propagate(PyObject *self, PyObject *client, PyObject *args) {
     PyObject *journal = FIELD(self, dispatcher, journal);
     PyObject *keyspace = FIELD(self, dispatcher, keyspace);
     PyObject *ready = IS(keyspace, keyspace) ? FIELD(keyspace, keyspace, ready) : NULL;
-    PyObject *backlog = IS(journal, journal) ? only_backlog(journal) : NULL;
-    PyObject *entry = entry_of(client, args);
+    PyObject *backlog = IS(journal, journal) ? sole_backlog(journal) : NULL;
+    PyObject *entry = command_to_propagate(client, args);
     Py_ssize_t size = 0;
     if (backlog != NULL && entry != NULL && FIELD(journal, journal, held) == Py_None && ready != NULL
         && PyDict_CheckExact(ready) && PyDict_GET_SIZE(ready) == 0 && is_selected(journal, client)) {
         size = append(backlog, entry);
     }
     if (size <= 0) {
-        return size < 0 ? NULL : native_apply(ORIGINAL(dispatcher__changed), self, client, args);
+        return size < 0 ? NULL : native_fallback(ORIGINAL(dispatcher__changed), self, client, args);
     }
     if (native_add(&FIELD(journal, journal, offset), size) < 0) {
         return NULL;
@@ -82,8 +82,8 @@ PyObject *native_changed(PyObject *self, PyObject *client, PyObject *args) {
 
 PyObject *dispatcher__changed(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count != 2 || !IS(args[0], client)) {
-        PyErr_SetString(PyExc_TypeError, "_changed(client, args)");
+        PyErr_SetString(PyExc_TypeError, "expected _changed(client, args)");
         return NULL;
     }
-    return native_changed(self, args[0], args[1]);
+    return native_propagate(self, args[0], args[1]);
 }

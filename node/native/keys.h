@@ -6,7 +6,7 @@
 #include "native.h"
 
 /* Return a slot's value as a C integer, or `missing` if it is unset or not a small int. */
-static inline Py_ssize_t number(PyObject *slot, Py_ssize_t missing) {
+static inline Py_ssize_t int_or(PyObject *slot, Py_ssize_t missing) {
     if (slot == NULL || !PyLong_CheckExact(slot)) {
         return missing;
     }
@@ -26,17 +26,17 @@ typedef struct {
 /* Return the key positions. `first` is 0 if there are no keys, or if Python must find them. */
 static inline Keys keys_of(PyObject *command, PyObject *args) {
     Py_ssize_t count = PyList_GET_SIZE(args);
-    Py_ssize_t first = number(FIELD(command, command, single_key), 0);
+    Py_ssize_t first = int_or(FIELD(command, command, single_key), 0);
     Py_ssize_t last = first;
     Py_ssize_t step = 1;
     if (first == 0 && !is_zero(FIELD(command, command, key_count))) {
-        Py_ssize_t at = number(FIELD(command, command, key_count), count);
+        Py_ssize_t at = int_or(FIELD(command, command, key_count), count);
         first = at + 1;
-        last = at + (at < count ? native_count_in(PyList_GET_ITEM(args, at)) : 0);
+        last = at + (at < count ? native_parse_count(PyList_GET_ITEM(args, at)) : 0);
     } else if (first == 0) {
-        first = number(FIELD(command, command, key_first), 0);
-        last = number(FIELD(command, command, key_last), 0);
-        step = number(FIELD(command, command, key_step), 0);
+        first = int_or(FIELD(command, command, key_first), 0);
+        last = int_or(FIELD(command, command, key_last), 0);
+        step = int_or(FIELD(command, command, key_step), 0);
         last = last < 0 ? count + last : first + last;
         last = last < count ? last : count - 1;
     }
@@ -121,7 +121,7 @@ static inline PyObject *commands_of(PyObject *client) {
 
 /* Whether the user's key patterns clearly allow the command (node/security/user.py). If not, Python decides. */
 static inline bool may_use_keys(PyObject *user, PyObject *command, PyObject *args) {
-    if (FIELD(user, user, writes) == Py_None || !(number(FIELD(command, command, check_mask), -1) & constants.CHECK_KEYS)) {
+    if (FIELD(user, user, writes) == Py_None || !(int_or(FIELD(command, command, check_mask), -1) & constants.CHECK_KEYS)) {
         return true;
     }
     PyObject *patterns = FIELD(command, command, is_write) == Py_True ? FIELD(user, user, writes) : FIELD(user, user, reads);

@@ -51,33 +51,33 @@ static unsigned key_slot(const char *data, Py_ssize_t size) {
 }
 
 /* A cache of recent keys' hash slots. Prefetching, routing and each lookup all ask for the same keys. */
-#define REMEMBERED_KEYS 32
-#define REMEMBERED_MAX_BYTES 1024
+#define SLOT_CACHE_SIZE 32
+#define CACHED_KEY_MAX_BYTES 1024
 static struct {
     PyObject *key;
     unsigned slot;
-} remembered[REMEMBERED_KEYS];
+} slot_cache[SLOT_CACHE_SIZE];
 
 unsigned native_key_slot(PyObject *key) {
-    size_t place = ((uintptr_t)key >> 5) % REMEMBERED_KEYS;
-    if (key == remembered[place].key) {
-        return remembered[place].slot;
+    size_t index = ((uintptr_t)key >> 5) % SLOT_CACHE_SIZE;
+    if (key == slot_cache[index].key) {
+        return slot_cache[index].slot;
     }
     if (crc_table[0][1] == 0) {
         fill_crc_table();
     }
     unsigned slot = key_slot(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key));
-    if (PyBytes_GET_SIZE(key) <= REMEMBERED_MAX_BYTES) {
+    if (PyBytes_GET_SIZE(key) <= CACHED_KEY_MAX_BYTES) {
         Py_INCREF(key);
-        store(&remembered[place].key, key);
-        remembered[place].slot = slot;
+        store(&slot_cache[index].key, key);
+        slot_cache[index].slot = slot;
     }
     return slot;
 }
 
 static PyObject *key_slot_function(PyObject *module, PyObject *key) {
     if (!PyBytes_CheckExact(key)) {
-        PyErr_SetString(PyExc_TypeError, "a key is bytes");
+        PyErr_SetString(PyExc_TypeError, "key must be bytes");
         return NULL;
     }
     return PyLong_FromUnsignedLong(native_key_slot(key));
@@ -98,7 +98,7 @@ PyObject *native_slot_mapping(PyObject *database, PyObject *key) {
 }
 
 /* Whether the key has no TTL or expires in the future. False if unsure. */
-static bool surely_lives(PyObject *database, PyObject *key) {
+static bool is_unexpired(PyObject *database, PyObject *key) {
     PyObject *expires = FIELD(database, database, expires);
     if (!IS(expires, expiry)) {
         return false;
@@ -107,9 +107,9 @@ static bool surely_lives(PyObject *database, PyObject *key) {
         return true;
     }
     long long when_ms = 0;
-    Timed timed = native_time_of(expires, text_of(key), PyObject_Hash(key), &when_ms);
-    if (timed != TIME_SET) {
-        return timed == TIME_NONE;
+    TtlStatus ttl = native_get_expiry(expires, slice_of(key), PyObject_Hash(key), &when_ms);
+    if (ttl != TTL_SET) {
+        return ttl == TTL_NONE;
     }
     PyObject *keyspace = FIELD(database, database, keyspace);
     PyObject *clock = IS(keyspace, keyspace) ? FIELD(keyspace, keyspace, clock) : NULL;
@@ -117,30 +117,30 @@ static bool surely_lives(PyObject *database, PyObject *key) {
     return now != NULL && PyLong_CheckExact(now) && when_ms > PyLong_AsLongLong(now);
 }
 
-bool native_look_up(PyObject *database, PyObject *key, Entry *entry, bool *plain) {
-    native_looks_up(database, key);
-    const CompactDict *keys = native_compact_of(native_slot_item(database, key), key);
-    bool is_there = keys != NULL && native_compact_find(keys, text_of(key), PyObject_Hash(key), entry);
-    *plain = keys != NULL && (!is_there || surely_lives(database, key));
-    return is_there;
+bool native_lookup(PyObject *database, PyObject *key, Entry *entry, bool *fast_path) {
+    native_before_lookup(database, key);
+    const CompactDict *keys = native_compact_for_key(native_slot_item(database, key), key);
+    bool is_present = keys != NULL && native_compact_find(keys, slice_of(key), PyObject_Hash(key), entry);
+    *fast_path = keys != NULL && (!is_present || is_unexpired(database, key));
+    return is_present;
 }
 
 /* Return the entry's value and record the access. */
-static PyObject *used(PyObject *database, PyObject *key, const Entry *entry) {
+static PyObject *touch_and_get(PyObject *database, PyObject *key, const Entry *entry) {
     PyObject *value = native_value_of(entry);
-    native_note(database, key, false);
+    native_touch(database, key, false);
     return value;
 }
 
-static PyObject *read_key(PyObject *self, PyObject *key, PyObject *original, bool is_use) {
-    bool plain;
+static PyObject *read_key(PyObject *self, PyObject *key, PyObject *original, bool touches) {
+    bool fast_path;
     Entry entry;
-    bool is_there = native_look_up(self, key, &entry, &plain);
+    bool is_present = native_lookup(self, key, &entry, &fast_path);
     PyObject *keyspace = FIELD(self, database, keyspace);
-    if (!plain || !IS(keyspace, keyspace) || (!is_there && FIELD(keyspace, keyspace, on_miss) != Py_None)) {
-        return native_apply(original, self, key, NULL);
+    if (!fast_path || !IS(keyspace, keyspace) || (!is_present && FIELD(keyspace, keyspace, on_miss) != Py_None)) {
+        return native_fallback(original, self, key, NULL);
     }
-    if (!is_there) {
+    if (!is_present) {
         if (native_add(&FIELD(keyspace, keyspace, misses), 1) < 0) {
             return NULL;
         }
@@ -149,7 +149,7 @@ static PyObject *read_key(PyObject *self, PyObject *key, PyObject *original, boo
     if (native_add(&FIELD(keyspace, keyspace, hits), 1) < 0) {
         return NULL;
     }
-    return is_use ? used(self, key, &entry) : native_value_of(&entry);
+    return touches ? touch_and_get(self, key, &entry) : native_value_of(&entry);
 }
 
 PyObject *database_lookup_read(PyObject *self, PyObject *key) {
@@ -161,52 +161,52 @@ PyObject *database_lookup_notouch(PyObject *self, PyObject *key) {
 }
 
 PyObject *database_lookup_write(PyObject *self, PyObject *key) {
-    bool plain;
+    bool fast_path;
     Entry entry;
-    bool is_there = native_look_up(self, key, &entry, &plain);
-    if (!plain) {
-        return native_apply(ORIGINAL(database_lookup_write), self, key, NULL);
+    bool is_present = native_lookup(self, key, &entry, &fast_path);
+    if (!fast_path) {
+        return native_fallback(ORIGINAL(database_lookup_write), self, key, NULL);
     }
-    if (!is_there) {
+    if (!is_present) {
         Py_RETURN_NONE;
     }
-    return used(self, key, &entry);
+    return touch_and_get(self, key, &entry);
 }
 
 static bool has_keyspace(PyObject *database) {
     return IS(FIELD(database, database, keyspace), keyspace);
 }
 
-static bool nobody_listens(PyObject *database) {
+static bool has_no_listener(PyObject *database) {
     return FIELD(database, database, listener) == Py_None;
 }
 
 /* Count a change and notify the listener. `event` may be NULL. */
-static int changed(PyObject *database, PyObject *key, bool created, PyObject *event) {
+static int signal_modified(PyObject *database, PyObject *key, bool created, PyObject *event) {
     if (native_add(&FIELD(FIELD(database, database, keyspace), keyspace, dirty), 1) < 0) {
         return -1;
     }
-    native_note(database, key, true);
-    if (nobody_listens(database)) {
+    native_touch(database, key, true);
+    if (has_no_listener(database)) {
         return 0;
     }
     PyObject *listener = Py_NewRef(FIELD(database, database, listener));
     PyObject *stack[] = {key, created ? Py_True : Py_False, event == NULL ? Py_None : event};
-    PyObject *told = PyObject_Vectorcall(listener, stack, 3, NULL);
+    PyObject *returned = PyObject_Vectorcall(listener, stack, 3, NULL);
     Py_DECREF(listener);
-    Py_XDECREF(told);
-    return told == NULL ? -1 : 0;
+    Py_XDECREF(returned);
+    return returned == NULL ? -1 : 0;
 }
 
 PyObject *database_mark_modified(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count < 1 || count > 2) {
-        PyErr_SetString(PyExc_TypeError, "modified(key, event)");
+        PyErr_SetString(PyExc_TypeError, "expected modified(key, event)");
         return NULL;
     }
     if (!has_keyspace(self)) {
-        return native_apply_all(ORIGINAL(database_mark_modified), self, args, count);
+        return native_fallback_args(ORIGINAL(database_mark_modified), self, args, count);
     }
-    if (changed(self, args[0], false, count == 2 ? args[1] : NULL) < 0) {
+    if (signal_modified(self, args[0], false, count == 2 ? args[1] : NULL) < 0) {
         return NULL;
     }
     Py_RETURN_NONE;
@@ -230,21 +230,21 @@ static PyObject *mapping_for(PyObject *database, PyObject *key) {
 }
 
 /* Update the key count and notify the listener. `done` is the PUT_* result. */
-static int stored(PyObject *database, PyObject *key, int done, PyObject *event) {
+static int finish_store(PyObject *database, PyObject *key, int done, PyObject *event) {
     bool failed = done == PUT_FAILED || (done == PUT_ADDED && native_add(&FIELD(database, database, size), 1) < 0);
-    return failed ? -1 : changed(database, key, done == PUT_ADDED, event);
+    return failed ? -1 : signal_modified(database, key, done == PUT_ADDED, event);
 }
 
-int native_put_packed(PyObject *database, PyObject *key, Text packed, long long changes) {
-    Entry entry = {.key = text_of(key), .kind = HELD_PACKED, .text = packed};
+int native_put_packed(PyObject *database, PyObject *key, Slice packed, long long changes) {
+    Entry entry = {.key = slice_of(key), .kind = KIND_PACKED, .text = packed};
     PyObject *keys = mapping_for(database, key);
-    bool plain = keys != NULL;
-    int done = plain ? native_mapping_store(keys, key, &entry, false, NULL, &plain) : PUT_SPARED;
-    if (!plain) {
+    bool fast_path = keys != NULL;
+    int done = fast_path ? native_mapping_store(keys, key, &entry, false, NULL, &fast_path) : PUT_SKIPPED;
+    if (!fast_path) {
         return 0;
     }
     PyObject *keyspace = FIELD(database, database, keyspace);
-    return stored(database, key, done, NULL) < 0 || native_add(&FIELD(keyspace, keyspace, dirty), changes - 1) < 0 ? -1 : 1;
+    return finish_store(database, key, done, NULL) < 0 || native_add(&FIELD(keyspace, keyspace, dirty), changes - 1) < 0 ? -1 : 1;
 }
 
 /* Store a string or packed collection. Only strings are overwritten here, because other values may need lazy
@@ -252,18 +252,18 @@ int native_put_packed(PyObject *database, PyObject *key, Text packed, long long 
 static PyObject *put(PyObject *self, PyObject *key, PyObject *value, PyObject *event) {
     bool is_simple = PyBytes_CheckExact(value) || PyUnicode_CheckExact(value);
     PyObject *keys = is_simple ? mapping_for(self, key) : NULL;
-    bool plain = keys != NULL;
-    int done = plain ? native_mapping_put(keys, key, value, true, NULL, &plain) : PUT_SPARED;
-    if (!plain || done == PUT_SPARED) {
+    bool fast_path = keys != NULL;
+    int done = fast_path ? native_mapping_put(keys, key, value, true, NULL, &fast_path) : PUT_SKIPPED;
+    if (!fast_path || done == PUT_SKIPPED) {
         PyObject *args[] = {key, value, event};
-        return native_apply_all(ORIGINAL(database_put), self, args, event == NULL ? 2 : 3);
+        return native_fallback_args(ORIGINAL(database_put), self, args, event == NULL ? 2 : 3);
     }
-    return stored(self, key, done, event) < 0 ? NULL : Py_NewRef(Py_None);
+    return finish_store(self, key, done, event) < 0 ? NULL : Py_NewRef(Py_None);
 }
 
 PyObject *database_put(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count < 2 || count > 3) {
-        PyErr_SetString(PyExc_TypeError, "put(key, value, event)");
+        PyErr_SetString(PyExc_TypeError, "expected put(key, value, event)");
         return NULL;
     }
     return put(self, args[0], args[1], count == 3 ? args[2] : NULL);
@@ -271,39 +271,39 @@ PyObject *database_put(PyObject *self, PyObject *const *args, Py_ssize_t count) 
 
 PyObject *database_set(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count != 2) {
-        PyErr_SetString(PyExc_TypeError, "set(key, value)");
+        PyErr_SetString(PyExc_TypeError, "expected set(key, value)");
         return NULL;
     }
     PyObject *expires = FIELD(self, database, expires);
-    bool none_expires = IS(expires, expiry) && is_zero(FIELD(expires, expiry, count));
-    if (!IS(expires, expiry) || !(none_expires || nobody_listens(self))) {
-        return native_apply(ORIGINAL(database_set), self, args[0], args[1]);
+    bool has_no_ttls = IS(expires, expiry) && is_zero(FIELD(expires, expiry, count));
+    if (!IS(expires, expiry) || !(has_no_ttls || has_no_listener(self))) {
+        return native_fallback(ORIGINAL(database_set), self, args[0], args[1]);
     }
-    if (!none_expires && native_discard_time(expires, args[0]) < 0) {
+    if (!has_no_ttls && native_remove_expiry(expires, args[0]) < 0) {
         return NULL;
     }
-    native_note(self, args[0], false);
+    native_touch(self, args[0], false);
     return put(self, args[0], args[1], NULL);
 }
 
 PyObject *database_delete(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count < 1 || count > 2) {
-        PyErr_SetString(PyExc_TypeError, "delete(key, counted)");
+        PyErr_SetString(PyExc_TypeError, "expected delete(key, counted)");
         return NULL;
     }
-    bool plain;
+    bool fast_path;
     Entry entry;
-    bool is_there = native_look_up(self, args[0], &entry, &plain);
-    if (plain && !is_there) {
+    bool is_present = native_lookup(self, args[0], &entry, &fast_path);
+    if (fast_path && !is_present) {
         Py_RETURN_FALSE;
     }
-    if (!plain || !native_is_string(&entry) || !nobody_listens(self) || !has_keyspace(self)) {
-        return native_apply_all(ORIGINAL(database_delete), self, args, count);
+    if (!fast_path || !native_is_string(&entry) || !has_no_listener(self) || !has_keyspace(self)) {
+        return native_fallback_args(ORIGINAL(database_delete), self, args, count);
     }
     PyObject *expires = FIELD(self, database, expires);
     if (native_delete(native_slot_mapping(self, args[0]), args[0]) < 0 || native_add(&FIELD(self, database, size), -1) < 0
-        || (!is_zero(FIELD(expires, expiry, count)) && native_discard_time(expires, args[0]) < 0)
-        || changed(self, args[0], false, NULL) < 0) {
+        || (!is_zero(FIELD(expires, expiry, count)) && native_remove_expiry(expires, args[0]) < 0)
+        || signal_modified(self, args[0], false, NULL) < 0) {
         return NULL;
     }
     Py_RETURN_TRUE;
@@ -311,34 +311,34 @@ PyObject *database_delete(PyObject *self, PyObject *const *args, Py_ssize_t coun
 
 PyObject *database_mark_shrunk(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count < 2 || count > 3) {
-        PyErr_SetString(PyExc_TypeError, "shrunk(key, collection, event)");
+        PyErr_SetString(PyExc_TypeError, "expected shrunk(key, collection, event)");
         return NULL;
     }
     if (native_mapping_size(native_collection_mapping(args[1])) <= 0 || !has_keyspace(self)) {
-        return native_apply_all(ORIGINAL(database_mark_shrunk), self, args, count);
+        return native_fallback_args(ORIGINAL(database_mark_shrunk), self, args, count);
     }
-    if (changed(self, args[0], false, count == 3 ? args[2] : NULL) < 0) {
+    if (signal_modified(self, args[0], false, count == 3 ? args[2] : NULL) < 0) {
         return NULL;
     }
     Py_RETURN_NONE;
 }
 
 PyMethodDef native_slot_functions[] = {
-    {"key_slot", key_slot_function, METH_O, "key_slot(key) -> the hash slot of a key, 0 to 16383."},
+    {"key_slot", key_slot_function, METH_O},
     {NULL},
 };
 
 /* -- Loading */
 
 /* Return a snapshot entry's database (borrowed) if it is a string or packed value without a TTL, else NULL. */
-static PyObject *plain_home(PyObject *databases, PyObject *entry) {
+static PyObject *database_for(PyObject *databases, PyObject *entry) {
     if (!PyTuple_CheckExact(entry) || PyTuple_GET_SIZE(entry) != 4 || PyTuple_GET_ITEM(entry, 3) != Py_None) {
         return NULL;
     }
     PyObject *value = PyTuple_GET_ITEM(entry, 2);
     Py_ssize_t index = PyLong_AsSsize_t(PyTuple_GET_ITEM(entry, 0));
-    bool is_plain = (PyBytes_CheckExact(value) || PyUnicode_CheckExact(value)) && index >= 0 && index < PyList_GET_SIZE(databases);
-    PyObject *database = is_plain ? PyList_GET_ITEM(databases, index) : NULL;
+    bool is_simple = (PyBytes_CheckExact(value) || PyUnicode_CheckExact(value)) && index >= 0 && index < PyList_GET_SIZE(databases);
+    PyObject *database = is_simple ? PyList_GET_ITEM(databases, index) : NULL;
     return IS(database, database) ? database : NULL;
 }
 
@@ -357,11 +357,11 @@ static void prefetch_entries(PyObject *database, PyObject *entries, Py_ssize_t f
 
 static PyObject *put_entries(PyObject *module, PyObject *const *args, Py_ssize_t count) {
     if (count != 2 || !PyList_CheckExact(args[0]) || !PyList_CheckExact(args[1])) {
-        return PyErr_Format(PyExc_TypeError, "put_entries(databases, entries)");
+        return PyErr_Format(PyExc_TypeError, "expected put_entries(databases, entries)");
     }
     PyObject *rest = PyList_New(0);
     for (Py_ssize_t i = 0; rest != NULL && i < PyList_GET_SIZE(args[1]); i++) {
-        PyObject *entry = PyList_GET_ITEM(args[1], i), *database = plain_home(args[0], entry);
+        PyObject *entry = PyList_GET_ITEM(args[1], i), *database = database_for(args[0], entry);
         if (database != NULL && i % PREFETCHED_KEYS == 0) {
             prefetch_entries(database, args[1], i);
         }
@@ -381,8 +381,6 @@ static PyObject *put_entries(PyObject *module, PyObject *const *args, Py_ssize_t
 }
 
 PyMethodDef native_keyspace_functions[] = {
-    {"put_entries", (PyCFunction)(void (*)(void))put_entries, METH_FASTCALL,
-     "put_entries(databases, entries) -> those entries of a snapshot that aren't plain, or whose key was there: the others "
-     "have been stored."},
+    {"put_entries", (PyCFunction)put_entries, METH_FASTCALL},
     {NULL},
 };

@@ -14,9 +14,9 @@ bool native_is_large(Py_ssize_t size) {
     return size >= LARGE_MIN_BYTES && size <= LARGE_MAX_BYTES;
 }
 
-int native_keep_large(PyObject *parser, const char *data, Py_ssize_t size) {
+int native_begin_large(PyObject *parser, const char *data, Py_ssize_t size) {
     Py_ssize_t bulk_bytes = PyLong_AsSsize_t(FIELD(parser, parser, _bulk_bytes));
-    PyObject *large = PyBytes_FromStringAndSize(NULL, bulk_bytes + LINE_END_BYTES); /* the CRLF is trimmed later */
+    PyObject *large = PyBytes_FromStringAndSize(NULL, bulk_bytes + CRLF_BYTES); /* the CRLF is trimmed later */
     PyObject *filled = PyLong_FromSsize_t(size);
     if (large == NULL || filled == NULL) {
         Py_XDECREF(large);
@@ -36,10 +36,10 @@ bool native_has_large(PyObject *parser) {
 
 /* Append the completed argument. Returns the command if it is now complete, else NULL, possibly with an exception
    set. */
-static PyObject *finish(PyObject *parser) {
+static PyObject *finish_argument(PyObject *parser) {
     PyObject *large = FIELD(parser, parser, _large);
     FIELD(parser, parser, _large) = Py_NewRef(Py_None);
-    Py_ssize_t size = PyBytes_GET_SIZE(large) - LINE_END_BYTES;
+    Py_ssize_t size = PyBytes_GET_SIZE(large) - CRLF_BYTES;
     if (_PyBytes_Resize(&large, size) < 0) {
         return NULL;
     }
@@ -65,7 +65,7 @@ static PyObject *finish(PyObject *parser) {
     return args;
 }
 
-int native_receive_large(PyObject *parser, int fd, char *chunk, Py_ssize_t chunk_bytes, Received *received) {
+int native_receive_large(PyObject *parser, int fd, char *chunk, Py_ssize_t chunk_bytes, LargeRead *received) {
     PyObject *large = FIELD(parser, parser, _large);
     Py_ssize_t filled = PyLong_AsSsize_t(FIELD(parser, parser, _large_bytes));
     if (filled < 0) {
@@ -78,7 +78,7 @@ int native_receive_large(PyObject *parser, int fd, char *chunk, Py_ssize_t chunk
         {chunk, (size_t)chunk_bytes},
     };
     received->command = NULL;
-    received->behind = 0;
+    received->extra_bytes = 0;
     received->size = readv(fd, into, wanted == missing ? 2 : 1);
     if (received->size <= 0) {
         return 0;
@@ -87,7 +87,7 @@ int native_receive_large(PyObject *parser, int fd, char *chunk, Py_ssize_t chunk
         return native_store_number(&FIELD(parser, parser, _large_bytes), filled + received->size) < 0
             ? -1 : native_add(&FIELD(parser, parser, pending_bytes), received->size);
     }
-    received->behind = received->size - missing;
-    received->command = finish(parser);
+    received->extra_bytes = received->size - missing;
+    received->command = finish_argument(parser);
     return PyErr_Occurred() ? -1 : 0;
 }

@@ -9,17 +9,17 @@ long long native_now_ns(void) {
     return (long long)now.tv_sec * 1000000000 + now.tv_nsec;
 }
 
-int native_count_time(PyObject *command, long long took_ns) {
+int native_record_latency(PyObject *command, long long took_ns) {
     PyObject *view = FIELD(command, command, latencies);
-    PyObject *made = NULL;
+    PyObject *created = NULL;
     if (view == Py_None) {
-        view = made = native_call(command, name_track, NULL, NULL);
+        view = created = native_call(command, name_track, NULL, NULL);
     }
     if (view == NULL || !PyMemoryView_Check(view)
         || PyMemoryView_GET_BUFFER(view)->len != constants.BUCKETS * (Py_ssize_t)sizeof(unsigned long long)) {
-        Py_XDECREF(made);
+        Py_XDECREF(created);
         if (!PyErr_Occurred()) {
-            PyErr_SetString(PyExc_TypeError, "a command's histogram");
+            PyErr_SetString(PyExc_TypeError, "invalid latency histogram");
         }
         return -1;
     }
@@ -28,6 +28,6 @@ int native_count_time(PyObject *command, long long took_ns) {
     int width = took_ns == 0 ? 0 : 64 - __builtin_clzll((unsigned long long)took_ns);
     int shift = width > constants.STEP_BITS + 1 ? width - (int)constants.STEP_BITS - 1 : 0;
     counts[((long long)shift << constants.STEP_BITS) + (took_ns >> shift)]++;
-    Py_XDECREF(made);
+    Py_XDECREF(created);
     return 0;
 }

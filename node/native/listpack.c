@@ -36,7 +36,7 @@ unsigned char *native_put_listpack_integer(unsigned char *at, int64_t value) {
     return put_back_length(at, (uint64_t)(at - start));
 }
 
-unsigned char *native_put_listpack_text(unsigned char *at, Text text) {
+unsigned char *native_put_listpack_string(unsigned char *at, Slice text) {
     Py_ssize_t size = text.size;
     long long number;
     if (native_int64(text.data, size, &number)) {

@@ -81,7 +81,7 @@ static PyObject *bytes_at(lua_State *L, int index) {
     return PyBytes_FromStringAndSize(text, (Py_ssize_t)size);
 }
 
-/* Convert the values that `finish` in sandbox.lua returned to the result of native_start. */
+/* Convert the values that `finish` in sandbox.lua returned to the result of native_start_script. */
 static PyObject *result_of(lua_State *L) {
     size_t size = 0;
     const char *text;
@@ -117,7 +117,7 @@ static int enter(lua_State *L) {
     return 0;
 }
 
-bool native_can_start(PyObject *engine, PyObject *args, Py_ssize_t first) {
+bool native_can_start_script(PyObject *engine, PyObject *args, Py_ssize_t first) {
     PyObject *interpreter = FIELD(engine, engine, _interpreter);
     if (interpreter == NULL || interpreter == Py_None || !IS(FIELD(engine, engine, _host), runner) || !PyList_CheckExact(args)
         || PyList_GET_SIZE(args) > ARGUMENTS_MAX) {
@@ -134,7 +134,7 @@ bool native_can_start(PyObject *engine, PyObject *args, Py_ssize_t first) {
     return used + size <= PyLong_AsSsize_t(FIELD(engine, engine, _memory_max_bytes));
 }
 
-PyObject *native_start(PyObject *engine, PyObject *function, bool is_eval, long resp, Py_ssize_t keys, PyObject *args,
+PyObject *native_start_script(PyObject *engine, PyObject *function, bool is_eval, long resp, Py_ssize_t keys, PyObject *args,
                        Py_ssize_t first) {
     Start start = {
         .script = {.runner = FIELD(engine, engine, _host), .outer = native_script},
@@ -165,14 +165,14 @@ PyObject *native_start(PyObject *engine, PyObject *function, bool is_eval, long 
 }
 
 PyObject *engine__start(PyObject *self, PyObject *const *args, Py_ssize_t count) {
-    if (count != 5 || !native_can_start(self, args[4], 0)) {
+    if (count != 5 || !native_can_start_script(self, args[4], 0)) {
         Script *outer = native_script;
         native_script = NULL;
-        PyObject *result = native_apply_all(ORIGINAL(engine__start), self, args, count);
+        PyObject *result = native_fallback_args(ORIGINAL(engine__start), self, args, count);
         native_script = outer;
         return result;
     }
-    return native_start(self, args[0], args[1] == Py_True, PyLong_AsLong(args[2]), PyLong_AsSsize_t(args[3]), args[4], 0);
+    return native_start_script(self, args[0], args[1] == Py_True, PyLong_AsLong(args[2]), PyLong_AsSsize_t(args[3]), args[4], 0);
 }
 
 /* Called by `stop` in sandbox.lua. */
@@ -213,6 +213,6 @@ __attribute__((visibility("default"))) int pyredis_lua_open(lua_State *L) {
 }
 
 PyMethodDef native_lua_functions[] = {
-    {"bind_lua", bind_lua, METH_O, "bind_lua(path) -> whether the library there, which is loaded, has the C API of Lua 5.1."},
+    {"bind_lua", bind_lua, METH_O},
     {NULL},
 };

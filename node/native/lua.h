@@ -69,7 +69,7 @@ bool native_lua_push(lua_State *L, PyObject *reply);
 int native_lua_encode(lua_State *L);
 
 /* Call the Lua implementation in an upvalue with the current arguments. */
-static inline int native_lua_plainly(lua_State *L, int upvalue) {
+static inline int native_lua_fallback(lua_State *L, int upvalue) {
     lua.pushvalue(L, UPVALUE(upvalue));
     lua.insert(L, 1);
     lua.call(L, lua.gettop(L) - 1, ALL_RESULTS);

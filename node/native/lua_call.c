@@ -10,7 +10,7 @@ enum { CALL = 1, READ, IS_CAUGHT, MEMORY_MAX_KB }; /* upvalues, see `pyredis_lua
 #define INTEGER_MAX 0x1p62 /* INTEGRAL_DOUBLE_MAX in node/resp/reply.py */
 
 /* Whether the arguments and Lua's heap are small enough to skip the memory check (`check_call` in sandbox.lua). */
-static bool has_room(lua_State *L, int count) {
+static bool is_within_limits(lua_State *L, int count) {
     size_t size = 0, length;
     for (int i = 1; i <= count; i++) {
         if (lua.type(L, i) == TYPE_STRING) {
@@ -23,18 +23,18 @@ static bool has_room(lua_State *L, int count) {
 
 /* A cache of short arguments by address. Lua interns strings, so command names and loop constants hit it. Addresses can
    be reused, so the contents are compared too. */
-#define REMEMBERED 256
-#define REMEMBERED_MAX_BYTES 40
+#define CACHE_SIZE 256
+#define CACHED_MAX_BYTES 40
 
-static PyObject *remembered(const char *text, size_t size) {
-    static PyObject *texts[REMEMBERED];
-    PyObject **found = &texts[((uintptr_t)text >> 4) % REMEMBERED];
+static PyObject *cached_bytes(const char *text, size_t size) {
+    static PyObject *texts[CACHE_SIZE];
+    PyObject **found = &texts[((uintptr_t)text >> 4) % CACHE_SIZE];
     if (*found == NULL || (size_t)PyBytes_GET_SIZE(*found) != size || memcmp(PyBytes_AS_STRING(*found), text, size) != 0) {
-        PyObject *made = PyBytes_FromStringAndSize(text, (Py_ssize_t)size);
-        if (made == NULL) {
+        PyObject *created = PyBytes_FromStringAndSize(text, (Py_ssize_t)size);
+        if (created == NULL) {
             return NULL;
         }
-        store(found, made);
+        store(found, created);
     }
     return Py_NewRef(*found);
 }
@@ -57,7 +57,7 @@ static PyObject *arguments_of(lua_State *L, int count) {
             }
         }
         PyObject *argument = text == NULL ? NULL
-            : type == TYPE_STRING && size <= REMEMBERED_MAX_BYTES ? remembered(text, size)
+            : type == TYPE_STRING && size <= CACHED_MAX_BYTES ? cached_bytes(text, size)
                                                                   : PyBytes_FromStringAndSize(text, (Py_ssize_t)size);
         if (argument == NULL) {
             Py_CLEAR(args);
@@ -96,15 +96,15 @@ int native_lua_call(lua_State *L) {
     Script *script = native_script;
     int count = lua.gettop(L);
     PyObject *args = NULL;
-    if (script != NULL && !script->is_stopped && count > 0 && count <= ARGUMENTS_MAX && has_room(L, count)) {
+    if (script != NULL && !script->is_stopped && count > 0 && count <= ARGUMENTS_MAX && is_within_limits(L, count)) {
         args = arguments_of(L, count);
     }
     if (args == NULL) {
-        return native_lua_plainly(L, CALL);
+        return native_lua_fallback(L, CALL);
     }
     lua.settop(L, 0);
     bool is_encoded = false;
-    store(&script->answer, native_answer(script->runner, args, &is_encoded));
+    store(&script->answer, native_script_call(script->runner, args, &is_encoded));
     Py_DECREF(args);
     if (is_encoded && native_lua_push(L, script->answer)) {
         Py_CLEAR(script->answer);
@@ -113,7 +113,7 @@ int native_lua_call(lua_State *L) {
     lua.settop(L, 0);
     if (is_encoded) {
         PyObject *reply = script->answer;
-        script->answer = native_decoded(script->runner, reply);
+        script->answer = native_decode_reply(script->runner, reply);
         Py_DECREF(reply);
     }
     int pushed = push_answer(L, script->answer);

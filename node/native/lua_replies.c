@@ -15,7 +15,7 @@
 static bool push_value(lua_State *L, const char **at, const char *end, int depth);
 
 static bool push_array(lua_State *L, const char **at, const char *end, int depth) {
-    Py_ssize_t count = native_length(at, end, COUNT_DIGITS_MAX);
+    Py_ssize_t count = native_parse_length(at, end, COUNT_DIGITS_MAX);
     if (count < 0 || count > end - *at || depth == DEPTH_MAX) {
         return false;
     }
@@ -35,31 +35,31 @@ static bool push_text(lua_State *L, const char **at, const char *end) {
         lua.pushboolean(L, false);
         return true;
     }
-    Py_ssize_t size = native_length(at, end, LENGTH_DIGITS_MAX);
-    if (size < 0 || end - *at < size + LINE_END_BYTES) {
+    Py_ssize_t size = native_parse_length(at, end, LENGTH_DIGITS_MAX);
+    if (size < 0 || end - *at < size + CRLF_BYTES) {
         return false;
     }
     lua.pushlstring(L, *at, (size_t)size);
-    *at += size + LINE_END_BYTES;
+    *at += size + CRLF_BYTES;
     return true;
 }
 
 static bool push_status(lua_State *L, const char **at, const char *end) {
     const char *stop = memchr(*at, '\r', (size_t)(end - *at));
-    if (stop == NULL || end - stop < LINE_END_BYTES || stop[1] != '\n') {
+    if (stop == NULL || end - stop < CRLF_BYTES || stop[1] != '\n') {
         return false;
     }
     lua.createtable(L, 0, 1);
     lua.pushlstring(L, "ok", 2);
     lua.pushlstring(L, *at, (size_t)(stop - *at));
     lua.rawset(L, -3);
-    *at = stop + LINE_END_BYTES;
+    *at = stop + CRLF_BYTES;
     return true;
 }
 
 static bool push_integer(lua_State *L, const char **at, const char *end) {
     const char *digits = *at + (**at == '-');
-    Py_ssize_t number = native_length(&digits, end, INTEGER_DIGITS_MAX);
+    Py_ssize_t number = native_parse_length(&digits, end, INTEGER_DIGITS_MAX);
     if (number < 0) {
         return false;
     }
@@ -96,13 +96,13 @@ typedef struct {
 } Encoded;
 
 static bool put_text(Encoded *to, const char *text, size_t size) {
-    if (size + NUMBER_MAX_BYTES + LINE_END_BYTES > sizeof to->text - to->size) {
+    if (size + NUMBER_MAX_BYTES + CRLF_BYTES > sizeof to->text - to->size) {
         return false;
     }
     to->size += (size_t)native_put_number(to->text + to->size, '$', (long long)size);
     memcpy(to->text + to->size, text, size);
-    memcpy(to->text + to->size + size, "\r\n", LINE_END_BYTES);
-    to->size += size + LINE_END_BYTES;
+    memcpy(to->text + to->size + size, "\r\n", CRLF_BYTES);
+    to->size += size + CRLF_BYTES;
     return true;
 }
 
@@ -156,5 +156,5 @@ int native_lua_encode(lua_State *L) {
         return 1;
     }
     lua.settop(L, count);
-    return native_lua_plainly(L, 1);
+    return native_lua_fallback(L, 1);
 }

@@ -4,22 +4,22 @@
 #include <stdint.h>
 #include <string.h>
 
-#define PLACES_BITS 14
+#define HASH_BITS 14
 #define RUN_MAX 32
-#define COPY_MIN 3
-#define COPY_MAX 264
+#define MATCH_MIN 3
+#define MATCH_MAX 264
 #define DISTANCE_MAX 8192
 
 static bool enabled = true;
 
-/* The last position of each three-byte hash. Positions are offset by `before`, which makes entries from earlier inputs
+/* The last position of each three-byte hash. Positions are offset by `base`, which makes entries from earlier inputs
    invalid without clearing the table. */
-static uint32_t places[1 << PLACES_BITS];
-static uint32_t before;
+static uint32_t positions[1 << HASH_BITS];
+static uint32_t base;
 
-static uint32_t place_of(const unsigned char *at) {
+static uint32_t hash_of(const unsigned char *at) {
     uint32_t three = (uint32_t)at[0] << 16 | (uint32_t)at[1] << 8 | at[2];
-    return three * 2654435761u >> (32 - PLACES_BITS);
+    return three * 2654435761u >> (32 - HASH_BITS);
 }
 
 static size_t equal_bytes(const unsigned char *one, const unsigned char *other, size_t limit) {
@@ -31,35 +31,35 @@ static size_t equal_bytes(const unsigned char *one, const unsigned char *other, 
 }
 
 size_t native_compress(const char *text, size_t size, char *into) {
-    if (!enabled || size <= LZF_TEXT_MIN || size > UINT32_MAX / 2) {
+    if (!enabled || size <= LZF_INPUT_MIN || size > UINT32_MAX / 2) {
         return 0;
     }
-    if (before > UINT32_MAX - size - 1) {
-        memset(places, 0, sizeof places);
-        before = 0;
+    if (base > UINT32_MAX - size - 1) {
+        memset(positions, 0, sizeof positions);
+        base = 0;
     }
     const unsigned char *in = (const unsigned char *)text;
     unsigned char *out = (unsigned char *)into;
-    size_t room = size - LZF_GAIN_MIN, at = 0, run = 0;
+    size_t capacity = size - LZF_GAIN_MIN, at = 0, run = 0;
     size_t to = 1; /* after the first literal run's control byte */
     while (at < size) {
         size_t length = 0, distance = 0;
-        if (at + COPY_MIN <= size) {
-            uint32_t *place = &places[place_of(in + at)];
-            if (*place > before) {
-                distance = at - (*place - before - 1);
+        if (at + MATCH_MIN <= size) {
+            uint32_t *position = &positions[hash_of(in + at)];
+            if (*position > base) {
+                distance = at - (*position - base - 1);
                 if (distance <= DISTANCE_MAX) {
-                    size_t limit = size - at < COPY_MAX ? size - at : COPY_MAX;
+                    size_t limit = size - at < MATCH_MAX ? size - at : MATCH_MAX;
                     length = equal_bytes(in + at - distance, in + at, limit);
                 }
             }
-            *place = before + (uint32_t)at + 1;
+            *position = base + (uint32_t)at + 1;
         }
-        if (to + 4 > room) {
-            before += (uint32_t)size + 1;
+        if (to + 4 > capacity) {
+            base += (uint32_t)size + 1;
             return 0;
         }
-        if (length < COPY_MIN) {
+        if (length < MATCH_MIN) {
             out[to++] = in[at++];
             if (++run == RUN_MAX) {
                 out[to - run - 1] = RUN_MAX - 1;
@@ -85,10 +85,10 @@ size_t native_compress(const char *text, size_t size, char *into) {
         to++;
         at += length;
         if (at + 1 < size) { /* the end of this match may start the next one */
-            places[place_of(in + at - 1)] = before + (uint32_t)at;
+            positions[hash_of(in + at - 1)] = base + (uint32_t)at;
         }
     }
-    before += (uint32_t)size + 1;
+    base += (uint32_t)size + 1;
     if (run) {
         out[to - run - 1] = (unsigned char)(run - 1);
     } else {
@@ -125,8 +125,7 @@ static PyObject *compress_texts(PyObject *module, PyObject *on) {
 }
 
 PyMethodDef native_lzf_functions[] = {
-    {"compress_texts", compress_texts, METH_O, "compress_texts(on): whether texts are compressed in what is written from now on."},
-    {"lzf_compressed", lzf_compressed, METH_O,
-     "lzf_compressed(text) -> bytes that stand for it, at least four less, or None."},
+    {"compress_texts", compress_texts, METH_O},
+    {"lzf_compressed", lzf_compressed, METH_O},
     {NULL},
 };

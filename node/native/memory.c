@@ -21,10 +21,10 @@
    blocks. */
 typedef struct {
     Span *bins[CLASSES]; /* slabs with free blocks, by size class; allocation uses the first */
-    PyMemAllocatorEx former;
+    PyMemAllocatorEx previous;
 } Domain;
 
-static Domain objects, plain;
+static Domain objects, buffers;
 static PyMemAllocatorEx raw;
 static size_t allocated_bytes, hits, misses, moved_bytes;
 static long long raw_bytes;
@@ -131,7 +131,7 @@ void *native_defrag_block(void *block) {
 static __attribute__((noinline)) void *take_large(Domain *domain, size_t size, bool zeroed) {
     if (size >= HUGE_BYTES) {
         native_purge_for(size);
-        return zeroed ? domain->former.calloc(domain->former.ctx, 1, size) : domain->former.malloc(domain->former.ctx, size);
+        return zeroed ? domain->previous.calloc(domain->previous.ctx, 1, size) : domain->previous.malloc(domain->previous.ctx, size);
     }
     Span *span = native_take_span(pages_for(size), zeroed);
     if (span == NULL) {
@@ -142,7 +142,7 @@ static __attribute__((noinline)) void *take_large(Domain *domain, size_t size, b
     return expose(span, start_of(span), size);
 }
 
-static void *own_malloc(void *domain, size_t size) {
+static void *slab_malloc(void *domain, size_t size) {
     if (size > SLAB_BLOCK_MAX_BYTES) {
         return take_large(domain, size, false);
     }
@@ -152,21 +152,21 @@ static void *own_malloc(void *domain, size_t size) {
 }
 
 /* CPython has already checked the product for overflow. */
-static void *own_calloc(void *domain, size_t count, size_t size) {
+static void *slab_calloc(void *domain, size_t count, size_t size) {
     if (count * size > SLAB_BLOCK_MAX_BYTES) {
         return take_large(domain, count * size, true);
     }
-    void *block = own_malloc(domain, count * size);
+    void *block = slab_malloc(domain, count * size);
     return block == NULL ? NULL : memset(block, 0, count * size);
 }
 
-static void own_free(void *context, void *block) {
+static void slab_free(void *context, void *block) {
     Domain *domain = context;
     Span *span = span_of(block);
     if (span != NULL) {
         free_block(span, block);
     } else {
-        domain->former.free(domain->former.ctx, block);
+        domain->previous.free(domain->previous.ctx, block);
     }
 }
 
@@ -183,16 +183,16 @@ static bool resize(Span *span, size_t size) {
     return true;
 }
 
-static void *own_realloc(void *context, void *block, size_t size) {
+static void *slab_realloc(void *context, void *block, size_t size) {
     Domain *domain = context;
     Span *span = span_of(block);
     if (span == NULL) {
-        return block == NULL ? own_malloc(domain, size) : domain->former.realloc(domain->former.ctx, block, size);
+        return block == NULL ? slab_malloc(domain, size) : domain->previous.realloc(domain->previous.ctx, block, size);
     }
     if (resize(span, size)) {
         return expose(span, block, size + (size == 0));
     }
-    void *moved = own_malloc(domain, size);
+    void *moved = slab_malloc(domain, size);
     if (moved != NULL) {
         size_t old_size = exposed_bytes(span, block);
         memcpy(moved, block, size < old_size ? size : old_size);
@@ -208,43 +208,43 @@ static long long chunk_bytes(void *block) {
 }
 
 /* Account for `block` replacing an allocation of `before_bytes`. */
-static void *counted(void *block, long long before_bytes) {
+static void *account(void *block, long long before_bytes) {
     __atomic_fetch_add(&raw_bytes, chunk_bytes(block) - before_bytes, __ATOMIC_RELAXED);
     return block;
 }
 
 static void *raw_malloc(void *context, size_t size) {
-    return counted(raw.malloc(context, size), 0);
+    return account(raw.malloc(context, size), 0);
 }
 
 static void *raw_calloc(void *context, size_t count, size_t size) {
-    return counted(raw.calloc(context, count, size), 0);
+    return account(raw.calloc(context, count, size), 0);
 }
 
 static void *raw_realloc(void *context, void *block, size_t size) {
     long long before_bytes = chunk_bytes(block);
     void *moved = raw.realloc(context, block, size);
-    return moved == NULL ? NULL : counted(moved, before_bytes);
+    return moved == NULL ? NULL : account(moved, before_bytes);
 }
 
 static void raw_free(void *context, void *block) {
-    counted(NULL, chunk_bytes(block));
+    account(NULL, chunk_bytes(block));
     raw.free(context, block);
 }
 
 /* -- Python interface */
 
-static void take_over(PyMemAllocatorDomain name, Domain *domain) {
-    PyMem_GetAllocator(name, &domain->former);
-    PyMem_SetAllocator(name, &(PyMemAllocatorEx){domain, own_malloc, own_calloc, own_realloc, own_free});
+static void install(PyMemAllocatorDomain name, Domain *domain) {
+    PyMem_GetAllocator(name, &domain->previous);
+    PyMem_SetAllocator(name, &(PyMemAllocatorEx){domain, slab_malloc, slab_calloc, slab_realloc, slab_free});
 }
 
 static PyObject *install_allocator(PyObject *module, PyObject *ignored) {
     if (native_pages.base == NULL && native_reserve_pages()) {
         PyMem_GetAllocator(PYMEM_DOMAIN_RAW, &raw);
         PyMem_SetAllocator(PYMEM_DOMAIN_RAW, &(PyMemAllocatorEx){raw.ctx, raw_malloc, raw_calloc, raw_realloc, raw_free});
-        take_over(PYMEM_DOMAIN_OBJ, &objects);
-        take_over(PYMEM_DOMAIN_MEM, &plain);
+        install(PYMEM_DOMAIN_OBJ, &objects);
+        install(PYMEM_DOMAIN_MEM, &buffers);
     }
     return PyBool_FromLong(native_pages.base != NULL);
 }
@@ -275,12 +275,11 @@ static PyObject *purge(PyObject *module, PyObject *size_bytes) {
     Py_RETURN_NONE;
 }
 
-PyMethodDef native_memory_functions[] = {
-    {"install_allocator", install_allocator, METH_NOARGS,
-     "install_allocator() -> whether Python's memory comes from here, for the rest of the process's life."},
-    {"allocated", allocated, METH_NOARGS, "allocated() -> the bytes that have come into use since then."},
-    {"allocator_stats", allocator_stats, METH_NOARGS, "allocator_stats() -> the fields of allocated.AllocatorStats."},
-    {"block_bytes", block_bytes, METH_O, "block_bytes(size_bytes) -> what a block of that size takes."},
-    {"purge", purge, METH_O, "purge(size_bytes): so much of the dirty pages goes back to the system."},
+PyMethodDef native_slab_functions[] = {
+    {"install_allocator", install_allocator, METH_NOARGS},
+    {"allocated", allocated, METH_NOARGS},
+    {"allocator_stats", allocator_stats, METH_NOARGS},
+    {"block_bytes", block_bytes, METH_O},
+    {"purge", purge, METH_O},
     {NULL},
 };

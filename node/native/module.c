@@ -19,7 +19,7 @@ PyObject *native_originals[ORIGINALS];
 
 int native_add(PyObject **slot, long long change) {
     if (*slot == NULL) {
-        PyErr_SetString(PyExc_AttributeError, "a counter is not set");
+        PyErr_SetString(PyExc_AttributeError, "the counter is not set");
         return -1;
     }
     long long value = PyLong_AsLongLong(*slot);
@@ -60,14 +60,14 @@ PyObject *native_take_error(void) {
     return error;
 }
 
-PyObject *native_apply(PyObject *function, PyObject *self, PyObject *first, PyObject *second) {
+PyObject *native_fallback(PyObject *function, PyObject *self, PyObject *first, PyObject *second) {
     PyObject *stack[] = {self, first, second};
     return PyObject_Vectorcall(function, stack, first == NULL ? 1 : second == NULL ? 2 : 3, NULL);
 }
 
-PyObject *native_apply_all(PyObject *function, PyObject *self, PyObject *const *args, Py_ssize_t count) {
-    PyObject *stack[APPLIED_MAX + 1] = {self};
-    for (Py_ssize_t i = 0; i < count && i < APPLIED_MAX; i++) {
+PyObject *native_fallback_args(PyObject *function, PyObject *self, PyObject *const *args, Py_ssize_t count) {
+    PyObject *stack[FALLBACK_ARGS_MAX + 1] = {self};
+    for (Py_ssize_t i = 0; i < count && i < FALLBACK_ARGS_MAX; i++) {
         stack[i + 1] = args[i];
     }
     return PyObject_Vectorcall(function, stack, (size_t)count + 1, NULL);
@@ -147,9 +147,9 @@ static void bind_constant(PyObject *lookup, const ConstantEntry *entry) {
 
 static void check_buffer_sizes(void) {
     if (constants.READ_CHUNK_BYTES > CHUNK_MAX_BYTES || constants.READ_CHUNK_LARGE_BYTES > CHUNK_LARGE_MAX_BYTES
-        || constants.EVENTS_PER_POLL > ROUND_MAX_READY) {
+        || constants.EVENTS_PER_POLL > EVENTS_MAX) {
         PyErr_Format(PyExc_ValueError, "READ_CHUNK_BYTES, READ_CHUNK_LARGE_BYTES and EVENTS_PER_POLL must not exceed %d, %d "
-                     "and %d, the buffer sizes in native.h", CHUNK_MAX_BYTES, CHUNK_LARGE_MAX_BYTES, ROUND_MAX_READY);
+                     "and %d, the buffer sizes in native.h", CHUNK_MAX_BYTES, CHUNK_LARGE_MAX_BYTES, EVENTS_MAX);
     }
 }
 
@@ -162,7 +162,7 @@ typedef struct {
 static const MethodEntry called_methods[] = {EACH_CALLED(CALLED_ENTRY)};
 
 #define OVERRIDE_ENTRY(class, function, kind) \
-    {&class##_layout.type, {#function, (PyCFunction)(void (*)(void))function, METH_##kind}},
+    {&class##_layout.type, {#function, (PyCFunction)function, METH_##kind}},
 static MethodEntry overrides[] = {EACH_OVERRIDE(OVERRIDE_ENTRY)}; /* in the order of `native_originals` */
 
 static void check_called_method(const MethodEntry *entry) {
@@ -185,7 +185,7 @@ static PyObject *bind_override(MethodEntry *entry, PyObject *marked, PyObject **
         return PyErr_Format(PyExc_TypeError, "%s has no method marked @overridden_in_c(\"%s\")", type->tp_name, c_name);
     }
     int flags = entry->definition.ml_flags, count = ((PyCodeObject *)PyFunction_GetCode(method))->co_argcount - 1;
-    if (flags == METH_FASTCALL ? count > APPLIED_MAX : count != (flags == METH_O)) {
+    if (flags == METH_FASTCALL ? count > FALLBACK_ARGS_MAX : count != (flags == METH_O)) {
         return PyErr_Format(PyExc_TypeError, "%s does not accept the %d parameters of its Python method", c_name, count);
     }
     *original = Py_NewRef(method);
@@ -239,23 +239,22 @@ static int make_constants(void) {
 }
 
 static PyMethodDef functions[] = {
-    {"bind", bind, METH_VARARGS,
-     "Resolve every name in registry.h, append mismatches to `problems`, and return the method descriptors by C name."},
+    {"bind", bind, METH_VARARGS},
     {NULL},
 };
 
 static struct PyModuleDef definition = {
     PyModuleDef_HEAD_INIT,
     .m_name = "_native",
-    .m_doc = "The data plane's parse, dispatch and encode loop in C; see node/native/native.h for its law.",
+    .m_doc = "The C extension of pyredis-cluster. See _native.pyi.",
     .m_size = -1,
     .m_methods = functions,
 };
 
 static PyMethodDef *const function_tables[] = {
-    native_bits_functions, native_compact_functions, native_crash_functions, native_defrag_functions, native_encode_functions,
-    native_geo_functions, native_hyperloglog_functions, native_input_functions, native_keyspace_functions, native_lua_functions,
-    native_lzf_functions, native_memory_functions, native_packed_functions, native_parse_functions, native_slot_functions,
+    native_bits_functions, native_compact_functions, native_crash_functions, native_defrag_functions, native_reply_functions,
+    native_geo_functions, native_hyperloglog_functions, native_rdb_read_functions, native_keyspace_functions, native_lua_functions,
+    native_lzf_functions, native_slab_functions, native_packed_functions, native_parse_functions, native_slot_functions,
     native_sort_functions, native_stream_functions};
 
 PyMODINIT_FUNC PyInit__native(void) {

@@ -51,9 +51,9 @@ extern PyObject *native_originals[ORIGINALS];
 #define ORIGINAL(function) native_originals[ORIGINAL_##function]
 
 /* Call an overridden Python method. In the first form a NULL argument ends the argument list. */
-#define APPLIED_MAX 7
-PyObject *native_apply(PyObject *function, PyObject *self, PyObject *first, PyObject *second);
-PyObject *native_apply_all(PyObject *function, PyObject *self, PyObject *const *args, Py_ssize_t count);
+#define FALLBACK_ARGS_MAX 7
+PyObject *native_fallback(PyObject *function, PyObject *self, PyObject *first, PyObject *second);
+PyObject *native_fallback_args(PyObject *function, PyObject *self, PyObject *const *args, Py_ssize_t count);
 
 /* The int 0, which CPython keeps as a singleton. */
 extern PyObject *native_zero;
@@ -63,7 +63,7 @@ static inline bool is_zero(PyObject *number) {
 }
 
 /* Whether the client flags allow the fast path. Only the tracking flag may be set. */
-static inline bool is_unguarded(PyObject *flags) {
+static inline bool has_no_special_flags(PyObject *flags) {
     return is_zero(flags) || (flags != NULL && PyLong_CheckExact(flags) && PyLong_AsLong(flags) == constants.CLIENT_TRACKING);
 }
 
@@ -85,7 +85,7 @@ bool native_check_internals(void);
 long long native_now_ns(void);
 
 /* Add one call to a command's latency histogram. */
-int native_count_time(PyObject *command, long long took_ns);
+int native_record_latency(PyObject *command, long long took_ns);
 
 /* Add `change` to the int in a slot. */
 int native_add(PyObject **slot, long long change);
@@ -105,11 +105,11 @@ PyObject *native_call(PyObject *self, PyObject *name, PyObject *first, PyObject 
 unsigned native_key_slot(PyObject *key);
 
 /* Update a key's LRU/LFU metadata. This can move its entry. */
-void native_note_access(PyObject *database, PyObject *key, bool written);
+void native_record_access(PyObject *database, PyObject *key, bool written);
 
-static inline void native_note(PyObject *database, PyObject *key, bool written) {
+static inline void native_touch(PyObject *database, PyObject *key, bool written) {
     if (FIELD(database, database, accesses) != Py_None) {
-        native_note_access(database, key, written);
+        native_record_access(database, key, written);
     }
 }
 
@@ -118,16 +118,16 @@ static inline void native_note(PyObject *database, PyObject *key, bool written) 
 typedef struct {
     const char *data;
     Py_ssize_t size;
-} Text;
+} Slice;
 
-static inline Text text_of(PyObject *bytes) {
-    return (Text){PyBytes_AS_STRING(bytes), PyBytes_GET_SIZE(bytes)};
+static inline Slice slice_of(PyObject *bytes) {
+    return (Slice){PyBytes_AS_STRING(bytes), PyBytes_GET_SIZE(bytes)};
 }
 
 typedef struct {
     PyObject_HEAD
     uint64_t *cells;
-    uint32_t size, room;
+    uint32_t size, capacity;
 } CompactDict;
 
 extern PyTypeObject native_compact_type, native_compact_iterator_type;
@@ -137,15 +137,15 @@ static inline bool is_compact(PyObject *object) {
 }
 
 /* How a value is stored. Every kind except KIND_OBJECT is copied into the entry's block. */
-typedef enum { HELD_NONE, HELD_TEXT, HELD_PACKED, HELD_SCORE, HELD_NUMBER, HELD_OBJECT } Held;
+typedef enum { KIND_NONE, KIND_STRING, KIND_PACKED, KIND_SCORE, KIND_INTEGER, KIND_OBJECT } ValueKind;
 
 /* A borrowed view of an entry in a dict or CompactDict. It is valid until the mapping changes. */
 typedef struct {
-    Text key;
+    Slice key;
     PyObject *key_object; /* NULL if the key is stored inline */
-    Held kind;
-    uint32_t note; /* LRU/LFU metadata (lru_lfu.c); 0 means none and takes no space */
-    Text text; /* for KIND_STRING and KIND_PACKED */
+    ValueKind kind;
+    uint32_t lru; /* LRU/LFU metadata (lru_lfu.c); 0 means none and takes no space */
+    Slice text; /* for KIND_STRING and KIND_PACKED */
     union {
         double score;
         long long number;
@@ -154,7 +154,7 @@ typedef struct {
 } Entry;
 
 static inline bool native_is_string(const Entry *entry) {
-    return entry->kind == HELD_TEXT || (entry->kind == HELD_OBJECT && PyBytes_CheckExact(entry->object));
+    return entry->kind == KIND_STRING || (entry->kind == KIND_OBJECT && PyBytes_CheckExact(entry->object));
 }
 
 /* Fill in the value fields of `entry`. */
@@ -164,12 +164,12 @@ PyObject *native_key_of(const Entry *entry);
 PyObject *native_value_of(const Entry *entry);
 
 /* Return the same hash as PyObject_Hash does for a bytes object. */
-Py_hash_t native_hash(Text text);
+Py_hash_t native_hash(Slice text);
 
-CompactDict *native_compact_new(size_t room);
+CompactDict *native_compact_new(size_t capacity);
 
 /* Fill `entry` and return true if the key exists. */
-bool native_compact_find(const CompactDict *dict, Text key, Py_hash_t hash, Entry *entry);
+bool native_compact_find(const CompactDict *dict, Slice key, Py_hash_t hash, Entry *entry);
 
 /* Return the entry at an index below `size`. */
 Entry native_compact_at(const CompactDict *dict, size_t at);
@@ -179,14 +179,14 @@ Entry native_entry_of(PyObject *key, PyObject *value);
 
 /* Insert or replace an entry. With `strings_only`, an existing value that is not a string is kept, and the result is
    PUT_SKIPPED. If `before` is not NULL, it receives a new reference to the replaced value. */
-enum { PUT_FAILED = -1, PUT_REPLACED, PUT_ADDED, PUT_SPARED };
-int native_compact_store(CompactDict *dict, Py_hash_t hash, const Entry *entry, bool spares, PyObject **before);
+enum { PUT_FAILED = -1, PUT_REPLACED, PUT_ADDED, PUT_SKIPPED };
+int native_compact_store(CompactDict *dict, Py_hash_t hash, const Entry *entry, bool strings_only, PyObject **before);
 
 /* Get a key's index and LRU/LFU metadata. Returns false if the key does not exist. */
-bool native_compact_note(const CompactDict *dict, PyObject *key, size_t *at, uint32_t *note);
+bool native_compact_get_lru(const CompactDict *dict, PyObject *key, size_t *at, uint32_t *lru);
 
 /* Set an entry's LRU/LFU metadata, which must not be 0. Does nothing if memory runs out. */
-void native_compact_set_note(CompactDict *dict, size_t at, uint32_t note);
+void native_compact_set_lru(CompactDict *dict, size_t at, uint32_t lru);
 
 /* Returns whether the key existed. */
 bool native_compact_remove(CompactDict *dict, PyObject *key);
@@ -209,22 +209,22 @@ PyObject *native_slot_mapping(PyObject *database, PyObject *key);
 PyObject *native_slot_item(PyObject *database, PyObject *key);
 
 /* Fill `entry` and return true if the key exists. `*fast_path` is false if the key may have expired. */
-bool native_look_up(PyObject *database, PyObject *key, Entry *entry, bool *plain);
+bool native_lookup(PyObject *database, PyObject *key, Entry *entry, bool *fast_path);
 
 /* Store a packed value under a new key or over a packed value, and add `changes` to the dirty counter. Returns 1, or 0
    if the fast path does not apply. */
-int native_put_packed(PyObject *database, PyObject *key, Text packed, long long changes);
+int native_put_packed(PyObject *database, PyObject *key, Slice packed, long long changes);
 
 
 /* Return the shard of an ExpiryIndex for a key's hash (borrowed), or NULL if it is not a CompactDict. */
-CompactDict *native_times_of(PyObject *expires, Py_hash_t hash);
+CompactDict *native_expiry_shard(PyObject *expires, Py_hash_t hash);
 
 /* Get a key's expiry time. TTL_UNKNOWN means that Python must be asked. Never raises. */
-typedef enum { TIME_NONE, TIME_SET, TIME_UNKNOWN } Timed;
-Timed native_time_of(PyObject *expires, Text key, Py_hash_t hash, long long *when_ms);
+typedef enum { TTL_NONE, TTL_SET, TTL_UNKNOWN } TtlStatus;
+TtlStatus native_get_expiry(PyObject *expires, Slice key, Py_hash_t hash, long long *when_ms);
 
 /* ExpiryIndex.discard. Returns 1 if the key had a TTL, else 0. */
-int native_discard_time(PyObject *expires, PyObject *key);
+int native_remove_expiry(PyObject *expires, PyObject *key);
 
 /* Prefetch the keys of up to PREFETCHED_KEYS commands, starting at index `first`. */
 #define PREFETCHED_KEYS 16
@@ -241,7 +241,7 @@ extern struct ahead {
 } native_ahead;
 void native_prefetch_ahead(PyObject *database);
 
-static inline void native_looks_up(PyObject *database, PyObject *key) {
+static inline void native_before_lookup(PyObject *database, PyObject *key) {
     if (native_ahead.args != NULL && native_ahead.next < PyList_GET_SIZE(native_ahead.args)
         && PyList_GET_ITEM(native_ahead.args, native_ahead.next) == key) {
         native_prefetch_ahead(database);
@@ -252,19 +252,19 @@ static inline void native_looks_up(PyObject *database, PyObject *key) {
 
 /* Return the CompactDict responsible for a key (borrowed): a Table's partition or the mapping itself. NULL for a
    dict. */
-CompactDict *native_compact_of(PyObject *mapping, PyObject *key);
+CompactDict *native_compact_for_key(PyObject *mapping, PyObject *key);
 
 /* Return the value, or NULL without an exception if the key does not exist. */
-PyObject *native_mapping_get(PyObject *mapping, PyObject *key, bool *plain);
+PyObject *native_mapping_get(PyObject *mapping, PyObject *key, bool *fast_path);
 
 /* mapping[key] = value. Arguments and result are those of native_compact_store. */
-int native_mapping_put(PyObject *mapping, PyObject *key, PyObject *value, bool spares, PyObject **before, bool *plain);
+int native_mapping_put(PyObject *mapping, PyObject *key, PyObject *value, bool strings_only, PyObject **before, bool *fast_path);
 
 /* The same with a prepared entry, for a CompactDict or Table only. */
-int native_mapping_store(PyObject *mapping, PyObject *key, const Entry *entry, bool spares, PyObject **before, bool *plain);
+int native_mapping_store(PyObject *mapping, PyObject *key, const Entry *entry, bool strings_only, PyObject **before, bool *fast_path);
 
 /* Whether one more entry fits without converting a dict to a Table. */
-static inline bool native_mapping_stays(PyObject *mapping) {
+static inline bool native_mapping_has_capacity(PyObject *mapping) {
     return !PyDict_CheckExact(mapping) || PyDict_GET_SIZE(mapping) < constants.DICT_MAX_ENTRIES;
 }
 
@@ -278,30 +278,30 @@ int native_delete(PyObject *mapping, PyObject *key);
 typedef struct {
     PyObject *mapping, *partition; /* borrowed */
     Py_ssize_t next, at;           /* index of the next partition; position in the current one */
-} Entries;
+} EntryIter;
 
 /* Start iterating. Returns false for an unknown type. */
-bool native_entries_of(PyObject *mapping, Entries *entries);
+bool native_iter_entries(PyObject *mapping, EntryIter *entries);
 
 /* Get the next entry without taking references. Returns false at the end. `key.data` is NULL if the key is not
    bytes. */
-bool native_next_entry(Entries *entries, Entry *entry);
+bool native_next_entry(EntryIter *entries, Entry *entry);
 
 /* Return the mapping inside a Hash, Set or SortedSet (borrowed), or NULL for any other object. */
 PyObject *native_collection_mapping(PyObject *collection);
 
 /* Return a uniformly random key. Also returns NULL if the fast path does not apply. */
-PyObject *native_random_key(PyObject *mapping, PyObject *rng, bool *plain);
+PyObject *native_random_key(PyObject *mapping, PyObject *rng, bool *fast_path);
 
 /* Parse complete commands and append them to `commands` as lists of bytes. Returns the number of bytes consumed. */
-Py_ssize_t native_parse(const char *data, Py_ssize_t size, Py_ssize_t bulk_max, bool takes_lines, PyObject *commands);
+Py_ssize_t native_parse(const char *data, Py_ssize_t size, Py_ssize_t bulk_max, bool allows_inline, PyObject *commands);
 
 #define COUNT_DIGITS_MAX 9
 #define LENGTH_DIGITS_MAX 10
-#define LINE_END_BYTES 2
+#define CRLF_BYTES 2
 
 /* Parse a canonical decimal followed by CRLF, and advance `*at` past it. Returns -1 if there is none. */
-static inline Py_ssize_t native_length(const char **at, const char *end, int digits_max) {
+static inline Py_ssize_t native_parse_length(const char **at, const char *end, int digits_max) {
     const char *p = *at;
     Py_ssize_t number = 0;
     int digits = 0;
@@ -311,15 +311,15 @@ static inline Py_ssize_t native_length(const char **at, const char *end, int dig
         }
         number = number * 10 + (*p++ - '0');
     }
-    if (digits == 0 || (digits > 1 && **at == '0') || end - p < LINE_END_BYTES || p[0] != '\r' || p[1] != '\n') {
+    if (digits == 0 || (digits > 1 && **at == '0') || end - p < CRLF_BYTES || p[0] != '\r' || p[1] != '\n') {
         return -1;
     }
-    *at = p + LINE_END_BYTES;
+    *at = p + CRLF_BYTES;
     return number;
 }
 
 /* Parse an argument as a canonical non-negative number of up to 9 digits. Returns -1 if it is not one. */
-static inline Py_ssize_t native_count_in(PyObject *argument) {
+static inline Py_ssize_t native_parse_count(PyObject *argument) {
     Py_ssize_t digits = PyBytes_CheckExact(argument) ? PyBytes_GET_SIZE(argument) : 0, number = 0;
     const char *text = digits > 0 ? PyBytes_AS_STRING(argument) : "";
     if (digits == 0 || digits > COUNT_DIGITS_MAX || (digits > 1 && text[0] == '0')) {
@@ -342,56 +342,56 @@ bool native_int64(const char *text, Py_ssize_t size, long long *number);
 Py_ssize_t native_feed(PyObject *parser, const char *data, Py_ssize_t size, PyObject *commands, bool receives);
 
 /* Pass the remaining input to the strict parser, and return its list of commands. */
-PyObject *native_feed_strictly(PyObject *parser, const char *rest, Py_ssize_t size);
+PyObject *native_feed_strict(PyObject *parser, const char *rest, Py_ssize_t size);
 
 /* -- Incomplete large arguments, which are received directly into their final bytes object (big_arg.c) */
 
 bool native_is_large(Py_ssize_t size);
 
 /* Allocate the argument that the parser is reading, and copy its first bytes in. */
-int native_keep_large(PyObject *parser, const char *data, Py_ssize_t size);
+int native_begin_large(PyObject *parser, const char *data, Py_ssize_t size);
 
 /* Whether the next bytes from the socket belong to a large argument. */
 bool native_has_large(PyObject *parser);
 
 typedef struct {
     Py_ssize_t size;   /* result of readv */
-    Py_ssize_t behind; /* number of bytes after the argument, stored in `chunk` */
+    Py_ssize_t extra_bytes; /* number of bytes after the argument, stored in `chunk` */
     PyObject *command; /* the completed command, or NULL */
-} Received;
+} LargeRead;
 
-int native_receive_large(PyObject *parser, int fd, char *chunk, Py_ssize_t chunk_bytes, Received *received);
+int native_receive_large(PyObject *parser, int fd, char *chunk, Py_ssize_t chunk_bytes, LargeRead *received);
 
 /* Clear the current exception and return it, with its traceback attached. */
 PyObject *native_take_error(void);
 
 /* The state of one event-loop iteration. */
-#define ROUND_MAX_READY 256
+#define EVENTS_MAX 256
 typedef struct {
     PyObject *reactor;
     PyObject *stats; /* receives the counters below; NULL until the first connection is counted */
     long long input_bytes, output_bytes, reads;
-    PyObject *ready[ROUND_MAX_READY]; /* connections with pending output */
+    PyObject *ready[EVENTS_MAX]; /* connections with pending output */
     size_t count;
     long long started_ns;
     bool is_flushing; /* `ready` is being sent, so new output is scheduled with the reactor instead */
-} Round;
+} Iteration;
 
 /* The current iteration of this thread, or NULL. */
-extern _Thread_local Round *native_round;
+extern _Thread_local Iteration *native_iteration;
 
 /* Whether a command has no subcommands and accepts `count` arguments. Never raises. */
-bool native_takes(PyObject *command, Py_ssize_t count);
+bool native_accepts_arity(PyObject *command, Py_ssize_t count);
 
 /* Report a slow command or a large reply to the command logs. */
-int native_stood_out(PyObject *dispatcher, PyObject *client, PyObject *command, PyObject *args, long long took_ns,
+int native_log_slow_command(PyObject *dispatcher, PyObject *client, PyObject *command, PyObject *args, long long took_ns,
                      PyObject *reply);
 
 /* Whether an observer such as MONITOR must see every command. Only Python notifies observers. */
 bool native_is_observed(PyObject *dispatcher);
 
 /* Convert the exception that a command raised to an error reply. Returns NULL if it is not an Exception subclass. */
-PyObject *native_raised(PyObject *dispatcher, PyObject *client, PyObject *command, PyObject *args);
+PyObject *native_error_reply(PyObject *dispatcher, PyObject *client, PyObject *command, PyObject *args);
 
 /* Return the connection's file descriptor, or -1. Never raises. */
 int native_file_descriptor(PyObject *connection);
@@ -405,27 +405,27 @@ typedef struct {
     int fd;
     char *data;
     Py_ssize_t done; /* bytes received, 0 at end of input, or -errno */
-} Transfer;
+} ReadResult;
 
 /* Connection.on_readable in three steps, so that the reactor can read ahead. Step 1: receive into `input->data`.
    Returns false, without reading, if the fast path does not apply. */
 #define CHUNK_MAX_BYTES (16 * 1024) /* upper bound of READ_CHUNK_BYTES */
 #define CHUNK_LARGE_MAX_BYTES (256 * 1024) /* upper bound of READ_CHUNK_LARGE_BYTES */
-bool native_receive(PyObject *connection, Transfer *input);
+bool native_receive(PyObject *connection, ReadResult *input);
 
 /* Step 2: return the complete commands, and set `*end` to the bytes consumed. Also returns NULL if nothing was
    received. */
-PyObject *native_parse_input(const Transfer *input, Py_ssize_t *end);
+PyObject *native_parse_input(const ReadResult *input, Py_ssize_t *end);
 
 /* Step 3: run the commands and return None. Steals `commands`, which is NULL if step 2 was skipped. */
-PyObject *native_received(const Transfer *input, PyObject *commands, Py_ssize_t end);
+PyObject *native_run_input(const ReadResult *input, PyObject *commands, Py_ssize_t end);
 
 /* Append to, or empty, a client's output bytearray. A small buffer keeps its memory for the next reply. */
 int native_append(PyObject *out, const char *data, Py_ssize_t size);
 int native_clear(PyObject *out);
 
 /* Encode bytes objects as a RESP array of bulk strings. */
-PyObject *native_encoded_array(PyObject *const *words, Py_ssize_t count);
+PyObject *native_encode_array(PyObject *const *words, Py_ssize_t count);
 
 /* Append a RESP-encoded command to a bytearray and return its size. Returns 0, and appends nothing, if the bytearray
    would reach `limit` bytes. */
@@ -437,25 +437,25 @@ static inline bool native_is_changed(PyObject *dirty, PyObject *before) {
 }
 
 /* Propagate a write command to the journal and to blocked clients. */
-PyObject *native_changed(PyObject *dispatcher, PyObject *client, PyObject *args);
+PyObject *native_propagate(PyObject *dispatcher, PyObject *client, PyObject *args);
 
 /* Run a batch of commands, and return how many were run. */
 Py_ssize_t native_run(PyObject *dispatcher, PyObject *client, PyObject *commands);
 
 /* Run a command for a script. Returns an `Answer` (node/scripting/engine.py), or sets `*is_encoded` and returns the
    RESP reply. Errors become answers; NULL means out of memory. */
-PyObject *native_answer(PyObject *runner, PyObject *args, bool *is_encoded);
+PyObject *native_script_call(PyObject *runner, PyObject *args, bool *is_encoded);
 
 /* Run a Lua function with the keys and arguments in `args`, from index `first`. Returns the RESP reply, or a tuple that
    describes an error. */
-PyObject *native_start(PyObject *engine, PyObject *function, bool is_eval, long resp, Py_ssize_t keys, PyObject *args,
+PyObject *native_start_script(PyObject *engine, PyObject *function, bool is_eval, long resp, Py_ssize_t keys, PyObject *args,
                        Py_ssize_t first);
 
-/* Whether native_start can be used, and the arguments fit within Lua's memory limit. */
-bool native_can_start(PyObject *engine, PyObject *args, Py_ssize_t first);
+/* Whether native_start_script can be used, and the arguments fit within Lua's memory limit. */
+bool native_can_start_script(PyObject *engine, PyObject *args, Py_ssize_t first);
 
 /* Convert a RESP reply to an `Answer` in Python. */
-PyObject *native_decoded(PyObject *runner, PyObject *reply);
+PyObject *native_decode_reply(PyObject *runner, PyObject *reply);
 
 /* Write a RESP line such as `:-12\r\n` or `$5\r\n`, and return its length. */
 #define NUMBER_MAX_BYTES 24 /* type byte, signed 64-bit integer, CRLF */
@@ -478,20 +478,20 @@ extern PyMethodDef native_bits_functions[];
 extern PyMethodDef native_compact_functions[];
 extern PyMethodDef native_crash_functions[];
 extern PyMethodDef native_defrag_functions[];
-extern PyMethodDef native_encode_functions[];
+extern PyMethodDef native_reply_functions[];
 extern PyMethodDef native_geo_functions[];
 extern PyMethodDef native_hyperloglog_functions[];
 
 /* Compress with LZF into a buffer of `size` bytes. Returns the compressed size, or 0 if fewer than LZF_GAIN_MIN bytes
    would be saved. */
-#define LZF_TEXT_MIN 20
+#define LZF_INPUT_MIN 20
 #define LZF_GAIN_MIN 4
 size_t native_compress(const char *text, size_t size, char *into);
 extern PyMethodDef native_lzf_functions[];
-extern PyMethodDef native_input_functions[];
+extern PyMethodDef native_rdb_read_functions[];
 extern PyMethodDef native_keyspace_functions[];
 extern PyMethodDef native_lua_functions[];
-extern PyMethodDef native_memory_functions[];
+extern PyMethodDef native_slab_functions[];
 extern PyMethodDef native_packed_functions[];
 extern PyMethodDef native_parse_functions[];
 extern PyMethodDef native_slot_functions[];

@@ -6,24 +6,24 @@
 #define LZF_HEAD_MAX_BYTES 19 /* the encoding byte and two lengths */
 #define INTEGER_TEXT_MAX_BYTES 11 /* length of "-2147483648" */
 
-char *native_room(Output *out, size_t more) {
-    if (out->room - out->size >= more && out->data != NULL) {
+char *native_reserve(Output *out, size_t more) {
+    if (out->capacity - out->size >= more && out->data != NULL) {
         return out->data + out->size;
     }
-    size_t room = out->room < FIRST_ROOM_BYTES ? FIRST_ROOM_BYTES : 2 * out->room;
-    room = room - out->size < more ? out->size + more : room;
-    char *data = PyMem_RawRealloc(out->data, room);
+    size_t capacity = out->capacity < FIRST_ROOM_BYTES ? FIRST_ROOM_BYTES : 2 * out->capacity;
+    capacity = capacity - out->size < more ? out->size + more : capacity;
+    char *data = PyMem_RawRealloc(out->data, capacity);
     if (data == NULL) {
         out->failed = true;
         return NULL;
     }
     out->data = data;
-    out->room = room;
+    out->capacity = capacity;
     return data + out->size;
 }
 
 void native_put(Output *out, const void *data, size_t size) {
-    char *at = native_room(out, size);
+    char *at = native_reserve(out, size);
     if (at != NULL) {
         memcpy(at, data, size);
         out->size += size;
@@ -48,9 +48,9 @@ void native_put_rdb_length(Output *out, uint64_t length) {
     native_put(out, bytes, (size_t)size);
 }
 
-bool native_put_compressed(Output *out, Text text) {
+bool native_put_compressed(Output *out, Slice text) {
     size_t size = (size_t)text.size;
-    char *at = native_room(out, LZF_HEAD_MAX_BYTES + size);
+    char *at = native_reserve(out, LZF_HEAD_MAX_BYTES + size);
     size_t packed = at == NULL ? 0 : native_compress(text.data, size, at + LZF_HEAD_MAX_BYTES);
     if (packed == 0) {
         return false;
@@ -63,7 +63,7 @@ bool native_put_compressed(Output *out, Text text) {
     return true;
 }
 
-void native_put_rdb_string(Output *out, Text text) {
+void native_put_rdb_string(Output *out, Slice text) {
     long long number;
     if (text.size <= INTEGER_TEXT_MAX_BYTES && native_int64(text.data, text.size, &number) && number >= INT32_MIN
         && number <= INT32_MAX) {
@@ -75,7 +75,7 @@ void native_put_rdb_string(Output *out, Text text) {
         native_put(out, bytes, 1 + ((size_t)1 << kind));
         return;
     }
-    if (text.size > LZF_TEXT_MIN && native_put_compressed(out, text)) {
+    if (text.size > LZF_INPUT_MIN && native_put_compressed(out, text)) {
         return;
     }
     native_put_rdb_length(out, (uint64_t)text.size);

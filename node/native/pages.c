@@ -46,7 +46,7 @@ bool native_reserve_pages(void) {
 
 /* -- Spans */
 
-static Span *place(Span *span, size_t first, size_t count) {
+static Span *set_range(Span *span, size_t first, size_t count) {
     span->first = (uint32_t)first;
     span->count = (uint32_t)count;
     return native_pages.spans[first] = native_pages.spans[first + count - 1] = span;
@@ -56,23 +56,23 @@ static Span *new_span(size_t first, size_t count) {
     Span *span = spare != NULL ? spare : &records[record_count++];
     spare = span->next;
     *span = (Span){.state = SPAN_USED};
-    return place(span, first, count);
+    return set_range(span, first, count);
 }
 
 /* Shrink a span to `count` pages, and return the remainder as a new span. */
 static Span *split(Span *span, size_t count) {
     Span *rest = new_span(span->first + count, span->count - count);
-    place(span, span->first, count);
+    set_range(span, span->first, count);
     return rest;
 }
 
-static Span *join(Span *span, Span *behind) {
-    behind->next = spare;
-    spare = behind;
-    return place(span, span->first, span->count + behind->count);
+static Span *join(Span *span, Span *after) {
+    after->next = spare;
+    spare = after;
+    return set_range(span, span->first, span->count + after->count);
 }
 
-static Span *span_behind(const Span *span) {
+static Span *span_after(const Span *span) {
     return span->first + span->count < page_count ? native_pages.spans[span->first + span->count] : NULL;
 }
 
@@ -95,12 +95,12 @@ static Span *leave_bin(Span *span) {
 
 /* Mark a span as free, and return it merged with its neighbors. */
 static Span *enter_bin(Span *span, SpanState state) {
-    Span *before = span->first > 0 ? native_pages.spans[span->first - 1] : NULL, *behind = span_behind(span);
+    Span *before = span->first > 0 ? native_pages.spans[span->first - 1] : NULL, *after = span_after(span);
     if (before != NULL && before->state == state) {
         span = join(leave_bin(before), span);
     }
-    if (behind != NULL && behind->state == state) {
-        span = join(span, leave_bin(behind));
+    if (after != NULL && after->state == state) {
+        span = join(span, leave_bin(after));
     }
     size_t bin = bin_of(span->count);
     span->state = state;
@@ -136,15 +136,15 @@ static Span *cut(Span *span, size_t count) {
 
 /* -- Growing and purging */
 
-static bool allow(void *start, size_t size) {
+static bool make_writable(void *start, size_t size) {
     return mprotect(start, size, PROT_READ | PROT_WRITE) == 0;
 }
 
 /* Extend the arena. Returns a clean span of at least `count` pages, or NULL. */
 static Span *grow(size_t count) {
     size_t first = page_count, all = first + count + pages_for(GROWTH_BYTES);
-    if (bytes_of(all) > native_pages.reserved_bytes || !allow(native_pages.base, bytes_of(all))
-        || !allow(native_pages.spans, all * sizeof(Span *)) || !allow(records, all * sizeof(Span))) {
+    if (bytes_of(all) > native_pages.reserved_bytes || !make_writable(native_pages.base, bytes_of(all))
+        || !make_writable(native_pages.spans, all * sizeof(Span *)) || !make_writable(records, all * sizeof(Span))) {
         return NULL;
     }
     page_count = all;
@@ -206,16 +206,16 @@ bool native_resize_span(Span *span, size_t count) {
     if (count < span->count) {
         native_free_span(split(span, count));
     }
-    size_t room = span->count;
-    for (Span *behind = span_behind(span); room < count; behind = span_behind(behind)) {
-        if (behind == NULL || behind->state == SPAN_USED) {
+    size_t available = span->count;
+    for (Span *after = span_after(span); available < count; after = span_after(after)) {
+        if (after == NULL || after->state == SPAN_USED) {
             return false;
         }
-        room += behind->count;
+        available += after->count;
     }
     while (span->count < count) {
-        Span *behind = span_behind(span);
-        join(span, use(behind, behind->count < count - span->count ? behind->count : count - span->count));
+        Span *after = span_after(span);
+        join(span, use(after, after->count < count - span->count ? after->count : count - span->count));
     }
     return true;
 }

@@ -10,12 +10,12 @@
 #define BULK_MIN_BYTES 6 /* `$0\r\n\r\n` */
 
 /* Longer commands are checked for completeness before their arguments are allocated. */
-#define ARGUMENTS_TRIED 16
+#define UNCHECKED_ARGS_MAX 16
 
 /* A short argument that equals the previous command's argument at the same index reuses that object. */
 #define SHARED_MAX_BYTES 64
 
-static inline PyObject *argument(const char *data, Py_ssize_t size, PyObject *previous, Py_ssize_t place) {
+static inline PyObject *make_argument(const char *data, Py_ssize_t size, PyObject *previous, Py_ssize_t place) {
     if (previous != NULL && size <= SHARED_MAX_BYTES && place < PyList_GET_SIZE(previous)) {
         PyObject *same = PyList_GET_ITEM(previous, place);
         if (PyBytes_GET_SIZE(same) == size && memcmp(PyBytes_AS_STRING(same), data, (size_t)size) == 0) {
@@ -27,9 +27,9 @@ static inline PyObject *argument(const char *data, Py_ssize_t size, PyObject *pr
 }
 
 /* Whether `count` complete arguments follow. */
-static bool are_whole(const char *p, const char *end, Py_ssize_t count) {
+static bool are_complete(const char *p, const char *end, Py_ssize_t count) {
     for (; count > 0; count--) {
-        Py_ssize_t size = p < end && *p++ == '$' ? native_length(&p, end, LENGTH_DIGITS_MAX) : -1;
+        Py_ssize_t size = p < end && *p++ == '$' ? native_parse_length(&p, end, LENGTH_DIGITS_MAX) : -1;
         if (size < 0 || size + 2 > end - p) {
             return false;
         }
@@ -40,13 +40,13 @@ static bool are_whole(const char *p, const char *end, Py_ssize_t count) {
 
 /* Parse the command at `*at` and advance. Returns NULL, possibly with an exception set, if the fast path does not
    apply. */
-static PyObject *command(const char **at, const char *end, Py_ssize_t bulk_max, PyObject *previous) {
+static PyObject *parse_command(const char **at, const char *end, Py_ssize_t bulk_max, PyObject *previous) {
     const char *p = *at;
     if (*p++ != '*') {
         return NULL;
     }
-    Py_ssize_t count = native_length(&p, end, COUNT_DIGITS_MAX);
-    if (count <= 0 || count * BULK_MIN_BYTES > end - p || (count > ARGUMENTS_TRIED && !are_whole(p, end, count))) {
+    Py_ssize_t count = native_parse_length(&p, end, COUNT_DIGITS_MAX);
+    if (count <= 0 || count * BULK_MIN_BYTES > end - p || (count > UNCHECKED_ARGS_MAX && !are_complete(p, end, count))) {
         return NULL;
     }
     PyObject *args = PyList_New(count);
@@ -54,12 +54,12 @@ static PyObject *command(const char **at, const char *end, Py_ssize_t bulk_max, 
         return NULL;
     }
     for (Py_ssize_t i = 0; i < count; i++) {
-        Py_ssize_t size = p < end && *p++ == '$' ? native_length(&p, end, LENGTH_DIGITS_MAX) : -1;
+        Py_ssize_t size = p < end && *p++ == '$' ? native_parse_length(&p, end, LENGTH_DIGITS_MAX) : -1;
         if (size < 0 || size > bulk_max || size + 2 > end - p) {
             Py_DECREF(args);
             return NULL;
         }
-        PyObject *value = argument(p, size, previous, i);
+        PyObject *value = make_argument(p, size, previous, i);
         if (value == NULL) {
             Py_DECREF(args);
             return NULL;
@@ -76,7 +76,7 @@ static inline bool is_space(char c) {
 }
 
 /* The same for an inline command. A blank line gives an empty list. */
-static PyObject *inline_command(const char **at, const char *end) {
+static PyObject *parse_inline(const char **at, const char *end) {
     const char *p = *at;
     const char *stop = memchr(p, '\n', (size_t)(end - p));
     if (stop == NULL || stop - p > constants.INLINE_MAX_BYTES || memchr(p, '"', (size_t)(stop - p)) != NULL
@@ -105,13 +105,13 @@ static PyObject *inline_command(const char **at, const char *end) {
     return NULL;
 }
 
-Py_ssize_t native_parse(const char *data, Py_ssize_t size, Py_ssize_t bulk_max, bool takes_lines, PyObject *commands) {
+Py_ssize_t native_parse(const char *data, Py_ssize_t size, Py_ssize_t bulk_max, bool allows_inline, PyObject *commands) {
     const char *at = data;
     const char *end = data + size;
     PyObject *previous = NULL; /* borrowed from `commands` */
     while (at < end) {
-        PyObject *args = *at == '*' ? command(&at, end, bulk_max, previous)
-            : takes_lines           ? inline_command(&at, end)
+        PyObject *args = *at == '*' ? parse_command(&at, end, bulk_max, previous)
+            : allows_inline           ? parse_inline(&at, end)
                                     : NULL;
         if (args == NULL) {
             if (PyErr_Occurred()) {
@@ -190,7 +190,7 @@ static PyObject *plain_float(PyObject *module, PyObject *text) {
 }
 
 PyMethodDef native_parse_functions[] = {
-    {"int64", int64, METH_O, "int64(text) -> the canonical 64-bit integer that `text` is, or None."},
-    {"plain_float", plain_float, METH_O, "plain_float(text) -> the number that a short unsigned decimal is, or None."},
+    {"int64", int64, METH_O},
+    {"plain_float", plain_float, METH_O},
     {NULL},
 };

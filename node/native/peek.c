@@ -26,15 +26,15 @@ typedef struct {
 
 static PyTypeObject *deque_type, *array_type;
 
-bool native_items_of(PyObject *deque, Items *items) {
+bool native_iter_deque(PyObject *deque, DequeIter *items) {
     if (deque == NULL || !Py_IS_TYPE(deque, deque_type)) {
         return false;
     }
-    *items = (Items){.block = ((Deque *)deque)->first, .index = ((Deque *)deque)->first_index, .left = Py_SIZE(deque)};
+    *items = (DequeIter){.block = ((Deque *)deque)->first, .index = ((Deque *)deque)->first_index, .left = Py_SIZE(deque)};
     return true;
 }
 
-PyObject *native_next_item(Items *items) {
+PyObject *native_next_item(DequeIter *items) {
     if (items->left == 0) {
         return NULL;
     }
@@ -47,7 +47,7 @@ PyObject *native_next_item(Items *items) {
     return block->items[items->index++];
 }
 
-const double *native_doubles(PyObject *array) {
+const double *native_array_items(PyObject *array) {
     return Py_IS_TYPE(array, array_type) ? ((const Array *)array)->items : NULL;
 }
 
@@ -64,10 +64,10 @@ static PyTypeObject *import_type(const char *module_name, const char *name) {
 static bool check_deque(void) {
     PyObject *deque = PyObject_CallFunction((PyObject *)deque_type, "N", PyObject_CallFunction((PyObject *)&PyRange_Type, "i", BLOCK_ITEMS));
     const Deque *fields = (Deque *)deque;
-    Items items;
+    DequeIter items;
     bool ok = deque != NULL && deque_type->tp_basicsize >= (Py_ssize_t)sizeof(Deque) && Py_SIZE(deque) == BLOCK_ITEMS
         && fields->first_index > 0 && fields->first_index < BLOCK_ITEMS && fields->last_index == fields->first_index - 1
-        && fields->first->right == fields->last && native_items_of(deque, &items);
+        && fields->first->right == fields->last && native_iter_deque(deque, &items);
     for (Py_ssize_t i = 0; ok && i < BLOCK_ITEMS; i++) {
         PyObject *expected = PySequence_GetItem(deque, i);
         ok = native_next_item(&items) == expected;
@@ -82,7 +82,7 @@ static bool check_array(void) {
     Py_buffer view;
     bool ok = array != NULL && PyObject_GetBuffer(array, &view, PyBUF_SIMPLE) == 0;
     if (ok) {
-        ok = Py_SIZE(array) == 2 && native_doubles(array) == view.buf;
+        ok = Py_SIZE(array) == 2 && native_array_items(array) == view.buf;
         PyBuffer_Release(&view);
     }
     Py_XDECREF(array);
@@ -102,7 +102,7 @@ static bool check_bytearray(void) {
 /* CompactDict hashes raw bytes and expects the result of hash(). A build with Py_HASH_CUTOFF differs for short keys. */
 static bool check_hash(void) {
     PyObject *key = PyBytes_FromString("k");
-    bool ok = key != NULL && PyObject_Hash(key) == native_hash(text_of(key));
+    bool ok = key != NULL && PyObject_Hash(key) == native_hash(slice_of(key));
     Py_XDECREF(key);
     return ok;
 }

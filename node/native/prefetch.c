@@ -31,12 +31,12 @@ static Py_ssize_t add(Lookup *lookups, Py_ssize_t count, PyObject *key, PyObject
 /* Start a lookup for each key in its hash slot and in the expiry index. */
 static Py_ssize_t begin(PyObject *database, PyObject *const *keys, Py_ssize_t given, Lookup *lookups) {
     PyObject *expires = FIELD(database, database, expires);
-    bool timed = IS(expires, expiry) && !is_zero(FIELD(expires, expiry, count));
+    bool has_ttls = IS(expires, expiry) && !is_zero(FIELD(expires, expiry, count));
     Py_ssize_t count = 0;
     for (Py_ssize_t i = 0; i < given; i++) {
         if (PyBytes_CheckExact(keys[i])) {
             count = add(lookups, count, keys[i], native_slot_item(database, keys[i]));
-            count = add(lookups, count, keys[i], timed ? (PyObject *)native_times_of(expires, PyObject_Hash(keys[i])) : NULL);
+            count = add(lookups, count, keys[i], has_ttls ? (PyObject *)native_expiry_shard(expires, PyObject_Hash(keys[i])) : NULL);
         }
     }
     return count;
@@ -46,7 +46,7 @@ static Py_ssize_t begin(PyObject *database, PyObject *const *keys, Py_ssize_t gi
 static void find_cells(Lookup *lookups, Py_ssize_t count) {
     for (Py_ssize_t i = 0; i < count; i++) {
         if (IS(lookups[i].mapping, table)) {
-            lookups[i].mapping = (PyObject *)native_compact_of(lookups[i].mapping, lookups[i].key);
+            lookups[i].mapping = (PyObject *)native_compact_for_key(lookups[i].mapping, lookups[i].key);
             fetch(lookups[i].mapping);
         }
     }

@@ -12,16 +12,16 @@ static bool is_empty(PyObject *container) {
 /* -- Messages */
 
 /* Whether a message can be appended directly to the client's output buffer. */
-static bool takes_plainly(PyObject *client, Py_ssize_t size) {
+static bool can_append_directly(PyObject *client, Py_ssize_t size) {
     PyObject *connection = FIELD(client, client, connection), *flags = FIELD(client, client, flags);
     if (!IS(connection, connection) || FIELD(connection, connection, closed) != Py_False
         || FIELD(client, client, backend) != Py_None
         || FIELD(connection, connection, writing) != Py_False || size > constants.MESSAGE_COPIED_MAX_BYTES) {
         return false;
     }
-    bool waits = FIELD(client, client, running) != Py_False && (PyLong_AsLong(flags) & constants.CLIENT_RECEIVES_PUSHES);
+    bool must_defer = FIELD(client, client, running) != Py_False && (PyLong_AsLong(flags) & constants.CLIENT_RECEIVES_PUSHES);
     PyObject *out = FIELD(client, client, out), *reactor = FIELD(connection, connection, reactor);
-    return !waits && out != NULL && PyByteArray_CheckExact(out) && PyObject_Size(FIELD(connection, connection, messages)) == 0
+    return !must_defer && out != NULL && PyByteArray_CheckExact(out) && PyObject_Size(FIELD(connection, connection, messages)) == 0
         && IS(reactor, reactor) && FIELD(reactor, reactor, _working) == Py_True;
 }
 
@@ -37,11 +37,11 @@ static int push(PyObject *client, PyObject *message, PyObject **for_resp3) {
     const char *text = PyBytes_AS_STRING(message);
     Py_ssize_t size = PyBytes_GET_SIZE(message);
     bool has_resp3 = IS(FIELD(client, client, resp), resp3);
-    if (!takes_plainly(client, size)) {
+    if (!can_append_directly(client, size)) {
         PyObject *pushed = has_resp3 ? as_push(message, for_resp3) : message;
-        PyObject *told = pushed == NULL ? NULL : native_call(client, name_push, pushed, NULL);
-        Py_XDECREF(told);
-        return told == NULL ? -1 : 0;
+        PyObject *returned = pushed == NULL ? NULL : native_call(client, name_push, pushed, NULL);
+        Py_XDECREF(returned);
+        return returned == NULL ? -1 : 0;
     }
     PyObject *out = FIELD(client, client, out), *connection = FIELD(client, client, connection);
     Py_ssize_t before = PyByteArray_GET_SIZE(out);
@@ -57,7 +57,7 @@ static int push(PyObject *client, PyObject *message, PyObject **for_resp3) {
 
 PyObject *pubsub__deliver(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count != 2 || !PyDict_CheckExact(args[0]) || !PyBytes_CheckExact(args[1]) || PyBytes_GET_SIZE(args[1]) == 0) {
-        return native_apply_all(ORIGINAL(pubsub__deliver), self, args, count);
+        return native_fallback_args(ORIGINAL(pubsub__deliver), self, args, count);
     }
     PyObject *for_resp3 = NULL, *receivers = PyDict_Keys(args[0]); /* copied, since a push can close a client */
     int result = receivers == NULL ? -1 : 0;
@@ -66,7 +66,7 @@ PyObject *pubsub__deliver(PyObject *self, PyObject *const *args, Py_ssize_t coun
         if (IS(client, client)) {
             result = push(client, args[1], &for_resp3);
         } else {
-            PyErr_SetString(PyExc_TypeError, "a subscriber is a Client");
+            PyErr_SetString(PyExc_TypeError, "subscriber must be a Client");
             result = -1;
         }
     }
@@ -82,7 +82,7 @@ static Py_ssize_t deliver_to(PyObject *self, PyObject *topic, PyObject *name, Py
     if (subscribers == NULL) {
         return PyErr_Occurred() ? -1 : 0;
     }
-    PyObject *stack[] = {Py_NewRef(subscribers), native_encoded_array(words, count)};
+    PyObject *stack[] = {Py_NewRef(subscribers), native_encode_array(words, count)};
     PyObject *delivered = stack[1] == NULL ? NULL : pubsub__deliver(self, stack, 2);
     Py_ssize_t number = delivered == NULL ? -1 : PyLong_AsSsize_t(delivered);
     Py_XDECREF(delivered);
@@ -126,7 +126,7 @@ static Py_ssize_t publish(PyObject *self, PyObject *channel, PyObject *message) 
 
 PyObject *pubsub_publish(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count != 2 || make_words() < 0) {
-        PyErr_SetString(PyExc_TypeError, "publish(channel, message)");
+        PyErr_SetString(PyExc_TypeError, "expected publish(channel, message)");
         return NULL;
     }
     Py_ssize_t total = publish(self, args[0], args[1]);
@@ -160,7 +160,7 @@ static int publish_event(PyObject *pubsub, const char *kind, PyObject *index, Py
 }
 
 /* Publish a keyspace notification if its event is enabled. */
-static int tell(PyObject *self, PyObject *database, PyObject *key, PyObject *event) {
+static int notify(PyObject *self, PyObject *database, PyObject *key, PyObject *event) {
     int wanted = PySet_Contains(FIELD(self, keyspace_events, _wanted), event);
     if (wanted <= 0) {
         return wanted;
@@ -176,17 +176,17 @@ PyObject *keyspace_events_changed(PyObject *self, PyObject *const *args, Py_ssiz
     PyObject *dispatcher = FIELD(self, keyspace_events, _dispatcher);
     if (count != 4 || !IS(args[0], database) || !PyBytes_CheckExact(args[1]) || !IS(dispatcher, dispatcher)
         || !IS(FIELD(self, keyspace_events, _pubsub), pubsub) || make_words() < 0) {
-        return native_apply_all(ORIGINAL(keyspace_events_changed), self, args, count);
+        return native_fallback_args(ORIGINAL(keyspace_events_changed), self, args, count);
     }
     PyObject *caller = FIELD(dispatcher, dispatcher, caller), *event = args[3];
     PyObject *command = IS(caller, client) ? FIELD(caller, client, command) : NULL;
     if (IS(command, command) && FIELD(command, command, is_write) == Py_True) {
-        if (args[2] == Py_True && tell(self, args[0], args[1], event_new) < 0) {
+        if (args[2] == Py_True && notify(self, args[0], args[1], event_new) < 0) {
             return NULL;
         }
         event = event == Py_None ? FIELD(command, command, event) : event;
     }
-    if (event != Py_None && tell(self, args[0], args[1], event) < 0) {
+    if (event != Py_None && notify(self, args[0], args[1], event) < 0) {
         return NULL;
     }
     Py_RETURN_NONE;
@@ -197,16 +197,16 @@ PyObject *database__notify_listeners(PyObject *self, PyObject *const *args, Py_s
     PyObject *observers = IS(keyspace, keyspace) ? FIELD(keyspace, keyspace, observers) : NULL;
     if (count != 3 || observers == NULL || !PyTuple_CheckExact(observers) || !is_empty(FIELD(self, database, watched))
         || !is_empty(FIELD(self, database, blocked))) {
-        return native_apply_all(ORIGINAL(database__notify_listeners), self, args, count);
+        return native_fallback_args(ORIGINAL(database__notify_listeners), self, args, count);
     }
     Py_INCREF(observers);
-    PyObject *told = Py_NewRef(Py_None);
-    for (Py_ssize_t i = 0; told != NULL && i < PyTuple_GET_SIZE(observers); i++) {
+    PyObject *returned = Py_NewRef(Py_None);
+    for (Py_ssize_t i = 0; returned != NULL && i < PyTuple_GET_SIZE(observers); i++) {
         PyObject *stack[] = {PyTuple_GET_ITEM(observers, i), self, args[0], args[1], args[2]};
-        Py_DECREF(told);
-        told = IS(stack[0], keyspace_events) ? keyspace_events_changed(stack[0], stack + 1, 4)
+        Py_DECREF(returned);
+        returned = IS(stack[0], keyspace_events) ? keyspace_events_changed(stack[0], stack + 1, 4)
                                              : PyObject_VectorcallMethod(name_changed, stack, 5, NULL);
     }
     Py_DECREF(observers);
-    return told;
+    return returned;
 }

@@ -10,7 +10,7 @@
 #include <stdint.h>
 
 #if PY_BIG_ENDIAN
-#error "the format's numbers are copied as they stand in memory; on this machine plain Python serves"
+#error "The C extension requires a little-endian machine"
 #endif
 
 /* -- Listpack elements (listpack.c) */
@@ -22,7 +22,7 @@
 
 /* Write an element and return its end. */
 unsigned char *native_put_listpack_integer(unsigned char *at, int64_t value);
-unsigned char *native_put_listpack_text(unsigned char *at, Text text);
+unsigned char *native_put_listpack_string(unsigned char *at, Slice text);
 
 typedef struct {
     const unsigned char *text; /* NULL for an integer */
@@ -36,20 +36,20 @@ bool native_next_element(const unsigned char **at, const unsigned char *end, Ele
 
 typedef struct {
     char *data;
-    size_t size, room;
+    size_t size, capacity;
     bool failed; /* out of memory, or an invalid value; the contents must be discarded */
 } Output;
 
 /* Reserve `more` bytes at the end and return their address, or NULL if out of memory. The caller updates `size`. */
-char *native_room(Output *out, size_t more);
+char *native_reserve(Output *out, size_t more);
 void native_put(Output *out, const void *data, size_t size);
 void native_put_rdb_length(Output *out, uint64_t length);
 
 /* Write an LZF-compressed string. Returns false if that saves nothing or `rdbcompression` is off. */
-bool native_put_compressed(Output *out, Text text);
+bool native_put_compressed(Output *out, Slice text);
 
 /* Write a string, as an integer if it fits in 32 bits, and compressed if it is long. */
-void native_put_rdb_string(Output *out, Text text);
+void native_put_rdb_string(Output *out, Slice text);
 
 /* -- Input (read.c). These functions return false for truncated or invalid data. */
 
@@ -63,75 +63,75 @@ bool native_read_rdb_length(Input *in, uint64_t *length);
 
 /* Read a string. The result may point into `in->digits` or `in->text`, and is valid until the next read. The caller
    frees `in->text`. */
-bool native_read_rdb_text(Input *in, Text *text);
-Text native_digits_of(Input *in, int64_t number);
+bool native_read_rdb_string(Input *in, Slice *text);
+Slice native_format_integer(Input *in, int64_t number);
 
 /* Point `in` at the elements of a listpack. `count` receives the element count from its header. */
-bool native_open_listpack(Text blob, Input *in, Py_ssize_t *count);
-bool native_next_of_listpack(Input *in, Text *text);
+bool native_open_listpack(Slice blob, Input *in, Py_ssize_t *count);
+bool native_next_listpack_string(Input *in, Slice *text);
 
 /* -- CPython internals (internals.c) */
 
 typedef struct {
     const void *block;
     Py_ssize_t index, left;
-} Items; /* an iterator over a deque */
+} DequeIter; /* an iterator over a deque */
 
 /* Start iterating. Returns false if the object is not a deque. */
-bool native_items_of(PyObject *deque, Items *items);
+bool native_iter_deque(PyObject *deque, DequeIter *items);
 
 /* Return the next item (borrowed), or NULL at the end. */
-PyObject *native_next_item(Items *items);
+PyObject *native_next_item(DequeIter *items);
 
 /* Return the items of an array("d"), or NULL if the object is not an array. */
-const double *native_doubles(PyObject *array);
+const double *native_array_items(PyObject *array);
 
 /* -- Iteration over the elements of collections (element_iter.c) */
 
 typedef struct {
     const unsigned char *at, *end;
     size_t left;
-} Packed; /* an iterator over msgpack elements */
+} PackedIter; /* an iterator over msgpack elements */
 
-typedef struct Texts {
-    bool (*next)(struct Texts *texts, Text *text);
-    Entries entries;
+typedef struct ElementIter {
+    bool (*next)(struct ElementIter *elements, Slice *text);
+    EntryIter entries;
     bool has_values;
     bool has_value; /* `value` has not been returned yet */
-    Text value;
-    Packed packed;
-    Items items;
+    Slice value;
+    PackedIter packed;
+    DequeIter items;
     bool failed; /* an element was not a string */
-} Texts;
+} ElementIter;
 
 /* Iterate over a mapping's keys, or keys and values. These functions return false for an unknown type. */
-bool native_texts_of_mapping(Texts *texts, PyObject *mapping, bool has_values);
+bool native_iter_mapping(ElementIter *elements, PyObject *mapping, bool has_values);
 
 /* Iterate over a packed collection (node/values/packed.py). */
-bool native_texts_of_packed(Texts *texts, Text packed);
+bool native_iter_packed(ElementIter *elements, Slice packed);
 
 /* Iterate over a List's deque. */
-bool native_texts_of_items(Texts *texts, PyObject *items);
+bool native_iter_list(ElementIter *elements, PyObject *items);
 
 /* Read the next string, or the next score of a packed sorted set. */
-bool native_next_packed(Packed *packed, Text *text);
-bool native_next_score(Packed *packed, double *score);
+bool native_next_packed(PackedIter *packed, Slice *text);
+bool native_next_score(PackedIter *packed, double *score);
 
 /* -- Values (save_values.c) */
 
 /* A state machine that writes one value in bounded steps. */
-typedef struct Rest {
-    void (*write)(struct Rest *rest, Output *out); /* the next step, which sets its successor; NULL at the end */
-    void (*then)(struct Rest *rest, Output *out);  /* the step after `text` has been written */
-    Text text;
-    Texts texts;
+typedef struct ValueWriter {
+    void (*write)(struct ValueWriter *writer, Output *out); /* the next step, which sets its successor; NULL at the end */
+    void (*then)(struct ValueWriter *writer, Output *out);  /* the step after `text` has been written */
+    Slice text;
+    ElementIter elements;
     Py_ssize_t count, size;
     PyObject *scores, *members; /* borrowed: the blocks of a sorted set's index */
     Output scratch, order;      /* buffers that are reused between values */
-} Rest;
+} ValueWriter;
 
 /* Prepare to write a value. Returns its RDB type, or -1 if Python must write it. Changes only `writer`. */
-int native_begin_value(Rest *rest, const Entry *entry);
+int native_begin_value(ValueWriter *writer, const Entry *entry);
 
 extern PyTypeObject native_snapshot_type;
 

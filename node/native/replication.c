@@ -21,7 +21,7 @@ static PyObject *drained_connection(PyObject *self) {
 }
 
 /* Return the position of a replication offset in the backlog's last block, or -1. Never raises. */
-static Py_ssize_t place_in_tail(PyObject *backlog, PyObject *offset) {
+static Py_ssize_t position_in_tail(PyObject *backlog, PyObject *offset) {
     PyObject *starts = FIELD(backlog, backlog, _starts);
     PyObject *tail = FIELD(backlog, backlog, _tail);
     if (offset == NULL || !PyLong_CheckExact(offset) || starts == NULL || !PyList_CheckExact(starts)
@@ -29,23 +29,23 @@ static Py_ssize_t place_in_tail(PyObject *backlog, PyObject *offset) {
         return -1;
     }
     PyObject *last = PyList_GET_ITEM(starts, PyList_GET_SIZE(starts) - 1);
-    long long place = PyLong_CheckExact(last) ? PyLong_AsLongLong(offset) - PyLong_AsLongLong(last) : -1;
+    long long position = PyLong_CheckExact(last) ? PyLong_AsLongLong(offset) - PyLong_AsLongLong(last) : -1;
     if (PyErr_Occurred()) {
         PyErr_Clear();
         return -1;
     }
-    return place >= 0 && place <= PyByteArray_GET_SIZE(tail) ? (Py_ssize_t)place : -1;
+    return position >= 0 && position <= PyByteArray_GET_SIZE(tail) ? (Py_ssize_t)position : -1;
 }
 
 /* Send a replica the rest of the backlog. Returns 1 if done, or 0 if Python must continue. */
 static int push(PyObject *self, PyObject *backlog) {
     PyObject *connection = drained_connection(self);
-    Py_ssize_t place = connection == NULL ? -1 : place_in_tail(backlog, FIELD(self, replica_link, next_offset));
-    if (place < 0) {
+    Py_ssize_t position = connection == NULL ? -1 : position_in_tail(backlog, FIELD(self, replica_link, next_offset));
+    if (position < 0) {
         return 0;
     }
     PyObject *tail = FIELD(backlog, backlog, _tail);
-    Py_ssize_t size = PyByteArray_GET_SIZE(tail) - place;
+    Py_ssize_t size = PyByteArray_GET_SIZE(tail) - position;
     if (size == 0) {
         return 1;
     }
@@ -53,7 +53,7 @@ static int push(PyObject *self, PyObject *backlog) {
     if (fd < 0 || size >= constants.STREAM_OUTPUT_HIGH_BYTES) {
         return 0;
     }
-    Py_ssize_t sent = send(fd, PyByteArray_AS_STRING(tail) + place, (size_t)size, MSG_NOSIGNAL);
+    Py_ssize_t sent = send(fd, PyByteArray_AS_STRING(tail) + position, (size_t)size, MSG_NOSIGNAL);
     if (sent <= 0) {
         return 0; /* Python will get the same error and handle it */
     }
@@ -68,7 +68,7 @@ static int push(PyObject *self, PyObject *backlog) {
 PyObject *replica_link_push(PyObject *self, PyObject *backlog) {
     int done = IS(backlog, backlog) ? push(self, backlog) : 0;
     if (done == 0) {
-        return native_apply(ORIGINAL(replica_link_push), self, backlog, NULL);
+        return native_fallback(ORIGINAL(replica_link_push), self, backlog, NULL);
     }
     return done < 0 ? NULL : Py_NewRef(Py_None);
 }
@@ -94,7 +94,7 @@ PyObject *primary_side_flush(PyObject *self, PyObject *Py_UNUSED(ignored)) {
         all = push_to_all(links, backlog);
     }
     if (all == 0) {
-        return native_apply(ORIGINAL(primary_side_flush), self, NULL, NULL);
+        return native_fallback(ORIGINAL(primary_side_flush), self, NULL, NULL);
     }
     return all < 0 ? NULL : Py_NewRef(Py_None);
 }
@@ -102,13 +102,13 @@ PyObject *primary_side_flush(PyObject *self, PyObject *Py_UNUSED(ignored)) {
 /* -- Replica */
 
 /* Return the command (borrowed) if it needs no special handling, else NULL. Never raises. */
-static PyObject *ordinary(PyObject *by_name, PyObject *unusual, PyObject *args) {
+static PyObject *lookup_command(PyObject *by_name, PyObject *unusual, PyObject *args) {
     if (!PyList_CheckExact(args) || PyList_GET_SIZE(args) == 0) {
         return NULL;
     }
     PyObject *command = PyDict_GetItemWithError(by_name, PyList_GET_ITEM(args, 0));
     if (!IS(command, command) || PySet_Contains(unusual, command) != 0
-        || !native_takes(command, PyList_GET_SIZE(args))) {
+        || !native_accepts_arity(command, PyList_GET_SIZE(args))) {
         PyErr_Clear();
         return NULL;
     }
@@ -129,7 +129,7 @@ static int apply(PyObject *self, PyObject *command, PyObject *args, long long *b
     PyObject *stack[] = {client, args};
     PyObject *reply = PyObject_Vectorcall(function, stack, 2, NULL);
     if (reply == NULL) {
-        reply = native_raised(FIELD(self, stream, _dispatcher), client, command, args);
+        reply = native_error_reply(FIELD(self, stream, _dispatcher), client, command, args);
     }
     if (reply == NULL) {
         return -1;
@@ -138,16 +138,16 @@ static int apply(PyObject *self, PyObject *command, PyObject *args, long long *b
     long long now = native_now_ns(), took_ns = now - *began;
     *began = now;
     if (result == 0 && took_ns >= slow_ns) {
-        result = native_stood_out(FIELD(self, stream, _dispatcher), client, command, args, took_ns, reply);
+        result = native_log_slow_command(FIELD(self, stream, _dispatcher), client, command, args, took_ns, reply);
     }
     if (FIELD(client, client, propagated) != Py_None) {
         store(&FIELD(client, client, propagated), Py_NewRef(Py_None));
     }
     if (result == 0 && PyBytes_CheckExact(reply) && PyBytes_AS_STRING(reply)[0] == '-') {
         PyObject *name = PyObject_GetAttr(command, name_full_name);
-        PyObject *told = name == NULL ? NULL : native_call(self, name__failing, reply, name);
-        result = told == NULL ? -1 : 0;
-        Py_XDECREF(told);
+        PyObject *returned = name == NULL ? NULL : native_call(self, name__failing, reply, name);
+        result = returned == NULL ? -1 : 0;
+        Py_XDECREF(returned);
         Py_XDECREF(name);
     }
     Py_DECREF(reply);
@@ -157,7 +157,7 @@ static int apply(PyObject *self, PyObject *command, PyObject *args, long long *b
 PyObject *stream__run_ordinary(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     Py_ssize_t done = count == 2 ? PyLong_AsSsize_t(args[1]) : -1;
     if (done < 0 || !PyList_CheckExact(args[0])) {
-        PyErr_SetString(PyExc_TypeError, "_run_ordinary(commands, done)");
+        PyErr_SetString(PyExc_TypeError, "expected _run_ordinary(commands, done)");
         return NULL;
     }
     PyObject *client = FIELD(self, stream, _client);
@@ -166,7 +166,7 @@ PyObject *stream__run_ordinary(PyObject *self, PyObject *const *args, Py_ssize_t
     PyObject *by_name = IS(dispatcher, dispatcher) ? FIELD(dispatcher, dispatcher, by_name) : NULL;
     if (!IS(client, client) || by_name == NULL || !PyDict_CheckExact(by_name) || unusual == NULL
         || !PyAnySet_CheckExact(unusual) || native_is_observed(dispatcher)) {
-        return native_apply_all(ORIGINAL(stream__run_ordinary), self, args, count);
+        return native_fallback_args(ORIGINAL(stream__run_ordinary), self, args, count);
     }
     PyObject *commands = Py_NewRef(args[0]);
     Py_INCREF(by_name);
@@ -178,7 +178,7 @@ PyObject *stream__run_ordinary(PyObject *self, PyObject *const *args, Py_ssize_t
             native_prefetch(FIELD(client, client, db), commands, done);
         }
         PyObject *words = Py_NewRef(PyList_GET_ITEM(commands, done));
-        PyObject *command = ordinary(by_name, unusual, words);
+        PyObject *command = lookup_command(by_name, unusual, words);
         result = command == NULL ? 1 : apply(self, command, words, &began, slow_ns);
         Py_DECREF(words);
         if (result != 0) {

@@ -60,7 +60,7 @@ static int commit(PyObject *journal) {
 }
 
 /* Build the error reply from the fields of a ScriptError. */
-static PyObject *failed(PyObject *runner, PyObject *caller, PyObject *parts) {
+static PyObject *error_reply(PyObject *runner, PyObject *caller, PyObject *parts) {
     PyObject *stack[] = {runner, caller, PyTuple_GET_ITEM(parts, 0), PyTuple_GET_ITEM(parts, 1), PyTuple_GET_ITEM(parts, 2),
                          PyTuple_GET_ITEM(parts, 3)};
     return PyObject_VectorcallMethod(name__failed, stack, Py_ARRAY_LENGTH(stack), NULL);
@@ -78,28 +78,28 @@ static int end(PyObject *runner, PyObject *caller, PyObject *resp, PyObject *dir
         Py_XDECREF(done);
     }
     if (native_is_changed(FIELD(keyspace, keyspace, dirty), dirty)) {
-        PyObject *nothing = PyList_New(0); /* the script's commands are propagated, not EVAL */
-        store(&FIELD(caller, client, propagated), nothing != NULL ? nothing : Py_NewRef(Py_None));
-        result = nothing != NULL ? result : -1;
+        PyObject *empty = PyList_New(0); /* the script's commands are propagated, not EVAL */
+        store(&FIELD(caller, client, propagated), empty != NULL ? empty : Py_NewRef(Py_None));
+        result = empty != NULL ? result : -1;
     }
     return result;
 }
 
 /* Whether the script has no flags, no client flag is set, and no transaction is open. */
-static bool is_plain(PyObject *runner, PyObject *const *args, Py_ssize_t keys) {
+static bool can_run_fast(PyObject *runner, PyObject *const *args, Py_ssize_t keys) {
     PyObject *engine = FIELD(runner, runner, _engine), *dispatcher = FIELD(runner, runner, _dispatcher);
     return keys >= 0 && keys <= PyList_GET_SIZE(args[ARGS]) - FIRST_KEY && IS(engine, engine) && args[READ_ONLY] == Py_False
         && IS(args[CALLER], client) && is_zero(FIELD(args[CALLER], client, flags)) && IS(dispatcher, dispatcher)
         && is_zero(FIELD(FIELD(dispatcher, dispatcher, journal), journal, _depth))
-        && native_can_start(engine, args[ARGS], FIRST_KEY)
+        && native_can_start_script(engine, args[ARGS], FIRST_KEY)
         && (args[FLAGS] == Py_None || args[FLAGS] == FIELD(runner, runner, _no_flags));
 }
 
 PyObject *runner_run(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     bool has_keys = count == COUNT && PyList_CheckExact(args[ARGS]) && PyList_GET_SIZE(args[ARGS]) >= FIRST_KEY;
-    Py_ssize_t keys = has_keys ? native_count_in(PyList_GET_ITEM(args[ARGS], FIRST_KEY - 1)) : -1;
-    if (!has_keys || !is_plain(self, args, keys)) {
-        return native_apply_all(ORIGINAL(runner_run), self, args, count);
+    Py_ssize_t keys = has_keys ? native_parse_count(PyList_GET_ITEM(args[ARGS], FIRST_KEY - 1)) : -1;
+    if (!has_keys || !can_run_fast(self, args, keys)) {
+        return native_fallback_args(ORIGINAL(runner_run), self, args, count);
     }
     PyObject *dispatcher = FIELD(self, runner, _dispatcher), *caller = args[CALLER];
     PyObject *journal = FIELD(dispatcher, dispatcher, journal), *held = PyList_New(0), *depth = PyLong_FromLong(1);
@@ -114,10 +114,10 @@ PyObject *runner_run(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     PyObject *engine = Py_NewRef(FIELD(self, runner, _engine));
     PyObject *resp = Py_NewRef(FIELD(FIELD(self, runner, _client), client, resp));
     long version = FIELD(caller, client, resp) == resp ? 2 : 3; /* the script's client starts in RESP2 */
-    PyObject *reply = native_start(engine, args[FUNCTION], args[IS_EVAL] == Py_True, version, keys, args[ARGS], FIRST_KEY);
+    PyObject *reply = native_start_script(engine, args[FUNCTION], args[IS_EVAL] == Py_True, version, keys, args[ARGS], FIRST_KEY);
     if (reply != NULL && !PyBytes_CheckExact(reply)) {
         PyObject *parts = reply;
-        reply = failed(self, caller, parts);
+        reply = error_reply(self, caller, parts);
         Py_DECREF(parts);
     }
     if (end(self, caller, resp, dirty) < 0) {

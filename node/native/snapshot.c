@@ -8,10 +8,10 @@ typedef struct {
     PyObject_HEAD
     PyObject *writer;
     PyObject *pieces;          /* Python's chunk iterator for the current value, or NULL */
-    Entry left;                /* the entry waiting for Python; none if `key.data` is NULL */
+    Entry deferred;                /* the entry waiting for Python; none if `key.data` is NULL */
     Py_ssize_t slot;           /* index of the next mapping */
-    Entries entries;           /* iterator over the current mapping */
-    Rest rest;
+    EntryIter entries;           /* iterator over the current mapping */
+    ValueWriter value_writer;
     Output out;
 } Snapshot;
 
@@ -19,15 +19,15 @@ static void free_snapshot(Snapshot *self) {
     Py_XDECREF(self->writer);
     Py_XDECREF(self->pieces);
     PyMem_RawFree(self->out.data);
-    PyMem_RawFree(self->rest.scratch.data);
-    PyMem_RawFree(self->rest.order.data);
+    PyMem_RawFree(self->value_writer.scratch.data);
+    PyMem_RawFree(self->value_writer.order.data);
     PyObject_Free(self);
 }
 
 static bool next_key(Snapshot *self, Entry *entry) {
     PyObject *mappings = FIELD(self->writer, entry_writer, mappings);
     while (self->entries.mapping == NULL || !native_next_entry(&self->entries, entry)) {
-        if (self->slot >= PyList_GET_SIZE(mappings) || !native_entries_of(PyList_GET_ITEM(mappings, self->slot++), &self->entries)) {
+        if (self->slot >= PyList_GET_SIZE(mappings) || !native_iter_entries(PyList_GET_ITEM(mappings, self->slot++), &self->entries)) {
             return false;
         }
     }
@@ -38,14 +38,14 @@ static bool next_key(Snapshot *self, Entry *entry) {
 static bool begin_entry(Snapshot *self, const Entry *entry) {
     PyObject *expires = FIELD(self->writer, entry_writer, expires);
     long long when_ms;
-    Timed timed = is_zero(FIELD(expires, expiry, count)) ? TIME_NONE
-        : native_time_of(expires, entry->key, native_hash(entry->key), &when_ms);
-    int type = timed == TIME_UNKNOWN ? -1 : native_begin_value(&self->rest, entry);
+    TtlStatus ttl = is_zero(FIELD(expires, expiry, count)) ? TTL_NONE
+        : native_get_expiry(expires, entry->key, native_hash(entry->key), &when_ms);
+    int type = ttl == TTL_UNKNOWN ? -1 : native_begin_value(&self->value_writer, entry);
     if (type < 0) {
-        self->rest.write = NULL;
+        self->value_writer.write = NULL;
         return false;
     }
-    if (timed == TIME_SET) {
+    if (ttl == TTL_SET) {
         native_put(&self->out, &(unsigned char){(unsigned char)constants.OPCODE_EXPIRETIME_MS}, 1);
         native_put(&self->out, &when_ms, sizeof when_ms);
     }
@@ -59,14 +59,14 @@ static Py_ssize_t fill(Snapshot *self) {
     Py_ssize_t keys = 0;
     Entry entry;
     while (self->out.size < (size_t)constants.CHUNK_BYTES && !self->out.failed) {
-        if (self->rest.write != NULL) {
-            self->rest.write(&self->rest, &self->out);
+        if (self->value_writer.write != NULL) {
+            self->value_writer.write(&self->value_writer, &self->out);
         } else if (!next_key(self, &entry)) {
             break;
         } else if (begin_entry(self, &entry)) {
             keys++;
         } else {
-            self->left = entry;
+            self->deferred = entry;
             break;
         }
     }
@@ -81,9 +81,9 @@ static PyObject *take_chunk(Snapshot *self) {
 
 /* Hand the waiting entry to Python. */
 static int begin_pieces(Snapshot *self) {
-    PyObject *key = native_key_of(&self->left), *value = native_value_of(&self->left);
+    PyObject *key = native_key_of(&self->deferred), *value = native_value_of(&self->deferred);
     PyObject *mappings = key == NULL || value == NULL ? NULL : Py_BuildValue("[{OO}]", key, value);
-    self->left.key.data = NULL;
+    self->deferred.key.data = NULL;
     self->pieces = mappings == NULL ? NULL : native_call(self->writer, name_written, mappings, NULL);
     Py_XDECREF(key);
     Py_XDECREF(value);
@@ -93,7 +93,7 @@ static int begin_pieces(Snapshot *self) {
 
 static PyObject *next_chunk(Snapshot *self) {
     while (true) {
-        if (self->left.key.data != NULL && begin_pieces(self) < 0) {
+        if (self->deferred.key.data != NULL && begin_pieces(self) < 0) {
             return NULL;
         }
         PyObject *piece = self->pieces == NULL ? NULL : PyIter_Next(self->pieces);
@@ -103,7 +103,7 @@ static PyObject *next_chunk(Snapshot *self) {
         Py_CLEAR(self->pieces);
         Py_ssize_t keys = fill(self);
         if (self->out.failed) {
-            PyErr_SetString(PyExc_MemoryError, "a snapshot's value can't be written");
+            PyErr_SetString(PyExc_MemoryError, "cannot write a value to the snapshot");
             return NULL;
         }
         if (native_add(&FIELD(FIELD(self->writer, entry_writer, progress), progress, keys_done), keys) < 0) {
@@ -112,7 +112,7 @@ static PyObject *next_chunk(Snapshot *self) {
         if (self->out.size > 0) {
             return take_chunk(self);
         }
-        if (self->left.key.data == NULL) {
+        if (self->deferred.key.data == NULL) {
             return NULL;
         }
     }
@@ -129,20 +129,20 @@ PyTypeObject native_snapshot_type = {
     .tp_iternext = (iternextfunc)next_chunk,
 };
 
-static bool is_plain(PyObject *self) {
+static bool is_supported(PyObject *self) {
     PyObject *mappings = FIELD(self, entry_writer, mappings), *progress = FIELD(self, entry_writer, progress);
-    bool plain = mappings != NULL && PyList_CheckExact(mappings) && IS(FIELD(self, entry_writer, expires), expiry)
+    bool fast_path = mappings != NULL && PyList_CheckExact(mappings) && IS(FIELD(self, entry_writer, expires), expiry)
         && IS(progress, progress) && FIELD(progress, progress, after_key) == Py_None;
-    Entries entries;
-    for (Py_ssize_t i = 0; plain && i < PyList_GET_SIZE(mappings); i++) {
-        plain = native_entries_of(PyList_GET_ITEM(mappings, i), &entries);
+    EntryIter entries;
+    for (Py_ssize_t i = 0; fast_path && i < PyList_GET_SIZE(mappings); i++) {
+        fast_path = native_iter_entries(PyList_GET_ITEM(mappings, i), &entries);
     }
-    return plain;
+    return fast_path;
 }
 
 PyObject *entry_writer_chunks(PyObject *self, PyObject *Py_UNUSED(ignored)) {
-    if (!is_plain(self)) {
-        return native_apply(ORIGINAL(entry_writer_chunks), self, NULL, NULL);
+    if (!is_supported(self)) {
+        return native_fallback(ORIGINAL(entry_writer_chunks), self, NULL, NULL);
     }
     Snapshot *snapshot = PyObject_New(Snapshot, &native_snapshot_type);
     if (snapshot != NULL) {

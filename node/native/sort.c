@@ -50,7 +50,7 @@ static int compare(const void *first, const void *second) {
 static PyObject *sorted_by_number(PyObject *module, PyObject *const *args, Py_ssize_t count) {
     if (count != 3 || !PyList_CheckExact(args[0]) || !PyList_CheckExact(args[1])
         || PyList_GET_SIZE(args[0]) != PyList_GET_SIZE(args[1])) {
-        PyErr_SetString(PyExc_TypeError, "sorted_by_number(elements, keys, descending)");
+        PyErr_SetString(PyExc_TypeError, "expected sorted_by_number(elements, keys, descending)");
         return NULL;
     }
     Py_ssize_t size = PyList_GET_SIZE(args[0]);
@@ -76,8 +76,6 @@ static PyObject *sorted_by_number(PyObject *module, PyObject *const *args, Py_ss
 }
 
 PyMethodDef native_sort_functions[] = {
-    {"sorted_by_number", (PyCFunction)(void (*)(void))sorted_by_number, METH_FASTCALL,
-     "sorted_by_number(elements, keys, descending) -> the elements by their keys' numbers and then by their bytes; None if a "
-     "key is no whole number of up to 15 digits."},
+    {"sorted_by_number", (PyCFunction)sorted_by_number, METH_FASTCALL},
     {NULL},
 };

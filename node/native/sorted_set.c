@@ -190,18 +190,18 @@ static PyObject *insert(PyObject *self, PyObject *member, PyObject *score) {
     Index index;
     Block block;
     if (!PyBytes_CheckExact(member) || !PyFloat_CheckExact(score) || !open_index(self, &index) || index.blocks == 0) {
-        return native_apply(ORIGINAL(score_index_insert), self, member, score);
+        return native_fallback(ORIGINAL(score_index_insert), self, member, score);
     }
     Py_ssize_t at = find_block(&index, PyFloat_AS_DOUBLE(score), member);
     bool is_last = at == index.blocks;
     at -= is_last;
     if (at < 0 || !open_block(&index, at, &block)) {
-        return native_apply(ORIGINAL(score_index_insert), self, member, score);
+        return native_fallback(ORIGINAL(score_index_insert), self, member, score);
     }
     Py_ssize_t offset = is_last ? block.size : find_offset(&block, PyFloat_AS_DOUBLE(score), member);
     close_block(&block);
     if (offset < 0 || block.size >= constants.BLOCK_MAX_ENTRIES) {
-        return native_apply(ORIGINAL(score_index_insert), self, member, score);
+        return native_fallback(ORIGINAL(score_index_insert), self, member, score);
     }
     if (insert_score(block.array, offset, score) < 0 || PyList_Insert(block.members, offset, member) < 0) {
         return NULL;
@@ -218,20 +218,20 @@ static PyObject *insert(PyObject *self, PyObject *member, PyObject *score) {
 
 PyObject *score_index_insert(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count != 2) {
-        PyErr_SetString(PyExc_TypeError, "insert(member, score)");
+        PyErr_SetString(PyExc_TypeError, "expected insert(member, score)");
         return NULL;
     }
     return insert(self, args[0], args[1]);
 }
 
 /* Whether a block with `left` entries stays as it is, without being deleted or merged with a neighbor. */
-static bool stands_alone(const Index *index, Py_ssize_t at, Py_ssize_t left) {
+static bool needs_no_merge(const Index *index, Py_ssize_t at, Py_ssize_t left) {
     if (left == 0 || left >= constants.BLOCK_MIN_ENTRIES) {
         return left != 0;
     }
-    for (Py_ssize_t beside = at - 1; beside <= at + 1; beside += 2) {
-        if (beside >= 0 && beside < index->blocks) {
-            PyObject *members = PyList_GET_ITEM(index->members, beside);
+    for (Py_ssize_t neighbor = at - 1; neighbor <= at + 1; neighbor += 2) {
+        if (neighbor >= 0 && neighbor < index->blocks) {
+            PyObject *members = PyList_GET_ITEM(index->members, neighbor);
             if (!PyList_CheckExact(members) || left + PyList_GET_SIZE(members) <= constants.JOINED_MAX_ENTRIES) {
                 return false;
             }
@@ -241,7 +241,7 @@ static bool stands_alone(const Index *index, Py_ssize_t at, Py_ssize_t left) {
 }
 
 /* Remove an entry. `block` describes the block before the removal, and `left_max` is its second-highest score. */
-static int take_out(const Index *index, Py_ssize_t at, Py_ssize_t offset, const Block *block, double left_max) {
+static int remove_at(const Index *index, Py_ssize_t at, Py_ssize_t offset, const Block *block, double left_max) {
     if (PySequence_DelItem(block->array, offset) < 0 || PySequence_DelItem(block->members, offset) < 0) {
         return -1;
     }
@@ -260,21 +260,21 @@ static PyObject *remove_entry(PyObject *self, PyObject *member, PyObject *score)
     Index index;
     Block block;
     if (!PyBytes_CheckExact(member) || !PyFloat_CheckExact(score) || !open_index(self, &index)) {
-        return native_apply(ORIGINAL(score_index_remove), self, member, score);
+        return native_fallback(ORIGINAL(score_index_remove), self, member, score);
     }
     Py_ssize_t at = find_block(&index, PyFloat_AS_DOUBLE(score), member);
     if (at < 0 || at == index.blocks || !open_block(&index, at, &block)) {
-        return native_apply(ORIGINAL(score_index_remove), self, member, score);
+        return native_fallback(ORIGINAL(score_index_remove), self, member, score);
     }
     Py_ssize_t offset = find_offset(&block, PyFloat_AS_DOUBLE(score), member);
-    bool is_there = offset >= 0 && offset < block.size && block.score[offset] == PyFloat_AS_DOUBLE(score)
+    bool is_present = offset >= 0 && offset < block.size && block.score[offset] == PyFloat_AS_DOUBLE(score)
         && compare(PyList_GET_ITEM(block.members, offset), member) == 0;
     double left_max = block.score[block.size > 1 ? block.size - 2 : 0];
     close_block(&block);
-    if (!is_there || !stands_alone(&index, at, block.size - 1)) {
-        return native_apply(ORIGINAL(score_index_remove), self, member, score);
+    if (!is_present || !needs_no_merge(&index, at, block.size - 1)) {
+        return native_fallback(ORIGINAL(score_index_remove), self, member, score);
     }
-    if (take_out(&index, at, offset, &block, left_max) < 0) {
+    if (remove_at(&index, at, offset, &block, left_max) < 0) {
         return NULL;
     }
     Py_RETURN_NONE;
@@ -282,7 +282,7 @@ static PyObject *remove_entry(PyObject *self, PyObject *member, PyObject *score)
 
 PyObject *score_index_remove(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count != 2) {
-        PyErr_SetString(PyExc_TypeError, "remove(member, score)");
+        PyErr_SetString(PyExc_TypeError, "expected remove(member, score)");
         return NULL;
     }
     return remove_entry(self, args[0], args[1]);
@@ -292,12 +292,12 @@ PyObject *score_index_pop_first(PyObject *self, PyObject *Py_UNUSED(ignored)) {
     Index index;
     Block block;
     if (!open_index(self, &index) || index.blocks == 0 || !open_block(&index, 0, &block)) {
-        return native_apply(ORIGINAL(score_index_pop_first), self, NULL, NULL);
+        return native_fallback(ORIGINAL(score_index_pop_first), self, NULL, NULL);
     }
     double score = block.score[0];
     close_block(&block);
-    if (!stands_alone(&index, 0, block.size - 1)) {
-        return native_apply(ORIGINAL(score_index_pop_first), self, NULL, NULL);
+    if (!needs_no_merge(&index, 0, block.size - 1)) {
+        return native_fallback(ORIGINAL(score_index_pop_first), self, NULL, NULL);
     }
     PyObject *pair = PyTuple_New(2);
     PyObject *number = PyFloat_FromDouble(score);
@@ -308,7 +308,7 @@ PyObject *score_index_pop_first(PyObject *self, PyObject *Py_UNUSED(ignored)) {
     }
     PyTuple_SET_ITEM(pair, 0, Py_NewRef(PyList_GET_ITEM(block.members, 0)));
     PyTuple_SET_ITEM(pair, 1, number);
-    if (take_out(&index, 0, 0, &block, score) < 0) {
+    if (remove_at(&index, 0, 0, &block, score) < 0) {
         Py_CLEAR(pair);
     }
     return pair;
@@ -320,7 +320,7 @@ PyObject *sorted_set_pop_lowest(PyObject *self, PyObject *Py_UNUSED(ignored)) {
     PyObject *index = FIELD(self, sorted_set, _index);
     PyObject *scores = FIELD(self, sorted_set, scores);
     if (!IS(index, score_index) || native_mapping_size(scores) <= 0) {
-        return native_apply(ORIGINAL(sorted_set_pop_lowest), self, NULL, NULL);
+        return native_fallback(ORIGINAL(sorted_set_pop_lowest), self, NULL, NULL);
     }
     PyObject *pair = score_index_pop_first(index, NULL);
     if (pair != NULL && native_delete(scores, PyTuple_GET_ITEM(pair, 0)) < 0) {
@@ -332,10 +332,10 @@ PyObject *sorted_set_pop_lowest(PyObject *self, PyObject *Py_UNUSED(ignored)) {
 PyObject *sorted_set_remove(PyObject *self, PyObject *member) {
     PyObject *scores = FIELD(self, sorted_set, scores);
     PyObject *index = FIELD(self, sorted_set, _index);
-    bool plain = index == Py_None || IS(index, score_index);
-    PyObject *score = plain ? native_mapping_get(scores, member, &plain) : NULL;
-    if (!plain) {
-        return native_apply(ORIGINAL(sorted_set_remove), self, member, NULL);
+    bool fast_path = index == Py_None || IS(index, score_index);
+    PyObject *score = fast_path ? native_mapping_get(scores, member, &fast_path) : NULL;
+    if (!fast_path) {
+        return native_fallback(ORIGINAL(sorted_set_remove), self, member, NULL);
     }
     if (score == NULL) {
         return PyErr_Occurred() ? NULL : Py_NewRef(Py_False);
@@ -348,10 +348,10 @@ PyObject *sorted_set_remove(PyObject *self, PyObject *member) {
 }
 
 /* Whether an entry can be added without converting the mapping or building an index. */
-static bool stays(PyObject *scores, PyObject *index) {
+static bool can_add_in_place(PyObject *scores, PyObject *index) {
     Py_ssize_t size = native_mapping_size(scores);
     return (IS(index, score_index) || (index == Py_None && size < constants.UNORDERED_MAX_ENTRIES))
-        && native_mapping_stays(scores);
+        && native_mapping_has_capacity(scores);
 }
 
 /* Update the index after a score change. `before` is NULL for a new member. */
@@ -375,22 +375,22 @@ static bool is_negative_zero(PyObject *score) {
 
 PyObject *sorted_set_put(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count != 2) {
-        PyErr_SetString(PyExc_TypeError, "put(member, score)");
+        PyErr_SetString(PyExc_TypeError, "expected put(member, score)");
         return NULL;
     }
     PyObject *member = args[0], *score = args[1];
     PyObject *scores = FIELD(self, sorted_set, scores);
     PyObject *index = FIELD(self, sorted_set, _index);
-    bool plain = PyFloat_CheckExact(score) && !is_negative_zero(score) && native_mapping_size(scores) >= 0
-        && stays(scores, index);
+    bool fast_path = PyFloat_CheckExact(score) && !is_negative_zero(score) && native_mapping_size(scores) >= 0
+        && can_add_in_place(scores, index);
     PyObject *before = NULL;
-    int done = plain ? native_mapping_put(scores, member, score, false, &before, &plain) : PUT_FAILED;
-    if (!plain) {
-        return native_apply(ORIGINAL(sorted_set_put), self, member, score);
+    int done = fast_path ? native_mapping_put(scores, member, score, false, &before, &fast_path) : PUT_FAILED;
+    if (!fast_path) {
+        return native_fallback(ORIGINAL(sorted_set_put), self, member, score);
     }
     bool is_same = before != NULL && PyFloat_CheckExact(before) && PyFloat_AS_DOUBLE(before) == PyFloat_AS_DOUBLE(score);
     if (is_same && is_negative_zero(before)) { /* -0 equals 0, so restore the old score */
-        done = native_mapping_put(scores, member, before, false, NULL, &plain);
+        done = native_mapping_put(scores, member, before, false, NULL, &fast_path);
     }
     if (done == PUT_FAILED || (!is_same && reorder(index, member, before, score) < 0)) {
         Py_XDECREF(before);

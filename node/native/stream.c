@@ -24,7 +24,7 @@ typedef struct { uint64_t ms, sequence; } Id;
 static bool read_id(PyObject *number, Id *id) {
     unsigned char bytes[ID_BYTES];
     if (!PyLong_Check(number)) {
-        PyErr_SetString(PyExc_TypeError, "an ID is an integer");
+        PyErr_SetString(PyExc_TypeError, "stream ID must be an int");
         return false;
     }
     if (AS_BYTES(number, bytes) < 0) {
@@ -83,7 +83,7 @@ static bool take_digits(const char **at, const char *end, uint64_t *number) {
 
 static PyObject *stream_id(PyObject *module, PyObject *const *args, Py_ssize_t count) {
     if (count != 2 || !PyBytes_CheckExact(args[0])) {
-        return PyErr_Format(PyExc_TypeError, "stream_id(text, missing_sequence)");
+        return PyErr_Format(PyExc_TypeError, "expected stream_id(text, missing_sequence)");
     }
     const char *at = PyBytes_AS_STRING(args[0]), *end = at + PyBytes_GET_SIZE(args[0]);
     Id id;
@@ -95,8 +95,8 @@ static PyObject *stream_id(PyObject *module, PyObject *const *args, Py_ssize_t c
         return PyErr_Occurred() ? NULL : new_id(id.ms, id.sequence);
     }
     at++;
-    bool is_plain = at[-1] == '-' && take_digits(&at, end, &id.sequence) && at == end;
-    return is_plain ? new_id(id.ms, id.sequence) : Py_NewRef(Py_None);
+    bool is_valid = at[-1] == '-' && take_digits(&at, end, &id.sequence) && at == end;
+    return is_valid ? new_id(id.ms, id.sequence) : Py_NewRef(Py_None);
 }
 
 /* -- Replies */
@@ -132,7 +132,7 @@ static Py_ssize_t text_bytes(PyObject *ids, PyObject *entries, Py_ssize_t *eleme
         *elements += fits ? PyTuple_GET_SIZE(entry) : 0;
     }
     if (!fits) {
-        PyErr_SetString(PyExc_TypeError, "a list of IDs and one of as many tuples of bytes are needed");
+        PyErr_SetString(PyExc_TypeError, "expected equally long lists of IDs and of tuples of bytes");
         return -1;
     }
     return total;
@@ -142,7 +142,7 @@ static PyObject *stream_reply(PyObject *module, PyObject *const *args, Py_ssize_
     Py_ssize_t elements;
     Py_ssize_t size = count == 2 ? text_bytes(args[0], args[1], &elements) : -1;
     if (size < 0) {
-        return PyErr_Occurred() ? NULL : PyErr_Format(PyExc_TypeError, "stream_reply(ids, entries)");
+        return PyErr_Occurred() ? NULL : PyErr_Format(PyExc_TypeError, "expected stream_reply(ids, entries)");
     }
     Py_ssize_t entries = PyList_GET_SIZE(args[0]);
     size += elements * (NUMBER_MAX_BYTES + 2) + entries * (4 + 2 * NUMBER_MAX_BYTES + ID_TEXT_MAX_BYTES + 2);
@@ -188,7 +188,7 @@ static PyObject *stream_encoded(PyObject *module, PyObject *const *args, Py_ssiz
     Id block, id;
     Py_ssize_t size = count == 4 && PyTuple_CheckExact(args[1]) ? text_bytes(args[2], args[3], &texts) : -1;
     if (size < 0 || !read_id(args[0], &block)) {
-        return PyErr_Occurred() ? NULL : PyErr_Format(PyExc_TypeError, "stream_encoded(block_id, fields, ids, entries)");
+        return PyErr_Occurred() ? NULL : PyErr_Format(PyExc_TypeError, "expected stream_encoded(block_id, fields, ids, entries)");
     }
     Py_ssize_t entries = PyList_GET_SIZE(args[2]), elements = 0;
     unsigned char *buffer = PyMem_Malloc((size_t)(size + texts * LISTPACK_ELEMENT_MAX_BYTES + entries * INTEGERS_MAX_BYTES + 1));
@@ -212,11 +212,11 @@ static PyObject *stream_encoded(PyObject *module, PyObject *const *args, Py_ssiz
         }
         for (Py_ssize_t j = same; j < 2 * width; j += same ? 2 : 1) {
             PyObject *text = PyTuple_GET_ITEM(entry, j);
-            at = native_put_listpack_text(at, (Text){PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text)});
+            at = native_put_listpack_string(at, (Slice){PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text)});
         }
-        Py_ssize_t its_elements = same ? width + 3 : 2 * width + 4;
-        at = native_put_listpack_integer(at, its_elements);
-        elements += its_elements + 1;
+        Py_ssize_t entry_elements = same ? width + 3 : 2 * width + 4;
+        at = native_put_listpack_integer(at, entry_elements);
+        elements += entry_elements + 1;
     }
     PyObject *result = Py_BuildValue("(y#n)", (char *)buffer, (Py_ssize_t)(at - buffer), elements);
     PyMem_Free(buffer);
@@ -294,29 +294,29 @@ static int64_t decode_entry(const unsigned char **at, const unsigned char *end, 
 static PyObject *stream_decoded(PyObject *module, PyObject *const *args, Py_ssize_t count) {
     Id block;
     if (count != 2 || !PyBytes_CheckExact(args[1]) || !read_id(args[0], &block)) {
-        return PyErr_Occurred() ? NULL : PyErr_Format(PyExc_TypeError, "stream_decoded(block_id, blob)");
+        return PyErr_Occurred() ? NULL : PyErr_Format(PyExc_TypeError, "expected stream_decoded(block_id, blob)");
     }
     const unsigned char *at = (const unsigned char *)PyBytes_AS_STRING(args[1]);
     const unsigned char *end = at + PyBytes_GET_SIZE(args[1]) - 1;
     if (end - at < LISTPACK_HEADER_BYTES || *end != 0xFF) {
         return Py_NewRef(Py_None);
     }
-    unsigned count_told = at[4] | (unsigned)at[5] << 8;
+    unsigned header_count = at[4] | (unsigned)at[5] << 8;
     uint64_t size = at[0] | (uint64_t)at[1] << 8 | (uint64_t)at[2] << 16 | (uint64_t)at[3] << 24;
     at += LISTPACK_HEADER_BYTES;
-    int64_t living, deleted, width, zero;
+    int64_t live, deleted, width, zero;
     PyObject *ids = PyList_New(0), *entries = PyList_New(0), *fields = NULL;
     bool valid = ids != NULL && entries != NULL && size == (uint64_t)PyBytes_GET_SIZE(args[1])
-        && next_number(&at, end, &living) && next_number(&at, end, &deleted) && next_number(&at, end, &width)
-        && living >= 0 && deleted >= 0 && living <= end - at && deleted <= end - at
+        && next_number(&at, end, &live) && next_number(&at, end, &deleted) && next_number(&at, end, &width)
+        && live >= 0 && deleted >= 0 && live <= end - at && deleted <= end - at
         && (fields = next_texts(&at, end, width, NULL)) != NULL && next_number(&at, end, &zero) && zero == 0;
     int64_t elements = valid ? width + 4 : 0;
-    for (int64_t i = 0; valid && i < living + deleted; i++) {
-        int64_t its_elements = decode_entry(&at, end, &block, fields, ids, entries);
-        valid = its_elements != 0;
-        elements += its_elements;
+    for (int64_t i = 0; valid && i < live + deleted; i++) {
+        int64_t entry_elements = decode_entry(&at, end, &block, fields, ids, entries);
+        valid = entry_elements != 0;
+        elements += entry_elements;
     }
-    valid = valid && at == end && PyList_GET_SIZE(ids) == living && (count_told == elements || count_told == LISTPACK_COUNT_UNKNOWN);
+    valid = valid && at == end && PyList_GET_SIZE(ids) == live && (header_count == elements || header_count == LISTPACK_COUNT_UNKNOWN);
     PyObject *result = valid ? PyTuple_Pack(2, ids, entries) : PyErr_Occurred() ? NULL : Py_NewRef(Py_None);
     Py_XDECREF(fields);
     Py_XDECREF(ids);
@@ -331,7 +331,7 @@ static PyObject *stream_decoded(PyObject *module, PyObject *const *args, Py_ssiz
 static PyObject *stream_blocks(PyObject *module, PyObject *const *args, Py_ssize_t count) {
     Py_ssize_t place = count == 3 && PyList_CheckExact(args[0]) && PyList_CheckExact(args[1]) ? PyLong_AsSsize_t(args[2]) : -1;
     if (place < 0 || PyList_GET_SIZE(args[0]) != PyList_GET_SIZE(args[1])) {
-        return PyErr_Occurred() ? NULL : PyErr_Format(PyExc_TypeError, "stream_blocks(block_ids, blocks, place)");
+        return PyErr_Occurred() ? NULL : PyErr_Format(PyExc_TypeError, "expected stream_blocks(block_ids, blocks, place)");
     }
     Output out = {0};
     for (; place < PyList_GET_SIZE(args[1]) && out.size < BLOCKS_BYTES && !out.failed; place++) {
@@ -387,7 +387,7 @@ PyObject *stream_value_add(PyObject *self, PyObject *const *args, Py_ssize_t cou
         block = PyList_GET_ITEM(blocks, PyList_GET_SIZE(blocks) - 1);
     }
     if (count != 5 || !IS(block, open_block) || !PyList_CheckExact(args[0])) {
-        return native_apply_all(ORIGINAL(stream_value_add), self, args, count);
+        return native_fallback_args(ORIGINAL(stream_value_add), self, args, count);
     }
     PyObject *ids = FIELD(block, open_block, ids), *entries = FIELD(block, open_block, entries);
     Py_ssize_t first = PyLong_AsSsize_t(args[1]), entries_max = PyLong_AsSsize_t(args[3]);
@@ -398,7 +398,7 @@ PyObject *stream_value_add(PyObject *self, PyObject *const *args, Py_ssize_t cou
     if (PyErr_Occurred() || added == PY_SSIZE_T_MAX || first < 0 || elements < 0 || !PyList_CheckExact(ids) || !PyList_CheckExact(entries)
         || !next_id(FIELD(self, stream_value, last_id), args[2], &id)) {
         PyErr_Clear();
-        return native_apply_all(ORIGINAL(stream_value_add), self, args, count);
+        return native_fallback_args(ORIGINAL(stream_value_add), self, args, count);
     }
     Py_ssize_t text = 0;
     for (Py_ssize_t i = first; i < first + elements; i++) {
@@ -429,17 +429,11 @@ PyObject *stream_value_add(PyObject *self, PyObject *const *args, Py_ssize_t cou
 }
 
 PyMethodDef native_stream_functions[] = {
-    {"stream_id", (PyCFunction)(void (*)(void))stream_id, METH_FASTCALL,
-     "stream_id(b\"5-1\", missing_sequence) -> 5 << 64 | 1, or None where that isn't plain."},
-    {"stream_id_text", stream_id_text, METH_O, "stream_id_text(5 << 64 | 1) -> b\"5-1\"."},
-    {"stream_reply", (PyCFunction)(void (*)(void))stream_reply, METH_FASTCALL,
-     "stream_reply(ids, entries) -> each as [ID, [field, value, ...]], one behind the other."},
-    {"stream_encoded", (PyCFunction)(void (*)(void))stream_encoded, METH_FASTCALL,
-     "stream_encoded(block_id, fields, ids, entries) -> (their part of the listpack, how many elements that is)."},
-    {"stream_blocks", (PyCFunction)(void (*)(void))stream_blocks, METH_FASTCALL,
-     "stream_blocks(block_ids, blocks, place) -> (blocks from there on as a snapshot has them, the place after them): up to "
-     "the first one that isn't packed, a bounded number."},
-    {"stream_decoded", (PyCFunction)(void (*)(void))stream_decoded, METH_FASTCALL,
-     "stream_decoded(block_id, blob) -> (ids, entries), or None for what isn't valid."},
+    {"stream_id", (PyCFunction)stream_id, METH_FASTCALL},
+    {"stream_id_text", stream_id_text, METH_O},
+    {"stream_reply", (PyCFunction)stream_reply, METH_FASTCALL},
+    {"stream_encoded", (PyCFunction)stream_encoded, METH_FASTCALL},
+    {"stream_blocks", (PyCFunction)stream_blocks, METH_FASTCALL},
+    {"stream_decoded", (PyCFunction)stream_decoded, METH_FASTCALL},
     {NULL},
 };

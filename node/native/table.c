@@ -6,9 +6,9 @@
 typedef struct {
     PyObject *self, *partitions, *depths;
     Py_ssize_t mask;
-} Opened;
+} TableView;
 
-static bool open_table(PyObject *self, Opened *table) {
+static bool open_table(PyObject *self, TableView *table) {
     PyObject *mask = FIELD(self, table, _mask);
     table->self = self;
     table->partitions = FIELD(self, table, _partitions);
@@ -26,25 +26,25 @@ static bool open_table(PyObject *self, Opened *table) {
 }
 
 /* Return the number of hash bits that select a partition, or -1 if it is invalid. */
-static long depth_of(const Opened *table, Py_ssize_t index) {
+static long depth_of(const TableView *table, Py_ssize_t index) {
     PyObject *depth = PyList_GET_ITEM(table->depths, index);
     long bits = PyLong_CheckExact(depth) ? PyLong_AsLong(depth) : -1;
     return bits >= 0 && bits <= constants.DEPTH_MAX ? bits : -1;
 }
 
-static CompactDict *partition_at(const Opened *table, Py_ssize_t index) {
+static CompactDict *partition_at(const TableView *table, Py_ssize_t index) {
     PyObject *partition = PyList_GET_ITEM(table->partitions, index);
     return is_compact(partition) ? (CompactDict *)partition : NULL;
 }
 
 /* Return the index of the key's partition, or -1 if the fast path does not apply. */
-static Py_ssize_t index_of(const Opened *table, PyObject *key) {
+static Py_ssize_t index_of(const TableView *table, PyObject *key) {
     Py_ssize_t index = PyBytes_CheckExact(key) ? PyObject_Hash(key) & table->mask : -1;
     return index >= 0 && partition_at(table, index) != NULL ? index : -1;
 }
 
-CompactDict *native_compact_of(PyObject *mapping, PyObject *key) {
-    Opened table;
+CompactDict *native_compact_for_key(PyObject *mapping, PyObject *key) {
+    TableView table;
     if (is_compact(mapping)) {
         return PyBytes_CheckExact(key) ? (CompactDict *)mapping : NULL;
     }
@@ -65,18 +65,18 @@ Py_ssize_t native_mapping_size(PyObject *mapping) {
 
 /* -- Iteration */
 
-bool native_entries_of(PyObject *mapping, Entries *entries) {
-    Opened table;
+bool native_iter_entries(PyObject *mapping, EntryIter *entries) {
+    TableView table;
     if (native_mapping_size(mapping) < 0 || (IS(mapping, table) && !open_table(mapping, &table))) {
         return false;
     }
-    *entries = (Entries){.mapping = mapping, .partition = IS(mapping, table) ? NULL : mapping};
+    *entries = (EntryIter){.mapping = mapping, .partition = IS(mapping, table) ? NULL : mapping};
     return true;
 }
 
 /* A partition appears at several indexes. Visit it only at the lowest one. */
-static bool next_partition(Entries *entries) {
-    Opened table;
+static bool next_partition(EntryIter *entries) {
+    TableView table;
     if (!IS(entries->mapping, table) || !open_table(entries->mapping, &table)) {
         return false;
     }
@@ -95,14 +95,14 @@ static bool next_partition(Entries *entries) {
     return false;
 }
 
-static bool next_of(Entries *entries, Entry *entry) {
+static bool next_of(EntryIter *entries, Entry *entry) {
     if (is_compact(entries->partition)) {
         const CompactDict *dict = (CompactDict *)entries->partition;
-        bool is_there = entries->at < dict->size;
-        if (is_there) {
+        bool is_present = entries->at < dict->size;
+        if (is_present) {
             *entry = native_compact_at(dict, (size_t)entries->at++);
         }
-        return is_there;
+        return is_present;
     }
     PyObject *key, *value;
     if (!PyDict_CheckExact(entries->partition) || !PyDict_Next(entries->partition, &entries->at, &key, &value)) {
@@ -110,13 +110,13 @@ static bool next_of(Entries *entries, Entry *entry) {
     }
     bool is_bytes = PyBytes_CheckExact(key);
     entry->key_object = is_bytes ? key : NULL;
-    entry->note = 0;
-    entry->key = (Text){is_bytes ? PyBytes_AS_STRING(key) : NULL, is_bytes ? PyBytes_GET_SIZE(key) : 0};
+    entry->lru = 0;
+    entry->key = (Slice){is_bytes ? PyBytes_AS_STRING(key) : NULL, is_bytes ? PyBytes_GET_SIZE(key) : 0};
     native_describe(value, entry);
     return true;
 }
 
-bool native_next_entry(Entries *entries, Entry *entry) {
+bool native_next_entry(EntryIter *entries, Entry *entry) {
     while (entries->partition == NULL || !next_of(entries, entry)) {
         if (!next_partition(entries)) {
             return false;
@@ -128,7 +128,7 @@ bool native_next_entry(Entries *entries, Entry *entry) {
 /* -- Splitting and merging */
 
 /* Install a partition at every index whose low `depth` bits equal `first`. */
-static int place(const Opened *table, Py_ssize_t first, long depth, PyObject *partition) {
+static int install(const TableView *table, Py_ssize_t first, long depth, PyObject *partition) {
     PyObject *bits = PyLong_FromLong(depth);
     if (bits == NULL) {
         return -1;
@@ -146,7 +146,7 @@ static int place(const Opened *table, Py_ssize_t first, long depth, PyObject *pa
 }
 
 /* Double the directory. Every partition then appears twice as often. */
-static int widen(Opened *table) {
+static int double_directory(TableView *table) {
     Py_ssize_t size = table->mask + 1;
     if (PyList_SetSlice(table->partitions, size, size, table->partitions) < 0
         || PyList_SetSlice(table->depths, size, size, table->depths) < 0) {
@@ -161,14 +161,14 @@ static int widen(Opened *table) {
     return 0;
 }
 
-static int split(Opened *table, Py_ssize_t index) {
+static int split(TableView *table, Py_ssize_t index) {
     long depth = depth_of(table, index);
     CompactDict *old = partition_at(table, index);
     if (depth < 0 || depth >= constants.DEPTH_MAX) {
         return 0;
     }
     Py_ssize_t bit = (Py_ssize_t)1 << depth;
-    if (bit > table->mask && widen(table) < 0) {
+    if (bit > table->mask && double_directory(table) < 0) {
         return -1;
     }
     CompactDict *half[2] = {native_compact_new(old->size), native_compact_new(old->size)};
@@ -176,15 +176,15 @@ static int split(Opened *table, Py_ssize_t index) {
     if (result == 0) {
         native_compact_split(old, bit, half);
         Py_ssize_t first = index & (bit - 1);
-        result = place(table, first, depth + 1, (PyObject *)half[0]) < 0 ? -1
-            : place(table, first + bit, depth + 1, (PyObject *)half[1]);
+        result = install(table, first, depth + 1, (PyObject *)half[0]) < 0 ? -1
+            : install(table, first + bit, depth + 1, (PyObject *)half[1]);
     }
     Py_XDECREF(half[0]);
     Py_XDECREF(half[1]);
     return result;
 }
 
-static int merge(Opened *table, Py_ssize_t index) {
+static int merge(TableView *table, Py_ssize_t index) {
     long depth = depth_of(table, index);
     if (depth <= 0) {
         return 0;
@@ -200,14 +200,14 @@ static int merge(Opened *table, Py_ssize_t index) {
         return -1;
     }
     native_compact_join(one, other, merged);
-    int result = place(table, index & (bit - 1), depth - 1, (PyObject *)merged);
+    int result = install(table, index & (bit - 1), depth - 1, (PyObject *)merged);
     Py_DECREF(merged);
     return result;
 }
 
 /* Count a new entry, and split its partition if it is too large. */
-static int grew(PyObject *mapping, PyObject *key) {
-    Opened table;
+static int count_insertion(PyObject *mapping, PyObject *key) {
+    TableView table;
     if (native_add(&FIELD(mapping, table, _size), 1) < 0) {
         return -1;
     }
@@ -220,7 +220,7 @@ static int grew(PyObject *mapping, PyObject *key) {
 typedef struct { PyObject *key, *value; } Pair;
 
 /* Compute where each partition's pairs end. `ends` must be zeroed. Returns false if the fast path does not apply. */
-static bool count_pairs(const Opened *table, PyObject *entries, Py_ssize_t *ends) {
+static bool count_pairs(const TableView *table, PyObject *entries, Py_ssize_t *ends) {
     PyObject *key, *value;
     for (Py_ssize_t at = 0; PyDict_Next(entries, &at, &key, &value);) {
         Py_ssize_t index = index_of(table, key);
@@ -236,7 +236,7 @@ static bool count_pairs(const Opened *table, PyObject *entries, Py_ssize_t *ends
 }
 
 /* Fill one partition at a time, so that it stays in the CPU cache. */
-static int fill(const Opened *table, PyObject *entries, Pair *pairs, Py_ssize_t *ends) {
+static int fill(const TableView *table, PyObject *entries, Pair *pairs, Py_ssize_t *ends) {
     Py_ssize_t size = PyDict_GET_SIZE(entries);
     Pair pair;
     for (Py_ssize_t at = 0; PyDict_Next(entries, &at, &pair.key, &pair.value);) {
@@ -255,13 +255,13 @@ static int fill(const Opened *table, PyObject *entries, Pair *pairs, Py_ssize_t 
 }
 
 /* Fill from a hash slot's CompactDict, preserving LRU/LFU metadata. */
-static PyObject *fill_from_slot(const Opened *table, const CompactDict *slot) {
+static PyObject *fill_from_slot(const TableView *table, const CompactDict *slot) {
     for (size_t at = 0; at < slot->size; at++) {
         Entry entry = native_compact_at(slot, at);
         Py_hash_t hash = native_hash(entry.key);
         CompactDict *partition = partition_at(table, hash & table->mask);
         if (partition == NULL) {
-            return PyErr_Format(PyExc_TypeError, "a Table's partitions are CompactDicts");
+            return PyErr_Format(PyExc_TypeError, "Table partitions must be CompactDicts");
         }
         if (native_compact_store(partition, hash, &entry, false, NULL) == PUT_FAILED) {
             return NULL;
@@ -271,34 +271,34 @@ static PyObject *fill_from_slot(const Opened *table, const CompactDict *slot) {
 }
 
 PyObject *table__fill(PyObject *self, PyObject *entries) {
-    Opened table;
+    TableView table;
     if (is_compact(entries) && open_table(self, &table)) {
         return fill_from_slot(&table, (CompactDict *)entries);
     }
-    bool plain = PyDict_CheckExact(entries) && open_table(self, &table);
-    Pair *pairs = plain ? PyMem_New(Pair, PyDict_GET_SIZE(entries) + 1) : NULL;
-    Py_ssize_t *ends = plain ? PyMem_Calloc((size_t)table.mask + 1, sizeof *ends) : NULL;
-    plain = pairs != NULL && ends != NULL && count_pairs(&table, entries, ends);
-    int failed = plain ? fill(&table, entries, pairs, ends) : 0;
+    bool fast_path = PyDict_CheckExact(entries) && open_table(self, &table);
+    Pair *pairs = fast_path ? PyMem_New(Pair, PyDict_GET_SIZE(entries) + 1) : NULL;
+    Py_ssize_t *ends = fast_path ? PyMem_Calloc((size_t)table.mask + 1, sizeof *ends) : NULL;
+    fast_path = pairs != NULL && ends != NULL && count_pairs(&table, entries, ends);
+    int failed = fast_path ? fill(&table, entries, pairs, ends) : 0;
     PyMem_Free(pairs);
     PyMem_Free(ends);
-    if (!plain) {
-        return native_apply(ORIGINAL(table__fill), self, entries, NULL);
+    if (!fast_path) {
+        return native_fallback(ORIGINAL(table__fill), self, entries, NULL);
     }
     return failed < 0 ? NULL : Py_NewRef(Py_None);
 }
 
 /* -- Single entries */
 
-PyObject *native_mapping_get(PyObject *mapping, PyObject *key, bool *plain) {
+PyObject *native_mapping_get(PyObject *mapping, PyObject *key, bool *fast_path) {
     Entry entry;
     if (mapping != NULL && PyDict_CheckExact(mapping)) {
-        *plain = PyBytes_CheckExact(key);
-        return *plain ? Py_XNewRef(PyDict_GetItemWithError(mapping, key)) : NULL;
+        *fast_path = PyBytes_CheckExact(key);
+        return *fast_path ? Py_XNewRef(PyDict_GetItemWithError(mapping, key)) : NULL;
     }
-    CompactDict *dict = native_compact_of(mapping, key);
-    *plain = dict != NULL;
-    return *plain && native_compact_find(dict, text_of(key), PyObject_Hash(key), &entry) ? native_value_of(&entry) : NULL;
+    CompactDict *dict = native_compact_for_key(mapping, key);
+    *fast_path = dict != NULL;
+    return *fast_path && native_compact_find(dict, slice_of(key), PyObject_Hash(key), &entry) ? native_value_of(&entry) : NULL;
 }
 
 static int put_into_dict(PyObject *dict, PyObject *key, PyObject *value, PyObject **before) {
@@ -310,27 +310,27 @@ static int put_into_dict(PyObject *dict, PyObject *key, PyObject *value, PyObjec
         : PyDict_GET_SIZE(dict) != size ? PUT_ADDED : PUT_REPLACED;
 }
 
-int native_mapping_store(PyObject *mapping, PyObject *key, const Entry *entry, bool spares, PyObject **before, bool *plain) {
-    CompactDict *dict = native_compact_of(mapping, key);
-    *plain = dict != NULL;
-    int done = dict == NULL ? PUT_REPLACED : native_compact_store(dict, PyObject_Hash(key), entry, spares, before);
-    return done == PUT_ADDED && IS(mapping, table) && grew(mapping, key) < 0 ? PUT_FAILED : done;
+int native_mapping_store(PyObject *mapping, PyObject *key, const Entry *entry, bool strings_only, PyObject **before, bool *fast_path) {
+    CompactDict *dict = native_compact_for_key(mapping, key);
+    *fast_path = dict != NULL;
+    int done = dict == NULL ? PUT_REPLACED : native_compact_store(dict, PyObject_Hash(key), entry, strings_only, before);
+    return done == PUT_ADDED && IS(mapping, table) && count_insertion(mapping, key) < 0 ? PUT_FAILED : done;
 }
 
-int native_mapping_put(PyObject *mapping, PyObject *key, PyObject *value, bool spares, PyObject **before, bool *plain) {
-    *plain = PyBytes_CheckExact(key) && !(spares && mapping != NULL && PyDict_CheckExact(mapping));
-    if (!*plain) {
+int native_mapping_put(PyObject *mapping, PyObject *key, PyObject *value, bool strings_only, PyObject **before, bool *fast_path) {
+    *fast_path = PyBytes_CheckExact(key) && !(strings_only && mapping != NULL && PyDict_CheckExact(mapping));
+    if (!*fast_path) {
         return PUT_REPLACED;
     }
     if (mapping != NULL && PyDict_CheckExact(mapping)) {
         return put_into_dict(mapping, key, value, before);
     }
     Entry entry = native_entry_of(key, value);
-    return native_mapping_store(mapping, key, &entry, spares, before, plain);
+    return native_mapping_store(mapping, key, &entry, strings_only, before, fast_path);
 }
 
 int native_delete(PyObject *mapping, PyObject *key) {
-    Opened table;
+    TableView table;
     Py_ssize_t index = IS(mapping, table) && open_table(mapping, &table) ? index_of(&table, key) : -1;
     if (index < 0) {
         return PyObject_DelItem(mapping, key);
@@ -348,55 +348,55 @@ int native_delete(PyObject *mapping, PyObject *key) {
 
 PyObject *table___contains__(PyObject *self, PyObject *key) {
     Entry entry;
-    const CompactDict *partition = native_compact_of(self, key);
+    const CompactDict *partition = native_compact_for_key(self, key);
     if (partition == NULL) {
-        return native_apply(ORIGINAL(table___contains__), self, key, NULL);
+        return native_fallback(ORIGINAL(table___contains__), self, key, NULL);
     }
-    return PyBool_FromLong(native_compact_find(partition, text_of(key), PyObject_Hash(key), &entry));
+    return PyBool_FromLong(native_compact_find(partition, slice_of(key), PyObject_Hash(key), &entry));
 }
 
 PyObject *table___len__(PyObject *self, PyObject *Py_UNUSED(ignored)) {
     PyObject *size = FIELD(self, table, _size);
-    return size == NULL ? native_apply(ORIGINAL(table___len__), self, NULL, NULL) : Py_NewRef(size);
+    return size == NULL ? native_fallback(ORIGINAL(table___len__), self, NULL, NULL) : Py_NewRef(size);
 }
 
 PyObject *table_get(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count < 1 || count > 2) {
-        PyErr_SetString(PyExc_TypeError, "get(key, default)");
+        PyErr_SetString(PyExc_TypeError, "expected get(key, default)");
         return NULL;
     }
     PyObject *missing = count == 2 ? args[1] : Py_None;
-    bool plain;
-    PyObject *value = native_mapping_get(self, args[0], &plain);
-    if (!plain) {
-        return native_apply(ORIGINAL(table_get), self, args[0], missing);
+    bool fast_path;
+    PyObject *value = native_mapping_get(self, args[0], &fast_path);
+    if (!fast_path) {
+        return native_fallback(ORIGINAL(table_get), self, args[0], missing);
     }
     return value != NULL || PyErr_Occurred() ? value : Py_NewRef(missing);
 }
 
 PyObject *table___setitem__(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count != 2) {
-        PyErr_SetString(PyExc_TypeError, "table[key] = value");
+        PyErr_SetString(PyExc_TypeError, "expected table[key] = value");
         return NULL;
     }
-    bool plain;
-    int done = native_mapping_put(self, args[0], args[1], false, NULL, &plain);
-    if (!plain) {
-        return native_apply(ORIGINAL(table___setitem__), self, args[0], args[1]);
+    bool fast_path;
+    int done = native_mapping_put(self, args[0], args[1], false, NULL, &fast_path);
+    if (!fast_path) {
+        return native_fallback(ORIGINAL(table___setitem__), self, args[0], args[1]);
     }
     return done == PUT_FAILED ? NULL : Py_NewRef(Py_None);
 }
 
 PyObject *table_swap(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count != 2) {
-        PyErr_SetString(PyExc_TypeError, "swap(key, value)");
+        PyErr_SetString(PyExc_TypeError, "expected swap(key, value)");
         return NULL;
     }
     PyObject *before = NULL;
-    bool plain;
-    int done = native_mapping_put(self, args[0], args[1], false, &before, &plain);
-    if (!plain) {
-        return native_apply(ORIGINAL(table_swap), self, args[0], args[1]);
+    bool fast_path;
+    int done = native_mapping_put(self, args[0], args[1], false, &before, &fast_path);
+    if (!fast_path) {
+        return native_fallback(ORIGINAL(table_swap), self, args[0], args[1]);
     }
     if (done == PUT_FAILED) {
         Py_XDECREF(before);
@@ -406,22 +406,22 @@ PyObject *table_swap(PyObject *self, PyObject *const *args, Py_ssize_t count) {
 }
 
 PyObject *table___delitem__(PyObject *self, PyObject *key) {
-    if (native_compact_of(self, key) == NULL) {
-        return native_apply(ORIGINAL(table___delitem__), self, key, NULL);
+    if (native_compact_for_key(self, key) == NULL) {
+        return native_fallback(ORIGINAL(table___delitem__), self, key, NULL);
     }
     return native_delete(self, key) < 0 ? NULL : Py_NewRef(Py_None);
 }
 
 PyObject *table_pop(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count < 1 || count > 2) {
-        PyErr_SetString(PyExc_TypeError, "pop(key, default)");
+        PyErr_SetString(PyExc_TypeError, "expected pop(key, default)");
         return NULL;
     }
     PyObject *missing = count == 2 ? args[1] : Py_None;
-    bool plain;
-    PyObject *value = native_mapping_get(self, args[0], &plain);
-    if (!plain) {
-        return native_apply(ORIGINAL(table_pop), self, args[0], missing);
+    bool fast_path;
+    PyObject *value = native_mapping_get(self, args[0], &fast_path);
+    if (!fast_path) {
+        return native_fallback(ORIGINAL(table_pop), self, args[0], missing);
     }
     if (value == NULL) {
         return PyErr_Occurred() ? NULL : Py_NewRef(missing);
@@ -449,7 +449,7 @@ static uint64_t next_below(uint64_t *state, uint64_t below) {
 
 /* Pick a partition with probability proportional to its size, by rejection sampling. Returns NULL if the fast path does
    not apply. */
-static CompactDict *draw_partition(const Opened *table, Py_ssize_t size, uint64_t *state) {
+static CompactDict *draw_partition(const TableView *table, Py_ssize_t size, uint64_t *state) {
     uint64_t bound = constants.SAMPLE_BOUND_FACTOR * (uint64_t)size;
     while (true) {
         uint64_t bits = next_random(state);
@@ -465,7 +465,7 @@ static CompactDict *draw_partition(const Opened *table, Py_ssize_t size, uint64_
     }
 }
 
-static PyObject *random_key_of(PyObject *mapping, const Opened *table, Py_ssize_t size, uint64_t state, bool *plain) {
+static PyObject *random_key_of(PyObject *mapping, const TableView *table, Py_ssize_t size, uint64_t state, bool *fast_path) {
     if (PyDict_CheckExact(mapping)) {
         uint64_t left = next_below(&state, (uint64_t)size);
         Py_ssize_t at = 0;
@@ -476,7 +476,7 @@ static PyObject *random_key_of(PyObject *mapping, const Opened *table, Py_ssize_
         return Py_XNewRef(key);
     }
     CompactDict *dict = is_compact(mapping) ? (CompactDict *)mapping : draw_partition(table, size, &state);
-    *plain = dict != NULL;
+    *fast_path = dict != NULL;
     if (dict == NULL) {
         return NULL;
     }
@@ -484,11 +484,11 @@ static PyObject *random_key_of(PyObject *mapping, const Opened *table, Py_ssize_
     return native_key_of(&entry);
 }
 
-PyObject *native_random_key(PyObject *mapping, PyObject *rng, bool *plain) {
-    Opened table;
+PyObject *native_random_key(PyObject *mapping, PyObject *rng, bool *fast_path) {
+    TableView table;
     Py_ssize_t size = native_mapping_size(mapping);
-    *plain = size > 0 && size < (Py_ssize_t)1 << 29 && (!IS(mapping, table) || open_table(mapping, &table));
-    PyObject *bits = *plain ? PyLong_FromLong(64) : NULL;
+    *fast_path = size > 0 && size < (Py_ssize_t)1 << 29 && (!IS(mapping, table) || open_table(mapping, &table));
+    PyObject *bits = *fast_path ? PyLong_FromLong(64) : NULL;
     PyObject *drawn = bits == NULL ? NULL : native_call(rng, name_getrandbits, bits, NULL);
     Py_XDECREF(bits);
     if (drawn == NULL) {
@@ -496,11 +496,11 @@ PyObject *native_random_key(PyObject *mapping, PyObject *rng, bool *plain) {
     }
     uint64_t state = PyLong_AsUnsignedLongLongMask(drawn);
     Py_DECREF(drawn);
-    return random_key_of(mapping, &table, size, state, plain);
+    return random_key_of(mapping, &table, size, state, fast_path);
 }
 
 PyObject *table_random_key(PyObject *self, PyObject *rng) {
-    bool plain;
-    PyObject *key = native_random_key(self, rng, &plain);
-    return plain ? key : native_apply(ORIGINAL(table_random_key), self, rng, NULL);
+    bool fast_path;
+    PyObject *key = native_random_key(self, rng, &fast_path);
+    return fast_path ? key : native_fallback(ORIGINAL(table_random_key), self, rng, NULL);
 }

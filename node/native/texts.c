@@ -14,7 +14,7 @@ static uint64_t take_big_endian(const unsigned char **at, int width) {
 }
 
 /* Read a msgpack header of the given type and return its count, or -1 for another type. */
-static int64_t take_header(Packed *packed, unsigned small, unsigned small_bits, unsigned large) {
+static int64_t take_header(PackedIter *packed, unsigned small, unsigned small_bits, unsigned large) {
     if (packed->at >= packed->end) {
         return -1;
     }
@@ -26,19 +26,19 @@ static int64_t take_header(Packed *packed, unsigned small, unsigned small_bits, 
     return width == 0 || packed->end - packed->at < width ? -1 : (int64_t)take_big_endian(&packed->at, width);
 }
 
-static bool open_packed(Packed *packed, Text text) {
+static bool open_packed(PackedIter *packed, Slice text) {
     if (text.size <= 0) {
         return false;
     }
     const unsigned char *data = (const unsigned char *)text.data;
-    *packed = (Packed){data, data + text.size, 0};
+    *packed = (PackedIter){data, data + text.size, 0};
     bool is_map = data[0] >> 4 == 8 || data[0] >= 0xDE;
     int64_t count = is_map ? take_header(packed, 0x80, 4, 0xDE) : take_header(packed, 0x90, 4, 0xDC);
     packed->left = count < 0 ? 0 : is_map ? 2 * (size_t)count : (size_t)count;
     return count >= 0;
 }
 
-bool native_next_packed(Packed *packed, Text *text) {
+bool native_next_packed(PackedIter *packed, Slice *text) {
     if (packed->left == 0) {
         return false;
     }
@@ -47,12 +47,12 @@ bool native_next_packed(Packed *packed, Text *text) {
     if (size < 0 || size > packed->end - packed->at) {
         return false;
     }
-    *text = (Text){(const char *)packed->at, size};
+    *text = (Slice){(const char *)packed->at, size};
     packed->at += size;
     return true;
 }
 
-bool native_next_score(Packed *packed, double *score) {
+bool native_next_score(PackedIter *packed, double *score) {
     if (packed->left == 0 || packed->end - packed->at < 9 || *packed->at++ != 0xCB) {
         return false;
     }
@@ -62,63 +62,63 @@ bool native_next_score(Packed *packed, double *score) {
     return true;
 }
 
-static bool next_of_packed(Texts *texts, Text *text) {
-    return native_next_packed(&texts->packed, text);
+static bool next_of_packed(ElementIter *elements, Slice *text) {
+    return native_next_packed(&elements->packed, text);
 }
 
-bool native_texts_of_packed(Texts *texts, Text packed) {
-    *texts = (Texts){.next = next_of_packed};
-    return open_packed(&texts->packed, (Text){packed.data + 1, packed.size - 1});
+bool native_iter_packed(ElementIter *elements, Slice packed) {
+    *elements = (ElementIter){.next = next_of_packed};
+    return open_packed(&elements->packed, (Slice){packed.data + 1, packed.size - 1});
 }
 
 /* -- Mappings and deques */
 
 /* Return the entry's value. `data` is NULL if it is not a string. */
-static Text string_of(const Entry *entry) {
-    return !native_is_string(entry) ? (Text){NULL, 0} : entry->kind == HELD_TEXT ? entry->text : text_of(entry->object);
+static Slice string_of(const Entry *entry) {
+    return !native_is_string(entry) ? (Slice){NULL, 0} : entry->kind == KIND_STRING ? entry->text : slice_of(entry->object);
 }
 
-static bool next_of_mapping(Texts *texts, Text *text) {
+static bool next_of_mapping(ElementIter *elements, Slice *text) {
     Entry entry;
-    if (texts->has_value) {
-        texts->has_value = false;
-        *text = texts->value;
+    if (elements->has_value) {
+        elements->has_value = false;
+        *text = elements->value;
         return true;
     }
-    if (!native_next_entry(&texts->entries, &entry)) {
+    if (!native_next_entry(&elements->entries, &entry)) {
         return false;
     }
     *text = entry.key;
-    texts->has_value = texts->has_values;
-    texts->value = texts->has_values ? string_of(&entry) : entry.key;
-    texts->failed = texts->failed || text->data == NULL || texts->value.data == NULL;
-    return !texts->failed;
+    elements->has_value = elements->has_values;
+    elements->value = elements->has_values ? string_of(&entry) : entry.key;
+    elements->failed = elements->failed || text->data == NULL || elements->value.data == NULL;
+    return !elements->failed;
 }
 
-bool native_texts_of_mapping(Texts *texts, PyObject *mapping, bool has_values) {
-    *texts = (Texts){.next = next_of_mapping, .has_values = has_values};
-    return native_entries_of(mapping, &texts->entries);
+bool native_iter_mapping(ElementIter *elements, PyObject *mapping, bool has_values) {
+    *elements = (ElementIter){.next = next_of_mapping, .has_values = has_values};
+    return native_iter_entries(mapping, &elements->entries);
 }
 
-static bool next_of_items(Texts *texts, Text *text) {
-    if (native_next_packed(&texts->packed, text)) {
+static bool next_of_items(ElementIter *elements, Slice *text) {
+    if (native_next_packed(&elements->packed, text)) {
         return true;
     }
     Entry entry = {0};
-    PyObject *item = native_next_item(&texts->items);
+    PyObject *item = native_next_item(&elements->items);
     if (item == NULL) {
         return false;
     }
     native_describe(item, &entry);
-    if (entry.kind == HELD_PACKED) {
-        return open_packed(&texts->packed, entry.text) && native_next_packed(&texts->packed, text);
+    if (entry.kind == KIND_PACKED) {
+        return open_packed(&elements->packed, entry.text) && native_next_packed(&elements->packed, text);
     }
     *text = string_of(&entry);
-    texts->failed = texts->failed || text->data == NULL;
-    return !texts->failed;
+    elements->failed = elements->failed || text->data == NULL;
+    return !elements->failed;
 }
 
-bool native_texts_of_items(Texts *texts, PyObject *items) {
-    *texts = (Texts){.next = next_of_items};
-    return native_items_of(items, &texts->items);
+bool native_iter_list(ElementIter *elements, PyObject *items) {
+    *elements = (ElementIter){.next = next_of_items};
+    return native_iter_deque(items, &elements->items);
 }
