@@ -1,6 +1,7 @@
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
+C_SOURCES := $(shell find node/native/src -name '*.[ch]')
 PACKAGE_LINKS := build/typing/pyredis_cluster
 
 # setuptools leaves out what doesn't compile. With a compiler and Python's headers, that is an error here.
@@ -12,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: cluster stop redis-8 test test-long check sanitize bench profile soak simulate measure pythons release clean
 
-$(BIN)/.installed: pyproject.toml node/version.py $(wildcard node/native/*.[ch])
+$(BIN)/.installed: pyproject.toml node/version.py $(C_SOURCES)
 	$(PYTHON) -m venv $(VENV)
 	$(BIN)/pip install --quiet --disable-pip-version-check -e '.[dev]'
 	@! command -v cc >/dev/null || ! test -e "$$($(BIN)/python -c "$(PYTHON_HEADER)")" || \
@@ -126,7 +127,7 @@ sanitize: $(BIN)/.installed $(SANITIZED)/.built
 		--ignore tests/node/native/test_binding.py -k "not copies_next_to_nothing" \
 		$(TESTS) tests/node/native/test_allocator.py
 
-$(SANITIZED)/.built: $(wildcard node/native/*.[ch])
+$(SANITIZED)/.built: $(C_SOURCES)
 	rm -rf $(SANITIZED)
 	mkdir -p $(SANITIZED)/source
 	cp -r pyproject.toml MANIFEST.in README.md LICENSE cluster node gossip client $(SANITIZED)/source/

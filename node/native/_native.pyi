@@ -1,4 +1,4 @@
-"""The compiled data plane, see node/native/native.h."""
+"""The compiled data plane, see node/native/src/native.h."""
 
 from array import array
 from collections.abc import Callable, Sequence

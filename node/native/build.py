@@ -1,5 +1,6 @@
 """The setuptools command that builds the C extension. It runs before the package can be imported."""
 
+from os.path import relpath
 from pathlib import Path
 from runpy import run_path
 from sysconfig import get_config_var
@@ -23,5 +24,6 @@ class BuildExtension(build_ext):
     def build_extension(self, ext: Extension) -> None:
         if get_config_var("Py_GIL_DISABLED"):
             raise CompileError("The C extension requires a Python with a GIL. The node will run in pure Python.")
+        ext.sources = sorted(relpath(path) for path in HERE.glob("src/**/*.c"))
         ext.define_macros += [("SOURCES_DIGEST", f'"{sources_digest(HERE)}"'), ("VERSION", f'"{VERSION}"')]
         super().build_extension(ext)

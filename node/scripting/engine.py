@@ -125,7 +125,7 @@ def _no_attribute(_owner: object, name: object, _is_setting: bool) -> str:
 
 
 LuaFunction = tuple[Any, int]
-"""A function of Lua's as lupa has it, and the number by which node/native/lua.c finds it."""
+"""A function of Lua's as lupa has it, and the number by which node/native/src/lua/lua.c finds it."""
 
 Outcome = bytes | tuple[bytes, bool, bytes, int]
 """What became of a script: the encoded reply, or the parts of a ScriptError."""
@@ -190,7 +190,7 @@ class Engine:
             _bridge(),
         )
         self._interpreter: bytes | None = exports[b"interpreter"]
-        """How node/native/lua.c finds the interpreter; None: lupa alone stands between Lua and us."""
+        """How node/native/src/lua/lua.c finds the interpreter; None: lupa alone stands between Lua and us."""
         self._run = exports[b"run"]
         self._run_packed = exports[b"run_packed"]
         self._compile = exports[b"compile"]

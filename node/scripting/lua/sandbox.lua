@@ -626,7 +626,7 @@ function exports.load(library, to_register)
     if is_failure ~= nil then return text end
 end
 
--- What the compiled data plane does in their place; node/native/lua.c.
+-- What the compiled data plane does in their place; node/native/src/lua/lua.c.
 local open = bridge and package.loadlib(bridge, "pyredis_lua_open")
 if open then
     local stand_ins = {open(start, functions, call, pcall_, replies.encode, read, memory_max_kb)}

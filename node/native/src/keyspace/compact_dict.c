@@ -1,0 +1,706 @@
+/* CompactDict: a dict with bytes keys that stores each entry as one block of memory instead of Python objects.
+
+   A block holds a header, the key and the value. Each element of `cells` combines a block's address with a tag of 16
+   hash bits. The cells are sorted by tag and have no gaps. Tags are evenly distributed, so a key's position can be
+   estimated to within a few cells. Insertion shifts the later cells, so large mappings are partitioned into a Table.
+
+   Short strings, packed collections, numbers and None are copied into the block, and reading creates a new object.
+   Other values are stored by reference, as are long keys and sorted set members (which the score index shares). None of
+   these can refer back to the CompactDict, so it does not take part in garbage collection. */
+
+#include "../alloc/alloc.h"
+
+#define TAG_SHIFT 48
+#define ADDRESS_MASK (((uint64_t)1 << TAG_SHIFT) - 1)
+#define HASH_SHIFT 32 /* Table and ExpiryIndex use the low bits of the hash */
+#define STEP_BYTES 16 /* allocation granularity */
+#define SMALL_MAX_BYTES 512 /* larger blocks have coarser size classes */
+#define INLINE_MAX_BYTES 256 /* longer strings stay objects: copying would cost more than their header saves */
+#define CAPACITY_STEP 2
+#define ENTRIES_PER_SPARE_CELL 8 /* reserve one spare cell per 8 entries, so that few insertions reallocate */
+
+typedef struct {
+    unsigned char kind, key_size;
+    uint16_t value_size;
+} Header; /* a size that does not fit its field follows in 8 bytes */
+
+#define KEY_IS_OBJECT 0x80 /* flag in `kind`: the block stores a pointer to the key */
+#define HAS_LRU 0x40      /* flag in `kind`: LRU/LFU metadata follows the header */
+#define KEY_LONG UINT8_MAX
+#define VALUE_LONG UINT16_MAX
+
+/* -- Blocks */
+
+static void *block_of(uint64_t cell) {
+    return (void *)(uintptr_t)(cell & ADDRESS_MASK);
+}
+
+static void set_block(CompactDict *dict, size_t at, void *block) {
+    dict->cells[at] = (dict->cells[at] & ~ADDRESS_MASK) | (uintptr_t)block;
+}
+
+static size_t take_size(const char **at, size_t size, size_t is_long) {
+    if (size == is_long) {
+        memcpy(&size, *at, sizeof size);
+        *at += sizeof size;
+    }
+    return size;
+}
+
+static Entry read_block(const void *block) {
+    Header header;
+    const char *at = block;
+    memcpy(&header, at, sizeof header);
+    at += sizeof header;
+    uint32_t lru = 0;
+    if (header.kind & HAS_LRU) {
+        memcpy(&lru, at, sizeof lru);
+        at += sizeof lru;
+    }
+    size_t key_size = take_size(&at, header.key_size, KEY_LONG), size = take_size(&at, header.value_size, VALUE_LONG);
+    Entry entry = {.kind = header.kind & ~(KEY_IS_OBJECT | HAS_LRU), .lru = lru, .key = {at, (Py_ssize_t)key_size}};
+    entry.text = (Slice){at + key_size, (Py_ssize_t)size};
+    if (header.kind & KEY_IS_OBJECT) {
+        memcpy(&entry.key_object, at, sizeof entry.key_object);
+        entry.key = slice_of(entry.key_object);
+    }
+    if (entry.kind != KIND_STRING && entry.kind != KIND_PACKED && entry.kind != KIND_NONE) {
+        memcpy(&entry.number, entry.text.data, sizeof entry.number);
+    }
+    return entry;
+}
+
+static size_t key_bytes(const Entry *entry) {
+    return entry->key_object != NULL ? sizeof entry->key_object : (size_t)entry->key.size;
+}
+
+static size_t lru_bytes(const Entry *entry) {
+    return entry->lru != 0 ? sizeof entry->lru : 0;
+}
+
+static size_t block_size(const Entry *entry) {
+    size_t key = key_bytes(entry), value = (size_t)entry->text.size;
+    size_t size = sizeof(Header) + lru_bytes(entry) + (key < KEY_LONG ? key : key + sizeof key)
+        + (value < VALUE_LONG ? value : value + sizeof value);
+    return size > SMALL_MAX_BYTES ? size : (size + STEP_BYTES - 1) / STEP_BYTES * STEP_BYTES;
+}
+
+static char *put_size(char *at, size_t size, size_t is_long) {
+    if (size >= is_long) {
+        memcpy(at, &size, sizeof size);
+        at += sizeof size;
+    }
+    return at;
+}
+
+/* Write an entry, whose references the block now owns. The key may already be in this block. */
+static void write_block(void *block, const Entry *entry) {
+    size_t key = key_bytes(entry), value = (size_t)entry->text.size;
+    Header header = {(unsigned char)(entry->kind | (entry->key_object != NULL ? KEY_IS_OBJECT : 0)),
+                     (unsigned char)(key < KEY_LONG ? key : KEY_LONG), (uint16_t)(value < VALUE_LONG ? value : VALUE_LONG)};
+    if (entry->lru != 0) {
+        header.kind |= HAS_LRU;
+        memcpy((char *)block + sizeof header, &entry->lru, sizeof entry->lru);
+    }
+    memcpy(block, &header, sizeof header);
+    char *at = put_size(put_size((char *)block + sizeof header + lru_bytes(entry), key, KEY_LONG), value, VALUE_LONG);
+    memmove(at, entry->key_object != NULL ? (const char *)&entry->key_object : entry->key.data, key);
+    memcpy(at + key, entry->text.data == NULL ? (const char *)&entry->number : entry->text.data, value);
+}
+
+/* Allocate a block for an entry. Returns NULL if out of memory, or if the address does not fit in a cell. */
+static void *new_block(const Entry *entry) {
+    void *block = PyMem_Malloc(block_size(entry));
+    if ((uintptr_t)block > ADDRESS_MASK) {
+        PyMem_Free(block);
+        return NULL;
+    }
+    return block;
+}
+
+static void free_block(void *block) {
+    Entry entry = read_block(block);
+    PyMem_Free(block);
+    Py_XDECREF(entry.key_object);
+    if (entry.kind == KIND_OBJECT) {
+        Py_DECREF(entry.object);
+    }
+}
+
+/* -- Converting values */
+
+void native_describe(PyObject *value, Entry *entry) {
+    entry->kind = KIND_OBJECT;
+    entry->object = value;
+    entry->text = (Slice){NULL, sizeof entry->number}; /* also the size of the other union members */
+    if (PyBytes_CheckExact(value) && PyBytes_GET_SIZE(value) <= INLINE_MAX_BYTES) {
+        entry->kind = KIND_STRING;
+        entry->text = slice_of(value);
+    } else if (value == Py_None) {
+        entry->kind = KIND_NONE;
+        entry->text = (Slice){"", 0};
+    } else if (PyFloat_CheckExact(value)) {
+        entry->kind = KIND_SCORE;
+        entry->score = PyFloat_AS_DOUBLE(value);
+    } else if (PyLong_CheckExact(value)) {
+        int overflow;
+        long long number = PyLong_AsLongLongAndOverflow(value, &overflow);
+        if (overflow == 0) {
+            entry->kind = KIND_INTEGER;
+            entry->number = number;
+        }
+    } else if (PyUnicode_CheckExact(value) && PyUnicode_KIND(value) == PyUnicode_1BYTE_KIND) {
+        entry->kind = KIND_PACKED;
+        entry->text = (Slice){(const char *)PyUnicode_1BYTE_DATA(value), PyUnicode_GET_LENGTH(value)};
+    }
+}
+
+PyObject *native_value_of(const Entry *entry) {
+    switch (entry->kind) {
+    case KIND_STRING:
+        return PyBytes_FromStringAndSize(entry->text.data, entry->text.size);
+    case KIND_PACKED:
+        return PyUnicode_DecodeLatin1(entry->text.data, entry->text.size, NULL);
+    case KIND_SCORE:
+        return PyFloat_FromDouble(entry->score);
+    case KIND_INTEGER:
+        return PyLong_FromLongLong(entry->number);
+    case KIND_NONE:
+        return Py_NewRef(Py_None);
+    default:
+        return Py_NewRef(entry->object);
+    }
+}
+
+PyObject *native_key_of(const Entry *entry) {
+    return entry->key_object != NULL ? Py_NewRef(entry->key_object) : PyBytes_FromStringAndSize(entry->key.data, entry->key.size);
+}
+
+/* -- Lookup */
+
+Py_hash_t native_hash(Slice text) {
+    static PyHash_FuncDef *function;
+    if (function == NULL) {
+        function = PyHash_GetFuncDef();
+    }
+    Py_hash_t hash = text.size == 0 ? 0 : function->hash(text.data, text.size);
+    return hash == -1 ? -2 : hash; /* as in bytes.__hash__ */
+}
+
+static uint64_t tag_of(Py_hash_t hash) {
+    return ((uint64_t)hash >> HASH_SHIFT & 0xFFFF) << TAG_SHIFT;
+}
+
+/* Return the index of the first cell whose tag is at least `tag`. */
+static size_t lower_bound(const CompactDict *dict, uint64_t tag) {
+    const uint64_t *cells = dict->cells;
+    size_t size = dict->size, at = size * (tag >> TAG_SHIFT) >> 16;
+    while (at > 0 && cells[at - 1] >= tag) {
+        at--;
+    }
+    while (at < size && cells[at] < tag) {
+        at++;
+    }
+    return at;
+}
+
+/* Return the key's index and fill `entry`. If the key is absent, return the insertion point. */
+static size_t find(const CompactDict *dict, Slice key, uint64_t tag, Entry *entry, bool *is_present) {
+    size_t at = lower_bound(dict, tag);
+    for (*is_present = false; at < dict->size && (dict->cells[at] ^ tag) <= ADDRESS_MASK; at++) {
+        *entry = read_block(block_of(dict->cells[at]));
+        *is_present = entry->key.size == key.size && memcmp(entry->key.data, key.data, (size_t)key.size) == 0;
+        if (*is_present) {
+            break;
+        }
+    }
+    return at;
+}
+
+bool native_compact_find(const CompactDict *dict, Slice key, Py_hash_t hash, Entry *entry) {
+    bool is_present;
+    find(dict, key, tag_of(hash), entry, &is_present);
+    return is_present;
+}
+
+Entry native_compact_at(const CompactDict *dict, size_t at) {
+    return read_block(block_of(dict->cells[at]));
+}
+
+const void *native_compact_cell(const CompactDict *dict, Py_hash_t hash) {
+    return dict->cells + (dict->size * (tag_of(hash) >> TAG_SHIFT) >> 16);
+}
+
+const void *native_compact_block(const CompactDict *dict, Py_hash_t hash) {
+    uint64_t tag = tag_of(hash);
+    size_t at = lower_bound(dict, tag);
+    return at < dict->size && (dict->cells[at] ^ tag) <= ADDRESS_MASK ? block_of(dict->cells[at]) : NULL;
+}
+
+/* -- Modification */
+
+/* Return the capacity to allocate for `size` entries. */
+static size_t capacity_for(size_t size) {
+    return (size + size / ENTRIES_PER_SPARE_CELL + CAPACITY_STEP - 1) / CAPACITY_STEP * CAPACITY_STEP;
+}
+
+/* Ensure capacity for `size` entries. Returns false if out of memory. */
+static bool reserve(CompactDict *dict, size_t size) {
+    if (size <= dict->capacity) {
+        return true;
+    }
+    size_t capacity = capacity_for(size);
+    uint64_t *moved = capacity > UINT32_MAX ? NULL : PyMem_Realloc(dict->cells, capacity * sizeof *moved);
+    if (moved == NULL) {
+        return false;
+    }
+    dict->cells = moved;
+    dict->capacity = (uint32_t)capacity;
+    return true;
+}
+
+/* Release unused capacity. */
+static void shrink_to_fit(CompactDict *dict) {
+    size_t capacity = capacity_for(dict->size);
+    uint64_t *moved = dict->size == 0 ? NULL : PyMem_Realloc(dict->cells, capacity * sizeof *moved);
+    if (dict->size == 0) {
+        PyMem_Free(dict->cells);
+    }
+    if (dict->size == 0 || moved != NULL) {
+        dict->cells = moved;
+        dict->capacity = dict->size == 0 ? 0 : (uint32_t)capacity;
+    }
+}
+
+static int insert(CompactDict *dict, size_t at, uint64_t tag, const Entry *entry) {
+    void *block = new_block(entry);
+    if (block == NULL || !reserve(dict, (size_t)dict->size + 1)) {
+        PyMem_Free(block);
+        PyErr_NoMemory();
+        return PUT_FAILED;
+    }
+    Py_XINCREF(entry->key_object);
+    if (entry->kind == KIND_OBJECT) {
+        Py_INCREF(entry->object);
+    }
+    write_block(block, entry);
+    memmove(dict->cells + at + 1, dict->cells + at, (dict->size - at) * sizeof *dict->cells);
+    dict->cells[at] = tag | (uintptr_t)block;
+    dict->size++;
+    return PUT_ADDED;
+}
+
+/* Replace the value of the entry `before` at index `at`, keeping its key and LRU/LFU metadata. */
+static int replace(CompactDict *dict, size_t at, const Entry *value, const Entry *before) {
+    void *block = block_of(dict->cells[at]), *moved = NULL;
+    Entry entry = *value;
+    entry.key = before->key;
+    entry.lru = before->lru;
+    entry.key_object = before->key_object;
+    if (block_size(&entry) != block_size(before)) {
+        moved = new_block(&entry);
+        if (moved == NULL) {
+            PyErr_NoMemory();
+            return PUT_FAILED;
+        }
+    }
+    PyObject *old = before->kind == KIND_OBJECT ? before->object : NULL;
+    if (entry.kind == KIND_OBJECT) {
+        Py_INCREF(entry.object);
+    }
+    write_block(moved != NULL ? moved : block, &entry);
+    if (moved != NULL) {
+        set_block(dict, at, moved);
+        PyMem_Free(block);
+    }
+    Py_XDECREF(old);
+    return PUT_REPLACED;
+}
+
+int native_compact_store(CompactDict *dict, Py_hash_t hash, const Entry *entry, bool strings_only, PyObject **before) {
+    Entry old;
+    bool is_present;
+    uint64_t tag = tag_of(hash);
+    size_t at = find(dict, entry->key, tag, &old, &is_present);
+    if (!is_present) {
+        return insert(dict, at, tag, entry);
+    }
+    if (strings_only && !native_is_string(&old)) {
+        return PUT_SKIPPED;
+    }
+    if (before != NULL && (*before = native_value_of(&old)) == NULL) {
+        return PUT_FAILED;
+    }
+    return replace(dict, at, entry, &old);
+}
+
+bool native_compact_get_lru(const CompactDict *dict, PyObject *key, size_t *at, uint32_t *lru) {
+    Entry entry;
+    bool is_present;
+    *at = find(dict, slice_of(key), tag_of(PyObject_Hash(key)), &entry, &is_present);
+    *lru = is_present ? entry.lru : 0;
+    return is_present;
+}
+
+void native_compact_set_lru(CompactDict *dict, size_t at, uint32_t lru) {
+    Header *block = block_of(dict->cells[at]);
+    if (block->kind & HAS_LRU) {
+        memcpy(block + 1, &lru, sizeof lru);
+        return;
+    }
+    Entry entry = read_block(block);
+    entry.lru = lru;
+    void *moved = new_block(&entry);
+    if (moved != NULL) {
+        write_block(moved, &entry);
+        set_block(dict, at, moved);
+        PyMem_Free(block);
+    }
+}
+
+Entry native_entry_of(PyObject *key, PyObject *value) {
+    Entry entry = {.key = slice_of(key)};
+    native_describe(value, &entry);
+    entry.key_object = entry.kind == KIND_SCORE || entry.key.size > INLINE_MAX_BYTES ? key : NULL;
+    return entry;
+}
+
+static void remove_at(CompactDict *dict, size_t at) {
+    void *block = block_of(dict->cells[at]);
+    dict->size--;
+    memmove(dict->cells + at, dict->cells + at + 1, (dict->size - at) * sizeof *dict->cells);
+    if (dict->size < dict->capacity / 2) {
+        shrink_to_fit(dict);
+    }
+    free_block(block);
+}
+
+bool native_compact_remove(CompactDict *dict, PyObject *key) {
+    Entry entry;
+    bool is_present;
+    size_t at = find(dict, slice_of(key), tag_of(PyObject_Hash(key)), &entry, &is_present);
+    if (is_present) {
+        remove_at(dict, at);
+    }
+    return is_present;
+}
+
+static void clear(CompactDict *dict) {
+    uint64_t *cells = dict->cells;
+    size_t size = dict->size;
+    dict->cells = NULL;
+    dict->size = dict->capacity = 0;
+    for (size_t at = 0; at < size; at++) {
+        free_block(block_of(cells[at]));
+    }
+    PyMem_Free(cells);
+}
+
+CompactDict *native_compact_new(size_t capacity) {
+    CompactDict *result = PyObject_New(CompactDict, &native_compact_type);
+    if (result != NULL) {
+        result->cells = NULL;
+        result->size = result->capacity = 0;
+        if (!reserve(result, capacity)) {
+            Py_DECREF(result);
+            PyErr_NoMemory();
+            return NULL;
+        }
+    }
+    return result;
+}
+
+#define PREFETCH_DISTANCE 8
+
+void native_compact_split(CompactDict *dict, Py_hash_t bit, CompactDict *const half[2]) {
+    for (size_t at = 0; at < dict->size; at++) {
+        if (at + PREFETCH_DISTANCE < dict->size) {
+            __builtin_prefetch(block_of(dict->cells[at + PREFETCH_DISTANCE]));
+        }
+        Entry entry = native_compact_at(dict, at);
+        Py_hash_t hash = entry.key_object != NULL ? PyObject_Hash(entry.key_object) : native_hash(entry.key);
+        CompactDict *to = half[(hash & bit) != 0];
+        to->cells[to->size++] = dict->cells[at];
+    }
+    dict->size = 0;
+    shrink_to_fit(dict);
+    shrink_to_fit(half[0]);
+    shrink_to_fit(half[1]);
+}
+
+void native_compact_join(CompactDict *one, CompactDict *other, CompactDict *joined) {
+    size_t first = 0, second = 0;
+    while (first < one->size || second < other->size) {
+        bool is_first = second == other->size || (first < one->size && one->cells[first] < other->cells[second]);
+        joined->cells[joined->size++] = is_first ? one->cells[first++] : other->cells[second++];
+    }
+    one->size = other->size = 0;
+    shrink_to_fit(one);
+    shrink_to_fit(other);
+}
+
+/* -- Defragmentation */
+
+/* A long string is a bytes object and cannot move, but it is immutable, so a fresh copy can take its place. */
+static void reallocate_string(CompactDict *dict, size_t at, const Entry *entry) {
+    if (Py_REFCNT(entry->object) > 1 || !native_should_move(entry->object)) {
+        return;
+    }
+    PyObject *copy = PyBytes_FromStringAndSize(PyBytes_AS_STRING(entry->object), PyBytes_GET_SIZE(entry->object));
+    if (copy != NULL) {
+        Entry value;
+        native_describe(copy, &value);
+        replace(dict, at, &value, entry);
+        Py_DECREF(copy);
+    }
+    PyErr_Clear(); /* out of memory: keep the old string */
+}
+
+size_t native_compact_defragment(CompactDict *dict, size_t first, size_t count, PyObject *pending) {
+    dict->cells = first == 0 ? native_defrag_block(dict->cells) : dict->cells;
+    for (size_t at = first; at < dict->size && at < first + count; at++) {
+        set_block(dict, at, native_defrag_block(block_of(dict->cells[at])));
+        Entry entry = native_compact_at(dict, at);
+        if (entry.kind == KIND_OBJECT && PyBytes_CheckExact(entry.object)) {
+            reallocate_string(dict, at, &entry);
+        } else if (entry.kind == KIND_OBJECT) {
+            native_defrag_later(pending, entry.object);
+        }
+    }
+    return first + count < dict->size ? first + count : 0;
+}
+
+/* -- Python interface */
+
+static bool is_key(PyObject *key) {
+    if (!PyBytes_CheckExact(key)) {
+        PyErr_Format(PyExc_TypeError, "key must be bytes, not %s", Py_TYPE(key)->tp_name);
+        return false;
+    }
+    return true;
+}
+
+/* Return the value, or NULL without an exception if the key is absent. */
+static PyObject *get(CompactDict *self, PyObject *key) {
+    Entry entry;
+    if (!is_key(key)) {
+        return NULL;
+    }
+    return native_compact_find(self, slice_of(key), PyObject_Hash(key), &entry) ? native_value_of(&entry) : NULL;
+}
+
+static PyObject *subscript(PyObject *self, PyObject *key) {
+    PyObject *value = get((CompactDict *)self, key);
+    if (value == NULL && !PyErr_Occurred()) {
+        PyErr_SetObject(PyExc_KeyError, key);
+    }
+    return value;
+}
+
+static int assign(PyObject *self, PyObject *key, PyObject *value) {
+    if (!is_key(key)) {
+        return -1;
+    }
+    if (value != NULL) {
+        Entry entry = native_entry_of(key, value);
+        return native_compact_store((CompactDict *)self, PyObject_Hash(key), &entry, false, NULL) == PUT_FAILED ? -1 : 0;
+    }
+    if (!native_compact_remove((CompactDict *)self, key)) {
+        PyErr_SetObject(PyExc_KeyError, key);
+        return -1;
+    }
+    return 0;
+}
+
+static int contains(PyObject *self, PyObject *key) {
+    Entry entry;
+    return PyBytes_CheckExact(key) && native_compact_find((CompactDict *)self, slice_of(key), PyObject_Hash(key), &entry);
+}
+
+static Py_ssize_t length(PyObject *self) {
+    return ((CompactDict *)self)->size;
+}
+
+static PyObject *get_method(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+    if (count < 1 || count > 2) {
+        return PyErr_Format(PyExc_TypeError, "expected get(key, default)");
+    }
+    PyObject *value = get((CompactDict *)self, args[0]);
+    return value != NULL || PyErr_Occurred() ? value : Py_NewRef(count == 2 ? args[1] : Py_None);
+}
+
+static PyObject *pop_method(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+    PyObject *value = get_method(self, args, count);
+    if (value != NULL) {
+        native_compact_remove((CompactDict *)self, args[0]);
+    }
+    return value;
+}
+
+static PyObject *pair_of(const Entry *entry) {
+    PyObject *key = native_key_of(entry), *value = native_value_of(entry);
+    PyObject *pair = key == NULL || value == NULL ? NULL : PyTuple_Pack(2, key, value);
+    Py_XDECREF(key);
+    Py_XDECREF(value);
+    return pair;
+}
+
+static PyObject *popitem_method(PyObject *self, PyObject *Py_UNUSED(ignored)) {
+    CompactDict *dict = (CompactDict *)self;
+    if (dict->size == 0) {
+        PyErr_SetString(PyExc_KeyError, "popitem(): dictionary is empty");
+        return NULL;
+    }
+    Entry entry = native_compact_at(dict, dict->size - 1);
+    PyObject *pair = pair_of(&entry);
+    if (pair != NULL) {
+        remove_at(dict, dict->size - 1);
+    }
+    return pair;
+}
+
+static PyObject *clear_method(PyObject *self, PyObject *Py_UNUSED(ignored)) {
+    clear((CompactDict *)self);
+    Py_RETURN_NONE;
+}
+
+static PyObject *sizeof_method(PyObject *self, PyObject *Py_UNUSED(ignored)) {
+    return PyLong_FromSize_t(sizeof(CompactDict) + ((CompactDict *)self)->capacity * sizeof(uint64_t));
+}
+
+typedef struct {
+    PyObject_HEAD
+    CompactDict *dict;
+    size_t at;
+    PyObject *(*result)(const Entry *entry);
+} Iterator;
+
+static void free_iterator(Iterator *self) {
+    Py_DECREF(self->dict);
+    PyObject_Free(self);
+}
+
+static PyObject *iterator_next(Iterator *self) {
+    if (self->at >= self->dict->size) {
+        return NULL;
+    }
+    Entry entry = native_compact_at(self->dict, self->at++);
+    return self->result(&entry);
+}
+
+PyTypeObject native_compact_iterator_type = {
+    PyVarObject_HEAD_INIT(NULL, 0)
+    .tp_name = "pyredis_cluster.node.native._native.CompactDictIterator",
+    .tp_basicsize = sizeof(Iterator),
+    .tp_dealloc = (destructor)free_iterator,
+    .tp_flags = Py_TPFLAGS_DEFAULT,
+    .tp_iter = PyObject_SelfIter,
+    .tp_iternext = (iternextfunc)iterator_next,
+};
+
+static PyObject *iterate(PyObject *self, PyObject *(*result)(const Entry *entry)) {
+    Iterator *iterator = PyObject_New(Iterator, &native_compact_iterator_type);
+    if (iterator != NULL) {
+        iterator->dict = (CompactDict *)Py_NewRef(self);
+        iterator->at = 0;
+        iterator->result = result;
+    }
+    return (PyObject *)iterator;
+}
+
+static PyObject *keys_method(PyObject *self, PyObject *Py_UNUSED(ignored)) {
+    return iterate(self, native_key_of);
+}
+
+static PyObject *values_method(PyObject *self, PyObject *Py_UNUSED(ignored)) {
+    return iterate(self, native_value_of);
+}
+
+static PyObject *items_method(PyObject *self, PyObject *Py_UNUSED(ignored)) {
+    return iterate(self, pair_of);
+}
+
+static PyObject *iterate_keys(PyObject *self) {
+    return iterate(self, native_key_of);
+}
+
+static int add_pairs(PyObject *self, PyObject *pairs) {
+    PyObject *iterator = PyObject_GetIter(pairs), *pair;
+    while (iterator != NULL && (pair = PyIter_Next(iterator)) != NULL) {
+        bool is_pair = PyTuple_CheckExact(pair) && PyTuple_GET_SIZE(pair) == 2;
+        if (!is_pair) {
+            PyErr_SetString(PyExc_TypeError, "expected CompactDict(iterable of (key, value) tuples)");
+        } else {
+            assign(self, PyTuple_GET_ITEM(pair, 0), PyTuple_GET_ITEM(pair, 1));
+        }
+        Py_DECREF(pair);
+        if (PyErr_Occurred()) {
+            break;
+        }
+    }
+    Py_XDECREF(iterator);
+    return PyErr_Occurred() ? -1 : 0;
+}
+
+static PyObject *new_dict(PyTypeObject *type, PyObject *args, PyObject *kwargs) {
+    PyObject *pairs = NULL;
+    if (kwargs != NULL || !PyArg_ParseTuple(args, "|O", &pairs)) {
+        return PyErr_Format(PyExc_TypeError, "expected CompactDict(iterable of (key, value) tuples)");
+    }
+    PyObject *result = (PyObject *)native_compact_new(0);
+    if (result != NULL && pairs != NULL && add_pairs(result, pairs) < 0) {
+        Py_CLEAR(result);
+    }
+    return result;
+}
+
+static void free_dict(PyObject *self) {
+    clear((CompactDict *)self);
+    PyObject_Free(self);
+}
+
+static PyObject *entry_bytes(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    if (count != 2 || !PyBytes_CheckExact(args[0])) {
+        return PyErr_Format(PyExc_TypeError, "expected entry_bytes(key, value)");
+    }
+    Entry entry = native_entry_of(args[0], args[1]);
+    size_t size = block_size(&entry) + sizeof(uint64_t) + sizeof(uint64_t) / ENTRIES_PER_SPARE_CELL;
+    PyObject *value_size = entry.kind == KIND_OBJECT ? PyObject_CallMethod(args[1], "__sizeof__", NULL) : NULL;
+    size += entry.key_object == NULL ? 0 : ((size_t)entry.key.size + sizeof(PyBytesObject) + STEP_BYTES - 1) / STEP_BYTES * STEP_BYTES;
+    size += value_size == NULL ? 0 : (PyLong_AsSize_t(value_size) + STEP_BYTES - 1) / STEP_BYTES * STEP_BYTES;
+    Py_XDECREF(value_size);
+    return PyErr_Occurred() ? NULL : PyLong_FromSize_t(size);
+}
+
+PyMethodDef native_compact_functions[] = {
+    {"entry_bytes", (PyCFunction)entry_bytes, METH_FASTCALL},
+    {NULL},
+};
+
+static PyMethodDef methods[] = {
+    {"get", (PyCFunction)get_method, METH_FASTCALL},
+    {"pop", (PyCFunction)pop_method, METH_FASTCALL},
+    {"popitem", popitem_method, METH_NOARGS},
+    {"clear", clear_method, METH_NOARGS},
+    {"keys", keys_method, METH_NOARGS},
+    {"values", values_method, METH_NOARGS},
+    {"items", items_method, METH_NOARGS},
+    {"__class_getitem__", Py_GenericAlias, METH_O | METH_CLASS},
+    {"__sizeof__", sizeof_method, METH_NOARGS},
+    {NULL},
+};
+
+PyTypeObject native_compact_type = {
+    PyVarObject_HEAD_INIT(NULL, 0)
+    .tp_name = "pyredis_cluster.node.native._native.CompactDict",
+    .tp_basicsize = sizeof(CompactDict),
+    .tp_dealloc = free_dict,
+    .tp_flags = Py_TPFLAGS_DEFAULT,
+    .tp_doc = "An unordered dict with bytes keys that uses one block of memory per entry.",
+    .tp_hash = PyObject_HashNotImplemented,
+    .tp_iter = iterate_keys,
+    .tp_methods = methods,
+    .tp_new = new_dict,
+    .tp_as_mapping = &(PyMappingMethods){.mp_length = length, .mp_subscript = subscript, .mp_ass_subscript = assign},
+    .tp_as_sequence = &(PySequenceMethods){.sq_contains = contains},
+};

@@ -1,0 +1,119 @@
+/* LRU, LRM and LFU metadata (node/keyspace/accesses.py), stored in each key's entry block. */
+
+#include "../native.h"
+#include <stdint.h>
+
+enum { USED = 1, MODIFIED, FREQUENCY }; /* kinds of metadata, numbered as in Python */
+
+/* Return true with probability 1 / `among` (xorshift). */
+static bool one_in(uint32_t among) {
+    static uint32_t state = 2463534242u;
+    state ^= state << 13;
+    state ^= state >> 17;
+    state ^= state << 5;
+    return among <= 1 || state % among == 0;
+}
+
+/* Return the time since `then` on a clock that wraps at `wrap`. A time slightly in the future counts as now. */
+static long elapsed(long long now, uint32_t then, Py_ssize_t wrap) {
+    long long age = (now - then) & wrap;
+    return (wrap - age) * constants.AHEAD_SHARE > wrap ? (long)age : 0;
+}
+
+/* Return the LFU counter after decay (Redis: LFUDecrAndReturn). */
+static long frequency_of(PyObject *accesses, uint32_t lru, uint32_t minute) {
+    long decay_minutes = PyLong_AsLong(FIELD(accesses, accesses, decay_minutes));
+    long age = elapsed(minute, lru >> constants.FREQUENCY_BITS, constants.MINUTE_MAX);
+    long frequency = (long)(lru & (uint32_t)constants.FREQUENCY_MAX) - (decay_minutes > 0 ? age / decay_minutes : 0);
+    return frequency > 0 ? frequency : 0;
+}
+
+/* Return the LFU metadata after one more access (Redis: LFULogIncr). */
+static uint32_t increment_lfu(PyObject *accesses, long frequency, uint32_t minute) {
+    long above = frequency > constants.FREQUENCY_INITIAL ? frequency - constants.FREQUENCY_INITIAL : 0;
+    long log_factor = PyLong_AsLong(FIELD(accesses, accesses, log_factor));
+    if (frequency < constants.FREQUENCY_MAX && one_in((uint32_t)(above * log_factor + 1))) {
+        frequency++;
+    }
+    return minute << constants.FREQUENCY_BITS | (uint32_t)frequency;
+}
+
+/* A key's location and metadata, and the current time. */
+typedef struct {
+    CompactDict *keys;
+    size_t at;
+    uint32_t kind, minute, lru;
+    long long tick;
+    bool is_known;
+} KeyInfo;
+
+/* Fill `info`. Returns false if the key does not exist. */
+static bool locate(PyObject *accesses, PyObject *database, PyObject *key, KeyInfo *info) {
+    uint32_t lru;
+    bool is_valid = IS(accesses, accesses) && IS(database, database) && PyBytes_CheckExact(key);
+    info->keys = is_valid ? native_compact_for_key(native_slot_item(database, key), key) : NULL;
+    if (info->keys == NULL || !native_compact_get_lru(info->keys, key, &info->at, &lru)) {
+        return false;
+    }
+    long long now_ms = PyLong_AsLongLong(FIELD(FIELD(accesses, accesses, clock), clock, now_ms));
+    info->kind = (uint32_t)PyLong_AsLong(FIELD(accesses, accesses, kind));
+    info->tick = now_ms >> constants.TICK_SHIFT;
+    info->minute = info->kind == FREQUENCY ? (uint32_t)(now_ms / constants.MINUTE_MS) : 0;
+    info->is_known = lru >> constants.METADATA_BITS == info->kind;
+    info->lru = lru & (uint32_t)constants.METADATA_MAX;
+    return true;
+}
+
+static void put(const KeyInfo *info, uint32_t lru) {
+    native_compact_set_lru(info->keys, info->at, info->kind << constants.METADATA_BITS | (lru & (uint32_t)constants.METADATA_MAX));
+}
+
+void native_record_access(PyObject *database, PyObject *key, bool written) {
+    PyObject *accesses = FIELD(database, database, accesses);
+    KeyInfo info;
+    if (!locate(accesses, database, key, &info)) {
+        return;
+    }
+    bool is_access = info.kind == MODIFIED ? written : FIELD(accesses, accesses, tracks_reads) == Py_True;
+    if (!is_access && (info.is_known || !written)) {
+        return;
+    }
+    if (info.kind != FREQUENCY) {
+        put(&info, (uint32_t)info.tick);
+    } else if (!written) {
+        long frequency = info.is_known ? frequency_of(accesses, info.lru, info.minute) : constants.FREQUENCY_INITIAL;
+        put(&info, increment_lfu(accesses, frequency, info.minute));
+    } else if (!info.is_known) { /* an existing key was already counted by its lookup */
+        put(&info, info.minute << constants.FREQUENCY_BITS | (uint32_t)constants.FREQUENCY_INITIAL);
+    }
+}
+
+PyObject *accesses__get(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+    KeyInfo info;
+    if (count != 2) {
+        return PyErr_Format(PyExc_TypeError, "expected _get(database, key)");
+    }
+    return PyLong_FromLong(locate(self, args[0], args[1], &info) && info.is_known ? (long)info.lru : -1);
+}
+
+PyObject *accesses__put(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+    KeyInfo info;
+    if (count != 3 || !PyLong_CheckExact(args[2])) {
+        return PyErr_Format(PyExc_TypeError, "expected _put(database, key, note)");
+    }
+    if (locate(self, args[0], args[1], &info)) {
+        put(&info, (uint32_t)PyLong_AsUnsignedLongMask(args[2]));
+    }
+    Py_RETURN_NONE;
+}
+
+PyObject *accesses_rank(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+    KeyInfo info;
+    if (count != 2 || !locate(self, args[0], args[1], &info) || !info.is_known) {
+        return native_fallback_args(ORIGINAL(accesses_rank), self, args, count);
+    }
+    if (info.kind == FREQUENCY) {
+        return PyLong_FromLong(frequency_of(self, info.lru, info.minute));
+    }
+    return PyLong_FromLongLong((info.tick - elapsed(info.tick, info.lru, constants.METADATA_MAX)) * (1 << constants.TICK_SHIFT));
+}

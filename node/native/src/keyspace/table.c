@@ -1,0 +1,506 @@
+/* Operations on mappings, and the fast paths of Table (node/values/table.py). They require bytes keys. */
+
+#include "../native.h"
+
+/* A validated view of a Table's slots. */
+typedef struct {
+    PyObject *self, *partitions, *depths;
+    Py_ssize_t mask;
+} TableView;
+
+static bool open_table(PyObject *self, TableView *table) {
+    PyObject *mask = FIELD(self, table, _mask);
+    table->self = self;
+    table->partitions = FIELD(self, table, _partitions);
+    table->depths = FIELD(self, table, _depths);
+    if (mask == NULL || !PyLong_CheckExact(mask) || table->partitions == NULL || !PyList_CheckExact(table->partitions)
+        || table->depths == NULL || !PyList_CheckExact(table->depths)) {
+        return false;
+    }
+    table->mask = PyLong_AsSsize_t(mask);
+    if (table->mask == -1 && PyErr_Occurred()) {
+        PyErr_Clear();
+        return false;
+    }
+    return PyList_GET_SIZE(table->partitions) == table->mask + 1 && PyList_GET_SIZE(table->depths) == table->mask + 1;
+}
+
+/* Return the number of hash bits that select a partition, or -1 if it is invalid. */
+static long depth_of(const TableView *table, Py_ssize_t index) {
+    PyObject *depth = PyList_GET_ITEM(table->depths, index);
+    long bits = PyLong_CheckExact(depth) ? PyLong_AsLong(depth) : -1;
+    return bits >= 0 && bits <= constants.DEPTH_MAX ? bits : -1;
+}
+
+static CompactDict *partition_at(const TableView *table, Py_ssize_t index) {
+    PyObject *partition = PyList_GET_ITEM(table->partitions, index);
+    return is_compact(partition) ? (CompactDict *)partition : NULL;
+}
+
+/* Return the index of the key's partition, or -1 if the fast path does not apply. */
+static Py_ssize_t index_of(const TableView *table, PyObject *key) {
+    Py_ssize_t index = PyBytes_CheckExact(key) ? PyObject_Hash(key) & table->mask : -1;
+    return index >= 0 && partition_at(table, index) != NULL ? index : -1;
+}
+
+CompactDict *native_compact_for_key(PyObject *mapping, PyObject *key) {
+    TableView table;
+    if (is_compact(mapping)) {
+        return PyBytes_CheckExact(key) ? (CompactDict *)mapping : NULL;
+    }
+    Py_ssize_t index = IS(mapping, table) && open_table(mapping, &table) ? index_of(&table, key) : -1;
+    return index < 0 ? NULL : partition_at(&table, index);
+}
+
+Py_ssize_t native_mapping_size(PyObject *mapping) {
+    if (mapping != NULL && PyDict_CheckExact(mapping)) {
+        return PyDict_GET_SIZE(mapping);
+    }
+    if (is_compact(mapping)) {
+        return ((CompactDict *)mapping)->size;
+    }
+    PyObject *size = IS(mapping, table) ? FIELD(mapping, table, _size) : NULL;
+    return size != NULL && PyLong_CheckExact(size) ? PyLong_AsSsize_t(size) : -1;
+}
+
+/* -- Iteration */
+
+bool native_iter_entries(PyObject *mapping, EntryIter *entries) {
+    TableView table;
+    if (native_mapping_size(mapping) < 0 || (IS(mapping, table) && !open_table(mapping, &table))) {
+        return false;
+    }
+    *entries = (EntryIter){.mapping = mapping, .partition = IS(mapping, table) ? NULL : mapping};
+    return true;
+}
+
+/* A partition appears at several indexes. Visit it only at the lowest one. */
+static bool next_partition(EntryIter *entries) {
+    TableView table;
+    if (!IS(entries->mapping, table) || !open_table(entries->mapping, &table)) {
+        return false;
+    }
+    while (entries->next <= table.mask) {
+        Py_ssize_t index = entries->next++;
+        long depth = depth_of(&table, index);
+        if (depth < 0) {
+            return false;
+        }
+        if (index >> depth == 0) {
+            entries->partition = PyList_GET_ITEM(table.partitions, index);
+            entries->at = 0;
+            return true;
+        }
+    }
+    return false;
+}
+
+static bool next_of(EntryIter *entries, Entry *entry) {
+    if (is_compact(entries->partition)) {
+        const CompactDict *dict = (CompactDict *)entries->partition;
+        bool is_present = entries->at < dict->size;
+        if (is_present) {
+            *entry = native_compact_at(dict, (size_t)entries->at++);
+        }
+        return is_present;
+    }
+    PyObject *key, *value;
+    if (!PyDict_CheckExact(entries->partition) || !PyDict_Next(entries->partition, &entries->at, &key, &value)) {
+        return false;
+    }
+    bool is_bytes = PyBytes_CheckExact(key);
+    entry->key_object = is_bytes ? key : NULL;
+    entry->lru = 0;
+    entry->key = (Slice){is_bytes ? PyBytes_AS_STRING(key) : NULL, is_bytes ? PyBytes_GET_SIZE(key) : 0};
+    native_describe(value, entry);
+    return true;
+}
+
+bool native_next_entry(EntryIter *entries, Entry *entry) {
+    while (entries->partition == NULL || !next_of(entries, entry)) {
+        if (!next_partition(entries)) {
+            return false;
+        }
+    }
+    return true;
+}
+
+/* -- Splitting and merging */
+
+/* Install a partition at every index whose low `depth` bits equal `first`. */
+static int install(const TableView *table, Py_ssize_t first, long depth, PyObject *partition) {
+    PyObject *bits = PyLong_FromLong(depth);
+    if (bits == NULL) {
+        return -1;
+    }
+    for (Py_ssize_t at = first; at <= table->mask; at += (Py_ssize_t)1 << depth) {
+        PyObject *before = PyList_GET_ITEM(table->partitions, at);
+        PyList_SET_ITEM(table->partitions, at, Py_NewRef(partition));
+        Py_DECREF(before);
+        before = PyList_GET_ITEM(table->depths, at);
+        PyList_SET_ITEM(table->depths, at, Py_NewRef(bits));
+        Py_DECREF(before);
+    }
+    Py_DECREF(bits);
+    return 0;
+}
+
+/* Double the directory. Every partition then appears twice as often. */
+static int double_directory(TableView *table) {
+    Py_ssize_t size = table->mask + 1;
+    if (PyList_SetSlice(table->partitions, size, size, table->partitions) < 0
+        || PyList_SetSlice(table->depths, size, size, table->depths) < 0) {
+        return -1;
+    }
+    PyObject *mask = PyLong_FromSsize_t(2 * size - 1);
+    if (mask == NULL) {
+        return -1;
+    }
+    store(&FIELD(table->self, table, _mask), mask);
+    table->mask = 2 * size - 1;
+    return 0;
+}
+
+static int split(TableView *table, Py_ssize_t index) {
+    long depth = depth_of(table, index);
+    CompactDict *old = partition_at(table, index);
+    if (depth < 0 || depth >= constants.DEPTH_MAX) {
+        return 0;
+    }
+    Py_ssize_t bit = (Py_ssize_t)1 << depth;
+    if (bit > table->mask && double_directory(table) < 0) {
+        return -1;
+    }
+    CompactDict *half[2] = {native_compact_new(old->size), native_compact_new(old->size)};
+    int result = half[0] == NULL || half[1] == NULL ? -1 : 0;
+    if (result == 0) {
+        native_compact_split(old, bit, half);
+        Py_ssize_t first = index & (bit - 1);
+        result = install(table, first, depth + 1, (PyObject *)half[0]) < 0 ? -1
+            : install(table, first + bit, depth + 1, (PyObject *)half[1]);
+    }
+    Py_XDECREF(half[0]);
+    Py_XDECREF(half[1]);
+    return result;
+}
+
+static int merge(TableView *table, Py_ssize_t index) {
+    long depth = depth_of(table, index);
+    if (depth <= 0) {
+        return 0;
+    }
+    Py_ssize_t bit = (Py_ssize_t)1 << (depth - 1);
+    Py_ssize_t buddy = index ^ bit;
+    CompactDict *one = partition_at(table, index), *other = partition_at(table, buddy);
+    if (depth_of(table, buddy) != depth || other == NULL || one->size + other->size > constants.MERGED_MAX_ENTRIES) {
+        return 0;
+    }
+    CompactDict *merged = native_compact_new(one->size + other->size);
+    if (merged == NULL) {
+        return -1;
+    }
+    native_compact_join(one, other, merged);
+    int result = install(table, index & (bit - 1), depth - 1, (PyObject *)merged);
+    Py_DECREF(merged);
+    return result;
+}
+
+/* Count a new entry, and split its partition if it is too large. */
+static int count_insertion(PyObject *mapping, PyObject *key) {
+    TableView table;
+    if (native_add(&FIELD(mapping, table, _size), 1) < 0) {
+        return -1;
+    }
+    Py_ssize_t index = open_table(mapping, &table) ? index_of(&table, key) : -1;
+    return index < 0 || partition_at(&table, index)->size <= constants.PARTITION_MAX_ENTRIES ? 0 : split(&table, index);
+}
+
+/* -- Conversion to a Table */
+
+typedef struct { PyObject *key, *value; } Pair;
+
+/* Compute where each partition's pairs end. `ends` must be zeroed. Returns false if the fast path does not apply. */
+static bool count_pairs(const TableView *table, PyObject *entries, Py_ssize_t *ends) {
+    PyObject *key, *value;
+    for (Py_ssize_t at = 0; PyDict_Next(entries, &at, &key, &value);) {
+        Py_ssize_t index = index_of(table, key);
+        if (index < 0) {
+            return false;
+        }
+        ends[index]++;
+    }
+    for (Py_ssize_t i = 1; i <= table->mask; i++) {
+        ends[i] += ends[i - 1];
+    }
+    return true;
+}
+
+/* Fill one partition at a time, so that it stays in the CPU cache. */
+static int fill(const TableView *table, PyObject *entries, Pair *pairs, Py_ssize_t *ends) {
+    Py_ssize_t size = PyDict_GET_SIZE(entries);
+    Pair pair;
+    for (Py_ssize_t at = 0; PyDict_Next(entries, &at, &pair.key, &pair.value);) {
+        pairs[--ends[index_of(table, pair.key)]] = pair;
+    }
+    for (Py_ssize_t i = 0; i <= table->mask; i++) {
+        CompactDict *partition = partition_at(table, i);
+        for (Py_ssize_t at = i < table->mask ? ends[i + 1] : size; at > ends[i]; at--) {
+            Entry entry = native_entry_of(pairs[at - 1].key, pairs[at - 1].value);
+            if (native_compact_store(partition, PyObject_Hash(pairs[at - 1].key), &entry, false, NULL) == PUT_FAILED) {
+                return -1;
+            }
+        }
+    }
+    return 0;
+}
+
+/* Fill from a hash slot's CompactDict, preserving LRU/LFU metadata. */
+static PyObject *fill_from_slot(const TableView *table, const CompactDict *slot) {
+    for (size_t at = 0; at < slot->size; at++) {
+        Entry entry = native_compact_at(slot, at);
+        Py_hash_t hash = native_hash(entry.key);
+        CompactDict *partition = partition_at(table, hash & table->mask);
+        if (partition == NULL) {
+            return PyErr_Format(PyExc_TypeError, "Table partitions must be CompactDicts");
+        }
+        if (native_compact_store(partition, hash, &entry, false, NULL) == PUT_FAILED) {
+            return NULL;
+        }
+    }
+    Py_RETURN_NONE;
+}
+
+PyObject *table__fill(PyObject *self, PyObject *entries) {
+    TableView table;
+    if (is_compact(entries) && open_table(self, &table)) {
+        return fill_from_slot(&table, (CompactDict *)entries);
+    }
+    bool fast_path = PyDict_CheckExact(entries) && open_table(self, &table);
+    Pair *pairs = fast_path ? PyMem_New(Pair, PyDict_GET_SIZE(entries) + 1) : NULL;
+    Py_ssize_t *ends = fast_path ? PyMem_Calloc((size_t)table.mask + 1, sizeof *ends) : NULL;
+    fast_path = pairs != NULL && ends != NULL && count_pairs(&table, entries, ends);
+    int failed = fast_path ? fill(&table, entries, pairs, ends) : 0;
+    PyMem_Free(pairs);
+    PyMem_Free(ends);
+    if (!fast_path) {
+        return native_fallback(ORIGINAL(table__fill), self, entries, NULL);
+    }
+    return failed < 0 ? NULL : Py_NewRef(Py_None);
+}
+
+/* -- Single entries */
+
+PyObject *native_mapping_get(PyObject *mapping, PyObject *key, bool *fast_path) {
+    Entry entry;
+    if (mapping != NULL && PyDict_CheckExact(mapping)) {
+        *fast_path = PyBytes_CheckExact(key);
+        return *fast_path ? Py_XNewRef(PyDict_GetItemWithError(mapping, key)) : NULL;
+    }
+    CompactDict *dict = native_compact_for_key(mapping, key);
+    *fast_path = dict != NULL;
+    return *fast_path && native_compact_find(dict, slice_of(key), PyObject_Hash(key), &entry) ? native_value_of(&entry) : NULL;
+}
+
+static int put_into_dict(PyObject *dict, PyObject *key, PyObject *value, PyObject **before) {
+    Py_ssize_t size = PyDict_GET_SIZE(dict);
+    if (before != NULL) {
+        *before = Py_XNewRef(PyDict_GetItemWithError(dict, key));
+    }
+    return PyErr_Occurred() || PyDict_SetItem(dict, key, value) < 0 ? PUT_FAILED
+        : PyDict_GET_SIZE(dict) != size ? PUT_ADDED : PUT_REPLACED;
+}
+
+int native_mapping_store(PyObject *mapping, PyObject *key, const Entry *entry, bool strings_only, PyObject **before, bool *fast_path) {
+    CompactDict *dict = native_compact_for_key(mapping, key);
+    *fast_path = dict != NULL;
+    int done = dict == NULL ? PUT_REPLACED : native_compact_store(dict, PyObject_Hash(key), entry, strings_only, before);
+    return done == PUT_ADDED && IS(mapping, table) && count_insertion(mapping, key) < 0 ? PUT_FAILED : done;
+}
+
+int native_mapping_put(PyObject *mapping, PyObject *key, PyObject *value, bool strings_only, PyObject **before, bool *fast_path) {
+    *fast_path = PyBytes_CheckExact(key) && !(strings_only && mapping != NULL && PyDict_CheckExact(mapping));
+    if (!*fast_path) {
+        return PUT_REPLACED;
+    }
+    if (mapping != NULL && PyDict_CheckExact(mapping)) {
+        return put_into_dict(mapping, key, value, before);
+    }
+    Entry entry = native_entry_of(key, value);
+    return native_mapping_store(mapping, key, &entry, strings_only, before, fast_path);
+}
+
+int native_delete(PyObject *mapping, PyObject *key) {
+    TableView table;
+    Py_ssize_t index = IS(mapping, table) && open_table(mapping, &table) ? index_of(&table, key) : -1;
+    if (index < 0) {
+        return PyObject_DelItem(mapping, key);
+    }
+    CompactDict *partition = partition_at(&table, index);
+    if (!native_compact_remove(partition, key)) {
+        PyErr_SetObject(PyExc_KeyError, key);
+        return -1;
+    }
+    if (native_add(&FIELD(mapping, table, _size), -1) < 0) {
+        return -1;
+    }
+    return partition->size < constants.MERGE_BELOW_ENTRIES ? merge(&table, index) : 0;
+}
+
+PyObject *table___contains__(PyObject *self, PyObject *key) {
+    Entry entry;
+    const CompactDict *partition = native_compact_for_key(self, key);
+    if (partition == NULL) {
+        return native_fallback(ORIGINAL(table___contains__), self, key, NULL);
+    }
+    return PyBool_FromLong(native_compact_find(partition, slice_of(key), PyObject_Hash(key), &entry));
+}
+
+PyObject *table___len__(PyObject *self, PyObject *Py_UNUSED(ignored)) {
+    PyObject *size = FIELD(self, table, _size);
+    return size == NULL ? native_fallback(ORIGINAL(table___len__), self, NULL, NULL) : Py_NewRef(size);
+}
+
+PyObject *table_get(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+    if (count < 1 || count > 2) {
+        PyErr_SetString(PyExc_TypeError, "expected get(key, default)");
+        return NULL;
+    }
+    PyObject *missing = count == 2 ? args[1] : Py_None;
+    bool fast_path;
+    PyObject *value = native_mapping_get(self, args[0], &fast_path);
+    if (!fast_path) {
+        return native_fallback(ORIGINAL(table_get), self, args[0], missing);
+    }
+    return value != NULL || PyErr_Occurred() ? value : Py_NewRef(missing);
+}
+
+PyObject *table___setitem__(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+    if (count != 2) {
+        PyErr_SetString(PyExc_TypeError, "expected table[key] = value");
+        return NULL;
+    }
+    bool fast_path;
+    int done = native_mapping_put(self, args[0], args[1], false, NULL, &fast_path);
+    if (!fast_path) {
+        return native_fallback(ORIGINAL(table___setitem__), self, args[0], args[1]);
+    }
+    return done == PUT_FAILED ? NULL : Py_NewRef(Py_None);
+}
+
+PyObject *table_swap(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+    if (count != 2) {
+        PyErr_SetString(PyExc_TypeError, "expected swap(key, value)");
+        return NULL;
+    }
+    PyObject *before = NULL;
+    bool fast_path;
+    int done = native_mapping_put(self, args[0], args[1], false, &before, &fast_path);
+    if (!fast_path) {
+        return native_fallback(ORIGINAL(table_swap), self, args[0], args[1]);
+    }
+    if (done == PUT_FAILED) {
+        Py_XDECREF(before);
+        return NULL;
+    }
+    return before == NULL ? Py_NewRef(Py_None) : before;
+}
+
+PyObject *table___delitem__(PyObject *self, PyObject *key) {
+    if (native_compact_for_key(self, key) == NULL) {
+        return native_fallback(ORIGINAL(table___delitem__), self, key, NULL);
+    }
+    return native_delete(self, key) < 0 ? NULL : Py_NewRef(Py_None);
+}
+
+PyObject *table_pop(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+    if (count < 1 || count > 2) {
+        PyErr_SetString(PyExc_TypeError, "expected pop(key, default)");
+        return NULL;
+    }
+    PyObject *missing = count == 2 ? args[1] : Py_None;
+    bool fast_path;
+    PyObject *value = native_mapping_get(self, args[0], &fast_path);
+    if (!fast_path) {
+        return native_fallback(ORIGINAL(table_pop), self, args[0], missing);
+    }
+    if (value == NULL) {
+        return PyErr_Occurred() ? NULL : Py_NewRef(missing);
+    }
+    if (native_delete(self, args[0]) < 0) {
+        Py_CLEAR(value);
+    }
+    return value;
+}
+
+/* -- Random sampling */
+
+/* SplitMix64. */
+static uint64_t next_random(uint64_t *state) {
+    uint64_t mixed = *state += 0x9E3779B97F4A7C15u;
+    mixed = (mixed ^ (mixed >> 30)) * 0xBF58476D1CE4E5B9u;
+    mixed = (mixed ^ (mixed >> 27)) * 0x94D049BB133111EBu;
+    return mixed ^ (mixed >> 31);
+}
+
+/* Return a number in [0, below). `below` must be less than 2**32. */
+static uint64_t next_below(uint64_t *state, uint64_t below) {
+    return (next_random(state) >> 32) * below >> 32;
+}
+
+/* Pick a partition with probability proportional to its size, by rejection sampling. Returns NULL if the fast path does
+   not apply. */
+static CompactDict *draw_partition(const TableView *table, Py_ssize_t size, uint64_t *state) {
+    uint64_t bound = constants.SAMPLE_BOUND_FACTOR * (uint64_t)size;
+    while (true) {
+        uint64_t bits = next_random(state);
+        Py_ssize_t index = (Py_ssize_t)(bits & (uint64_t)table->mask);
+        CompactDict *partition = partition_at(table, index);
+        long depth = depth_of(table, index);
+        if (partition == NULL || depth < 0) {
+            return NULL;
+        }
+        if ((bits >> 32) * bound >> 32 < (uint64_t)partition->size << depth) {
+            return partition;
+        }
+    }
+}
+
+static PyObject *random_key_of(PyObject *mapping, const TableView *table, Py_ssize_t size, uint64_t state, bool *fast_path) {
+    if (PyDict_CheckExact(mapping)) {
+        uint64_t left = next_below(&state, (uint64_t)size);
+        Py_ssize_t at = 0;
+        PyObject *key = NULL;
+        while (PyDict_Next(mapping, &at, &key, NULL) && left > 0) {
+            left--;
+        }
+        return Py_XNewRef(key);
+    }
+    CompactDict *dict = is_compact(mapping) ? (CompactDict *)mapping : draw_partition(table, size, &state);
+    *fast_path = dict != NULL;
+    if (dict == NULL) {
+        return NULL;
+    }
+    Entry entry = native_compact_at(dict, next_below(&state, dict->size));
+    return native_key_of(&entry);
+}
+
+PyObject *native_random_key(PyObject *mapping, PyObject *rng, bool *fast_path) {
+    TableView table;
+    Py_ssize_t size = native_mapping_size(mapping);
+    *fast_path = size > 0 && size < (Py_ssize_t)1 << 29 && (!IS(mapping, table) || open_table(mapping, &table));
+    PyObject *bits = *fast_path ? PyLong_FromLong(64) : NULL;
+    PyObject *drawn = bits == NULL ? NULL : native_call(rng, name_getrandbits, bits, NULL);
+    Py_XDECREF(bits);
+    if (drawn == NULL) {
+        return NULL;
+    }
+    uint64_t state = PyLong_AsUnsignedLongLongMask(drawn);
+    Py_DECREF(drawn);
+    return random_key_of(mapping, &table, size, state, fast_path);
+}
+
+PyObject *table_random_key(PyObject *self, PyObject *rng) {
+    bool fast_path;
+    PyObject *key = native_random_key(self, rng, &fast_path);
+    return fast_path ? key : native_fallback(ORIGINAL(table_random_key), self, rng, NULL);
+}

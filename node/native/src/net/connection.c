@@ -1,0 +1,386 @@
+/* Reading from and writing to client connections (node/networking/connection.py).
+
+   Fast path: the client has no queued commands and is not blocked or closing. Sockets are non-blocking, so the GIL is
+   not released around system calls. */
+
+#include "../native.h"
+#include <errno.h>
+#include <sys/socket.h>
+
+/* Call a method and steal the reference to its argument. Returns NULL if the argument is NULL. */
+static PyObject *call_stealing(PyObject *self, PyObject *name, PyObject *argument) {
+    PyObject *result = argument == NULL ? NULL : native_call(self, name, argument, NULL);
+    Py_XDECREF(argument);
+    return result;
+}
+
+int native_file_descriptor(PyObject *self) {
+    PyObject *fd = FIELD(self, connection, fd);
+    long value = fd != NULL && PyLong_CheckExact(fd) ? PyLong_AsLong(fd) : -1;
+    if (value < 0 && PyErr_Occurred()) {
+        PyErr_Clear();
+    }
+    return (int)value;
+}
+
+/* Whether new input can be run immediately. */
+static bool can_read_fast(PyObject *self) {
+    PyObject *client = FIELD(self, connection, client);
+    PyObject *parser = FIELD(self, connection, parser);
+    PyObject *queued = FIELD(self, connection, queued);
+    if (!IS(client, client) || !has_no_special_flags(FIELD(client, client, flags)) || !IS(parser, parser) || queued == NULL
+        || PyObject_Size(queued) != 0) {
+        PyErr_Clear();
+        return false;
+    }
+    PyObject *buffer = FIELD(parser, parser, _buffer);
+    return FIELD(parser, parser, authenticated) == Py_True && buffer != NULL && PyByteArray_CheckExact(buffer)
+        && FIELD(self, connection, dispatcher) != NULL && IS(FIELD(self, connection, clock), clock)
+        && IS(FIELD(self, connection, stats), stats) && IS(FIELD(self, connection, reactor), reactor);
+}
+
+static bool is_between_commands(PyObject *parser) {
+    return is_zero(FIELD(parser, parser, _remaining)) && PyByteArray_GET_SIZE(FIELD(parser, parser, _buffer)) == 0;
+}
+
+/* Return the current iteration if it belongs to this connection's reactor and statistics, else NULL. */
+static Iteration *current_iteration(PyObject *self) {
+    Iteration *iteration = native_iteration;
+    if (iteration == NULL || iteration->reactor != FIELD(self, connection, reactor)) {
+        return NULL;
+    }
+    PyObject *stats = FIELD(self, connection, stats);
+    if (iteration->stats == NULL) {
+        iteration->stats = Py_NewRef(stats);
+    }
+    return iteration->stats == stats ? iteration : NULL;
+}
+
+static int count_read(PyObject *self, Py_ssize_t size) {
+    Iteration *iteration = current_iteration(self);
+    PyObject *stats = FIELD(self, connection, stats);
+    PyObject *now_ms = FIELD(FIELD(self, connection, clock), clock, now_ms);
+    if (now_ms != NULL) {
+        store(&FIELD(FIELD(self, connection, client), client, last_interaction_ms), Py_NewRef(now_ms));
+    }
+    if (iteration != NULL) {
+        iteration->input_bytes += size;
+        iteration->reads++;
+        return 0;
+    }
+    if (native_add(&FIELD(stats, stats, net_input_bytes), size) < 0) {
+        return -1;
+    }
+    return native_add(&FIELD(stats, stats, reads_processed), 1);
+}
+
+/* Run commands on the connection's dispatcher, which may be a gateway's. Returns how many were run. */
+static Py_ssize_t dispatch(PyObject *self, PyObject *commands) {
+    PyObject *runner = FIELD(self, connection, dispatcher), *client = FIELD(self, connection, client);
+    if (IS(runner, dispatcher)) {
+        return native_run(runner, client, commands);
+    }
+    PyObject *done = native_call(runner, name_run, client, commands);
+    Py_ssize_t count = done == NULL ? -1 : PyLong_AsSsize_t(done);
+    Py_XDECREF(done);
+    return count;
+}
+
+/* Run commands that fit into one time slice, and adapt the slice size. Returns how many were run. */
+static Py_ssize_t run_slice(PyObject *self, PyObject *commands, Py_ssize_t slice) {
+    long long began = native_now_ns();
+    Py_ssize_t done = dispatch(self, commands);
+    long long took_ns = native_now_ns() - began;
+    Py_ssize_t next = slice;
+    if (took_ns > constants.BATCH_NS) {
+        next = (Py_ssize_t)(slice * constants.BATCH_NS / took_ns);
+        next = next > 1 ? next : 1;
+    } else if (slice < constants.BATCH_COMMANDS_MAX) {
+        next = 2 * slice < constants.BATCH_COMMANDS_MAX ? 2 * slice : constants.BATCH_COMMANDS_MAX;
+    }
+    return done < 0 || next == slice || native_store_number(&FIELD(self, connection, batch_commands), next) == 0 ? done : -1;
+}
+
+/* Run commands, and hand those that could not run yet back to the connection's queue. */
+static int run(PyObject *self, PyObject *commands) {
+    Py_ssize_t count = PyList_GET_SIZE(commands);
+    PyObject *batch_commands = FIELD(self, connection, batch_commands);
+    Py_ssize_t slice = batch_commands == NULL ? -1 : PyLong_AsSsize_t(batch_commands);
+    Py_ssize_t done;
+    if (slice < 0 && PyErr_Occurred()) {
+        return -1;
+    }
+    if (count == 1) {
+        done = dispatch(self, commands);
+    } else if (count <= slice) {
+        done = run_slice(self, commands, slice);
+    } else {
+        PyObject *result = native_call(self, name__run, commands, NULL);
+        done = result == NULL ? -1 : PyLong_AsSsize_t(result);
+        Py_XDECREF(result);
+    }
+    if (done < 0) {
+        return -1;
+    }
+    if (done < count) {
+        PyObject *returned = call_stealing(self, name__left, PyList_GetSlice(commands, done, count));
+        Py_XDECREF(returned);
+        return returned == NULL ? -1 : 0;
+    }
+    return 0;
+}
+
+/* Send the connection's output at the end of the iteration. */
+static int schedule_flush(PyObject *self) {
+    PyObject *out = FIELD(FIELD(self, connection, client), client, out);
+    bool is_pending = out != NULL && PyByteArray_CheckExact(out) && PyByteArray_GET_SIZE(out) > 0;
+    if (FIELD(self, connection, closed) == Py_True
+        || (!is_pending && FIELD(self, connection, close_after_reply) != Py_True)) {
+        return 0;
+    }
+    Iteration *iteration = current_iteration(self);
+    if (iteration != NULL && iteration->count < EVENTS_MAX && !iteration->is_flushing) {
+        iteration->ready[iteration->count++] = Py_NewRef(self);
+        return 0;
+    }
+    PyObject *reactor = FIELD(self, connection, reactor);
+    PyObject *pending = FIELD(reactor, reactor, _pending);
+    if (FIELD(reactor, reactor, _working) == Py_True && pending != NULL && PyDict_CheckExact(pending)) {
+        return PyDict_SetItem(pending, self, Py_None);
+    }
+    PyObject *returned = native_call(reactor, name_schedule, self, NULL);
+    Py_XDECREF(returned);
+    return returned == NULL ? -1 : 0;
+}
+
+/* Hand parsed commands to Python, which enforces the query buffer limit and handles protocol errors. */
+static PyObject *hand_to_python(PyObject *self, PyObject *commands, Py_ssize_t size) {
+    PyObject *count = PyLong_FromSsize_t(size);
+    PyObject *result = count == NULL ? NULL : native_call(self, name__received, commands, count);
+    Py_XDECREF(count);
+    return result;
+}
+
+/* Handle end of input or an error from recv(). */
+static PyObject *handle_no_data(PyObject *self, Py_ssize_t size, int error) {
+    if (size == 0) {
+        return native_call(self, name__read_end, NULL, NULL);
+    }
+    if (error == EAGAIN || error == EWOULDBLOCK || error == EINTR) {
+        Py_RETURN_NONE;
+    }
+    return call_stealing(self, name__read_failed, PyLong_FromLong(error));
+}
+
+/* Append the chunk's complete commands to `commands`, and return the number of bytes consumed. */
+static Py_ssize_t parse(PyObject *self, PyObject *commands, const char *chunk, Py_ssize_t size) {
+    PyObject *limit = FIELD(FIELD(self, connection, parser), parser, bulk_max_bytes);
+    Py_ssize_t bulk_max = limit == NULL ? -1 : PyLong_AsSsize_t(limit);
+    return PyErr_Occurred() ? -1 : native_parse(chunk, size, bulk_max, true, commands);
+}
+
+/* The lowest allowed value of client-query-buffer-limit. */
+#define PENDING_FREE_BYTES (1 << 20)
+
+/* Parse the rest of a chunk. Returns 1 if Python must check the result for errors or limits, else 0. */
+static int parse_rest(PyObject *self, PyObject *commands, const char *rest, Py_ssize_t size) {
+    PyObject *parser = FIELD(self, connection, parser);
+    Py_ssize_t end = native_feed(parser, rest, size, commands, IS(self, connection));
+    if (end == size) {
+        Py_ssize_t pending = PyLong_AsSsize_t(FIELD(parser, parser, pending_bytes));
+        return pending < 0 ? -1 : pending >= PENDING_FREE_BYTES;
+    }
+    PyObject *more = end < 0 ? NULL : native_feed_strict(parser, rest + end, size - end);
+    int failed = more == NULL || PyList_SetSlice(commands, PY_SSIZE_T_MAX, PY_SSIZE_T_MAX, more) < 0;
+    Py_XDECREF(more);
+    return failed ? -1 : 1;
+}
+
+/* Run `commands` (stolen) and any commands in `rest`. `size` is the number of bytes read. `is_large` means that at
+   least READ_CHUNK_BYTES of the first command had arrived earlier. */
+static PyObject *process_input(PyObject *self, PyObject *commands, const char *rest, Py_ssize_t rest_size, Py_ssize_t size,
+                      bool is_large) {
+    int needs_python = rest_size > 0 ? parse_rest(self, commands, rest, rest_size) : 0;
+    PyObject *result = NULL;
+    if (is_large && needs_python >= 0) {
+        PyObject *returned = native_call(self, name__on_large_request, commands, NULL);
+        needs_python = returned == NULL ? -1 : needs_python;
+        Py_XDECREF(returned);
+    }
+    if (needs_python > 0 || (needs_python == 0 && !has_no_special_flags(FIELD(FIELD(self, connection, client), client, flags)))) {
+        result = hand_to_python(self, commands, size);
+    } else if (needs_python == 0) {
+        Py_INCREF(self);
+        int failed = count_read(self, size) < 0 || (PyList_GET_SIZE(commands) > 0 && run(self, commands) < 0)
+            || schedule_flush(self) < 0;
+        Py_DECREF(self);
+        result = failed ? NULL : Py_NewRef(Py_None);
+    }
+    Py_DECREF(commands);
+    return result;
+}
+
+/* Read more of an incomplete command. */
+static PyObject *read_more(PyObject *self, int fd) {
+    char chunk[CHUNK_LARGE_MAX_BYTES];
+    PyObject *parser = FIELD(self, connection, parser);
+    Py_ssize_t pending = PyLong_AsSsize_t(FIELD(parser, parser, pending_bytes));
+    Py_ssize_t limit = pending < constants.READ_CHUNK_BYTES ? constants.READ_CHUNK_BYTES : constants.READ_CHUNK_LARGE_BYTES;
+    LargeRead progress = {.command = NULL};
+    if (native_has_large(parser)) {
+        if (native_receive_large(parser, fd, chunk, limit, &progress) < 0) {
+            return NULL;
+        }
+    } else {
+        progress.size = progress.extra_bytes = recv(fd, chunk, (size_t)limit, MSG_DONTWAIT);
+    }
+    if (progress.size <= 0) {
+        return handle_no_data(self, progress.size, errno);
+    }
+    PyObject *commands = PyList_New(0);
+    if (commands == NULL || (progress.command != NULL && PyList_Append(commands, progress.command) < 0)) {
+        Py_CLEAR(commands);
+    }
+    Py_XDECREF(progress.command);
+    return commands == NULL ? NULL : process_input(self, commands, chunk, progress.extra_bytes, progress.size,
+                                            limit == constants.READ_CHUNK_LARGE_BYTES);
+}
+
+bool native_receive(PyObject *self, ReadResult *input) {
+    input->connection = self;
+    input->fd = native_file_descriptor(self);
+    if (input->fd < 0 || !can_read_fast(self) || !is_between_commands(FIELD(self, connection, parser))) {
+        return false;
+    }
+    Py_ssize_t size = recv(input->fd, input->data, (size_t)constants.READ_CHUNK_BYTES, MSG_DONTWAIT);
+    input->done = size < 0 ? -errno : size;
+    return true;
+}
+
+PyObject *native_parse_input(const ReadResult *input, Py_ssize_t *end) {
+    PyObject *commands = input->done > 0 ? PyList_New(0) : NULL;
+    *end = commands == NULL ? -1 : parse(input->connection, commands, input->data, input->done);
+    if (*end < 0) {
+        Py_CLEAR(commands);
+    }
+    return commands;
+}
+
+PyObject *native_run_input(const ReadResult *input, PyObject *commands, Py_ssize_t end) {
+    PyObject *self = input->connection;
+    PyObject *flags = FIELD(FIELD(self, connection, client), client, flags);
+    if (FIELD(self, connection, closed) == Py_True || (!is_zero(flags) && (PyLong_AsLong(flags) & constants.CLIENT_CLOSING))) {
+        Py_XDECREF(commands); /* another client closed this connection after its input was read */
+        Py_RETURN_NONE;
+    }
+    if (input->done <= 0) {
+        return handle_no_data(self, input->done, (int)-input->done);
+    }
+    if (commands == NULL && (commands = native_parse_input(input, &end)) == NULL) {
+        return NULL;
+    }
+    return process_input(self, commands, input->data + end, input->done - end, input->done, false);
+}
+
+PyObject *native_on_readable(PyObject *self) {
+    char chunk[CHUNK_MAX_BYTES];
+    ReadResult input = {.data = chunk};
+    if (native_receive(self, &input)) {
+        return native_run_input(&input, NULL, 0);
+    }
+    return input.fd >= 0 && can_read_fast(self) ? read_more(self, input.fd)
+                                                : native_fallback(ORIGINAL(connection_on_readable), self, NULL, NULL);
+}
+
+/* Clear a pending OSError and return its errno. Returns 0, and leaves the exception set, for any other type. */
+static int take_os_error(void) {
+    if (!PyErr_ExceptionMatches(PyExc_OSError)) {
+        return 0;
+    }
+    PyObject *error = native_take_error();
+    PyObject *number = error == NULL ? NULL : PyObject_GetAttr(error, name_errno);
+    long value = number != NULL && PyLong_Check(number) ? PyLong_AsLong(number) : EIO;
+    Py_XDECREF(number);
+    Py_XDECREF(error);
+    PyErr_Clear();
+    return (int)value;
+}
+
+/* Read through the Python socket object. Used by subclasses such as TLS connections. */
+static PyObject *read_via_python(PyObject *self) {
+    if (!can_read_fast(self) || !is_between_commands(FIELD(self, connection, parser))) {
+        return native_fallback(ORIGINAL(connection_on_readable), self, NULL, NULL);
+    }
+    PyObject *size = PyLong_FromSsize_t(constants.READ_CHUNK_BYTES);
+    PyObject *data = size == NULL ? NULL : native_call(FIELD(self, connection, sock), name_recv, size, NULL);
+    Py_XDECREF(size);
+    if (data == NULL) {
+        int error = take_os_error();
+        return error == 0 ? NULL : handle_no_data(self, -1, error);
+    }
+    PyObject *result = NULL;
+    if (PyBytes_GET_SIZE(data) == 0) {
+        result = handle_no_data(self, 0, 0);
+    } else {
+        PyObject *commands = PyList_New(0);
+        result = commands == NULL ? NULL
+            : process_input(self, commands, PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), PyBytes_GET_SIZE(data), false);
+    }
+    Py_DECREF(data);
+    return result;
+}
+
+PyObject *connection_on_readable(PyObject *self, PyObject *Py_UNUSED(ignored)) {
+    return IS(self, connection) ? native_on_readable(self) : read_via_python(self);
+}
+
+/* Finish a flush. `sent` is the number of bytes sent, or -errno. */
+static PyObject *finish_flush(PyObject *self, PyObject *out, Py_ssize_t sent) {
+    if (sent < 0) {
+        if (sent != -EAGAIN && sent != -EWOULDBLOCK && sent != -EINTR) {
+            return call_stealing(self, name__write_failed, PyLong_FromSsize_t(-sent));
+        }
+        sent = 0;
+    }
+    PyObject *client = FIELD(self, connection, client);
+    bool is_done = PyByteArray_GET_SIZE(out) == sent && FIELD(self, connection, writing) == Py_False
+        && FIELD(self, connection, close_after_reply) == Py_False && FIELD(client, client, replica) == Py_None;
+    if (!is_done) {
+        return call_stealing(self, name__sent, PyLong_FromSsize_t(sent));
+    }
+    Iteration *iteration = current_iteration(self);
+    if (iteration != NULL) {
+        iteration->output_bytes += sent;
+    } else if (native_add(&FIELD(FIELD(self, connection, stats), stats, net_output_bytes), sent) < 0) {
+        return NULL;
+    }
+    if (native_clear(out) < 0) {
+        return NULL;
+    }
+    Py_RETURN_NONE;
+}
+
+PyObject *connection_flush(PyObject *self, PyObject *Py_UNUSED(ignored)) {
+    PyObject *client = FIELD(self, connection, client), *out = IS(client, client) ? FIELD(client, client, out) : NULL;
+    Py_ssize_t size = out != NULL && PyByteArray_CheckExact(out) ? PyByteArray_GET_SIZE(out) : -1;
+    /* A connection can be scheduled more than once in an iteration. */
+    if (size == 0 && FIELD(self, connection, close_after_reply) == Py_False && FIELD(self, connection, writing) == Py_False) {
+        Py_RETURN_NONE;
+    }
+    int fd = native_file_descriptor(self);
+    if (size <= 0 || fd < 0 || FIELD(self, connection, closed) != Py_False || !IS(FIELD(self, connection, stats), stats)) {
+        return native_fallback(ORIGINAL(connection_flush), self, NULL, NULL);
+    }
+    if (IS(self, connection)) {
+        Py_ssize_t sent = send(fd, PyByteArray_AS_STRING(out), (size_t)size, MSG_DONTWAIT | MSG_NOSIGNAL);
+        return finish_flush(self, out, sent < 0 ? -errno : sent);
+    }
+    PyObject *result = native_call(FIELD(self, connection, sock), name_send, out, NULL); /* a TLS connection */
+    if (result == NULL) {
+        int error = take_os_error();
+        return error == 0 ? NULL : finish_flush(self, out, -error);
+    }
+    Py_ssize_t sent = PyLong_AsSsize_t(result);
+    Py_DECREF(result);
+    return finish_flush(self, out, sent);
+}

@@ -1,0 +1,196 @@
+/* The fast path of request parsing: complete RESP arrays and inline commands, starting at a command boundary.
+
+   It accepts a subset of what the strict parser (node/resp/parser.py) accepts. It stops before a command that is
+   incomplete or not in canonical form, and the strict parser continues there and reports any error. */
+
+#include "../native.h"
+#include <limits.h>
+#include <string.h>
+
+#define BULK_MIN_BYTES 6 /* `$0\r\n\r\n` */
+
+/* Longer commands are checked for completeness before their arguments are allocated. */
+#define UNCHECKED_ARGS_MAX 16
+
+/* A short argument that equals the previous command's argument at the same index reuses that object. */
+#define SHARED_MAX_BYTES 64
+
+static inline PyObject *make_argument(const char *data, Py_ssize_t size, PyObject *previous, Py_ssize_t place) {
+    if (previous != NULL && size <= SHARED_MAX_BYTES && place < PyList_GET_SIZE(previous)) {
+        PyObject *same = PyList_GET_ITEM(previous, place);
+        if (PyBytes_GET_SIZE(same) == size && memcmp(PyBytes_AS_STRING(same), data, (size_t)size) == 0) {
+            Py_INCREF(same);
+            return same;
+        }
+    }
+    return PyBytes_FromStringAndSize(data, size);
+}
+
+/* Whether `count` complete arguments follow. */
+static bool are_complete(const char *p, const char *end, Py_ssize_t count) {
+    for (; count > 0; count--) {
+        Py_ssize_t size = p < end && *p++ == '$' ? native_parse_length(&p, end, LENGTH_DIGITS_MAX) : -1;
+        if (size < 0 || size + 2 > end - p) {
+            return false;
+        }
+        p += size + 2;
+    }
+    return true;
+}
+
+/* Parse the command at `*at` and advance. Returns NULL, possibly with an exception set, if the fast path does not
+   apply. */
+static PyObject *parse_command(const char **at, const char *end, Py_ssize_t bulk_max, PyObject *previous) {
+    const char *p = *at;
+    if (*p++ != '*') {
+        return NULL;
+    }
+    Py_ssize_t count = native_parse_length(&p, end, COUNT_DIGITS_MAX);
+    if (count <= 0 || count * BULK_MIN_BYTES > end - p || (count > UNCHECKED_ARGS_MAX && !are_complete(p, end, count))) {
+        return NULL;
+    }
+    PyObject *args = PyList_New(count);
+    if (args == NULL) {
+        return NULL;
+    }
+    for (Py_ssize_t i = 0; i < count; i++) {
+        Py_ssize_t size = p < end && *p++ == '$' ? native_parse_length(&p, end, LENGTH_DIGITS_MAX) : -1;
+        if (size < 0 || size > bulk_max || size + 2 > end - p) {
+            Py_DECREF(args);
+            return NULL;
+        }
+        PyObject *value = make_argument(p, size, previous, i);
+        if (value == NULL) {
+            Py_DECREF(args);
+            return NULL;
+        }
+        PyList_SET_ITEM(args, i, value);
+        p += size + 2;
+    }
+    *at = p;
+    return args;
+}
+
+static inline bool is_space(char c) {
+    return c == ' ' || (c >= '\t' && c <= '\r');
+}
+
+/* The same for an inline command. A blank line gives an empty list. */
+static PyObject *parse_inline(const char **at, const char *end) {
+    const char *p = *at;
+    const char *stop = memchr(p, '\n', (size_t)(end - p));
+    if (stop == NULL || stop - p > constants.INLINE_MAX_BYTES || memchr(p, '"', (size_t)(stop - p)) != NULL
+        || memchr(p, '\'', (size_t)(stop - p)) != NULL || memchr(p, 0, (size_t)(stop - p)) != NULL) {
+        return NULL;
+    }
+    PyObject *words = PyList_New(0);
+    while (words != NULL) {
+        while (p < stop && is_space(*p)) {
+            p++;
+        }
+        if (p == stop) {
+            *at = stop + 1;
+            return words;
+        }
+        const char *start = p;
+        while (p < stop && !is_space(*p)) {
+            p++;
+        }
+        PyObject *word = PyBytes_FromStringAndSize(start, p - start);
+        if (word == NULL || PyList_Append(words, word) < 0) {
+            Py_CLEAR(words);
+        }
+        Py_XDECREF(word);
+    }
+    return NULL;
+}
+
+Py_ssize_t native_parse(const char *data, Py_ssize_t size, Py_ssize_t bulk_max, bool allows_inline, PyObject *commands) {
+    const char *at = data;
+    const char *end = data + size;
+    PyObject *previous = NULL; /* borrowed from `commands` */
+    while (at < end) {
+        PyObject *args = *at == '*' ? parse_command(&at, end, bulk_max, previous)
+            : allows_inline           ? parse_inline(&at, end)
+                                    : NULL;
+        if (args == NULL) {
+            if (PyErr_Occurred()) {
+                return -1;
+            }
+            break;
+        }
+        if (PyList_GET_SIZE(args) == 0) {
+            Py_DECREF(args);
+            continue;
+        }
+        int failed = PyList_Append(commands, args);
+        Py_DECREF(args);
+        if (failed < 0) {
+            return -1;
+        }
+        previous = args;
+    }
+    return at - data;
+}
+
+#define INT64_MAX_DIGITS 19
+
+bool native_int64(const char *text, Py_ssize_t size, long long *number) {
+    bool is_negative = size > 1 && *text == '-';
+    text += is_negative;
+    size -= is_negative;
+    if (size < 1 || size > INT64_MAX_DIGITS || (*text == '0' && (size > 1 || is_negative))) {
+        return false;
+    }
+    unsigned long long value = 0;
+    for (Py_ssize_t i = 0; i < size; i++) {
+        if (text[i] < '0' || text[i] > '9') {
+            return false;
+        }
+        value = value * 10 + (unsigned long long)(text[i] - '0');
+    }
+    if (value > (unsigned long long)LLONG_MAX + is_negative) {
+        return false;
+    }
+    *number = is_negative ? (long long)(0 - value) : (long long)value;
+    return true;
+}
+
+static PyObject *int64(PyObject *module, PyObject *text) {
+    long long number;
+    bool is_number = PyBytes_CheckExact(text)
+        ? native_int64(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text), &number)
+        : PyByteArray_CheckExact(text)
+            && native_int64(PyByteArray_AS_STRING(text), PyByteArray_GET_SIZE(text), &number);
+    if (!is_number) {
+        Py_RETURN_NONE;
+    }
+    return PyLong_FromLongLong(number);
+}
+
+#define EXACT_DIGITS_MAX 15 /* a double represents every integer of this many digits exactly */
+
+static PyObject *plain_float(PyObject *module, PyObject *text) {
+    if (!PyBytes_CheckExact(text) || PyBytes_GET_SIZE(text) == 0 || PyBytes_GET_SIZE(text) > EXACT_DIGITS_MAX) {
+        Py_RETURN_NONE;
+    }
+    long long number = 0, scale = 0; /* `scale` is 0 before the decimal point */
+    for (const char *p = PyBytes_AS_STRING(text), *end = p + PyBytes_GET_SIZE(text); p < end; p++) {
+        if (*p >= '0' && *p <= '9') {
+            number = number * 10 + (*p - '0');
+            scale *= 10;
+        } else if (*p == '.' && scale == 0 && PyBytes_GET_SIZE(text) > 1) {
+            scale = 1;
+        } else {
+            Py_RETURN_NONE;
+        }
+    }
+    /* Both operands are exact, so the quotient is rounded only once and equals strtod's result. */
+    return PyFloat_FromDouble(scale == 0 ? (double)number : (double)number / (double)scale);
+}
+
+PyMethodDef native_parse_functions[] = {
+    {"int64", int64, METH_O},
+    {"plain_float", plain_float, METH_O},
+    {NULL},
+};

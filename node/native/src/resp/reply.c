@@ -1,0 +1,328 @@
+/* Encoding of RESP replies, journal entries and msgpack headers (node/resp/reply.py). */
+
+#include "../native.h"
+#include <math.h>
+#include <string.h>
+
+Py_ssize_t native_put_number(char *at, char mark, long long number) {
+    char digits[NUMBER_MAX_BYTES];
+    char *p = digits + sizeof digits;
+    unsigned long long rest = number < 0 ? 0ULL - (unsigned long long)number : (unsigned long long)number;
+    char *start = at;
+    do {
+        *--p = (char)('0' + rest % 10);
+        rest /= 10;
+    } while (rest);
+    *at++ = mark;
+    if (number < 0) {
+        *at++ = '-';
+    }
+    size_t count = (size_t)(digits + sizeof digits - p);
+    memcpy(at, p, count);
+    at += count;
+    *at++ = '\r';
+    *at++ = '\n';
+    return at - start;
+}
+
+/* Return the contents of a bytes or bytearray object. Raises TypeError for other types. */
+static inline const char *content(PyObject *value, Py_ssize_t *size) {
+    if (PyBytes_CheckExact(value)) {
+        *size = PyBytes_GET_SIZE(value);
+        return PyBytes_AS_STRING(value);
+    }
+    if (PyByteArray_CheckExact(value)) {
+        *size = PyByteArray_GET_SIZE(value);
+        return PyByteArray_AS_STRING(value);
+    }
+    PyErr_Format(PyExc_TypeError, "expected bytes, not %s", Py_TYPE(value)->tp_name);
+    return NULL;
+}
+
+PyObject *native_integer(long long value) {
+    char text[NUMBER_MAX_BYTES];
+    return PyBytes_FromStringAndSize(text, native_put_number(text, ':', value));
+}
+
+static PyObject *integer(PyObject *module, PyObject *number) {
+    long long value = PyLong_AsLongLong(number);
+    if (value == -1 && PyErr_Occurred()) {
+        return NULL;
+    }
+    return native_integer(value);
+}
+
+PyObject *native_bulk(const char *data, Py_ssize_t size) {
+    char head[NUMBER_MAX_BYTES];
+    Py_ssize_t head_size = native_put_number(head, '$', size);
+    PyObject *reply = PyBytes_FromStringAndSize(NULL, head_size + size + 2);
+    if (reply == NULL) {
+        return NULL;
+    }
+    char *at = PyBytes_AS_STRING(reply);
+    memcpy(at, head, (size_t)head_size);
+    memcpy(at + head_size, data, (size_t)size);
+    memcpy(at + head_size + size, "\r\n", 2);
+    return reply;
+}
+
+static PyObject *bulk(PyObject *module, PyObject *value) {
+    Py_ssize_t size;
+    const char *data = content(value, &size);
+    return data != NULL ? native_bulk(data, size) : NULL;
+}
+
+#define OUTPUT_KEPT_BYTES 256
+
+/* Whether a bytearray can be resized in place: it has no exported buffers and no deleted prefix. This relies on CPython
+   internals, which native_check_internals verifies. */
+static inline bool is_simple(const PyByteArrayObject *bytes) {
+    return bytes->ob_exports == 0 && bytes->ob_alloc > 0 && bytes->ob_start == bytes->ob_bytes;
+}
+
+int native_append(PyObject *out, const char *data, Py_ssize_t size) {
+    PyByteArrayObject *bytes = (PyByteArrayObject *)out;
+    Py_ssize_t before = PyByteArray_GET_SIZE(out);
+    if (!is_simple(bytes) || before + size >= bytes->ob_alloc) {
+        if (PyByteArray_Resize(out, before + size) < 0) {
+            return -1;
+        }
+    } else {
+        Py_SET_SIZE(bytes, before + size);
+        bytes->ob_start[before + size] = '\0';
+    }
+    memcpy(PyByteArray_AS_STRING(out) + before, data, (size_t)size);
+    return 0;
+}
+
+int native_clear(PyObject *out) {
+    PyByteArrayObject *bytes = (PyByteArrayObject *)out;
+    if (!is_simple(bytes) || bytes->ob_alloc > OUTPUT_KEPT_BYTES) {
+        return PyByteArray_Resize(out, 0);
+    }
+    Py_SET_SIZE(bytes, 0);
+    bytes->ob_start[0] = '\0';
+    return 0;
+}
+
+static inline int decimal_digits(Py_ssize_t number) {
+    int digits = 1;
+    while (number >= 10) {
+        number /= 10;
+        digits++;
+    }
+    return digits;
+}
+
+static inline bool is_string(PyObject *value) {
+    return PyBytes_CheckExact(value) || PyByteArray_CheckExact(value);
+}
+
+/* Return the encoded size of an array of bulk strings. If `null` is given, it replaces items that are not strings. */
+static inline Py_ssize_t array_size(PyObject *const *item, Py_ssize_t count, PyObject *null) {
+    Py_ssize_t total = 1 + decimal_digits(count) + 2;
+    for (Py_ssize_t i = 0; i < count; i++) {
+        Py_ssize_t size;
+        if (null != NULL && !is_string(item[i])) {
+            total += PyBytes_GET_SIZE(null);
+            continue;
+        }
+        if (content(item[i], &size) == NULL) {
+            return -1;
+        }
+        if (size > PY_SSIZE_T_MAX - NUMBER_MAX_BYTES - 2 - total) {
+            PyErr_NoMemory();
+            return -1;
+        }
+        total += 1 + decimal_digits(size) + 2 + size + 2;
+    }
+    return total;
+}
+
+static inline void put_array(char *at, PyObject *const *item, Py_ssize_t count, PyObject *null) {
+    at += native_put_number(at, '*', count);
+    for (Py_ssize_t i = 0; i < count; i++) {
+        if (null != NULL && !is_string(item[i])) {
+            memcpy(at, PyBytes_AS_STRING(null), (size_t)PyBytes_GET_SIZE(null));
+            at += PyBytes_GET_SIZE(null);
+            continue;
+        }
+        Py_ssize_t size = 0;
+        const char *data = content(item[i], &size);
+        at += native_put_number(at, '$', size);
+        memcpy(at, data, (size_t)size);
+        at += size;
+        *at++ = '\r';
+        *at++ = '\n';
+    }
+}
+
+PyObject *native_encode_array(PyObject *const *words, Py_ssize_t count) {
+    Py_ssize_t size = array_size(words, count, NULL);
+    PyObject *encoded = size < 0 ? NULL : PyBytes_FromStringAndSize(NULL, size);
+    if (encoded != NULL) {
+        put_array(PyBytes_AS_STRING(encoded), words, count, NULL);
+    }
+    return encoded;
+}
+
+static PyObject *encoded_array(PyObject *values, PyObject *null) {
+    PyObject *items = PySequence_Fast(values, "expected a sequence of bytes");
+    if (items == NULL) {
+        return NULL;
+    }
+    PyObject **item = PySequence_Fast_ITEMS(items);
+    Py_ssize_t count = PySequence_Fast_GET_SIZE(items);
+    Py_ssize_t size = array_size(item, count, null);
+    PyObject *reply = size < 0 ? NULL : PyBytes_FromStringAndSize(NULL, size);
+    if (reply != NULL) {
+        put_array(PyBytes_AS_STRING(reply), item, count, null);
+    }
+    Py_DECREF(items);
+    return reply;
+}
+
+static PyObject *bulk_array(PyObject *module, PyObject *values) {
+    return encoded_array(values, NULL);
+}
+
+static PyObject *nullable_array(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    if (count != 2 || !PyBytes_CheckExact(args[1])) {
+        PyErr_SetString(PyExc_TypeError, "expected nullable_array(values, null)");
+        return NULL;
+    }
+    return encoded_array(args[0], args[1]);
+}
+
+Py_ssize_t native_append_command(PyObject *to, PyObject *args, Py_ssize_t limit) {
+    PyObject **item = PySequence_Fast_ITEMS(args);
+    Py_ssize_t count = PyList_GET_SIZE(args);
+    Py_ssize_t size = array_size(item, count, NULL);
+    Py_ssize_t before = PyByteArray_GET_SIZE(to);
+    if (size < 0) {
+        return -1;
+    }
+    if (size >= limit - before) {
+        return 0;
+    }
+    if (PyByteArray_Resize(to, before + size) < 0) {
+        return -1;
+    }
+    put_array(PyByteArray_AS_STRING(to) + before, item, count, NULL);
+    return size;
+}
+
+#define INTEGRAL_DOUBLE_MAX ((double)(LLONG_MAX / 2)) /* Redis: double2ll */
+
+Py_ssize_t native_put_integral(char *at, double value) {
+    if (!(value >= -INTEGRAL_DOUBLE_MAX && value <= INTEGRAL_DOUBLE_MAX) || value != (double)(long long)value) {
+        return 0;
+    }
+    char text[NUMBER_MAX_BYTES];
+    Py_ssize_t size = native_put_number(text, value == 0 && signbit(value) ? '-' : ':', (long long)value) - 2;
+    Py_ssize_t skipped = text[0] == ':';
+    memcpy(at, text + skipped, (size_t)(size - skipped));
+    return size - skipped;
+}
+
+/* native_put_integral for a Python float. */
+static Py_ssize_t put_integral(char *at, PyObject *number) {
+    double value = PyFloat_AsDouble(number);
+    return value == -1.0 && PyErr_Occurred() ? -1 : native_put_integral(at, value);
+}
+
+static PyObject *format_integral(PyObject *module, PyObject *number) {
+    char digits[NUMBER_MAX_BYTES];
+    Py_ssize_t size = put_integral(digits, number);
+    if (size <= 0) {
+        return size < 0 ? NULL : Py_NewRef(Py_None);
+    }
+    return PyBytes_FromStringAndSize(digits, size);
+}
+
+static PyObject *scored_integral(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    if (count != 2) {
+        PyErr_SetString(PyExc_TypeError, "expected scored_integral(member, score)");
+        return NULL;
+    }
+    Py_ssize_t member_size;
+    const char *member = content(args[0], &member_size);
+    char digits[NUMBER_MAX_BYTES], head[NUMBER_MAX_BYTES], tail[2 * NUMBER_MAX_BYTES];
+    Py_ssize_t size = member == NULL ? -1 : put_integral(digits, args[1]);
+    if (size <= 0) {
+        return size < 0 ? NULL : Py_NewRef(Py_None);
+    }
+    Py_ssize_t head_size = native_put_number(head, '$', member_size);
+    Py_ssize_t tail_size = native_put_number(tail, '$', size);
+    memcpy(tail + tail_size, digits, (size_t)size);
+    memcpy(tail + tail_size + size, "\r\n", 2);
+    tail_size += size + 2;
+    PyObject *reply = PyBytes_FromStringAndSize(NULL, 4 + head_size + member_size + 2 + tail_size);
+    if (reply == NULL) {
+        return NULL;
+    }
+    char *at = PyBytes_AS_STRING(reply);
+    memcpy(at, "*2\r\n", 4);
+    memcpy(at += 4, head, (size_t)head_size);
+    memcpy(at += head_size, member, (size_t)member_size);
+    memcpy(at += member_size, "\r\n", 2);
+    memcpy(at + 2, tail, (size_t)tail_size);
+    return reply;
+}
+
+#define PACKED_HEADER_MAX_BYTES 5
+
+unsigned char *native_put_packed_header(unsigned char *at, size_t count, unsigned char small, size_t small_max,
+                                        unsigned char large) {
+    if (count <= small_max) {
+        *at++ = (unsigned char)(small | count);
+        return at;
+    }
+    bool is_long = count > 0xffff;
+    *at++ = (unsigned char)(large + is_long);
+    for (int shift = is_long ? 24 : 8; shift >= 0; shift -= 8) {
+        *at++ = (unsigned char)(count >> shift);
+    }
+    return at;
+}
+
+static PyObject *packed_text(PyObject *module, PyObject *values) {
+    if (!PyList_CheckExact(values)) {
+        PyErr_SetString(PyExc_TypeError, "expected a list");
+        return NULL;
+    }
+    unsigned char header[PACKED_HEADER_MAX_BYTES];
+    Py_ssize_t count = PyList_GET_SIZE(values);
+    Py_ssize_t size = native_put_packed_header(header, (size_t)count, 0x90, 15, 0xdc) - header;
+    for (Py_ssize_t i = 0; i < count; i++) {
+        PyObject *value = PyList_GET_ITEM(values, i);
+        if (!PyBytes_CheckExact(value) || PyBytes_GET_SIZE(value) > UINT32_MAX) {
+            PyErr_SetString(PyExc_TypeError, "expected bytes shorter than 4 GB");
+            return NULL;
+        }
+        size += native_put_packed_header(header, (size_t)PyBytes_GET_SIZE(value), 0xa0, 31, 0xda) - header + PyBytes_GET_SIZE(value);
+    }
+    PyObject *text = PyUnicode_New(size, 255); /* the header is never ASCII */
+    if (text == NULL) {
+        return NULL;
+    }
+    unsigned char *at = native_put_packed_header(PyUnicode_1BYTE_DATA(text), (size_t)count, 0x90, 15, 0xdc);
+    for (Py_ssize_t i = 0; i < count; i++) {
+        PyObject *value = PyList_GET_ITEM(values, i);
+        at = native_put_packed_header(at, (size_t)PyBytes_GET_SIZE(value), 0xa0, 31, 0xda);
+        memcpy(at, PyBytes_AS_STRING(value), (size_t)PyBytes_GET_SIZE(value));
+        at += PyBytes_GET_SIZE(value);
+    }
+    return text;
+}
+
+PyMethodDef native_reply_functions[] = {
+    {"packed_text", packed_text, METH_O},
+    {"scored_integral", (PyCFunction)scored_integral, METH_FASTCALL},
+    {"format_integral", format_integral, METH_O},
+    {"integer", integer, METH_O},
+    {"bulk", bulk, METH_O},
+    {"bulk_array", bulk_array, METH_O},
+    {"nullable_array", (PyCFunction)nullable_array, METH_FASTCALL},
+    {NULL},
+};

@@ -1,0 +1,363 @@
+/* Reading and writing small collections in packed form (node/values/packed.py, node/keyspace/packed_values.py).
+
+   Fast path: the key is new or already packed, few elements are added, and the encoding does not change. Operations
+   scan the elements linearly, as with Redis's listpacks. */
+
+#include "../rdb/rdb.h"
+
+#define ADDED_MAX_ELEMENTS 64 /* each one needs a linear scan */
+#define HEAD_BYTES 4 /* the format byte, and a msgpack header for up to 65,535 elements */
+#define PUSHED_MAX_ELEMENTS 64 /* a longer list is probably a queue, which is faster as a deque */
+#define SCORE_BYTES 9
+#define SCORE_MARK 0xCB
+
+/* -- The edit buffer: a collection's elements, preceded by HEAD_BYTES of space for its header */
+
+static struct {
+    Output out;
+    size_t count; /* members, field-value pairs or list elements */
+} edited;
+
+static unsigned char *first_element(void) {
+    return (unsigned char *)edited.out.data + HEAD_BYTES;
+}
+
+/* The layout of an entry: its number of msgpack items, and whether the second is a score. */
+typedef struct {
+    Py_ssize_t form;
+    int texts;
+    bool is_scored;
+} Shape;
+
+/* Copy a value into the edit buffer, or start empty for NULL. Returns false if out of memory or if the format
+   differs. */
+static bool begin(const Shape *shape, const Entry *value) {
+    ElementIter texts = {0};
+    edited.out.size = 0;
+    edited.count = 0;
+    native_put(&edited.out, "form", HEAD_BYTES);
+    if (value != NULL) {
+        if (value->kind != KIND_PACKED || (unsigned char)value->text.data[0] != shape->form
+            || !native_iter_packed(&texts, value->text)) {
+            return false;
+        }
+        edited.count = texts.packed.left / (size_t)shape->texts; /* a map's key and value count separately */
+        native_put(&edited.out, texts.packed.at, (size_t)(texts.packed.end - texts.packed.at));
+    }
+    return !edited.out.failed;
+}
+
+/* Write the header and return the complete packed value. */
+static Slice end(const Shape *shape, bool is_map, size_t elements) {
+    unsigned char head[HEAD_BYTES] = {(unsigned char)shape->form};
+    size_t size = (size_t)(native_put_packed_header(head + 1, elements, is_map ? 0x80 : 0x90, 15, is_map ? 0xDE : 0xDC) - head);
+    memcpy(first_element() - size, head, size);
+    return (Slice){(char *)first_element() - size, (Py_ssize_t)(edited.out.size - HEAD_BYTES + size)};
+}
+
+/* Resize the `before` bytes at offset `at` to `size` bytes, and return their address. NULL if out of memory. */
+static unsigned char *splice(size_t at, size_t before, size_t size) {
+    if (size > before && native_reserve(&edited.out, size - before) == NULL) {
+        return NULL;
+    }
+    unsigned char *data = (unsigned char *)edited.out.data + at;
+    memmove(data + size, data + before, edited.out.size - at - before);
+    edited.out.size += size - before;
+    return data;
+}
+
+static size_t text_bytes(Slice text) {
+    unsigned char head[HEAD_BYTES + 1];
+    return (size_t)(native_put_packed_header(head, (size_t)text.size, 0xA0, 31, 0xDA) - head) + (size_t)text.size;
+}
+
+static unsigned char *put_text(unsigned char *at, Slice text) {
+    at = native_put_packed_header(at, (size_t)text.size, 0xA0, 31, 0xDA);
+    memcpy(at, text.data, (size_t)text.size);
+    return at + text.size;
+}
+
+static void put_score(unsigned char *at, double score) {
+    uint64_t bits;
+    memcpy(&bits, &score, sizeof bits);
+    *at = SCORE_MARK;
+    for (int i = 1; i < SCORE_BYTES; i++) {
+        at[i] = (unsigned char)(bits >> (8 * (SCORE_BYTES - 1 - i)));
+    }
+}
+
+/* Advance to just after `key`. Returns false if it is absent. */
+static bool find(PackedIter *packed, const Shape *shape, Slice key) {
+    Slice text, value;
+    double score;
+    bool is_valid = true;
+    while (is_valid && native_next_packed(packed, &text)) {
+        if (text.size == key.size && memcmp(text.data, key.data, (size_t)key.size) == 0) {
+            return true;
+        }
+        is_valid = shape->is_scored ? native_next_score(packed, &score) : shape->texts == 1 || native_next_packed(packed, &value);
+    }
+    return false;
+}
+
+static PackedIter iter_edited(const Shape *shape) {
+    const unsigned char *data = (const unsigned char *)edited.out.data;
+    return (PackedIter){data + HEAD_BYTES, data + edited.out.size, edited.count * (size_t)shape->texts};
+}
+
+typedef struct {
+    size_t added, changed;
+} Changes;
+
+/* Append a key, and return where its value of `value_bytes` goes. NULL if out of memory. */
+static unsigned char *append(Slice key, size_t value_bytes, Changes *changes) {
+    unsigned char *data = splice(edited.out.size, 0, text_bytes(key) + value_bytes);
+    if (data == NULL) {
+        return NULL;
+    }
+    edited.count++;
+    changes->added++;
+    return put_text(data, key);
+}
+
+static bool put_field(const Shape *shape, Slice key, Slice value, Changes *changes) {
+    PackedIter packed = iter_edited(shape);
+    unsigned char *at;
+    Slice before;
+    if (!find(&packed, shape, key)) {
+        at = append(key, text_bytes(value), changes);
+    } else {
+        size_t place = (size_t)(packed.at - (unsigned char *)edited.out.data);
+        at = native_next_packed(&packed, &before) ? splice(place, text_bytes(before), text_bytes(value)) : NULL;
+        changes->changed++;
+    }
+    if (at != NULL) {
+        put_text(at, value);
+    }
+    return at != NULL;
+}
+
+static bool add_member(const Shape *shape, Slice member, Changes *changes) {
+    PackedIter packed = iter_edited(shape);
+    return find(&packed, shape, member) || append(member, 0, changes) != NULL;
+}
+
+static bool put_scored(const Shape *shape, Slice member, double score, Changes *changes) {
+    PackedIter packed = iter_edited(shape);
+    double before;
+    bool is_present = find(&packed, shape, member);
+    unsigned char *at = is_present ? (unsigned char *)packed.at : append(member, SCORE_BYTES, changes);
+    if (at == NULL || (is_present && !native_next_score(&packed, &before))) {
+        return false;
+    }
+    score += 0.0; /* a listpack has no negative zero */
+    if (!is_present || before != score) {
+        put_score(at, score);
+        changes->changed += is_present;
+    }
+    return true;
+}
+
+/* -- Hashes, sets and sorted sets */
+
+static Py_ssize_t limit(PyObject *argument) {
+    return PyLong_CheckExact(argument) ? PyLong_AsSsize_t(argument) : -1;
+}
+
+/* Start editing the key's value to add up to `more` entries. Returns false if the fast path does not apply. */
+static bool begin_value(PyObject *database, PyObject *key, const Shape *shape, Py_ssize_t more, Py_ssize_t entries_max) {
+    Entry entry;
+    bool fast_path;
+    bool is_present = native_lookup(database, key, &entry, &fast_path);
+    entries_max = entries_max < constants.PACKED_MAX_ELEMENTS ? entries_max : constants.PACKED_MAX_ELEMENTS;
+    return fast_path && more > 0 && more <= ADDED_MAX_ELEMENTS && begin(shape, is_present ? &entry : NULL)
+        && (Py_ssize_t)edited.count + more <= entries_max;
+}
+
+/* Store the value if it changed. Returns `result`, or None if the fast path does not apply. */
+static PyObject *finish(PyObject *database, PyObject *key, Slice value, size_t changes, size_t result) {
+    int done = edited.out.failed ? 0 : changes == 0 ? 1 : native_put_packed(database, key, value, (long long)changes);
+    return done < 0 ? NULL : done == 0 ? Py_NewRef(Py_None) : PyLong_FromSize_t(result);
+}
+
+static bool are_short(PyObject *const *texts, Py_ssize_t count, Py_ssize_t value_max) {
+    for (Py_ssize_t i = 0; i < count; i++) {
+        if (!PyBytes_CheckExact(texts[i]) || PyBytes_GET_SIZE(texts[i]) > value_max) {
+            return false;
+        }
+    }
+    return true;
+}
+
+PyObject *packed_values_put_fields(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+    const Shape shape = {constants.PACKED_HASH, 2, false};
+    if (count != 4 || !PyList_CheckExact(args[1]) || !PyBytes_CheckExact(args[0])) {
+        return PyErr_Format(PyExc_TypeError, "expected put_fields(key, pairs, entries_max, value_max_bytes)");
+    }
+    PyObject *const *texts = &PyList_GET_ITEM(args[1], 0);
+    Py_ssize_t pairs = PyList_GET_SIZE(args[1]) / 2;
+    Changes changes = {0};
+    bool fast_path = PyList_GET_SIZE(args[1]) % 2 == 0 && are_short(texts, 2 * pairs, limit(args[3]))
+        && begin_value(self, args[0], &shape, pairs, limit(args[2]));
+    for (Py_ssize_t i = 0; fast_path && i < pairs; i++) {
+        fast_path = put_field(&shape, slice_of(texts[2 * i]), slice_of(texts[2 * i + 1]), &changes);
+    }
+    return !fast_path ? Py_NewRef(Py_None) : finish(self, args[0], end(&shape, true, edited.count), (size_t)pairs, changes.added);
+}
+
+static bool are_integers(PyObject *const *texts, Py_ssize_t count) {
+    long long number;
+    for (Py_ssize_t i = 0; i < count; i++) {
+        if (!native_int64(PyBytes_AS_STRING(texts[i]), PyBytes_GET_SIZE(texts[i]), &number)) {
+            return false;
+        }
+    }
+    return true;
+}
+
+/* Use an intset if all existing and new members are integers. */
+static Shape shape_of_set(PyObject *database, PyObject *key, PyObject *const *members, Py_ssize_t count) {
+    Entry entry;
+    bool fast_path, is_present = native_lookup(database, key, &entry, &fast_path);
+    bool takes_integers = !is_present || (entry.kind == KIND_PACKED && (unsigned char)entry.text.data[0] == constants.PACKED_INTSET);
+    return (Shape){takes_integers && are_integers(members, count) ? constants.PACKED_INTSET : constants.PACKED_SET, 1, false};
+}
+
+PyObject *packed_values_add_members(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+    if (count != 5 || !PyList_CheckExact(args[1]) || !PyBytes_CheckExact(args[0])) {
+        return PyErr_Format(PyExc_TypeError, "expected add_members(key, members, intset_max, entries_max, value_max_bytes)");
+    }
+    PyObject *const *members = &PyList_GET_ITEM(args[1], 0);
+    Py_ssize_t given = PyList_GET_SIZE(args[1]);
+    Changes changes = {0};
+    bool fast_path = given <= ADDED_MAX_ELEMENTS && are_short(members, given, limit(args[4]));
+    Shape shape = fast_path ? shape_of_set(self, args[0], members, given) : (Shape){0};
+    fast_path = fast_path && begin_value(self, args[0], &shape, given, limit(shape.form == constants.PACKED_INTSET ? args[2] : args[3]));
+    for (Py_ssize_t i = 0; fast_path && i < given; i++) {
+        fast_path = add_member(&shape, slice_of(members[i]), &changes);
+    }
+    return !fast_path ? Py_NewRef(Py_None) : finish(self, args[0], end(&shape, false, edited.count), changes.added, changes.added);
+}
+
+PyObject *packed_values_put_scores(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+    const Shape shape = {constants.PACKED_SORTED_SET, 2, true};
+    if (count != 5 || !PyList_CheckExact(args[1]) || !PyList_CheckExact(args[2]) || !PyBytes_CheckExact(args[0])) {
+        return PyErr_Format(PyExc_TypeError, "expected put_scores(key, members, scores, entries_max, value_max_bytes)");
+    }
+    PyObject *const *members = &PyList_GET_ITEM(args[1], 0);
+    Py_ssize_t given = PyList_GET_SIZE(args[1]);
+    Changes changes = {0};
+    bool fast_path = given == PyList_GET_SIZE(args[2]) && are_short(members, given, limit(args[4]))
+        && begin_value(self, args[0], &shape, given, limit(args[3]));
+    for (Py_ssize_t i = 0; fast_path && i < given; i++) {
+        PyObject *score = PyList_GET_ITEM(args[2], i);
+        fast_path = PyFloat_CheckExact(score) && put_scored(&shape, slice_of(members[i]), PyFloat_AS_DOUBLE(score), &changes);
+    }
+    return !fast_path ? Py_NewRef(Py_None)
+        : finish(self, args[0], end(&shape, true, edited.count), changes.added + changes.changed, changes.added);
+}
+
+/* -- Lists. The elements are followed by the list's size as a listpack. */
+
+static size_t number_bytes(uint64_t number) {
+    return number < 0x80 ? 1 : number <= 0xFF ? 2 : 3;
+}
+
+/* Write a msgpack integer of up to 65,535. */
+static void put_number(unsigned char *at, uint64_t number) {
+    size_t size = number_bytes(number);
+    if (size > 1) {
+        *at++ = size == 2 ? 0xCC : 0xCD;
+    }
+    for (; size > 1; size--) {
+        *at++ = (unsigned char)(number >> (8 * (size - 2)));
+    }
+    if (number < 0x80) {
+        *at = (unsigned char)number;
+    }
+}
+
+/* Remove the trailing size from the edit buffer. Returns false if its encoding is unexpected. */
+static bool take_number(uint64_t *number) {
+    const unsigned char *data = (const unsigned char *)edited.out.data, *last = data + edited.out.size;
+    PackedIter packed = {data + HEAD_BYTES, last, edited.count};
+    Slice text;
+    while (packed.left > 0) {
+        if (!native_next_packed(&packed, &text)) {
+            return false;
+        }
+    }
+    size_t size = (size_t)(last - packed.at);
+    *number = size <= 2 ? last[-1] : (uint64_t)last[-2] << 8 | last[-1];
+    edited.out.size -= size;
+    return size == number_bytes(*number);
+}
+
+static uint64_t listpack_bytes(Slice text) {
+    return (uint64_t)text.size + (text.size < constants.LONG_MIN_BYTES ? 2 : 4);
+}
+
+PyObject *packed_values_push(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+    const Shape shape = {constants.PACKED_LIST, 1, false};
+    if (count != 4 || !PyList_CheckExact(args[1]) || !PyBytes_CheckExact(args[0])) {
+        return PyErr_Format(PyExc_TypeError, "expected push(key, elements, at_head, fill)");
+    }
+    PyObject *const *elements = &PyList_GET_ITEM(args[1], 0);
+    Py_ssize_t given = PyList_GET_SIZE(args[1]);
+    bool fast_path = limit(args[3]) < 0 && !PyErr_Occurred() && are_short(elements, given, constants.ANY_FITS_BYTES)
+        && begin_value(self, args[0], &shape, given, PUSHED_MAX_ELEMENTS);
+    uint64_t size_bytes = (uint64_t)constants.HEADER_BYTES;
+    if (fast_path && edited.count > 0) {
+        edited.count--;
+        fast_path = take_number(&size_bytes);
+    }
+    for (Py_ssize_t i = 0; fast_path && i < given; i++) {
+        Slice element = slice_of(elements[i]);
+        unsigned char *data = splice(args[2] == Py_True ? HEAD_BYTES : edited.out.size, 0, text_bytes(element));
+        fast_path = data != NULL;
+        if (fast_path) {
+            put_text(data, element);
+            edited.count++;
+            size_bytes += listpack_bytes(element);
+        }
+    }
+    unsigned char *last = fast_path && size_bytes <= (uint64_t)constants.ANY_FITS_BYTES
+        ? splice(edited.out.size, 0, number_bytes(size_bytes)) : NULL;
+    if (last == NULL) {
+        Py_RETURN_NONE;
+    }
+    put_number(last, size_bytes);
+    return finish(self, args[0], end(&shape, false, edited.count + 1), (size_t)given, edited.count);
+}
+
+/* -- Reading */
+
+static PyObject *packed_find(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    Entry value = {0};
+    if (count != 2 || !PyBytes_CheckExact(args[1])) {
+        return PyErr_Format(PyExc_TypeError, "expected packed_find(packed, key)");
+    }
+    native_describe(args[0], &value);
+    ElementIter texts;
+    Py_ssize_t form = value.kind == KIND_PACKED && value.text.size > 0 ? (unsigned char)value.text.data[0] : 0;
+    bool is_scored = form == constants.PACKED_SORTED_SET, is_hash = form == constants.PACKED_HASH;
+    const Shape shape = {form, is_scored || is_hash ? 2 : 1, is_scored};
+    if (form == 0 || !native_iter_packed(&texts, value.text)) {
+        return PyErr_Format(PyExc_TypeError, "expected packed_find(packed, key)");
+    }
+    Slice text;
+    double score;
+    if (!find(&texts.packed, &shape, slice_of(args[1]))) {
+        Py_RETURN_NONE;
+    }
+    if (is_scored && native_next_score(&texts.packed, &score)) {
+        return PyFloat_FromDouble(score);
+    }
+    return is_hash && native_next_packed(&texts.packed, &text) ? PyBytes_FromStringAndSize(text.data, text.size)
+        : Py_NewRef(Py_True);
+}
+
+PyMethodDef native_packed_functions[] = {
+    {"packed_find", (PyCFunction)packed_find, METH_FASTCALL},
+    {NULL},
+};

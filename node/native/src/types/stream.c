@@ -1,0 +1,439 @@
+/* Stream IDs, replies, and conversion of blocks to and from Redis's listpacks (node/values/stream/).
+
+   Parsing functions return None for unusual or invalid input, and Python then handles it or reports the error. */
+
+#include "../rdb/rdb.h"
+
+#if PY_VERSION_HEX >= 0x030D0000
+#define AS_BYTES(number, bytes) _PyLong_AsByteArray((PyLongObject *)(number), bytes, ID_BYTES, 1, 0, 1)
+#else
+#define AS_BYTES(number, bytes) _PyLong_AsByteArray((PyLongObject *)(number), bytes, ID_BYTES, 1, 0)
+#endif
+
+#define ID_BYTES 16
+#define DIGITS_MAX 20
+#define ID_TEXT_MAX_BYTES (2 * DIGITS_MAX + 1)
+#define INTEGERS_MAX_BYTES 64              /* five integers of 9 bytes, each with a back length */
+#define NEAR 4096
+#define NEAR_ENTRY_MAX_BYTES 17            /* 2 bytes of flags, 3 bytes each for two ID deltas and two counts, and a margin */
+#define SAME_FIELDS 2
+#define DELETED 1
+
+typedef struct { uint64_t ms, sequence; } Id;
+
+static bool read_id(PyObject *number, Id *id) {
+    unsigned char bytes[ID_BYTES];
+    if (!PyLong_Check(number)) {
+        PyErr_SetString(PyExc_TypeError, "stream ID must be an int");
+        return false;
+    }
+    if (AS_BYTES(number, bytes) < 0) {
+        return false;
+    }
+    id->ms = id->sequence = 0;
+    for (int i = 7; i >= 0; i--) {
+        id->sequence = id->sequence << 8 | bytes[i];
+        id->ms = id->ms << 8 | bytes[i + 8];
+    }
+    return true;
+}
+
+static PyObject *new_id(uint64_t ms, uint64_t sequence) {
+    unsigned char bytes[ID_BYTES];
+    for (int i = 0; i < 8; i++) {
+        bytes[i] = (unsigned char)(sequence >> (8 * i));
+        bytes[i + 8] = (unsigned char)(ms >> (8 * i));
+    }
+    return _PyLong_FromByteArray(bytes, ID_BYTES, 1, 0);
+}
+
+static char *put_digits(char *at, uint64_t number) {
+    char digits[DIGITS_MAX];
+    char *p = digits + sizeof digits;
+    do {
+        *--p = (char)('0' + number % 10);
+        number /= 10;
+    } while (number);
+    size_t count = (size_t)(digits + sizeof digits - p);
+    memcpy(at, p, count);
+    return at + count;
+}
+
+static char *put_id(char *at, const Id *id) {
+    at = put_digits(at, id->ms);
+    *at++ = '-';
+    return put_digits(at, id->sequence);
+}
+
+static PyObject *stream_id_text(PyObject *module, PyObject *number) {
+    Id id;
+    char text[ID_TEXT_MAX_BYTES];
+    return read_id(number, &id) ? PyBytes_FromStringAndSize(text, put_id(text, &id) - text) : NULL;
+}
+
+/* Parse 1 to 19 decimal digits, which always fit in 64 bits, and advance. */
+static bool take_digits(const char **at, const char *end, uint64_t *number) {
+    const char *start = *at;
+    *number = 0;
+    while (*at < end && **at >= '0' && **at <= '9') {
+        *number = *number * 10 + (uint64_t)(*(*at)++ - '0');
+    }
+    return *at > start && *at - start < DIGITS_MAX;
+}
+
+static PyObject *stream_id(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    if (count != 2 || !PyBytes_CheckExact(args[0])) {
+        return PyErr_Format(PyExc_TypeError, "expected stream_id(text, missing_sequence)");
+    }
+    const char *at = PyBytes_AS_STRING(args[0]), *end = at + PyBytes_GET_SIZE(args[0]);
+    Id id;
+    if (!take_digits(&at, end, &id.ms)) {
+        return Py_NewRef(Py_None);
+    }
+    if (at == end) {
+        id.sequence = PyLong_AsUnsignedLongLong(args[1]);
+        return PyErr_Occurred() ? NULL : new_id(id.ms, id.sequence);
+    }
+    at++;
+    bool is_valid = at[-1] == '-' && take_digits(&at, end, &id.sequence) && at == end;
+    return is_valid ? new_id(id.ms, id.sequence) : Py_NewRef(Py_None);
+}
+
+/* -- Replies */
+
+static char *put_count(char *at, char mark, Py_ssize_t count) {
+    *at++ = mark;
+    at = put_digits(at, (uint64_t)count);
+    memcpy(at, "\r\n", 2);
+    return at + 2;
+}
+
+static char *put_bulk(char *at, const char *text, Py_ssize_t size) {
+    at = put_count(at, '$', size);
+    memcpy(at, text, (size_t)size);
+    memcpy(at + size, "\r\n", 2);
+    return at + size + 2;
+}
+
+/* Check that `ids` and `entries` are lists of equal length, the latter of tuples of bytes. Returns the total string
+   size. */
+static Py_ssize_t text_bytes(PyObject *ids, PyObject *entries, Py_ssize_t *elements) {
+    Py_ssize_t total = 0;
+    *elements = 0;
+    bool fits = PyList_CheckExact(ids) && PyList_CheckExact(entries) && PyList_GET_SIZE(ids) == PyList_GET_SIZE(entries);
+    for (Py_ssize_t i = 0; fits && i < PyList_GET_SIZE(entries); i++) {
+        PyObject *entry = PyList_GET_ITEM(entries, i);
+        fits = PyTuple_CheckExact(entry) && PyTuple_GET_SIZE(entry) % 2 == 0;
+        for (Py_ssize_t j = 0; fits && j < PyTuple_GET_SIZE(entry); j++) {
+            PyObject *text = PyTuple_GET_ITEM(entry, j);
+            fits = PyBytes_CheckExact(text);
+            total += fits ? PyBytes_GET_SIZE(text) : 0;
+        }
+        *elements += fits ? PyTuple_GET_SIZE(entry) : 0;
+    }
+    if (!fits) {
+        PyErr_SetString(PyExc_TypeError, "expected equally long lists of IDs and of tuples of bytes");
+        return -1;
+    }
+    return total;
+}
+
+static PyObject *stream_reply(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    Py_ssize_t elements;
+    Py_ssize_t size = count == 2 ? text_bytes(args[0], args[1], &elements) : -1;
+    if (size < 0) {
+        return PyErr_Occurred() ? NULL : PyErr_Format(PyExc_TypeError, "expected stream_reply(ids, entries)");
+    }
+    Py_ssize_t entries = PyList_GET_SIZE(args[0]);
+    size += elements * (NUMBER_MAX_BYTES + 2) + entries * (4 + 2 * NUMBER_MAX_BYTES + ID_TEXT_MAX_BYTES + 2);
+    PyObject *reply = PyBytes_FromStringAndSize(NULL, size);
+    if (reply == NULL) {
+        return NULL;
+    }
+    char *at = PyBytes_AS_STRING(reply);
+    for (Py_ssize_t i = 0; i < entries; i++) {
+        Id id;
+        char text[ID_TEXT_MAX_BYTES];
+        if (!read_id(PyList_GET_ITEM(args[0], i), &id)) {
+            Py_DECREF(reply);
+            return NULL;
+        }
+        memcpy(at, "*2\r\n", 4);
+        at = put_bulk(at + 4, text, put_id(text, &id) - text);
+        PyObject *entry = PyList_GET_ITEM(args[1], i);
+        at = put_count(at, '*', PyTuple_GET_SIZE(entry));
+        for (Py_ssize_t j = 0; j < PyTuple_GET_SIZE(entry); j++) {
+            PyObject *element = PyTuple_GET_ITEM(entry, j);
+            at = put_bulk(at, PyBytes_AS_STRING(element), PyBytes_GET_SIZE(element));
+        }
+    }
+    return _PyBytes_Resize(&reply, at - PyBytes_AS_STRING(reply)) < 0 ? NULL : reply;
+}
+
+/* -- Listpacks */
+
+static bool has_fields(PyObject *entry, PyObject *fields) {
+    Py_ssize_t width = PyTuple_GET_SIZE(fields);
+    bool same = PyTuple_GET_SIZE(entry) == 2 * width;
+    for (Py_ssize_t i = 0; same && i < width; i++) {
+        PyObject *one = PyTuple_GET_ITEM(entry, 2 * i), *other = PyTuple_GET_ITEM(fields, i);
+        same = one == other || (PyBytes_CheckExact(other) && PyBytes_GET_SIZE(one) == PyBytes_GET_SIZE(other)
+            && memcmp(PyBytes_AS_STRING(one), PyBytes_AS_STRING(other), (size_t)PyBytes_GET_SIZE(one)) == 0);
+    }
+    return same;
+}
+
+static PyObject *stream_encoded(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    Py_ssize_t texts;
+    Id block, id;
+    Py_ssize_t size = count == 4 && PyTuple_CheckExact(args[1]) ? text_bytes(args[2], args[3], &texts) : -1;
+    if (size < 0 || !read_id(args[0], &block)) {
+        return PyErr_Occurred() ? NULL : PyErr_Format(PyExc_TypeError, "expected stream_encoded(block_id, fields, ids, entries)");
+    }
+    Py_ssize_t entries = PyList_GET_SIZE(args[2]), elements = 0;
+    unsigned char *buffer = PyMem_Malloc((size_t)(size + texts * LISTPACK_ELEMENT_MAX_BYTES + entries * INTEGERS_MAX_BYTES + 1));
+    if (buffer == NULL) {
+        return PyErr_NoMemory();
+    }
+    unsigned char *at = buffer;
+    for (Py_ssize_t i = 0; i < entries; i++) {
+        PyObject *entry = PyList_GET_ITEM(args[3], i);
+        if (!read_id(PyList_GET_ITEM(args[2], i), &id)) {
+            PyMem_Free(buffer);
+            return NULL;
+        }
+        bool same = has_fields(entry, args[1]);
+        Py_ssize_t width = PyTuple_GET_SIZE(entry) / 2;
+        at = native_put_listpack_integer(at, same ? SAME_FIELDS : 0);
+        at = native_put_listpack_integer(at, (int64_t)(id.ms - block.ms));
+        at = native_put_listpack_integer(at, (int64_t)(id.sequence - block.sequence));
+        if (!same) {
+            at = native_put_listpack_integer(at, width);
+        }
+        for (Py_ssize_t j = same; j < 2 * width; j += same ? 2 : 1) {
+            PyObject *text = PyTuple_GET_ITEM(entry, j);
+            at = native_put_listpack_string(at, (Slice){PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text)});
+        }
+        Py_ssize_t entry_elements = same ? width + 3 : 2 * width + 4;
+        at = native_put_listpack_integer(at, entry_elements);
+        elements += entry_elements + 1;
+    }
+    PyObject *result = Py_BuildValue("(y#n)", (char *)buffer, (Py_ssize_t)(at - buffer), elements);
+    PyMem_Free(buffer);
+    return result;
+}
+
+static bool next_number(const unsigned char **at, const unsigned char *end, int64_t *number) {
+    Element element;
+    bool found = native_next_element(at, end, &element) && element.text == NULL;
+    *number = element.number;
+    return found;
+}
+
+static PyObject *next_text(const unsigned char **at, const unsigned char *end) {
+    Element element;
+    if (!native_next_element(at, end, &element)) {
+        return NULL;
+    }
+    if (element.text != NULL) {
+        return PyBytes_FromStringAndSize((const char *)element.text, element.number);
+    }
+    if (element.number >= 0 && SHARED_INTEGERS != NULL && element.number < PyTuple_GET_SIZE(SHARED_INTEGERS)) {
+        return Py_NewRef(PyTuple_GET_ITEM(SHARED_INTEGERS, element.number));
+    }
+    char digits[DIGITS_MAX + 1] = "-";
+    uint64_t size = element.number < 0 ? 0 - (uint64_t)element.number : (uint64_t)element.number;
+    char *stop = put_digits(digits + 1, size);
+    char *start = digits + (element.number >= 0);
+    return PyBytes_FromStringAndSize(start, stop - start);
+}
+
+/* Read `count` strings into a tuple, interleaved with `fields` if given. Returns NULL, possibly with an exception
+   set. */
+static PyObject *next_texts(const unsigned char **at, const unsigned char *end, int64_t count, PyObject *fields) {
+    if (count < 0 || count > end - *at) {
+        return NULL;
+    }
+    PyObject *texts = PyTuple_New(fields == NULL ? count : 2 * count);
+    for (Py_ssize_t i = 0; texts != NULL && i < count; i++) {
+        PyObject *text = next_text(at, end);
+        if (text == NULL) {
+            Py_CLEAR(texts);
+        } else if (fields == NULL) {
+            PyTuple_SET_ITEM(texts, i, text);
+        } else {
+            PyTuple_SET_ITEM(texts, 2 * i, Py_NewRef(PyTuple_GET_ITEM(fields, i)));
+            PyTuple_SET_ITEM(texts, 2 * i + 1, text);
+        }
+    }
+    return texts;
+}
+
+/* Decode an entry and append it unless it is deleted. Returns its number of listpack elements, or 0 on any failure. */
+static int64_t decode_entry(const unsigned char **at, const unsigned char *end, const Id *block, PyObject *fields, PyObject *ids,
+                            PyObject *entries) {
+    int64_t flags, ms, sequence, elements = 0, width = PyTuple_GET_SIZE(fields);
+    if (!next_number(at, end, &flags) || !next_number(at, end, &ms) || !next_number(at, end, &sequence)) {
+        return 0;
+    }
+    bool same = flags & SAME_FIELDS;
+    if (!same && (!next_number(at, end, &width) || width < 0 || width > end - *at)) {
+        return 0;
+    }
+    PyObject *entry = next_texts(at, end, same ? width : 2 * width, same ? fields : NULL);
+    bool valid = entry != NULL && next_number(at, end, &elements) && elements == (same ? width + 3 : 2 * width + 4);
+    if (valid && !(flags & DELETED)) {
+        PyObject *id = new_id(block->ms + (uint64_t)ms, block->sequence + (uint64_t)sequence);
+        valid = id != NULL && PyList_Append(ids, id) == 0 && PyList_Append(entries, entry) == 0;
+        Py_XDECREF(id);
+    }
+    Py_XDECREF(entry);
+    return valid ? elements + 1 : 0;
+}
+
+static PyObject *stream_decoded(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    Id block;
+    if (count != 2 || !PyBytes_CheckExact(args[1]) || !read_id(args[0], &block)) {
+        return PyErr_Occurred() ? NULL : PyErr_Format(PyExc_TypeError, "expected stream_decoded(block_id, blob)");
+    }
+    const unsigned char *at = (const unsigned char *)PyBytes_AS_STRING(args[1]);
+    const unsigned char *end = at + PyBytes_GET_SIZE(args[1]) - 1;
+    if (end - at < LISTPACK_HEADER_BYTES || *end != 0xFF) {
+        return Py_NewRef(Py_None);
+    }
+    unsigned header_count = at[4] | (unsigned)at[5] << 8;
+    uint64_t size = at[0] | (uint64_t)at[1] << 8 | (uint64_t)at[2] << 16 | (uint64_t)at[3] << 24;
+    at += LISTPACK_HEADER_BYTES;
+    int64_t live, deleted, width, zero;
+    PyObject *ids = PyList_New(0), *entries = PyList_New(0), *fields = NULL;
+    bool valid = ids != NULL && entries != NULL && size == (uint64_t)PyBytes_GET_SIZE(args[1])
+        && next_number(&at, end, &live) && next_number(&at, end, &deleted) && next_number(&at, end, &width)
+        && live >= 0 && deleted >= 0 && live <= end - at && deleted <= end - at
+        && (fields = next_texts(&at, end, width, NULL)) != NULL && next_number(&at, end, &zero) && zero == 0;
+    int64_t elements = valid ? width + 4 : 0;
+    for (int64_t i = 0; valid && i < live + deleted; i++) {
+        int64_t entry_elements = decode_entry(&at, end, &block, fields, ids, entries);
+        valid = entry_elements != 0;
+        elements += entry_elements;
+    }
+    valid = valid && at == end && PyList_GET_SIZE(ids) == live && (header_count == elements || header_count == LISTPACK_COUNT_UNKNOWN);
+    PyObject *result = valid ? PyTuple_Pack(2, ids, entries) : PyErr_Occurred() ? NULL : Py_NewRef(Py_None);
+    Py_XDECREF(fields);
+    Py_XDECREF(ids);
+    Py_XDECREF(entries);
+    return result;
+}
+
+/* -- Snapshots */
+
+#define BLOCKS_BYTES (1 << 16)
+
+static PyObject *stream_blocks(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    Py_ssize_t place = count == 3 && PyList_CheckExact(args[0]) && PyList_CheckExact(args[1]) ? PyLong_AsSsize_t(args[2]) : -1;
+    if (place < 0 || PyList_GET_SIZE(args[0]) != PyList_GET_SIZE(args[1])) {
+        return PyErr_Occurred() ? NULL : PyErr_Format(PyExc_TypeError, "expected stream_blocks(block_ids, blocks, place)");
+    }
+    Output out = {0};
+    for (; place < PyList_GET_SIZE(args[1]) && out.size < BLOCKS_BYTES && !out.failed; place++) {
+        PyObject *block = PyList_GET_ITEM(args[1], place);
+        Id id;
+        if (!PyBytes_CheckExact(block) || !read_id(PyList_GET_ITEM(args[0], place), &id)) {
+            break;
+        }
+        char name[ID_BYTES];
+        for (int i = 0; i < 8; i++) {
+            name[i] = (char)(id.ms >> (56 - 8 * i));
+            name[i + 8] = (char)(id.sequence >> (56 - 8 * i));
+        }
+        native_put_rdb_length(&out, ID_BYTES);
+        native_put(&out, name, ID_BYTES);
+        native_put_rdb_length(&out, (uint64_t)PyBytes_GET_SIZE(block));
+        native_put(&out, PyBytes_AS_STRING(block), (size_t)PyBytes_GET_SIZE(block));
+    }
+    PyObject *result = out.failed ? PyErr_NoMemory() : PyErr_Occurred() ? NULL
+        : Py_BuildValue("(y#n)", out.size > 0 ? out.data : "", (Py_ssize_t)out.size, place);
+    PyMem_RawFree(out.data);
+    return result;
+}
+
+/* -- Adding */
+
+/* Append to a list. Steals `item`, even on failure. */
+static int append(PyObject *list, PyObject *item) {
+    int failed = item == NULL ? -1 : PyList_Append(list, item);
+    Py_XDECREF(item);
+    return failed;
+}
+
+/* Generate the next ID: the first of the current millisecond, or the last ID plus one. Returns false if IDs are
+   exhausted. */
+static bool next_id(PyObject *last_id, PyObject *now_ms, Id *id) {
+    uint64_t now = PyLong_AsUnsignedLongLong(now_ms);
+    if (PyErr_Occurred() || !read_id(last_id, id)) {
+        return false;
+    }
+    if (now > id->ms) {
+        *id = (Id){now, 0};
+    } else if (++id->sequence == 0) {
+        return ++id->ms != 0;
+    }
+    return true;
+}
+
+/* Fast path: the last block is open. */
+PyObject *stream_value_add(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+    PyObject *blocks = FIELD(self, stream_value, _blocks), *block = NULL;
+    if (blocks != NULL && PyList_CheckExact(blocks) && PyList_GET_SIZE(blocks) > 0) {
+        block = PyList_GET_ITEM(blocks, PyList_GET_SIZE(blocks) - 1);
+    }
+    if (count != 5 || !IS(block, open_block) || !PyList_CheckExact(args[0])) {
+        return native_fallback_args(ORIGINAL(stream_value_add), self, args, count);
+    }
+    PyObject *ids = FIELD(block, open_block, ids), *entries = FIELD(block, open_block, entries);
+    Py_ssize_t first = PyLong_AsSsize_t(args[1]), entries_max = PyLong_AsSsize_t(args[3]);
+    Py_ssize_t bytes_max = PyLong_AsSsize_t(args[4]), used = PyLong_AsSsize_t(FIELD(block, open_block, bytes_max));
+    Py_ssize_t deleted = PyLong_AsSsize_t(FIELD(block, open_block, deleted)), elements = PyList_GET_SIZE(args[0]) - first;
+    Py_ssize_t added = PyLong_AsSsize_t(FIELD(self, stream_value, entries_added)); /* XSETID can set any value */
+    Id id;
+    if (PyErr_Occurred() || added == PY_SSIZE_T_MAX || first < 0 || elements < 0 || !PyList_CheckExact(ids) || !PyList_CheckExact(entries)
+        || !next_id(FIELD(self, stream_value, last_id), args[2], &id)) {
+        PyErr_Clear();
+        return native_fallback_args(ORIGINAL(stream_value_add), self, args, count);
+    }
+    Py_ssize_t text = 0;
+    for (Py_ssize_t i = first; i < first + elements; i++) {
+        text += PyObject_Size(PyList_GET_ITEM(args[0], i));
+    }
+    if (used + text >= (bytes_max ? bytes_max : constants.TEXT_MAX_BYTES)
+        || (entries_max && PyList_GET_SIZE(ids) + deleted >= entries_max)) {
+        return Py_NewRef(native_zero);
+    }
+    PyObject *number = new_id(id.ms, id.sequence), *entry = PyTuple_New(elements);
+    for (Py_ssize_t i = 0; entry != NULL && i < elements; i++) {
+        PyTuple_SET_ITEM(entry, i, Py_NewRef(PyList_GET_ITEM(args[0], first + i)));
+    }
+    /* An ID close to the block's ID has shorter deltas. */
+    Id block_id;
+    bool is_near = read_id(FIELD(block, open_block, id), &block_id) && id.ms - block_id.ms < NEAR
+        && id.sequence - block_id.sequence < NEAR;
+    used += text + (is_near ? NEAR_ENTRY_MAX_BYTES : constants.ENTRY_MAX_BYTES)
+        + elements * (text <= constants.SHORT_MAX_BYTES ? constants.SHORT_OVERHEAD : constants.LONG_OVERHEAD);
+    if (number == NULL || entry == NULL || append(ids, Py_NewRef(number)) < 0 || append(entries, entry) < 0
+        || native_store_number(&FIELD(block, open_block, bytes_max), used) < 0
+        || native_add(&FIELD(self, stream_value, length), 1) < 0
+        || native_add(&FIELD(self, stream_value, entries_added), 1) < 0) {
+        return NULL;
+    }
+    store(&FIELD(self, stream_value, last_id), Py_NewRef(number));
+    return number;
+}
+
+PyMethodDef native_stream_functions[] = {
+    {"stream_id", (PyCFunction)stream_id, METH_FASTCALL},
+    {"stream_id_text", stream_id_text, METH_O},
+    {"stream_reply", (PyCFunction)stream_reply, METH_FASTCALL},
+    {"stream_encoded", (PyCFunction)stream_encoded, METH_FASTCALL},
+    {"stream_blocks", (PyCFunction)stream_blocks, METH_FASTCALL},
+    {"stream_decoded", (PyCFunction)stream_decoded, METH_FASTCALL},
+    {NULL},
+};
