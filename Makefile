@@ -42,6 +42,7 @@ stop: $(BIN)/.installed
 
 check: $(BIN)/.installed $(PACKAGE_LINKS)
 	$(BIN)/ruff check .
+	@$(BIN)/clang-format --dry-run -Werror $(C_SOURCES)
 	$(BIN)/mypy
 	$(BIN)/mypy tests/client/typed_program.py
 	$(BIN)/pytest tests/style

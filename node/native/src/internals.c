@@ -30,7 +30,8 @@ bool native_iter_deque(PyObject *deque, DequeIter *items) {
     if (deque == NULL || !Py_IS_TYPE(deque, deque_type)) {
         return false;
     }
-    *items = (DequeIter){.block = ((Deque *)deque)->first, .index = ((Deque *)deque)->first_index, .left = Py_SIZE(deque)};
+    *items =
+        (DequeIter){.block = ((Deque *)deque)->first, .index = ((Deque *)deque)->first_index, .left = Py_SIZE(deque)};
     return true;
 }
 
@@ -62,7 +63,8 @@ static PyTypeObject *import_type(const char *module_name, const char *name) {
 
 /* Fill two blocks of a deque. Compare the integer fields first, so that no pointer is followed in an unknown layout. */
 static bool check_deque(void) {
-    PyObject *deque = PyObject_CallFunction((PyObject *)deque_type, "N", PyObject_CallFunction((PyObject *)&PyRange_Type, "i", BLOCK_ITEMS));
+    PyObject *deque = PyObject_CallFunction((PyObject *)deque_type, "N",
+                                            PyObject_CallFunction((PyObject *)&PyRange_Type, "i", BLOCK_ITEMS));
     const Deque *fields = (Deque *)deque;
     DequeIter items;
     bool ok = deque != NULL && deque_type->tp_basicsize >= (Py_ssize_t)sizeof(Deque) && Py_SIZE(deque) == BLOCK_ITEMS
@@ -127,7 +129,11 @@ bool native_check_internals(void) {
     static const struct {
         const char *name;
         bool (*passes)(void);
-    } checks[] = {{"deque", check_deque}, {"array", check_array}, {"bytearray", check_bytearray}, {"hash", check_hash}, {"int", check_zero}};
+    } checks[] = {{"deque", check_deque},
+                  {"array", check_array},
+                  {"bytearray", check_bytearray},
+                  {"hash", check_hash},
+                  {"int", check_zero}};
     for (size_t i = 0; i < Py_ARRAY_LENGTH(checks); i++) {
         if (!checks[i].passes()) {
             PyErr_Format(PyExc_ImportError, "this Python's %s implementation failed the self-check", checks[i].name);

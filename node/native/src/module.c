@@ -83,7 +83,8 @@ typedef struct {
 } ClassEntry;
 
 #define SLOT_NAME(name) #name,
-#define DEFINE_SLOT_NAMES(module, class_name, name, slots) static const char *const name##_slots[] = {slots(SLOT_NAME) NULL};
+#define DEFINE_SLOT_NAMES(module, class_name, name, slots) \
+    static const char *const name##_slots[] = {slots(SLOT_NAME) NULL};
 EACH_CLASS(DEFINE_SLOT_NAMES)
 
 #define CLASS_ENTRY(module, class_name, name, slots) \
@@ -140,7 +141,8 @@ static void bind_constant(PyObject *lookup, const ConstantEntry *entry) {
     } else if (entry->value != NULL && PyLong_CheckExact(value)) {
         *entry->value = PyLong_AsSsize_t(value);
     } else {
-        PyErr_Format(PyExc_TypeError, "%s.%s has the wrong type %s", entry->module, entry->name, Py_TYPE(value)->tp_name);
+        PyErr_Format(PyExc_TypeError, "%s.%s has the wrong type %s", entry->module, entry->name,
+                     Py_TYPE(value)->tp_name);
     }
     Py_DECREF(value);
 }
@@ -148,8 +150,10 @@ static void bind_constant(PyObject *lookup, const ConstantEntry *entry) {
 static void check_buffer_sizes(void) {
     if (constants.READ_CHUNK_BYTES > CHUNK_MAX_BYTES || constants.READ_CHUNK_LARGE_BYTES > CHUNK_LARGE_MAX_BYTES
         || constants.EVENTS_PER_POLL > EVENTS_MAX) {
-        PyErr_Format(PyExc_ValueError, "READ_CHUNK_BYTES, READ_CHUNK_LARGE_BYTES and EVENTS_PER_POLL must not exceed %d, %d "
-                     "and %d, the buffer sizes in native.h", CHUNK_MAX_BYTES, CHUNK_LARGE_MAX_BYTES, EVENTS_MAX);
+        PyErr_Format(PyExc_ValueError,
+                     "READ_CHUNK_BYTES, READ_CHUNK_LARGE_BYTES and EVENTS_PER_POLL must not exceed %d, %d "
+                     "and %d, the buffer sizes in native.h",
+                     CHUNK_MAX_BYTES, CHUNK_LARGE_MAX_BYTES, EVENTS_MAX);
     }
 }
 
@@ -168,7 +172,8 @@ static MethodEntry overrides[] = {EACH_OVERRIDE(OVERRIDE_ENTRY)}; /* in the orde
 static void check_called_method(const MethodEntry *entry) {
     PyTypeObject *type = *entry->type;
     if (type != NULL && !PyObject_HasAttrString((PyObject *)type, entry->definition.ml_name)) {
-        PyErr_Format(PyExc_TypeError, "%s.%s is called from C but does not exist", type->tp_name, entry->definition.ml_name);
+        PyErr_Format(PyExc_TypeError, "%s.%s is called from C but does not exist", type->tp_name,
+                     entry->definition.ml_name);
     }
 }
 
@@ -186,7 +191,8 @@ static PyObject *bind_override(MethodEntry *entry, PyObject *marked, PyObject **
     }
     int flags = entry->definition.ml_flags, count = ((PyCodeObject *)PyFunction_GetCode(method))->co_argcount - 1;
     if (flags == METH_FASTCALL ? count > FALLBACK_ARGS_MAX : count != (flags == METH_O)) {
-        return PyErr_Format(PyExc_TypeError, "%s does not accept the %d parameters of its Python method", c_name, count);
+        return PyErr_Format(PyExc_TypeError, "%s does not accept the %d parameters of its Python method", c_name,
+                            count);
     }
     *original = Py_NewRef(method);
     return PyDescr_NewMethod(type, &entry->definition);
@@ -244,7 +250,7 @@ static PyMethodDef functions[] = {
 };
 
 static struct PyModuleDef definition = {
-    PyModuleDef_HEAD_INIT,
+    .m_base = PyModuleDef_HEAD_INIT,
     .m_name = "_native",
     .m_doc = "The C extension of pyredis-cluster. See _native.pyi.",
     .m_size = -1,
@@ -252,16 +258,17 @@ static struct PyModuleDef definition = {
 };
 
 static PyMethodDef *const function_tables[] = {
-    native_bits_functions, native_compact_functions, native_crash_functions, native_defrag_functions, native_reply_functions,
-    native_geo_functions, native_hyperloglog_functions, native_rdb_read_functions, native_keyspace_functions, native_lua_functions,
-    native_lzf_functions, native_slab_functions, native_packed_functions, native_parse_functions, native_slot_functions,
-    native_sort_functions, native_stream_functions};
+    native_bits_functions,     native_compact_functions, native_crash_functions,       native_defrag_functions,
+    native_reply_functions,    native_geo_functions,     native_hyperloglog_functions, native_rdb_read_functions,
+    native_keyspace_functions, native_lua_functions,     native_lzf_functions,         native_slab_functions,
+    native_packed_functions,   native_parse_functions,   native_slot_functions,        native_sort_functions,
+    native_stream_functions};
 
 PyMODINIT_FUNC PyInit__native(void) {
     PyObject *module = make_constants() == 0 && native_check_internals() ? PyModule_Create(&definition) : NULL;
-    bool failed = module == NULL || PyType_Ready(&native_snapshot_type) < 0 || PyType_Ready(&native_compact_iterator_type) < 0
-        || PyModule_AddType(module, &native_compact_type) < 0 || PyModule_AddStringMacro(module, SOURCES_DIGEST) < 0
-        || PyModule_AddStringMacro(module, VERSION) < 0;
+    bool failed = module == NULL || PyType_Ready(&native_snapshot_type) < 0
+        || PyType_Ready(&native_compact_iterator_type) < 0 || PyModule_AddType(module, &native_compact_type) < 0
+        || PyModule_AddStringMacro(module, SOURCES_DIGEST) < 0 || PyModule_AddStringMacro(module, VERSION) < 0;
     for (size_t i = 0; !failed && i < Py_ARRAY_LENGTH(function_tables); i++) {
         failed = PyModule_AddFunctions(module, function_tables[i]) < 0;
     }

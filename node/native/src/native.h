@@ -33,7 +33,9 @@ EACH_CLASS(DECLARE_LAYOUT)
 
 /* Constants read from Python by `bind`. */
 #define DECLARE_CONSTANT(module, name) Py_ssize_t name;
-extern struct constants { EACH_CONSTANT(DECLARE_CONSTANT) } constants;
+extern struct constants {
+    EACH_CONSTANT(DECLARE_CONSTANT)
+} constants;
 #define DECLARE_TUPLE(module, name) extern PyObject *name;
 EACH_TUPLE(DECLARE_TUPLE)
 
@@ -64,7 +66,8 @@ static inline bool is_zero(PyObject *number) {
 
 /* Whether the client flags allow the fast path. Only the tracking flag may be set. */
 static inline bool has_no_special_flags(PyObject *flags) {
-    return is_zero(flags) || (flags != NULL && PyLong_CheckExact(flags) && PyLong_AsLong(flags) == constants.CLIENT_TRACKING);
+    return is_zero(flags)
+        || (flags != NULL && PyLong_CheckExact(flags) && PyLong_AsLong(flags) == constants.CLIENT_TRACKING);
 }
 
 static inline bool has_encoding(PyObject *encoding, const char *name) {
@@ -145,7 +148,7 @@ typedef struct {
     PyObject *key_object; /* NULL if the key is stored inline */
     ValueKind kind;
     uint32_t lru; /* LRU/LFU metadata (lru_lfu.c); 0 means none and takes no space */
-    Slice text; /* for KIND_STRING and KIND_PACKED */
+    Slice text;   /* for KIND_STRING and KIND_PACKED */
     union {
         double score;
         long long number;
@@ -215,7 +218,6 @@ bool native_lookup(PyObject *database, PyObject *key, Entry *entry, bool *fast_p
    if the fast path does not apply. */
 int native_put_packed(PyObject *database, PyObject *key, Slice packed, long long changes);
 
-
 /* Return the shard of an ExpiryIndex for a key's hash (borrowed), or NULL if it is not a CompactDict. */
 CompactDict *native_expiry_shard(PyObject *expires, Py_hash_t hash);
 
@@ -258,10 +260,12 @@ CompactDict *native_compact_for_key(PyObject *mapping, PyObject *key);
 PyObject *native_mapping_get(PyObject *mapping, PyObject *key, bool *fast_path);
 
 /* mapping[key] = value. Arguments and result are those of native_compact_store. */
-int native_mapping_put(PyObject *mapping, PyObject *key, PyObject *value, bool strings_only, PyObject **before, bool *fast_path);
+int native_mapping_put(PyObject *mapping, PyObject *key, PyObject *value, bool strings_only, PyObject **before,
+                       bool *fast_path);
 
 /* The same with a prepared entry, for a CompactDict or Table only. */
-int native_mapping_store(PyObject *mapping, PyObject *key, const Entry *entry, bool strings_only, PyObject **before, bool *fast_path);
+int native_mapping_store(PyObject *mapping, PyObject *key, const Entry *entry, bool strings_only, PyObject **before,
+                         bool *fast_path);
 
 /* Whether one more entry fits without converting a dict to a Table. */
 static inline bool native_mapping_has_capacity(PyObject *mapping) {
@@ -355,9 +359,9 @@ int native_begin_large(PyObject *parser, const char *data, Py_ssize_t size);
 bool native_has_large(PyObject *parser);
 
 typedef struct {
-    Py_ssize_t size;   /* result of readv */
+    Py_ssize_t size;        /* result of readv */
     Py_ssize_t extra_bytes; /* number of bytes after the argument, stored in `chunk` */
-    PyObject *command; /* the completed command, or NULL */
+    PyObject *command;      /* the completed command, or NULL */
 } LargeRead;
 
 int native_receive_large(PyObject *parser, int fd, char *chunk, Py_ssize_t chunk_bytes, LargeRead *received);
@@ -384,8 +388,8 @@ extern _Thread_local Iteration *native_iteration;
 bool native_accepts_arity(PyObject *command, Py_ssize_t count);
 
 /* Report a slow command or a large reply to the command logs. */
-int native_log_slow_command(PyObject *dispatcher, PyObject *client, PyObject *command, PyObject *args, long long took_ns,
-                     PyObject *reply);
+int native_log_slow_command(PyObject *dispatcher, PyObject *client, PyObject *command, PyObject *args,
+                            long long took_ns, PyObject *reply);
 
 /* Whether an observer such as MONITOR must see every command. Only Python notifies observers. */
 bool native_is_observed(PyObject *dispatcher);
@@ -448,8 +452,8 @@ PyObject *native_script_call(PyObject *runner, PyObject *args, bool *is_encoded)
 
 /* Run a Lua function with the keys and arguments in `args`, from index `first`. Returns the RESP reply, or a tuple that
    describes an error. */
-PyObject *native_start_script(PyObject *engine, PyObject *function, bool is_eval, long resp, Py_ssize_t keys, PyObject *args,
-                       Py_ssize_t first);
+PyObject *native_start_script(PyObject *engine, PyObject *function, bool is_eval, long resp, Py_ssize_t keys,
+                              PyObject *args, Py_ssize_t first);
 
 /* Whether native_start_script can be used, and the arguments fit within Lua's memory limit. */
 bool native_can_start_script(PyObject *engine, PyObject *args, Py_ssize_t first);

@@ -47,8 +47,8 @@
 #define ACCESSES_SLOTS(X) X(clock) X(decay_minutes) X(kind) X(log_factor) X(tracks_reads)
 #define BACKLOG_SLOTS(X) X(_block_bytes) X(_on_data) X(_starts) X(_tail) X(quiet)
 #define CLIENT_SLOTS(X) \
-    X(command) X(connection) X(db) X(flags) X(last_command) X(last_interaction_ms) X(out) X(blocked) X(propagated) X(pushed) \
-    X(backend) X(replica) X(resp) X(running) X(silent) X(tracking) X(user) X(waiting_offset)
+    X(command) X(connection) X(db) X(flags) X(last_command) X(last_interaction_ms) X(out) X(blocked) X(propagated) \
+    X(pushed) X(backend) X(replica) X(resp) X(running) X(silent) X(tracking) X(user) X(waiting_offset)
 #define CLOCK_SLOTS(X) X(now_ms)
 #define COMMAND_SLOTS(X) \
     X(args_max) X(args_min) X(calls) X(event) X(function) X(check_mask) X(is_write) X(key_count) X(key_first) X(key_last) \
@@ -56,8 +56,9 @@
 #define CONNECTION_SLOTS(X) \
     X(client) X(clock) X(close_after_reply) X(closed) X(dispatcher) X(fd) X(messages) X(parser) X(queued) X(reactor) \
     X(batch_commands) X(sock) X(stats) X(writing)
-#define DATABASE_SLOTS(X) X(accesses) X(blocked) X(expires) X(pinned_slot) X(index) X(keyspace) X(listener) X(served) X(size) \
-    X(slots) X(watched)
+#define DATABASE_SLOTS(X) \
+    X(accesses) X(blocked) X(expires) X(pinned_slot) X(index) X(keyspace) X(listener) X(served) X(size) X(slots) \
+    X(watched)
 #define DISPATCHER_SLOTS(X) \
     X(by_name) X(caller) X(check_mask) X(journal) X(keyspace) X(observers) X(reply_max_bytes) X(slow_ns) X(tracking)
 #define ENGINE_SLOTS(X) X(_host) X(_interpreter) X(_memory_max_bytes)
@@ -82,8 +83,8 @@
 #define STREAM_VALUE_SLOTS(X) X(_blocks) X(entries_added) X(last_id) X(length)
 #define STREAM_SLOTS(X) X(_client) X(_dispatcher) X(_open) X(_unusual)
 #define RUNNER_SLOTS(X) \
-    X(_busy) X(_client) X(_dispatcher) X(_engine) X(_keeps_slot) X(_killed) X(_no_flags) X(_plain) X(_read_only) X(_slot) \
-    X(_started_ns) X(_started_us) X(_wrote) X(args) X(caller) X(name)
+    X(_busy) X(_client) X(_dispatcher) X(_engine) X(_keeps_slot) X(_killed) X(_no_flags) X(_plain) X(_read_only) \
+    X(_slot) X(_started_ns) X(_started_us) X(_wrote) X(args) X(caller) X(name)
 #define HASH_SLOTS(X) X(encoding) X(fields)
 #define SCORE_INDEX_SLOTS(X) X(_max_members) X(_max_scores) X(_members) X(_scores) X(_size) X(_tree)
 #define SET_SLOTS(X) X(encoding) X(entries)
@@ -94,8 +95,8 @@
 #define SNAPSHOT_READER_SLOTS(X) X(_buffer) X(_database) X(_expiry_ms) X(_position) X(_thresholds)
 #define STATS_SLOTS(X) X(net_input_bytes) X(net_output_bytes) X(reads_processed)
 
-/* X(class alias, C function, calling convention): the C functions that override methods. Which method each one overrides
-   is declared in Python, with `@overridden_in_c("database_lookup_read")`. */
+/* X(class alias, C function, calling convention): the C functions that override methods. Which method each one
+   overrides is declared in Python, with `@overridden_in_c("database_lookup_read")`. */
 #define EACH_OVERRIDE(X) \
     X(accesses, accesses__get, FASTCALL) \
     X(accesses, accesses__put, FASTCALL) \

@@ -25,10 +25,10 @@ typedef enum { SPAN_DIRTY, SPAN_CLEAN, SPAN_USED } SpanState;
 
 /* A run of pages. A span in use is either one large block or a slab of equal-sized blocks. */
 typedef struct Span {
-    void *free_block;     /* head of the slab's free list */
+    void *free_block; /* head of the slab's free list */
     uint32_t block_bytes;
     uint16_t used, blocks;
-    struct Span **bin;    /* the list that holds this slab while it has free blocks; NULL for a large block */
+    struct Span **bin; /* the list that holds this slab while it has free blocks; NULL for a large block */
     struct Span *next, *previous;
     uint32_t first, count; /* in pages */
     SpanState state;
@@ -108,7 +108,7 @@ void native_purge_for(size_t size);
 /* Whether a block is in a sparse slab. Counts a defragmentation hit or miss. */
 bool native_should_move(const void *block);
 
-/* Move a block from PyMem_Malloc out of a sparse slab, and return its address. The caller holds the only pointer to it. */
+/* Move a block from PyMem_Malloc out of a sparse slab and return its address. No other pointer to it may exist. */
 void *native_defrag_block(void *block);
 
 /* Push `object` onto the walk's stack if it can contain a CompactDict. */

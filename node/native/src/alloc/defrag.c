@@ -12,7 +12,8 @@ static bool is_container(PyObject *object) {
 }
 
 void native_defrag_later(PyObject *pending, PyObject *object) {
-    bool is_hash = object != NULL && PyObject_TypeCheck(object, hash_layout.type); /* including hashes with field TTLs */
+    bool is_hash =
+        object != NULL && PyObject_TypeCheck(object, hash_layout.type); /* including hashes with field TTLs */
     PyObject *mapping = is_hash ? FIELD(object, hash, fields) : native_collection_mapping(object);
     object = is_compact(mapping) || IS(mapping, table) ? mapping : object;
     if (object == NULL || !is_container(object) || (is_compact(object) && ((CompactDict *)object)->size == 0)) {
@@ -27,7 +28,8 @@ void native_defrag_later(PyObject *pending, PyObject *object) {
 
 /* Return list[at] or NULL. Lazy freeing may have emptied the list since the last step. */
 static PyObject *get_item(PyObject *list, size_t at) {
-    return list != NULL && PyList_CheckExact(list) && at < (size_t)PyList_GET_SIZE(list) ? PyList_GET_ITEM(list, at) : NULL;
+    return list != NULL && PyList_CheckExact(list) && at < (size_t)PyList_GET_SIZE(list) ? PyList_GET_ITEM(list, at)
+                                                                                         : NULL;
 }
 
 /* Queue the child at `*at` and advance. Returns false if there are no more. */

@@ -16,8 +16,8 @@
 
 struct pages native_pages;
 
-static size_t page_count;      /* pages made writable so far */
-static Span *records, *spare;  /* span records (one reserved per page), and their free list */
+static size_t page_count;     /* pages made writable so far */
+static Span *records, *spare; /* span records (one reserved per page), and their free list */
 static size_t record_count;
 
 /* Free spans by state and size class, and a bitmap of the non-empty lists. */
@@ -33,7 +33,8 @@ bool native_reserve_pages(void) {
     size_t count = RESERVED_FACTOR * pages_for((machine.totalram + machine.totalswap) * machine.mem_unit);
     count = count < UINT32_MAX ? count : UINT32_MAX;
     size_t size = bytes_of(count), map_bytes = bytes_of(pages_for(count * sizeof(Span *)));
-    char *base = mmap(NULL, size + map_bytes + count * sizeof(Span), PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
+    char *base = mmap(NULL, size + map_bytes + count * sizeof(Span), PROT_NONE,
+                      MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
     if (base == MAP_FAILED) {
         return false;
     }

@@ -131,7 +131,8 @@ void *native_defrag_block(void *block) {
 static __attribute__((noinline)) void *take_large(Domain *domain, size_t size, bool zeroed) {
     if (size >= HUGE_BYTES) {
         native_purge_for(size);
-        return zeroed ? domain->previous.calloc(domain->previous.ctx, 1, size) : domain->previous.malloc(domain->previous.ctx, size);
+        return zeroed ? domain->previous.calloc(domain->previous.ctx, 1, size)
+                      : domain->previous.malloc(domain->previous.ctx, size);
     }
     Span *span = native_take_span(pages_for(size), zeroed);
     if (span == NULL) {
@@ -242,7 +243,8 @@ static void install(PyMemAllocatorDomain name, Domain *domain) {
 static PyObject *install_allocator(PyObject *module, PyObject *ignored) {
     if (native_pages.base == NULL && native_reserve_pages()) {
         PyMem_GetAllocator(PYMEM_DOMAIN_RAW, &raw);
-        PyMem_SetAllocator(PYMEM_DOMAIN_RAW, &(PyMemAllocatorEx){raw.ctx, raw_malloc, raw_calloc, raw_realloc, raw_free});
+        PyMem_SetAllocator(PYMEM_DOMAIN_RAW,
+                           &(PyMemAllocatorEx){raw.ctx, raw_malloc, raw_calloc, raw_realloc, raw_free});
         install(PYMEM_DOMAIN_OBJ, &objects);
         install(PYMEM_DOMAIN_MEM, &buffers);
     }
@@ -254,8 +256,9 @@ static PyObject *allocated(PyObject *module, PyObject *ignored) {
 }
 
 static PyObject *allocator_stats(PyObject *module, PyObject *ignored) {
-    return Py_BuildValue("nnnnn", (Py_ssize_t)(native_pages.active_bytes - allocated_bytes), (Py_ssize_t)native_pages.dirty_bytes,
-                         (Py_ssize_t)hits, (Py_ssize_t)misses, (Py_ssize_t)moved_bytes);
+    return Py_BuildValue("nnnnn", (Py_ssize_t)(native_pages.active_bytes - allocated_bytes),
+                         (Py_ssize_t)native_pages.dirty_bytes, (Py_ssize_t)hits, (Py_ssize_t)misses,
+                         (Py_ssize_t)moved_bytes);
 }
 
 static PyObject *block_bytes(PyObject *module, PyObject *size_bytes) {

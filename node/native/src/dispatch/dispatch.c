@@ -9,9 +9,9 @@
 typedef struct {
     PyObject *dispatcher, *client, *keyspace, *journal, *out;
     PyObject *user, *commands; /* owned: the client's user, and that user's command table or NULL */
-    const char *served; /* one flag per hash slot; NULL outside cluster mode */
-    PyObject *measured;    /* borrowed: the command whose statistics are being accumulated, or NULL */
-    Py_ssize_t counted; /* its completed calls */
+    const char *served;        /* one flag per hash slot; NULL outside cluster mode */
+    PyObject *measured;        /* borrowed: the command whose statistics are being accumulated, or NULL */
+    Py_ssize_t counted;        /* its completed calls */
     Py_ssize_t done;
     long long spent_ns; /* their total duration */
     long long began;    /* start of the current command, in nanoseconds */
@@ -100,8 +100,8 @@ static int switch_measured(Batch *batch, PyObject *command) {
     return 0;
 }
 
-int native_log_slow_command(PyObject *dispatcher, PyObject *client, PyObject *command, PyObject *args, long long took_ns,
-                     PyObject *reply) {
+int native_log_slow_command(PyObject *dispatcher, PyObject *client, PyObject *command, PyObject *args,
+                            long long took_ns, PyObject *reply) {
     PyObject *took = PyLong_FromLongLong(took_ns);
     PyObject *stack[] = {dispatcher, client, command, args, took, reply};
     PyObject *returned = took == NULL ? NULL : PyObject_VectorcallMethod(name_log_slow_command, stack, 6, NULL);
@@ -239,7 +239,8 @@ static int step(Batch *batch, PyObject *args) {
     Py_XINCREF(dirty); /* so that no other int can reuse its address */
     PyObject *command = PyList_CheckExact(args) && PyList_GET_SIZE(args) > 0 ? lookup_command(batch, args) : NULL;
     PyObject *reply = command == NULL ? admit(batch, args) : call(batch, command, args);
-    if (reply != NULL && command != NULL && !is_zero(FIELD(batch->client, client, flags)) && batch->measured == command) {
+    if (reply != NULL && command != NULL && !is_zero(FIELD(batch->client, client, flags))
+        && batch->measured == command) {
         reply = track_keys(batch, args, reply);
     }
     if (reply == NULL) {
@@ -248,7 +249,8 @@ static int step(Batch *batch, PyObject *args) {
     }
     batch->done++;
     int result = 0;
-    if (native_is_changed(FIELD(batch->keyspace, keyspace, dirty), dirty) && batch->measured != NULL && needs_propagation(batch)) {
+    if (native_is_changed(FIELD(batch->keyspace, keyspace, dirty), dirty) && batch->measured != NULL
+        && needs_propagation(batch)) {
         PyObject *returned = native_propagate(batch->dispatcher, batch->client, args);
         result = returned == NULL ? -1 : 0;
         Py_XDECREF(returned);
@@ -261,7 +263,9 @@ static int step(Batch *batch, PyObject *args) {
         if (PyBytes_GET_SIZE(reply) != 0) {
             result = native_append(batch->out, PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply));
         } else {
-            result = (int_or(FIELD(batch->client, client, flags), 0) & (constants.CLIENT_BLOCKED | constants.CLIENT_CLOSING)) != 0;
+            result =
+                (int_or(FIELD(batch->client, client, flags), 0) & (constants.CLIENT_BLOCKED | constants.CLIENT_CLOSING))
+                != 0;
         }
     }
     Py_DECREF(reply);
@@ -289,7 +293,9 @@ static const char *served_slots(PyObject *client) {
     if (served == Py_None) {
         return NULL;
     }
-    return PyByteArray_CheckExact(served) && PyByteArray_GET_SIZE(served) == sizeof no_slots ? PyByteArray_AS_STRING(served) : no_slots;
+    return PyByteArray_CheckExact(served) && PyByteArray_GET_SIZE(served) == sizeof no_slots
+        ? PyByteArray_AS_STRING(served)
+        : no_slots;
 }
 
 Py_ssize_t native_run(PyObject *dispatcher, PyObject *client, PyObject *commands) {
@@ -367,7 +373,8 @@ PyObject *dispatcher_call(PyObject *self, PyObject *const *args, Py_ssize_t coun
         || native_is_observed(self) || (int_or(FIELD(client, client, flags), 0) & constants.CLIENT_TRACKING)) {
         return native_fallback_args(ORIGINAL(dispatcher_call), self, args, count);
     }
-    PyObject *outer = FIELD(client, client, command), *outer_caller = FIELD(self, dispatcher, caller); /* owned until restored below */
+    PyObject *outer = FIELD(client, client, command),
+             *outer_caller = FIELD(self, dispatcher, caller); /* owned until restored below */
     FIELD(client, client, command) = Py_NewRef(command);
     FIELD(self, dispatcher, caller) = Py_NewRef(client);
     PyObject *dirty = Py_XNewRef(FIELD(batch.keyspace, keyspace, dirty));
@@ -376,7 +383,8 @@ PyObject *dispatcher_call(PyObject *self, PyObject *const *args, Py_ssize_t coun
     if (reply == NULL) {
         reply = native_error_reply(self, client, command, args[2]);
     }
-    if (reply != NULL && native_is_changed(FIELD(batch.keyspace, keyspace, dirty), dirty) && needs_propagation(&batch)) {
+    if (reply != NULL && native_is_changed(FIELD(batch.keyspace, keyspace, dirty), dirty)
+        && needs_propagation(&batch)) {
         PyObject *returned = native_propagate(self, client, args[2]);
         Py_XDECREF(returned);
         if (returned == NULL) {
@@ -416,13 +424,15 @@ static PyObject *lookup_script_command(PyObject *runner, PyObject *args) {
     const char *served = served_slots(client);
     PyObject *command = commands != NULL ? PyDict_GetItemWithError(commands, PyList_GET_ITEM(args, 0)) : NULL;
     if (!IS(command, command) || FIELD(command, command, scriptable) != Py_True
-        || !native_accepts_arity(command, PyList_GET_SIZE(args)) || !may_use_keys(user, command, args) || is_large(args)) {
+        || !native_accepts_arity(command, PyList_GET_SIZE(args)) || !may_use_keys(user, command, args)
+        || is_large(args)) {
         PyErr_Clear();
         return NULL;
     }
     if (served != NULL && (int_or(FIELD(command, command, check_mask), 0) & constants.CHECK_KEYS)) {
         int slot = slot_of(command, args);
-        bool is_allowed = FIELD(runner, runner, _keeps_slot) == Py_False || int_or(FIELD(runner, runner, _slot), -1) == slot;
+        bool is_allowed =
+            FIELD(runner, runner, _keeps_slot) == Py_False || int_or(FIELD(runner, runner, _slot), -1) == slot;
         return slot >= 0 && served[slot] && is_allowed ? command : NULL;
     }
     return command;

@@ -38,8 +38,8 @@ static PyObject *command_to_propagate(PyObject *client, PyObject *args) {
     if (entry == Py_None) {
         entry = args;
     } else {
-        entry = entry != NULL && PyList_CheckExact(entry) && PyList_GET_SIZE(entry) == 1 ? PyList_GET_ITEM(entry, 0)
-                                                                                        : NULL;
+        entry =
+            entry != NULL && PyList_CheckExact(entry) && PyList_GET_SIZE(entry) == 1 ? PyList_GET_ITEM(entry, 0) : NULL;
     }
     return entry != NULL && PyList_CheckExact(entry) ? entry : NULL;
 }

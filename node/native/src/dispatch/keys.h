@@ -99,7 +99,8 @@ static inline bool matches(const char *pattern, Py_ssize_t pattern_size, const c
 static inline bool matches_any(PyObject *key, PyObject *patterns) {
     for (Py_ssize_t i = 0; i < PyTuple_GET_SIZE(patterns); i++) {
         PyObject *pattern = PyTuple_GET_ITEM(patterns, i);
-        if (matches(PyBytes_AS_STRING(pattern), PyBytes_GET_SIZE(pattern), PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))) {
+        if (matches(PyBytes_AS_STRING(pattern), PyBytes_GET_SIZE(pattern), PyBytes_AS_STRING(key),
+                    PyBytes_GET_SIZE(key))) {
             return true;
         }
     }
@@ -121,10 +122,12 @@ static inline PyObject *commands_of(PyObject *client) {
 
 /* Whether the user's key patterns clearly allow the command (node/security/user.py). If not, Python decides. */
 static inline bool may_use_keys(PyObject *user, PyObject *command, PyObject *args) {
-    if (FIELD(user, user, writes) == Py_None || !(int_or(FIELD(command, command, check_mask), -1) & constants.CHECK_KEYS)) {
+    if (FIELD(user, user, writes) == Py_None
+        || !(int_or(FIELD(command, command, check_mask), -1) & constants.CHECK_KEYS)) {
         return true;
     }
-    PyObject *patterns = FIELD(command, command, is_write) == Py_True ? FIELD(user, user, writes) : FIELD(user, user, reads);
+    PyObject *patterns =
+        FIELD(command, command, is_write) == Py_True ? FIELD(user, user, writes) : FIELD(user, user, reads);
     if (patterns == Py_None) {
         return true;
     }

@@ -36,7 +36,8 @@ static Py_ssize_t begin(PyObject *database, PyObject *const *keys, Py_ssize_t gi
     for (Py_ssize_t i = 0; i < given; i++) {
         if (PyBytes_CheckExact(keys[i])) {
             count = add(lookups, count, keys[i], native_slot_item(database, keys[i]));
-            count = add(lookups, count, keys[i], has_ttls ? (PyObject *)native_expiry_shard(expires, PyObject_Hash(keys[i])) : NULL);
+            count = add(lookups, count, keys[i],
+                        has_ttls ? (PyObject *)native_expiry_shard(expires, PyObject_Hash(keys[i])) : NULL);
         }
     }
     return count;
@@ -59,7 +60,8 @@ static void find_cells(Lookup *lookups, Py_ssize_t count) {
 
 static void find_blocks(Lookup *lookups, Py_ssize_t count) {
     for (Py_ssize_t i = 0; i < count; i++) {
-        const char *block = !is_compact(lookups[i].mapping) ? NULL
+        const char *block = !is_compact(lookups[i].mapping)
+            ? NULL
             : native_compact_block((CompactDict *)lookups[i].mapping, PyObject_Hash(lookups[i].key));
         if (block != NULL) {
             fetch(block);

@@ -15,19 +15,22 @@ static bool is_empty(PyObject *container) {
 static bool can_append_directly(PyObject *client, Py_ssize_t size) {
     PyObject *connection = FIELD(client, client, connection), *flags = FIELD(client, client, flags);
     if (!IS(connection, connection) || FIELD(connection, connection, closed) != Py_False
-        || FIELD(client, client, backend) != Py_None
-        || FIELD(connection, connection, writing) != Py_False || size > constants.MESSAGE_COPIED_MAX_BYTES) {
+        || FIELD(client, client, backend) != Py_None || FIELD(connection, connection, writing) != Py_False
+        || size > constants.MESSAGE_COPIED_MAX_BYTES) {
         return false;
     }
-    bool must_defer = FIELD(client, client, running) != Py_False && (PyLong_AsLong(flags) & constants.CLIENT_RECEIVES_PUSHES);
+    bool must_defer =
+        FIELD(client, client, running) != Py_False && (PyLong_AsLong(flags) & constants.CLIENT_RECEIVES_PUSHES);
     PyObject *out = FIELD(client, client, out), *reactor = FIELD(connection, connection, reactor);
-    return !must_defer && out != NULL && PyByteArray_CheckExact(out) && PyObject_Size(FIELD(connection, connection, messages)) == 0
-        && IS(reactor, reactor) && FIELD(reactor, reactor, _working) == Py_True;
+    return !must_defer && out != NULL && PyByteArray_CheckExact(out)
+        && PyObject_Size(FIELD(connection, connection, messages)) == 0 && IS(reactor, reactor)
+        && FIELD(reactor, reactor, _working) == Py_True;
 }
 
 /* Return the message as a RESP3 push (borrowed). It is created once and cached in `*pushed`. */
 static PyObject *as_push(PyObject *message, PyObject **pushed) {
-    if (*pushed == NULL && (*pushed = PyBytes_FromStringAndSize(PyBytes_AS_STRING(message), PyBytes_GET_SIZE(message))) != NULL) {
+    if (*pushed == NULL
+        && (*pushed = PyBytes_FromStringAndSize(PyBytes_AS_STRING(message), PyBytes_GET_SIZE(message))) != NULL) {
         PyBytes_AS_STRING(*pushed)[0] = '>';
     }
     return *pushed;
@@ -77,7 +80,8 @@ PyObject *pubsub__deliver(PyObject *self, PyObject *const *args, Py_ssize_t coun
 }
 
 /* Send a message to the subscribers of `name`, and return their number. */
-static Py_ssize_t deliver_to(PyObject *self, PyObject *topic, PyObject *name, PyObject *const *words, Py_ssize_t count) {
+static Py_ssize_t deliver_to(PyObject *self, PyObject *topic, PyObject *name, PyObject *const *words,
+                             Py_ssize_t count) {
     PyObject *subscribers = PyDict_GET_SIZE(topic) == 0 ? NULL : PyDict_GetItemWithError(topic, name);
     if (subscribers == NULL) {
         return PyErr_Occurred() ? -1 : 0;
@@ -166,10 +170,12 @@ static int notify(PyObject *self, PyObject *database, PyObject *key, PyObject *e
         return wanted;
     }
     PyObject *pubsub = FIELD(self, keyspace_events, _pubsub), *index = FIELD(database, database, index);
-    if (FIELD(self, keyspace_events, _by_key) == Py_True && publish_event(pubsub, "__keyspace@", index, key, event) < 0) {
+    if (FIELD(self, keyspace_events, _by_key) == Py_True
+        && publish_event(pubsub, "__keyspace@", index, key, event) < 0) {
         return -1;
     }
-    return FIELD(self, keyspace_events, _by_event) == Py_True ? publish_event(pubsub, "__keyevent@", index, event, key) : 0;
+    return FIELD(self, keyspace_events, _by_event) == Py_True ? publish_event(pubsub, "__keyevent@", index, event, key)
+                                                              : 0;
 }
 
 PyObject *keyspace_events_changed(PyObject *self, PyObject *const *args, Py_ssize_t count) {
@@ -205,7 +211,7 @@ PyObject *database__notify_listeners(PyObject *self, PyObject *const *args, Py_s
         PyObject *stack[] = {PyTuple_GET_ITEM(observers, i), self, args[0], args[1], args[2]};
         Py_DECREF(returned);
         returned = IS(stack[0], keyspace_events) ? keyspace_events_changed(stack[0], stack + 1, 4)
-                                             : PyObject_VectorcallMethod(name_changed, stack, 5, NULL);
+                                                 : PyObject_VectorcallMethod(name_changed, stack, 5, NULL);
     }
     Py_DECREF(observers);
     return returned;

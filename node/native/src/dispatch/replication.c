@@ -14,10 +14,10 @@ static PyObject *drained_connection(PyObject *self) {
     PyObject *connection = IS(client, client) ? FIELD(client, client, connection) : NULL;
     PyObject *out = IS(connection, connection) ? FIELD(client, client, out) : NULL;
     return out != NULL && PyByteArray_CheckExact(out) && PyByteArray_GET_SIZE(out) == 0
-            && FIELD(self, replica_link, streaming) == Py_True
-            && FIELD(connection, connection, closed) == Py_False
+            && FIELD(self, replica_link, streaming) == Py_True && FIELD(connection, connection, closed) == Py_False
             && IS(FIELD(connection, connection, stats), stats)
-        ? connection : NULL;
+        ? connection
+        : NULL;
 }
 
 /* Return the position of a replication offset in the backlog's last block, or -1. Never raises. */

@@ -97,7 +97,8 @@ static char *put_size(char *at, size_t size, size_t is_long) {
 static void write_block(void *block, const Entry *entry) {
     size_t key = key_bytes(entry), value = (size_t)entry->text.size;
     Header header = {(unsigned char)(entry->kind | (entry->key_object != NULL ? KEY_IS_OBJECT : 0)),
-                     (unsigned char)(key < KEY_LONG ? key : KEY_LONG), (uint16_t)(value < VALUE_LONG ? value : VALUE_LONG)};
+                     (unsigned char)(key < KEY_LONG ? key : KEY_LONG),
+                     (uint16_t)(value < VALUE_LONG ? value : VALUE_LONG)};
     if (entry->lru != 0) {
         header.kind |= HAS_LRU;
         memcpy((char *)block + sizeof header, &entry->lru, sizeof entry->lru);
@@ -157,23 +158,18 @@ void native_describe(PyObject *value, Entry *entry) {
 
 PyObject *native_value_of(const Entry *entry) {
     switch (entry->kind) {
-    case KIND_STRING:
-        return PyBytes_FromStringAndSize(entry->text.data, entry->text.size);
-    case KIND_PACKED:
-        return PyUnicode_DecodeLatin1(entry->text.data, entry->text.size, NULL);
-    case KIND_SCORE:
-        return PyFloat_FromDouble(entry->score);
-    case KIND_INTEGER:
-        return PyLong_FromLongLong(entry->number);
-    case KIND_NONE:
-        return Py_NewRef(Py_None);
-    default:
-        return Py_NewRef(entry->object);
+    case KIND_STRING: return PyBytes_FromStringAndSize(entry->text.data, entry->text.size);
+    case KIND_PACKED: return PyUnicode_DecodeLatin1(entry->text.data, entry->text.size, NULL);
+    case KIND_SCORE: return PyFloat_FromDouble(entry->score);
+    case KIND_INTEGER: return PyLong_FromLongLong(entry->number);
+    case KIND_NONE: return Py_NewRef(Py_None);
+    default: return Py_NewRef(entry->object);
     }
 }
 
 PyObject *native_key_of(const Entry *entry) {
-    return entry->key_object != NULL ? Py_NewRef(entry->key_object) : PyBytes_FromStringAndSize(entry->key.data, entry->key.size);
+    return entry->key_object != NULL ? Py_NewRef(entry->key_object)
+                                     : PyBytes_FromStringAndSize(entry->key.data, entry->key.size);
 }
 
 /* -- Lookup */
@@ -503,7 +499,8 @@ static int assign(PyObject *self, PyObject *key, PyObject *value) {
     }
     if (value != NULL) {
         Entry entry = native_entry_of(key, value);
-        return native_compact_store((CompactDict *)self, PyObject_Hash(key), &entry, false, NULL) == PUT_FAILED ? -1 : 0;
+        return native_compact_store((CompactDict *)self, PyObject_Hash(key), &entry, false, NULL) == PUT_FAILED ? -1
+                                                                                                                : 0;
     }
     if (!native_compact_remove((CompactDict *)self, key)) {
         PyErr_SetObject(PyExc_KeyError, key);
@@ -514,7 +511,8 @@ static int assign(PyObject *self, PyObject *key, PyObject *value) {
 
 static int contains(PyObject *self, PyObject *key) {
     Entry entry;
-    return PyBytes_CheckExact(key) && native_compact_find((CompactDict *)self, slice_of(key), PyObject_Hash(key), &entry);
+    return PyBytes_CheckExact(key)
+        && native_compact_find((CompactDict *)self, slice_of(key), PyObject_Hash(key), &entry);
 }
 
 static Py_ssize_t length(PyObject *self) {
@@ -589,7 +587,7 @@ static PyObject *iterator_next(Iterator *self) {
 }
 
 PyTypeObject native_compact_iterator_type = {
-    PyVarObject_HEAD_INIT(NULL, 0)
+    .ob_base = {PyObject_HEAD_INIT(NULL) 0},
     .tp_name = "pyredis_cluster.node.native._native.CompactDictIterator",
     .tp_basicsize = sizeof(Iterator),
     .tp_dealloc = (destructor)free_iterator,
@@ -666,7 +664,9 @@ static PyObject *entry_bytes(PyObject *module, PyObject *const *args, Py_ssize_t
     Entry entry = native_entry_of(args[0], args[1]);
     size_t size = block_size(&entry) + sizeof(uint64_t) + sizeof(uint64_t) / ENTRIES_PER_SPARE_CELL;
     PyObject *value_size = entry.kind == KIND_OBJECT ? PyObject_CallMethod(args[1], "__sizeof__", NULL) : NULL;
-    size += entry.key_object == NULL ? 0 : ((size_t)entry.key.size + sizeof(PyBytesObject) + STEP_BYTES - 1) / STEP_BYTES * STEP_BYTES;
+    size += entry.key_object == NULL
+        ? 0
+        : ((size_t)entry.key.size + sizeof(PyBytesObject) + STEP_BYTES - 1) / STEP_BYTES * STEP_BYTES;
     size += value_size == NULL ? 0 : (PyLong_AsSize_t(value_size) + STEP_BYTES - 1) / STEP_BYTES * STEP_BYTES;
     Py_XDECREF(value_size);
     return PyErr_Occurred() ? NULL : PyLong_FromSize_t(size);
@@ -691,7 +691,7 @@ static PyMethodDef methods[] = {
 };
 
 PyTypeObject native_compact_type = {
-    PyVarObject_HEAD_INIT(NULL, 0)
+    .ob_base = {PyObject_HEAD_INIT(NULL) 0},
     .tp_name = "pyredis_cluster.node.native._native.CompactDict",
     .tp_basicsize = sizeof(CompactDict),
     .tp_dealloc = free_dict,

@@ -109,7 +109,8 @@ PyObject *expiry_set(PyObject *self, PyObject *const *args, Py_ssize_t count) {
             return native_fallback(ORIGINAL(expiry_set), self, key, args[1]);
         }
         failed = store_entry(self, key, when_ms, 0) < 0 || enter_bucket(bucket, key) < 0 ? -1
-            : ttl == TTL_SET ? leave_bucket(self, key, bucket_number(entry)) : native_add(&FIELD(self, expiry, count), 1);
+            : ttl == TTL_SET ? leave_bucket(self, key, bucket_number(entry))
+                             : native_add(&FIELD(self, expiry, count), 1);
     }
     if (failed < 0) {
         return NULL;
@@ -119,7 +120,8 @@ PyObject *expiry_set(PyObject *self, PyObject *const *args, Py_ssize_t count) {
 
 int native_remove_expiry(PyObject *expires, PyObject *key) {
     long long entry;
-    TtlStatus ttl = PyBytes_CheckExact(key) ? entry_of(expires, slice_of(key), PyObject_Hash(key), &entry) : TTL_UNKNOWN;
+    TtlStatus ttl =
+        PyBytes_CheckExact(key) ? entry_of(expires, slice_of(key), PyObject_Hash(key), &entry) : TTL_UNKNOWN;
     if (ttl == TTL_UNKNOWN) {
         PyObject *had = native_fallback(ORIGINAL(expiry_discard), expires, key, NULL);
         int result = had == NULL ? -1 : had == Py_True;
@@ -143,7 +145,8 @@ PyObject *expiry_discard(PyObject *self, PyObject *key) {
 
 PyObject *expiry_get(PyObject *self, PyObject *key) {
     long long when_ms;
-    TtlStatus ttl = PyBytes_CheckExact(key) ? native_get_expiry(self, slice_of(key), PyObject_Hash(key), &when_ms) : TTL_UNKNOWN;
+    TtlStatus ttl =
+        PyBytes_CheckExact(key) ? native_get_expiry(self, slice_of(key), PyObject_Hash(key), &when_ms) : TTL_UNKNOWN;
     if (ttl == TTL_UNKNOWN) {
         return native_fallback(ORIGINAL(expiry_get), self, key, NULL);
     }

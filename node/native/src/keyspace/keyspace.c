@@ -244,7 +244,9 @@ int native_put_packed(PyObject *database, PyObject *key, Slice packed, long long
         return 0;
     }
     PyObject *keyspace = FIELD(database, database, keyspace);
-    return finish_store(database, key, done, NULL) < 0 || native_add(&FIELD(keyspace, keyspace, dirty), changes - 1) < 0 ? -1 : 1;
+    return finish_store(database, key, done, NULL) < 0 || native_add(&FIELD(keyspace, keyspace, dirty), changes - 1) < 0
+        ? -1
+        : 1;
 }
 
 /* Store a string or packed collection. Only strings are overwritten here, because other values may need lazy
@@ -301,7 +303,8 @@ PyObject *database_delete(PyObject *self, PyObject *const *args, Py_ssize_t coun
         return native_fallback_args(ORIGINAL(database_delete), self, args, count);
     }
     PyObject *expires = FIELD(self, database, expires);
-    if (native_delete(native_slot_mapping(self, args[0]), args[0]) < 0 || native_add(&FIELD(self, database, size), -1) < 0
+    if (native_delete(native_slot_mapping(self, args[0]), args[0]) < 0
+        || native_add(&FIELD(self, database, size), -1) < 0
         || (!is_zero(FIELD(expires, expiry, count)) && native_remove_expiry(expires, args[0]) < 0)
         || signal_modified(self, args[0], false, NULL) < 0) {
         return NULL;
@@ -337,7 +340,8 @@ static PyObject *database_for(PyObject *databases, PyObject *entry) {
     }
     PyObject *value = PyTuple_GET_ITEM(entry, 2);
     Py_ssize_t index = PyLong_AsSsize_t(PyTuple_GET_ITEM(entry, 0));
-    bool is_simple = (PyBytes_CheckExact(value) || PyUnicode_CheckExact(value)) && index >= 0 && index < PyList_GET_SIZE(databases);
+    bool is_simple =
+        (PyBytes_CheckExact(value) || PyUnicode_CheckExact(value)) && index >= 0 && index < PyList_GET_SIZE(databases);
     PyObject *database = is_simple ? PyList_GET_ITEM(databases, index) : NULL;
     return IS(database, database) ? database : NULL;
 }

@@ -65,7 +65,8 @@ static bool locate(PyObject *accesses, PyObject *database, PyObject *key, KeyInf
 }
 
 static void put(const KeyInfo *info, uint32_t lru) {
-    native_compact_set_lru(info->keys, info->at, info->kind << constants.METADATA_BITS | (lru & (uint32_t)constants.METADATA_MAX));
+    native_compact_set_lru(info->keys, info->at,
+                           info->kind << constants.METADATA_BITS | (lru & (uint32_t)constants.METADATA_MAX));
 }
 
 void native_record_access(PyObject *database, PyObject *key, bool written) {
@@ -115,5 +116,6 @@ PyObject *accesses_rank(PyObject *self, PyObject *const *args, Py_ssize_t count)
     if (info.kind == FREQUENCY) {
         return PyLong_FromLong(frequency_of(self, info.lru, info.minute));
     }
-    return PyLong_FromLongLong((info.tick - elapsed(info.tick, info.lru, constants.METADATA_MAX)) * (1 << constants.TICK_SHIFT));
+    return PyLong_FromLongLong((info.tick - elapsed(info.tick, info.lru, constants.METADATA_MAX))
+                               * (1 << constants.TICK_SHIFT));
 }

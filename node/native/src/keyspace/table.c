@@ -176,7 +176,8 @@ static int split(TableView *table, Py_ssize_t index) {
     if (result == 0) {
         native_compact_split(old, bit, half);
         Py_ssize_t first = index & (bit - 1);
-        result = install(table, first, depth + 1, (PyObject *)half[0]) < 0 ? -1
+        result = install(table, first, depth + 1, (PyObject *)half[0]) < 0
+            ? -1
             : install(table, first + bit, depth + 1, (PyObject *)half[1]);
     }
     Py_XDECREF(half[0]);
@@ -217,7 +218,9 @@ static int count_insertion(PyObject *mapping, PyObject *key) {
 
 /* -- Conversion to a Table */
 
-typedef struct { PyObject *key, *value; } Pair;
+typedef struct {
+    PyObject *key, *value;
+} Pair;
 
 /* Compute where each partition's pairs end. `ends` must be zeroed. Returns false if the fast path does not apply. */
 static bool count_pairs(const TableView *table, PyObject *entries, Py_ssize_t *ends) {
@@ -298,7 +301,8 @@ PyObject *native_mapping_get(PyObject *mapping, PyObject *key, bool *fast_path) 
     }
     CompactDict *dict = native_compact_for_key(mapping, key);
     *fast_path = dict != NULL;
-    return *fast_path && native_compact_find(dict, slice_of(key), PyObject_Hash(key), &entry) ? native_value_of(&entry) : NULL;
+    return *fast_path && native_compact_find(dict, slice_of(key), PyObject_Hash(key), &entry) ? native_value_of(&entry)
+                                                                                              : NULL;
 }
 
 static int put_into_dict(PyObject *dict, PyObject *key, PyObject *value, PyObject **before) {
@@ -307,17 +311,21 @@ static int put_into_dict(PyObject *dict, PyObject *key, PyObject *value, PyObjec
         *before = Py_XNewRef(PyDict_GetItemWithError(dict, key));
     }
     return PyErr_Occurred() || PyDict_SetItem(dict, key, value) < 0 ? PUT_FAILED
-        : PyDict_GET_SIZE(dict) != size ? PUT_ADDED : PUT_REPLACED;
+        : PyDict_GET_SIZE(dict) != size                             ? PUT_ADDED
+                                                                    : PUT_REPLACED;
 }
 
-int native_mapping_store(PyObject *mapping, PyObject *key, const Entry *entry, bool strings_only, PyObject **before, bool *fast_path) {
+int native_mapping_store(PyObject *mapping, PyObject *key, const Entry *entry, bool strings_only, PyObject **before,
+                         bool *fast_path) {
     CompactDict *dict = native_compact_for_key(mapping, key);
     *fast_path = dict != NULL;
-    int done = dict == NULL ? PUT_REPLACED : native_compact_store(dict, PyObject_Hash(key), entry, strings_only, before);
+    int done =
+        dict == NULL ? PUT_REPLACED : native_compact_store(dict, PyObject_Hash(key), entry, strings_only, before);
     return done == PUT_ADDED && IS(mapping, table) && count_insertion(mapping, key) < 0 ? PUT_FAILED : done;
 }
 
-int native_mapping_put(PyObject *mapping, PyObject *key, PyObject *value, bool strings_only, PyObject **before, bool *fast_path) {
+int native_mapping_put(PyObject *mapping, PyObject *key, PyObject *value, bool strings_only, PyObject **before,
+                       bool *fast_path) {
     *fast_path = PyBytes_CheckExact(key) && !(strings_only && mapping != NULL && PyDict_CheckExact(mapping));
     if (!*fast_path) {
         return PUT_REPLACED;
@@ -465,7 +473,8 @@ static CompactDict *draw_partition(const TableView *table, Py_ssize_t size, uint
     }
 }
 
-static PyObject *random_key_of(PyObject *mapping, const TableView *table, Py_ssize_t size, uint64_t state, bool *fast_path) {
+static PyObject *random_key_of(PyObject *mapping, const TableView *table, Py_ssize_t size, uint64_t state,
+                               bool *fast_path) {
     if (PyDict_CheckExact(mapping)) {
         uint64_t left = next_below(&state, (uint64_t)size);
         Py_ssize_t at = 0;

@@ -31,7 +31,8 @@ static PyObject *bind_lua(PyObject *module, PyObject *path) {
         return NULL;
     }
     bool found = library != NULL;
-#define FIND_LUA(result, name, parameters) found = found && (*(void **)&lua.name = dlsym(library, "lua_" #name)) != NULL;
+#define FIND_LUA(result, name, parameters) \
+    found = found && (*(void **)&lua.name = dlsym(library, "lua_" #name)) != NULL;
     EACH_LUA(FIND_LUA)
     found = found && (*(void **)&lua.ref = dlsym(library, "luaL_ref")) != NULL && check_lua_abi(library);
     if (!found) {
@@ -92,8 +93,7 @@ static PyObject *result_of(lua_State *L) {
         }
         text = lua.type(L, 1) == TYPE_STRING ? lua.tolstring(L, 1, &size) : "";
         return native_bulk(text, (Py_ssize_t)size);
-    case 2:
-        return bytes_at(L, 1);
+    case 2: return bytes_at(L, 1);
     default:
         return Py_BuildValue("(NONi)", bytes_at(L, 1), lua.toboolean(L, 2) ? Py_True : Py_False, bytes_at(L, 3),
                              (int)lua.tonumber(L, 4));
@@ -119,8 +119,8 @@ static int enter(lua_State *L) {
 
 bool native_can_start_script(PyObject *engine, PyObject *args, Py_ssize_t first) {
     PyObject *interpreter = FIELD(engine, engine, _interpreter);
-    if (interpreter == NULL || interpreter == Py_None || !IS(FIELD(engine, engine, _host), runner) || !PyList_CheckExact(args)
-        || PyList_GET_SIZE(args) > ARGUMENTS_MAX) {
+    if (interpreter == NULL || interpreter == Py_None || !IS(FIELD(engine, engine, _host), runner)
+        || !PyList_CheckExact(args) || PyList_GET_SIZE(args) > ARGUMENTS_MAX) {
         return false;
     }
     Py_ssize_t size = 0;
@@ -134,8 +134,8 @@ bool native_can_start_script(PyObject *engine, PyObject *args, Py_ssize_t first)
     return used + size <= PyLong_AsSsize_t(FIELD(engine, engine, _memory_max_bytes));
 }
 
-PyObject *native_start_script(PyObject *engine, PyObject *function, bool is_eval, long resp, Py_ssize_t keys, PyObject *args,
-                       Py_ssize_t first) {
+PyObject *native_start_script(PyObject *engine, PyObject *function, bool is_eval, long resp, Py_ssize_t keys,
+                              PyObject *args, Py_ssize_t first) {
     Start start = {
         .script = {.runner = FIELD(engine, engine, _host), .outer = native_script},
         .interpreter = interpreter_of(engine),
@@ -172,7 +172,8 @@ PyObject *engine__start(PyObject *self, PyObject *const *args, Py_ssize_t count)
         native_script = outer;
         return result;
     }
-    return native_start_script(self, args[0], args[1] == Py_True, PyLong_AsLong(args[2]), PyLong_AsSsize_t(args[3]), args[4], 0);
+    return native_start_script(self, args[0], args[1] == Py_True, PyLong_AsLong(args[2]), PyLong_AsSsize_t(args[3]),
+                               args[4], 0);
 }
 
 /* Called by `stop` in sandbox.lua. */

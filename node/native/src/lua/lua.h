@@ -42,7 +42,10 @@ typedef int (*lua_CFunction)(lua_State *);
     X(int, type, (lua_State *, int))
 
 #define DECLARE_LUA(result, name, parameters) result(*name) parameters;
-extern struct lua_api { EACH_LUA(DECLARE_LUA) int (*ref)(lua_State *, int table); } lua;
+extern struct lua_api {
+    EACH_LUA(DECLARE_LUA)
+    int (*ref)(lua_State *, int table);
+} lua;
 
 enum { TYPE_NIL, TYPE_BOOLEAN, TYPE_LIGHT_USERDATA, TYPE_NUMBER, TYPE_STRING, TYPE_TABLE };
 #define REGISTRY (-10000)

@@ -18,7 +18,8 @@ static bool is_within_limits(lua_State *L, int count) {
             size += length;
         }
     }
-    return size <= (size_t)constants.TEXT_UNCHECKED_BYTES && lua.gc(L, COUNT_KB, 0) <= lua.tonumber(L, UPVALUE(MEMORY_MAX_KB));
+    return size <= (size_t)constants.TEXT_UNCHECKED_BYTES
+        && lua.gc(L, COUNT_KB, 0) <= lua.tonumber(L, UPVALUE(MEMORY_MAX_KB));
 }
 
 /* A cache of short arguments by address. Lua interns strings, so command names and loop constants hit it. Addresses can
@@ -29,7 +30,8 @@ static bool is_within_limits(lua_State *L, int count) {
 static PyObject *cached_bytes(const char *text, size_t size) {
     static PyObject *texts[CACHE_SIZE];
     PyObject **found = &texts[((uintptr_t)text >> 4) % CACHE_SIZE];
-    if (*found == NULL || (size_t)PyBytes_GET_SIZE(*found) != size || memcmp(PyBytes_AS_STRING(*found), text, size) != 0) {
+    if (*found == NULL || (size_t)PyBytes_GET_SIZE(*found) != size
+        || memcmp(PyBytes_AS_STRING(*found), text, size) != 0) {
         PyObject *created = PyBytes_FromStringAndSize(text, (Py_ssize_t)size);
         if (created == NULL) {
             return NULL;
@@ -56,9 +58,9 @@ static PyObject *arguments_of(lua_State *L, int count) {
                 text = digits;
             }
         }
-        PyObject *argument = text == NULL ? NULL
+        PyObject *argument = text == NULL                     ? NULL
             : type == TYPE_STRING && size <= CACHED_MAX_BYTES ? cached_bytes(text, size)
-                                                                  : PyBytes_FromStringAndSize(text, (Py_ssize_t)size);
+                                                              : PyBytes_FromStringAndSize(text, (Py_ssize_t)size);
         if (argument == NULL) {
             Py_CLEAR(args);
         } else {

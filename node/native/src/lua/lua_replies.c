@@ -137,9 +137,7 @@ static bool put_value(lua_State *L, Encoded *to, int depth) {
     size_t size;
     const char *text;
     switch (lua.type(L, -1)) {
-    case TYPE_STRING:
-        text = lua.tolstring(L, -1, &size);
-        return put_text(to, text, size);
+    case TYPE_STRING: text = lua.tolstring(L, -1, &size); return put_text(to, text, size);
     case TYPE_NUMBER: return put_number(to, ':', native_lua_integer(lua.tonumber(L, -1)));
     case TYPE_TABLE: return put_array(L, to, depth);
     default: return false;

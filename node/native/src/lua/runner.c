@@ -31,7 +31,8 @@ static int begin(PyObject *runner, PyObject *const *args, Py_ssize_t keys) {
     set(&FIELD(runner, runner, _keeps_slot), keeps_slot ? Py_True : Py_False);
     PyObject *started_ns = PyLong_FromLongLong(native_now_ns());
     PyObject *slot = keeps_slot && keys > 0
-        ? PyLong_FromLong((long)native_key_slot(PyList_GET_ITEM(args[ARGS], FIRST_KEY))) : Py_NewRef(Py_None);
+        ? PyLong_FromLong((long)native_key_slot(PyList_GET_ITEM(args[ARGS], FIRST_KEY)))
+        : Py_NewRef(Py_None);
     if (started_ns == NULL || slot == NULL) {
         Py_XDECREF(started_ns);
         Py_XDECREF(slot);
@@ -61,7 +62,11 @@ static int commit(PyObject *journal) {
 
 /* Build the error reply from the fields of a ScriptError. */
 static PyObject *error_reply(PyObject *runner, PyObject *caller, PyObject *parts) {
-    PyObject *stack[] = {runner, caller, PyTuple_GET_ITEM(parts, 0), PyTuple_GET_ITEM(parts, 1), PyTuple_GET_ITEM(parts, 2),
+    PyObject *stack[] = {runner,
+                         caller,
+                         PyTuple_GET_ITEM(parts, 0),
+                         PyTuple_GET_ITEM(parts, 1),
+                         PyTuple_GET_ITEM(parts, 2),
                          PyTuple_GET_ITEM(parts, 3)};
     return PyObject_VectorcallMethod(name__failed, stack, Py_ARRAY_LENGTH(stack), NULL);
 }
@@ -88,9 +93,9 @@ static int end(PyObject *runner, PyObject *caller, PyObject *resp, PyObject *dir
 /* Whether the script has no flags, no client flag is set, and no transaction is open. */
 static bool can_run_fast(PyObject *runner, PyObject *const *args, Py_ssize_t keys) {
     PyObject *engine = FIELD(runner, runner, _engine), *dispatcher = FIELD(runner, runner, _dispatcher);
-    return keys >= 0 && keys <= PyList_GET_SIZE(args[ARGS]) - FIRST_KEY && IS(engine, engine) && args[READ_ONLY] == Py_False
-        && IS(args[CALLER], client) && is_zero(FIELD(args[CALLER], client, flags)) && IS(dispatcher, dispatcher)
-        && is_zero(FIELD(FIELD(dispatcher, dispatcher, journal), journal, _depth))
+    return keys >= 0 && keys <= PyList_GET_SIZE(args[ARGS]) - FIRST_KEY && IS(engine, engine)
+        && args[READ_ONLY] == Py_False && IS(args[CALLER], client) && is_zero(FIELD(args[CALLER], client, flags))
+        && IS(dispatcher, dispatcher) && is_zero(FIELD(FIELD(dispatcher, dispatcher, journal), journal, _depth))
         && native_can_start_script(engine, args[ARGS], FIRST_KEY)
         && (args[FLAGS] == Py_None || args[FLAGS] == FIELD(runner, runner, _no_flags));
 }
@@ -114,7 +119,8 @@ PyObject *runner_run(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     PyObject *engine = Py_NewRef(FIELD(self, runner, _engine));
     PyObject *resp = Py_NewRef(FIELD(FIELD(self, runner, _client), client, resp));
     long version = FIELD(caller, client, resp) == resp ? 2 : 3; /* the script's client starts in RESP2 */
-    PyObject *reply = native_start_script(engine, args[FUNCTION], args[IS_EVAL] == Py_True, version, keys, args[ARGS], FIRST_KEY);
+    PyObject *reply =
+        native_start_script(engine, args[FUNCTION], args[IS_EVAL] == Py_True, version, keys, args[ARGS], FIRST_KEY);
     if (reply != NULL && !PyBytes_CheckExact(reply)) {
         PyObject *parts = reply;
         reply = error_reply(self, caller, parts);

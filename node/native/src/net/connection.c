@@ -28,8 +28,8 @@ static bool can_read_fast(PyObject *self) {
     PyObject *client = FIELD(self, connection, client);
     PyObject *parser = FIELD(self, connection, parser);
     PyObject *queued = FIELD(self, connection, queued);
-    if (!IS(client, client) || !has_no_special_flags(FIELD(client, client, flags)) || !IS(parser, parser) || queued == NULL
-        || PyObject_Size(queued) != 0) {
+    if (!IS(client, client) || !has_no_special_flags(FIELD(client, client, flags)) || !IS(parser, parser)
+        || queued == NULL || PyObject_Size(queued) != 0) {
         PyErr_Clear();
         return false;
     }
@@ -98,7 +98,8 @@ static Py_ssize_t run_slice(PyObject *self, PyObject *commands, Py_ssize_t slice
     } else if (slice < constants.BATCH_COMMANDS_MAX) {
         next = 2 * slice < constants.BATCH_COMMANDS_MAX ? 2 * slice : constants.BATCH_COMMANDS_MAX;
     }
-    return done < 0 || next == slice || native_store_number(&FIELD(self, connection, batch_commands), next) == 0 ? done : -1;
+    return done < 0 || next == slice || native_store_number(&FIELD(self, connection, batch_commands), next) == 0 ? done
+                                                                                                                 : -1;
 }
 
 /* Run commands, and hand those that could not run yet back to the connection's queue. */
@@ -198,8 +199,8 @@ static int parse_rest(PyObject *self, PyObject *commands, const char *rest, Py_s
 
 /* Run `commands` (stolen) and any commands in `rest`. `size` is the number of bytes read. `is_large` means that at
    least READ_CHUNK_BYTES of the first command had arrived earlier. */
-static PyObject *process_input(PyObject *self, PyObject *commands, const char *rest, Py_ssize_t rest_size, Py_ssize_t size,
-                      bool is_large) {
+static PyObject *process_input(PyObject *self, PyObject *commands, const char *rest, Py_ssize_t rest_size,
+                               Py_ssize_t size, bool is_large) {
     int needs_python = rest_size > 0 ? parse_rest(self, commands, rest, rest_size) : 0;
     PyObject *result = NULL;
     if (is_large && needs_python >= 0) {
@@ -207,7 +208,8 @@ static PyObject *process_input(PyObject *self, PyObject *commands, const char *r
         needs_python = returned == NULL ? -1 : needs_python;
         Py_XDECREF(returned);
     }
-    if (needs_python > 0 || (needs_python == 0 && !has_no_special_flags(FIELD(FIELD(self, connection, client), client, flags)))) {
+    if (needs_python > 0
+        || (needs_python == 0 && !has_no_special_flags(FIELD(FIELD(self, connection, client), client, flags)))) {
         result = hand_to_python(self, commands, size);
     } else if (needs_python == 0) {
         Py_INCREF(self);
@@ -225,7 +227,8 @@ static PyObject *read_more(PyObject *self, int fd) {
     char chunk[CHUNK_LARGE_MAX_BYTES];
     PyObject *parser = FIELD(self, connection, parser);
     Py_ssize_t pending = PyLong_AsSsize_t(FIELD(parser, parser, pending_bytes));
-    Py_ssize_t limit = pending < constants.READ_CHUNK_BYTES ? constants.READ_CHUNK_BYTES : constants.READ_CHUNK_LARGE_BYTES;
+    Py_ssize_t limit =
+        pending < constants.READ_CHUNK_BYTES ? constants.READ_CHUNK_BYTES : constants.READ_CHUNK_LARGE_BYTES;
     LargeRead progress = {.command = NULL};
     if (native_has_large(parser)) {
         if (native_receive_large(parser, fd, chunk, limit, &progress) < 0) {
@@ -242,7 +245,8 @@ static PyObject *read_more(PyObject *self, int fd) {
         Py_CLEAR(commands);
     }
     Py_XDECREF(progress.command);
-    return commands == NULL ? NULL : process_input(self, commands, chunk, progress.extra_bytes, progress.size,
+    return commands == NULL ? NULL
+                            : process_input(self, commands, chunk, progress.extra_bytes, progress.size,
                                             limit == constants.READ_CHUNK_LARGE_BYTES);
 }
 
@@ -269,7 +273,8 @@ PyObject *native_parse_input(const ReadResult *input, Py_ssize_t *end) {
 PyObject *native_run_input(const ReadResult *input, PyObject *commands, Py_ssize_t end) {
     PyObject *self = input->connection;
     PyObject *flags = FIELD(FIELD(self, connection, client), client, flags);
-    if (FIELD(self, connection, closed) == Py_True || (!is_zero(flags) && (PyLong_AsLong(flags) & constants.CLIENT_CLOSING))) {
+    if (FIELD(self, connection, closed) == Py_True
+        || (!is_zero(flags) && (PyLong_AsLong(flags) & constants.CLIENT_CLOSING))) {
         Py_XDECREF(commands); /* another client closed this connection after its input was read */
         Py_RETURN_NONE;
     }
@@ -324,7 +329,8 @@ static PyObject *read_via_python(PyObject *self) {
     } else {
         PyObject *commands = PyList_New(0);
         result = commands == NULL ? NULL
-            : process_input(self, commands, PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), PyBytes_GET_SIZE(data), false);
+                                  : process_input(self, commands, PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data),
+                                                  PyBytes_GET_SIZE(data), false);
     }
     Py_DECREF(data);
     return result;
@@ -364,11 +370,13 @@ PyObject *connection_flush(PyObject *self, PyObject *Py_UNUSED(ignored)) {
     PyObject *client = FIELD(self, connection, client), *out = IS(client, client) ? FIELD(client, client, out) : NULL;
     Py_ssize_t size = out != NULL && PyByteArray_CheckExact(out) ? PyByteArray_GET_SIZE(out) : -1;
     /* A connection can be scheduled more than once in an iteration. */
-    if (size == 0 && FIELD(self, connection, close_after_reply) == Py_False && FIELD(self, connection, writing) == Py_False) {
+    if (size == 0 && FIELD(self, connection, close_after_reply) == Py_False
+        && FIELD(self, connection, writing) == Py_False) {
         Py_RETURN_NONE;
     }
     int fd = native_file_descriptor(self);
-    if (size <= 0 || fd < 0 || FIELD(self, connection, closed) != Py_False || !IS(FIELD(self, connection, stats), stats)) {
+    if (size <= 0 || fd < 0 || FIELD(self, connection, closed) != Py_False
+        || !IS(FIELD(self, connection, stats), stats)) {
         return native_fallback(ORIGINAL(connection_flush), self, NULL, NULL);
     }
     if (IS(self, connection)) {

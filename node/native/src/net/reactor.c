@@ -45,7 +45,9 @@ static int handle_event(PyObject *self, PyObject *handlers, PyObject *fd, long m
             result = check_result(self, handler, native_on_readable(handler));
         } else {
             int is_registered = mask & EPOLLOUT ? PyDict_Contains(handlers, fd) : 1;
-            result = is_registered <= 0 ? is_registered : check_result(self, handler, native_call(handler, name_on_readable, NULL, NULL));
+            result = is_registered <= 0
+                ? is_registered
+                : check_result(self, handler, native_call(handler, name_on_readable, NULL, NULL));
         }
     }
     Py_DECREF(handler);
@@ -53,7 +55,8 @@ static int handle_event(PyObject *self, PyObject *handlers, PyObject *fd, long m
 }
 
 static int flush(PyObject *self, PyObject *handler) {
-    PyObject *result = IS(handler, connection) ? connection_flush(handler, NULL) : native_call(handler, name_flush, NULL, NULL);
+    PyObject *result =
+        IS(handler, connection) ? connection_flush(handler, NULL) : native_call(handler, name_flush, NULL, NULL);
     return check_result(self, handler, result);
 }
 
@@ -127,8 +130,10 @@ static int flush_iteration(PyObject *self, Iteration *iteration) {
         return -1;
     }
     iteration->is_flushing = true;
-    int result = before_send(self) < 0 || flush_pending(self) < 0 || flush_all(self, iteration->ready, iteration->count) < 0
-        ? -1 : flush_pending(self);
+    int result =
+        before_send(self) < 0 || flush_pending(self) < 0 || flush_all(self, iteration->ready, iteration->count) < 0
+        ? -1
+        : flush_pending(self);
     iteration->is_flushing = false;
     return result;
 }
@@ -139,7 +144,8 @@ static int count_traffic(const Iteration *iteration) {
         : native_add(&FIELD(stats, stats, net_input_bytes), iteration->input_bytes) < 0
             || native_add(&FIELD(stats, stats, net_output_bytes), iteration->output_bytes) < 0
             || native_add(&FIELD(stats, stats, reads_processed), iteration->reads) < 0
-        ? -1 : 0;
+        ? -1
+        : 0;
 }
 
 typedef struct {
@@ -160,7 +166,7 @@ typedef struct {
 } ReadAhead;
 
 static struct {
-    bool is_used; /* by a reactor in another thread, or by an enclosing iteration */
+    bool is_used;                                 /* by a reactor in another thread, or by an enclosing iteration */
     char chunks[AHEAD_MAX][CHUNK_MAX_BYTES + 64]; /* padded so that the chunks map to different cache sets */
 } ahead_memory;
 
@@ -171,7 +177,8 @@ static int run_next_input(PyObject *self, ReadAhead *ahead) {
     int i = ahead->next++;
     PyObject *commands = ahead->commands[i];
     ahead->commands[i] = NULL;
-    return check_result(self, ahead->inputs[i].connection, native_run_input(&ahead->inputs[i], commands, ahead->ends[i]));
+    return check_result(self, ahead->inputs[i].connection,
+                        native_run_input(&ahead->inputs[i], commands, ahead->ends[i]));
 }
 
 static PyObject *handler_of(PyObject *handlers, const struct epoll_event *event) {
@@ -185,7 +192,8 @@ static void prefetch_keys(const ReadAhead *ahead) {
     PyObject *first_commands = PyList_New(0);
     for (int i = 0; i < ahead->count && first_commands != NULL; i++) {
         PyObject *commands = ahead->commands[i];
-        if (commands != NULL && PyList_GET_SIZE(commands) > 0 && PyList_Append(first_commands, PyList_GET_ITEM(commands, 0)) < 0) {
+        if (commands != NULL && PyList_GET_SIZE(commands) > 0
+            && PyList_Append(first_commands, PyList_GET_ITEM(commands, 0)) < 0) {
             Py_CLEAR(first_commands);
         }
     }
@@ -291,8 +299,7 @@ static int run_iteration(PyObject *self, const Events *events, Iteration *iterat
         return -1;
     }
     store(&FIELD(self, reactor, _working), Py_NewRef(Py_True));
-    int result = update_clock(self) < 0 ? -1
-        : handle_events(self, handlers, events);
+    int result = update_clock(self) < 0 ? -1 : handle_events(self, handlers, events);
     if (result == 0) {
         result = flush_iteration(self, iteration);
     }
@@ -367,9 +374,11 @@ static void record_iteration(Totals *totals, long long took_ns) {
     totals->cycles++;
     totals->busy_ns += took_ns;
     if (took_ns > constants.DRAIN_TARGET_NS) {
-        totals->events_max = totals->events_max / 2 > constants.EVENTS_PER_POLL_MIN ? totals->events_max / 2 : constants.EVENTS_PER_POLL_MIN;
+        totals->events_max = totals->events_max / 2 > constants.EVENTS_PER_POLL_MIN ? totals->events_max / 2
+                                                                                    : constants.EVENTS_PER_POLL_MIN;
     } else if (totals->events_max < constants.EVENTS_PER_POLL) {
-        totals->events_max = 2 * totals->events_max < constants.EVENTS_PER_POLL ? 2 * totals->events_max : constants.EVENTS_PER_POLL;
+        totals->events_max =
+            2 * totals->events_max < constants.EVENTS_PER_POLL ? 2 * totals->events_max : constants.EVENTS_PER_POLL;
     }
 }
 
@@ -381,7 +390,8 @@ static int store_totals(PyObject *self, const Totals *totals) {
     store(&FIELD(self, reactor, _events_max), events_max);
     return native_add(&FIELD(self, reactor, cycles), totals->cycles) < 0
             || native_add(&FIELD(self, reactor, busy_ns), totals->busy_ns) < 0
-        ? -1 : 0;
+        ? -1
+        : 0;
 }
 
 static int int_of(PyObject *number) {

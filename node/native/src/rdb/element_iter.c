@@ -75,7 +75,9 @@ bool native_iter_packed(ElementIter *elements, Slice packed) {
 
 /* Return the entry's value. `data` is NULL if it is not a string. */
 static Slice string_of(const Entry *entry) {
-    return !native_is_string(entry) ? (Slice){NULL, 0} : entry->kind == KIND_STRING ? entry->text : slice_of(entry->object);
+    return !native_is_string(entry)  ? (Slice){NULL, 0}
+        : entry->kind == KIND_STRING ? entry->text
+                                     : slice_of(entry->object);
 }
 
 static bool next_of_mapping(ElementIter *elements, Slice *text) {

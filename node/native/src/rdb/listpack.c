@@ -25,7 +25,8 @@ unsigned char *native_put_listpack_integer(unsigned char *at, int64_t value) {
     } else {
         static const int widths[] = {2, 3, 4, 8};
         int kind = 0;
-        while (widths[kind] < 8 && (value < -(INT64_C(1) << (8 * widths[kind] - 1)) || value >= INT64_C(1) << (8 * widths[kind] - 1))) {
+        while (widths[kind] < 8
+               && (value < -(INT64_C(1) << (8 * widths[kind] - 1)) || value >= INT64_C(1) << (8 * widths[kind] - 1))) {
             kind++;
         }
         *at++ = (unsigned char)(0xF1 + kind);

@@ -10,17 +10,28 @@
 #define HEADER_MAX_BYTES 5
 
 /* In the order of the reader's tuple of encoding thresholds. */
-enum { HASH_ENTRIES, HASH_VALUE, INTSET_ENTRIES, SET_ENTRIES, SET_VALUE, ZSET_ENTRIES, ZSET_VALUE, LIST_BYTES, LIST_ENTRIES, THRESHOLDS };
+enum {
+    HASH_ENTRIES,
+    HASH_VALUE,
+    INTSET_ENTRIES,
+    SET_ENTRIES,
+    SET_VALUE,
+    ZSET_ENTRIES,
+    ZSET_VALUE,
+    LIST_BYTES,
+    LIST_ENTRIES,
+    THRESHOLDS
+};
 
 typedef struct {
     uint32_t offset, size; /* offset and length in `body`; offset 0 marks a free cell */
 } Name;
 
 typedef struct {
-    Input in, inner;       /* the snapshot, and a listpack within it */
+    Input in, inner; /* the snapshot, and a listpack within it */
     Py_ssize_t threshold[THRESHOLDS];
-    Output body;           /* the elements, as msgpack */
-    Output names;          /* a hash table that detects duplicate fields and members */
+    Output body;  /* the elements, as msgpack */
+    Output names; /* a hash table that detects duplicate fields and members */
     size_t names_mask;
     Py_ssize_t count, longest, list_bytes;
     bool valid;
@@ -112,7 +123,9 @@ static PyObject *build_packed(Loader *loader, Py_ssize_t form, Py_ssize_t elemen
         return NULL;
     }
     unsigned char header[HEADER_MAX_BYTES + 1] = {(unsigned char)form};
-    size_t size = (size_t)(native_put_packed_header(header + 1, (size_t)elements, (unsigned char)small, 15, (unsigned char)large) - header);
+    size_t size =
+        (size_t)(native_put_packed_header(header + 1, (size_t)elements, (unsigned char)small, 15, (unsigned char)large)
+                 - header);
     PyObject *text = PyUnicode_New((Py_ssize_t)(size + loader->body.size), 255); /* the header is never ASCII */
     if (text != NULL) {
         memcpy(PyUnicode_1BYTE_DATA(text), header, size);
@@ -138,7 +151,9 @@ static PyObject *read_hash(Loader *loader, Next next, Input *in, size_t fields) 
         }
         (i % 2 == 0 ? add_name : add_text)(loader, text);
     }
-    return loader->longest > loader->threshold[HASH_VALUE] ? NULL : build_packed(loader, constants.PACKED_HASH, (Py_ssize_t)fields, 0x80, 0xDE);
+    return loader->longest > loader->threshold[HASH_VALUE]
+        ? NULL
+        : build_packed(loader, constants.PACKED_HASH, (Py_ssize_t)fields, 0x80, 0xDE);
 }
 
 static PyObject *read_set(Loader *loader, Next next, Input *in, size_t members) {
@@ -156,9 +171,12 @@ static PyObject *read_set(Loader *loader, Next next, Input *in, size_t members) 
         has_integers = has_integers && native_int64(text.data, text.size, &number);
         add_name(loader, text);
     }
-    bool fits = has_integers ? members <= (size_t)loader->threshold[INTSET_ENTRIES]
+    bool fits = has_integers
+        ? members <= (size_t)loader->threshold[INTSET_ENTRIES]
         : members <= (size_t)loader->threshold[SET_ENTRIES] && loader->longest <= loader->threshold[SET_VALUE];
-    return !fits ? NULL : build_packed(loader, has_integers ? constants.PACKED_INTSET : constants.PACKED_SET, (Py_ssize_t)members, 0x90, 0xDC);
+    return !fits ? NULL
+                 : build_packed(loader, has_integers ? constants.PACKED_INTSET : constants.PACKED_SET,
+                                (Py_ssize_t)members, 0x90, 0xDC);
 }
 
 /* Read an intset, which must be sorted (Redis: intset.c). */
@@ -210,7 +228,9 @@ static PyObject *read_sorted_set(Loader *loader, Next next, Input *in, size_t me
             add_score(loader, score);
         }
     }
-    return longest > loader->threshold[ZSET_VALUE] ? NULL : build_packed(loader, constants.PACKED_SORTED_SET, (Py_ssize_t)members, 0x80, 0xDE);
+    return longest > loader->threshold[ZSET_VALUE]
+        ? NULL
+        : build_packed(loader, constants.PACKED_SORTED_SET, (Py_ssize_t)members, 0x80, 0xDE);
 }
 
 /* Append an integer in its shortest msgpack encoding. */
@@ -229,7 +249,8 @@ static void add_element(Loader *loader, Slice text) {
 }
 
 static bool can_pack_list(const Loader *loader) {
-    return loader->valid && loader->count <= constants.PACKED_MAX_ELEMENTS && loader->list_bytes <= constants.PACKED_MAX_LIST_BYTES;
+    return loader->valid && loader->count <= constants.PACKED_MAX_ELEMENTS
+        && loader->list_bytes <= constants.PACKED_MAX_LIST_BYTES;
 }
 
 static PyObject *read_list(Loader *loader, size_t nodes) {
@@ -241,7 +262,8 @@ static PyObject *read_list(Loader *loader, size_t nodes) {
         if (!native_read_rdb_length(&loader->in, &container) || !native_read_rdb_string(&loader->in, &text)) {
             return NULL;
         }
-        if (container != (uint64_t)constants.QUICKLIST_NODE_PACKED || !native_open_listpack(text, &loader->inner, &header_count)) {
+        if (container != (uint64_t)constants.QUICKLIST_NODE_PACKED
+            || !native_open_listpack(text, &loader->inner, &header_count)) {
             return NULL;
         }
         while (can_pack_list(loader) && native_next_listpack_string(&loader->inner, &text)) {
@@ -251,10 +273,12 @@ static PyObject *read_list(Loader *loader, size_t nodes) {
             return NULL;
         }
     }
-    bool is_small = loader->list_bytes <= loader->threshold[LIST_BYTES] && loader->count <= loader->threshold[LIST_ENTRIES];
+    bool is_small =
+        loader->list_bytes <= loader->threshold[LIST_BYTES] && loader->count <= loader->threshold[LIST_ENTRIES];
     add_number(&loader->body, (uint32_t)loader->list_bytes);
     return loader->count == 0 ? NULL
-        : build_packed(loader, is_small ? constants.PACKED_LIST : constants.PACKED_QUICKLIST, loader->count + 1, 0x90, 0xDC);
+                              : build_packed(loader, is_small ? constants.PACKED_LIST : constants.PACKED_QUICKLIST,
+                                             loader->count + 1, 0x90, 0xDC);
 }
 
 /* Read a collection that is stored as one listpack. */
@@ -266,8 +290,10 @@ static PyObject *read_listpack(Loader *loader, Py_ssize_t type) {
         return NULL;
     }
     Input *in = &loader->inner;
-    PyObject *value = type == constants.TYPE_HASH_LISTPACK ? read_hash(loader, native_next_listpack_string, in, (size_t)header_count / 2)
-        : type == constants.TYPE_ZSET_LISTPACK ? read_sorted_set(loader, native_next_listpack_string, in, (size_t)header_count / 2, true)
+    PyObject *value = type == constants.TYPE_HASH_LISTPACK
+        ? read_hash(loader, native_next_listpack_string, in, (size_t)header_count / 2)
+        : type == constants.TYPE_ZSET_LISTPACK
+        ? read_sorted_set(loader, native_next_listpack_string, in, (size_t)header_count / 2, true)
         : read_set(loader, native_next_listpack_string, in, (size_t)header_count);
     if (value != NULL && in->at != in->end) {
         Py_CLEAR(value);
@@ -288,7 +314,8 @@ static PyObject *read_value(Loader *loader, Py_ssize_t type) {
     if (type == constants.TYPE_SET_INTSET) {
         return native_read_rdb_string(&loader->in, &text) ? read_intset(loader, text) : NULL;
     }
-    if (type == constants.TYPE_HASH_LISTPACK || type == constants.TYPE_ZSET_LISTPACK || type == constants.TYPE_SET_LISTPACK) {
+    if (type == constants.TYPE_HASH_LISTPACK || type == constants.TYPE_ZSET_LISTPACK
+        || type == constants.TYPE_SET_LISTPACK) {
         return read_listpack(loader, type);
     }
     if (type != constants.TYPE_HASH && type != constants.TYPE_SET && type != constants.TYPE_ZSET_2
@@ -296,10 +323,10 @@ static PyObject *read_value(Loader *loader, Py_ssize_t type) {
         return NULL;
     }
     return !native_read_rdb_length(&loader->in, &count) ? NULL
-        : type == constants.TYPE_HASH ? read_hash(loader, native_read_rdb_string, &loader->in, count)
-        : type == constants.TYPE_SET ? read_set(loader, native_read_rdb_string, &loader->in, count)
+        : type == constants.TYPE_HASH                   ? read_hash(loader, native_read_rdb_string, &loader->in, count)
+        : type == constants.TYPE_SET                    ? read_set(loader, native_read_rdb_string, &loader->in, count)
         : type == constants.TYPE_ZSET_2 ? read_sorted_set(loader, native_read_rdb_string, &loader->in, count, false)
-        : read_list(loader, count);
+                                        : read_list(loader, count);
 }
 
 /* -- Entries */
@@ -338,7 +365,8 @@ static bool read_entry(Loader *loader, PyObject *self, PyObject *entries) {
     Slice text;
     PyObject *key = native_read_rdb_string(&loader->in, &text) ? PyBytes_FromStringAndSize(text.data, text.size) : NULL;
     PyObject *value = key == NULL ? NULL : read_value(loader, type);
-    PyObject *entry = value == NULL ? NULL : PyTuple_Pack(4, FIELD(self, snapshot_reader, _database), key, value, *expiry_ms);
+    PyObject *entry =
+        value == NULL ? NULL : PyTuple_Pack(4, FIELD(self, snapshot_reader, _database), key, value, *expiry_ms);
     bool done = entry != NULL && PyList_Append(entries, entry) == 0;
     Py_XDECREF(entry);
     Py_XDECREF(value);
@@ -352,7 +380,8 @@ static bool read_entry(Loader *loader, PyObject *self, PyObject *entries) {
 }
 
 PyObject *snapshot_reader__read_entries(PyObject *self, PyObject *entries) {
-    PyObject *buffer = Py_XNewRef(FIELD(self, snapshot_reader, _buffer)), *thresholds = FIELD(self, snapshot_reader, _thresholds);
+    PyObject *buffer = Py_XNewRef(FIELD(self, snapshot_reader, _buffer)),
+             *thresholds = FIELD(self, snapshot_reader, _thresholds);
     Py_ssize_t position = PyLong_AsSsize_t(FIELD(self, snapshot_reader, _position));
     Loader loader = {0};
     for (Py_ssize_t i = 0; i < THRESHOLDS; i++) {
@@ -362,7 +391,8 @@ PyObject *snapshot_reader__read_entries(PyObject *self, PyObject *entries) {
     loader.in = (Input){.at = start + position, .end = start + PyBytes_GET_SIZE(buffer)};
     while (loader.in.at < loader.in.end && !PyErr_Occurred()) {
         bool is_opcode = *loader.in.at >= constants.OPCODE_SLOT_INFO;
-        if (is_opcode ? !read_opcode(&loader, &FIELD(self, snapshot_reader, _expiry_ms)) : !read_entry(&loader, self, entries)) {
+        if (is_opcode ? !read_opcode(&loader, &FIELD(self, snapshot_reader, _expiry_ms))
+                      : !read_entry(&loader, self, entries)) {
             break;
         }
     }

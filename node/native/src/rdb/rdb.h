@@ -121,8 +121,9 @@ bool native_next_score(PackedIter *packed, double *score);
 
 /* A state machine that writes one value in bounded steps. */
 typedef struct ValueWriter {
-    void (*write)(struct ValueWriter *writer, Output *out); /* the next step, which sets its successor; NULL at the end */
-    void (*then)(struct ValueWriter *writer, Output *out);  /* the step after `text` has been written */
+    void (*write)(struct ValueWriter *writer,
+                  Output *out); /* the next step, which sets its successor; NULL at the end */
+    void (*then)(struct ValueWriter *writer, Output *out); /* the step after `text` has been written */
     Slice text;
     ElementIter elements;
     Py_ssize_t count, size;

@@ -13,7 +13,12 @@ static bool read_length(Input *in, uint64_t *length, int *encoding) {
         return false;
     }
     unsigned first = *in->at;
-    int width = first < 0x40 ? 0 : first < 0x80 ? 1 : first == 0x80 ? 4 : first == 0x81 ? 8 : first >= 0xC0 && encoding != NULL ? 0 : -1;
+    int width = first < 0x40                ? 0
+        : first < 0x80                      ? 1
+        : first == 0x80                     ? 4
+        : first == 0x81                     ? 8
+        : first >= 0xC0 && encoding != NULL ? 0
+                                            : -1;
     if (width < 0 || in->end - in->at <= width) {
         return false;
     }
@@ -132,7 +137,8 @@ bool native_next_listpack_string(Input *in, Slice *text) {
     if (!native_next_element(&in->at, in->end, &element)) {
         return false;
     }
-    *text = element.text != NULL ? (Slice){(const char *)element.text, element.number} : native_format_integer(in, element.number);
+    *text = element.text != NULL ? (Slice){(const char *)element.text, element.number}
+                                 : native_format_integer(in, element.number);
     return true;
 }
 
@@ -148,7 +154,8 @@ static PyObject *listpack_decoded(PyObject *module, PyObject *blob) {
     Input in = {0};
     Py_ssize_t header_count;
     Slice text;
-    if (!PyBytes_CheckExact(blob) || !native_open_listpack((Slice){PyBytes_AS_STRING(blob), PyBytes_GET_SIZE(blob)}, &in, &header_count)) {
+    if (!PyBytes_CheckExact(blob)
+        || !native_open_listpack((Slice){PyBytes_AS_STRING(blob), PyBytes_GET_SIZE(blob)}, &in, &header_count)) {
         return Py_NewRef(Py_None);
     }
     PyObject *texts = PyList_New(0);
@@ -157,7 +164,8 @@ static PyObject *listpack_decoded(PyObject *module, PyObject *blob) {
             Py_CLEAR(texts);
         }
     }
-    if (texts != NULL && (in.at != in.end || (header_count != PyList_GET_SIZE(texts) && header_count != LISTPACK_COUNT_UNKNOWN))) {
+    if (texts != NULL
+        && (in.at != in.end || (header_count != PyList_GET_SIZE(texts) && header_count != LISTPACK_COUNT_UNKNOWN))) {
         Py_DECREF(texts);
         return Py_NewRef(Py_None);
     }
@@ -171,8 +179,9 @@ static PyObject *lzf_decompressed(PyObject *module, PyObject *const *args, Py_ss
         return Py_NewRef(Py_None);
     }
     PyObject *text = PyBytes_FromStringAndSize(NULL, size);
-    if (text != NULL && !inflate((const unsigned char *)PyBytes_AS_STRING(args[0]), (size_t)PyBytes_GET_SIZE(args[0]),
-                                 (unsigned char *)PyBytes_AS_STRING(text), (size_t)size)) {
+    if (text != NULL
+        && !inflate((const unsigned char *)PyBytes_AS_STRING(args[0]), (size_t)PyBytes_GET_SIZE(args[0]),
+                    (unsigned char *)PyBytes_AS_STRING(text), (size_t)size)) {
         Py_DECREF(text);
         return Py_NewRef(Py_None);
     }
@@ -184,7 +193,8 @@ static PyObject *rdb_strings(PyObject *module, PyObject *const *args, Py_ssize_t
     int overflow = 0; /* a corrupt snapshot can claim any count */
     long long left = position < 0 ? -1 : PyLong_AsLongLongAndOverflow(args[2], &overflow);
     left = overflow > 0 ? PY_SSIZE_T_MAX : left;
-    if (left < 0 || position > PyBytes_GET_SIZE(args[0]) || !PyList_CheckExact(args[3]) || (count > 4 && !PyList_CheckExact(args[4]))) {
+    if (left < 0 || position > PyBytes_GET_SIZE(args[0]) || !PyList_CheckExact(args[3])
+        || (count > 4 && !PyList_CheckExact(args[4]))) {
         return PyErr_Format(PyExc_TypeError, "expected rdb_strings(buffer, position, count, texts, scores)");
     }
     const unsigned char *start = (const unsigned char *)PyBytes_AS_STRING(args[0]);

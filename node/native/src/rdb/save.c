@@ -7,10 +7,10 @@
 typedef struct {
     PyObject_HEAD
     PyObject *writer;
-    PyObject *pieces;          /* Python's chunk iterator for the current value, or NULL */
-    Entry deferred;                /* the entry waiting for Python; none if `key.data` is NULL */
-    Py_ssize_t slot;           /* index of the next mapping */
-    EntryIter entries;           /* iterator over the current mapping */
+    PyObject *pieces;  /* Python's chunk iterator for the current value, or NULL */
+    Entry deferred;    /* the entry waiting for Python; none if `key.data` is NULL */
+    Py_ssize_t slot;   /* index of the next mapping */
+    EntryIter entries; /* iterator over the current mapping */
     ValueWriter value_writer;
     Output out;
 } Snapshot;
@@ -27,7 +27,8 @@ static void free_snapshot(Snapshot *self) {
 static bool next_key(Snapshot *self, Entry *entry) {
     PyObject *mappings = FIELD(self->writer, entry_writer, mappings);
     while (self->entries.mapping == NULL || !native_next_entry(&self->entries, entry)) {
-        if (self->slot >= PyList_GET_SIZE(mappings) || !native_iter_entries(PyList_GET_ITEM(mappings, self->slot++), &self->entries)) {
+        if (self->slot >= PyList_GET_SIZE(mappings)
+            || !native_iter_entries(PyList_GET_ITEM(mappings, self->slot++), &self->entries)) {
             return false;
         }
     }
@@ -38,7 +39,8 @@ static bool next_key(Snapshot *self, Entry *entry) {
 static bool begin_entry(Snapshot *self, const Entry *entry) {
     PyObject *expires = FIELD(self->writer, entry_writer, expires);
     long long when_ms;
-    TtlStatus ttl = is_zero(FIELD(expires, expiry, count)) ? TTL_NONE
+    TtlStatus ttl = is_zero(FIELD(expires, expiry, count))
+        ? TTL_NONE
         : native_get_expiry(expires, entry->key, native_hash(entry->key), &when_ms);
     int type = ttl == TTL_UNKNOWN ? -1 : native_begin_value(&self->value_writer, entry);
     if (type < 0) {
@@ -119,7 +121,7 @@ static PyObject *next_chunk(Snapshot *self) {
 }
 
 PyTypeObject native_snapshot_type = {
-    PyVarObject_HEAD_INIT(NULL, 0)
+    .ob_base = {PyObject_HEAD_INIT(NULL) 0},
     .tp_name = "pyredis_cluster.node.native._native.Snapshot",
     .tp_basicsize = sizeof(Snapshot),
     .tp_dealloc = (destructor)free_snapshot,

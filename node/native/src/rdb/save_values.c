@@ -165,7 +165,8 @@ static bool add_score(Output *blob, double score) {
     char *text = PyOS_double_to_string(score, 'r', 0, 0, NULL);
     const char *point = text == NULL ? NULL : strchr(text, '.');
     bool is_simple = point != NULL && strchr(text, 'e') == NULL
-        && ((Py_ssize_t)strlen(point + 1) < constants.FRACTION_DIGITS_PLAIN || (fabs(score) >= 1e-3 && fabs(score) < 1e4));
+        && ((Py_ssize_t)strlen(point + 1) < constants.FRACTION_DIGITS_PLAIN
+            || (fabs(score) >= 1e-3 && fabs(score) < 1e4));
     if (is_simple) {
         add_element(blob, (Slice){text, (Py_ssize_t)strlen(text)});
     }
@@ -241,7 +242,9 @@ static int begin_indexed(ValueWriter *writer, PyObject *index, Py_ssize_t size) 
     writer->size = size;
     writer->count = PyList_GET_SIZE(writer->members) - 1;
     writer->write = write_size;
-    return writer->count < 0 || native_array_items(PyList_GET_ITEM(writer->scores, 0)) == NULL ? -1 : (int)constants.TYPE_ZSET_2;
+    return writer->count < 0 || native_array_items(PyList_GET_ITEM(writer->scores, 0)) == NULL
+        ? -1
+        : (int)constants.TYPE_ZSET_2;
 }
 
 static int begin_sorted_set(ValueWriter *writer, PyObject *value) {
@@ -372,13 +375,15 @@ int native_begin_value(ValueWriter *writer, const Entry *entry) {
     if (IS(value, hash)) {
         PyObject *fields = FIELD(value, hash, fields);
         return !native_iter_mapping(&writer->elements, fields, true) ? -1
-            : has_encoding(FIELD(value, hash, encoding), "listpack") ? begin_as_listpack(writer, constants.TYPE_HASH_LISTPACK)
+            : has_encoding(FIELD(value, hash, encoding), "listpack")
+            ? begin_as_listpack(writer, constants.TYPE_HASH_LISTPACK)
             : begin_elements(writer, constants.TYPE_HASH, native_mapping_size(fields));
     }
     if (IS(value, set)) {
         PyObject *entries = FIELD(value, set, entries);
         return !native_iter_mapping(&writer->elements, entries, false) ? -1
-            : has_encoding(FIELD(value, set, encoding), "intset") ? begin_intset(writer)
+            : has_encoding(FIELD(value, set, encoding), "intset")
+            ? begin_intset(writer)
             : begin_elements(writer, constants.TYPE_SET, native_mapping_size(entries));
     }
     if (IS(value, sorted_set)) {

@@ -85,7 +85,8 @@ int native_receive_large(PyObject *parser, int fd, char *chunk, Py_ssize_t chunk
     }
     if (received->size < missing) {
         return native_store_number(&FIELD(parser, parser, _large_bytes), filled + received->size) < 0
-            ? -1 : native_add(&FIELD(parser, parser, pending_bytes), received->size);
+            ? -1
+            : native_add(&FIELD(parser, parser, pending_bytes), received->size);
     }
     received->extra_bytes = received->size - missing;
     received->command = finish_argument(parser);

@@ -28,9 +28,9 @@ static bool open_parser(PyObject *parser, ParserState *state) {
         .bulk_bytes = number(FIELD(parser, parser, _bulk_bytes)),
         .bulk_max = number(FIELD(parser, parser, bulk_max_bytes)),
     };
-    return !PyErr_Occurred() && FIELD(parser, parser, authenticated) == Py_True && FIELD(parser, parser, error) == Py_None
-        && FIELD(parser, parser, _large) == Py_None && state->args != NULL && PyList_CheckExact(state->args)
-        && state->buffer != NULL && PyByteArray_CheckExact(state->buffer);
+    return !PyErr_Occurred() && FIELD(parser, parser, authenticated) == Py_True
+        && FIELD(parser, parser, error) == Py_None && FIELD(parser, parser, _large) == Py_None && state->args != NULL
+        && PyList_CheckExact(state->args) && state->buffer != NULL && PyByteArray_CheckExact(state->buffer);
 }
 
 static int save_state(const ParserState *state, Py_ssize_t tail_bytes) {
@@ -39,8 +39,11 @@ static int save_state(const ParserState *state, Py_ssize_t tail_bytes) {
             || native_store_number(&FIELD(parser, parser, _remaining), state->remaining) < 0
             || native_store_number(&FIELD(parser, parser, _bulk_bytes), state->bulk_bytes) < 0
             || native_store_number(&FIELD(parser, parser, tail_bytes), tail_bytes) < 0
-            || native_store_number(&FIELD(parser, parser, pending_bytes), state->args_bytes + PyByteArray_GET_SIZE(state->buffer)) < 0
-        ? -1 : 0;
+            || native_store_number(&FIELD(parser, parser, pending_bytes),
+                                   state->args_bytes + PyByteArray_GET_SIZE(state->buffer))
+                < 0
+        ? -1
+        : 0;
 }
 
 /* Append a complete argument. Steals `value`. */
@@ -171,7 +174,8 @@ Py_ssize_t native_feed(PyObject *parser, const char *data, Py_ssize_t size, PyOb
         tail_bytes = state.remaining == 0 ? 0 : tail_bytes + (at - data);
     }
     if (state.remaining == 0) {
-        Py_ssize_t consumed = native_parse(at, end - at, state.bulk_max, FIELD(parser, parser, takes_lines) == Py_True, commands);
+        Py_ssize_t consumed =
+            native_parse(at, end - at, state.bulk_max, FIELD(parser, parser, takes_lines) == Py_True, commands);
         if (consumed < 0) {
             return -1;
         }
@@ -198,9 +202,11 @@ Py_ssize_t native_feed(PyObject *parser, const char *data, Py_ssize_t size, PyOb
 PyObject *native_feed_strict(PyObject *parser, const char *rest, Py_ssize_t size) {
     /* Return to the fast path only after a command whose first line was split. Doing so after every unusual command
        could recurse without bound. */
-    bool is_cut = is_zero(FIELD(parser, parser, _remaining)) && PyByteArray_GET_SIZE(FIELD(parser, parser, _buffer)) > 0;
+    bool is_cut =
+        is_zero(FIELD(parser, parser, _remaining)) && PyByteArray_GET_SIZE(FIELD(parser, parser, _buffer)) > 0;
     PyObject *data = PyBytes_FromStringAndSize(rest, size);
-    PyObject *commands = data == NULL ? NULL : native_call(parser, name__feed_strict, data, is_cut ? Py_True : Py_False);
+    PyObject *commands =
+        data == NULL ? NULL : native_call(parser, name__feed_strict, data, is_cut ? Py_True : Py_False);
     Py_XDECREF(data);
     return commands;
 }

@@ -46,7 +46,8 @@ static PyObject *parse_command(const char **at, const char *end, Py_ssize_t bulk
         return NULL;
     }
     Py_ssize_t count = native_parse_length(&p, end, COUNT_DIGITS_MAX);
-    if (count <= 0 || count * BULK_MIN_BYTES > end - p || (count > UNCHECKED_ARGS_MAX && !are_complete(p, end, count))) {
+    if (count <= 0 || count * BULK_MIN_BYTES > end - p
+        || (count > UNCHECKED_ARGS_MAX && !are_complete(p, end, count))) {
         return NULL;
     }
     PyObject *args = PyList_New(count);
@@ -105,13 +106,14 @@ static PyObject *parse_inline(const char **at, const char *end) {
     return NULL;
 }
 
-Py_ssize_t native_parse(const char *data, Py_ssize_t size, Py_ssize_t bulk_max, bool allows_inline, PyObject *commands) {
+Py_ssize_t native_parse(const char *data, Py_ssize_t size, Py_ssize_t bulk_max, bool allows_inline,
+                        PyObject *commands) {
     const char *at = data;
     const char *end = data + size;
     PyObject *previous = NULL; /* borrowed from `commands` */
     while (at < end) {
         PyObject *args = *at == '*' ? parse_command(&at, end, bulk_max, previous)
-            : allows_inline           ? parse_inline(&at, end)
+            : allows_inline         ? parse_inline(&at, end)
                                     : NULL;
         if (args == NULL) {
             if (PyErr_Occurred()) {
@@ -158,9 +160,8 @@ bool native_int64(const char *text, Py_ssize_t size, long long *number) {
 
 static PyObject *int64(PyObject *module, PyObject *text) {
     long long number;
-    bool is_number = PyBytes_CheckExact(text)
-        ? native_int64(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text), &number)
-        : PyByteArray_CheckExact(text)
+    bool is_number = PyBytes_CheckExact(text) ? native_int64(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text), &number)
+                                              : PyByteArray_CheckExact(text)
             && native_int64(PyByteArray_AS_STRING(text), PyByteArray_GET_SIZE(text), &number);
     if (!is_number) {
         Py_RETURN_NONE;

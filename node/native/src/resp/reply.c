@@ -300,7 +300,8 @@ static PyObject *packed_text(PyObject *module, PyObject *values) {
             PyErr_SetString(PyExc_TypeError, "expected bytes shorter than 4 GB");
             return NULL;
         }
-        size += native_put_packed_header(header, (size_t)PyBytes_GET_SIZE(value), 0xa0, 31, 0xda) - header + PyBytes_GET_SIZE(value);
+        size += native_put_packed_header(header, (size_t)PyBytes_GET_SIZE(value), 0xa0, 31, 0xda) - header
+            + PyBytes_GET_SIZE(value);
     }
     PyObject *text = PyUnicode_New(size, 255); /* the header is never ASCII */
     if (text == NULL) {

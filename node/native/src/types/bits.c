@@ -67,8 +67,8 @@ static void combine(int operation, unsigned char *restrict to, unsigned char *re
 }
 
 /* The last step of DIFF, DIFF1 and ANDOR: `from` is the first string, and `to` is the OR of all the others. */
-static void compare_first(int operation, unsigned char *restrict to, const unsigned char *restrict from, Py_ssize_t size,
-                          Py_ssize_t all) {
+static void compare_first(int operation, unsigned char *restrict to, const unsigned char *restrict from,
+                          Py_ssize_t size, Py_ssize_t all) {
     if (operation == DIFF1) {
         EACH_BYTE(to[i] & ~from[i])
         return;
@@ -100,7 +100,8 @@ static PyObject *combine_bits(PyObject *module, PyObject *args) {
     bool has_first = operation == DIFF || operation == DIFF1 || operation == ANDOR;
     PyObject *created = PyByteArray_FromStringAndSize(NULL, all);
     unsigned char *twice = operation == ONE ? PyMem_Calloc((size_t)all + 1, 1) : NULL;
-    int failed = created == NULL || (operation == ONE && twice == NULL) || operation < 0 || operation >= OPERATIONS || count == 0;
+    int failed = created == NULL || (operation == ONE && twice == NULL) || operation < 0 || operation >= OPERATIONS
+        || count == 0;
     unsigned char *to = failed ? NULL : (unsigned char *)PyByteArray_AS_STRING(created);
     if (!failed) {
         memset(to, 0, (size_t)all);

@@ -35,8 +35,8 @@ PyObject *hash_set(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     }
     PyObject *fields = FIELD(self, hash, fields);
     Py_ssize_t size = native_mapping_size(fields);
-    bool fast_path = size >= 0 && native_mapping_has_capacity(fields) && PyBytes_CheckExact(args[0]) && PyBytes_CheckExact(args[1])
-        && keeps_encoding(self, size, args);
+    bool fast_path = size >= 0 && native_mapping_has_capacity(fields) && PyBytes_CheckExact(args[0])
+        && PyBytes_CheckExact(args[1]) && keeps_encoding(self, size, args);
     int done = fast_path ? native_mapping_put(fields, args[0], args[1], false, NULL, &fast_path) : PUT_FAILED;
     if (!fast_path) {
         return native_fallback_args(ORIGINAL(hash_set), self, args, count);

@@ -159,19 +159,23 @@ static int cells_of(Point center, double east_m, double north_m, double reach_m,
     double west = center.longitude - aside, east = center.longitude + aside;
     double south = center.latitude - up, north = center.latitude + up;
     int steps = steps_for(reach_m, center.latitude);
-    uint64_t x = cell_index(center.longitude, LONGITUDE_MAX, steps), y = cell_index(center.latitude, LATITUDE_MAX, steps);
+    uint64_t x = cell_index(center.longitude, LONGITUDE_MAX, steps),
+             y = cell_index(center.latitude, LATITUDE_MAX, steps);
     uint64_t last = (1ull << steps) - 1;
     if (steps > 1
         && (edge(((y + 1) & last) + 1, LATITUDE_MAX, steps) < north || edge((y - 1) & last, LATITUDE_MAX, steps) > south
-            || edge(((x + 1) & last) + 1, LONGITUDE_MAX, steps) < east || edge((x - 1) & last, LONGITUDE_MAX, steps) > west)) {
+            || edge(((x + 1) & last) + 1, LONGITUDE_MAX, steps) < east
+            || edge((x - 1) & last, LONGITUDE_MAX, steps) > west)) {
         steps--;
         x = cell_index(center.longitude, LONGITUDE_MAX, steps);
         y = cell_index(center.latitude, LATITUDE_MAX, steps);
         last >>= 1;
     }
     bool fine = steps >= 2;
-    bool no_south = fine && edge(y, LATITUDE_MAX, steps) < south, no_north = fine && edge(y + 1, LATITUDE_MAX, steps) > north;
-    bool no_west = fine && edge(x, LONGITUDE_MAX, steps) < west, no_east = fine && edge(x + 1, LONGITUDE_MAX, steps) > east;
+    bool no_south = fine && edge(y, LATITUDE_MAX, steps) < south,
+         no_north = fine && edge(y + 1, LATITUDE_MAX, steps) > north;
+    bool no_west = fine && edge(x, LONGITUDE_MAX, steps) < west,
+         no_east = fine && edge(x + 1, LONGITUDE_MAX, steps) > east;
     static const int directions[][2] = {{0, 1}, {0, -1}, {1, 0}, {-1, 0}, {1, 1}, {-1, 1}, {1, -1}, {-1, -1}};
     int count = 0;
     cells[count++] = range_of(interleave(x, y), steps);

@@ -193,7 +193,8 @@ static PyObject *packed_registers(PyObject *module, PyObject *registers) {
         unsigned char *to = (unsigned char *)PyBytes_AS_STRING(packed);
         const unsigned char *from = (const unsigned char *)PyBytes_AS_STRING(registers);
         for (int i = 0; i < REGISTERS; i += 4, to += 3) {
-            uint32_t four = from[i] | (uint32_t)from[i + 1] << 6 | (uint32_t)from[i + 2] << 12 | (uint32_t)from[i + 3] << 18;
+            uint32_t four =
+                from[i] | (uint32_t)from[i + 1] << 6 | (uint32_t)from[i + 2] << 12 | (uint32_t)from[i + 3] << 18;
             to[0] = (unsigned char)four;
             to[1] = (unsigned char)(four >> 8);
             to[2] = (unsigned char)(four >> 16);

@@ -50,7 +50,8 @@ static bool begin(const Shape *shape, const Entry *value) {
 /* Write the header and return the complete packed value. */
 static Slice end(const Shape *shape, bool is_map, size_t elements) {
     unsigned char head[HEAD_BYTES] = {(unsigned char)shape->form};
-    size_t size = (size_t)(native_put_packed_header(head + 1, elements, is_map ? 0x80 : 0x90, 15, is_map ? 0xDE : 0xDC) - head);
+    size_t size =
+        (size_t)(native_put_packed_header(head + 1, elements, is_map ? 0x80 : 0x90, 15, is_map ? 0xDE : 0xDC) - head);
     memcpy(first_element() - size, head, size);
     return (Slice){(char *)first_element() - size, (Py_ssize_t)(edited.out.size - HEAD_BYTES + size)};
 }
@@ -95,7 +96,8 @@ static bool find(PackedIter *packed, const Shape *shape, Slice key) {
         if (text.size == key.size && memcmp(text.data, key.data, (size_t)key.size) == 0) {
             return true;
         }
-        is_valid = shape->is_scored ? native_next_score(packed, &score) : shape->texts == 1 || native_next_packed(packed, &value);
+        is_valid = shape->is_scored ? native_next_score(packed, &score)
+                                    : shape->texts == 1 || native_next_packed(packed, &value);
     }
     return false;
 }
@@ -165,7 +167,8 @@ static Py_ssize_t limit(PyObject *argument) {
 }
 
 /* Start editing the key's value to add up to `more` entries. Returns false if the fast path does not apply. */
-static bool begin_value(PyObject *database, PyObject *key, const Shape *shape, Py_ssize_t more, Py_ssize_t entries_max) {
+static bool begin_value(PyObject *database, PyObject *key, const Shape *shape, Py_ssize_t more,
+                        Py_ssize_t entries_max) {
     Entry entry;
     bool fast_path;
     bool is_present = native_lookup(database, key, &entry, &fast_path);
@@ -202,7 +205,8 @@ PyObject *packed_values_put_fields(PyObject *self, PyObject *const *args, Py_ssi
     for (Py_ssize_t i = 0; fast_path && i < pairs; i++) {
         fast_path = put_field(&shape, slice_of(texts[2 * i]), slice_of(texts[2 * i + 1]), &changes);
     }
-    return !fast_path ? Py_NewRef(Py_None) : finish(self, args[0], end(&shape, true, edited.count), (size_t)pairs, changes.added);
+    return !fast_path ? Py_NewRef(Py_None)
+                      : finish(self, args[0], end(&shape, true, edited.count), (size_t)pairs, changes.added);
 }
 
 static bool are_integers(PyObject *const *texts, Py_ssize_t count) {
@@ -219,24 +223,29 @@ static bool are_integers(PyObject *const *texts, Py_ssize_t count) {
 static Shape shape_of_set(PyObject *database, PyObject *key, PyObject *const *members, Py_ssize_t count) {
     Entry entry;
     bool fast_path, is_present = native_lookup(database, key, &entry, &fast_path);
-    bool takes_integers = !is_present || (entry.kind == KIND_PACKED && (unsigned char)entry.text.data[0] == constants.PACKED_INTSET);
-    return (Shape){takes_integers && are_integers(members, count) ? constants.PACKED_INTSET : constants.PACKED_SET, 1, false};
+    bool takes_integers =
+        !is_present || (entry.kind == KIND_PACKED && (unsigned char)entry.text.data[0] == constants.PACKED_INTSET);
+    return (Shape){takes_integers && are_integers(members, count) ? constants.PACKED_INTSET : constants.PACKED_SET, 1,
+                   false};
 }
 
 PyObject *packed_values_add_members(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count != 5 || !PyList_CheckExact(args[1]) || !PyBytes_CheckExact(args[0])) {
-        return PyErr_Format(PyExc_TypeError, "expected add_members(key, members, intset_max, entries_max, value_max_bytes)");
+        return PyErr_Format(PyExc_TypeError,
+                            "expected add_members(key, members, intset_max, entries_max, value_max_bytes)");
     }
     PyObject *const *members = &PyList_GET_ITEM(args[1], 0);
     Py_ssize_t given = PyList_GET_SIZE(args[1]);
     Changes changes = {0};
     bool fast_path = given <= ADDED_MAX_ELEMENTS && are_short(members, given, limit(args[4]));
     Shape shape = fast_path ? shape_of_set(self, args[0], members, given) : (Shape){0};
-    fast_path = fast_path && begin_value(self, args[0], &shape, given, limit(shape.form == constants.PACKED_INTSET ? args[2] : args[3]));
+    fast_path = fast_path
+        && begin_value(self, args[0], &shape, given, limit(shape.form == constants.PACKED_INTSET ? args[2] : args[3]));
     for (Py_ssize_t i = 0; fast_path && i < given; i++) {
         fast_path = add_member(&shape, slice_of(members[i]), &changes);
     }
-    return !fast_path ? Py_NewRef(Py_None) : finish(self, args[0], end(&shape, false, edited.count), changes.added, changes.added);
+    return !fast_path ? Py_NewRef(Py_None)
+                      : finish(self, args[0], end(&shape, false, edited.count), changes.added, changes.added);
 }
 
 PyObject *packed_values_put_scores(PyObject *self, PyObject *const *args, Py_ssize_t count) {
@@ -251,9 +260,11 @@ PyObject *packed_values_put_scores(PyObject *self, PyObject *const *args, Py_ssi
         && begin_value(self, args[0], &shape, given, limit(args[3]));
     for (Py_ssize_t i = 0; fast_path && i < given; i++) {
         PyObject *score = PyList_GET_ITEM(args[2], i);
-        fast_path = PyFloat_CheckExact(score) && put_scored(&shape, slice_of(members[i]), PyFloat_AS_DOUBLE(score), &changes);
+        fast_path =
+            PyFloat_CheckExact(score) && put_scored(&shape, slice_of(members[i]), PyFloat_AS_DOUBLE(score), &changes);
     }
-    return !fast_path ? Py_NewRef(Py_None)
+    return !fast_path
+        ? Py_NewRef(Py_None)
         : finish(self, args[0], end(&shape, true, edited.count), changes.added + changes.changed, changes.added);
 }
 
@@ -322,7 +333,8 @@ PyObject *packed_values_push(PyObject *self, PyObject *const *args, Py_ssize_t c
         }
     }
     unsigned char *last = fast_path && size_bytes <= (uint64_t)constants.ANY_FITS_BYTES
-        ? splice(edited.out.size, 0, number_bytes(size_bytes)) : NULL;
+        ? splice(edited.out.size, 0, number_bytes(size_bytes))
+        : NULL;
     if (last == NULL) {
         Py_RETURN_NONE;
     }
@@ -354,7 +366,7 @@ static PyObject *packed_find(PyObject *module, PyObject *const *args, Py_ssize_t
         return PyFloat_FromDouble(score);
     }
     return is_hash && native_next_packed(&texts.packed, &text) ? PyBytes_FromStringAndSize(text.data, text.size)
-        : Py_NewRef(Py_True);
+                                                               : Py_NewRef(Py_True);
 }
 
 PyMethodDef native_packed_functions[] = {

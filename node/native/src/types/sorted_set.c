@@ -206,8 +206,7 @@ static PyObject *insert(PyObject *self, PyObject *member, PyObject *score) {
     if (insert_score(block.array, offset, score) < 0 || PyList_Insert(block.members, offset, member) < 0) {
         return NULL;
     }
-    if (is_last
-        && (replace_item(index.max_scores, at, score) < 0 || replace_item(index.max_members, at, member) < 0)) {
+    if (is_last && (replace_item(index.max_scores, at, score) < 0 || replace_item(index.max_members, at, member) < 0)) {
         return NULL;
     }
     if (count(&index, at, 1) < 0) {
@@ -341,7 +340,8 @@ PyObject *sorted_set_remove(PyObject *self, PyObject *member) {
         return PyErr_Occurred() ? NULL : Py_NewRef(Py_False);
     }
     PyObject *done = native_delete(scores, member) < 0 ? NULL
-        : index == Py_None ? Py_NewRef(Py_None) : remove_entry(index, member, score);
+        : index == Py_None                             ? Py_NewRef(Py_None)
+                                                       : remove_entry(index, member, score);
     Py_DECREF(score);
     Py_XDECREF(done);
     return done == NULL ? NULL : Py_NewRef(Py_True);
@@ -388,7 +388,8 @@ PyObject *sorted_set_put(PyObject *self, PyObject *const *args, Py_ssize_t count
     if (!fast_path) {
         return native_fallback(ORIGINAL(sorted_set_put), self, member, score);
     }
-    bool is_same = before != NULL && PyFloat_CheckExact(before) && PyFloat_AS_DOUBLE(before) == PyFloat_AS_DOUBLE(score);
+    bool is_same =
+        before != NULL && PyFloat_CheckExact(before) && PyFloat_AS_DOUBLE(before) == PyFloat_AS_DOUBLE(score);
     if (is_same && is_negative_zero(before)) { /* -0 equals 0, so restore the old score */
         done = native_mapping_put(scores, member, before, false, NULL, &fast_path);
     }

@@ -15,11 +15,13 @@
 #define ID_TEXT_MAX_BYTES (2 * DIGITS_MAX + 1)
 #define INTEGERS_MAX_BYTES 64              /* five integers of 9 bytes, each with a back length */
 #define NEAR 4096
-#define NEAR_ENTRY_MAX_BYTES 17            /* 2 bytes of flags, 3 bytes each for two ID deltas and two counts, and a margin */
+#define NEAR_ENTRY_MAX_BYTES 17            /* flags (2), two ID deltas and two counts (3 each), and a margin */
 #define SAME_FIELDS 2
 #define DELETED 1
 
-typedef struct { uint64_t ms, sequence; } Id;
+typedef struct {
+    uint64_t ms, sequence;
+} Id;
 
 static bool read_id(PyObject *number, Id *id) {
     unsigned char bytes[ID_BYTES];
@@ -120,7 +122,8 @@ static char *put_bulk(char *at, const char *text, Py_ssize_t size) {
 static Py_ssize_t text_bytes(PyObject *ids, PyObject *entries, Py_ssize_t *elements) {
     Py_ssize_t total = 0;
     *elements = 0;
-    bool fits = PyList_CheckExact(ids) && PyList_CheckExact(entries) && PyList_GET_SIZE(ids) == PyList_GET_SIZE(entries);
+    bool fits =
+        PyList_CheckExact(ids) && PyList_CheckExact(entries) && PyList_GET_SIZE(ids) == PyList_GET_SIZE(entries);
     for (Py_ssize_t i = 0; fits && i < PyList_GET_SIZE(entries); i++) {
         PyObject *entry = PyList_GET_ITEM(entries, i);
         fits = PyTuple_CheckExact(entry) && PyTuple_GET_SIZE(entry) % 2 == 0;
@@ -177,8 +180,9 @@ static bool has_fields(PyObject *entry, PyObject *fields) {
     bool same = PyTuple_GET_SIZE(entry) == 2 * width;
     for (Py_ssize_t i = 0; same && i < width; i++) {
         PyObject *one = PyTuple_GET_ITEM(entry, 2 * i), *other = PyTuple_GET_ITEM(fields, i);
-        same = one == other || (PyBytes_CheckExact(other) && PyBytes_GET_SIZE(one) == PyBytes_GET_SIZE(other)
-            && memcmp(PyBytes_AS_STRING(one), PyBytes_AS_STRING(other), (size_t)PyBytes_GET_SIZE(one)) == 0);
+        same = one == other
+            || (PyBytes_CheckExact(other) && PyBytes_GET_SIZE(one) == PyBytes_GET_SIZE(other)
+                && memcmp(PyBytes_AS_STRING(one), PyBytes_AS_STRING(other), (size_t)PyBytes_GET_SIZE(one)) == 0);
     }
     return same;
 }
@@ -188,10 +192,13 @@ static PyObject *stream_encoded(PyObject *module, PyObject *const *args, Py_ssiz
     Id block, id;
     Py_ssize_t size = count == 4 && PyTuple_CheckExact(args[1]) ? text_bytes(args[2], args[3], &texts) : -1;
     if (size < 0 || !read_id(args[0], &block)) {
-        return PyErr_Occurred() ? NULL : PyErr_Format(PyExc_TypeError, "expected stream_encoded(block_id, fields, ids, entries)");
+        return PyErr_Occurred()
+            ? NULL
+            : PyErr_Format(PyExc_TypeError, "expected stream_encoded(block_id, fields, ids, entries)");
     }
     Py_ssize_t entries = PyList_GET_SIZE(args[2]), elements = 0;
-    unsigned char *buffer = PyMem_Malloc((size_t)(size + texts * LISTPACK_ELEMENT_MAX_BYTES + entries * INTEGERS_MAX_BYTES + 1));
+    unsigned char *buffer =
+        PyMem_Malloc((size_t)(size + texts * LISTPACK_ELEMENT_MAX_BYTES + entries * INTEGERS_MAX_BYTES + 1));
     if (buffer == NULL) {
         return PyErr_NoMemory();
     }
@@ -270,8 +277,8 @@ static PyObject *next_texts(const unsigned char **at, const unsigned char *end, 
 }
 
 /* Decode an entry and append it unless it is deleted. Returns its number of listpack elements, or 0 on any failure. */
-static int64_t decode_entry(const unsigned char **at, const unsigned char *end, const Id *block, PyObject *fields, PyObject *ids,
-                            PyObject *entries) {
+static int64_t decode_entry(const unsigned char **at, const unsigned char *end, const Id *block, PyObject *fields,
+                            PyObject *ids, PyObject *entries) {
     int64_t flags, ms, sequence, elements = 0, width = PyTuple_GET_SIZE(fields);
     if (!next_number(at, end, &flags) || !next_number(at, end, &ms) || !next_number(at, end, &sequence)) {
         return 0;
@@ -307,8 +314,8 @@ static PyObject *stream_decoded(PyObject *module, PyObject *const *args, Py_ssiz
     int64_t live, deleted, width, zero;
     PyObject *ids = PyList_New(0), *entries = PyList_New(0), *fields = NULL;
     bool valid = ids != NULL && entries != NULL && size == (uint64_t)PyBytes_GET_SIZE(args[1])
-        && next_number(&at, end, &live) && next_number(&at, end, &deleted) && next_number(&at, end, &width)
-        && live >= 0 && deleted >= 0 && live <= end - at && deleted <= end - at
+        && next_number(&at, end, &live) && next_number(&at, end, &deleted) && next_number(&at, end, &width) && live >= 0
+        && deleted >= 0 && live <= end - at && deleted <= end - at
         && (fields = next_texts(&at, end, width, NULL)) != NULL && next_number(&at, end, &zero) && zero == 0;
     int64_t elements = valid ? width + 4 : 0;
     for (int64_t i = 0; valid && i < live + deleted; i++) {
@@ -316,7 +323,8 @@ static PyObject *stream_decoded(PyObject *module, PyObject *const *args, Py_ssiz
         valid = entry_elements != 0;
         elements += entry_elements;
     }
-    valid = valid && at == end && PyList_GET_SIZE(ids) == live && (header_count == elements || header_count == LISTPACK_COUNT_UNKNOWN);
+    valid = valid && at == end && PyList_GET_SIZE(ids) == live
+        && (header_count == elements || header_count == LISTPACK_COUNT_UNKNOWN);
     PyObject *result = valid ? PyTuple_Pack(2, ids, entries) : PyErr_Occurred() ? NULL : Py_NewRef(Py_None);
     Py_XDECREF(fields);
     Py_XDECREF(ids);
@@ -329,9 +337,11 @@ static PyObject *stream_decoded(PyObject *module, PyObject *const *args, Py_ssiz
 #define BLOCKS_BYTES (1 << 16)
 
 static PyObject *stream_blocks(PyObject *module, PyObject *const *args, Py_ssize_t count) {
-    Py_ssize_t place = count == 3 && PyList_CheckExact(args[0]) && PyList_CheckExact(args[1]) ? PyLong_AsSsize_t(args[2]) : -1;
+    Py_ssize_t place =
+        count == 3 && PyList_CheckExact(args[0]) && PyList_CheckExact(args[1]) ? PyLong_AsSsize_t(args[2]) : -1;
     if (place < 0 || PyList_GET_SIZE(args[0]) != PyList_GET_SIZE(args[1])) {
-        return PyErr_Occurred() ? NULL : PyErr_Format(PyExc_TypeError, "expected stream_blocks(block_ids, blocks, place)");
+        return PyErr_Occurred() ? NULL
+                                : PyErr_Format(PyExc_TypeError, "expected stream_blocks(block_ids, blocks, place)");
     }
     Output out = {0};
     for (; place < PyList_GET_SIZE(args[1]) && out.size < BLOCKS_BYTES && !out.failed; place++) {
@@ -350,8 +360,9 @@ static PyObject *stream_blocks(PyObject *module, PyObject *const *args, Py_ssize
         native_put_rdb_length(&out, (uint64_t)PyBytes_GET_SIZE(block));
         native_put(&out, PyBytes_AS_STRING(block), (size_t)PyBytes_GET_SIZE(block));
     }
-    PyObject *result = out.failed ? PyErr_NoMemory() : PyErr_Occurred() ? NULL
-        : Py_BuildValue("(y#n)", out.size > 0 ? out.data : "", (Py_ssize_t)out.size, place);
+    PyObject *result = out.failed ? PyErr_NoMemory()
+        : PyErr_Occurred()        ? NULL
+                                  : Py_BuildValue("(y#n)", out.size > 0 ? out.data : "", (Py_ssize_t)out.size, place);
     PyMem_RawFree(out.data);
     return result;
 }
@@ -392,11 +403,12 @@ PyObject *stream_value_add(PyObject *self, PyObject *const *args, Py_ssize_t cou
     PyObject *ids = FIELD(block, open_block, ids), *entries = FIELD(block, open_block, entries);
     Py_ssize_t first = PyLong_AsSsize_t(args[1]), entries_max = PyLong_AsSsize_t(args[3]);
     Py_ssize_t bytes_max = PyLong_AsSsize_t(args[4]), used = PyLong_AsSsize_t(FIELD(block, open_block, bytes_max));
-    Py_ssize_t deleted = PyLong_AsSsize_t(FIELD(block, open_block, deleted)), elements = PyList_GET_SIZE(args[0]) - first;
+    Py_ssize_t deleted = PyLong_AsSsize_t(FIELD(block, open_block, deleted)),
+               elements = PyList_GET_SIZE(args[0]) - first;
     Py_ssize_t added = PyLong_AsSsize_t(FIELD(self, stream_value, entries_added)); /* XSETID can set any value */
     Id id;
-    if (PyErr_Occurred() || added == PY_SSIZE_T_MAX || first < 0 || elements < 0 || !PyList_CheckExact(ids) || !PyList_CheckExact(entries)
-        || !next_id(FIELD(self, stream_value, last_id), args[2], &id)) {
+    if (PyErr_Occurred() || added == PY_SSIZE_T_MAX || first < 0 || elements < 0 || !PyList_CheckExact(ids)
+        || !PyList_CheckExact(entries) || !next_id(FIELD(self, stream_value, last_id), args[2], &id)) {
         PyErr_Clear();
         return native_fallback_args(ORIGINAL(stream_value_add), self, args, count);
     }
