@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.node.native.planes import python_plane
+from tests.node.native.pure_python import python_methods
 from tests.support.node import Node
 from tests.support.requirements import require
 
@@ -32,7 +32,7 @@ def plane(request: pytest.FixtureRequest) -> Iterator[str]:
     """plane -> "python" or "c": what runs the commands in this test."""
     if request.param == "c":
         require("c-extension")
-    with python_plane() if request.param == "python" else nullcontext():
+    with python_methods() if request.param == "python" else nullcontext():
         yield request.param
 
 

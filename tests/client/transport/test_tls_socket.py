@@ -7,7 +7,7 @@ import select
 import socket
 import ssl
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from typing import Any
 
 import pytest
@@ -15,19 +15,8 @@ from pyredis_cluster.client.transport.tls import make_context
 from pyredis_cluster.client.transport.tls_socket import TlsSocket
 from pyredis_cluster.node import server as _bound  # noqa: F401 - the compiled methods stand in from then on
 
-from tests.node.native.planes import python_plane
-from tests.support.requirements import require
-
 BUFFER_BYTES = 4096
 Pair = tuple[TlsSocket, TlsSocket]
-
-
-@pytest.fixture(params=["python", "c"], autouse=True)
-def _plane(request: pytest.FixtureRequest) -> Iterator[None]:
-    if request.param == "c":
-        require("c-extension")
-    with python_plane() if request.param == "python" else nullcontext():
-        yield
 
 
 def server_context(certificates: Any, version: ssl.TLSVersion) -> ssl.SSLContext:

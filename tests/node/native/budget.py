@@ -1,7 +1,6 @@
-"""Counts what a command's way through the reactor calls and executes; a program that prints that for each command.
+"""Print the function calls and bytecode instructions that each command costs in the reactor, as JSON.
 
-Law: the same source gives the same numbers in each run, on any machine. Which data plane is counted says the
-environment, as for a node.
+The counts are deterministic on any machine. As for a node, the environment selects the C extension or pure Python.
 """
 
 from __future__ import annotations
@@ -19,13 +18,13 @@ from pyredis_cluster.node.networking import connection
 
 PIPELINES = (1, 16)
 TRIES = 2
-"""A command that took long, on a busy machine, takes a longer way into the histogram; the shortest way counts."""
+"""On a busy machine a slow command takes a longer path into the histogram, so the lowest count is used."""
 WARM_UP_ROUNDS = 3
 FOREVER_NS = 1 << 62
 
 
 def count(node: InProcessNode) -> tuple[Counter[str], int]:
-    """count(node) -> the functions that the reactor's next round calls, and how many instructions it executes."""
+    """Run one reactor iteration, and return the functions called and the number of instructions executed."""
     called: Counter[str] = Counter()
     instructions = 0
 
@@ -55,9 +54,9 @@ def count(node: InProcessNode) -> tuple[Counter[str], int]:
 
 
 def count_command(name: str, depth: int) -> tuple[Counter[str], int]:
-    """count_command("GET", 16) -> what a round of 16 GETs does, once the node and its caches are warm."""
+    """Count one iteration with a pipeline of `depth` commands, after warming up."""
     request = REQUESTS[name]
-    with in_process_node(slowlog_log_slower_than="-1") as node:  # counting takes long
+    with in_process_node(slowlog_log_slower_than="-1") as node:  # Tracing makes every command slow.
         node.fill(request)
         for number in range(WARM_UP_ROUNDS):
             node.exchange(request.encoded(number * depth, depth))
@@ -70,16 +69,15 @@ def count_command(name: str, depth: int) -> tuple[Counter[str], int]:
 
 
 def main() -> None:
-    """budget.py: {"plane": "c", "counts": {"GET 16": {"called": {...}, "instructions": 3267}, ...}}"""
     gc.disable()
-    # Counting makes everything slow, but no slice or turn may end early for it.
+    # Tracing is slow, and must not end a time slice early.
     vars(connection).update(BATCH_NS=FOREVER_NS, TIME_SLICE_NS=FOREVER_NS)
     counts = {}
     for name in REQUESTS:
         for depth in PIPELINES:
             called, instructions = min((count_command(name, depth) for _ in range(TRIES)), key=lambda found: found[1])
             counts[f"{name} {depth}"] = {"called": called, "instructions": instructions}
-    print(json.dumps({"plane": "python" if native is None else "c", "counts": counts}))
+    print(json.dumps({"mode": "python" if native is None else "c", "counts": counts}))
 
 
 if __name__ == "__main__":

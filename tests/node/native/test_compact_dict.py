@@ -1,4 +1,4 @@
-"""A CompactDict does what a dict does, whatever it holds, and keeps no reference to what is gone."""
+"""CompactDict behaves like a dict for every kind of value, and releases its references."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from pyredis_cluster.node.native.binding import native
 pytestmark = pytest.mark.requires("c-extension")
 
 KEYS = st.integers(0, 60).map(lambda number: b"%d" % number * (1 + number % 7 * 50))
-"""Some are longer than a block's header tells."""
+"""Some keys are too long for the size field of the block header."""
 
 VALUES = (
     st.binary(max_size=300)
@@ -29,56 +29,61 @@ def dict_of(compact: Any) -> dict[bytes, Any]:
 
 @settings(max_examples=150)
 @given(STEPS)
-def test_it_changes_as_a_dict_does(steps: list[tuple[str, bytes, Any]]) -> None:
+def test_operations_match_a_dict(steps: list[tuple[str, bytes, Any]]) -> None:
     assert native is not None
-    made: Any = native.CompactDict()
+    compact: Any = native.CompactDict()
     model: dict[bytes, Any] = {}
     for step, key, value in steps:
         if step == "set":
-            made[key] = model[key] = value
-            assert type(made[key]) is type(value)
+            compact[key] = model[key] = value
+            assert type(compact[key]) is type(value)
         elif step == "pop":
-            assert made.pop(key, "none") == model.pop(key, "none")
+            assert compact.pop(key, "none") == model.pop(key, "none")
         elif step == "popitem" and model:
-            taken = made.popitem()
+            taken = compact.popitem()
             assert model.pop(taken[0]) == taken[1]
         elif step == "clear" and len(model) > 20:
-            made.clear()
+            compact.clear()
             model.clear()
         elif step == "del" and key in model:
-            del made[key], model[key]
-        assert made.get(key) == model.get(key)
-        assert (key in made) == (key in model)
-        assert len(made) == len(model)
-    assert dict_of(made) == model
-    assert [*made] == [*made.keys()]
-    assert [made[key] for key in made] == [*made.values()]
-    assert dict_of(type(made)(model.items())) == model
+            del compact[key], model[key]
+        assert compact.get(key) == model.get(key)
+        assert (key in compact) == (key in model)
+        assert len(compact) == len(model)
+    assert dict_of(compact) == model
+    assert [*compact] == [*compact.keys()]
+    assert [compact[key] for key in compact] == [*compact.values()]
+    assert dict_of(type(compact)(model.items())) == model
 
 
-def test_it_refuses_what_a_dict_of_bytes_refuses() -> None:
+def test_missing_keys_and_invalid_arguments_raise() -> None:
     assert native is not None
-    made: Any = native.CompactDict()
-    for wrong in (lambda: made[b"none"], lambda: made.__delitem__(b"none"), made.popitem):
+    compact: Any = native.CompactDict()
+    for operation in (lambda: compact[b"none"], lambda: compact.__delitem__(b"none"), compact.popitem):
         with pytest.raises(KeyError):
-            wrong()
-    for wrong in (lambda: made.__setitem__("text", 1), lambda: made[7], made.get, lambda: type(made)([1])):
+            operation()
+    for operation in (
+        lambda: compact.__setitem__("text", 1),
+        lambda: compact[7],
+        compact.get,
+        lambda: type(compact)([1]),
+    ):
         with pytest.raises(TypeError):
-            wrong()
-    assert "text" not in made
+            operation()
+    assert "text" not in compact
 
 
-def test_an_object_is_the_same_one_and_is_let_go() -> None:
+def test_object_values_keep_identity_and_are_released() -> None:
     assert native is not None
     value = [1]
     before = sys.getrefcount(value)
-    made: Any = native.CompactDict((b"%d" % number, value) for number in range(20))
-    assert made[b"7"] is value
+    compact: Any = native.CompactDict((b"%d" % number, value) for number in range(20))
+    assert compact[b"7"] is value
     assert sys.getrefcount(value) == before + 20
-    made[b"0"] = made[b"1"]  # the same once more
-    made[b"2"] = None
-    del made[b"3"]
-    made.pop(b"4")
+    compact[b"0"] = compact[b"1"]  # Overwrite with the same object.
+    compact[b"2"] = None
+    del compact[b"3"]
+    compact.pop(b"4")
     assert sys.getrefcount(value) == before + 17
-    made.clear()
+    compact.clear()
     assert sys.getrefcount(value) == before

@@ -1,4 +1,4 @@
-"""Keyspace events and published messages are the same on either data plane, and nothing is kept of them."""
+"""Keyspace notifications and published messages are the same in C and in Python, and do not leak."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from pyredis_cluster.bench.inprocess import InProcessNode, in_process_node
 from pyredis_cluster.client.protocol.resp import encode_command, encode_commands
 from pyredis_cluster.node.networking.connection import MESSAGE_COPIED_MAX_BYTES, Connection
 
-from .planes import python_plane
+from .pure_python import python_methods
 
 pytestmark = pytest.mark.requires("c-extension")
 
@@ -38,8 +38,8 @@ LEAK_MAX_BLOCKS = 100
 
 @contextmanager
 def subscribers(node: InProcessNode) -> Iterator[list[socket.socket]]:
-    """Two clients, one of RESP2 and one of RESP3, that hear everything."""
-    made = []
+    """Connect a RESP2 and a RESP3 client that subscribe to everything."""
+    created = []
     for version in (2, 3):
         near, far = socket.socketpair()
         near.setblocking(False)
@@ -48,31 +48,31 @@ def subscribers(node: InProcessNode) -> Iterator[list[socket.socket]]:
         far.sendall(encode_commands([[b"HELLO", b"%d" % version], [b"PSUBSCRIBE", b"__key*"], [b"SUBSCRIBE", b"news"]]))
         node.round()
         far.recv(1 << 20)
-        made.append((connection, far))
-    yield [far for _, far in made]
-    for connection, far in made:
+        created.append((connection, far))
+    yield [far for _, far in created]
+    for connection, far in created:
         connection.close("the end")
         far.close()
 
 
-def play(compiled: bool) -> list[bytes]:
-    """play(compiled) -> the replies to WRITES, and what either subscriber heard."""
-    plane = nullcontext() if compiled else python_plane()
-    with plane, in_process_node(notify_keyspace_events="KEAnm") as node, subscribers(node) as far:
+def play(with_c: bool) -> list[bytes]:
+    """Return the replies to WRITES, and what each subscriber received."""
+    mode = nullcontext() if with_c else python_methods()
+    with mode, in_process_node(notify_keyspace_events="KEAnm") as node, subscribers(node) as far:
         replies = node.exchange(WRITES)
-        node.round()  # the long message waited for the socket
+        node.round()  # The long message was queued.
         return [replies, *(each.recv(1 << 20) for each in far)]
 
 
-def test_subscribers_hear_the_same_from_either_plane() -> None:
-    replies, resp2, resp3 = play(compiled=True)
-    assert [replies, resp2, resp3] == play(compiled=False)
+def test_delivered_messages_match() -> None:
+    replies, resp2, resp3 = play(with_c=True)
+    assert [replies, resp2, resp3] == play(with_c=False)
     assert b"$19\r\n__keyspace@0__:n\0 \xff\r\n$6\r\nincrby\r\n" in resp2
     assert resp2.count(b"*4\r\n") == resp3.count(b">4\r\n") == 32
     assert resp2.count(b"*3\r\n$7\r\nmessage") == resp3.count(b">3\r\n$7\r\nmessage") == 2
 
 
-def test_nothing_is_kept_of_messages() -> None:
+def test_messages_do_not_leak() -> None:
     with in_process_node(notify_keyspace_events="KEAnm") as node, subscribers(node) as far:
 
         def rounds(count: int) -> int:
@@ -89,10 +89,10 @@ def test_nothing_is_kept_of_messages() -> None:
         assert rounds(ROUNDS) - before < LEAK_MAX_BLOCKS
 
 
-def test_a_subscriber_that_writes_hears_of_it_behind_the_reply() -> None:
-    heard = []
-    for compiled in (True, False):
-        with nullcontext() if compiled else python_plane(), in_process_node(notify_keyspace_events="EA") as node:
+def test_notification_of_own_write_follows_the_reply() -> None:
+    received = []
+    for with_c in (True, False):
+        with nullcontext() if with_c else python_methods(), in_process_node(notify_keyspace_events="EA") as node:
             node.exchange(encode_commands([[b"HELLO", b"3"], [b"SUBSCRIBE", b"__keyevent@0__:set"]]))
-            heard.append(node.exchange(encode_command([b"SET", b"k", b"v"])))
-    assert heard == [b"+OK\r\n>3\r\n$7\r\nmessage\r\n$18\r\n__keyevent@0__:set\r\n$1\r\nk\r\n"] * 2
+            received.append(node.exchange(encode_command([b"SET", b"k", b"v"])))
+    assert received == [b"+OK\r\n>3\r\n$7\r\nmessage\r\n$18\r\n__keyevent@0__:set\r\n$1\r\nk\r\n"] * 2

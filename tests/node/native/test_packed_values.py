@@ -1,4 +1,4 @@
-"""Small collections are the same, whether C writes them as they are packed or Python unpacks them."""
+"""Small collections are the same whether C edits them in packed form or Python unpacks them."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.node.keyspace.digest import dataset_digest
 from pyredis_cluster.node.values.packed import Packed
 
-from .planes import python_plane
+from .pure_python import python_methods
 
 pytestmark = pytest.mark.requires("c-extension")
 
@@ -47,8 +47,8 @@ READ += [[b"LRANGE", LISTS, b"0", b"-1"], *([b"OBJECT", b"ENCODING", key] for ke
 @given(st.lists(COMMANDS, max_size=40))
 def test_commands_have_the_same_replies_and_results(commands: list[list[bytes]]) -> None:
     found = []
-    for compiled in (True, False):
-        with nullcontext() if compiled else python_plane(), in_process_node() as node:
+    for with_c in (True, False):
+        with nullcontext() if with_c else python_methods(), in_process_node() as node:
             replies = [node.exchange(encode_command(each)) for each in [*commands, *READ]]
             database = node.server.keyspace.databases[0]
             database._check()
@@ -56,7 +56,7 @@ def test_commands_have_the_same_replies_and_results(commands: list[list[bytes]])
     assert found[0] == found[1]
 
 
-def test_a_small_collection_stands_packed_at_once_and_stays_so_for_readers() -> None:
+def test_small_collections_start_packed_and_reads_keep_them_packed() -> None:
     with in_process_node() as node:
         for command in (
             [b"HSET", HASHES, b"f", b"v"],

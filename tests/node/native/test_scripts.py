@@ -1,4 +1,4 @@
-"""A script does the same whether the compiled data plane stands between it and the commands, or lupa."""
+"""Scripts behave the same whether their calls go through the C extension or through lupa."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from pyredis_cluster.bench.inprocess import in_process_node
 from pyredis_cluster.client.protocol.resp import encode_commands
 from pyredis_cluster.gossip.model.slots import key_slot
 
-from .planes import python_plane
+from .pure_python import python_methods
 
 pytestmark = pytest.mark.requires("c-extension")
 
 BLOCKS_MAX = 1000
-"""How many more objects there may be after 2,000 rounds: less than one for each, but the latencies' histograms grow."""
+"""The allowed growth over 2,000 runs. A leak would add at least one block per run; latency histograms add a few."""
 
 PREPARE = """
 redis.call('flushall')
@@ -158,12 +158,12 @@ SCRIPTS = [
 
 @pytest.fixture(scope="module")
 def shared(make_node: Any) -> Any:
-    """One node for all scripts: each begins with FLUSHALL, and an interpreter takes long to make."""
+    """Share one node, because creating an interpreter is slow. Each script starts with FLUSHALL."""
     return make_node()
 
 
 def outcome(node: Any, script: str) -> tuple[list[bytes], list[list[bytes]], bytes]:
-    """What RESP2 and RESP3 clients get, without what differs from call to call; the journal; the data."""
+    """Return the RESP2 and RESP3 replies with volatile parts masked, the journal, and the dataset digest."""
     node.recorder.commands.clear()
     replies = []
     for version in ("2", "3"):
@@ -175,19 +175,19 @@ def outcome(node: Any, script: str) -> tuple[list[bytes], list[list[bytes]], byt
 
 
 def assert_alike(node: Any, script: str) -> None:
-    compiled = outcome(node, script)
-    with python_plane():
-        assert outcome(node, script) == compiled
+    with_c = outcome(node, script)
+    with python_methods():
+        assert outcome(node, script) == with_c
 
 
 @pytest.mark.parametrize("arguments", CALLS)
-def test_calls_give_the_same_both_ways(shared: Any, arguments: str) -> None:
+def test_redis_call_results_match(shared: Any, arguments: str) -> None:
     assert_alike(shared, f"{DESCRIBE} return describe({{redis.pcall({arguments})}})")
     assert_alike(shared, f"return redis.call({arguments})")
 
 
 @pytest.mark.parametrize("script", SCRIPTS)
-def test_scripts_end_the_same_both_ways(shared: Any, script: str) -> None:
+def test_script_results_match(shared: Any, script: str) -> None:
     assert_alike(shared, script)
 
 
@@ -220,7 +220,7 @@ REQUESTS = [
 ]
 
 
-def test_a_cluster_node_serves_the_same_slots_both_ways() -> None:
+def test_slot_checks_in_scripts_match() -> None:
     with in_process_node(cluster_require_full_coverage="no") as node:
         slot = b"%d" % key_slot(b"elsewhere")
         node.exchange(encode_commands([[b"CLUSTER", b"DELSLOTS", slot], [b"FUNCTION", b"LOAD", LIBRARY]]))
@@ -228,15 +228,15 @@ def test_a_cluster_node_serves_the_same_slots_both_ways() -> None:
         def replies() -> list[bytes]:
             return [node.exchange(encode_commands([request])) for request in [[b"FLUSHALL"], *REQUESTS]]
 
-        compiled = replies()
-        with python_plane():
-            assert replies() == compiled
+        with_c = replies()
+        with python_methods():
+            assert replies() == with_c
 
 
-def test_scripts_leave_no_objects_behind(node: Any) -> None:
+def test_scripts_do_not_leak(node: Any) -> None:
     scripts = ["return redis.call('incr', KEYS[1])", "return {redis.pcall('nosuch'), KEYS[1]}", "error('no')"]
 
-    node.ask("CONFIG", "SET", "slowlog-log-slower-than", "-1")  # it would keep what took long on a busy machine
+    node.ask("CONFIG", "SET", "slowlog-log-slower-than", "-1")  # The slow log would retain arguments on a busy machine.
 
     def run(rounds: int) -> int:
         for _ in range(rounds):

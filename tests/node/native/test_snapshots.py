@@ -1,4 +1,4 @@
-"""Snapshots: both data planes write and read the same; and a forked child that writes one copies next to no memory."""
+"""C and Python write and read the same snapshots, and a forked snapshot process copies almost no memory."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from pyredis_cluster.node.values.expiring_hash import ExpiringHash
 from pyredis_cluster.node.values.packed import packed
 from pyredis_cluster.node.values.stream.stream import Stream
 
-from .planes import python_plane
+from .pure_python import python_methods
 
 pytestmark = pytest.mark.requires("c-extension")
 
@@ -38,7 +38,7 @@ TIMEOUT_S = 60
 ROOT = Path(__file__).parents[3]
 SIZES = (1, 3, 20, 130, 1100)
 COPIED_MAX_BYTES = 3 << 20
-"""The child's own work takes up to half of it. In plain Python it was 7 to 16 MB with each of these data sets."""
+"""The child itself needs up to half of this. In pure Python, each of these datasets copies 7 to 16 MB."""
 
 
 def keyspace() -> Keyspace:
@@ -72,10 +72,10 @@ def expiring_hash(rng: Random) -> Any:
 
 
 def stream(rng: Random) -> Stream:
-    made = Stream()
+    created = Stream()
     for number in range(1, rng.choice(SIZES) + 1):
-        made.append(number << 64, (b"field", text(rng)), 9, 100, 4096)
-    return made
+        created.append(number << 64, (b"field", text(rng)), 9, 100, 4096)
+    return created
 
 
 MAKERS: tuple[Callable[[Random], Any], ...] = (
@@ -92,45 +92,45 @@ MAKERS: tuple[Callable[[Random], Any], ...] = (
 )
 
 
-def filled(rng: Random) -> Keyspace:
-    """Values of all types, some of them packed, some keys with a time; and a slot that is a Table."""
-    made = keyspace()
+def random_keyspace(rng: Random) -> Keyspace:
+    """Return a keyspace with every type, some packed values, some TTLs, and a hash slot that is a Table."""
+    created = keyspace()
     for number in range(80):
-        database = rng.choice(made.databases)
+        database = rng.choice(created.databases)
         key = text(rng) + b":%d" % number
         value = rng.choice(MAKERS)(rng)
         database.store(key, packed(value) if rng.random() < 0.5 else value)
         if rng.random() < 0.3:
-            database.set_expiry(bytes(bytearray(key)), rng.randrange(1 << 42))  # an equal key, another object
+            database.set_expiry(bytes(bytearray(key)), rng.randrange(1 << 42))  # An equal key, but a different object.
     for number in range(2000):
-        made.databases[1].store(b"{a}%d" % number, b"v")
-    return made
+        created.databases[1].store(b"{a}%d" % number, b"v")
+    return created
 
 
-def loaded(snapshot: bytes, portion_bytes: int) -> Keyspace:
-    made, reader = keyspace(), SnapshotReader(LIMITS, 2)
+def load(snapshot: bytes, portion_bytes: int) -> Keyspace:
+    created, reader = keyspace(), SnapshotReader(LIMITS, 2)
     for start in range(0, len(snapshot), portion_bytes):
-        load_entries(made, reader.feed(snapshot[start : start + portion_bytes]))
+        load_entries(created, reader.feed(snapshot[start : start + portion_bytes]))
     reader.close()
-    return made
+    return created
 
 
 def compact(source: Keyspace) -> dict[bytes, Any]:
-    """The values that are strings or packed: these have the same bytes, whoever made them."""
+    """Return the strings and packed values, which can be compared byte for byte."""
     entries = [entry for database in source.databases for keys in database.slots for entry in keys.items()]
     return {key: value for key, value in entries if type(value) in (bytes, str)}
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_snapshots_are_written_and_read_alike(seed: int) -> None:
-    source = filled(Random(seed))
+def test_written_and_loaded_snapshots_match(seed: int) -> None:
+    source = random_keyspace(Random(seed))
     for slots in (None, (5, 9000, 15495)):
         snapshot = b"".join(write_snapshot(source, slots=slots))
-        with python_plane():
+        with python_methods():
             assert b"".join(write_snapshot(source, slots=slots)) == snapshot
-            expected = loaded(snapshot, 1 << 18)
+            expected = load(snapshot, 1 << 18)
         for portion_bytes in (1 << 18, 5000):
-            found = loaded(snapshot, portion_bytes)
+            found = load(snapshot, portion_bytes)
             assert compact(found) == compact(expected)
         assert dataset_digest(found) == dataset_digest(expected)
 
@@ -158,14 +158,14 @@ def list_of_elements(target: Keyspace) -> None:
 
 
 def stream_of_entries(target: Keyspace) -> None:
-    made = Stream()
+    created = Stream()
     for number in range(1, 60_000):
-        made.append(number << 64, (b"field", b"value:%d" % number * 20), 0, 100, 4096)
-    target.databases[0].store(b"key", made)
+        created.append(number << 64, (b"field", b"value:%d" % number * 20), 0, 100, 4096)
+    target.databases[0].store(b"key", created)
 
 
 def copied_bytes(fill: Callable[[Keyspace], None]) -> int:
-    """What a forked child copies while it writes a snapshot."""
+    """Return how many bytes a forked child copies while it writes a snapshot."""
     source = keyspace()
     fill(source)
     read_fd, write_fd = os.pipe()
@@ -184,8 +184,8 @@ def copied_bytes(fill: Callable[[Keyspace], None]) -> int:
 
 
 @pytest.mark.parametrize("fill", [strings, hashes, sorted_set, list_of_elements, stream_of_entries])
-def test_a_child_that_writes_a_snapshot_copies_next_to_nothing(fill: Callable[[Keyspace], None]) -> None:
-    """In a fresh process: what earlier tests freed in this one would be reused by the child, and so copied."""
+def test_snapshot_child_copies_next_to_nothing(fill: Callable[[Keyspace], None]) -> None:
+    """Use a fresh process: the child would reuse, and so copy, memory that earlier tests have freed."""
     if not private_dirty_bytes():
         pytest.skip("needs a kernel that reports Private_Dirty in /proc")
     command = [sys.executable, "-m", "tests.node.native.test_snapshots", fill.__name__]

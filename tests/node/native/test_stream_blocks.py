@@ -1,4 +1,4 @@
-"""Blocks of streams, their IDs and replies are the same in C and in Python; bytes that are none are refused by both."""
+"""Stream blocks, IDs and replies are the same in C and in Python, and both reject invalid blocks."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from pyredis_cluster.node.values.stream.block import (
 )
 from pyredis_cluster.node.values.stream.ids import id_or_none
 
-from .planes import in_python
+from .pure_python import in_python
 
 PYTHON_STREAM_BLOCK = in_python(block)
 
@@ -36,24 +36,24 @@ ids = st.integers(0, ID_MAX) | st.sampled_from([0, 1, UINT64_MAX, UINT64_MAX + 1
 
 @settings(max_examples=40)
 @given(entries, st.lists(ids, min_size=8, max_size=8, unique=True).map(sorted))
-def test_blocks_are_written_and_read_alike(chosen: list[Entry], their_ids: list[int]) -> None:
+def test_block_encoding_and_decoding_match(chosen: list[Entry], entry_ids: list[int]) -> None:
     assert native is not None
-    their_ids = their_ids[: len(chosen)]
-    arguments = their_ids[0], chosen[0][::2], their_ids, chosen
+    entry_ids = entry_ids[: len(chosen)]
+    arguments = entry_ids[0], chosen[0][::2], entry_ids, chosen
     assert native.stream_encoded(*arguments) == PYTHON_STREAM_BLOCK.encode_entries(*arguments)
-    blob = OpenBlock(their_ids[0], their_ids, chosen).packed()
-    assert native.stream_decoded(their_ids[0], blob) == decode_entries(their_ids[0], blob) == (their_ids, chosen)
+    blob = OpenBlock(entry_ids[0], entry_ids, chosen).packed()
+    assert native.stream_decoded(entry_ids[0], blob) == decode_entries(entry_ids[0], blob) == (entry_ids, chosen)
 
 
 @settings(max_examples=40)
 @given(entries, st.data())
-def test_damaged_blocks_are_refused_or_read_alike(chosen: list[Entry], data: Any) -> None:
+def test_corrupt_block_handling_matches(chosen: list[Entry], data: Any) -> None:
     assert native is not None
     blob = bytearray(OpenBlock(5, [*range(5, 5 + len(chosen))], chosen).packed())
     blob[data.draw(st.integers(0, len(blob) - 1))] = data.draw(st.integers(0, 255))
-    plain = native.stream_decoded(5, bytes(blob))
-    if plain is not None:
-        assert plain == decode_entries(5, bytes(blob))
+    decoded = native.stream_decoded(5, bytes(blob))
+    if decoded is not None:
+        assert decoded == decode_entries(5, bytes(blob))
     for size in {0, 1, 6, 7, data.draw(st.integers(0, len(blob) - 1))}:
         cut = bytes(blob[:size])
         assert native.stream_decoded(5, cut) is None
@@ -62,7 +62,7 @@ def test_damaged_blocks_are_refused_or_read_alike(chosen: list[Entry], data: Any
 
 
 @given(ids)
-def test_ids_are_written_and_read_alike(entry_id: int) -> None:
+def test_id_formatting_and_parsing_match(entry_id: int) -> None:
     assert native is not None
     text = b"%d-%d" % (entry_id >> 64, entry_id & UINT64_MAX)
     assert native.stream_id_text(entry_id) == text
@@ -71,11 +71,11 @@ def test_ids_are_written_and_read_alike(entry_id: int) -> None:
 
 
 @pytest.mark.parametrize("text", [b"", b"-", b"+", b"5-", b"-5", b"5-1-1", b"5 1", b"x", b"%d" % (UINT64_MAX + 1)])
-def test_what_is_no_id_is_refused(text: bytes) -> None:
+def test_invalid_ids_are_rejected(text: bytes) -> None:
     assert id_or_none(text) is None
 
 
-def test_entries_are_answered_alike() -> None:
+def test_entry_replies_match() -> None:
     assert native is not None
     chosen = [5 << 64 | 1, ID_MAX], [(b"f", b"v"), (b"f", b"", b"g", b"x" * 300)]
     expected = [
@@ -85,18 +85,18 @@ def test_entries_are_answered_alike() -> None:
     assert native.stream_reply(*chosen) == b"".join(expected)
 
 
-def test_nothing_is_kept() -> None:
+def test_block_functions_do_not_leak() -> None:
     assert native is not None
     block = OpenBlock(5, [5, 6, 7], [(b"f", b"v"), (b"f", b"-70000"), (b"g", b"x" * 99)])
     blob = block.packed()
-    wrong: list[Any] = [([5], [("f", b"v")]), ([5], [(b"f",)]), ([-1], [(b"f", b"v")]), ([5, 6], [(b"f", b"v")])]
+    invalid: list[Any] = [([5], [("f", b"v")]), ([5], [(b"f",)]), ([-1], [(b"f", b"v")]), ([5, 6], [(b"f", b"v")])]
 
     def rounds(count: int) -> int:
         for _ in range(count):
             native.stream_reply(*native.stream_decoded(5, blob))  # type: ignore[union-attr, misc]
             native.stream_encoded(5, block.fields, block.ids, block.entries)  # type: ignore[union-attr]
             native.stream_decoded(5, blob[:-3] + b"xx\xff")  # type: ignore[union-attr]
-            for arguments in wrong:
+            for arguments in invalid:
                 with suppress(TypeError, OverflowError):
                     native.stream_reply(*arguments)  # type: ignore[union-attr]
                 with suppress(TypeError, OverflowError):

@@ -9,7 +9,7 @@ from pyredis_cluster.bench.inprocess import in_process_node
 from pyredis_cluster.client.protocol.resp import encode_commands
 from pyredis_cluster.node.networking.cross_protocol import LOG_INTERVAL_MS
 
-from tests.node.native.planes import python_plane
+from tests.node.native.pure_python import python_methods
 
 ATTACK = b"SET pwned yes\r\n"
 REQUESTS = {
@@ -21,7 +21,7 @@ REQUESTS = {
 
 
 @pytest.mark.parametrize("name", REQUESTS)
-@pytest.mark.parametrize("plane", [nullcontext, python_plane], ids=["as built", "python"])
+@pytest.mark.parametrize("plane", [nullcontext, python_methods], ids=["as built", "python"])
 def test_an_http_request_ends_its_connection_and_nothing_of_it_runs(plane: type, name: str) -> None:
     with plane(), in_process_node() as node:
         assert node.exchange(REQUESTS[name]) == b""

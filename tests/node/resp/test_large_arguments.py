@@ -14,7 +14,7 @@ from pyredis_cluster.bench.inprocess import InProcessNode, in_process_node
 from pyredis_cluster.client.protocol.resp import encode_command, encode_commands
 from pyredis_cluster.node.keyspace.digest import dataset_digest
 
-from tests.node.native.planes import python_plane
+from tests.node.native.pure_python import python_methods
 
 pytestmark = pytest.mark.requires("c-extension")
 
@@ -74,7 +74,7 @@ def sent_in_pieces(data: bytes, cuts: list[float]) -> tuple[bytes, Any]:
 def test_large_arguments_are_received_alike(asked: list[tuple[str, int]], cuts: list[float], end: bytes) -> None:
     data = encode_commands([command_of(kind, size) for kind, size in asked]) + end
     compiled = sent_in_pieces(data, cuts)
-    with python_plane():
+    with python_methods():
         assert sent_in_pieces(data, cuts) == compiled
     assert compiled[0].count(b"\r\n") >= len(asked)
 
@@ -101,7 +101,7 @@ def test_what_is_held_of_a_large_argument_counts_as_pending() -> None:
 def test_a_large_argument_behind_a_parked_command_waits_for_it(compiled: bool) -> None:
     value = b"y" * 60_000
     data = encode_commands([[b"BLPOP", b"{k}list", b"0"], [b"SET", b"{k}1", value], [b"GET", b"{k}1"]])
-    with nullcontext() if compiled else python_plane(), in_process_node() as node:
+    with nullcontext() if compiled else python_methods(), in_process_node() as node:
         node.socket.setblocking(False)
         for start in range(0, len(data), 20_000):
             node.socket.sendall(data[start : start + 20_000])

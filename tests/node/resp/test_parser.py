@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.node.resp.parser import RequestParser
 
-from tests.node.native.planes import python_plane
+from tests.node.native.pure_python import python_methods
 from tests.support.requirements import require
 
 BULK_MAX_BYTES = 1 << 20
@@ -23,7 +23,7 @@ def plane(request: pytest.FixtureRequest) -> Iterator[None]:
     """Every test here runs with the compiled parser and with hiredis."""
     if request.param == "c":
         require("c-extension")
-    with nullcontext() if request.param == "c" else python_plane():
+    with nullcontext() if request.param == "c" else python_methods():
         yield
 
 

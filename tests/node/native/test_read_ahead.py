@@ -11,7 +11,7 @@ from pyredis_cluster.bench.inprocess import InProcessNode, in_process_node
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.node.networking.connection import Connection
 
-from .planes import python_plane
+from .pure_python import python_methods
 
 pytestmark = pytest.mark.requires("c-extension")
 
@@ -21,29 +21,29 @@ LARGE = b"x" * 4_000_000
 
 @contextmanager
 def clients(node: InProcessNode, count: int = CLIENTS) -> Iterator[list[tuple[Connection, socket.socket]]]:
-    """clients(node) -> so many more connections, each with the client's end of it."""
-    made = []
+    """Add `count` connections, and yield each with its client socket."""
+    created = []
     for _ in range(count):
         near, far = socket.socketpair()
         near.setblocking(False)
         connection = Connection(node.server, near, next(node.server.client_ids))
         node.server.accept(connection, b"in-process:0")
-        made.append((connection, far))
-    yield made
-    for connection, far in made:
+        created.append((connection, far))
+    yield created
+    for connection, far in created:
         connection.close("the end")
         far.close()
 
 
-def test_what_one_socket_does_not_take_keeps_no_reply_from_the_others() -> None:
-    with in_process_node() as node, clients(node) as made:
+def test_slow_or_closed_client_does_not_delay_other_replies() -> None:
+    with in_process_node() as node, clients(node) as created:
         node.server.keyspace.databases[0].put(b"large", LARGE)
-        slow, gone = made[3], made[7]
-        for connection, far in made:
+        slow, gone = created[3], created[7]
+        for connection, far in created:
             far.sendall(encode_command([b"GET", b"large"] if connection is slow[0] else [b"PING"]))
         gone[1].close()
         node.round()
-        others = [far for connection, far in made if connection not in (slow[0], gone[0])]
+        others = [far for connection, far in created if connection not in (slow[0], gone[0])]
         assert [far.recv(100) for far in others] == [b"+PONG\r\n"] * (CLIENTS - 2)
         assert gone[0].closed
         assert slow[0].writing
@@ -58,11 +58,11 @@ def test_what_one_socket_does_not_take_keeps_no_reply_from_the_others() -> None:
 
 @pytest.fixture(params=["c", "python"])
 def node(request: pytest.FixtureRequest) -> Iterator[InProcessNode]:
-    with nullcontext() if request.param == "c" else python_plane(), in_process_node() as node:
+    with nullcontext() if request.param == "c" else python_methods(), in_process_node() as node:
         yield node
 
 
-def test_who_is_killed_in_a_round_is_not_served_in_it(node: InProcessNode) -> None:
+def test_killed_client_is_not_served_later_in_the_iteration(node: InProcessNode) -> None:
     with clients(node, 3) as ((_, killer), (victim, far), (_, other)):
         killer.sendall(encode_command([b"CLIENT", b"KILL", b"ID", b"%d" % victim.client.id]))
         far.sendall(encode_command([b"SET", b"k", b"v"]))
@@ -73,7 +73,7 @@ def test_who_is_killed_in_a_round_is_not_served_in_it(node: InProcessNode) -> No
         assert other.recv(100) == b"$-1\r\n"
 
 
-def test_a_pause_holds_for_the_clients_behind_it_in_the_round(node: InProcessNode) -> None:
+def test_client_pause_applies_later_in_the_same_iteration(node: InProcessNode) -> None:
     with clients(node, 3) as ((_, pauser), (paused, far), (_, other)):
         pauser.sendall(encode_command([b"CLIENT", b"PAUSE", b"100000", b"WRITE"]))
         far.sendall(encode_command([b"SET", b"k", b"v"]) + encode_command([b"PING"]))
@@ -88,16 +88,16 @@ def test_a_pause_holds_for_the_clients_behind_it_in_the_round(node: InProcessNod
         assert far.recv(100) == b"+OK\r\n+PONG\r\n"
 
 
-def test_clients_that_send_halves_and_pipelines_are_read_together(node: InProcessNode) -> None:
-    with clients(node) as made:
+def test_partial_and_pipelined_requests_are_read_together(node: InProcessNode) -> None:
+    with clients(node) as created:
         requests = [encode_command([b"ECHO", b"%d" % number * 5_000]) * (1 + number % 3) for number in range(CLIENTS)]
         replies = [b""] * CLIENTS
         for part in (slice(0, 20), slice(20, 9_000), slice(9_000, None)):
-            for request, (_, far) in zip(requests, made, strict=True):
+            for request, (_, far) in zip(requests, created, strict=True):
                 far.sendall(request[part])
             for _ in range(4):
                 node.round()
-            for number, (_, far) in enumerate(made):
+            for number, (_, far) in enumerate(created):
                 far.setblocking(False)
                 with suppress(BlockingIOError):
                     replies[number] += far.recv(1 << 20)

@@ -1,4 +1,4 @@
-"""The two data planes in one process: `python_plane` takes the compiled methods away for a while."""
+"""Helpers to run the pure Python implementation in a process that has the C extension loaded."""
 
 from __future__ import annotations
 
@@ -15,29 +15,29 @@ from pyredis_cluster.node.native.binding import originals
 
 
 def in_python(module: ModuleType) -> ModuleType:
-    """in_python(bits) -> the module as it is without the compiled data plane."""
+    """Return a fresh copy of a module, imported without the C extension."""
     spec = find_spec(module.__name__)
     assert spec is not None
     assert spec.loader is not None
-    made = module_from_spec(spec)
-    with patch.object(binding, "native", None), patch.dict("sys.modules", {module.__name__: made}):
-        spec.loader.exec_module(made)
-    return made
+    created = module_from_spec(spec)
+    with patch.object(binding, "native", None), patch.dict("sys.modules", {module.__name__: created}):
+        spec.loader.exec_module(created)
+    return created
 
 
 def python_method(owner: type, name: str) -> Any:
-    """python_method(Database, "read") -> the function that C stands in for."""
+    """Return the Python method that C has overridden."""
     return originals[owner, name]
 
 
 @contextmanager
-def python_plane() -> Iterator[None]:
-    """Inside of it no class has a C method."""
-    compiled = {(owner, name): owner.__dict__[name] for owner, name in originals}
+def python_methods() -> Iterator[None]:
+    """Temporarily restore every overridden Python method."""
+    with_c = {(owner, name): owner.__dict__[name] for owner, name in originals}
     for (owner, name), function in originals.items():
         setattr(owner, name, function)
     try:
         yield
     finally:
-        for (owner, name), function in compiled.items():
+        for (owner, name), function in with_c.items():
             setattr(owner, name, function)

@@ -1,4 +1,4 @@
-"""The compiled data plane and the Python one do the same: call by call, and over whole sessions."""
+"""The C extension and pure Python behave the same, call by call and over whole sessions."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from pyredis_cluster.node.values.set import HASHTABLE, Set
 from pyredis_cluster.node.values.sorted_set import LISTPACK, SKIPLIST, SortedSet
 from pyredis_cluster.node.values.table import Table, random_key, table_if_large
 
-from .planes import python_method, python_plane
+from .pure_python import python_method, python_methods
 
 pytestmark = pytest.mark.requires("c-extension")
 
@@ -41,24 +41,24 @@ LEAK_ROUNDS = 400
 LEAK_MAX_BLOCKS = 100
 
 
-def test_every_stand_in_has_its_python_method() -> None:
+def test_overridden_methods_can_be_restored() -> None:
     assert len(originals) > 10
-    with python_plane():
+    with python_methods():
         assert type(Database.lookup_read) is type(python_method)
     assert type(Database.lookup_read) is not type(python_method)
 
 
-# -- encoding and parsing
+# -- Encoding and parsing
 
 
 @given(st.integers(-(1 << 63), (1 << 63) - 1))
-def test_integers_are_written_alike(number: int) -> None:
+def test_integer_replies_match(number: int) -> None:
     assert native is not None
     assert native.integer(number) == b":%d\r\n" % number
 
 
 @given(st.lists(st.binary(max_size=20) | st.binary(max_size=20).map(bytearray), max_size=20))
-def test_bulks_are_written_alike(values: list[bytes | bytearray]) -> None:
+def test_bulk_replies_match(values: list[bytes | bytearray]) -> None:
     assert native is not None
     bulks = [b"$%d\r\n%b\r\n" % (len(value), value) for value in values]
     assert [*map(native.bulk, values)] == bulks
@@ -66,14 +66,14 @@ def test_bulks_are_written_alike(values: list[bytes | bytearray]) -> None:
 
 
 @given(st.lists(st.binary(max_size=70), max_size=40), st.sampled_from([0, 31, 32, 255, 256, 65_535, 65_536]))
-def test_blocks_of_lists_are_packed_alike(elements: list[bytes], long_bytes: int) -> None:
+def test_list_blocks_match_msgpack(elements: list[bytes], long_bytes: int) -> None:
     assert native is not None
     elements.append(b"\xff" * long_bytes)
     assert native.packed_text(elements) == Packer(use_bin_type=False).pack(elements).decode("latin-1")
 
 
 @given(st.floats(allow_nan=False) | st.integers(-(1 << 64), 1 << 64).map(float))
-def test_integral_doubles_are_written_alike(value: float) -> None:
+def test_integral_double_formatting_matches(value: float) -> None:
     assert native is not None
     whole = value.is_integer() and abs(value) <= float(1 << 62)
     expected = (b"-0" if str(value) == "-0.0" else b"%d" % value) if whole else None
@@ -83,14 +83,14 @@ def test_integral_doubles_are_written_alike(value: float) -> None:
 
 
 @given(st.from_regex(rb"[0-9]{1,17}", fullmatch=True) | st.binary(max_size=4))
-def test_plain_floats_are_read_alike(text: bytes) -> None:
+def test_short_float_parsing_matches(text: bytes) -> None:
     assert native is not None
-    is_plain = text.replace(b".", b"", 1).isdigit() and len(text) <= 15
-    assert native.plain_float(text) == (float(text) if is_plain else None)
+    is_short = text.replace(b".", b"", 1).isdigit() and len(text) <= 15
+    assert native.plain_float(text) == (float(text) if is_short else None)
 
 
 @given(st.from_regex(rb"[0-9]{0,7}\.[0-9]{1,7}", fullmatch=True))
-def test_a_plain_decimal_is_rounded_as_python_rounds_it(text: bytes) -> None:
+def test_short_decimals_round_like_python(text: bytes) -> None:
     assert native is not None
     assert native.plain_float(text) == float(text)
 
@@ -99,14 +99,14 @@ def test_a_plain_decimal_is_rounded_as_python_rounds_it(text: bytes) -> None:
     st.integers(-(1 << 64), 1 << 64).map(lambda number: b"%d" % number)
     | st.from_regex(rb"\A[-+ 0]{0,2}[0-9]{0,21}[ a]?\Z")
 )
-def test_integers_are_read_alike(text: bytes) -> None:
+def test_integer_parsing_matches(text: bytes) -> None:
     assert native is not None
     canonical = re.fullmatch(rb"0|-?[1-9][0-9]*", text) and -(1 << 63) <= int(text) < 1 << 63
     assert native.int64(text) == native.int64(bytearray(text)) == (int(text) if canonical else None)
 
 
 @given(st.binary(max_size=40) | st.from_regex(rb"\A[a{}]{0,12}\Z"))
-def test_keys_have_the_same_slots(key: bytes) -> None:
+def test_key_slots_match(key: bytes) -> None:
     assert native is not None
     assert native.key_slot(key) == key_slot(key)
 
@@ -124,12 +124,12 @@ def test_keys_have_the_same_slots(key: bytes) -> None:
         ("bind", ({},)),
     ],
 )
-def test_what_has_the_wrong_type_is_refused(function: str, arguments: tuple[Any, ...]) -> None:
+def test_invalid_arguments_raise(function: str, arguments: tuple[Any, ...]) -> None:
     with pytest.raises((TypeError, OverflowError, RuntimeError)):
         getattr(native, function)(*arguments)
 
 
-# -- the keyspace and its tables
+# -- The keyspace and its tables
 
 names = st.integers(0, 40).map(lambda number: b"{k%d}" % (number % 3) + b"%d" % number)
 DATABASE_STEPS = ["lookup_read", "lookup_write", "mark_modified", "put", "set", "expiry", "watch", "later"]
@@ -137,7 +137,7 @@ database_steps = st.lists(st.tuples(st.sampled_from(DATABASE_STEPS), names), max
 
 
 def fill_slot(database: Database, count: int) -> None:
-    """fill_slot(database, 3000): so many more keys in the slot of `{k0}`, which is a Table then."""
+    """Add `count` keys to the hash slot of `{k0}`."""
     for number in range(count):
         database.put(b"{k0}more%d" % number, b"v")
 
@@ -147,14 +147,14 @@ LARGE_SLOT_KEYS = SLOT_DICT_MAX_ENTRIES + 100
 
 @settings(max_examples=40)
 @given(database_steps, st.sampled_from([0, LARGE_SLOT_KEYS]))
-def test_databases_change_alike(steps: list[tuple[str, bytes]], more: int) -> None:
+def test_database_operations_match(steps: list[tuple[str, bytes]], extra: int) -> None:
     found: list[list[Any]] = []
-    for plane in ("c", "python"):
+    for mode in ("c", "python"):
         clock = Clock()
         clock.now_ms = 1000
         keyspace = Keyspace(1, clock, Random(1))
         database = keyspace.databases[0]
-        fill_slot(database, more)
+        fill_slot(database, extra)
         seen: list[Any] = []
         for number, (step, key) in enumerate(steps):
             arguments: tuple[Any, ...] = (key, b"%d" % number) if step in ("put", "set") else (key,)
@@ -165,7 +165,7 @@ def test_databases_change_alike(steps: list[tuple[str, bytes]], more: int) -> No
                 database.watched[key] = []
             elif step == "later":
                 clock.now_ms += 1
-            elif plane == "c":
+            elif mode == "c":
                 seen.append(getattr(database, step)(*arguments))
             else:
                 seen.append(python_method(Database, step)(database, *arguments))
@@ -175,7 +175,7 @@ def test_databases_change_alike(steps: list[tuple[str, bytes]], more: int) -> No
     assert found[0] == found[1]
 
 
-def test_a_large_slots_keys_are_read_and_written_without_python() -> None:
+def test_large_slot_stays_on_the_fast_path() -> None:
     with in_process_node() as node:
         database = node.server.keyspace.databases[0]
         fill_slot(database, LARGE_SLOT_KEYS)
@@ -191,40 +191,40 @@ def test_a_large_slots_keys_are_read_and_written_without_python() -> None:
 
 
 @pytest.mark.parametrize("keys", [3, 300, LARGE_SLOT_KEYS])
-def test_pipelines_over_few_and_many_keys_are_answered_alike(keys: int) -> None:
-    asked = [[b"GET", b"{k0}more%d" % (number * 7919 % (2 * keys))] for number in range(100)]
-    asked[20:20] = [[b"SET", b"{k0}more1", b"new"], [b"PING"], [b"DEL", b"{k0}more2"], [b"GET", b"elsewhere"]]
+def test_pipeline_replies_match_for_any_slot_size(keys: int) -> None:
+    requests = [[b"GET", b"{k0}more%d" % (number * 7919 % (2 * keys))] for number in range(100)]
+    requests[20:20] = [[b"SET", b"{k0}more1", b"new"], [b"PING"], [b"DEL", b"{k0}more2"], [b"GET", b"elsewhere"]]
     replies = []
-    for compiled in (True, False):
-        with nullcontext() if compiled else python_plane(), in_process_node() as node:
+    for with_c in (True, False):
+        with nullcontext() if with_c else python_methods(), in_process_node() as node:
             fill_slot(node.server.keyspace.databases[0], keys)
-            replies.append(node.exchange(encode_commands(asked)))
+            replies.append(node.exchange(encode_commands(requests)))
     assert replies[0] == replies[1]
-    assert replies[0].count(b"\r\n") > len(asked)
+    assert replies[0].count(b"\r\n") > len(requests)
 
 
-def on_both_planes(work: Callable[[], list[Any]]) -> None:
-    """on_both_planes(work): asserts that it returns the same on either data plane."""
-    compiled = work()
-    with python_plane():
-        assert work() == compiled
+def assert_same_in_both_modes(work: Callable[[], list[Any]]) -> None:
+    """Assert that `work` returns the same result with and without the C methods."""
+    with_c = work()
+    with python_methods():
+        assert work() == with_c
 
 
-def test_a_collection_that_shrank_is_counted_or_removed_alike() -> None:
+def test_handling_of_shrunk_and_empty_collections_matches() -> None:
     def work() -> list[Any]:
         database = Keyspace(1, Clock(), Random(1)).databases[0]
-        made = [Hash.of([], 9, 9), Set(), SortedSet(), List()]
-        made += [Hash.of([(b"f", b"v")], 9, 9), Set([b"m"]), SortedSet({b"m": 1.0}), Set(map(str.encode, "abc"))]
-        for number, value in enumerate(made):
+        created = [Hash.of([], 9, 9), Set(), SortedSet(), List()]
+        created += [Hash.of([(b"f", b"v")], 9, 9), Set([b"m"]), SortedSet({b"m": 1.0}), Set(map(str.encode, "abc"))]
+        for number, value in enumerate(created):
             database.put(b"%d" % number, value)
         for listened in (False, True):
             if listened:
                 database.blocked[b"5"] = {}
-            for number, value in enumerate(made):
+            for number, value in enumerate(created):
                 database.mark_shrunk(b"%d" % number, value)
         return [sorted(database.keys()), database.keyspace.dirty, database.keyspace.ready]
 
-    on_both_planes(work)
+    assert_same_in_both_modes(work)
 
 
 SIZES = st.sampled_from([0, 1, 9, 10, 300, 511, 512, 513, 1000, 1023, 1024, 1500])
@@ -233,7 +233,7 @@ TIMES_MS = st.integers(-300, 1200) | st.sampled_from([-(1 << 63), (1 << 63) - 1,
 
 @settings(max_examples=60)
 @given(SIZES, st.lists(st.tuples(st.integers(0, 9), st.none() | TIMES_MS), max_size=40))
-def test_times_to_live_change_alike(size: int, steps: list[tuple[int, int | None]]) -> None:
+def test_expiry_index_operations_match(size: int, steps: list[tuple[int, int | None]]) -> None:
     def work() -> list[Any]:
         index = ExpiryIndex()
         for number in range(size):
@@ -246,11 +246,11 @@ def test_times_to_live_change_alike(size: int, steps: list[tuple[int, int | None
         index._check()
         return [*seen, sorted(index), index._buckets.keys()]
 
-    on_both_planes(work)
+    assert_same_in_both_modes(work)
 
 
 @pytest.mark.parametrize("policy", ExpiryPolicy)
-def test_keys_with_a_time_are_found_and_replaced_alike(policy: ExpiryPolicy) -> None:
+def test_access_to_keys_with_ttl_matches(policy: ExpiryPolicy) -> None:
     def work() -> list[Any]:
         keyspace = Keyspace(1, Clock(), Random(1))
         database = keyspace.databases[0]
@@ -267,7 +267,7 @@ def test_keys_with_a_time_are_found_and_replaced_alike(policy: ExpiryPolicy) -> 
         database._check()
         return [*seen, sorted(database.expires), keyspace.hits, keyspace.misses, keyspace.dirty, keyspace.expiring_here]
 
-    on_both_planes(work)
+    assert_same_in_both_modes(work)
 
 
 table_steps = st.lists(st.tuples(st.sampled_from(["set", "swap", "del", "get", "in", "pop"]), st.integers(0, 900)))
@@ -275,7 +275,7 @@ table_steps = st.lists(st.tuples(st.sampled_from(["set", "swap", "del", "get", "
 
 @settings(max_examples=60)
 @given(st.integers(0, 900), table_steps, st.integers(0, 900))
-def test_tables_change_alike(size: int, steps: list[tuple[str, int]], emptied: int) -> None:
+def test_table_operations_match(size: int, steps: list[tuple[str, int]], emptied: int) -> None:
     def work() -> list[Any]:
         table: Table[int] = Table({b"%d" % number: number for number in range(size)})
         seen: list[Any] = []
@@ -297,7 +297,7 @@ def test_tables_change_alike(size: int, steps: list[tuple[str, int]], emptied: i
         table._check()
         return [*seen, table._depths, [*table.items()]]
 
-    on_both_planes(work)
+    assert_same_in_both_modes(work)
 
 
 NUMBERS = st.integers(0, 1200)
@@ -307,19 +307,19 @@ LIMITS = SimpleNamespace(set_max_intset_entries=10, set_max_listpack_entries=10,
 
 @settings(max_examples=60)
 @given(SIZES, st.lists(st.tuples(NUMBERS, st.binary(max_size=6)), max_size=60), st.sampled_from([10, 128, 1 << 62]))
-def test_hashes_change_alike(size: int, steps: list[tuple[int, bytes]], entries_max: int) -> None:
+def test_hash_operations_match(size: int, steps: list[tuple[int, bytes]], entries_max: int) -> None:
     def work() -> list[Any]:
         value = Hash.of([(b"%d" % number, b"1") for number in range(size)], entries_max, 4)
         seen = [(value.set(b"%d" % number, text, entries_max, 4), value.encoding) for number, text in steps]
         value._check()
         return [*seen, [*value.fields.items()]]
 
-    on_both_planes(work)
+    assert_same_in_both_modes(work)
 
 
 @settings(max_examples=60)
 @given(SIZES, st.lists(NUMBERS | st.binary(max_size=6), max_size=60))
-def test_sets_change_alike(size: int, members: list[int | bytes]) -> None:
+def test_set_operations_match(size: int, members: list[int | bytes]) -> None:
     def work() -> list[Any]:
         value = Set.of([b"%d" % number for number in range(size)], LIMITS)
         texts = [b"%d" % each if type(each) is int else each for each in members]
@@ -327,7 +327,7 @@ def test_sets_change_alike(size: int, members: list[int | bytes]) -> None:
         value._check()
         return [*seen, [*value.entries]]
 
-    on_both_planes(work)
+    assert_same_in_both_modes(work)
 
 
 @settings(max_examples=60)
@@ -336,7 +336,7 @@ def test_sets_change_alike(size: int, members: list[int | bytes]) -> None:
     st.lists(st.tuples(st.booleans(), st.sampled_from([0, 1, 59, 63, 64, 5000])), max_size=60),
     st.sampled_from([-5, -2, -1, 0, 1, 128]),
 )
-def test_lists_grow_alike(size: int, pushes: list[tuple[bool, int]], fill: int) -> None:
+def test_list_pushes_match(size: int, pushes: list[tuple[bool, int]], fill: int) -> None:
     def work() -> list[Any]:
         value = List.of([b"%d" % number for number in range(size)], fill)
         seen = []
@@ -346,11 +346,11 @@ def test_lists_grow_alike(size: int, pushes: list[tuple[bool, int]], fill: int) 
         value._check()
         return [*seen, [*value]]
 
-    on_both_planes(work)
+    assert_same_in_both_modes(work)
 
 
 @pytest.mark.parametrize("size", [3, 40, 3000])
-def test_every_key_is_as_likely_as_any_other_on_both_planes(size: int) -> None:
+def test_random_key_is_uniform(size: int) -> None:
     def work() -> list[Any]:
         rng = Random(7)
         mapping = table_if_large({b"k%d" % number: number for number in range(size)})
@@ -359,11 +359,11 @@ def test_every_key_is_as_likely_as_any_other_on_both_planes(size: int) -> None:
         assert chi_squared < size + 6 * (2 * size) ** 0.5
         return []
 
-    on_both_planes(work)
+    assert_same_in_both_modes(work)
 
 
 @pytest.mark.parametrize("size", [2, 4, 400, 3000])
-def test_popping_takes_each_member_once_and_none_sooner_than_another(size: int) -> None:
+def test_set_pop_is_uniform_and_returns_each_member_once(size: int) -> None:
     def work() -> list[Any]:
         rng = Random(7)
         members = {b"%d" % number for number in range(size)}
@@ -383,7 +383,7 @@ def test_popping_takes_each_member_once_and_none_sooner_than_another(size: int) 
         assert abs(early[True] - early[False]) <= 6 * early.total() ** 0.5
         return []
 
-    on_both_planes(work)
+    assert_same_in_both_modes(work)
 
 
 ORDER_STEPS = st.sampled_from(["put", "put", "remove", "lowest", "highest", "rank"])
@@ -392,7 +392,7 @@ order_steps = st.lists(st.tuples(ORDER_STEPS, NUMBERS, SCORES), max_size=60)
 
 @settings(max_examples=100)
 @given(SIZES, order_steps, st.sampled_from([1, 7, 1 << 30]), st.sampled_from([LISTPACK, SKIPLIST]), st.integers(0, 900))
-def test_sorted_sets_change_alike(
+def test_sorted_set_operations_match(
     size: int, steps: list[tuple[str, int, float]], scores: int, encoding: bytes, emptied: int
 ) -> None:
     def work() -> list[Any]:
@@ -410,10 +410,10 @@ def test_sorted_sets_change_alike(
         value._check()
         return [*seen, repr(sorted(value.scores.items())), value.items(), [*map(len, value.index._members)]]
 
-    on_both_planes(work)
+    assert_same_in_both_modes(work)
 
 
-def test_values_of_other_types_are_refused_or_taken_as_python_takes_them() -> None:
+def test_unexpected_argument_types_behave_as_in_python() -> None:
     def work() -> list[Any]:
         zset = SortedSet({b"%d" % number: float(number) for number in range(2000)}, SKIPLIST)
         for score in (-1, 5000, 700, True):
@@ -427,12 +427,12 @@ def test_values_of_other_types_are_refused_or_taken_as_python_takes_them() -> No
                 method(b"a")  # type: ignore[call-arg]
         return found
 
-    on_both_planes(work)
+    assert_same_in_both_modes(work)
 
 
-# -- whole sessions
+# -- Whole sessions
 
-PARKS = encode_commands([[b"BLPOP", b"l", b"0"], [b"PING"], [b"GET", b"k"]])
+BLOCKS = encode_commands([[b"BLPOP", b"l", b"0"], [b"PING"], [b"GET", b"k"]])
 SESSION = [
     b"PING\r\n",
     encode_commands([[b"SET", b"k", b"v"], [b"get", b"k"], [b"Get", b"none"], [b"INCR", b"n"], [b"INCR", b"k"]]),
@@ -440,7 +440,7 @@ SESSION = [
     encode_commands([[b"MSET", b"{a}1", b"x", b"{a}2", b"y"], [b"MSET", b"{a}1", b"x", b"{b}2", b"y"]]),
     encode_commands([[b"MULTI"], [b"LPUSH", b"l", b"1", b"2"], [b"NOPE"], [b"EXEC"]]),
     encode_commands([[b"MULTI"], [b"LPOP", b"l"], [b"EXEC"]]),
-    PARKS,
+    BLOCKS,
     encode_commands([[b"CLIENT", b"REPLY", b"SKIP"], [b"PING"], [b"ECHO", b"on"], [b"HSET", b"h", b"f", b"1"]]),
     encode_command([b"SET", b"big", b"x" * 100])[:50],
     encode_command([b"SET", b"big", b"x" * 100])[50:] + encode_command([b"STRLEN", b"big"]) + b"*1\r\n$4\r\nPI",
@@ -452,25 +452,25 @@ SESSION = [
 
 
 def play(node: InProcessNode) -> tuple[bytes, list[Any]]:
-    """play(node) -> all replies to SESSION, and what was counted."""
+    """Send SESSION, and return the replies and the statistics."""
     replies = b""
     server = node.server
     for data in SESSION:
         node.socket.sendall(data)
         node.round()
-        if data is PARKS:
+        if data is BLOCKS:
             assert server.blocking.unblock(node.connection.client, with_error=False)
         for _ in range(3):
             node.round()
     node.socket.setblocking(False)
     while True:
         try:
-            more = node.socket.recv(1 << 16)
+            extra = node.socket.recv(1 << 16)
         except BlockingIOError:
             break
-        if not more:
+        if not extra:
             break
-        replies += more
+        replies += extra
     stats = server.stats
     counts = [(each.name, each.calls, each.failed, each.rejected) for each in server.dispatcher.table if each.calls]
     return replies, [
@@ -487,20 +487,20 @@ def play(node: InProcessNode) -> tuple[bytes, list[Any]]:
 
 def reset_statistics(node: InProcessNode) -> None:
     node.exchange(encode_command([b"CONFIG", b"RESETSTAT"]))
-    node.server.stats.reset()  # C counts a round's bytes at its end
+    node.server.stats.reset()  # C adds an iteration's byte counts at its end.
 
 
-def test_a_session_has_the_same_replies_and_counts() -> None:
+def test_session_replies_and_statistics_match() -> None:
     with in_process_node() as node:
         reset_statistics(node)
-        compiled = play(node)
-    with python_plane(), in_process_node() as node:
+        with_c = play(node)
+    with python_methods(), in_process_node() as node:
         reset_statistics(node)
-        plain = play(node)
-    assert compiled[0] == plain[0]
-    assert compiled[1] == plain[1]
-    assert compiled[0].count(b"\r\n") > 30
-    assert compiled[0].endswith(b"-ERR Protocol error: expected '$', got ':'\r\n")
+        in_pure_python = play(node)
+    assert with_c[0] == in_pure_python[0]
+    assert with_c[1] == in_pure_python[1]
+    assert with_c[0].count(b"\r\n") > 30
+    assert with_c[0].endswith(b"-ERR Protocol error: expected '$', got ':'\r\n")
 
 
 WRITES = [
@@ -513,8 +513,8 @@ WRITES = [
 ]
 
 
-def journalled() -> tuple[bytes, list[int]]:
-    """journalled() -> the stream that WRITES leave in a backlog, and the offset that WAIT would wait for after each."""
+def replication_stream() -> tuple[bytes, list[int]]:
+    """Return the replication stream that WRITES produce, and the client's WAIT offset after each."""
     offsets = []
     with in_process_node(repl_backlog_size="1mb") as node:
         side, journal = node.server.replication.primary, node.server.journal
@@ -530,17 +530,17 @@ def journalled() -> tuple[bytes, list[int]]:
         return side.backlog.read(start, 1 << 20), offsets
 
 
-def test_writes_are_journalled_alike() -> None:
-    stream, offsets = journalled()
-    with python_plane():
-        assert journalled() == (stream, offsets)
+def test_replication_streams_match() -> None:
+    stream, offsets = replication_stream()
+    with python_methods():
+        assert replication_stream() == (stream, offsets)
     assert offsets == sorted(set(offsets))
     assert len(stream) > 80_000
     assert encode_command([b"SREM", b"s", b"only"]) in stream
 
 
-def streamed() -> tuple[bytes, bytes]:
-    """streamed() -> what a replica that reads by fits and starts is sent, and what was journalled."""
+def run_slow_replica() -> tuple[bytes, bytes]:
+    """Return what a replica that reads irregularly receives, and what was written to the journal."""
     rng = Random(5)
     with in_process_node(repl_backlog_size="16kb", client_output_buffer_limit="replica 0 0 0") as node:
         replication, journal = node.server.replication, node.server.journal
@@ -580,7 +580,7 @@ class Recorder:
 
 
 def read_all(node: InProcessNode) -> bytes:
-    """read_all(node) -> what has arrived at the replica; its socket takes more after that."""
+    """Drain the replica's socket, and let the node send more."""
     read = b""
     with suppress(BlockingIOError):
         while data := node.socket.recv(1 << 16):
@@ -589,11 +589,11 @@ def read_all(node: InProcessNode) -> bytes:
     return read
 
 
-def test_a_replica_is_sent_the_whole_stream_by_either_plane() -> None:
-    read, written = streamed()
+def test_slow_replica_receives_the_whole_stream() -> None:
+    read, written = run_slow_replica()
     assert read == written
-    with python_plane():
-        assert streamed() == (read, written)
+    with python_methods():
+        assert run_slow_replica() == (read, written)
 
 
 APPLIED: list[list[bytes]] = [
@@ -615,11 +615,11 @@ APPLIED: list[list[bytes]] = [
 ]
 
 
-def test_a_stream_is_applied_alike(caplog: pytest.LogCaptureFixture) -> None:
+def test_applying_a_replication_stream_matches(caplog: pytest.LogCaptureFixture) -> None:
     found = []
-    for compiled in (True, False):
+    for with_c in (True, False):
         caplog.clear()
-        with nullcontext() if compiled else python_plane(), in_process_node() as node:
+        with nullcontext() if with_c else python_methods(), in_process_node() as node:
             reset_statistics(node)
             server = node.server
             server.replication.follow("127.0.0.1", 1, connect=False)
@@ -636,23 +636,23 @@ def test_a_stream_is_applied_alike(caplog: pytest.LogCaptureFixture) -> None:
     assert len(found[0][3]) >= 4
 
 
-def test_a_bug_in_a_command_is_answered_by_either_plane(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_handler_exception_becomes_an_error_reply(monkeypatch: pytest.MonkeyPatch) -> None:
     def broken(client: Any, args: list[bytes]) -> bytes:
         raise ZeroDivisionError
 
-    for compiled in (True, False):
+    for with_c in (True, False):
         with in_process_node() as node:
             monkeypatch.setattr(node.server.dispatcher.by_name[b"PING"], "function", broken)
-            if compiled:
+            if with_c:
                 reply = node.exchange(encode_commands([[b"PING"], [b"ECHO", b"a"]]))
             else:
-                with python_plane():
+                with python_methods():
                     reply = node.exchange(encode_commands([[b"PING"], [b"ECHO", b"a"]]))
             monkeypatch.undo()
         assert reply == b"-ERR internal error, see the server's log\r\n$1\r\na\r\n"
 
 
-def test_a_reply_that_is_no_bytes_is_a_fault_of_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_non_bytes_reply_closes_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     with in_process_node() as node:
         monkeypatch.setattr(node.server.dispatcher.by_name[b"PING"], "function", lambda client, args: 5)
         node.socket.sendall(encode_command([b"PING"]))
@@ -661,7 +661,7 @@ def test_a_reply_that_is_no_bytes_is_a_fault_of_the_connection(monkeypatch: pyte
         assert node.connection.closed
 
 
-def test_nothing_is_kept_of_what_was_served() -> None:
+def test_commands_do_not_leak() -> None:
     data = [encode_commands([[b"SET", b"k%d" % at, b"v"], [b"GET", b"k%d" % at], [b"GET", b"none"]]) for at in range(8)]
     data += [
         encode_commands([[b"LPUSH", b"l", b"abc"], [b"RPOP", b"l"], [b"HSET", b"h", b"f", b"v"], [b"GET", b"h"]]),
@@ -670,7 +670,8 @@ def test_nothing_is_kept_of_what_was_served() -> None:
         encode_commands([[b"XADD", b"x", b"*", b"f", b"v"], [b"XADD", b"x", b"*", b"f", b"v"], [b"DEL", b"x"]]),
         encode_command([b"PING"]) + b"ECHO a\r\n",
     ]
-    with in_process_node(slowlog_log_slower_than="-1") as node:  # it would keep what a busy machine was slow at
+    # The slow log would retain arguments on a busy machine.
+    with in_process_node(slowlog_log_slower_than="-1") as node:
 
         def rounds(count: int) -> int:
             for _ in range(count):
