@@ -1,6 +1,6 @@
-"""The arithmetic of Lua's `bit` library, on 32 bits (LuaBitOp, https://bitop.luajit.org/semantics.html).
+"""The 32-bit arithmetic of Lua's `bit` library (LuaBitOp, https://bitop.luajit.org/semantics.html).
 
-Law: any number is taken modulo 2**32, a fraction is rounded to the nearest even; results are signed.
+Arguments are rounded to the nearest integer, ties to even, and taken modulo 2**32. Results are signed.
 """
 
 from __future__ import annotations
@@ -27,15 +27,15 @@ def _signed(value: int) -> int:
     return value - (1 << BITS) if value >> (BITS - 1) else value
 
 
-def _folded(operator: Callable[[int, int], int]) -> Callable[..., int]:
+def _fold(operator: Callable[[int, int], int]) -> Callable[..., int]:
     return lambda *values: _signed(reduce(operator, map(_unsigned, values)))
 
 
-def _shifted(shift: Callable[[int, int], int]) -> Callable[..., int]:
+def _shift(shift: Callable[[int, int], int]) -> Callable[..., int]:
     return lambda value, count=0, *_: _signed(shift(_unsigned(value), _unsigned(count) % BITS))
 
 
-def _hexadecimal(value: Number, digits: Number = HEX_DIGITS, *_: Number) -> bytes:
+def _to_hex(value: Number, digits: Number = HEX_DIGITS, *_: Number) -> bytes:
     count = _signed(_unsigned(digits))
     text = b"%08x" % _unsigned(value)
     text = text[max(0, HEX_DIGITS - abs(count)) :]
@@ -45,15 +45,15 @@ def _hexadecimal(value: Number, digits: Number = HEX_DIGITS, *_: Number) -> byte
 FUNCTIONS: dict[str, Callable[..., int | bytes]] = {
     "tobit": lambda value, *_: _signed(_unsigned(value)),
     "bnot": lambda value, *_: _signed(~_unsigned(value)),
-    "band": _folded(and_),
-    "bor": _folded(or_),
-    "bxor": _folded(xor),
-    "lshift": _shifted(lambda value, count: value << count),
-    "rshift": _shifted(lambda value, count: value >> count),
-    "arshift": _shifted(lambda value, count: _signed(value) >> count),
-    "rol": _shifted(lambda value, count: value << count | value >> (BITS - count)),
-    "ror": _shifted(lambda value, count: value >> count | value << (BITS - count)),
+    "band": _fold(and_),
+    "bor": _fold(or_),
+    "bxor": _fold(xor),
+    "lshift": _shift(lambda value, count: value << count),
+    "rshift": _shift(lambda value, count: value >> count),
+    "arshift": _shift(lambda value, count: _signed(value) >> count),
+    "rol": _shift(lambda value, count: value << count | value >> (BITS - count)),
+    "ror": _shift(lambda value, count: value >> count | value << (BITS - count)),
     "bswap": lambda value, *_: _signed(int.from_bytes(_unsigned(value).to_bytes(4, "little"))),
-    "tohex": _hexadecimal,
+    "tohex": _to_hex,
 }
-"""By name; the arguments are numbers."""
+"""The library's functions by name. Their arguments are already numbers."""

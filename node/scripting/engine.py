@@ -1,8 +1,9 @@
-"""A Lua interpreter with a sandbox around it: compiles and runs scripts. The sandbox itself is in `lua/`.
+"""A sandboxed Lua interpreter that compiles and runs scripts. The sandbox itself is in `lua/`.
 
-Laws: it knows Lua and nothing of the server, which is the `Host`. Text is bytes from end to end. Nothing that Lua calls
-may raise: a script could catch the exception, and a Python object leads to all others. Python gives Lua strings and
-numbers only, and never so much that Lua's memory could run out on the way: a failed allocation there ends the process.
+The engine reaches the server only through `Host`, and all strings are bytes. Two rules keep it safe:
+
+- A function that Lua calls must not raise. A script could catch the exception and reach other Python objects from it.
+- Python passes Lua only strings and numbers, and checks first that they fit: a failed allocation aborts the process.
 """
 
 from __future__ import annotations
@@ -24,70 +25,77 @@ from ..process.internal_errors import report
 from ..resp.reply import bulk, format_double, integer
 from . import bits, packing
 
-FOLDER = Path(__file__).parent / "lua"
+LUA_DIRECTORY = Path(__file__).parent / "lua"
 INTERNAL = b"=redis"
 RESERVE_BYTES = 64 << 20
-"""What Lua may take beyond a script's limit: the room for what Python gives it, and for what a script takes between two
-looks at its memory."""
+"""Headroom above the memory limit, for values that Python passes in and for growth between two memory checks."""
 
-TEXT_UNCHECKED_BYTES = 1 << 20
+UNCHECKED_STRING_BYTES = 1 << 20
 CODE_SHARE = 2
-"""Compiled scripts may fill one part of that many of the memory: the rest is for what they do."""
+"""Compiled scripts may use 1 / CODE_SHARE of the memory limit. The rest is for running them."""
 
 COLLECTIONS = 3
-"""Each frees what the one before had already found alive."""
+"""Garbage collections per attempt to free memory. One cycle misses objects that it had already marked as live."""
 
 NO_MEMORY = b"ERR not enough memory"
 
-ARGUMENTS_PLAIN_MAX = 200
-"""More of them go over as one text: lupa's cost for each grows with their number, and Lua's stack ends at 8,000."""
+DIRECT_ARGUMENTS_MAX = 200
+"""More arguments are passed as one RESP string. lupa slows down with many, and Lua's stack holds only 8,000."""
 
 INT64_MIN, INT64_MAX = -(1 << 63), (1 << 63) - 1
 
-Answer = bytes | int | bool | tuple[bytes, int]
-"""What a call gives to Lua: a value, or (text, ENCODED) for a reply to be decoded, or (text, FAILED) for an error, or
-(b"", NO_ROOM) for what Lua has no memory for, which ends the script, or (b"", INTERRUPTED): `interrupt` says why."""
+CallResult = bytes | int | bool | tuple[bytes, int]
+"""The result of a call from Lua: a value, or a (string, kind) pair.
 
-ENCODED, FAILED, NO_ROOM, INTERRUPTED = 1, 2, 3, 4
+The kinds are ENCODED for a RESP reply that Lua must decode, FAILED for an error message, OUT_OF_MEMORY, and
+INTERRUPTED, where `Host.interrupt` has the reason. The last two end the script.
+"""
+
+ENCODED, FAILED, OUT_OF_MEMORY, INTERRUPTED = 1, 2, 3, 4
 
 
 class Host(Protocol):
-    """What scripts reach through `redis.*`. No method may raise."""
+    """The server side of the `redis.*` functions. No method may raise."""
 
-    def call(self, *args: bytes | float) -> Answer:
-        """redis.call: run a command."""
+    def call(self, *args: bytes | float) -> CallResult:
+        """Run a command."""
 
-    def call_packed(self, request: bytes) -> Answer:
-        """The same, for many arguments: as a RESP array."""
+    def call_packed(self, request: bytes) -> CallResult:
+        """Run a command whose arguments are encoded as a RESP array."""
 
     def interrupt(self) -> bytes | None:
-        """Called every now and then while a script runs -> the error that ends it, or None: it goes on."""
+        """Return an error to end the script with, or None to continue. Called periodically while a script runs."""
 
     def setresp(self, version: int) -> None:
-        """Replies of `call` are RESP2 or RESP3 from now on."""
+        """Select RESP2 or RESP3 for the replies of later calls."""
 
     def set_repl(self, flags: int) -> None:
-        """Where the effects of later calls go: bit 0 the append-only file, bit 1 the replicas."""
+        """Select where later writes are propagated: bit 0 for the AOF, bit 1 for replicas."""
 
     def acl_check_cmd(self, request: bytes) -> bool | None:
-        """Whether the user may run that command; None: there is none of that name."""
+        """Return whether the user may run a command, or None if the command does not exist."""
 
     def log(self, level: int, text: bytes) -> None:
-        """redis.log: 0 debug ... 3 warning."""
+        """Log a message. Levels range from 0 (debug) to 3 (warning)."""
 
     def version(self) -> bytes:
-        """The version of Redis that scripts see."""
+        """Return the Redis version that scripts see."""
 
     def version_number(self) -> int:
-        """The same as a number: 0x00070204."""
+        """Return that version as a number, such as 0x00070204."""
 
 
 class CompileError(Exception):
-    """The source is no Lua; the text is the compiler's."""
+    """The source is not valid Lua. The message comes from the compiler."""
 
 
 class ScriptError(Exception):
-    """A script failed: `text` with its error code, and where; `counted` if a command's failure was passed on."""
+    """A script failed.
+
+    Attributes:
+        text: The error message, starting with its error code.
+        counted: Whether the error came from a command, and is therefore already in the statistics.
+    """
 
     def __init__(self, text: bytes, counted: bool = False, source: bytes = b"", line: int = 0) -> None:
         super().__init__(text)
@@ -97,14 +105,14 @@ class ScriptError(Exception):
         self.line = line
 
 
-def number_text(value: float) -> bytes:
+def format_number(value: float) -> bytes:
     """Format a Lua number as Redis does: integers up to 2**62 with all their digits, others in the shortest form.
 
     Raises:
         TypeError: If the value is not a number.
     """
     if type(value) is bool:
-        raise TypeError("a boolean is no argument")
+        raise TypeError("expected a number, not bool")
     if value != value:
         return b"nan"
     if abs(value) == float("inf"):
@@ -112,27 +120,27 @@ def number_text(value: float) -> bytes:
     return format_double(float(value))
 
 
-def _bridge() -> bytes | None:
-    """The compiled data plane's file, if it runs and finds what it needs of lupa's Lua."""
+def _extension_path() -> bytes | None:
+    """Return the path of the C extension if it is active and can use lupa's Lua API, else None."""
     if binding.native is None or not binding.originals or not binding.native.bind_lua(lua51.__file__):
         return None
     return os.fsencode(binding.native.__file__ or "")
 
 
-def _no_attribute(_owner: object, name: object, _is_setting: bool) -> str:
-    """The second line: should a Python object ever get to a script, it has no attributes."""
+def _deny_attribute(_owner: object, name: object, _is_setting: bool) -> str:
+    """Deny all attribute access, in case a Python object ever reaches a script."""
     raise AttributeError(name)
 
 
 LuaFunction = tuple[Any, int]
-"""A function of Lua's as lupa has it, and the number by which node/native/src/lua/lua.c finds it."""
+"""lupa's handle of a Lua function, and the number by which the C extension finds it."""
 
 Outcome = bytes | tuple[bytes, bool, bytes, int]
-"""What became of a script: the encoded reply, or the parts of a ScriptError."""
+"""The encoded reply of a script, or the arguments of a ScriptError."""
 
 
 class Engine:
-    """Engine(host, memory_max_bytes). One script runs at a time."""
+    """One Lua interpreter. It runs one script at a time."""
 
     __slots__ = (
         "__weakref__",
@@ -154,7 +162,7 @@ class Engine:
             source_encoding="latin-1",
             register_eval=False,
             register_builtins=False,
-            attribute_filter=_no_attribute,
+            attribute_filter=_deny_attribute,
             unpack_returned_tuples=True,
             max_memory=memory_max_bytes + RESERVE_BYTES,
         )
@@ -169,7 +177,7 @@ class Engine:
             "version_number": host.version_number,
             "seed": lambda: secrets.randbits(32),
             "sha1hex": lambda text: hashlib.sha1(text, usedforsecurity=False).hexdigest().encode(),
-            "number_text": number_text,
+            "format_number": format_number,
             "pack_int64": packing.pack_int64,
             "unpack_int64": packing.unpack_int64,
             "pack_float": packing.pack_float,
@@ -179,18 +187,18 @@ class Engine:
             "struct_size": packing.struct_size,
             **{f"bit_{name}": function for name, function in bits.FUNCTIONS.items()},
         }
-        functions = {name: self._contained(name, function) for name, function in functions.items()}
-        functions["call"] = host.call  # the one that counts; it contains its own errors
-        modules = {path.stem.encode(): self._load(path) for path in FOLDER.glob("*.lua")}
+        functions = {name: self._wrap_host_function(name, function) for name, function in functions.items()}
+        functions["call"] = host.call  # Not wrapped, for speed. It handles its own errors.
+        modules = {path.stem.encode(): self._load(path) for path in LUA_DIRECTORY.glob("*.lua")}
         sandbox = modules.pop(b"sandbox")
         exports = sandbox(
             self._lua.table_from({name.encode(): function for name, function in functions.items()}),
             memory_max_bytes // 1024,
             self._lua.table_from(modules),
-            _bridge(),
+            _extension_path(),
         )
         self._interpreter: bytes | None = exports[b"interpreter"]
-        """How node/native/src/lua/lua.c finds the interpreter; None: lupa alone stands between Lua and us."""
+        """The C extension's handle of the interpreter, or None if all calls go through lupa."""
         self._run = exports[b"run"]
         self._run_packed = exports[b"run_packed"]
         self._compile = exports[b"compile"]
@@ -199,9 +207,10 @@ class Engine:
     def _load(self, path: Path) -> Any:
         return self._lua.compile(path.read_bytes(), name=INTERNAL)
 
-    def _contained(self, name: str, function: Callable[..., object]) -> Callable[..., object]:
-        """The function, which doesn't raise (that would be a bug of ours), and gives no more than Lua has room for."""
-        has_room = WeakMethod(self.has_room)  # Lua holds the function: an engine that is dropped is to be freed at once
+    def _wrap_host_function(self, name: str, function: Callable[..., object]) -> Callable[..., object]:
+        """Wrap a host function so that it never raises and never returns more than fits in Lua's memory."""
+        # Weak, because Lua holds the wrapper, and a discarded engine must be freed without the cycle collector.
+        has_memory_for = WeakMethod(self.has_memory_for)
 
         def call(*arguments: object) -> object:
             try:
@@ -211,33 +220,42 @@ class Engine:
                 return None
             values = result if isinstance(result, tuple) else (result,)
             size = sum(len(value) for value in values if isinstance(value, bytes))
-            check = has_room() if size > TEXT_UNCHECKED_BYTES else None
+            check = has_memory_for() if size > UNCHECKED_STRING_BYTES else None
             return result if check is None or check(size) else (None, b"not enough memory")
 
         return call
 
     @property
     def memory_bytes(self) -> int:
-        """memory_bytes -> what Lua holds, its garbage included."""
+        """The memory that Lua holds, including garbage."""
         return self._lua.get_memory_used()  # type: ignore[no-any-return]
 
     def compile(self, source: bytes, name: bytes) -> LuaFunction:
-        """compile(source, b"@user_script") -> a function for `run`. Raises CompileError, ScriptError: no memory."""
-        self._make_room(len(source))
+        """Compile a script under a chunk name such as b"@user_script".
+
+        Raises:
+            CompileError: If the source is invalid.
+            ScriptError: If Lua is out of memory.
+        """
+        self._require_memory(len(source))
         compiled = self._compile(source, name)
         if compiled[0] is None:
             raise CompileError(compiled[1].decode("latin-1"))
-        self._make_room(self._memory_max_bytes // CODE_SHARE)
+        self._require_memory(self._memory_max_bytes // CODE_SHARE)
         return compiled  # type: ignore[no-any-return]
 
     def run(
         self, function: LuaFunction, keys_and_arguments: list[bytes], keys: int, resp: int, *, is_eval: bool
     ) -> bytes:
-        """run(function, [key, argument], 1, 2, is_eval=True) -> the encoded reply, for a client of RESP `resp`.
+        """Run a function and return its reply, encoded for RESP version `resp`.
 
-        `is_eval`: the keys and arguments are the globals KEYS and ARGV; else the function's own. Raises ScriptError.
+        The first `keys` items of `keys_and_arguments` are keys. With `is_eval`, they are also set as the globals KEYS
+        and ARGV.
+
+        Raises:
+            ScriptError: If the script fails.
         """
-        self._make_room(sum(map(len, keys_and_arguments)))
+        self._require_memory(sum(map(len, keys_and_arguments)))
         result = self._start(function, is_eval, resp, keys, keys_and_arguments)
         if isinstance(result, bytes):
             return result
@@ -248,11 +266,11 @@ class Engine:
         self, function: LuaFunction, is_eval: bool, resp: int, keys: int, keys_and_arguments: list[bytes]
     ) -> Outcome:
         try:
-            if len(keys_and_arguments) <= ARGUMENTS_PLAIN_MAX:
+            if len(keys_and_arguments) <= DIRECT_ARGUMENTS_MAX:
                 result = self._run(function[0], is_eval, resp, keys, *keys_and_arguments)
             else:
                 request = b"*%d\r\n%b" % (len(keys_and_arguments), b"".join(map(bulk, keys_and_arguments)))
-                self._make_room(len(request))
+                self._require_memory(len(request))
                 result = self._run_packed(function[0], is_eval, resp, keys, request)
         except LuaMemoryError:
             return NO_MEMORY, False, b"", 0
@@ -264,17 +282,20 @@ class Engine:
         if kind is int:
             return integer(result)
         if kind is float:
-            return integer(_truncated(result))
+            return integer(_truncate(result))
         return result[0] if len(result) == 2 else result  # type: ignore[no-any-return]
 
     def load(
-        self, library: LuaFunction, register: Callable[[bytes, LuaFunction, bytes | bool, bytes], Answer | None]
+        self, library: LuaFunction, register: Callable[[bytes, LuaFunction, bytes | bool, bytes], CallResult | None]
     ) -> None:
-        """load(function, register) runs a library; `register(name, callback, description, flags)` for each function.
+        """Run a library, calling `register(name, callback, description, flags)` for each function that it registers.
 
-        It returns None, or an error as `Host.call` does. Raises ScriptError.
+        `register` returns None, or an error in the format of `Host.call`.
+
+        Raises:
+            ScriptError: If the library fails.
         """
-        self._make_room(0)
+        self._require_memory(0)
         problem = self._load_library(
             library[0],
             lambda name, function, number, description, flags: register(name, (function, number), description, flags),
@@ -282,29 +303,29 @@ class Engine:
         if problem is not None:
             raise ScriptError(problem)
 
-    def has_room(self, size: int) -> bool:
-        """has_room(size) -> whether a text of that length can go to the script that runs."""
-        return size < TEXT_UNCHECKED_BYTES or self._is_free(size)
+    def has_memory_for(self, size: int) -> bool:
+        """Return whether a string of `size` bytes can be passed to the running script."""
+        return size < UNCHECKED_STRING_BYTES or self._try_to_fit(size)
 
-    def _make_room(self, size: int) -> None:
-        """Before Lua is called, which then has all of RESERVE_BYTES at least. Raises ScriptError."""
-        if not self._is_free(size):
+    def _require_memory(self, size: int) -> None:
+        """Raise ScriptError unless `size` bytes fit, which leaves Lua at least RESERVE_BYTES to run in."""
+        if not self._try_to_fit(size):
             raise ScriptError(NO_MEMORY)
 
-    def _is_free(self, size: int) -> bool:
-        """Lua 5.1 collects no garbage when an allocation fails: so it is done here, in time."""
-        lua, free_at = self._lua, self._memory_max_bytes - size
-        if lua.get_memory_used() > free_at:
+    def _try_to_fit(self, size: int) -> bool:
+        """Collect garbage if needed, and return whether `size` bytes fit. Lua 5.1 does not collect when it runs out."""
+        lua, threshold = self._lua, self._memory_max_bytes - size
+        if lua.get_memory_used() > threshold:
             lua.set_max_memory(0)
             for _ in range(COLLECTIONS):
                 lua.gccollect()
-            # What functions keep may be more than there should be; the reserve is still needed.
+            # Functions can retain more than the limit. The reserve must come on top of that.
             lua.set_max_memory(max(self._memory_max_bytes, lua.get_memory_used()) + RESERVE_BYTES)
-        return lua.get_memory_used() <= free_at  # type: ignore[no-any-return]
+        return lua.get_memory_used() <= threshold  # type: ignore[no-any-return]
 
 
-def _truncated(value: float) -> int:
-    """A number as C makes an integer of it on x86: whatever doesn't fit is the least one."""
+def _truncate(value: float) -> int:
+    """Convert to an integer as a C cast does on x86: values out of range become INT64_MIN."""
     if value != value or not INT64_MIN <= value <= INT64_MAX:
         return INT64_MIN
     return int(value)

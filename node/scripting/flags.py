@@ -1,4 +1,4 @@
-"""What a script declares about itself: `#!lua flags=no-writes,allow-stale`, or a function when it is registered."""
+"""Script flags, declared in a shebang (`#!lua flags=no-writes,allow-stale`) or when a function is registered."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from enum import Flag, auto
 
 
 class ScriptFlags(Flag):
-    """https://redis.io/docs/latest/develop/programmability/lua-api/#script_flags"""
+    """See https://redis.io/docs/latest/develop/programmability/lua-api/#script_flags."""
 
     NO_WRITES = auto()
     ALLOW_OOM = auto()
@@ -17,7 +17,7 @@ class ScriptFlags(Flag):
 
     @property
     def names(self) -> list[bytes]:
-        """names -> [b"no-writes", ...], in the order of Redis's table."""
+        """The names of the flags, such as b"no-writes", in Redis's order."""
         return [name for name, flag in BY_NAME.items() if flag in self]
 
 
@@ -25,7 +25,7 @@ BY_NAME = {(flag.name or "").lower().replace("_", "-").encode(): flag for flag i
 
 
 def parse_flags(names: Iterable[bytes]) -> ScriptFlags:
-    """parse_flags([b"no-writes"]) -> ScriptFlags. Raises KeyError with the name that is none."""
+    """Combine flags by name. Raises KeyError with the first unknown name."""
     flags = ScriptFlags(0)
     for name in names:
         flags |= BY_NAME[name]

@@ -1,7 +1,7 @@
-"""Libraries of functions: part of the data set, called by name with FCALL (Redis: functions.c).
+"""Function libraries, which are part of the dataset and are called with FCALL (Redis: functions.c).
 
-Law: a library is loaded whole or not at all, and a name belongs to one function. What others need of them, in files, in
-payloads and in the stream to replicas, is their code alone.
+A library loads completely or not at all, and function names are unique across libraries. Only a library's source code
+is persisted and replicated.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from ..errors import CommandError, as_text
 from ..persistence.rdb import format as rdb
 from ..persistence.rdb.encode_values import seal, unseal
 from ..resp.quoting import split_args
-from .engine import FAILED, Answer, CompileError, ScriptError
+from .engine import FAILED, CallResult, CompileError, ScriptError
 from .flags import ScriptFlags, parse_flags
-from .running import Runner
+from .running import ScriptRunner
 from .scripts import SHEBANG
 
 log = logging.getLogger("pyredis")
@@ -34,7 +34,7 @@ _BAD_NAME = "Library names can only contain letters, numbers, or underscores(_) 
 
 @dataclass(slots=True)
 class Function:
-    """One function of a library."""
+    """A function registered by a library."""
 
     name: bytes
     callback: Any
@@ -44,7 +44,7 @@ class Function:
 
 @dataclass(slots=True)
 class Library:
-    """`code` is the text that was loaded, its first line included."""
+    """A loaded library. `code` is its full source, including the shebang."""
 
     name: bytes
     code: bytes
@@ -54,7 +54,7 @@ class Library:
 
 
 class Policy(Enum):
-    """What FUNCTION RESTORE does with the libraries that are there."""
+    """How FUNCTION RESTORE treats existing libraries."""
 
     FLUSH = b"flush"
     APPEND = b"append"
@@ -62,9 +62,9 @@ class Policy(Enum):
 
 
 class Functions:
-    """`libraries` by name; `get` finds a function."""
+    """The loaded libraries and their functions."""
 
-    def __init__(self, runner: Runner) -> None:
+    def __init__(self, runner: ScriptRunner) -> None:
         self._runner = runner
         self.libraries: dict[bytes, Library] = {}
         self._functions: dict[bytes, Function] = {}
@@ -75,20 +75,20 @@ class Functions:
         return len(self._functions)
 
     def get(self, name: bytes) -> Function:
-        """get(b"f") -> the function, by its name in any case. Raises CommandError."""
+        """Look up a function, ignoring case. Raises CommandError if it does not exist."""
         function = self._functions.get(name) or self._functions.get(name.lower())
         if function is None:
             raise CommandError("Function not found")
         return function
 
     def load(self, code: bytes, *, replace: bool = False, limited: bool = True) -> bytes:
-        """load(code) -> the library's name. Raises CommandError, and nothing has changed then.
+        """Load a library and return its name. On a CommandError, nothing has changed.
 
-        `limited`: in bounded time; not where it is in our primary's stream or in a snapshot.
+        Pass `limited=False` to disable the load timeout, as for replication and snapshots.
         """
-        known = self.libraries.get(_declared(code)[0])
+        known = self.libraries.get(_parse_shebang(code)[0])
         replace = replace or (known is not None and known.is_adopted and known.code == code)
-        library = self._built(code, replace=replace, limited=limited)
+        library = self._build(code, replace=replace, limited=limited)
         self._link([library], replace=replace)
         return library.name
 
@@ -99,7 +99,7 @@ class Functions:
         deletion that has reached only this node, nor fail a FUNCTION LOAD that has reached only the source.
         """
         try:
-            name = _declared(code)[0]
+            name = _parse_shebang(code)[0]
             if name in self.libraries or name in self.deleted_names:
                 return False
             self.load(code, limited=False)
@@ -110,7 +110,7 @@ class Functions:
         return True
 
     def delete(self, name: bytes) -> None:
-        """delete(name) removes a library. Raises CommandError."""
+        """Delete a library. Raises CommandError if it does not exist."""
         library = self.libraries.pop(name, None)
         if library is None:
             raise CommandError("Library not found")
@@ -119,51 +119,48 @@ class Functions:
             del self._functions[function.lower()]
 
     def flush(self) -> None:
-        """flush(): no library is left, and the interpreter begins anew."""
+        """Delete all libraries and discard the interpreter."""
         self.deleted_names += self.libraries
         self.libraries, self._functions = {}, {}
         self._runner.reset()
 
     @property
     def codes(self) -> list[bytes]:
-        """codes -> the code of each library: what a snapshot keeps of them."""
+        """The source of each library, as stored in snapshots."""
         return [library.code for library in self.libraries.values()]
 
     def load_all(self, codes: Iterable[bytes], *, replace: bool = False) -> None:
-        """load_all(codes): the libraries of a snapshot. Raises CommandError at the first that can't be loaded."""
+        """Load the libraries of a snapshot. Raises CommandError at the first failure."""
         for code in codes:
             self.load(code, replace=replace, limited=False)
 
     def dump(self) -> bytes:
-        """dump() -> the payload of FUNCTION DUMP."""
+        """Return the payload of FUNCTION DUMP."""
         return seal(b"".join(b"%c%b" % (rdb.OPCODE_FUNCTION2, rdb.encode_string(code)) for code in self.codes))
 
     def restore(self, payload: bytes, policy: Policy) -> None:
-        """restore(payload, policy): what `dump` made, here or in Redis.
-
-        Raises CommandError, and all is as it was before.
-        """
-        codes = _codes_of(payload)
+        """Load a FUNCTION DUMP payload. On a CommandError, nothing has changed."""
+        codes = _parse_dump(payload)
         replace = policy is not Policy.APPEND
         before = [*self.libraries.values()]
         if policy is Policy.FLUSH:
             self.libraries, self._functions = {}, {}
         try:
-            self._link([self._built(code, replace=True) for code in codes], replace=replace)
+            self._link([self._build(code, replace=True) for code in codes], replace=replace)
         except CommandError:
             self.libraries, self._functions = {}, {}
             self._link(before, replace=True)
             raise
         self.deleted_names += [library.name for library in before if library.name not in self.libraries]
 
-    def _built(self, code: bytes, *, replace: bool, limited: bool = True) -> Library:
-        name, source = _declared(code)
+    def _build(self, code: bytes, *, replace: bool, limited: bool = True) -> Library:
+        name, source = _parse_shebang(code)
         if name in self.libraries and not replace:
             raise CommandError(f"Library '{as_text(name)}' already exists")
         library = Library(name, code)
         engine = self._runner.engine
 
-        def register(name: bytes, callback: Any, description: bytes | bool, flags: bytes) -> Answer | None:
+        def register(name: bytes, callback: Any, description: bytes | bool, flags: bytes) -> CallResult | None:
             if not _NAME.fullmatch(name):
                 return b"ERR " + _BAD_NAME.encode(), FAILED
             if name.lower() in (known.lower() for known in library.functions):
@@ -189,7 +186,7 @@ class Functions:
         return library
 
     def _link(self, libraries: Sequence[Library], *, replace: bool) -> None:
-        """All of them or none."""
+        """Install all of the libraries, or none if a name conflicts."""
         replaced = {library.name for library in libraries} & self.libraries.keys()
         if replaced and not replace:
             raise CommandError(f"Library {as_text(min(replaced))} already exists")
@@ -205,8 +202,8 @@ class Functions:
             self._functions.update({name.lower(): function for name, function in library.functions.items()})
 
 
-def _declared(code: bytes) -> tuple[bytes, bytes]:
-    """The name in the line `#!lua name=...`, and the source without that line."""
+def _parse_shebang(code: bytes) -> tuple[bytes, bytes]:
+    """Return the library name from the shebang, and the source without that line."""
     if not code.startswith(SHEBANG):
         raise CommandError("Missing library metadata")
     line, newline, rest = code.partition(b"\n")
@@ -230,7 +227,7 @@ def _declared(code: bytes) -> tuple[bytes, bytes]:
     return name, newline + rest
 
 
-def _codes_of(payload: bytes) -> list[bytes]:
+def _parse_dump(payload: bytes) -> list[bytes]:
     try:
         body = unseal(payload)
     except RdbFormatError:

@@ -1,7 +1,7 @@
-"""Numbers and texts as bytes: what Lua's `struct` and `cmsgpack` libraries leave to Python.
+"""The Python half of Lua's `struct` and `cmsgpack` libraries.
 
-Law: nothing is raised: Lua couldn't catch it. What went wrong is returned as (None, text).
-Source of the formats: http://www.inf.puc-rio.br/~roberto/struct/
+These functions return errors as (None, message) instead of raising. The format strings are described at
+http://www.inf.puc-rio.br/~roberto/struct/.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from ..arguments.numbers import INT_MAX
 
 FORMAT_MAX_BYTES = 1 << 16
 RESULTS_MAX = 7000
-"""Lua's stack takes 8,000."""
+"""Lua's stack holds 8,000 values."""
 
 INTEGER_MAX_BYTES = 32
 NATIVE_ALIGNMENT = 8
@@ -26,21 +26,21 @@ Failure = tuple[None, bytes]
 
 
 class _Malformed(Exception):
-    """The format, or what it was given, is wrong; the text is Redis's."""
+    """A format string or an argument is invalid. The message is Redis's."""
 
 
 def pack_int64(value: float) -> bytes:
-    """pack_int64(-2) -> eight bytes, the highest first."""
+    """Encode a 64-bit big-endian integer."""
     return (int(value) & (1 << WORD_BITS) - 1).to_bytes(8)
 
 
 def unpack_int64(data: bytes) -> float:
-    """unpack_int64(b"...") -> the signed number."""
+    """Decode a signed big-endian integer."""
     return float(int.from_bytes(data, signed=True))
 
 
 def pack_float(value: float) -> bytes:
-    """pack_float(0.5) -> the MessagePack of a number, in four bytes where those hold it all."""
+    """Encode a MessagePack float, in single precision if that is exact."""
     try:
         short = struct.pack(">f", value)
         if struct.unpack(">f", short)[0] == value:
@@ -51,13 +51,13 @@ def pack_float(value: float) -> bytes:
 
 
 def unpack_float(data: bytes) -> float:
-    """unpack_float(b"...") -> the number in four or eight bytes."""
+    """Decode a big-endian float of four or eight bytes."""
     value: float = struct.unpack(">f" if len(data) == 4 else ">d", data)[0]
     return value
 
 
 class _Format:
-    """A format's options in order, with what surrounds them: byte order, alignment, padding."""
+    """A parser of `struct` format strings that tracks byte order and alignment."""
 
     def __init__(self, text: bytes) -> None:
         if len(text) > FORMAT_MAX_BYTES:
@@ -78,7 +78,7 @@ class _Format:
         return number if self._at > start else default
 
     def options(self) -> Iterator[tuple[str, int, int]]:
-        """options() -> (option, size, alignment) for each value, in order."""
+        """Yield (option, size, alignment) for each value."""
         while self._at < len(self._text):
             option = self._text[self._at]
             self._at += 1
@@ -110,7 +110,7 @@ class _Format:
 
 
 def _padding(position: int, alignment: int) -> int:
-    """The bytes between `position` and the next multiple of `alignment`, a power of 2."""
+    """Return the distance from `position` to the next multiple of `alignment`, a power of 2."""
     return -position & (alignment - 1)
 
 
@@ -124,8 +124,8 @@ def _number(values: list[Value], position: int) -> float:
         raise _Malformed(f"bad argument #{position} to 'pack' (number expected, got string)") from None
 
 
-def _whole(value: Value) -> int:
-    """A position or a size; what is none gives a size that no data has."""
+def _to_int(value: Value) -> int:
+    """Convert a position or size to an int. Return -1, which callers reject, if it is not a finite number."""
     try:
         return int(float(value))
     except (ValueError, OverflowError):
@@ -160,8 +160,8 @@ def _pack(text: bytes, *arguments: Value) -> bytes:
                 data += b"\0"
         else:
             number = _number(values, position)
-            whole = int(number) & (1 << WORD_BITS) - 1 if number == number and abs(number) < 1 << WORD_BITS else 0
-            data += whole.to_bytes(INTEGER_MAX_BYTES, "little")[:size][:: 1 if form.order == "<" else -1]
+            bits = int(number) & (1 << WORD_BITS) - 1 if number == number and abs(number) < 1 << WORD_BITS else 0
+            data += bits.to_bytes(INTEGER_MAX_BYTES, "little")[:size][:: 1 if form.order == "<" else -1]
     return bytes(data)
 
 
@@ -173,7 +173,7 @@ def _integer(data: bytes, order: str, signed: bool) -> float:
 
 def _unpack(text: bytes, data: Value = b"", start: Value = 1, *_: Value) -> tuple[Value, ...]:
     data = _as_text(data)
-    at = _whole(start) - 1
+    at = _to_int(start) - 1
     if at < 0:
         raise _Malformed("bad argument #3 to 'unpack' (offset must be 1 or greater)")
     found: list[Value] = []
@@ -185,7 +185,7 @@ def _unpack(text: bytes, data: Value = b"", start: Value = 1, *_: Value) -> tupl
         if option == "c" and size == 0:
             if not found or type(found[-1]) is bytes:
                 raise _Malformed("format 'c0' needs a previous size")
-            size = _whole(found.pop())
+            size = _to_int(found.pop())
         if size < 0 or at + size > len(data):
             raise _Malformed("bad argument #2 to 'unpack' (data string too short)")
         field = data[at : at + size]
@@ -215,8 +215,8 @@ def _size(text: bytes, *_: Value) -> int:
     return total
 
 
-def _guarded(function: Callable[..., object]) -> Callable[..., object]:
-    """The function, which returns (None, text) instead of raising. `{name}` in a text is what scripts call it."""
+def _return_errors(function: Callable[..., object]) -> Callable[..., object]:
+    """Wrap a function to return (None, message) instead of raising. `{name}` in a message becomes its Lua name."""
     name = function.__name__[1:]
 
     def call(*arguments: Value) -> object:
@@ -230,5 +230,5 @@ def _guarded(function: Callable[..., object]) -> Callable[..., object]:
     return call
 
 
-struct_pack, struct_unpack, struct_size = _guarded(_pack), _guarded(_unpack), _guarded(_size)
+struct_pack, struct_unpack, struct_size = _return_errors(_pack), _return_errors(_unpack), _return_errors(_size)
 """The functions of Lua's `struct` library."""

@@ -1,8 +1,9 @@
-"""A script at work: its calls into the server, what the rest of the server sees of it, and how it is ended.
+"""Script execution: calls into the server, the busy state, and killing a script.
 
-Laws: one script runs at a time. Its calls pass the same admission as a client's; once it has written, no state of the
-server stops it half way. Its effects reach the journal as one. The clock stands still for it. After
-`busy-reply-threshold` other clients are answered again, with BUSY; the cluster bus is served all the time.
+One script runs at a time, with the clock frozen. Its commands pass the same admission checks as a client's. After its
+first write, only permissions and routing can reject later writes. All writes reach the journal as one transaction.
+
+After `busy-reply-threshold`, other clients are served again and get BUSY errors. The cluster bus keeps running.
 """
 
 from __future__ import annotations
@@ -39,12 +40,12 @@ from .engine import (
     ENCODED,
     FAILED,
     INTERRUPTED,
-    NO_ROOM,
-    TEXT_UNCHECKED_BYTES,
-    Answer,
+    OUT_OF_MEMORY,
+    UNCHECKED_STRING_BYTES,
+    CallResult,
     Engine,
     ScriptError,
-    number_text,
+    format_number,
 )
 from .flags import ScriptFlags
 
@@ -55,16 +56,16 @@ log = logging.getLogger("pyredis")
 
 LOG_LEVELS = (logging.DEBUG, logging.INFO, logging.INFO, logging.WARNING)
 REPLICAS = 2
-"""The bit of redis.set_repl for replicas."""
+"""The bit of redis.set_repl that selects replicas."""
 
 LONG_CALL_NS = 5_000_000
-"""After a command that took longer others have their turn: to Lua it was one instruction."""
+"""Check for interruption after a command that takes longer. Lua's hook counts any command as one instruction."""
 
-_INHERITED = CLIENT_READONLY | CLIENT_ASKING | CLIENT_TRUSTED | CLIENT_TRACKING
+_INHERITED_FLAGS = CLIENT_READONLY | CLIENT_ASKING | CLIENT_TRUSTED | CLIENT_TRACKING
 LOAD_TIMEOUT_NS = 500_000_000
 _BUSY_RANK = 80
 _KILLED = b"ERR Error running script: Script killed by user with %b."
-_PRIMARYS = CommandError(
+_SENT_BY_PRIMARY = CommandError(
     "The busy script was sent by a master instance in the context of replication and cannot be killed.", "UNKILLABLE"
 )
 _UNKILLABLE = CommandError(
@@ -74,23 +75,23 @@ _UNKILLABLE = CommandError(
 )
 
 
-class _Refused(Exception):
-    """The script may not call this; the text is Redis's."""
+class _Rejected(Exception):
+    """A script may not run a command. The message is Redis's."""
 
 
-class Runner:
-    """The host of one engine. `engine` is made when the first script comes."""
+class ScriptRunner:
+    """Runs scripts on one engine, and serves as that engine's `Host`."""
 
     __slots__ = (
         "_busy",
         "_client",
         "_dispatcher",
         "_engine",
-        "_keeps_slot",
+        "_is_single_slot",
         "_killed",
         "_load_ends_ns",
+        "_may_write",
         "_no_flags",
-        "_plain",
         "_read_only",
         "_server",
         "_slot",
@@ -112,42 +113,42 @@ class Runner:
         self._client = Client(server, 0)
         self._client.flags = CLIENT_SCRIPT
         self.caller: Client | None = None
-        """Whose script runs now; None: no script does."""
+        """The client whose script is running, or None."""
         self.name = b""
         self.args: list[bytes] = []
         self.allows_oom = False
         """Whether the running script has the `allow-oom` flag."""
         self._read_only = False
-        self._plain = False
-        """Whether it may write: then ordinary commands need no second look."""
+        self._may_write = False
+        """Whether the script may write, so that its commands can take the fast path."""
         self._wrote = False
         self._started_ns = self._started_us = 0
         self._busy = False
         self._killed = False
         self._no_flags = ScriptFlags(0)
-        """The only one of its kind: the compiled data plane compares with it."""
-        self._keeps_slot = False
+        """Kept for the C extension, which compares flags by identity."""
+        self._is_single_slot = False
         self._slot: int | None = None
-        """The slot that it keeps to, once it has used one."""
+        """The hash slot that a single-slot script is bound to, once it has used a key."""
         self._load_ends_ns: int | None = None
 
     @property
     def engine(self) -> Engine:
-        """engine -> the Lua interpreter."""
+        """The Lua interpreter, created on first use."""
         if self._engine is None:
             self._engine = Engine(self, self._server.config.lua_memory_max)
         return self._engine
 
     @property
     def memory_bytes(self) -> int:
-        """memory_bytes -> what the interpreter holds."""
+        """The memory that the interpreter holds."""
         return self._engine.memory_bytes if self._engine is not None else 0
 
     def reset(self) -> None:
-        """reset(): the next script gets a new interpreter."""
+        """Discard the interpreter."""
         self._engine = None
 
-    # -- running
+    # -- Running
 
     @overridden_in_c("runner_run")
     def run(
@@ -160,38 +161,41 @@ class Runner:
         read_only: bool,
         is_eval: bool,
     ) -> bytes:
-        """run(caller, [b"EVAL", ..., b"1", key, argument], function, sha1, flags, ...) -> the encoded reply.
+        """Run a script for an EVAL or FCALL request `args`, and return the encoded reply.
 
-        `flags` None: the script declares none, and is judged by what it calls. Raises CommandError.
+        `flags` is None if the script declares none. Each command that it calls is then checked individually.
+
+        Raises:
+            CommandError: If the script cannot start.
         """
         keys = _number_of_keys(args, is_eval)
         if flags is not None:
             self._check_flags(flags, read_only)
         client, journal, keyspace = self._client, self._server.journal, self._server.keyspace
         client.db, client.user, client.silent = caller.db, caller.user, False
-        client.flags = CLIENT_SCRIPT | caller.flags & _INHERITED
+        client.flags = CLIENT_SCRIPT | caller.flags & _INHERITED_FLAGS
         client.tracking = caller.tracking
         self.caller, self.name, self.args = caller, name, args
         self._read_only = read_only or (flags is not None and ScriptFlags.NO_WRITES in flags)
-        self._plain = not self._read_only
+        self._may_write = not self._read_only
         self.allows_oom = flags is not None and ScriptFlags.ALLOW_OOM in flags
         self._wrote = self._busy = self._killed = False
         self._started_ns, self._started_us = perf_counter_ns(), 0
         may_cross = flags is None or ScriptFlags.ALLOW_CROSS_SLOT_KEYS in flags or client.db.pinned_slot is not None
-        self._keeps_slot = not may_cross
-        self._slot = key_slot(args[3]) if keys and self._keeps_slot else None
+        self._is_single_slot = not may_cross
+        self._slot = key_slot(args[3]) if keys and self._is_single_slot else None
         dirty = keyspace.dirty
         journal.begin()
         try:
             return self.engine.run(function, args[3:], keys, caller.resp.version, is_eval=is_eval)
         except ScriptError as error:
-            return self._failed(caller, error.text, error.counted, error.source, error.line)
+            return self._error_reply(caller, error.text, error.counted, error.source, error.line)
         finally:
             journal.commit()
             self.caller, client.resp, client.tracking = None, RESP2, None
             self.allows_oom = False
             if self._busy:
-                self._idle_again()
+                self._leave_busy_state()
             if keyspace.dirty != dirty:
                 caller.propagated = []
 
@@ -201,40 +205,40 @@ class Runner:
         if read_only and ScriptFlags.NO_WRITES not in flags:
             raise CommandError("Can not execute a script with write flag using *_ro command.")
 
-    def _failed(self, caller: Client, text: bytes, counted: bool, source: bytes, line: int) -> bytes:
-        """The reply to a script that ended with a ScriptError of these parts."""
+    def _error_reply(self, caller: Client, text: bytes, counted: bool, source: bytes, line: int) -> bytes:
+        """Build and count the error reply for a ScriptError."""
         if source:
             text += b" script: %b, on %b:%d." % (self.name, source, line)
         text = text.replace(b"\r", b" ").replace(b"\n", b" ")
-        # Not raised: the script may have written, and a raised error stands for no effect at all.
+        # Returned rather than raised: the script may have written, and a raised error implies no effect.
         if not counted:
             assert caller.command is not None
             caller.command.failed += 1
             self._dispatcher.count_error(text.partition(b" ")[0].decode("utf-8", "surrogateescape"))
         return b"-%b\r\n" % text
 
-    # -- calls: the engine's `Host`
+    # -- The `Host` protocol
 
-    def call(self, *args: bytes | float) -> Answer:
+    def call(self, *args: bytes | float) -> CallResult:
         try:
-            arguments = [value if isinstance(value, bytes) else number_text(value) for value in args]
+            arguments = [value if isinstance(value, bytes) else format_number(value) for value in args]
         except TypeError:
             return b"ERR Lua redis lib command arguments must be strings or integers", FAILED
         try:
-            return self._answer(arguments)
+            return self._run_command(arguments)
         except Exception as error:
-            return self._broken(error)
+            return self._internal_error(error)
 
     @staticmethod
-    def _broken(error: Exception) -> Answer:
-        """What Lua gets after a bug of ours."""
+    def _internal_error(error: Exception) -> CallResult:
+        """Log an unexpected exception, and return an error for the script."""
         report("a script's call of a command", error)
         return b"ERR internal error, see the server's log", FAILED
 
-    def call_packed(self, request: bytes) -> Answer:
-        return self._answer(_unpacked(request))
+    def call_packed(self, request: bytes) -> CallResult:
+        return self._run_command(_parse_request(request))
 
-    def _answer(self, args: list[bytes]) -> Answer:
+    def _run_command(self, args: list[bytes]) -> CallResult:
         dispatcher = self._dispatcher
         commands, reads, writes = self._client.user.fast_path_rules(self._client.db.index)
         command = commands.get(args[0])
@@ -244,7 +248,7 @@ class Runner:
             or command.subcommands
             or not command.args_min <= len(args) <= command.args_max
             or command.check_mask & dispatcher.check_mask
-            or not (command.scriptable and self._plain)
+            or not (command.scriptable and self._may_write)
             or (command.check_mask & CHECK_DENYOOM and sum(map(len, args)) >= LARGE_BYTES)
             or (
                 served is not None
@@ -256,32 +260,36 @@ class Runner:
             )
         ):
             try:
-                command = self._admitted(args)
-            except _Refused as rejection:
+                command = self._admit(args)
+            except _Rejected as rejection:
                 dispatcher.count_error(CommandError.code)
                 return b"ERR " + str(rejection).encode("utf-8", "surrogateescape"), FAILED
             except CommandError as error:
                 dispatcher.count_error(error.code)
-                error.__traceback__ = None  # a constant would gather the frames of all calls, with their arguments
+                error.__traceback__ = None  # A shared error object would accumulate every call's frames.
                 return error.encode()[1:-2], FAILED
         if command.is_write:
             self._wrote = True
         spent_ns = command.nanoseconds
         reply = dispatcher.call(self._client, command, args)
-        return self._decoded(reply) if command.nanoseconds - spent_ns <= LONG_CALL_NS else self._overdue(reply)
+        return (
+            self._decode_reply(reply)
+            if command.nanoseconds - spent_ns <= LONG_CALL_NS
+            else self._after_slow_command(reply)
+        )
 
     def _is_served(self, slot: int, served: bytearray) -> bool:
-        """Whether the script may use the slot without another thought."""
-        return bool(served[slot]) and (slot == self._slot or not self._keeps_slot)
+        """Return whether this node serves the slot and the script may use it."""
+        return bool(served[slot]) and (slot == self._slot or not self._is_single_slot)
 
-    def _overdue(self, reply: bytes) -> Answer:
-        """What Lua gets after a command that took long: others have their turn, and may end the script."""
-        return self._decoded(reply) if self.interrupt() is None else (b"", INTERRUPTED)
+    def _after_slow_command(self, reply: bytes) -> CallResult:
+        """Let other clients run, and possibly kill the script, before returning a reply."""
+        return self._decode_reply(reply) if self.interrupt() is None else (b"", INTERRUPTED)
 
-    def _decoded(self, reply: bytes) -> Answer:
-        """What Lua gets for an encoded reply."""
-        if len(reply) > TEXT_UNCHECKED_BYTES and not self.engine.has_room(len(reply)):
-            return b"", NO_ROOM
+    def _decode_reply(self, reply: bytes) -> CallResult:
+        """Convert a RESP reply for Lua. Aggregate replies are decoded in Lua."""
+        if len(reply) > UNCHECKED_STRING_BYTES and not self.engine.has_memory_for(len(reply)):
+            return b"", OUT_OF_MEMORY
         kind = reply[:1]
         if kind == b":":
             return int(reply[1:-2])
@@ -291,19 +299,19 @@ class Runner:
             return reply[1:-2], FAILED
         return (reply, ENCODED) if reply else False
 
-    def _admitted(self, args: list[bytes]) -> Command:
-        """The command that `args` name, if the script may call it now. Raises _Refused or CommandError."""
+    def _admit(self, args: list[bytes]) -> Command:
+        """Return the command if the script may run it now. Raises _Rejected or CommandError otherwise."""
         dispatcher = self._dispatcher
         try:
             command = dispatcher.table.resolve(args)
         except CommandError:
-            raise _Refused("Unknown Redis command called from script") from None
+            raise _Rejected("Unknown Redis command called from script") from None
         if not command.takes(len(args)):
-            raise _Refused("Wrong number of args calling Redis command from script")
+            raise _Rejected("Wrong number of args calling Redis command from script")
         if "noscript" in command.flags and not self._server.scripting.allow_noscript:
-            raise _Refused("This Redis command is not allowed from script")
+            raise _Rejected("This Redis command is not allowed from script")
         if self._read_only and (command.may_write):
-            raise _Refused("Write commands are not allowed from read-only scripts.")
+            raise _Rejected("Write commands are not allowed from read-only scripts.")
         rejection: CommandError | None
         if not self._wrote or not command.is_write:
             rejection = dispatcher.check_admission(self._client, command, args)
@@ -312,13 +320,13 @@ class Runner:
             if rejection is None and dispatcher.router is not None:
                 rejection = dispatcher.router.redirect(self._client, command, args)
         if isinstance(rejection, RedirectError):
-            raise _Refused(_cluster_text(rejection))
+            raise _Rejected(_redirect_message(rejection))
         if rejection is not None and rejection.code == "MASTERDOWN":
-            raise _Refused("Can not execute the command on a stale replica")
+            raise _Rejected("Can not execute the command on a stale replica")
         if rejection is not None:
             command.rejected += 1
             if rejection.code == "NOPERM":
-                raise _Refused(f"ACL failure in script: {rejection.message}")
+                raise _Rejected(f"ACL failure in script: {rejection.message}")
             raise rejection
         if dispatcher.router is not None and command.check_mask & CHECK_KEYS:
             self._check_slots(command, args)
@@ -327,15 +335,15 @@ class Runner:
         return command
 
     def _check_slots(self, command: Command, args: list[bytes]) -> None:
-        """A script with flags keeps to one slot, unless they say otherwise."""
-        if not self._keeps_slot:
+        """Restrict a script that declares flags to one slot, unless it has `allow-cross-slot-keys`."""
+        if not self._is_single_slot:
             return
         for position in command.key_positions(args):
             slot = key_slot(args[position])
             if self._slot is None:
                 self._slot = slot
             elif self._slot != slot:
-                raise _Refused("Script attempted to access keys that do not hash to the same slot")
+                raise _Rejected("Script attempted to access keys that do not hash to the same slot")
 
     def setresp(self, version: int) -> None:
         self._client.resp = RESP3 if version == 3 else RESP2
@@ -344,7 +352,7 @@ class Runner:
         self._client.silent = not int(flags) & REPLICAS
 
     def acl_check_cmd(self, request: bytes) -> bool | None:
-        args = _unpacked(request)
+        args = _parse_request(request)
         try:
             command = self._dispatcher.table.resolve(args)
         except CommandError:
@@ -360,18 +368,18 @@ class Runner:
     def version_number(self) -> int:
         return REDIS_VERSION_NUMBER
 
-    # -- interruption
+    # -- Interruption
 
     @property
     def started_us(self) -> int:
-        """started_us -> the Unix time in microseconds at which the script began: its present, for TIME."""
+        """The Unix time in microseconds at which the script started. TIME returns this inside the script."""
         if not self._started_us:
             self._started_us = self._server.clock.present_us() - (perf_counter_ns() - self._started_ns) // 1000
         return self._started_us
 
     @property
     def duration_ms(self) -> int:
-        """duration_ms -> how long the script has been running."""
+        """How long the script has been running."""
         return (perf_counter_ns() - self._started_ns) // 1_000_000
 
     def interrupt(self) -> bytes | None:
@@ -383,20 +391,23 @@ class Runner:
         if not self._busy and (not threshold_ms or self.duration_ms < threshold_ms):
             return None
         if not self._busy:
-            self._become_busy()
+            self._enter_busy_state()
         server.reactor.serve_others(self._must_wait)
         if server.stopping:
             server.journal.discard()
-            return b"ERR the server ends"
+            return b"ERR Script aborted because the server is shutting down"
         return _KILLED % self.kill_command.encode() if self._killed else None
 
     def _must_wait(self, handler: Handler | None) -> bool:
-        """The script's own client; and the links to other nodes: our primary's stream would change the data under the
-        script, and a slot's export would read what it has half done, and the journal tells of that later."""
+        """Return whether a handler must not run while the script is busy.
+
+        That applies to the script's own client and to links that carry data. A replication stream would change data
+        under the script, and a slot migration would read writes that are not in the journal yet.
+        """
         assert self.caller is not None
         return handler is self.caller.connection or (isinstance(handler, Outgoing) and handler.carries_data)
 
-    def _become_busy(self) -> None:
+    def _enter_busy_state(self) -> None:
         log.warning(
             "Slow script detected: still in execution after %d milliseconds. You can try killing the script using the "
             "%s command. Script name is: %s.",
@@ -407,38 +418,38 @@ class Runner:
         self._busy = True
         busy = self.busy_error
 
-        def refuse(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
-            # SELECT, unlike in Redis: who connects to a database may want to kill the script.
+        def reject(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
+            # Unlike in Redis, SELECT is allowed, so that a client configured with a database can connect and kill.
             is_allowed = client is self._client or "allow_busy" in command.flags or command.name == "select"
             return None if is_allowed else busy
 
-        self._dispatcher.add_admission_check("busy", CHECK_ANY, _BUSY_RANK, refuse)
+        self._dispatcher.add_admission_check("busy", CHECK_ANY, _BUSY_RANK, reject)
 
-    def _idle_again(self) -> None:
+    def _leave_busy_state(self) -> None:
         self._dispatcher.remove_admission_check("busy")
 
     @property
     def busy_error(self) -> CommandError:
-        """busy_error -> what others hear meanwhile."""
+        """The error that other clients get while the script is busy."""
         return CommandError(
             f"Redis is busy running a script. You can only call {self.kill_command} or SHUTDOWN NOSAVE.", "BUSY"
         )
 
     def check_killable(self) -> None:
-        """check_killable() raises CommandError if the script has written, or is our primary's."""
+        """Raise CommandError if the script has written or was sent by this node's primary."""
         assert self.caller is not None
         if self.caller.flags & CLIENT_TRUSTED:
-            raise _PRIMARYS
+            raise _SENT_BY_PRIMARY
         if self._wrote:
             raise _UNKILLABLE
 
     def kill(self) -> None:
-        """kill() ends the script at its next step."""
+        """End the script at its next interruption check."""
         self._killed = True
 
     @contextmanager
     def loading(self, *, limited: bool) -> Iterator[None]:
-        """with loading(limited=True): a library runs, for LOAD_TIMEOUT_NS at most."""
+        """Apply LOAD_TIMEOUT_NS to the library that runs inside this context, if `limited`."""
         self._load_ends_ns = perf_counter_ns() + LOAD_TIMEOUT_NS if limited else None
         try:
             yield
@@ -446,7 +457,7 @@ class Runner:
             self._load_ends_ns = None
 
 
-def _unpacked(request: bytes) -> list[bytes]:
+def _parse_request(request: bytes) -> list[bytes]:
     reader = hiredis.Reader()
     reader.feed(request)
     found: list[bytes] = reader.gets()
@@ -462,8 +473,8 @@ def _number_of_keys(args: list[bytes], is_eval: bool) -> int:
     return keys
 
 
-def _cluster_text(redirect: RedirectError) -> str:
-    """What a script hears where a client would be sent elsewhere (Redis: scriptVerifyClusterState)."""
+def _redirect_message(redirect: RedirectError) -> str:
+    """Translate a redirect into a script error (Redis: scriptVerifyClusterState)."""
     if redirect.message.endswith("only accepts read commands"):
         return "Script attempted to execute a write command while the cluster is down and readonly"
     if redirect.message == "The cluster is down":

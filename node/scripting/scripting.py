@@ -1,4 +1,4 @@
-"""Scripts and functions of a node: `server.scripting`. Two interpreters, each made when it is first needed."""
+"""The scripting state of a node. Scripts and functions run in separate interpreters."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from ..dispatch.command import Command
 from ..errors import CommandError
 from .flags import ScriptFlags
 from .functions import Functions
-from .running import Runner
+from .running import ScriptRunner
 from .scripts import Scripts
 
 if TYPE_CHECKING:
@@ -19,23 +19,23 @@ _NOT_BUSY = CommandError("No scripts in execution right now.", "NOTBUSY")
 
 
 class Scripting:
-    """`scripts` for EVAL, `functions` for FCALL, with their runners."""
+    """`scripts` run on `evals` for EVAL, and `functions` run on `calls` for FCALL."""
 
     def __init__(self, server: Server) -> None:
-        self.evals = Runner(server, "SCRIPT KILL")
-        self.calls = Runner(server, "FUNCTION KILL")
+        self.evals = ScriptRunner(server, "SCRIPT KILL")
+        self.calls = ScriptRunner(server, "FUNCTION KILL")
         self.scripts = Scripts(self.evals)
         self.functions = Functions(self.calls)
-        self._judged: dict[tuple[Command, ScriptFlags | None], Command] = {}
+        self._effective_commands: dict[tuple[Command, ScriptFlags | None], Command] = {}
         self.allow_noscript = False
-        """DEBUG SET-DISABLE-DENY-SCRIPTS: scripts may call every command."""
+        """Whether scripts may call `noscript` commands (DEBUG SET-DISABLE-DENY-SCRIPTS)."""
 
     def with_effective_flags(self, command: Command, flags: ScriptFlags | None) -> Command:
-        """judged(command, flags) -> the command as Redis judges it for a script with these flags (script.c).
+        """Return a copy of `command` with the command flags that a script's flags imply (Redis: script.c).
 
-        None: the script declares none. Then it may do all, and what it calls is judged.
+        `flags` is None if the script declares none. Each command that it calls is then checked individually.
         """
-        found = self._judged.get((command, flags))
+        found = self._effective_commands.get((command, flags))
         if found is None:
             names = command.flags - {"stale"}
             if flags is not None:
@@ -44,16 +44,16 @@ class Scripting:
                     names |= {"write"} if ScriptFlags.ALLOW_OOM in flags else {"write", "denyoom"}
                 if ScriptFlags.ALLOW_STALE in flags:
                     names |= {"stale"}
-            found = self._judged[command, flags] = replace(command, flags=names, effective_flags=None)
+            found = self._effective_commands[command, flags] = replace(command, flags=names, effective_flags=None)
         return found
 
     @property
-    def running(self) -> Runner | None:
-        """running -> whose script runs now."""
+    def running(self) -> ScriptRunner | None:
+        """The runner that is executing a script, or None."""
         return next((runner for runner in (self.evals, self.calls) if runner.caller is not None), None)
 
-    def kill(self, runner: Runner) -> None:
-        """kill(runner): SCRIPT KILL for `evals`, FUNCTION KILL for `calls`. Raises CommandError."""
+    def kill(self, runner: ScriptRunner) -> None:
+        """Kill the script on `runner`: `evals` for SCRIPT KILL, `calls` for FUNCTION KILL. Raises CommandError."""
         running = self.running
         if running is None:
             raise _NOT_BUSY

@@ -1,7 +1,7 @@
-"""The scripts of EVAL: compiled once, found by their text or their SHA1.
+"""The cache of compiled EVAL scripts.
 
-Law: what came by EVAL alone is dropped, the least used first, past EVAL_SCRIPTS_MAX; what SCRIPT LOAD brought stays
-until SCRIPT FLUSH (Redis 7.4: scriptsLRUAdd).
+Scripts cached by EVAL are evicted in LRU order beyond EVAL_SCRIPTS_MAX. Scripts from SCRIPT LOAD stay until SCRIPT
+FLUSH (Redis 7.4: scriptsLRUAdd).
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from ..errors import CommandError, as_text
 from ..resp.quoting import split_args
 from .engine import CompileError, ScriptError
 from .flags import ScriptFlags, parse_flags
-from .running import Runner
+from .running import ScriptRunner
 
 EVAL_SCRIPTS_MAX = 500
 SHEBANG = b"#!"
@@ -26,7 +26,7 @@ _NO_SCRIPT = CommandError("No matching script. Please use EVAL.", "NOSCRIPT")
 
 @dataclass(slots=True)
 class Script:
-    """`flags` None: it declares none, and is judged by what it calls."""
+    """A compiled script. `flags` is None if it has no shebang."""
 
     sha1: bytes
     body: bytes
@@ -35,77 +35,77 @@ class Script:
 
 
 class Scripts:
-    """`by_text` for EVAL, `by_sha1` for EVALSHA, `load` for SCRIPT LOAD."""
+    """Compiled scripts, by source and by SHA1."""
 
-    def __init__(self, runner: Runner) -> None:
+    def __init__(self, runner: ScriptRunner) -> None:
         self._runner = runner
         self._by_sha1: dict[bytes, Script] = {}
         self._by_body: dict[bytes, Script] = {}
-        self._droppable: OrderedDict[bytes, None] = OrderedDict()
-        """SHA1s of what only EVAL brought, the least recently used first."""
+        self._evictable: OrderedDict[bytes, None] = OrderedDict()
+        """The SHA1s of scripts cached only by EVAL, least recently used first."""
         self.evicted = 0
-        """How many made room for others."""
+        """The number of scripts evicted."""
 
     def __len__(self) -> int:
         return len(self._by_sha1)
 
     @property
     def memory_bytes(self) -> int:
-        """memory_bytes -> the size of all texts."""
+        """The total size of the scripts' sources."""
         return sum(map(len, self._by_body))
 
     def __contains__(self, sha1: bytes) -> bool:
         return sha1.lower() in self._by_sha1
 
     def by_text(self, body: bytes) -> Script:
-        """by_text(body) -> the script; compiled if it is new. Raises CommandError."""
+        """Return the script with this source, compiling it if needed. Raises CommandError if it is invalid."""
         script = self._by_body.get(body)
         if script is None:
             script = self._add(body)
-            self._droppable[script.sha1] = None
-            if len(self._droppable) > EVAL_SCRIPTS_MAX:
-                self._drop(next(iter(self._droppable)))
-        elif script.sha1 in self._droppable:
-            self._droppable.move_to_end(script.sha1)
+            self._evictable[script.sha1] = None
+            if len(self._evictable) > EVAL_SCRIPTS_MAX:
+                self._evict(next(iter(self._evictable)))
+        elif script.sha1 in self._evictable:
+            self._evictable.move_to_end(script.sha1)
         return script
 
     def by_sha1(self, sha1: bytes) -> Script:
-        """by_sha1(b"a42...") -> the script, by its digest in any case. Raises NOSCRIPT."""
+        """Return the script with this SHA1, ignoring case. Raises a NOSCRIPT error if there is none."""
         script = self._by_sha1.get(sha1) or self._by_sha1.get(sha1.lower())
         if script is None:
             raise _NO_SCRIPT
-        if script.sha1 in self._droppable:
-            self._droppable.move_to_end(script.sha1)
+        if script.sha1 in self._evictable:
+            self._evictable.move_to_end(script.sha1)
         return script
 
     def flags_of(self, text: bytes) -> ScriptFlags | None:
-        """flags_of(script or SHA1) -> the flags that it declares, if there are any. Compiles nothing."""
+        """Return the flags declared by a script, given as source or SHA1, without compiling it."""
         script = self._by_sha1.get(text.lower()) if len(text) == SHA1_HEX_DIGITS else self._by_body.get(text)
         if script is not None or not text.startswith(SHEBANG):
             return script.flags if script is not None else None
         try:
-            return _declared(text)[0]
+            return _parse_shebang(text)[0]
         except CommandError:
-            return None  # it will be the command's error
+            return None  # The command itself will report the error.
 
     def load(self, body: bytes) -> Script:
-        """load(body) -> the script, which stays from now on. Raises CommandError."""
+        """Compile a script and exempt it from eviction. Raises CommandError if it is invalid."""
         script = self._by_body.get(body) or self._add(body)
-        self._droppable.pop(script.sha1, None)
+        self._evictable.pop(script.sha1, None)
         return script
 
     def flush(self) -> None:
-        """flush(): SCRIPT FLUSH; the interpreter begins anew as well."""
-        self._by_sha1, self._by_body, self._droppable = {}, {}, OrderedDict()
+        """Delete all scripts and discard the interpreter."""
+        self._by_sha1, self._by_body, self._evictable = {}, {}, OrderedDict()
         self._runner.reset()
 
     def _add(self, body: bytes) -> Script:
-        flags, source = _declared(body)
-        function = self._compiled(source)
-        if function is None and self._droppable:
-            while self._droppable:
-                self._drop(next(iter(self._droppable)))
-            function = self._compiled(source)
+        flags, source = _parse_shebang(body)
+        function = self._compile(source)
+        if function is None and self._evictable:
+            while self._evictable:
+                self._evict(next(iter(self._evictable)))
+            function = self._compile(source)
         if function is None:
             raise CommandError("not enough memory")
         sha1 = hashlib.sha1(body, usedforsecurity=False).hexdigest().encode()
@@ -113,8 +113,8 @@ class Scripts:
         self._by_sha1[sha1] = self._by_body[body] = script
         return script
 
-    def _compiled(self, source: bytes) -> Any:
-        """The function, or None: there is no memory for it. Raises CommandError."""
+    def _compile(self, source: bytes) -> Any:
+        """Return the compiled function, or None if Lua is out of memory. Raises CommandError on a syntax error."""
         try:
             return self._runner.engine.compile(source, b"@user_script")
         except CompileError as error:
@@ -122,14 +122,14 @@ class Scripts:
         except ScriptError:
             return None
 
-    def _drop(self, sha1: bytes) -> None:
+    def _evict(self, sha1: bytes) -> None:
         self.evicted += 1
-        del self._droppable[sha1]
+        del self._evictable[sha1]
         del self._by_body[self._by_sha1.pop(sha1).body]
 
 
-def _declared(body: bytes) -> tuple[ScriptFlags | None, bytes]:
-    """What the line `#!lua flags=...` says, and the source without it, whose lines keep their numbers."""
+def _parse_shebang(body: bytes) -> tuple[ScriptFlags | None, bytes]:
+    """Return the shebang's flags, and the source with that line blanked so that line numbers stay the same."""
     if not body.startswith(SHEBANG):
         return None, body
     line, newline, rest = body.partition(b"\n")

@@ -30,7 +30,7 @@
     X("replication.replica_link", ReplicaLink, replica_link, REPLICA_LINK_SLOTS) \
     X("resp.reply", Resp3, resp3, NO_SLOTS) \
     X("keyspace.packed_values", PackedValues, packed_values, NO_SLOTS) \
-    X("scripting.running", Runner, runner, RUNNER_SLOTS) \
+    X("scripting.running", ScriptRunner, runner, RUNNER_SLOTS) \
     X("values.score_index", ScoreIndex, score_index, SCORE_INDEX_SLOTS) \
     X("values.stream.block", OpenBlock, open_block, OPEN_BLOCK_SLOTS) \
     X("values.stream.stream", Stream, stream_value, STREAM_VALUE_SLOTS) \
@@ -51,8 +51,8 @@
     X(pushed) X(backend) X(replica) X(resp) X(running) X(silent) X(tracking) X(user) X(waiting_offset)
 #define CLOCK_SLOTS(X) X(now_ms)
 #define COMMAND_SLOTS(X) \
-    X(args_max) X(args_min) X(calls) X(event) X(function) X(check_mask) X(is_write) X(key_count) X(key_first) X(key_last) \
-    X(key_step) X(latencies) X(nanoseconds) X(scriptable) X(single_key) X(subcommands)
+    X(args_max) X(args_min) X(calls) X(check_mask) X(event) X(function) X(is_write) X(key_count) X(key_first) \
+    X(key_last) X(key_step) X(latencies) X(nanoseconds) X(scriptable) X(single_key) X(subcommands)
 #define CONNECTION_SLOTS(X) \
     X(client) X(clock) X(close_after_reply) X(closed) X(dispatcher) X(fd) X(messages) X(parser) X(queued) X(reactor) \
     X(batch_commands) X(sock) X(stats) X(writing)
@@ -83,8 +83,8 @@
 #define STREAM_VALUE_SLOTS(X) X(_blocks) X(entries_added) X(last_id) X(length)
 #define STREAM_SLOTS(X) X(_client) X(_dispatcher) X(_open) X(_unusual)
 #define RUNNER_SLOTS(X) \
-    X(_busy) X(_client) X(_dispatcher) X(_engine) X(_keeps_slot) X(_killed) X(_no_flags) X(_plain) X(_read_only) \
-    X(_slot) X(_started_ns) X(_started_us) X(_wrote) X(args) X(caller) X(name)
+    X(_busy) X(_client) X(_dispatcher) X(_engine) X(_is_single_slot) X(_killed) X(_may_write) X(_no_flags) \
+    X(_read_only) X(_slot) X(_started_ns) X(_started_us) X(_wrote) X(args) X(caller) X(name)
 #define HASH_SLOTS(X) X(encoding) X(fields)
 #define SCORE_INDEX_SLOTS(X) X(_max_members) X(_max_scores) X(_members) X(_scores) X(_size) X(_tree)
 #define SET_SLOTS(X) X(encoding) X(entries)
@@ -187,12 +187,12 @@
     X(reactor, _before_send) \
     X(reactor, fault) \
     X(reactor, schedule) \
-    X(runner, _answer) \
-    X(runner, _broken) \
-    X(runner, _decoded) \
-    X(runner, _failed) \
-    X(runner, _idle_again) \
-    X(runner, _overdue) \
+    X(runner, _run_command) \
+    X(runner, _internal_error) \
+    X(runner, _decode_reply) \
+    X(runner, _error_reply) \
+    X(runner, _leave_busy_state) \
+    X(runner, _after_slow_command) \
     X(score_index, _adjust) \
     X(stream, _failing) \
     X(tracking, remember)
@@ -255,7 +255,7 @@
     X("resp.parser", INLINE_MAX_BYTES) \
     X("resp.reply", FRACTION_DIGITS_PLAIN) \
     X("scripting.engine", FAILED) \
-    X("scripting.engine", TEXT_UNCHECKED_BYTES) \
+    X("scripting.engine", UNCHECKED_STRING_BYTES) \
     X("scripting.running", LONG_CALL_NS) \
     X("values.list_limits", ANY_FITS_BYTES) \
     X("values.list_limits", HEADER_BYTES) \

@@ -1,4 +1,4 @@
--- bit: the library of Redis (LuaBitOp 1.0.2). The host computes.
+-- The bit library, as in Redis (LuaBitOp 1.0.2). The arithmetic is in bits.py.
 
 local host, raise = ...
 local ipairs, select, tonumber, type, unpack = ipairs, select, tonumber, type, unpack

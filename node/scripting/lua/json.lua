@@ -1,4 +1,4 @@
--- cjson: the library of Redis (lua-cjson 2.1.0) with its results, limits and errors.
+-- The cjson library, with the same results, limits and errors as in Redis (lua-cjson 2.1.0).
 
 local string, null, raise = ...
 local byte, char, find, format, gsub, lower, match, sub =
@@ -21,23 +21,23 @@ local escapes = {["\""] = "\\\"", ["\\"] = "\\\\", ["/"] = "\\/", ["\b"] = "\\b"
                  ["\f"] = "\\f", ["\r"] = "\\r", ["\127"] = "\\u007f"}
 for code = 0, 31 do escapes[char(code)] = escapes[char(code)] or format("\\u%04x", code) end
 
-local function quoted(text)
+local function quote(text)
     if find(text, "[%c\"\\/]") then text = gsub(text, "[%c\"\\/]", escapes) end
     return "\"" .. text .. "\""
 end
 
-local function refuse(value, reason) fail("Cannot serialise %s: %s", type(value), reason) end
+local function reject(value, reason) fail("Cannot serialise %s: %s", type(value), reason) end
 
-local function number_text(config, value)
+local function format_number(config, value)
     if value ~= value or value == INFINITY or value == -INFINITY then
         if config.encode_invalid_numbers == "null" then return "null" end
-        if not config.encode_invalid_numbers then refuse(value, "must not be NaN or Inf") end
+        if not config.encode_invalid_numbers then reject(value, "must not be NaN or Inf") end
         if value ~= value then return "nan" end
     end
     return format(config.number_format, value)
 end
 
--- How many entries an array has, with those that are missing in it; nil for what is an object.
+-- Return the length of an array, including holes, or nil if the table must be encoded as an object.
 local function array_length(config, table)
     local last, count = 0, 0
     for key in next, table do
@@ -46,7 +46,7 @@ local function array_length(config, table)
         count = count + 1
     end
     if config.sparse_ratio > 0 and last > count * config.sparse_ratio and last > config.sparse_safe then
-        if not config.sparse_convert then refuse(table, "excessively sparse array") end
+        if not config.sparse_convert then reject(table, "excessively sparse array") end
         return nil
     end
     return last > 0 and last or nil
@@ -70,11 +70,11 @@ local function encode_table(config, parts, size, table, depth)
     for key, value in next, table do
         local kind, name = type(key), nil
         if kind == "string" then
-            name = quoted(key)
+            name = quote(key)
         elseif kind == "number" then
-            name = "\"" .. number_text(config, key) .. "\""
+            name = "\"" .. format_number(config, key) .. "\""
         else
-            refuse(key, "table key must be a number or string")
+            reject(key, "table key must be a number or string")
         end
         size = size + 1
         parts[size] = separator .. name .. ":"
@@ -90,15 +90,15 @@ function encode(config, parts, size, value, depth)
     if kind == "table" then return encode_table(config, parts, size, value, depth + 1) end
     local text
     if kind == "string" then
-        text = quoted(value)
+        text = quote(value)
     elseif kind == "number" then
-        text = number_text(config, value)
+        text = format_number(config, value)
     elseif kind == "boolean" then
         text = value and "true" or "false"
     elseif value == nil or value == null then
         text = "null"
     else
-        refuse(value, "type not supported")
+        reject(value, "type not supported")
     end
     parts[size + 1] = text
     return size + 1
@@ -120,7 +120,7 @@ local function utf8(code)
         0x80 + code % 0x40)
 end
 
--- The text of a \u escape at `position`, and where the rest begins; nil where it is none.
+-- Decode the \u escape at `position`. Return it and the next position, or nil if it is invalid.
 local function unicode(text, position)
     local digits = match(text, "^\\u(%x%x%x%x)", position)
     if not digits then return nil end
@@ -132,8 +132,8 @@ local function unicode(text, position)
     return utf8((code - 0xD800) * 0x400 + second - 0xDC00 + 0x10000), position + 12
 end
 
--- What is found at `position`, named as Redis does in its errors.
-local function found(text, position)
+-- Return the name that Redis's error messages use for the token at `position`.
+local function token_name(text, position)
     local first = sub(text, position, position)
     if first == "" or first == "\0" then return "T_END" end
     if token_names[first] then return token_names[first] end
@@ -145,12 +145,12 @@ local function found(text, position)
 end
 
 local function expected(what, text, position, reason)
-    fail("Expected %s but found %s at character %d", what, reason or found(text, position), position)
+    fail("Expected %s but found %s at character %d", what, reason or token_name(text, position), position)
 end
 
 local function skip_space(text, position) return find(text, "[^ \t\r\n]", position) or #text + 1 end
 
--- The string that begins at `position` with its quote, and where the rest begins.
+-- Decode the string whose opening quote is at `position`. Return it and the next position.
 local function decode_string(text, position, what)
     local start = position + 1
     local stop = find(text, "[\"\\%z]", start)
@@ -177,9 +177,9 @@ local function decode_string(text, position, what)
     return concat(parts), stop + 1
 end
 
--- The numbers that JSON doesn't know and strtod does: hexadecimal, infinite, none at all, with a zero before them.
+-- Also accepts what strtod does beyond JSON: hexadecimal, infinity, NaN and leading zeros.
 local function decode_number(config, text, position, what)
-    local word = match(text, "^[%w.+-]+", position) or "" -- what follows is quick on a short text only
+    local word = match(text, "^[%w.+-]+", position) or "" -- isolate the token, so that the patterns below are fast
     local digits = match(word, "^[+-]?%d+%.?%d*[eE][+-]?%d+") or match(word, "^[+-]?%d+%.?%d*")
         or match(word, "^[+-]?%.%d+[eE][+-]?%d+") or match(word, "^[+-]?%.%d+")
     local hexadecimal = match(word, "^-?0[xX]%x+")
@@ -267,10 +267,10 @@ local function switch(value, name)
     fail("bad argument #1 to '%s' (invalid option '%s')", name, type(value) == "string" and value or type(value))
 end
 
-local function whole(value, position, name, least, most)
+local function check_integer(value, position, name, minimum, maximum)
     value = tonumber(value)
-    if not value or value < least or value > most then
-        fail("bad argument #%d to '%s' (expected integer between %d and %d)", position, name, least, most)
+    if not value or value < minimum or value > maximum then
+        fail("bad argument #%d to '%s' (expected integer between %d and %d)", position, name, minimum, maximum)
     end
     return floor(value)
 end
@@ -285,7 +285,7 @@ local function new()
     end
     reset()
 
-    -- A setting: called with a value it changes, and it gives the present one in any case.
+    -- Create a function that sets an option if given a value, and returns the current value.
     local function setting(name, read)
         return function(...)
             if select("#", ...) > 1 then fail("bad argument #2 to '%s' (found too many arguments)", name) end
@@ -297,7 +297,7 @@ local function new()
         end
     end
 
-    local function depth(value, name) return whole(value, 1, name, 1, 2147483647) end
+    local function depth(value, name) return check_integer(value, 1, name, 1, 2147483647) end
 
     local library = {
         _NAME = "cjson", _VERSION = "2.1.0", null = null, new = function() return (new()) end,
@@ -325,7 +325,7 @@ local function new()
         encode_max_depth = setting("encode_max_depth", depth),
         decode_max_depth = setting("decode_max_depth", depth),
         encode_number_precision = setting("encode_number_precision", function(value, name)
-            value = whole(value, 1, name, 1, 14)
+            value = check_integer(value, 1, name, 1, 14)
             config.number_format = "%." .. value .. "g"
             return value
         end),
@@ -337,8 +337,8 @@ local function new()
         encode_sparse_array = function(convert, ratio, safe)
             local name = "encode_sparse_array"
             if convert ~= nil then config.sparse_convert = switch(convert, name) end
-            if ratio ~= nil then config.sparse_ratio = whole(ratio, 2, name, 0, 2147483647) end
-            if safe ~= nil then config.sparse_safe = whole(safe, 3, name, 0, 2147483647) end
+            if ratio ~= nil then config.sparse_ratio = check_integer(ratio, 2, name, 0, 2147483647) end
+            if safe ~= nil then config.sparse_safe = check_integer(safe, 3, name, 0, 2147483647) end
             changed = true
             return config.sparse_convert, config.sparse_ratio, config.sparse_safe
         end,

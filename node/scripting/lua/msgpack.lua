@@ -1,4 +1,4 @@
--- cmsgpack: the library of Redis (lua-cmsgpack 0.4.0) with its results, limits and errors.
+-- The cmsgpack library, with the same results, limits and errors as in Redis (lua-cmsgpack 0.4.0).
 -- https://github.com/msgpack/msgpack/blob/master/spec.md
 
 local string, host, raise = ...
@@ -6,10 +6,10 @@ local byte, char, format, sub = string.byte, string.char, string.format, string.
 local concat, floor, next, rawget, select, tonumber, tostring, type, unpack =
     table.concat, math.floor, next, rawget, select, tonumber, tostring, type, unpack
 
-local NESTING_MAX = 16 -- tables further down are packed as nil
+local NESTING_MAX = 16 -- deeper tables are packed as nil
 local INT64_LIMIT = 2 ^ 63
 
--- The `size` lowest bytes of a whole number, the highest first.
+-- Encode the low `size` bytes of an integer.
 local function big_endian(value, size)
     if size == 1 then return char(value % 256) end
     if size == 2 then return char(floor(value / 256) % 256, value % 256) end
@@ -34,7 +34,7 @@ local function pack_integer(value)
     return "\211" .. big_endian(value, 8)
 end
 
--- The head of what has a length: `short` is the first byte where the length fits in it.
+-- Encode a length header. `short` is the type byte of the form that embeds the length.
 local function pack_head(length, short, short_max, byte_8, byte_16, byte_32)
     if length <= short_max then return char(short + length) end
     if byte_8 and length <= 255 then return char(byte_8, length) end
@@ -42,7 +42,7 @@ local function pack_head(length, short, short_max, byte_8, byte_16, byte_32)
     return char(byte_32) .. big_endian(length, 4)
 end
 
--- The number of entries of a table with the keys 1 to n; nil for any other.
+-- Return n if the table's keys are 1 to n, else nil.
 local function array_length(table)
     local count, last = 0, 0
     for key in next, table do
@@ -75,8 +75,8 @@ local function pack_value(parts, size, value, depth)
     if kind == "string" then
         parts[size] = pack_head(#value, 0xA0, 31, 0xD9, 0xDA, 0xDB) .. value
     elseif kind == "number" then
-        local is_whole = floor(value) == value and value >= -INT64_LIMIT and value < INT64_LIMIT
-        parts[size] = is_whole and pack_integer(value) or host.pack_float(value)
+        local is_integer = floor(value) == value and value >= -INT64_LIMIT and value < INT64_LIMIT
+        parts[size] = is_integer and pack_integer(value) or host.pack_float(value)
     elseif kind == "boolean" then
         parts[size] = value and "\195" or "\194"
     else
@@ -93,7 +93,7 @@ end
 
 local function unsigned(text, position, size)
     need(text, position, size)
-    -- Redis takes 64 bits as a signed number in any case.
+    -- Redis always reads 64 bits as signed.
     if size == 8 then return host.unpack_int64(sub(text, position, position + 7)), position + 8 end
     local value = 0
     for at = position, position + size - 1 do value = value * 256 + byte(text, at) end
@@ -131,7 +131,7 @@ local function map_of(text, position, length)
     return map, position
 end
 
-local sized = { -- by first byte: what reads the length or the number, of how many bytes, and what has that length
+local sized = { -- by type byte: the integer reader, its width, and the payload reader if that integer is a length
     [0xCC] = {unsigned, 1}, [0xCD] = {unsigned, 2}, [0xCE] = {unsigned, 4}, [0xCF] = {unsigned, 8},
     [0xD0] = {signed, 1}, [0xD1] = {signed, 2}, [0xD2] = {signed, 4}, [0xD3] = {signed, 8},
     [0xD9] = {unsigned, 1, text_of}, [0xDA] = {unsigned, 2, text_of}, [0xDB] = {unsigned, 4, text_of},
@@ -185,7 +185,7 @@ local function unpack_all(text, limit, offset)
     return values, count, position > #text and -1 or position - 1
 end
 
--- Without limit and offset all values; else the offset of the next value before them.
+-- With no limit and offset, return all values. Otherwise return the next offset, followed by the values.
 local function unpack_from(text, limit, offset)
     if limit == 0 and offset == 0 then
         local values, count = unpack_all(text, 2147483647, 0)

@@ -1,8 +1,8 @@
--- string.find, match, gmatch and gsub in bounded time.
+-- Interruptible versions of string.find, match, gmatch and gsub.
 --
--- Lua's own matcher is C: while it searches, no hook is called, and a pattern of a few characters can keep it busy for
--- hours. So it gets only what can't take long. All else is matched here, by the same rules, where a hook can interrupt.
--- Source of the rules: https://www.lua.org/manual/5.1/manual.html#5.4.1
+-- Lua's matcher is written in C and calls no hooks, and a short pattern can keep it busy for hours. It is used only
+-- where its running time is bounded. Everything else is matched here, where a hook can interrupt, by the same rules:
+-- https://www.lua.org/manual/5.1/manual.html#5.4.1
 
 local string, raise = ...
 local byte, char, sub = string.byte, string.char, string.sub
@@ -10,23 +10,23 @@ local c_find, c_match, c_gmatch, c_gsub = string.find, string.match, string.gmat
 local concat, floor, ipairs, max, rawset, setmetatable, tonumber, type, unpack =
     table.concat, math.floor, ipairs, math.max, rawset, setmetatable, tonumber, type, unpack
 
-local STEPS_MAX = 1e7 -- of the matcher in C: some 50 ms
-local STEPS_SINGLE_MAX = 1e8 -- where there is nothing to try again: a second at most
-local STEPS_PLAIN_MAX = 1e10 -- where it takes a part of a memcmp
-local PATTERN_PLAIN_BYTES = 32 -- a step takes longer with a longer pattern
+local STEPS_MAX = 1e7 -- steps of the C matcher, about 50 ms
+local STEPS_SINGLE_MAX = 1e8 -- without backtracking, at most a second
+local STEPS_LITERAL_MAX = 1e10 -- for a literal search, where a step is part of a memcmp
+local PATTERN_SHORT_BYTES = 32 -- steps take longer with patterns above this size
 local PATTERN_MAX_BYTES = 1e6
-local REPETITIONS_MAX = 200 -- each takes a frame of C's stack
-local PATTERNS_MAX = 1000 -- so many are remembered, and only short ones: the memory is that of all scripts
-local PATTERN_KEPT_BYTES = 200
+local REPETITIONS_MAX = 200 -- each one uses a C stack frame
+local PATTERNS_MAX = 1000 -- size of the cache of short patterns, which counts toward the memory limit
+local PATTERN_CACHED_BYTES = 200
 local SPECIALS = "[%^%$%*%+%?%.%(%)%[%%%-]"
 local CAPTURES_MAX = 32
 local UNFINISHED, POSITION = -1, -2
 
--- Reading a pattern
+-- Parsing patterns
 
 local function malformed(reason) raise("malformed pattern (" .. reason .. ")") end
 
--- Where the class that begins at `at` ends: a character, %x or [set].
+-- Return the end of the class that starts at `at`: a character, %x or [set].
 local function class_end(pattern, at)
     local first = sub(pattern, at, at)
     if first == "%" then
@@ -34,7 +34,7 @@ local function class_end(pattern, at)
         return at + 1
     elseif first == "[" then
         at = at + (sub(pattern, at + 1, at + 1) == "^" and 2 or 1)
-        repeat -- a ] that comes first is part of the set
+        repeat -- a leading ] is part of the set
             if at > #pattern then malformed("missing ']'") end
             at = at + (sub(pattern, at, at) == "%" and 2 or 1)
         until sub(pattern, at, at) == "]"
@@ -43,7 +43,7 @@ local function class_end(pattern, at)
     return at
 end
 
--- The codes that a class matches: looked up by code, asked once.
+-- Return a lazily filled table that maps each byte value to whether the class matches it.
 local function codes_of(class)
     return setmetatable({}, {__index = function(codes, code)
         local is_in
@@ -93,8 +93,8 @@ local function parse(pattern)
     return items, anchored
 end
 
--- The longest text on which the matcher in C takes at most STEPS_MAX steps: it tries all ways to share the text out among
--- the repetitions that something follows, from each place where a match can begin.
+-- Return the longest subject that the C matcher handles within STEPS_MAX. In the worst case it tries every way to
+-- divide the subject among the non-final repetitions, from every start position.
 local function length_max(pattern)
     if not c_find(pattern, SPECIALS) then return STEPS_SINGLE_MAX / #pattern end
     local items, anchored = parse(pattern)
@@ -110,26 +110,26 @@ local function length_max(pattern)
     end
     if choices + optional > REPETITIONS_MAX then return -1 end
     if choices + optional == 0 then
-        local is_single = #items == 1 and #pattern <= PATTERN_PLAIN_BYTES
+        local is_single = #items == 1 and #pattern <= PATTERN_SHORT_BYTES
         return (anchored or is_single) and 1 / 0 or STEPS_SINGLE_MAX / #pattern
     end
     if not anchored then choices = choices + 1 end
-    local steps = STEPS_MAX / 2 ^ optional / max(1, #pattern / PATTERN_PLAIN_BYTES)
+    local steps = STEPS_MAX / 2 ^ optional / max(1, #pattern / PATTERN_SHORT_BYTES)
     return choices == 0 and (steps >= 1 and 1 / 0 or -1) or floor(steps ^ (1 / choices)) - 1
 end
 
-local known, known_count = nil, PATTERNS_MAX
+local cache, cache_size = nil, PATTERNS_MAX
 
--- Whether the matcher in C is done soon. What isn't text is left to it, for its errors.
+-- Whether the C matcher will finish quickly. It also gets non-string arguments, so that it raises its usual errors.
 local function is_quick(text, pattern)
     if type(text) ~= "string" or type(pattern) ~= "string" then return true end
-    local limit = known and known[pattern]
-    if not limit and #pattern > PATTERN_KEPT_BYTES then
+    local limit = cache and cache[pattern]
+    if not limit and #pattern > PATTERN_CACHED_BYTES then
         limit = length_max(pattern)
     elseif not limit then
-        if known_count >= PATTERNS_MAX then known, known_count = {}, 0 end
+        if cache_size >= PATTERNS_MAX then cache, cache_size = {}, 0 end
         limit = length_max(pattern)
-        known[pattern], known_count = limit, known_count + 1
+        cache[pattern], cache_size = limit, cache_size + 1
     end
     return #text <= limit
 end
@@ -192,7 +192,7 @@ local function new_matcher(text, items)
         end
     end
 
-    -- match(at, index) -> where the text matched by the items from `index` on ends, which begins at `at`; nil: it doesn't
+    -- Match the items from `index` on at position `at`. Return the end of the match, or nil.
     function match(at, index)
         while true do
             local item = items[index]
@@ -228,7 +228,7 @@ local function new_matcher(text, items)
         end
     end
 
-    -- capture(number, start, stop) -> a capture of the last match; the first is all of it where there is none
+    -- Return a capture of the last match. If the pattern has none, capture 1 is the whole match.
     local function capture(number, start, stop)
         if number > level then
             if number ~= 1 then raise("invalid capture index") end
@@ -247,7 +247,7 @@ local function new_matcher(text, items)
     return begin, capture, function() return level end
 end
 
--- search(text, pattern, from) -> start, end + 1, capture, number of captures; nil where nothing is found
+-- Return the start, the end + 1, the capture function and the number of captures, or nil if there is no match.
 local function search(text, pattern, from)
     local items, anchored = parse(pattern)
     local begin, capture, level = new_matcher(text, items)
@@ -269,9 +269,9 @@ local function first_position(text, from)
     return from < 1 and 1 or from
 end
 
--- The same for a text that stands for itself (Knuth, Morris, Pratt), in linear time.
-local function search_plain(text, part, from)
-    local back, length = {0}, 0 -- by the length of what was found of `part`: how much of that can be the beginning of it
+-- Search for a literal string in linear time (Knuth-Morris-Pratt).
+local function search_literal(text, part, from)
+    local back, length = {0}, 0 -- the failure function, by matched length
     for at = 2, #part do
         local code = byte(part, at)
         while length > 0 and code ~= byte(part, length + 1) do length = back[length] end
@@ -293,8 +293,8 @@ function exports.find(text, pattern, from, plain)
     if not plain and is_quick(text, pattern) then return c_find(text, pattern, from) end
     if plain or not c_find(pattern, SPECIALS) then
         local are_texts = type(text) == "string" and type(pattern) == "string"
-        if not are_texts or #text * #pattern <= STEPS_PLAIN_MAX then return c_find(text, pattern, from, true) end
-        return search_plain(text, pattern, first_position(text, from))
+        if not are_texts or #text * #pattern <= STEPS_LITERAL_MAX then return c_find(text, pattern, from, true) end
+        return search_literal(text, pattern, first_position(text, from))
     end
     local start, stop, capture, count = search(text, pattern, first_position(text, from))
     if start then return start, stop - 1, captures(start, stop, capture, count) end
@@ -308,7 +308,7 @@ end
 
 function exports.gmatch(text, pattern)
     if is_quick(text, pattern) then return c_gmatch(text, pattern) end
-    if byte(pattern) == 94 then pattern = "%" .. pattern end -- here ^ is a character like others
+    if byte(pattern) == 94 then pattern = "%" .. pattern end -- in gmatch, ^ is a literal character
     local begin, capture, level = new_matcher(text, (parse(pattern)))
     local from = 1
     return function()

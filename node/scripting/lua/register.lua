@@ -1,4 +1,4 @@
--- The arguments of redis.register_function, by position or by name.
+-- Argument parsing for redis.register_function, in positional and named form.
 
 local register, fail = ...
 local error, lower, pairs, select, tostring, type = error, string.lower, pairs, select, tostring, type

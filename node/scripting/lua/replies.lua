@@ -1,15 +1,15 @@
--- Replies between RESP and Lua's values, both ways, as Redis's documentation of scripts lays down.
+-- Conversion between RESP replies and Lua values, following Redis's rules for scripts.
 
 local string, host = ...
 local byte, find, format, gsub, sub = string.byte, string.find, string.format, string.gsub, string.sub
 local concat, getmetatable, next, pairs, select, tonumber, type =
     table.concat, getmetatable, next, pairs, select, tonumber, type
 
-local NESTING_MAX = 3000 -- replies of more levels are cut off with an error, as Redis does when its stack is full
+local NESTING_MAX = 3000 -- deeper levels become an error, as in Redis when its stack is full
 
 local exports = {}
 
--- From RESP
+-- RESP to Lua
 
 local decode_at
 
@@ -30,7 +30,7 @@ local function decode_map(text, position, count)
     return map, position
 end
 
--- decode_at(text, position) -> the value that begins there, and where the next one does
+-- Return the value that starts at `position`, and the next position.
 function decode_at(text, position)
     local kind = byte(text, position)
     local stop = find(text, "\r\n", position, true)
@@ -72,13 +72,13 @@ function decode_at(text, position)
         local body = sub(text, after, after + length - 1)
         return {verbatim_string = {format = sub(body, 1, 3), string = sub(body, 5)}}, after + length + 2
     end
-    return decode_at(text, select(2, decode_map(text, after, tonumber(line)))) -- |, attributes: passed over
+    return decode_at(text, select(2, decode_map(text, after, tonumber(line)))) -- | (attributes are skipped)
 end
 
--- decode(text) -> the Lua value of an encoded reply
+-- Return the Lua value of an encoded reply.
 function exports.decode(text) return (decode_at(text, 1)) end
 
--- To RESP
+-- Lua to RESP
 
 local function bulk(text) return "$" .. #text .. "\r\n" .. text .. "\r\n" end
 
@@ -86,7 +86,7 @@ local function on_one_line(text) return (gsub(text, "[\r\n]", " ")) end
 
 local encode_value
 
--- Each gives the number of parts that `parts` has after it.
+-- Each encoder appends to `parts` and returns its new size.
 local function encode_map(parts, size, map, client_resp, script_resp, depth)
     local head, count = size + 1, 0
     size = head
@@ -128,21 +128,21 @@ local function encode_array(parts, size, array, client_resp, script_resp, depth)
     return size
 end
 
--- Without its metatable, whose functions must not run any more.
-local function plain(table)
+-- Strip the metatable, because script code must not run once the script has ended.
+local function without_metatable(table)
     if not getmetatable(table) then return table end
     local copy = {}
     for key, value in next, table do copy[key] = value end
     return copy
 end
 
--- The fields that make a table something else than an array, in the order in which Redis looks for them.
+-- Encode a table with a special field such as `err` or `ok`, checking them in the same order as Redis.
 local function encode_field(table, client_resp)
     if type(table.err) == "string" then return "-" .. on_one_line(table.err) .. "\r\n" end
     if type(table.ok) == "string" then return "+" .. on_one_line(table.ok) .. "\r\n" end
     if type(table.double) == "number" then
         -- lupa passes whole numbers to Python as integers, which drops the sign of zero.
-        local text = table.double == 0 and 1 / table.double < 0 and "-0" or host.number_text(table.double)
+        local text = table.double == 0 and 1 / table.double < 0 and "-0" or host.format_number(table.double)
         return client_resp == 3 and "," .. text .. "\r\n" or bulk(text)
     end
     if type(table.big_number) == "string" then
@@ -150,7 +150,7 @@ local function encode_field(table, client_resp)
         return client_resp == 3 and "(" .. text .. "\r\n" or bulk(text)
     end
     local verbatim = table.verbatim_string
-    if type(verbatim) == "table" then verbatim = plain(verbatim) end
+    if type(verbatim) == "table" then verbatim = without_metatable(verbatim) end
     if type(verbatim) == "table" and type(verbatim.format) == "string" and type(verbatim.string) == "string" then
         if client_resp == 2 then return bulk(verbatim.string) end
         return "=" .. #verbatim.string + 4 .. "\r\n" .. sub(verbatim.format .. "   ", 1, 3) .. ":" .. verbatim.string
@@ -165,17 +165,17 @@ function encode_value(parts, size, value, client_resp, script_resp, depth)
             parts[size + 1] = "-ERR reached lua stack limit\r\n"
             return size + 1
         end
-        value = plain(value)
+        value = without_metatable(value)
         local encoded = encode_field(value, client_resp)
         if encoded then
             parts[size + 1] = encoded
             return size + 1
         end
         if type(value.map) == "table" then
-            return encode_map(parts, size, plain(value.map), client_resp, script_resp, depth + 1)
+            return encode_map(parts, size, without_metatable(value.map), client_resp, script_resp, depth + 1)
         end
         if type(value.set) == "table" then
-            return encode_set(parts, size, plain(value.set), client_resp, script_resp, depth + 1)
+            return encode_set(parts, size, without_metatable(value.set), client_resp, script_resp, depth + 1)
         end
         return encode_array(parts, size, value, client_resp, script_resp, depth + 1)
     end
@@ -194,7 +194,7 @@ function encode_value(parts, size, value, client_resp, script_resp, depth)
     return size
 end
 
--- encode(value, the client's RESP version, the script's) -> the encoded reply
+-- Return the encoded reply for a Lua value.
 function exports.encode(value, client_resp, script_resp)
     local parts = {}
     encode_value(parts, 0, value, client_resp, script_resp, 1)

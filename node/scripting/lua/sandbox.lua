@@ -1,14 +1,14 @@
--- The sandbox: what a script can name, and how it is run.
+-- The sandbox: the environment that scripts see, and how they are run.
 --
--- Laws: no Python object is ever a value that a script can hold; only strings, numbers and booleans go to the host and
--- come back. What scripts share can't be changed: each library that they see is an empty table in front of the real one.
--- Whatever can run for long in a C function, where no hook is called, is bounded or written in Lua. A script that fills
--- the memory ends.
+-- A script can never hold a Python object: only strings, numbers and booleans pass to and from the host. Shared state
+-- is read-only, because each library is an empty proxy table in front of the real one. Hooks are not called inside C
+-- functions, so any that could run long is bounded or rewritten in Lua. A script that exceeds the memory limit is
+-- stopped.
 --
--- Runs once, with the host's functions, the memory in KB that scripts may fill, the other files of this folder, and the
--- compiled data plane's file, or nil.
+-- This chunk runs once. Its arguments are the host's functions, the memory limit in KB, the other files of this folder,
+-- and the path of the C extension or nil.
 
-local host, memory_max_kb, modules, bridge = ...
+local host, memory_max_kb, modules, extension_path = ...
 
 local _G, assert, collectgarbage, error, gcinfo, getmetatable, ipairs, loadstring, next, newproxy, pairs, pcall,
       rawequal =
@@ -24,31 +24,31 @@ local INTERNAL = "=redis"
 local NO_MEMORY = "not enough memory"
 local READONLY = "Attempt to modify a readonly table"
 local HOOK_INSTRUCTIONS = 1000
-local UNASKED_KB = 20000 -- an instruction may take the longer, the more memory there is: hooks, times KB, without a question
-local COPIED_UNCHECKED_KB = 4096
-local LONG_TEXT, LONG_TABLE = 1000000, 10000
-local SORT_PLAIN_MAX = 2000
+local POLL_THRESHOLD_KB = 20000 -- poll the host when hooks x heap KB exceeds this: a large heap slows instructions
+local UNCHECKED_HEAP_KB = 4096
+local LONG_STRING, LONG_TABLE = 1000000, 10000
+local BUILTIN_SORT_MAX = 2000
 local ERROR_TEXT_MAX, ERROR_SOURCE_MAX = 1000000, 1000
-local LEVELS_MAX = 5000 -- Lua counts from the top of the stack to each level
+local LEVELS_MAX = 5000 -- getinfo takes time proportional to the level
 local INT_MAX = 2147483647
-local SOURCE_MAX = 4194304 -- the compiler takes up to a quarter of a second for each megabyte
-local REP_PLAIN_MAX = 4096
-local ARGUMENTS_PLAIN_MAX = 100
+local SOURCE_MAX = 4194304 -- compiling takes up to 250 ms per megabyte
+local BUILTIN_REP_MAX = 4096
+local DIRECT_ARGUMENTS_MAX = 100
 
 -- Protected tables
 
-local contents = setmetatable({}, {__mode = "k"}) -- the real table, by the one that scripts see in its place
+local real_tables = setmetatable({}, {__mode = "k"}) -- maps each proxy to its real table
 
--- protect(real) -> what scripts see of it, and the metatable of that
+-- Return a read-only proxy for a table, and the proxy's metatable.
 local function protect(real)
-    local shown = {}
+    local proxy = {}
     local metatable = {
         __index = real,
         __newindex = function() error(READONLY, 2) end,
-        __metatable = shown, -- what getmetatable gives can be changed as little as the table itself
+        __metatable = proxy, -- so that getmetatable also returns a read-only table
     }
-    contents[shown] = real
-    return setmetatable(shown, metatable), metatable
+    real_tables[proxy] = real
+    return setmetatable(proxy, metatable), metatable
 end
 
 local strict = {
@@ -58,40 +58,40 @@ local strict = {
 }
 
 local function check_writable(object)
-    if contents[object] then error(READONLY, 0) end
+    if real_tables[object] then error(READONLY, 0) end
 end
 
--- Where a script is: for the errors of what it calls
+-- Source locations for error messages
 
-local callable -- the script that runs now
+local callable -- the running script
 
--- script_place(level) -> what getinfo tells of the innermost function of a script from that level on; nil if there is none
-local function script_place(level)
-    local place
+-- Return getinfo's result for the innermost script function at or beyond `level`, or nil.
+local function script_location(level)
+    local location
     for at = level + 1, level + LEVELS_MAX do
-        place = getinfo(at, "Sl")
-        if not place then break end
-        if place.what ~= "C" and place.what ~= "tail" and place.source ~= INTERNAL then return place end
+        location = getinfo(at, "Sl")
+        if not location then break end
+        if location.what ~= "C" and location.what ~= "tail" and location.source ~= INTERNAL then return location end
     end
-    -- `return redis.call(...)` leaves no trace of who called, unless that is a C function. In a script of one line it was there.
-    place = callable and getinfo(callable, "SL")
-    local line = place and place.activelines and next(place.activelines) -- a function in C has none
-    if line and not next(place.activelines, line) then
-        place.currentline = line
-        return place
+    -- A tail call to a Lua function leaves no caller frame. In a one-line script the location is still known.
+    location = callable and getinfo(callable, "SL")
+    local line = location and location.activelines and next(location.activelines) -- nil for a C function
+    if line and not next(location.activelines, line) then
+        location.currentline = line
+        return location
     end
 end
 
 local function prefix(level)
-    local place = script_place(level + 1)
-    return place and place.short_src .. ":" .. place.currentline .. ": " or ""
+    local location = script_location(level + 1)
+    return location and location.short_src .. ":" .. location.currentline .. ": " or ""
 end
 
--- raise(text): an error of a library, which names the script's line as one of Lua's own libraries does.
+-- Raise an error prefixed with the script's location, as Lua's built-in libraries do.
 local function raise(text) error(prefix(2) .. text, 0) end
 
--- An error of Lua's own libraries names the line of ours that called them: the script's goes there.
-local function relocated(problem, level)
+-- Errors from built-in libraries point at our wrapper. Replace that location with the script's.
+local function relocate(problem, level)
     if type(problem) ~= "string" or sub(problem, 1, 6) ~= "redis:" then return problem end
     return (gsub(problem, "^redis:%d+: ", prefix(level + 1), 1))
 end
@@ -106,51 +106,51 @@ local globals, globals_metatable = protect(base)
 base._G = globals
 
 function base.setmetatable(object, metatable)
-    if contents[object] then error(READONLY, 0) end
+    if real_tables[object] then error(READONLY, 0) end
     return setmetatable(object, metatable)
 end
 
 function base.rawset(object, key, value)
-    if contents[object] then error(READONLY, 0) end
+    if real_tables[object] then error(READONLY, 0) end
     return rawset(object, key, value)
 end
 
-function base.rawget(object, key) return rawget(contents[object] or object, key) end
+function base.rawget(object, key) return rawget(real_tables[object] or object, key) end
 
-function base.next(object, key) return next(contents[object] or object, key) end
+function base.next(object, key) return next(real_tables[object] or object, key) end
 
 function base.pairs(object)
-    if contents[object] then return base.next, object, nil end
+    if real_tables[object] then return base.next, object, nil end
     return pairs(object)
 end
 
 function base.ipairs(object)
-    if contents[object] then return function() end, object, 0 end
+    if real_tables[object] then return function() end, object, 0 end
     return ipairs(object)
 end
 
--- Redis's pcall gives the text of an error that has one.
-local function with_text(ok, first, ...)
+-- As in Redis, pcall returns the message of an error table.
+local function unwrap_error(ok, first, ...)
     if ok then return ok, first, ... end
-    first = relocated(first, 2)
+    first = relocate(first, 2)
     if type(first) == "table" and type(rawget(first, "err")) == "string" then return false, first.err end
     return ok, first, ...
 end
 
-function base.pcall(...) return with_text(pcall(...)) end
+function base.pcall(...) return unwrap_error(pcall(...)) end
 
--- Lua calls the handler where the error happens. If that is in a hook, no hook is called in the handler: it might run for
--- ever. Here it is called after the error; a script, which has no debug library, can't tell.
-local function handled(handler, ok, ...)
+-- Lua calls an error handler at the point of the error. Inside a hook, the handler would run without hooks and could
+-- loop forever, so it is called after unwinding. Scripts have no debug library and cannot tell the difference.
+local function apply_handler(handler, ok, ...)
     if ok then return ok, ... end
     local done, value = pcall(handler, ...)
     if done then return false, value end
     return false, "error in error handling"
 end
 
-function base.xpcall(body, handler) return handled(handler, pcall(body)) end
+function base.xpcall(body, handler) return apply_handler(handler, pcall(body)) end
 
--- Lua 5.1 takes the difference of any two numbers for one that fits in 32 bits, and writes past its stack (CVE-2025-46817).
+-- Lua 5.1 assumes that last - first fits in 32 bits, and can overflow its stack (CVE-2025-46817).
 function base.unpack(list, first, last)
     if not first and not last then return unpack(list) end
     local from, to = tonumber(first or 1), tonumber(last or type(list) == "table" and #list)
@@ -161,17 +161,17 @@ function base.unpack(list, first, last)
     return unpack(list, first, last)
 end
 
-local varargs_problem = modules.varargs(string)
+local check_varargs = modules.varargs(string)
 
--- Text only: Lua believes what bytecode says, and that could reach anything.
+-- Accept source only. Lua does not verify bytecode, so bytecode could escape the sandbox.
 function base.loadstring(text, name)
     if type(text) == "number" then text = tostring(text) end
     if type(text) ~= "string" then error("bad argument #1 to 'loadstring' (string expected)", 0) end
     if byte(text) == 27 then return nil, "bytecode is not supported" end
     if #text > SOURCE_MAX then return nil, "source of more than " .. SOURCE_MAX .. " bytes" end
-    name = match(name or text, "^%Z*") -- Lua 5.1 keeps only what the caller holds, and of that only the part before a zero
+    name = match(name or text, "^%Z*") -- Lua 5.1 anchors only the caller's string, and reads it up to the first NUL
     local chunk, problem = loadstring(text, name)
-    problem = problem or varargs_problem(chunk, text)
+    problem = problem or check_varargs(chunk, text)
     if problem then return nil, problem end
     return setfenv(chunk, globals)
 end
@@ -187,10 +187,10 @@ function base.load(reader, name)
     return base.loadstring(concat(parts), name or "=(load)")
 end
 
--- Interruption: the host is asked now and then whether the script may go on
+-- Interruption: the host is polled to see whether the script may continue
 
 local is_running = false
-local interruption -- the error that ends the script, once the host has said so
+local interruption -- the error that is stopping the script
 
 local on_stop = function() end
 
@@ -202,7 +202,7 @@ local function is_full()
     return gcinfo() > memory_max_kb
 end
 
--- Each line fails from now on: no pcall gets past that.
+-- Raise an error on every line from now on, so that pcall cannot swallow it.
 local function stop(problem)
     interruption = interruption or problem
     on_stop()
@@ -210,58 +210,58 @@ local function stop(problem)
     interrupt()
 end
 
--- Before Lua itself runs out of it, which it could not throw through Python's frames.
+-- Stop before Lua itself runs out of memory: that error cannot unwind through Python's frames.
 local function check_memory()
     if is_full() then stop(NO_MEMORY) end
 end
 
-local host_interrupt, unasked = host.interrupt, 0
+local host_interrupt, hooks_since_poll = host.interrupt, 0
 
-local function ask_host()
-    unasked = 0
+local function poll_host()
+    hooks_since_poll = 0
     if interruption then stop() end
     check_memory()
     local reason = host_interrupt()
     if reason then stop({err = reason}) end
 end
 
-local function look()
+local function count_hook()
     if not is_running then return end
-    unasked = unasked + 1
-    if unasked * gcinfo() > UNASKED_KB then ask_host() end
+    hooks_since_poll = hooks_since_poll + 1
+    if hooks_since_poll * gcinfo() > POLL_THRESHOLD_KB then poll_host() end
 end
 
-local calls = {} -- redis.call and redis.pcall, which are C functions in Redis, and where the data plane is compiled
+local calls = {} -- redis.call and redis.pcall, which must behave like the C functions they are in Redis
 
--- A coroutine has a hook of its own. Lua refuses to make one of a C function, as `type` is.
+-- Each coroutine needs its own hook. Passing `type` reproduces Lua's error for a C function.
 local function new_coroutine(body)
     local created = coroutine.create(calls[body] and type or body)
-    sethook(created, look, "", HOOK_INSTRUCTIONS)
+    sethook(created, count_hook, "", HOOK_INSTRUCTIONS)
     return created
 end
 
--- No script can stop the collector, or slow it down, for those after it.
+-- Scripts may not stop or tune the collector, which would affect later scripts.
 function base.collectgarbage(option, argument)
     if option == "count" then return collectgarbage("count") end
     if option ~= nil and option ~= "collect" and option ~= "step" then return 0 end
-    ask_host()
+    poll_host()
     return collectgarbage(option, argument)
 end
 
--- timed(function) -> the same, but the host is asked before it gets a long text or table
-local function timed(member)
+-- Wrap a function to poll the host before it processes a long string or table.
+local function with_polling(member)
     return function(...)
         local first = ...
-        local length_max = type(first) == "string" and LONG_TEXT or type(first) == "table" and LONG_TABLE
-        if length_max and #first > length_max then ask_host() end
+        local length_max = type(first) == "string" and LONG_STRING or type(first) == "table" and LONG_TABLE
+        if length_max and #first > length_max then poll_host() end
         return member(...)
     end
 end
 
--- Before the host is called. It gets a copy of each text, and a script can give it one text many times.
+-- Check memory before calling the host. It copies each string, and a script can pass the same string many times.
 local function check_call(...)
     if interruption then stop() end
-    if gcinfo() <= COPIED_UNCHECKED_KB then return end
+    if gcinfo() <= UNCHECKED_HEAP_KB then return end
     check_memory()
     local values, size = {...}, 0
     for at = 1, select("#", ...) do
@@ -270,7 +270,7 @@ local function check_call(...)
     if size > memory_max_kb * 1024 then stop(NO_MEMORY) end
 end
 
-local function received(...)
+local function check_result(...)
     local first, second = ...
     if first == nil and second == NO_MEMORY then stop(NO_MEMORY) end
     return ...
@@ -278,26 +278,26 @@ end
 
 for name, member in pairs(host) do
     if name ~= "call" and name ~= "interrupt" then
-        member = timed(member)
+        member = with_polling(member)
         host[name] = function(...)
             check_call(...)
-            return received(member(...))
+            return check_result(member(...))
         end
     end
 end
 
--- Lua would keep the hook of each coroutine that has ended.
-local function left(thread, ...)
+-- Clear a dead coroutine's hook, which Lua would otherwise keep forever.
+local function release_hook(thread, ...)
     if coroutine.status(thread) == "dead" then sethook(thread) end
     return ...
 end
 
 local function resume(thread, ...)
     if type(thread) ~= "thread" then return coroutine.resume(thread, ...) end
-    return left(thread, coroutine.resume(thread, ...))
+    return release_hook(thread, coroutine.resume(thread, ...))
 end
 
-local function resumed(ok, ...)
+local function unwrap_resume(ok, ...)
     if not ok then error((...), 0) end
     return ...
 end
@@ -307,11 +307,11 @@ base.coroutine = protect({
     yield = coroutine.yield,
     wrap = function(body)
         local created = new_coroutine(body)
-        return function(...) return resumed(resume(created, ...)) end
+        return function(...) return unwrap_resume(resume(created, ...)) end
     end,
 })
 
--- string, table and math, without what would run for long in C
+-- string, table and math, with long-running C functions replaced
 
 local rep, insert, sort = string.rep, table.insert, table.sort
 
@@ -321,8 +321,8 @@ function string.rep(text, count)
     if type(text) ~= "string" or not times then return rep(text, count) end
     local size = #text * times
     if size > memory_max_kb * 1024 then error(NO_MEMORY, 0) end
-    if not (size > REP_PLAIN_MAX) then return rep(text, times) end
-    -- Lua's own goes from character to character, for seconds.
+    if not (size > BUILTIN_REP_MAX) then return rep(text, times) end
+    -- Lua's version copies one character at a time, which can take seconds.
     local half = string.rep(text, floor(times / 2))
     return floor(times) % 2 == 0 and half .. half or half .. half .. text
 end
@@ -332,7 +332,7 @@ function table.insert(list, ...)
     local position, value = ...
     position = select("#", ...) == 2 and type(list) == "table" and tonumber(position)
     if position and not (position >= 1 and position <= INT_MAX) then
-        -- Lua moves all entries from there on, and those that aren't there as well.
+        -- Lua's version would also shift every absent index down to the position.
         for at = #list, position, -1 do list[at + 1] = list[at] end
         list[position] = value
         return
@@ -340,10 +340,10 @@ function table.insert(list, ...)
     return insert(list, ...)
 end
 
--- A sort that takes long calls Lua, where there are hooks: some orders take it a square number of steps.
+-- Sort large lists with a Lua comparator, so that hooks run. Some inputs take quadratic time.
 function table.sort(list, comes_before)
     check_writable(list)
-    if type(list) == "table" and #list > SORT_PLAIN_MAX then
+    if type(list) == "table" and #list > BUILTIN_SORT_MAX then
         local given = comes_before
         if given == nil then
             comes_before = function(one, other) return one < other end
@@ -354,11 +354,11 @@ function table.sort(list, comes_before)
     return sort(list, comes_before)
 end
 
-table.concat = timed(table.concat)
+table.concat = with_polling(table.concat)
 local replies = modules.replies(string, host)
-for _, name in ipairs({"lower", "reverse", "upper"}) do string[name] = timed(string[name]) end
+for _, name in ipairs({"lower", "reverse", "upper"}) do string[name] = with_polling(string[name]) end
 for name, member in pairs(modules.patterns(string, raise)) do string[name] = member end
-for _, name in ipairs({"find", "gsub", "match"}) do string[name] = timed(string[name]) end
+for _, name in ipairs({"find", "gsub", "match"}) do string[name] = with_polling(string[name]) end
 for name, member in pairs(modules.random(host.seed(), raise)) do math[name] = member end
 base.string, base.table, base.math, base.os = protect(string), protect(table), protect(math), protect({clock = os.clock})
 
@@ -386,13 +386,13 @@ local function failure(text) return {err = "ERR " .. text} end
 
 local function fail(text) error(failure(text), 0) end
 
--- pack(...) -> the arguments as a RESP array, or nil and why they can't be a command
+-- Encode the arguments as a RESP array. Return nil and a message if they are not a valid command.
 local function pack(...)
     local parts, count = {...}, select("#", ...)
     if count == 0 then return nil, "Please specify at least one argument for this redis lib call" end
     for at = 1, count do
         local value = parts[at]
-        if type(value) == "number" then value = host.number_text(value) end
+        if type(value) == "number" then value = host.format_number(value) end
         if type(value) ~= "string" then return nil, "Lua redis lib command arguments must be strings or integers" end
         parts[at] = "$" .. #value .. "\r\n" .. value .. "\r\n"
     end
@@ -401,38 +401,38 @@ end
 
 local host_call, host_call_packed, decode = host.call, host.call_packed, replies.decode
 
--- ask(...) -> the host's answer to a command, and how to read it: nil, as it is; 1, an encoded reply; 2, an error; more,
--- none, for the script ends
-local function ask(...)
-    if interruption or gcinfo() > COPIED_UNCHECKED_KB then check_call(...) end
+-- Run a command. Return the result and its kind (see CallResult in engine.py): nil for a value, 1 for an encoded reply,
+-- 2 for an error, and higher if the script must stop.
+local function run_command(...)
+    if interruption or gcinfo() > UNCHECKED_HEAP_KB then check_call(...) end
     local count = select("#", ...)
-    if count <= ARGUMENTS_PLAIN_MAX and count > 0 then return host_call(...) end
+    if count <= DIRECT_ARGUMENTS_MAX and count > 0 then return host_call(...) end
     local request, problem = pack(...)
     if not request then return "ERR " .. problem, 2 end
     return host_call_packed(request)
 end
 
-local function give_up(kind)
+local function abort(kind)
     if kind == 3 then stop(NO_MEMORY) end
-    ask_host()
+    poll_host()
 end
 
--- read(what the host answered, how to read it, whether an error is only returned) -> the value
+-- Convert a result that has a kind. An error is returned if `is_caught`, and raised otherwise.
 local function read(value, kind, is_caught)
     if kind == 1 then return decode(value) end
-    if kind > 2 then give_up(kind) end
+    if kind > 2 then abort(kind) end
     local problem = {err = value, ignore_error_stats_update = true}
     return is_caught and problem or error(problem, 0)
 end
 
 local function call(...)
-    local value, kind = ask(...)
+    local value, kind = run_command(...)
     if not kind then return value end
     return read(value, kind)
 end
 
 local function pcall_(...)
-    local value, kind = ask(...)
+    local value, kind = run_command(...)
     if not kind then return value end
     return read(value, kind, true)
 end
@@ -468,7 +468,7 @@ local redis = {
     set_repl = function(...)
         if select("#", ...) ~= 1 then fail("redis.set_repl() requires one argument.") end
         local flags = tonumber((...)) or 0
-        if not (flags >= 0 and flags <= 3) then -- nor NaN
+        if not (flags >= 0 and flags <= 3) then -- also rejects NaN
             fail("Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.")
         end
         host.set_repl(flags)
@@ -486,7 +486,7 @@ local redis = {
     REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
 }
 
--- What a library of functions finds as well while it is loaded.
+-- The part of `redis` that is also available while a library loads.
 local redis_loading = {
     log = function(...)
         local count, level = select("#", ...), tonumber((...))
@@ -505,7 +505,7 @@ local redis_loading = {
 }
 for name, member in pairs(redis_loading) do redis[name] = member end
 
--- The functions that the host holds, by their numbers.
+-- The functions that the host holds, by number.
 local functions, last_number = setmetatable({}, {__mode = "v"}), 0
 
 local function number_of(body)
@@ -514,7 +514,7 @@ local function number_of(body)
     return last_number
 end
 
-local register -- the host's function, while a library is loaded
+local register -- the host's callback while a library loads
 
 redis_loading.register_function = modules.register(function(name, callback, description, flags)
     if not register then fail("redis.register_function can only be called on FUNCTION LOAD command") end
@@ -530,22 +530,22 @@ local base_loading = setmetatable({redis = protect(setmetatable(redis_loading, s
 local failed_source, failed_line
 local keys, arguments, client_resp
 
--- The handler of errors that end a script: where in it that happened.
+-- The error handler of a script. It records where the error happened.
 local function locate(problem)
-    problem = relocated(problem, 2)
-    local place = script_place(2)
-    if place then failed_source, failed_line = place.source, place.currentline end
+    problem = relocate(problem, 2)
+    local location = script_location(2)
+    if location then failed_source, failed_line = location.source, location.currentline end
     return problem
 end
 
-local function text_of(problem)
+local function error_message(problem)
     if type(problem) ~= "table" then return "ERR " .. sub(tostring(problem), 1, ERROR_TEXT_MAX), false end
     local text = rawget(problem, "err")
     local counted = rawget(problem, "ignore_error_stats_update") == true
     return type(text) == "string" and sub(text, 1, ERROR_TEXT_MAX) or "ERR unknown error", counted
 end
 
-local RETURNED_ERROR = 2 -- counts like one that was thrown
+local RETURNED_ERROR = 2 -- a returned error table is treated like a raised one
 
 local function run()
     is_running = true
@@ -556,10 +556,11 @@ local function run()
     return replies.encode(value, client_resp, script_resp), true
 end
 
--- What goes to the host: a string or number as it is; an encoded reply and true; or the four parts of an error.
-local function ended(body)
-    -- The hook that ends a script would end what comes after it as well, from the next line on: so it goes on this one.
-    local ok, value, encoded = xpcall(body, locate) if interruption then sethook(look, "", HOOK_INSTRUCTIONS) end
+-- Run `body` and clean up. Return a string or number, or an encoded reply and true, or the four fields of a
+-- ScriptError.
+local function run_protected(body)
+    -- The hook that stops a script fires on the next line, so it must be replaced on this same line.
+    local ok, value, encoded = xpcall(body, locate) if interruption then sethook(count_hook, "", HOOK_INSTRUCTIONS) end
     is_running, interruption, callable, keys, arguments = false, nil, nil, nil, nil
     if rawget(base, "KEYS") then base.KEYS, base.ARGV = false, false end
     json.reset()
@@ -567,7 +568,7 @@ local function ended(body)
         if encoded then return value, true end
         return value
     end
-    local text, counted = text_of(value)
+    local text, counted = error_message(value)
     local source, line = failed_source and sub(failed_source, 1, ERROR_SOURCE_MAX) or false, failed_line or 0
     failed_source, failed_line = nil, nil
     return text, counted, source, line
@@ -582,22 +583,22 @@ end
 
 local exports = {}
 
-local function start(script, is_eval, resp, its_keys, its_arguments)
+local function start(script, is_eval, resp, new_keys, new_arguments)
     callable, client_resp, script_resp = script, resp, 2
-    keys, arguments = its_keys, its_arguments
+    keys, arguments = new_keys, new_arguments
     if is_eval then base.KEYS, base.ARGV = keys, arguments end
-    return ended(run)
+    return run_protected(run)
 end
 
--- run(function, whether it finds KEYS and ARGV, the client's RESP version, number of keys, keys and arguments ...)
+-- Run a script. The first `count` variable arguments are keys.
 function exports.run(script, is_eval, resp, count, ...)
     return start(script, is_eval, resp, split(count, ...))
 end
 
--- run_packed(function, is_eval, resp, number of keys, RESP array): for more arguments than Lua's stack takes.
+-- The same with the arguments as a RESP array, for more than fit on Lua's stack.
 function exports.run_packed(script, is_eval, resp, count, request)
     callable, client_resp, script_resp = script, resp, 2
-    return ended(function()
+    return run_protected(function()
         is_running, keys, arguments = true, {}, {}
         for at, text in ipairs(replies.decode(request)) do
             if at <= count then keys[at] = text else arguments[at - count] = text end
@@ -607,18 +608,18 @@ function exports.run_packed(script, is_eval, resp, count, request)
     end)
 end
 
--- compile(text, name) -> function and its number, or nil and what is wrong with it
+-- Return the compiled function and its number, or nil and an error message.
 function exports.compile(text, name)
     local compiled, problem = base.loadstring(text, name)
     if not compiled then return nil, problem end
     return compiled, number_of(compiled)
 end
 
--- load(a library's function, register) -> nil, or why it can't be loaded. register(name, callback, its number, description or
--- false, flags) is called for each function.
+-- Run a library, and return nil or an error message. For each function, to_register is called with its name, callback,
+-- number, description (or false) and flags.
 function exports.load(library, to_register)
     callable, register, globals_metatable.__index = library, to_register, base_loading
-    local text, is_failure = ended(function()
+    local text, is_failure = run_protected(function()
         is_running = true
         library()
     end)
@@ -626,16 +627,16 @@ function exports.load(library, to_register)
     if is_failure ~= nil then return text end
 end
 
--- What the compiled data plane does in their place; node/native/src/lua/lua.c.
-local open = bridge and package.loadlib(bridge, "pyredis_lua_open")
+-- Install the C extension's fast paths (node/native/src/lua/lua.c).
+local open = extension_path and package.loadlib(extension_path, "pyredis_lua_open")
 if open then
-    local stand_ins = {open(start, functions, call, pcall_, replies.encode, read, memory_max_kb)}
-    if stand_ins[1] then
-        redis.call, redis.pcall, replies.encode, on_stop, exports.interpreter = unpack(stand_ins)
+    local overrides = {open(start, functions, call, pcall_, replies.encode, read, memory_max_kb)}
+    if overrides[1] then
+        redis.call, redis.pcall, replies.encode, on_stop, exports.interpreter = unpack(overrides)
     end
 end
 
--- Lua's own globals are in nobody's reach, and what isn't there can't leak.
+-- Scripts cannot reach the real globals. Clear them anyway, as defense in depth.
 for name in pairs(_G) do _G[name] = nil end
-sethook(look, "", HOOK_INSTRUCTIONS)
+sethook(count_hook, "", HOOK_INSTRUCTIONS)
 return exports

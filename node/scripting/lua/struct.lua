@@ -1,4 +1,4 @@
--- struct: the library of Redis (struct 0.2). The host packs and unpacks; here are the arguments and the errors.
+-- The struct library, as in Redis (struct 0.2). This checks arguments and raises errors; packing.py does the work.
 
 local host, raise = ...
 local select, type = select, type

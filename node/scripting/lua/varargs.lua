@@ -1,17 +1,17 @@
--- Which functions Lua can't call safely: those with `...` and many names before it.
+-- Detect functions that Lua cannot call safely: those with many named parameters followed by `...`.
 --
--- Lua 5.1 writes past the end of its stack where such a function gets fewer arguments than it names (CVE-2014-5461).
--- Compiled code tells how many that are. Source of its format: DumpFunction in Lua's ldump.c.
+-- Lua 5.1 overflows its stack when such a function gets fewer arguments than it names (CVE-2014-5461). The parameter
+-- counts are read from the bytecode, whose format is defined by DumpFunction in Lua's ldump.c.
 
 local string = ...
 local byte, dump, find = string.byte, string.dump, string.find
 
-local NAMES_MAX = 3 -- the stack has a few places to spare
-local TAKES_MORE, WANTS_ARG = 2, 4 -- one that wants the table `arg` of Lua 5.0 is harmless
+local PARAMETERS_MAX = 3 -- the stack has a few spare slots
+local IS_VARARG, NEEDS_ARG = 2, 4 -- functions that use Lua 5.0's `arg` table are safe
 local HEADER_BYTES, LINES_AND_UPVALUES_BYTES = 12, 9
 local BOOLEAN, NUMBER, TEXT = 1, 3, 4
 
-local code, at, names_most
+local code, at, widest
 
 local function read_int()
     local first, second, third, fourth = byte(code, at, at + 3)
@@ -26,14 +26,14 @@ end
 
 local function skip_text()
     local size = read_int()
-    at = at + 4 + size -- eight bytes of length
+    at = at + 4 + size -- the length takes eight bytes
 end
 
 local function visit_function()
     skip_text()
     at = at + LINES_AND_UPVALUES_BYTES
     local names, flags = byte(code, at, at + 1)
-    if flags % (2 * TAKES_MORE) >= TAKES_MORE and flags < WANTS_ARG and names > names_most then names_most = names end
+    if flags % (2 * IS_VARARG) >= IS_VARARG and flags < NEEDS_ARG and names > widest then widest = names end
     at = at + 3
     skip_ints() -- instructions
     for _ = 1, read_int() do
@@ -50,13 +50,13 @@ local function visit_function()
     for _ = 1, read_int() do skip_text() end
 end
 
--- problem_of(the compiled chunk, its text) -> why it can't be run; nil: it can
+-- Return an error message if the compiled chunk is unsafe, else nil.
 return function(chunk, text)
     if not find(text, "...", 1, true) then return nil end
-    code, at, names_most = dump(chunk), HEADER_BYTES + 1, 0
+    code, at, widest = dump(chunk), HEADER_BYTES + 1, 0
     visit_function()
     code = nil
-    if names_most > NAMES_MAX then
-        return "a function with '...' has " .. names_most .. " other parameters, " .. NAMES_MAX .. " are possible"
+    if widest > PARAMETERS_MAX then
+        return "a function with '...' has " .. widest .. " named parameters; the limit is " .. PARAMETERS_MAX
     end
 end

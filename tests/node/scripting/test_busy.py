@@ -1,4 +1,4 @@
-"""A script that runs past busy-reply-threshold, in a real process: others hear BUSY, and can end it."""
+"""A script that exceeds busy-reply-threshold: other clients get BUSY and can kill it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ FOREVER = "while true do redis.call('get', 'k') end"
 
 
 class Running:
-    """A script that somebody else has sent; `outcome` is its reply or error."""
+    """A script running on another connection. `outcome` is its reply or error."""
 
     def __init__(self, server: ServerProcess, script: str) -> None:
         self.outcome: Any = None
@@ -51,7 +51,7 @@ def node(processes: Processes) -> Iterator[ServerProcess]:
     yield processes.node(busy_reply_threshold="20")
 
 
-def test_others_hear_busy_and_can_kill_it(node: ServerProcess) -> None:
+def test_other_clients_get_busy_and_can_kill_the_script(node: ServerProcess) -> None:
     running = Running(node, FOREVER)
     wait_until(lambda: is_busy(node), "the node is busy")
     with pytest.raises(ResponseError, match=r"BUSY .*SCRIPT KILL"):
@@ -61,8 +61,8 @@ def test_others_hear_busy_and_can_kill_it(node: ServerProcess) -> None:
     assert node.call("PING") == b"PONG"
 
 
-def test_commands_that_were_sent_together_are_answered_in_order(node: ServerProcess) -> None:
-    """Those of a connection whose request arrives in the same round as the script's, too."""
+def test_pipeline_is_answered_in_order_while_busy(node: ServerProcess) -> None:
+    """This includes requests that arrive in the same event-loop iteration as the script."""
     with Connection("127.0.0.1", node.port) as link:
         running = Running(node, FOREVER)
         wait_until(lambda: is_busy(node), "the node is busy")
@@ -73,8 +73,8 @@ def test_commands_that_were_sent_together_are_answered_in_order(node: ServerProc
         assert link.call("ECHO", "after") == b"after"
 
 
-def test_a_replicas_script_sees_no_change(node: ServerProcess, processes: Processes) -> None:
-    """What the primary sends meanwhile takes effect when the script has ended."""
+def test_replication_waits_for_a_busy_script(node: ServerProcess, processes: Processes) -> None:
+    """Writes from the primary are applied after the script ends."""
     primary = processes.node()
     primary.call("SET", "k", "before")
     node.call("REPLICAOF", "127.0.0.1", primary.port)
@@ -88,7 +88,7 @@ def test_a_replicas_script_sees_no_change(node: ServerProcess, processes: Proces
     wait_until(lambda: node.call("GET", "k") == b"after", "the replica has the change")
 
 
-def test_one_that_has_written_ends_with_the_node_only(node: ServerProcess) -> None:
+def test_only_shutdown_nosave_stops_a_script_that_has_written(node: ServerProcess) -> None:
     running = Running(node, f"redis.call('set', 'k', 1) {FOREVER}")
     wait_until(lambda: is_busy(node), "the node is busy")
     with pytest.raises(ResponseError, match="UNKILLABLE"):

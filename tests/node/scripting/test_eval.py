@@ -1,4 +1,4 @@
-"""EVAL and SCRIPT: what a script's calls do to the server, and which scripts are kept."""
+"""EVAL and SCRIPT: the effects of a script's commands, and the script cache."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ def sha1(script: str) -> str:
     return hashlib.sha1(script.encode()).hexdigest()
 
 
-# -- effects
+# -- Effects
 
 
-def test_a_refused_call_leaves_nothing_behind(node: Any) -> None:
+def test_rejected_call_retains_no_traceback(node: Any) -> None:
     node.server.replication.follow("127.0.0.1", 1, connect=False)
     assert node.ask("EVAL", "for i = 1, 3 do redis.pcall('set', 'k', i) end return redis.pcall('set', 'k', 4).err", 0)
     dispatcher = node.server.dispatcher
-    refusal = dispatcher.check_admission(node.client, dispatcher.table.get(b"set"), [b"SET", b"k", b"v"])
-    assert refusal.__traceback__ is None
+    rejection = dispatcher.check_admission(node.client, dispatcher.table.get(b"set"), [b"SET", b"k", b"v"])
+    assert rejection.__traceback__ is None
 
 
-def test_a_scripts_writes_reach_replicas_as_one_transaction(node: Any) -> None:
+def test_script_writes_replicate_as_one_transaction(node: Any) -> None:
     recorded = node.recorder.commands
     node.ask("EVAL", "redis.call('set', 'a', 1) redis.call('get', 'a') redis.call('incr', 'a')", 0)
     assert recorded == [[b"MULTI"], [b"set", b"a", b"1"], [b"incr", b"a"], [b"EXEC"]]
@@ -48,19 +48,19 @@ def test_a_script_in_a_transaction_is_part_of_it(node: Any) -> None:
     ]
 
 
-def test_what_a_script_wrote_before_it_failed_stays(node: Any) -> None:
+def test_writes_before_a_script_error_are_kept(node: Any) -> None:
     assert "half way" in node.error("EVAL", "redis.call('set', 'a', 1) error('half way')", 0)
     assert node.ask("GET", "a") == b"1"
     assert node.propagated() == [[b"set", b"a", b"1"]]
 
 
-def test_set_repl_keeps_writes_from_replicas(node: Any) -> None:
+def test_set_repl_none_suppresses_replication(node: Any) -> None:
     node.ask("EVAL", "redis.set_repl(redis.REPL_NONE) redis.call('set', 'here', 1)", 0)
     node.ask("EVAL", "redis.call('set', 'everywhere', 1)", 0)
     assert node.propagated() == [[b"set", b"everywhere", b"1"]]
 
 
-def test_a_scripts_write_fails_a_watch_and_its_read_doesnt(node: Any) -> None:
+def test_script_write_invalidates_watch_but_read_does_not(node: Any) -> None:
     other = node.connect()
     for script, committed in (("redis.call('get', 'k')", True), ("redis.call('set', 'k', 1)", False)):
         node.ask("WATCH", "k")
@@ -76,7 +76,7 @@ def test_no_key_expires_during_a_script(node: Any) -> None:
     assert node.ask("EVAL", script, 0) == [b"v", 1]
 
 
-def test_a_parked_client_is_served_after_the_script(node: Any) -> None:
+def test_blocked_client_is_served_after_the_script(node: Any) -> None:
     waiting = node.connect()
     assert node.run(b"BLPOP", b"l", b"0", client=waiting) == b""
     assert node.ask("EVAL", "redis.call('rpush', 'l', 1, 2) return redis.call('llen', 'l')", 0) == 2
@@ -96,14 +96,14 @@ def test_setresp_ends_with_the_script(node: Any) -> None:
     assert node.ask("EVAL", "return redis.call('hgetall', 'h')", 0) == [b"f", b"1"]
 
 
-# -- what may run
+# -- Admission
 
 
-def test_read_only_scripts_dont_write(node: Any) -> None:
+def test_read_only_scripts_cannot_write(node: Any) -> None:
     assert node.ask("EVAL_RO", "return redis.call('exists', 'k')", 0) == 0
-    refusal = "Write commands are not allowed from read-only scripts"
-    assert refusal in node.error("EVAL_RO", "redis.call('incr', 'k')", 0)
-    assert refusal in node.error("EVAL", "#!lua flags=no-writes\nredis.call('incr', 'k')", 0)
+    rejection = "Write commands are not allowed from read-only scripts"
+    assert rejection in node.error("EVAL_RO", "redis.call('incr', 'k')", 0)
+    assert rejection in node.error("EVAL", "#!lua flags=no-writes\nredis.call('incr', 'k')", 0)
     assert "with write flag using *_ro command" in node.error("EVAL_RO", "#!lua\nreturn 1", 0)
 
 
@@ -117,7 +117,7 @@ def test_read_only_scripts_dont_write(node: Any) -> None:
         ("return +", "Error compiling script (new function): user_script:1: unexpected symbol near '+'"),
     ],
 )
-def test_bad_scripts_are_refused(node: Any, script: str, reason: str) -> None:
+def test_invalid_scripts_are_rejected(node: Any, script: str, reason: str) -> None:
     assert node.error("EVAL", script, 0) == f"ERR {reason}"
     assert node.error("SCRIPT", "LOAD", script) == f"ERR {reason}"
 
@@ -134,14 +134,14 @@ def test_the_number_of_keys_is_checked(node: Any, arguments: list[object], reaso
     assert node.error("EVAL", "return 1", *arguments) == f"ERR {reason}"
 
 
-def test_a_replica_runs_only_scripts_that_say_they_dont_write(node: Any) -> None:
+def test_replica_rejects_scripts_that_may_write(node: Any) -> None:
     node.server.replication.follow("127.0.0.1", 1, connect=False)
     assert node.ask("EVAL", "#!lua flags=no-writes,allow-stale\nreturn 1", 0) == 1
     assert node.error("EVAL", "#!lua flags=allow-stale\nreturn 1", 0).startswith("READONLY ")
     assert "READONLY " in node.error("EVAL", "return redis.call('set', 'k', 1)", 0)
 
 
-# -- the cache
+# -- The script cache
 
 
 def test_scripts_are_found_by_their_digest(node: Any) -> None:
@@ -155,7 +155,7 @@ def test_scripts_are_found_by_their_digest(node: Any) -> None:
     assert node.error("EVALSHA", sha1(script), 0).startswith("NOSCRIPT ")
 
 
-def test_the_cache_keeps_what_was_loaded_and_what_was_used_last(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cache_evicts_least_recently_used_eval_scripts_only(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scripts, "EVAL_SCRIPTS_MAX", 3)
     node.ask("SCRIPT", "LOAD", "return 'loaded'")
     for number in (1, 2, 3, 1, 4):

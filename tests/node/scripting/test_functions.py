@@ -1,4 +1,4 @@
-"""Libraries of functions: loaded whole or not at all, and part of the data set."""
+"""Function libraries load atomically and are part of the dataset."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_a_function_gets_keys_and_arguments(node: Any) -> None:
         ("#!lua name=lib\nwhile true do end", "FUNCTION LOAD timeout"),
     ],
 )
-def test_a_library_that_cant_be_loaded_leaves_nothing(node: Any, code: str, reason: str) -> None:
+def test_failed_load_changes_nothing(node: Any, code: str, reason: str) -> None:
     assert reason in node.error("FUNCTION", "LOAD", code)
     assert node.ask("FUNCTION", "LIST") == []
     assert node.propagated() == []
@@ -94,7 +94,7 @@ def test_functions_reach_replicas_and_survive_flushall(node: Any) -> None:
     assert words == [[b"FUNCTION", b"LOAD"], [b"FLUSHALL"], [b"FUNCTION", b"DELETE"]]
 
 
-def test_fcall_ro_runs_functions_that_dont_write(node: Any) -> None:
+def test_fcall_ro_runs_only_no_writes_functions(node: Any) -> None:
     node.ask("FUNCTION", "LOAD", library("a", "writes", "return redis.call('incr', keys[1])"))
     node.ask("FUNCTION", "LOAD", library("b", "reads", "return redis.call('get', keys[1])", "'no-writes'"))
     assert node.ask("FCALL", "writes", 1, "k") == 1
@@ -102,7 +102,7 @@ def test_fcall_ro_runs_functions_that_dont_write(node: Any) -> None:
     assert "with write flag using *_ro command" in node.error("FCALL_RO", "writes", 1, "k")
 
 
-def test_stats_count(node: Any) -> None:
+def test_function_stats_counts_libraries_and_functions(node: Any) -> None:
     node.ask("FUNCTION", "LOAD", library())
     counts = [b"LUA", [b"libraries_count", 1, b"functions_count", 1]]
     assert node.ask("FUNCTION", "STATS") == [b"running_script", None, b"engines", counts]

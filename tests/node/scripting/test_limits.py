@@ -1,4 +1,4 @@
-"""A script that goes wrong hurts nobody: not by its time, not by its memory, not by its depth."""
+"""The node survives scripts that run too long, use too much memory or recurse too deeply."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ LIMIT_BYTES = 8 << 20
 
 
 @pytest.fixture
-def impatient(node: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
-    """A node on which somebody sends SCRIPT KILL as soon as a script lets others have their turn."""
+def killing_node(node: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
+    """Return a node that kills any script as soon as it becomes busy."""
     node.server.config.set({"busy-reply-threshold": "1"})
     monkeypatch.setattr(Reactor, "serve_others", lambda reactor, busy: node.server.scripting.evals.kill())
     return node
@@ -44,9 +44,9 @@ def impatient(node: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
         "table.sort({3, 2, 1}, function() while true do end end)",
     ],
 )
-def test_every_script_can_be_killed(impatient: Any, script: str) -> None:
-    assert KILLED in impatient.error("EVAL", script, 0)
-    assert impatient.ask("EVAL", "return 'next'", 0) == b"next"
+def test_every_script_can_be_killed(killing_node: Any, script: str) -> None:
+    assert KILLED in killing_node.error("EVAL", script, 0)
+    assert killing_node.ask("EVAL", "return 'next'", 0) == b"next"
 
 
 @pytest.mark.parametrize(
@@ -72,8 +72,10 @@ def test_every_script_can_be_killed(impatient: Any, script: str) -> None:
         ("local s = ('a'):rep(3000)", "while true do s:find('a*' .. s:sub(1500) .. 'b') end"),
     ],
 )
-def test_no_step_takes_long(node: Any, monkeypatch: pytest.MonkeyPatch, preparation: str, work: str) -> None:
-    """Lua calls no hook in the midst of a C function: between two of them SCRIPT KILL isn't heard."""
+def test_slow_library_calls_can_be_killed(
+    node: Any, monkeypatch: pytest.MonkeyPatch, preparation: str, work: str
+) -> None:
+    """Lua calls no hook inside a C function, so a slow one would delay SCRIPT KILL."""
     node.server.config.set({"busy-reply-threshold": "1"})
     monkeypatch.setattr(
         Reactor, "serve_others", lambda reactor, busy: node.server.journal.held and node.server.scripting.evals.kill()
@@ -82,22 +84,22 @@ def test_no_step_takes_long(node: Any, monkeypatch: pytest.MonkeyPatch, preparat
     assert node.ask("EVAL", "return 'next'", 0) == b"next"
 
 
-def test_others_have_their_turn_after_each_long_command(impatient: Any) -> None:
-    impatient.ask("SADD", "s", *range(200_000))
-    assert KILLED in impatient.error("EVAL", "while true do redis.call('sintercard', 2, 's', 's') end", 0)
-    assert impatient.server.dispatcher.table.get(b"sintercard").calls == 1
+def test_kill_is_checked_after_each_slow_command(killing_node: Any) -> None:
+    killing_node.ask("SADD", "s", *range(200_000))
+    assert KILLED in killing_node.error("EVAL", "while true do redis.call('sintercard', 2, 's', 's') end", 0)
+    assert killing_node.server.dispatcher.table.get(b"sintercard").calls == 1
 
 
 @pytest.mark.parametrize("depth", [150, *range(190, 200)])
-def test_a_script_killed_deep_in_c_leaves_no_trace(impatient: Any, depth: int) -> None:
+def test_kill_in_nested_c_calls_does_not_affect_the_next_script(killing_node: Any, depth: int) -> None:
     script = """
     local function descend(levels)
         if levels == 0 then while true do end end
         return ('x'):gsub('x', function() descend(levels - 1) end)
     end
     """
-    assert impatient.error("EVAL", f"{script} descend({depth})", 0)
-    assert impatient.ask("EVAL", "local n = 0\nfor i = 1, 10 do\nn = n + i\nend\nreturn n", 0) == 55
+    assert killing_node.error("EVAL", f"{script} descend({depth})", 0)
+    assert killing_node.ask("EVAL", "local n = 0\nfor i = 1, 10 do\nn = n + i\nend\nreturn n", 0) == 55
 
 
 @pytest.mark.parametrize(
@@ -122,15 +124,15 @@ def test_a_script_killed_deep_in_c_leaves_no_trace(impatient: Any, depth: int) -
 )
 def test_a_script_that_takes_too_much_memory_gets_an_error(make_node: Any, script: str) -> None:
     node = make_node()
-    node.server.config.lua_memory_max = LIMIT_BYTES  # immutable for clients
+    node.server.config.lua_memory_max = LIMIT_BYTES  # CONFIG SET cannot change it.
     assert "not enough memory" in node.error("EVAL", script, 0) or "full" in script
     assert node.ask("EVAL", "return 'next'", 0) == b"next"
     assert node.server.scripting.evals.memory_bytes < 2 * LIMIT_BYTES
 
 
 @pytest.mark.parametrize("count", [1, 100, 1000])
-def test_arguments_that_dont_fit_are_refused(make_node: Any, count: int) -> None:
-    """There are 64 MB beyond the limit. When those were full, too, Lua ended the process."""
+def test_arguments_over_the_memory_limit_are_rejected(make_node: Any, count: int) -> None:
+    """Arguments that exceed the limit and the 64 MB reserve would make Lua abort the process."""
     node = make_node()
     node.server.config.lua_memory_max = LIMIT_BYTES
     arguments = [b"x" * (100_000_000 // count)] * count
@@ -140,15 +142,15 @@ def test_arguments_that_dont_fit_are_refused(make_node: Any, count: int) -> None
 
 
 @pytest.mark.parametrize("call", ["redis.pcall('ping', {})", "struct.pack('i', 1, {})", "redis.log(3, {})"])
-def test_one_text_given_many_times_counts_as_many(node: Any, call: str) -> None:
-    """Python gets a copy of each: a hundred of them were gigabytes."""
+def test_repeated_string_argument_counts_each_time(node: Any, call: str) -> None:
+    """Python gets a copy of each argument, which could add up to gigabytes."""
     texts = ", ".join(["text"] * 90)
     assert node.error("EVAL", f"local text = ('x'):rep(1e7) return {call.format(texts)}", 0).startswith(
         "ERR not enough memory"
     )
 
 
-def test_a_script_may_leave_the_memory_full(make_node: Any) -> None:
+def test_next_script_runs_after_one_fills_the_memory(make_node: Any) -> None:
     node = make_node()
     node.server.config.lua_memory_max = LIMIT_BYTES
     fill = """
@@ -163,7 +165,7 @@ def test_a_script_may_leave_the_memory_full(make_node: Any) -> None:
         assert node.ask("EVAL", "return 'next'", 0, "argument") == b"next"
 
 
-def test_compiled_scripts_make_room_for_others(make_node: Any) -> None:
+def test_cached_scripts_are_evicted_when_memory_is_low(make_node: Any) -> None:
     node = make_node()
     node.server.config.lua_memory_max = LIMIT_BYTES
     for number in range(400):
@@ -172,7 +174,7 @@ def test_compiled_scripts_make_room_for_others(make_node: Any) -> None:
     assert node.ask("EVAL", "return 'next'", 0) == b"next"
 
 
-def test_what_functions_keep_counts(make_node: Any) -> None:
+def test_memory_retained_by_functions_counts_toward_the_limit(make_node: Any) -> None:
     node = make_node()
     node.server.config.lua_memory_max = LIMIT_BYTES
     keep = "function() while true do kept[#kept + 1] = ('x'):rep(1e5) .. #kept end end"
@@ -228,17 +230,17 @@ def test_what_functions_keep_counts(make_node: Any) -> None:
         "return redis.call('mget', unpack({}, 1, 1e6))",
     ],
 )
-def test_depth_and_numbers_out_of_range_end_in_an_error(node: Any, script: str) -> None:
+def test_node_survives_deep_recursion_and_extreme_numbers(node: Any, script: str) -> None:
     node.ask("EVAL", script, 0)
     assert node.ask("EVAL", "return 'next'", 0) == b"next"
 
 
 @pytest.mark.parametrize("names", [4, 10, 190])
-def test_functions_that_lua_cant_call_safely_are_refused(node: Any, names: int) -> None:
-    """It wrote past the end of its stack where the arguments were too few."""
+def test_unsafe_vararg_functions_are_rejected(node: Any, names: int) -> None:
+    """Lua 5.1 overflows its stack if such a function gets too few arguments."""
     parameters = ", ".join(f"p{number}" for number in range(names))
     text = f"return function({parameters}, ...) return ... end"
-    reason = f"a function with '...' has {names} other parameters, 3 are possible"
+    reason = f"a function with '...' has {names} named parameters; the limit is 3"
     assert reason in node.error("EVAL", text, 0)
     assert node.ask("EVAL", f"return {{loadstring([[{text}]])}}", 0) == []
     assert node.ask("EVAL", f"return select(2, loadstring([[{text}]]))", 0).decode() == reason
@@ -246,7 +248,7 @@ def test_functions_that_lua_cant_call_safely_are_refused(node: Any, names: int) 
     assert node.ask("EVAL", script, 0) == [1, 2, 3, b"x", 1, 1, 1, 4]
 
 
-def test_many_keys_and_arguments_arrive(node: Any) -> None:
+def test_script_accepts_many_keys_and_arguments(node: Any) -> None:
     words = [f"a{number}" for number in range(20_000)]
     assert node.ask("EVAL", "return {#KEYS, #ARGV, KEYS[10000], ARGV[10000]}", 10_000, *words) == [
         10_000,
@@ -256,11 +258,11 @@ def test_many_keys_and_arguments_arrive(node: Any) -> None:
     ]
 
 
-def test_a_first_line_without_end_isnt_read(node: Any) -> None:
+def test_oversized_shebang_is_rejected(node: Any) -> None:
     assert node.error("EVAL", f"#!lua flags={'no-writes,' * 3_000_000}\nreturn 1", 0) == "ERR Invalid script shebang"
 
 
-def test_made_up_error_codes_dont_fill_the_memory(node: Any) -> None:
+def test_custom_error_codes_use_bounded_memory(node: Any) -> None:
     assert node.error("EVAL", "return redis.error_reply('MINE is fine')", 0) == "MINE is fine"
     for number in range(300):
         node.error("EVAL", "error({err = ARGV[1] .. ' text'})", 0, f"CODE{number}")
@@ -270,14 +272,14 @@ def test_made_up_error_codes_dont_fill_the_memory(node: Any) -> None:
     assert max(map(len, errors)) < 32
 
 
-def test_nothing_is_written_after_the_kill(impatient: Any) -> None:
-    """Where a coroutine was hit, the script itself would have gone on until its next hook."""
+def test_nothing_is_written_after_the_kill(killing_node: Any) -> None:
+    """After a kill hits a coroutine, the main script must not continue until its next hook."""
     script = "coroutine.resume(coroutine.create(function() while true do end end)) return redis.call('set', 'k', 1)"
-    assert KILLED in impatient.error("EVAL", script, 0)
-    assert impatient.ask("EXISTS", "k") == 0
+    assert KILLED in killing_node.error("EVAL", script, 0)
+    assert killing_node.ask("EXISTS", "k") == 0
 
 
-def test_a_script_that_has_written_cant_be_killed(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_script_that_has_written_cannot_be_killed(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     node.server.config.set({"busy-reply-threshold": "1"})
     other = node.connect()
     replies = []

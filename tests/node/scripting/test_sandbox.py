@@ -1,5 +1,7 @@
-"""Scripts can't get out: no file, process, Python object or earlier script is in their reach, and nothing that they
-share can be changed. Each line of escapes.lua tries one way, and returns `escaped` where it works."""
+"""Scripts cannot reach files, processes, Python objects or other scripts, and cannot change shared state.
+
+Each line of escapes.lua is one attempt, and returns `escaped` if it succeeds.
+"""
 
 from __future__ import annotations
 
@@ -9,12 +11,12 @@ from typing import Any
 
 import hiredis
 import pytest
-from pyredis_cluster.node.scripting.running import Runner
+from pyredis_cluster.node.scripting.running import ScriptRunner
 
 ESCAPES = (Path(__file__).parent / "escapes.lua").read_text().splitlines()
 
-# All that a script can reach, by name, type and identity: the same text before and after an escape means that nothing
-# which scripts share was changed.
+# Lists the name, type and identity of everything that a script can reach. If the list is the same before and after an
+# attempt, no shared state has changed.
 INVENTORY = """
 local found, seen = {}, {}
 local function visit(name, value)
@@ -34,33 +36,33 @@ return found
 
 @pytest.fixture(scope="module")
 def shared(make_node: Any) -> Iterator[Any]:
-    """One node for all escapes, as one server runs all scripts."""
+    """Share one node between all attempts, as a real server does."""
     yield make_node()
 
 
 @pytest.mark.parametrize("escape", ESCAPES)
-def test_there_is_no_way_out(shared: Any, escape: str) -> None:
+def test_sandbox_escape_fails(shared: Any, escape: str) -> None:
     before = shared.ask("EVAL", INVENTORY, 0)
     reply = shared.ask("EVAL", escape, 0)
     assert isinstance(reply, hiredis.ReplyError) or reply != b"escaped"
     assert shared.ask("EVAL", INVENTORY, 0) == before
 
 
-def test_no_python_object_is_a_value(node: Any) -> None:
-    """The only userdata is cjson.null, which is no object."""
+def test_no_python_object_is_reachable(node: Any) -> None:
+    """The only userdata is cjson.null, which is not a Python object."""
     inventory = node.ask("EVAL", INVENTORY, 0)
     assert len(inventory) > 100
     assert [line.split()[0] for line in inventory if b" userdata" in line] == [b"_G.cjson.null"]
     assert not [line for line in inventory if b"ython" in line]
 
 
-def test_an_exception_that_gets_to_a_script_leads_nowhere(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """No method of the host raises one; a signal's could still come in the midst of it."""
+def test_leaked_exception_exposes_no_attributes(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Host methods never raise, but a signal handler still can."""
 
     def interrupted(*_: object) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(Runner, "log", interrupted)
+    monkeypatch.setattr(ScriptRunner, "log", interrupted)
     script = """
     local _, exception = pcall(redis.log, 3, 'x')
     local found = pcall(function() return exception.__class__ end)
@@ -69,13 +71,13 @@ def test_an_exception_that_gets_to_a_script_leads_nowhere(node: Any, monkeypatch
     assert node.ask("EVAL", script, 0) == [b"userdata", b"false", b"nil"]
 
 
-def test_what_a_script_leaves_in_its_arguments_is_gone(node: Any) -> None:
+def test_changes_to_keys_and_argv_do_not_persist(node: Any) -> None:
     node.ask("EVAL", "KEYS.left = 1; ARGV[9] = 2; rawset(KEYS, 'f', function() return 'escaped' end)", 1, "k")
     assert node.ask("EVAL", "return {tostring(KEYS.left), tostring(ARGV[9]), tostring(KEYS.f)}", 1, "k") == [b"nil"] * 3
 
 
-def test_a_coroutine_doesnt_outlive_its_script(node: Any) -> None:
-    """A callback that is called later would run without limits."""
+def test_coroutine_does_not_outlive_its_script(node: Any) -> None:
+    """A coroutine resumed later would run without limits."""
     node.ask("EVAL", "KEYS[1] = coroutine.wrap(function() while true do coroutine.yield(1) end end); KEYS[1]()", 1, "k")
     assert node.ask("EVAL", "return KEYS", 1, "k") == [b"k"]
 

@@ -68,14 +68,14 @@ static PyObject *lookup_command(Batch *batch, PyObject *args) {
 
 /* Caches the value of an int that rarely changes, to avoid a cache miss. */
 typedef struct {
-    PyObject *int_or;
+    PyObject *object;
     Py_ssize_t value;
 } CachedInt;
 
 static inline Py_ssize_t cached_int(CachedInt *cache, PyObject *slot) {
-    if (cache->int_or != slot) {
+    if (cache->object != slot) {
         cache->value = int_or(slot, PY_SSIZE_T_MAX);
-        store(&cache->int_or, Py_XNewRef(slot));
+        store(&cache->object, Py_XNewRef(slot));
     }
     return cache->value;
 }
@@ -415,7 +415,7 @@ static bool is_large(PyObject *args) {
 /* Return the command (borrowed) if the script may run it without further checks, else NULL. */
 static PyObject *lookup_script_command(PyObject *runner, PyObject *args) {
     PyObject *dispatcher = FIELD(runner, runner, _dispatcher);
-    if (FIELD(runner, runner, _plain) != Py_True || !IS(dispatcher, dispatcher)
+    if (FIELD(runner, runner, _may_write) != Py_True || !IS(dispatcher, dispatcher)
         || !is_zero(FIELD(dispatcher, dispatcher, check_mask))) {
         return NULL;
     }
@@ -432,7 +432,7 @@ static PyObject *lookup_script_command(PyObject *runner, PyObject *args) {
     if (served != NULL && (int_or(FIELD(command, command, check_mask), 0) & constants.CHECK_KEYS)) {
         int slot = slot_of(command, args);
         bool is_allowed =
-            FIELD(runner, runner, _keeps_slot) == Py_False || int_or(FIELD(runner, runner, _slot), -1) == slot;
+            FIELD(runner, runner, _is_single_slot) == Py_False || int_or(FIELD(runner, runner, _slot), -1) == slot;
         return slot >= 0 && served[slot] && is_allowed ? command : NULL;
     }
     return command;
@@ -441,20 +441,20 @@ static PyObject *lookup_script_command(PyObject *runner, PyObject *args) {
 /* Convert the pending exception to an error for the script. */
 static PyObject *script_error(PyObject *runner) {
     PyObject *error = native_take_error();
-    PyObject *answer = native_call(runner, name__broken, error, NULL);
+    PyObject *answer = native_call(runner, name__internal_error, error, NULL);
     Py_DECREF(error);
     return answer;
 }
 
 PyObject *native_decode_reply(PyObject *runner, PyObject *reply) {
-    PyObject *answer = native_call(runner, name__decoded, reply, NULL);
+    PyObject *answer = native_call(runner, name__decode_reply, reply, NULL);
     return answer != NULL ? answer : script_error(runner);
 }
 
 PyObject *native_script_call(PyObject *runner, PyObject *args, bool *is_encoded) {
     PyObject *command = lookup_script_command(runner, args), *answer = NULL;
     if (command == NULL) {
-        answer = native_call(runner, name__answer, args, NULL);
+        answer = native_call(runner, name__run_command, args, NULL);
         return answer != NULL ? answer : script_error(runner);
     }
     if (FIELD(command, command, is_write) == Py_True) {
@@ -467,7 +467,7 @@ PyObject *native_script_call(PyObject *runner, PyObject *args, bool *is_encoded)
     if (reply == NULL || *is_encoded) {
         return reply != NULL ? reply : script_error(runner);
     }
-    answer = native_call(runner, name__overdue, reply, NULL);
+    answer = native_call(runner, name__after_slow_command, reply, NULL);
     Py_DECREF(reply);
     return answer != NULL ? answer : script_error(runner);
 }

@@ -18,7 +18,7 @@ static bool is_within_limits(lua_State *L, int count) {
             size += length;
         }
     }
-    return size <= (size_t)constants.TEXT_UNCHECKED_BYTES
+    return size <= (size_t)constants.UNCHECKED_STRING_BYTES
         && lua.gc(L, COUNT_KB, 0) <= lua.tonumber(L, UPVALUE(MEMORY_MAX_KB));
 }
 
@@ -71,7 +71,7 @@ static PyObject *arguments_of(lua_State *L, int count) {
     return args;
 }
 
-/* Push an `Answer` (engine.py): a value, or a string and its kind. Returns the number of values pushed. */
+/* Push an `CallResult` (engine.py): a value, or a string and its kind. Returns the number of values pushed. */
 static int push_answer(lua_State *L, PyObject *answer) {
     if (answer == NULL) {
         PyErr_Clear();

@@ -84,7 +84,7 @@ static bool push_value(lua_State *L, const char **at, const char *end, int depth
 bool native_lua_push(lua_State *L, PyObject *reply) {
     Py_ssize_t size = PyBytes_CheckExact(reply) ? PyBytes_GET_SIZE(reply) : 0;
     const char *at = size > 0 ? PyBytes_AS_STRING(reply) : "";
-    return size <= constants.TEXT_UNCHECKED_BYTES && push_value(L, &at, at + size, 0);
+    return size <= constants.UNCHECKED_STRING_BYTES && push_value(L, &at, at + size, 0);
 }
 
 /* -- Lua to RESP */

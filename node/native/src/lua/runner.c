@@ -20,7 +20,7 @@ static int begin(PyObject *runner, PyObject *const *args, Py_ssize_t keys) {
     set(&FIELD(runner, runner, name), args[NAME]);
     set(&FIELD(runner, runner, args), args[ARGS]);
     set(&FIELD(runner, runner, _read_only), Py_False);
-    set(&FIELD(runner, runner, _plain), Py_True);
+    set(&FIELD(runner, runner, _may_write), Py_True);
     set(&FIELD(runner, runner, _wrote), Py_False);
     set(&FIELD(runner, runner, _busy), Py_False);
     set(&FIELD(runner, runner, _killed), Py_False);
@@ -28,7 +28,7 @@ static int begin(PyObject *runner, PyObject *const *args, Py_ssize_t keys) {
     PyObject *database = FIELD(client, client, db);
     /* All keys of an unsharded database share a slot. */
     bool keeps_slot = args[FLAGS] != Py_None && FIELD(database, database, pinned_slot) == Py_None;
-    set(&FIELD(runner, runner, _keeps_slot), keeps_slot ? Py_True : Py_False);
+    set(&FIELD(runner, runner, _is_single_slot), keeps_slot ? Py_True : Py_False);
     PyObject *started_ns = PyLong_FromLongLong(native_now_ns());
     PyObject *slot = keeps_slot && keys > 0
         ? PyLong_FromLong((long)native_key_slot(PyList_GET_ITEM(args[ARGS], FIRST_KEY)))
@@ -68,7 +68,7 @@ static PyObject *error_reply(PyObject *runner, PyObject *caller, PyObject *parts
                          PyTuple_GET_ITEM(parts, 1),
                          PyTuple_GET_ITEM(parts, 2),
                          PyTuple_GET_ITEM(parts, 3)};
-    return PyObject_VectorcallMethod(name__failed, stack, Py_ARRAY_LENGTH(stack), NULL);
+    return PyObject_VectorcallMethod(name__error_reply, stack, Py_ARRAY_LENGTH(stack), NULL);
 }
 
 /* Commit the script's writes and reset the runner. */
@@ -78,7 +78,7 @@ static int end(PyObject *runner, PyObject *caller, PyObject *resp, PyObject *dir
     set(&FIELD(runner, runner, caller), Py_None);
     set(&FIELD(FIELD(runner, runner, _client), client, resp), resp);
     if (FIELD(runner, runner, _busy) == Py_True) {
-        PyObject *done = native_call(runner, name__idle_again, NULL, NULL);
+        PyObject *done = native_call(runner, name__leave_busy_state, NULL, NULL);
         result = done != NULL ? result : -1;
         Py_XDECREF(done);
     }
