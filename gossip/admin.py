@@ -135,7 +135,7 @@ def reset(core: ClusterCore, *, hard: bool, has_keys: bool, now_ms: float) -> No
     for node in [node for node in core.nodes.values() if node is not core.myself]:
         core.remove_node(node)
     core.membership.reset()
-    core.proofs.reset()
+    core.replay_protection.reset()
     core.rumors.clear()
     core.unsharded_databases.forget()
     record = replace(core.myself.record, primary_id="", slots=0, flags=core.myself.record.flags & ~LEARNER)
@@ -150,10 +150,10 @@ def reset(core: ClusterCore, *, hard: bool, has_keys: bool, now_ms: float) -> No
 def _rename(core: ClusterCore, record: NodeRecord) -> None:
     """Be another node, which knows nobody, from now on; `reset` changes the record once more."""
     core.nodes.clear()
-    core.roster.left(core.myself)
+    core.member_index.on_leave(core.myself)
     core.myself.record = record
     core.nodes[record.id] = core.myself
-    core.roster.joined(core.myself)
+    core.member_index.on_join(core.myself)
     core.digest = core.myself.digest
 
 
@@ -170,7 +170,7 @@ def add_slots(core: ClusterCore, slots: Sequence[int], now_ms: float) -> None:
         mask |= 1 << slot
     _drop_moves(core.slot_map.importing, mask)
     core.change_self(slots=core.myself.record.slots | mask)
-    core.unsharded_databases.found()
+    core.unsharded_databases.establish()
 
 
 def del_slots(core: ClusterCore, slots: Sequence[int], now_ms: float) -> None:
@@ -265,18 +265,18 @@ def set_slot_node(core: ClusterCore, slot: int, node_id: str, *, keys: int, now_
     core.slot_map.hint(1 << slot, node, now_ms)
     core.emit(SlotMapChanged())
     if owner is core.myself:
-        core.roles.slots_changed(0, node)
+        core.roles.on_slots_changed(0, node)
 
 
 def reserve_epoch(core: ClusterCore, node_id: str, now_ms: float) -> int:
     """reserve_epoch(core, id, now_ms) -> an epoch under which that primary may claim slots of this one.
 
-    0 while there is none: the voters are asked for it (see `Reservation`), and there will be none while slots are still
+    0 while there is none: the voters are asked for it (see `EpochReservation`), and there will be none while slots are still
     to be ceded to this node. Raises ClusterError for an unknown node.
     """
     core.advance(now_ms)
     node = known(core, node_id)
-    return 0 if core.slot_map.unceded else core.reservation.epoch_for(node)
+    return 0 if core.slot_map.unreleased else core.reservation.request_epoch(node)
 
 
 def claim_slots(core: ClusterCore, slots: int, epoch: int, now_ms: float) -> None:
@@ -297,20 +297,20 @@ def claim_slots(core: ClusterCore, slots: int, epoch: int, now_ms: float) -> Non
     # A recent SETSLOT NODE that gave one of these slots away must not override the claim.
     core.slot_map.hints = {slot: hint for slot, hint in core.slot_map.hints.items() if not slots >> slot & 1}
     core.roles.raise_epoch(epoch, slots)
-    core.handover.await_cession(slots)
+    core.handoff.await_release(slots)
 
 
-def hear_claim(core: ClusterCore, record: NodeRecord, now_ms: float) -> None:
-    """hear_claim(core, record, now_ms): the primary that was asked to claim slots of ours answers with its record."""
+def apply_claim(core: ClusterCore, record: NodeRecord, now_ms: float) -> None:
+    """apply_claim(core, record, now_ms): the primary that was asked to claim slots of ours answers with its record."""
     core.advance(now_ms)
     _drop_moves(core.slot_map.migrating, record.slots)
     core.merge(record)
 
 
-def hear_cession(core: ClusterCore, record: NodeRecord, now_ms: float) -> None:
-    """hear_cession(core, record, now_ms): the primary whose slots were claimed here says that it gave them up."""
+def apply_release(core: ClusterCore, record: NodeRecord, now_ms: float) -> None:
+    """apply_release(core, record, now_ms): the primary whose slots were claimed here says that it gave them up."""
     core.advance(now_ms)
-    if core.handover.awaits(record.id):
+    if core.handoff.is_awaiting(record.id):
         core.merge(record)
 
 
@@ -330,7 +330,7 @@ def _moves_changed(core: ClusterCore) -> None:
 
 def _require_settled(core: ClusterCore) -> None:
     """A new epoch of this node would decide whose the slots are that go from or to it, or who is their primary."""
-    if core.handover.under_way():
+    if core.handoff.is_in_progress():
         raise ClusterError("Slots are being handed over, try again later")
     _require_uncontested(core, core.myself)
 

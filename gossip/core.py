@@ -15,17 +15,17 @@ from typing import Any, Final
 from .detection.cluster_state import Health
 from .detection.detector import Detector
 from .failover.election import Election
-from .failover.epoch_reservation import Reservation
+from .failover.epoch_reservation import EpochReservation
 from .failover.replica_migration import ReplicaMigration
 from .failover.roles import Roles
-from .failover.slot_handoff import Handover
+from .failover.slot_handoff import SlotHandoff
 from .failover.voting import Voter
 from .handlers import message_handlers
 from .membership.apply_update import on_rumor
-from .membership.broadcast import EAGER_ALL_MAX, RumorMill
+from .membership.broadcast import EAGER_ALL_MAX, BroadcastQueue
 from .membership.join import Membership
 from .membership.rediscovery import Rediscovery
-from .membership.replay_protection import FIRST_SEQUENCE, Proofs, new_boot
+from .membership.replay_protection import FIRST_SEQUENCE, ReplayProtection, new_boot
 from .membership.unsharded_databases import UnshardedDatabases
 from .model.config import ClusterConfig
 from .model.deltas import History, record_rumor
@@ -33,7 +33,7 @@ from .model.effects import Effect, Log, Persist, Send, SlotMapChanged, Sync
 from .model.errors import Dropped
 from .model.interfaces import LocalReplication, Rng
 from .model.member import NEVER, Address, Node, NodeRecord
-from .model.member_index import Roster
+from .model.member_index import MemberIndex
 from .model.messages import Kind, Message, Rumor, RumorKind
 from .model.nodes_conf import SavedState, snapshot
 from .model.slot_map import SlotMap
@@ -46,7 +46,7 @@ PERSIST_LAZY_MS: Final = 500
 _PING: Final = int(Kind.PING)
 _PONG: Final = int(Kind.PONG)
 _GOSSIP: Final = int(Kind.GOSSIP)
-_LEFT_TO_DETECTOR: Final = (int(Kind.PING_REQ), int(Kind.REPORT))
+_DETECTOR_KINDS: Final = (int(Kind.PING_REQ), int(Kind.REPORT))
 """What follows from these, the detector says itself."""
 _MAY_BE_BARE: Final = (int(Kind.CHALLENGE), int(Kind.PROOF), int(Kind.BUSY))
 _MEET: Final = int(Kind.MEET)
@@ -79,11 +79,11 @@ class ClusterCore:
         self._history = History(self.myself.record)
         self.myself.delta = self._history.delta(self.myself.record)
         self.nodes: dict[str, Node] = {myself.id: self.myself}
-        self.roster = Roster(self.nodes)
+        self.member_index = MemberIndex(self.nodes)
         self.failed: dict[str, Node] = {}
         self.digest = self.myself.digest
         self.slot_map = SlotMap(self.myself)
-        self.rumors = RumorMill(now_ms)
+        self.rumors = BroadcastQueue(now_ms)
         self.stats = BusStats()
         self._persist_now = self._persist_durably = False
         self._persist_by_ms = inf
@@ -91,22 +91,22 @@ class ClusterCore:
         self._sends: list[Effect] = []
         self._syncs: list[Sync] = []
         self._expected_tick_ms = now_ms
-        self._stirred = True
+        self._is_dirty = True
         """Whether anything but the regular probing has happened since the last `take_effects`."""
-        self._calm = False
+        self._is_quiescent = False
         """Whether nothing is under way that every answer might decide (an election, a confirmation)."""
-        self._electing = True
+        self._is_electing = True
         """Whether every datagram might, by what it says of its sender."""
-        self._other_due_ms = now_ms
+        self._update_due_ms = now_ms
         """When `tick` is due for other reasons than probing, at the latest."""
-        self.proofs = Proofs(self)
+        self.replay_protection = ReplayProtection(self)
         self._sequences = count(FIRST_SEQUENCE + 1)
         self.detector = Detector(self, now_ms)
         self.election = Election(self)
         self.membership = Membership(self)
         self.roles = Roles(self)
-        self.handover = Handover(self)
-        self.reservation = Reservation(self)
+        self.handoff = SlotHandoff(self)
+        self.reservation = EpochReservation(self)
         self.replica_migration = ReplicaMigration(self)
         self.rediscovery = Rediscovery(self)
         self.health = Health(self, confirmed=saved is None or len(saved.records) == 1)
@@ -116,7 +116,7 @@ class ClusterCore:
         self.voter = Voter(self, saved, restarted=not self.health.confirmed)
         self._handlers = message_handlers(self)
         self.slot_map.update(self.myself, self.nodes.values())
-        self.handover.await_cession(self.myself.owned)
+        self.handoff.await_release(self.myself.owned)
         self.announce(self.myself, origin=True)
         self.roles.follow_primary()
         self.persist()
@@ -142,71 +142,71 @@ class ClusterCore:
         kind = message.kind
         self.stats.received[kind] += 1
         if kind in (_MEET, _MEET_PONG):
-            self._stirred = True
+            self._is_dirty = True
             self.membership.on_meet(sender, message, source)
             return
         if sender is not None and sender.boot == message.boot:
-            self.proofs.check_fresh(sender, message.sequence)
-        elif not self.proofs.admit(sender, message, source) or sender is None:
+            self.replay_protection.check_fresh(sender, message.sequence)
+        elif not self.replay_protection.admit(sender, message, source) or sender is None:
             return
         sender.source = source
         sender.heard_at_ms = now_ms
         self._record_offset(sender, message)
-        if message.rumors or not self._calm or message.epoch > self.current_epoch:
-            self._hear_news(sender, message)
+        if message.rumors or not self._is_quiescent or message.epoch > self.current_epoch:
+            self._apply_updates(sender, message)
         if kind == _PING:
             self.send(source, _PONG, (message.body[0], 0))
             if sender.suspected or sender.failed:
-                self._stirred = True
+                self._is_dirty = True
                 self.detector.on_ping(sender)
         elif kind == _PONG:
             as_usual = self.detector.on_pong(sender, message)
             if message.body[1]:
-                self.proofs.answer(message.body[1], source)
-            if self.membership.compare_digest(sender, message.digest) and as_usual and self._calm:
+                self.replay_protection.answer(message.body[1], source)
+            if self.membership.compare_digest(sender, message.digest) and as_usual and self._is_quiescent:
                 self._plan_tick()
             else:
-                self._stirred = True
+                self._is_dirty = True
         elif kind != _GOSSIP:
-            if kind not in _LEFT_TO_DETECTOR:
-                self._stirred = True
+            if kind not in _DETECTOR_KINDS:
+                self._is_dirty = True
             self._handlers[kind](sender, message)
 
     def _record_offset(self, sender: Node, message: Message) -> None:
         kind = message.kind
         if not message.offset and (kind in _MAY_BE_BARE or (kind == _PONG and message.body[1])):
             return  # `send_bare` writes 0 whatever the real offset is
-        if sender.offset_at_ms == NEVER and not self.health.led and sender.primary_id == self.myself.id:
-            self._stirred = True
+        if sender.offset_at_ms == NEVER and not self.health.has_served and sender.primary_id == self.myself.id:
+            self._is_dirty = True
         sender.offset = message.offset
         sender.offset_at_ms = self.now_ms
 
-    def _hear_news(self, sender: Node, message: Message) -> None:
-        if self._electing:
-            self._stirred = True  # else only by what is really new
+    def _apply_updates(self, sender: Node, message: Message) -> None:
+        if self._is_electing:
+            self._is_dirty = True  # else only by what is really new
         if message.epoch > self.current_epoch:
             self.current_epoch = message.epoch
             self.persist_lazily()
         for rumor in message.rumors:
             on_rumor(self, rumor, sender)
         if message.kind == _PING and sender.contact_at_ms == NEVER and self.myself.is_learner:
-            self._stirred = True
+            self._is_dirty = True
             self.detector.probe(sender)  # it knows this node: let it say so
 
-    def refused(self, address: Address, now_ms: float) -> None:
+    def on_refused(self, address: Address, now_ms: float) -> None:
         """The host at bus address `address` refused a datagram (ICMP port unreachable)."""
         self.advance(now_ms)
         self.detector.on_refused(address)
 
-    def resolved(self, node_id: str, ips: Sequence[str], now_ms: float) -> None:
+    def on_resolved(self, node_id: str, ips: Sequence[str], now_ms: float) -> None:
         """Handle the result of a `Resolve` effect."""
         self.advance(now_ms)
         self.rediscovery.on_resolved(node_id, ips)
 
-    def link_lost(self, node_id: str, now_ms: float) -> None:
+    def on_link_lost(self, node_id: str, now_ms: float) -> None:
         """The data plane's connection to `node_id` broke: no evidence, but a reason to look at once."""
         self.advance(now_ms)
-        self.election.link_lost()
+        self.election.on_link_lost()
         node = self.nodes.get(node_id)
         if node is not None and node is not self.myself:
             self.detector.probe(node)
@@ -214,46 +214,46 @@ class ClusterCore:
     def tick(self, now_ms: float) -> None:
         """Time has passed; due no later than `next_deadline_ms`."""
         self._move_clock(now_ms)
-        if not self._calm or now_ms >= self._other_due_ms:
-            self._stirred = True
+        if not self._is_quiescent or now_ms >= self._update_due_ms:
+            self._is_dirty = True
         self.detector.tick()
         self.replica_migration.tick()
         self.rediscovery.tick()
         self.roles.tick()
-        if self._stirred:
+        if self._is_dirty:
             self.membership.tick()
         else:
             self._plan_tick()
 
-    def stir(self) -> None:
+    def mark_dirty(self) -> None:
         """Have the next `take_effects` think over everything: more has changed than regular probing changes."""
-        self._stirred = True
+        self._is_dirty = True
 
-    def think_by(self, due_ms: float) -> None:
+    def schedule_update(self, due_ms: float) -> None:
         """As `stir`, but at that time."""
-        self._other_due_ms = min(self._other_due_ms, due_ms)
+        self._update_due_ms = min(self._update_due_ms, due_ms)
 
-    def tick_by(self, due_ms: float) -> None:
+    def schedule_tick(self, due_ms: float) -> None:
         """Have `tick` called by that time."""
         self._expected_tick_ms = min(self._expected_tick_ms, due_ms)
 
     def advance(self, now_ms: float) -> None:
         """Move the clock before an input; if this node was away for a while, doubt itself first."""
-        self._stirred = True
+        self._is_dirty = True
         self._move_clock(now_ms)
 
     def _move_clock(self, now_ms: float) -> None:
         lag_ms = now_ms - self._expected_tick_ms
         self.now_ms = now_ms
         if lag_ms > LATE_MS:
-            self._stirred = True
+            self._is_dirty = True
             self._expected_tick_ms = now_ms
             absence_max_ms = self.config.absence_max_ms
             # A shorter absence is enough if this node was already cut off when it began.
             is_isolated = len(self.detector.silent_for(absence_max_ms)) >= self.majority()
             self.detector.shift_clocks(lag_ms)
             if (lag_ms >= absence_max_ms or is_isolated) and len(self.nodes) > 1:
-                self.health.doubt()
+                self.health.require_confirmation()
 
     def next_deadline_ms(self) -> float:
         """next_deadline_ms() -> when `tick` is due next, as of the last `take_effects`."""
@@ -261,11 +261,11 @@ class ClusterCore:
 
     def _plan_tick(self) -> None:
         """Say when `tick` is due: what is overdue is so since now, for lateness is made up for only once."""
-        self._expected_tick_ms = max(self.now_ms, min(self._other_due_ms, self.detector.deadline_ms()))
+        self._expected_tick_ms = max(self.now_ms, min(self._update_due_ms, self.detector.deadline_ms()))
 
     def take_effects(self) -> list[Effect]:
         """take_effects() -> what the inputs since the last call ask for, in the order to do it in."""
-        if not self._stirred:
+        if not self._is_dirty:
             sends, self._sends = self._sends, []
             if self._effects:  # log lines
                 sends, self._effects = self._effects + sends, []
@@ -283,21 +283,21 @@ class ClusterCore:
         effects += self._sends
         effects += self._syncs
         self._effects, self._sends, self._syncs = [], [], []
-        idle = self.election.idle()
+        idle = self.election.is_idle()
         due_ms = min(self._persist_by_ms, inf if idle else self.election.deadline_ms())
         due_ms = min(due_ms, min(self.membership.deadline_ms(), self.health.deadline_ms()))
-        self._other_due_ms = min(due_ms, self.rumors.deadline_ms(), self.unsharded_databases.deadline_ms())
+        self._update_due_ms = min(due_ms, self.rumors.deadline_ms(), self.unsharded_databases.deadline_ms())
         primary = self.my_primary()
-        self._electing = not idle or (primary is not None and primary.failed)
-        self._calm = self.health.confirmed and not self._electing
-        self._stirred = False
+        self._is_electing = not idle or (primary is not None and primary.failed)
+        self._is_quiescent = self.health.confirmed and not self._is_electing
+        self._is_dirty = False
         self._plan_tick()
         return effects
 
     # Outputs
 
     def emit(self, effect: Effect) -> None:
-        self._stirred = True
+        self._is_dirty = True
         self._effects.append(effect)
 
     def log(self, level: str, text: str) -> None:
@@ -305,11 +305,11 @@ class ClusterCore:
 
     def persist(self, *, durable: bool = True) -> None:
         """Save before anything else is done."""
-        self._stirred = self._persist_now = True
+        self._is_dirty = self._persist_now = True
         self._persist_durably |= durable
 
     def persist_lazily(self) -> None:
-        self._stirred = True
+        self._is_dirty = True
         self._persist_by_ms = min(self._persist_by_ms, self.now_ms + PERSIST_LAZY_MS)
 
     def send(self, address: Address, kind: int, body: tuple[Any, ...], rumors: tuple[Rumor, ...] | None = None) -> None:
@@ -351,13 +351,15 @@ class ClusterCore:
         """Exchange states with a member, by default at its known address."""
         address = address or node.address
         if address is not None:
-            self._stirred = True
+            self._is_dirty = True
             self._syncs.append(Sync(address, node.id))
 
     def _send_eagerly(self) -> None:
         for fanout, rumors in self.rumors.take_eager(self.now_ms):
             peers = len(self.nodes) if len(self.nodes) <= EAGER_ALL_MAX else fanout
-            for node in self.roster.pick(self.rng, peers, lambda node: node is not self.myself and not node.failed):
+            for node in self.member_index.pick(
+                self.rng, peers, lambda node: node is not self.myself and not node.failed
+            ):
                 self.send_to(node, _GOSSIP, (), rumors)
 
     # Views
@@ -366,12 +368,12 @@ class ClusterCore:
         """voters() -> the members whose votes and reports count, alive or not; not the caller's to change."""
         if self.config.voters_primaries_only:
             return [node for node in self.nodes.values() if node.serves_slots]
-        return self.roster.voters()
+        return self.member_index.voters()
 
     def voter_ids(self) -> dict[str, Node]:
         if self.config.voters_primaries_only:
             return {node.id: node for node in self.voters()}
-        return self.roster.voter_ids()
+        return self.member_index.voter_ids()
 
     def majority(self) -> int:
         """majority() -> votes needed to mark FAIL and to be elected."""
@@ -389,18 +391,18 @@ class ClusterCore:
     # Members and records
 
     def add_node(self, record: NodeRecord) -> Node:
-        self._stirred = True
+        self._is_dirty = True
         node = Node(record, boot=record.boot, joined_at_ms=self.now_ms)
         self.nodes[record.id] = node
-        self.roster.joined(node)
+        self.member_index.on_join(node)
         self.digest ^= node.digest
         self.slot_map.update(node, self.nodes.values())
         return node
 
     def remove_node(self, node: Node) -> None:
-        self._stirred = True
+        self._is_dirty = True
         del self.nodes[node.id]
-        self.roster.left(node)
+        self.member_index.on_leave(node)
         self.failed.pop(node.id, None)
         self.digest ^= node.digest
         self.detector.forget(node)
@@ -416,33 +418,33 @@ class ClusterCore:
             self.current_epoch = record.config_epoch
             self.persist_lazily()
         if record.id == self.myself.id:
-            self._defend(record, failed=failed)
+            self._refute(record, failed=failed)
             return
         node = self.nodes.get(record.id)
         if node is None:
-            if self.membership.is_unwanted(record.id):
+            if self.membership.check_blacklist(record.id):
                 return
             node = self.add_node(record)
             self.persist(durable=False)  # whom this process forgets by dying may not be allowed to speak again
             if len(self.nodes) <= EAGER_ALL_MAX:
                 self.detector.probe(node)
-            self._merged(node, record, node.owned)
+            self._on_record_merged(node, record, node.owned)
         elif record.supersedes(node.record):
             if record.version > node.record.version:
                 self.detector.on_new_version(node)
             changed = self._replace_record(node, record)
-            self._merged(node, record, changed)
+            self._on_record_merged(node, record, changed)
         if failed and record.version == node.record.version:
             self.mark_failed(node, origin=False)
 
-    def _merged(self, node: Node, record: NodeRecord, changed: int) -> None:
+    def _on_record_merged(self, node: Node, record: NodeRecord, changed: int) -> None:
         self.announce(node, origin=False)
         self.persist_lazily()
-        self.roles.slots_changed(changed, node)
-        self.roles.heard_epoch(node)
+        self.roles.on_slots_changed(changed, node)
+        self.roles.check_epoch_collision(node)
         self.roles.follow_primary()
 
-    def _defend(self, record: NodeRecord, *, failed: bool) -> None:
+    def _refute(self, record: NodeRecord, *, failed: bool) -> None:
         """Someone holds another version of this node's own record: only ours is true, so outbid theirs."""
         mine = self.myself.record
         if record.version < mine.version or (record.packed == mine.packed and not failed):
@@ -451,13 +453,13 @@ class ClusterCore:
             self.change_self(version=record.version + 1)
 
     def _replace_record(self, node: Node, record: NodeRecord) -> int:
-        self._stirred = True
+        self._is_dirty = True
         self.digest ^= node.digest
         newer = record.version > node.record.version
         before, node.record = node.record, record
-        self.roster.changed(node, before)
+        self.member_index.on_record_changed(node, before)
         self.digest ^= node.digest
-        self.proofs.heard_of(node)
+        self.replay_protection.on_new_record(node)
         if newer and node.failed:
             self._set_failed(node, failed=False)
             self.log("notice", f"Clear FAIL state for node {node.label}: it is reachable again.")
@@ -472,7 +474,7 @@ class ClusterCore:
         self.persist(durable="config_epoch" in fields or "primary_id" in fields or given_up != 0)
         before = self.myself.record
         changed = self._replace_record(self.myself, replace(before, **fields))
-        self._history.changed(before, self.myself.record)
+        self._history.record_change(before, self.myself.record)
         self.myself.delta = self._history.delta(self.myself.record)
         self.announce(self.myself, origin=True)
         if changed:
@@ -480,29 +482,29 @@ class ClusterCore:
         return changed
 
     def announce(self, node: Node, *, origin: bool) -> None:
-        self.tell(record_rumor(node), bytes.fromhex(node.id), origin=origin)
+        self.broadcast(record_rumor(node), bytes.fromhex(node.id), origin=origin)
 
-    def tell(self, rumor: Rumor, subject: bytes, *, origin: bool) -> None:
+    def broadcast(self, rumor: Rumor, subject: bytes, *, origin: bool) -> None:
         """Pass `rumor` on, which is about the member with that id; `origin`: it is this node's own word."""
-        self._stirred = True
-        self.rumors.tell(rumor, subject, len(self.nodes), origin=origin)
+        self._is_dirty = True
+        self.rumors.enqueue(rumor, subject, len(self.nodes), origin=origin)
 
     def mark_failed(self, node: Node, *, origin: bool) -> None:
         """Mark `node`, in its present version, as FAIL, and pass it on."""
         if node.failed:
             return
         if node is self.myself:
-            self._defend(self.myself.record, failed=True)
+            self._refute(self.myself.record, failed=True)
             return
         self._set_failed(node, failed=True)
         raw = bytes.fromhex(node.id)
-        self.tell((int(RumorKind.FAIL), raw, node.record.version), raw, origin=origin)
+        self.broadcast((int(RumorKind.FAIL), raw, node.record.version), raw, origin=origin)
         self.persist_lazily()
         how = "quorum reached" if origin else "as reported by others"
         self.log("notice", f"Marking node {node.label} as failing ({how}).")
 
     def _set_failed(self, node: Node, *, failed: bool) -> None:
-        self._stirred = True
+        self._is_dirty = True
         self.digest ^= node.digest
         node.failed = failed
         self.digest ^= node.digest

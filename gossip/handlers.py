@@ -27,7 +27,7 @@ def message_handlers(core: ClusterCore) -> dict[int, Callable[[Node, Message], N
         Kind.MF_START: core.election.pause.on_start,
         Kind.MF_OFFSET: core.election.on_manual_offset,
         Kind.MF_CANCEL: core.election.pause.on_cancel,
-        Kind.CHALLENGE: core.proofs.on_challenge,
+        Kind.CHALLENGE: core.replay_protection.on_challenge,
         Kind.PROOF: lambda sender, message: None,
         Kind.UNSHARDED_REQUEST: core.unsharded_databases.on_request,
         Kind.UNSHARDED_ANSWER: core.unsharded_databases.on_answer,

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ..membership.convergence import Agreement
+from ..membership.convergence import ConvergenceCheck
 from ..model.effects import StateChanged
 from ..model.member import BEHIND, LEARNER, NEVER
 
@@ -27,37 +27,37 @@ class Health:
         self._core = core
         self.ok = False
         self.reason = "starting"
-        self.cut_off = False
+        self.is_isolated = False
         """Whether so many voters are out of reach that it is rather this node that is."""
-        self._agreement = None if confirmed else Agreement(core)
+        self._convergence = None if confirmed else ConvergenceCheck(core)
         """What is missing for `confirmed`."""
-        self.led = confirmed
+        self.has_served = confirmed
         """Whether this node has served as a primary since it was started: then no replica has more of its data."""
         self._compare_until_ms = core.now_ms + core.config.rejoin_delay_ms
 
     @property
     def confirmed(self) -> bool:
-        return self._agreement is None
+        return self._convergence is None
 
-    def doubt(self) -> None:
+    def require_confirmation(self) -> None:
         """This node may have missed something (start, pause, isolation): it has to be confirmed again."""
-        self._agreement = Agreement(self._core)
+        self._convergence = ConvergenceCheck(self._core)
 
     def confirm(self) -> None:
         """This node knows to be part of the cluster; if it has been a learner, it votes from now on."""
         core = self._core
-        core.stir()
-        self._agreement = None
-        core.voter.confirmed()
+        core.mark_dirty()
+        self._convergence = None
+        core.voter.on_confirmed()
         if core.myself.is_learner:
             core.change_self(flags=core.myself.record.flags & ~LEARNER)
 
     def deadline_ms(self) -> float:
         core = self._core
         due_ms = core.detector.first_deadline_ms(core.config.quorum_timeout_ms)
-        if not self.led and core.now_ms < self._compare_until_ms:
+        if not self.has_served and core.now_ms < self._compare_until_ms:
             due_ms = min(due_ms, self._compare_until_ms)
-        return due_ms if self._agreement is None else min(due_ms, self._agreement.deadline_ms())
+        return due_ms if self._convergence is None else min(due_ms, self._convergence.deadline_ms())
 
     def update(self) -> None:
         """Form the verdict anew; O(suspects), for it runs after every input."""
@@ -65,7 +65,7 @@ class Health:
         ok = not reason
         self.reason = reason
         core = self._core
-        self.led |= ok and core.myself.is_primary
+        self.has_served |= ok and core.myself.is_primary
         if ok != self.ok:
             self.ok = ok
             core.log("notice" if ok else "warning", f"Cluster state changed: {'ok' if ok else 'fail'}")
@@ -74,16 +74,16 @@ class Health:
     def _failure(self) -> str:
         core = self._core
         voters, learners = self._unreachable()
-        self.cut_off = voters > 0 and len(core.voter_ids()) - voters < core.blocking_quorum(learners)
-        if self.cut_off:
-            self.doubt()
+        self.is_isolated = voters > 0 and len(core.voter_ids()) - voters < core.blocking_quorum(learners)
+        if self.is_isolated:
+            self.require_confirmation()
             return "no quorum"
-        if self._agreement is not None and self._agreement.reached() and core.voter.outbids_heir():
+        if self._convergence is not None and self._convergence.is_reached() and core.voter.override_granted_epoch():
             self.confirm()
         if core.myself.is_primary and not self.confirmed:
             return "not confirmed by a majority yet"
-        if not self.led and core.myself.serves_slots and (lack := self._lack()):
-            return lack
+        if not self.has_served and core.myself.serves_slots and (reason := self._missing_data_reason()):
+            return reason
         if core.config.require_full_coverage:
             if core.slot_map.unassigned:
                 return "slots not covered"
@@ -91,7 +91,7 @@ class Health:
                 return "slots of failed nodes"
         return ""
 
-    def _lack(self) -> str:
+    def _missing_data_reason(self) -> str:
         """What speaks against serving what this process has loaded: a replica with more, or one that hasn't said."""
         core = self._core
         if core.replication.loading():

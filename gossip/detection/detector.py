@@ -5,7 +5,7 @@ reported at once, silence only after the node timeout, and both only while this 
 often one path lies, it is one voter's word. A node that was itself late moves its clocks on and blames nobody.
 
 What Lifeguard (arXiv 1707.00788) adds to SWIM is here so. Local health: a node whose probes fail or that hears that
-it is suspected (`self_doubt`) gives answers more time, and with much of that, or without a majority in reach, reports
+it is suspected (`health_penalty`) gives answers more time, and with much of that, or without a majority in reach, reports
 nobody for silence; what it can measure, by how much it was late itself, it takes off exactly (`shift_clocks`). The
 probe period stays, for its probes are what tells a primary that it has to stop. Suspicion: Lifeguard's timeout shrinks
 with independent confirmations; here a suspicion only makes others look for themselves, and FAIL takes a majority of
@@ -39,15 +39,15 @@ SUSPECT_SHARE_MIN = 0.5
 """In a large cluster each suspect is probed again in this share of the periods. All members do that, and a host
 that was stopped finds their probes in a socket buffer of a few hundred datagrams when it goes on.
 """
-HEARSAY_SHARE = 0.25
+RUMOR_TIMEOUT_SHARE = 0.25
 """Who was told of a suspicion passes it on if the suspect leaves it without answer for this share of the time that
 an answer may take otherwise: others have tried already, and each step of the way to all members costs so long.
 """
-SELF_DOUBT_MAX: Final = 4
+HEALTH_PENALTY_MAX: Final = 4
 """A node whose own probes keep failing waits up to so many times longer, and once, before it asks others about a
 member and then suspects it. Its evidence of silence is counted from the first probe all the same.
 """
-SELF_DOUBT_MUTE: Final = 3
+HEALTH_PENALTY_MUTE: Final = 3
 """Whose probes have failed so often lately, on balance, reports nobody for silence."""
 CATCH_UP_PROBES_MAX = 32
 """Voters that an unconfirmed node probes in each period."""
@@ -80,11 +80,11 @@ class Detector:
         self._escalations: list[tuple[float, int, bool]] = []
         """When, which probe, and whether it has been asked for again."""
         self._round: list[str] = []
-        self._own_turn = False
+        self._is_primarys_turn = False
         self._next_stray_probe_ms = now_ms
         self._relays: dict[str, list[int]] = {}
-        self._hearsay: set[str] = set()
-        self.self_doubt = 0
+        self._rumored: set[str] = set()
+        self.health_penalty = 0
         """Lifeguard's local health: one more for a probe that failed, one less for one that was answered in time."""
         self.unanswered: dict[str, Node] = {}
         self.refused: dict[str, Node] = {}
@@ -129,7 +129,7 @@ class Detector:
         if self.unanswered:
             silent = self.silent_for(self._core.config.node_timeout_ms)
             for node in [*self.refused.values(), *silent] if self.refused else silent:
-                self._weigh(node)
+                self._report_if_due(node)
             if now_ms >= self._silence_due_ms:
                 self._silence_due_ms = self.first_deadline_ms(self._core.config.node_timeout_ms)
 
@@ -161,31 +161,31 @@ class Detector:
             if not self.unanswered:
                 self._silence_due_ms = now_ms + self._core.config.node_timeout_ms
             self.unanswered[node.id] = node
-            self._core.think_by(now_ms + self._core.config.quorum_timeout_ms)
-            self._look_at(now_ms + self.patience_ms(), sequence, again=False)
+            self._core.schedule_update(now_ms + self._core.config.quorum_timeout_ms)
+            self._schedule_escalation(now_ms + self.ack_timeout_ms(), sequence, again=False)
         if node.ping_sent_ms == NEVER:
             node.ping_sent_ms = now_ms
-        told = (self._accusation(node),) if node.suspected else None
-        self._core.send(address, _PING, (sequence, PING_PADDING), told)
+        rumors = (self._suspect_rumor(node),) if node.suspected else None
+        self._core.send(address, _PING, (sequence, PING_PADDING), rumors)
 
-    def _look_at(self, due_ms: float, sequence: int, *, again: bool) -> None:
+    def _schedule_escalation(self, due_ms: float, sequence: int, *, again: bool) -> None:
         """See then whether that probe has been answered."""
         heappush(self._escalations, (due_ms, sequence, again))
-        self._core.tick_by(due_ms)
+        self._core.schedule_tick(due_ms)
 
-    def patience_ms(self) -> float:
-        """patience_ms() -> how long an answer may take before others are asked, and then they."""
-        return self._core.config.probe_timeout_ms * (1 + self.self_doubt)
+    def ack_timeout_ms(self) -> float:
+        """ack_timeout_ms() -> how long an answer may take before others are asked, and then they."""
+        return self._core.config.probe_timeout_ms * (1 + self.health_penalty)
 
-    def doubt_self(self) -> None:
+    def raise_health_penalty(self) -> None:
         """It may be this node that is slow, or that datagrams don't reach."""
-        self.self_doubt = min(SELF_DOUBT_MAX, self.self_doubt + 1)
+        self.health_penalty = min(HEALTH_PENALTY_MAX, self.health_penalty + 1)
 
     def forget(self, node: Node) -> None:
         """Whatever was held against `node` is settled: it answered, was marked FAIL, came back, or is gone."""
         self.unanswered.pop(node.id, None)
         self.refused.pop(node.id, None)
-        self._hearsay.discard(node.id)
+        self._rumored.discard(node.id)
         node.unanswered_since_ms = NEVER
         node.refused_at_ms = NEVER
         node.suspected = False
@@ -210,8 +210,8 @@ class Detector:
         core = self._core
         suspects = self._overdue()
         self._probe_again(suspects)
-        in_doubt = bool(suspects) and len(core.nodes) <= REPORT_ALL_MAX
-        if in_doubt or not core.health.confirmed:
+        has_suspects = bool(suspects) and len(core.nodes) <= REPORT_ALL_MAX
+        if has_suspects or not core.health.confirmed:
             self.probe_voters()
         else:
             regular = self._next_in_round()
@@ -223,7 +223,11 @@ class Detector:
         voter asks learners, too: one that can't be heard may have become a voter.
         """
         core = self._core
-        asked = core.voters() if core.config.voters_primaries_only or core.myself.is_learner else core.roster.members()
+        asked = (
+            core.voters()
+            if core.config.voters_primaries_only or core.myself.is_learner
+            else core.member_index.members()
+        )
         others = [node for node in asked if node.id not in self.unanswered and node is not core.myself]
         for node in sample(core.rng, others, CATCH_UP_PROBES_MAX):
             self.probe(node)
@@ -259,8 +263,8 @@ class Detector:
         """
         core = self._core
         primary = core.my_primary()
-        self._own_turn = not self._own_turn
-        if self._own_turn and primary is not None and not primary.failed:
+        self._is_primarys_turn = not self._is_primarys_turn
+        if self._is_primarys_turn and primary is not None and not primary.failed:
             return primary
         for _ in range(2):
             while self._round:
@@ -281,17 +285,17 @@ class Detector:
             return
         if probe.sent_at_ms < subject.unanswered_since_ms:
             return  # others have answered for it meanwhile, and it has been probed anew
-        if not again and subject.id not in self._hearsay:
-            self.doubt_self()
-            for helper in core.roster.pick(core.rng, INDIRECT_PROBES, self._may_help):
+        if not again and subject.id not in self._rumored:
+            self.raise_health_penalty()
+            for helper in core.member_index.pick(core.rng, INDIRECT_PROBES, self._can_relay):
                 if helper.address is not None:
                     core.send(helper.address, Kind.PING_REQ, (sequence, bytes.fromhex(subject.id)))
             self.probe(subject)
-            self._look_at(core.now_ms + self.patience_ms(), sequence, again=True)
+            self._schedule_escalation(core.now_ms + self.ack_timeout_ms(), sequence, again=True)
         else:
             self._suspect(subject, Evidence.SILENT)
 
-    def _may_help(self, node: Node) -> bool:
+    def _can_relay(self, node: Node) -> bool:
         return node is not self._core.myself and node.id not in self.unanswered and not node.failed
 
     def _suspect(self, subject: Node, evidence: int) -> None:
@@ -300,16 +304,16 @@ class Detector:
         subject.suspected = True
         subject.suspected_at_ms = self._core.now_ms
         self._core.stats.suspicions += 1
-        origin = subject.id not in self._hearsay or len(self._core.nodes) > EAGER_ALL_MAX
-        self._core.tell(self._accusation(subject, evidence), bytes.fromhex(subject.id), origin=origin)
+        origin = subject.id not in self._rumored or len(self._core.nodes) > EAGER_ALL_MAX
+        self._core.broadcast(self._suspect_rumor(subject, evidence), bytes.fromhex(subject.id), origin=origin)
 
     @staticmethod
-    def _accusation(subject: Node, evidence: int = Evidence.SILENT) -> Rumor:
+    def _suspect_rumor(subject: Node, evidence: int = Evidence.SILENT) -> Rumor:
         return int(RumorKind.SUSPECT), bytes.fromhex(subject.id), subject.record.version, int(evidence)
 
     # What peers and the network say
 
-    def awaits(self, node: Node, sequence: int) -> bool:
+    def is_awaiting(self, node: Node, sequence: int) -> bool:
         """awaits(node, sequence) -> whether a probe of that number to `node` has not been answered yet."""
         probe = self._pending.get(sequence)
         return probe is not None and probe.subject is node
@@ -326,17 +330,17 @@ class Detector:
         del self._pending[sequence]
         now_ms = self._core.now_ms
         trip_ms = now_ms - probe.sent_at_ms
-        self._core.stats.answered(sender, trip_ms)
+        self._core.stats.record_round_trip(sender, trip_ms)
         sender.contact_at_ms = now_ms
         sender.answered = sequence
         if message.digest == self._core.digest:
             sender.agreed = sequence
         sender.ping_sent_ms = NEVER
-        doubted = sender.suspected or sender.failed or sender.refused_at_ms != NEVER
+        was_suspected = sender.suspected or sender.failed or sender.refused_at_ms != NEVER
         late = trip_ms >= self._core.config.probe_timeout_ms
-        if self.self_doubt and not late:
-            self.self_doubt -= 1
-        as_usual = not (doubted or late or probe.relay is not None or sender.reported_at_ms != NEVER)
+        if self.health_penalty and not late:
+            self.health_penalty -= 1
+        is_routine = not (was_suspected or late or probe.relay is not None or sender.reported_at_ms != NEVER)
         self._answered(sender)
         if probe.relay is not None:
             requester, relayed = probe.relay
@@ -345,7 +349,7 @@ class Detector:
             raw = bytes.fromhex(sender.id)
             fail = (int(RumorKind.FAIL), raw, sender.record.version)
             self._core.send_to(sender, Kind.GOSSIP, (), (fail,))
-        return as_usual
+        return is_routine
 
     def on_ping_req(self, sender: Node, message: Message) -> None:
         sequence, raw = message.body
@@ -382,25 +386,25 @@ class Detector:
         Only who finds the same passes it on, so a wrong suspicion dies with the few who were told first. Silence
         is old news by the time it is told; a refusal is not.
         """
-        if subject.failed or subject.id in self._hearsay:
+        if subject.failed or subject.id in self._rumored:
             return
         if subject.unanswered_since_ms == NEVER and subject.contact_at_ms != NEVER:
             config = self._core.config
             fresh_ms = config.probe_period_ms if evidence == Evidence.SILENT else config.probe_timeout_ms / 4
             if self._core.now_ms - subject.contact_at_ms < fresh_ms:
                 return
-        self._hearsay.add(subject.id)
+        self._rumored.add(subject.id)
         self.probe(subject)
-        due_ms = self._core.now_ms + self._core.config.probe_timeout_ms * HEARSAY_SHARE
-        self._look_at(due_ms, self.last_probe, again=False)
+        due_ms = self._core.now_ms + self._core.config.probe_timeout_ms * RUMOR_TIMEOUT_SHARE
+        self._schedule_escalation(due_ms, self.last_probe, again=False)
 
-    def on_accusation(self) -> None:
+    def on_self_suspected(self) -> None:
         """Somebody suspects this node, by its present version: in a large cluster a new one says that it lives.
 
         Its answers take long to reach all who ask then; in a small one each suspect is asked by all, all the time.
         """
-        self._core.stir()
-        self.doubt_self()
+        self._core.mark_dirty()
+        self.raise_health_penalty()
         if len(self._core.nodes) > REPORT_ALL_MAX:
             self._core.change_self()
 
@@ -415,14 +419,14 @@ class Detector:
         That means death for a member this node has heard since it started; one that it has not
         may simply not have been started yet, and only its silence counts.
         """
-        subject = self._core.roster.at(address)
+        subject = self._core.member_index.at(address)
         if subject is None or subject is self._core.myself or subject.failed or subject.heard_at_ms == NEVER:
             return
         if subject.unanswered_since_ms == NEVER:
             self.probe(subject)
             return
-        is_news = subject.refused_at_ms == NEVER
-        if is_news and self._core.myself.serves_slots and len(self._core.nodes) <= REPORT_ALL_MAX:
+        is_first_refusal = subject.refused_at_ms == NEVER
+        if is_first_refusal and self._core.myself.serves_slots and len(self._core.nodes) <= REPORT_ALL_MAX:
             self.probe_voters()  # If they refuse too, this primary is behind a firewall and must stop at once.
         subject.refused_at_ms = self._core.now_ms
         self.refused[subject.id] = subject
@@ -431,7 +435,7 @@ class Detector:
             if probe is not None and probe.relay is not None:
                 self._relay(probe.relay[0], probe.relay[1], subject, answered=False)
         self._suspect(subject, Evidence.REFUSED)
-        self._weigh(subject)
+        self._report_if_due(subject)
 
     def on_report(self, sender: Node, message: Message) -> None:
         raw, version, evidence = message.body
@@ -447,7 +451,7 @@ class Detector:
         if sender.id not in subject.reports:
             self._core.log("verbose", f"Node {sender.label} reported node {subject.label} as not reachable.")
         subject.reports[sender.id] = (self._core.now_ms, version)
-        self._judge(subject)
+        self._fail_on_majority(subject)
 
     # Judgement
 
@@ -470,20 +474,20 @@ class Detector:
             for reporter, (at_ms, version) in subject.reports.items()
         )
 
-    def _weigh(self, subject: Node) -> None:
+    def _report_if_due(self, subject: Node) -> None:
         """Report `subject` if there is evidence and the last report has worn off; count what is there."""
         evidence = self.evidence(subject)
-        if evidence is Evidence.CLEAR or subject.failed or self._core.health.cut_off:
+        if evidence is Evidence.CLEAR or subject.failed or self._core.health.is_isolated:
             return
-        if evidence is Evidence.SILENT and self.self_doubt >= SELF_DOUBT_MUTE:
+        if evidence is Evidence.SILENT and self.health_penalty >= HEALTH_PENALTY_MUTE:
             return
         now_ms = self._core.now_ms
         if now_ms - subject.reported_at_ms >= REPORT_REPEAT_MS:
             subject.reported_at_ms = now_ms
             self._report(subject, evidence)
-            self._judge(subject)
+            self._fail_on_majority(subject)
 
-    def _judge(self, subject: Node) -> None:
+    def _fail_on_majority(self, subject: Node) -> None:
         if subject.failed:
             return
         core = self._core

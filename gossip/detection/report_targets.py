@@ -21,10 +21,10 @@ def collectors(core: ClusterCore, subject: Node) -> list[Node]:
     """collectors(core, subject) -> the members to which this one reports that `subject` fails, or is back."""
     myself = core.myself
     if len(core.nodes) - 2 <= REPORT_ALL_MAX:
-        return [node for node in core.roster.members() if node is not myself and node is not subject]
-    found = [node for node in core.roster.replicas_of(subject.id) if node is not myself]
+        return [node for node in core.member_index.members() if node is not myself and node is not subject]
+    found = [node for node in core.member_index.replicas_of(subject.id) if node is not myself]
     wanted = len(found) + COLLECTORS
-    for node in core.roster.successors(subject.id):
+    for node in core.member_index.successors(subject.id):
         if not (node.failed or node.suspected or node is myself or node.primary_id == subject.id):
             found.append(node)
             if len(found) == wanted:

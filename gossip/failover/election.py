@@ -15,7 +15,7 @@ from ..model.member import NEVER, Node
 from ..model.messages import Kind, Message, Rumor, RumorKind
 from ..model.stats import Failover
 from .manual import MANUAL_TIMEOUT_MS, FailoverPause
-from .voting import EPOCH_STEP, request_timeout_ms, slot_news, slots_digest, valid_votes, votes_left
+from .voting import EPOCH_STEP, request_timeout_ms, slot_rumors, slots_digest, valid_votes, votes_left
 
 if TYPE_CHECKING:
     from ..core import ClusterCore
@@ -29,7 +29,7 @@ RANK_DELAY_MS = 100
 JITTER_MS = 30
 RETRY_BASE_MS = 40
 RETRY_MAX_MS = 2000
-STORM_MS = 10_000
+FAILURE_BURST_MS = 10_000
 """Failures that follow each other within this time are taken to be one event."""
 
 
@@ -44,7 +44,7 @@ class _Candidacy:
     floor: int = 0
     granted: dict[str, None] = field(default_factory=dict)
     refused: dict[str, None] = field(default_factory=dict)
-    told: dict[str, None] = field(default_factory=dict)
+    updated: dict[str, None] = field(default_factory=dict)
     repeat_ms: float = REQUEST_REPEAT_MS
     repeat_at_ms: float = 0.0
     give_up_at_ms: float = 0.0
@@ -77,18 +77,18 @@ class Election:
         self._not_before_ms = 0.0
         self._manual: _Manual | None = None
         self._epoch_floor = 0
-        self._calm_epoch = 0
+        self._pre_failure_epoch = 0
         self._last_failure_ms = float("-inf")
 
     @property
-    def busy(self) -> bool:
+    def is_busy(self) -> bool:
         """Whether an election or a manual failover of this node is under way."""
         return self._candidacy is not None or self._manual is not None
 
-    def idle(self) -> bool:
+    def is_idle(self) -> bool:
         """idle() -> whether no datagram or moment decides anything here before the situation changes."""
-        nothing = not self.pause.active and self._manual is None and self._candidacy is None
-        return nothing and not self._wants_election()
+        is_inactive = not self.pause.is_active and self._manual is None and self._candidacy is None
+        return is_inactive and not self._wants_election()
 
     def deadline_ms(self) -> float:
         due = [self.pause.deadline_ms()]
@@ -119,7 +119,7 @@ class Election:
                 self._schedule()
         elif not candidacy.epoch:
             self._update_rank(candidacy)
-            if now_ms >= candidacy.start_at_ms or self._knows_it_is_best():
+            if now_ms >= candidacy.start_at_ms or self._is_known_best():
                 self._request(candidacy)
         elif now_ms >= candidacy.give_up_at_ms:
             self._retry_later("expired")
@@ -140,16 +140,16 @@ class Election:
         manual = self._manual
         if manual is not None and (manual.ready or (manual.target_offset is not None and core.replication.in_sync())):
             return True  # the votes are asked for while the last writes arrive: clients are waiting
-        return self._replaces(primary)
+        return self._can_replace(primary)
 
-    def _replaces(self, primary: Node) -> bool:
+    def _can_replace(self, primary: Node) -> bool:
         """Whether `primary` has failed and this replica may stand in for it."""
         core = self._core
         if not primary.replaceable or not core.myself.record.priority or core.config.replica_no_failover:
             return False
-        if core.handover.may_hide_claim(primary):
+        if core.handoff.may_have_unseen_claim(primary):
             return False
-        return primary.is_behind or (self._data_is_fresh() and not primary.has_saved_beyond(core.roles.offset()))
+        return primary.is_behind or (self._is_data_fresh() and not primary.has_saved_beyond(core.roles.offset()))
 
     def _fenced_at_ms(self) -> float:
         """Return when the failed primary is sure to have stopped acknowledging writes.
@@ -165,7 +165,7 @@ class Election:
             return core.roles.synced_at_ms + core.config.node_timeout_ms
         return min(primary.contact_at_ms, primary.failed_at_ms) + core.config.node_timeout_ms
 
-    def _data_is_fresh(self) -> bool:
+    def _is_data_fresh(self) -> bool:
         config = self._core.config
         if not config.replica_validity_factor:
             return True
@@ -187,13 +187,13 @@ class Election:
         mine = (-core.roles.offset(), core.myself.record.priority, core.myself.id)
         return sum((-node.offset, node.record.priority, node.id) < mine for node in self._siblings())
 
-    def _knows_it_is_best(self) -> bool:
+    def _is_known_best(self) -> bool:
         """Whether every sibling has told its offset since the primary failed, and none has more."""
         primary = self._core.my_primary()
         if primary is None or primary.failed_at_ms == NEVER:
             return False
-        told = all(node.offset_at_ms >= primary.failed_at_ms for node in self._siblings())
-        return told and self._rank() == 0
+        updated = all(node.offset_at_ms >= primary.failed_at_ms for node in self._siblings())
+        return updated and self._rank() == 0
 
     def _schedule(self) -> None:
         core = self._core
@@ -205,7 +205,7 @@ class Election:
             raw = bytes.fromhex(primary.id)
             for sibling in self._siblings() if primary.failed else ():
                 core.send_to(sibling, Kind.GOSSIP, (), ((int(RumorKind.FAIL), raw, primary.record.version),))
-            if not self._knows_it_is_best():
+            if not self._is_known_best():
                 jitter_ms = core.rng.random() * JITTER_MS
                 candidacy.start_at_ms = now_ms + RANK_WAIT_MS + jitter_ms
                 self._update_rank(candidacy)
@@ -221,8 +221,8 @@ class Election:
 
     def on_failure(self) -> None:
         """A member was marked FAIL: the epoch that was current when a series of failures began is kept."""
-        if self._core.now_ms - self._last_failure_ms > STORM_MS:
-            self._calm_epoch = self._core.current_epoch
+        if self._core.now_ms - self._last_failure_ms > FAILURE_BURST_MS:
+            self._pre_failure_epoch = self._core.current_epoch
         self._last_failure_ms = self._core.now_ms
 
     def _next_epoch(self, primary: Node) -> int:
@@ -240,9 +240,9 @@ class Election:
         first = primary.owned & -primary.owned
         place = sum(node.owned & -node.owned < first for node in owners)
         used = {node.config_epoch for node in owners}
-        floor = max(floor, self._calm_epoch) + EPOCH_STEP - 1
+        floor = max(floor, self._pre_failure_epoch) + EPOCH_STEP - 1
         epoch = floor + 1 + (place - floor - 1) % len(owners)
-        while epoch in used or not core.voter.open_epoch(epoch):
+        while epoch in used or not core.voter.is_epoch_open(epoch):
             epoch += len(owners)
         return epoch
 
@@ -255,10 +255,10 @@ class Election:
         core.current_epoch = max(core.current_epoch, epoch)
         candidacy.repeat_at_ms = core.now_ms + candidacy.repeat_ms
         candidacy.give_up_at_ms = core.now_ms + request_timeout_ms(core)
-        core.stats.election_began(epoch, core.now_ms)
+        core.stats.record_election_start(epoch, core.now_ms)
         core.log("notice", f"Starting a failover election for epoch {epoch}.")
-        if core.voter.ready():
-            core.voter.choose(epoch, core.myself.id, primary)
+        if core.voter.can_vote():
+            core.voter.vote_for_replica(epoch, core.myself.id, primary)
             candidacy.granted[core.myself.id] = None
         core.persist()
         self._ask_voters(candidacy)
@@ -272,14 +272,14 @@ class Election:
             if voter.id not in candidacy.granted and voter.id not in candidacy.refused:
                 self._ask(voter, candidacy)
 
-    def _ask(self, voter: Node, candidacy: _Candidacy, news: tuple[Rumor, ...] = ()) -> None:
+    def _ask(self, voter: Node, candidacy: _Candidacy, rumors: tuple[Rumor, ...] = ()) -> None:
         core = self._core
         primary = core.my_primary()
         assert primary is not None
         raw = bytes.fromhex(primary.id)
         body = (candidacy.epoch, raw, primary.config_epoch, candidacy.claim, self._manual is not None)
         fail = ((int(RumorKind.FAIL), raw, primary.record.version),) if primary.failed else ()
-        core.send_to(voter, Kind.AUTH_REQUEST, body, news + fail)
+        core.send_to(voter, Kind.AUTH_REQUEST, body, rumors + fail)
 
     def on_ack(self, sender: Node, message: Message) -> None:
         candidacy = self._candidacy
@@ -303,9 +303,9 @@ class Election:
         if slots_differ and primary is not None:
             if slots_digest(primary.owned) != candidacy.claim:
                 self._retry_later("refused")
-            elif sender.id not in candidacy.told:
-                candidacy.told[sender.id] = None
-                self._ask(sender, candidacy, slot_news(self._core, primary))
+            elif sender.id not in candidacy.updated:
+                candidacy.updated[sender.id] = None
+                self._ask(sender, candidacy, slot_rumors(self._core, primary))
             return
         candidacy.refused[sender.id] = None
         if votes_left(self._core, candidacy.refused) < self._core.majority():
@@ -332,13 +332,13 @@ class Election:
         assert primary is not None
         if manual is not None and core.now_ms >= manual.deadline_ms:
             return
-        if manual is not None and not manual.ready and not self._replaces(primary):
+        if manual is not None and not manual.ready and not self._can_replace(primary):
             return
         if primary.config_epoch >= epoch or slots_digest(primary.owned) != candidacy.claim:
             self._retry_later("abandoned")  # the votes are for other slots than those that are known now
             return
         core.log("notice", "Failover election won: I'm the new master.")
-        core.stats.election_ended("won", votes, core.now_ms)
+        core.stats.record_election_end("won", votes, core.now_ms)
         core.roles.promote(epoch, votes)
 
     # Manual failover
@@ -371,7 +371,7 @@ class Election:
         primary = core.my_primary()
         if primary is None or primary.id != primary_id or primary.config_epoch != config_epoch:
             return
-        if not self.busy and core.replication.in_sync():
+        if not self.is_busy and core.replication.in_sync():
             core.log("notice", "Manual failover requested over the cluster bus.")
             self.start_manual(force=False)
 
@@ -388,7 +388,7 @@ class Election:
             primary.boot != manual.boot or primary.config_epoch > manual.config_epoch
         ):
             core.log("notice", "The master may take writes again; asking it anew to hold them back.")
-            self._ask_anew(manual)
+            self._restart_manual(manual)
         elif manual.ready:
             return
         elif manual.target_offset is not None:
@@ -400,15 +400,15 @@ class Election:
             manual.repeat_at_ms = core.now_ms + MANUAL_REPEAT_MS
             core.send_to(primary, Kind.MF_START, (manual.nonce,))
 
-    def _ask_anew(self, manual: _Manual) -> None:
+    def _restart_manual(self, manual: _Manual) -> None:
         manual.ready, manual.target_offset = False, None
         manual.repeat_at_ms = self._core.now_ms
         self._abandon()
 
-    def link_lost(self) -> None:
+    def on_link_lost(self) -> None:
         """The primary's process may be gone, and the next one, which the data may come from, takes writes."""
         if self._manual is not None and self._manual.target_offset is not None:
-            self._ask_anew(self._manual)
+            self._restart_manual(self._manual)
 
     def on_manual_offset(self, sender: Node, message: Message) -> None:
         nonce, offset, config_epoch = message.body
@@ -422,10 +422,10 @@ class Election:
 
     def _abandon(self, outcome: str = "abandoned") -> None:
         if self._candidacy is not None:
-            self._core.stats.election_ended(outcome, len(self._candidacy.granted), self._core.now_ms)
+            self._core.stats.record_election_end(outcome, len(self._candidacy.granted), self._core.now_ms)
         self._candidacy = None
 
-    def time_line(self, primary: Node, epoch: int, votes: int | None) -> Failover:
+    def build_timeline(self, primary: Node, epoch: int, votes: int | None) -> Failover:
         """time_line(primary, epoch, votes) -> how it came to the promotion that happens now."""
         core, manual = self._core, self._manual
         stages: dict[str, float] = {}

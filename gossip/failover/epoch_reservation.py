@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from ..model.effects import EpochReserved
 from ..model.member import Node
 from ..model.messages import Kind, Message
-from .voting import request_timeout_ms, slot_news, slots_digest, valid_votes, votes_left
+from .voting import request_timeout_ms, slot_rumors, slots_digest, valid_votes, votes_left
 
 if TYPE_CHECKING:
     from ..core import ClusterCore
@@ -35,7 +35,7 @@ class _Ballot:
     refused: dict[str, None] = field(default_factory=dict)
 
 
-class Reservation:
+class EpochReservation:
     """The part of a ClusterCore that asks for epochs. Nothing happens but while somebody waits for one."""
 
     def __init__(self, core: ClusterCore) -> None:
@@ -46,8 +46,8 @@ class Reservation:
         self._attempts = 0
         self._not_before_ms = 0.0
 
-    def epoch_for(self, node: Node) -> int:
-        """epoch_for(node) -> an epoch for this primary, or for one that is to claim slots of it; 0 while there is none.
+    def request_epoch(self, node: Node) -> int:
+        """request_epoch(node) -> an epoch for this primary, or for one that is to claim slots of it; 0 while there is none.
 
         Ask again until there is one, each 200 ms or sooner, and when `EpochReserved` says so; it is given once. Whoever
         votes for it knows of nobody else that claims slots of this node.
@@ -79,9 +79,9 @@ class Reservation:
         )
         core.current_epoch = max(core.roles.max_epoch(), core.voter.floor, self._floor) + max(1, rivals)
         ballot = _Ballot(core.current_epoch, now_ms + request_timeout_ms(core), now_ms)
-        if core.voter.ready() and core.voter.reserve(ballot.epoch, core.myself, node):
+        if core.voter.can_vote() and core.voter.reserve(ballot.epoch, core.myself, node):
             ballot.granted[core.myself.id] = None
-        core.handover.record_offer(core.myself, node, ballot.epoch)
+        core.handoff.record_offer(core.myself, node, ballot.epoch)
         core.persist()
         self._ballots[node.id] = ballot
         self._ask(node, ballot)
@@ -91,10 +91,10 @@ class Reservation:
         core = self._core
         ballot.repeat_at_ms = core.now_ms + REPEAT_MS
         body = (ballot.epoch, bytes.fromhex(node.id), slots_digest(core.myself.owned))
-        news = slot_news(core, core.myself)
+        rumors = slot_rumors(core, core.myself)
         for voter in core.voters():
             if voter is not core.myself and voter.id not in ballot.granted and voter.id not in ballot.refused:
-                core.send_to(voter, Kind.EPOCH_REQUEST, body, news)
+                core.send_to(voter, Kind.EPOCH_REQUEST, body, rumors)
 
     def _ballot(self, epoch: int) -> _Ballot | None:
         return next((ballot for ballot in self._ballots.values() if ballot.epoch == epoch), None)

@@ -50,7 +50,7 @@ class _CatchUp:
     replica_id: str
     nonce: int
     until_ms: float
-    turn_ends_ms: float
+    phase_ends_ms: float
     interrupted: bool = False
 
 
@@ -63,7 +63,7 @@ class FailoverPause:
         self._catch_up: _CatchUp | None = None
 
     @property
-    def active(self) -> bool:
+    def is_active(self) -> bool:
         """Whether writes are held back for a replica."""
         return self._paused is not None
 
@@ -74,34 +74,34 @@ class FailoverPause:
         core = self._core
         if self._paused is not None and core.now_ms >= self._paused.until_ms:
             self.end()
-            if core.voter.ceded_epoch > core.myself.config_epoch:
-                core.health.doubt()  # the replica may have won, and not have been heard since
+            if core.voter.granted_epoch > core.myself.config_epoch:
+                core.health.require_confirmation()  # the replica may have won, and not have been heard since
 
     def on_start(self, sender: Node, message: Message) -> None:
         core = self._core
         if not core.myself.is_primary or sender.primary_id != core.myself.id:
             return
-        if core.handover.under_way():
+        if core.handoff.is_in_progress():
             return  # the replica's epoch would decide whose the slots are; it asks again
-        if self._serves_another(sender):
+        if self._is_serving_other(sender):
             return  # its pause must last until it has taken over or given up; this one asks again
         nonce = message.body[0]
         if self._paused is None or self._paused.nonce != nonce:
             lag_bytes = core.roles.offset() - message.offset
-            if self._paused is None and self._lets_catch_up(sender.id, nonce, lag_bytes):
+            if self._paused is None and self._continue_catch_up(sender.id, nonce, lag_bytes):
                 return  # it asks again
             self._paused = _Paused(sender.id, nonce, core.now_ms + MANUAL_PAUSE_MS)
             core.log("notice", f"Manual failover requested by replica {sender.label}.")
             core.emit(PauseWrites(self._paused.until_ms))
         core.send_to(sender, Kind.MF_OFFSET, (nonce, core.roles.offset(), core.myself.config_epoch))
 
-    def _serves_another(self, replica: Node) -> bool:
+    def _is_serving_other(self, replica: Node) -> bool:
         if self._paused is not None:
             return self._paused.replica_id != replica.id
         catch_up = self._catch_up
         return catch_up is not None and catch_up.replica_id != replica.id and self._core.now_ms < catch_up.until_ms
 
-    def _lets_catch_up(self, replica_id: str, nonce: int, lag_bytes: int) -> bool:
+    def _continue_catch_up(self, replica_id: str, nonce: int, lag_bytes: int) -> bool:
         """Whether the replica is to come closer first. Writes are interrupted for it, which promises nothing."""
         now_ms = self._core.now_ms
         if self._catch_up is None or self._catch_up.nonce != nonce:
@@ -109,18 +109,18 @@ class FailoverPause:
         catch_up = self._catch_up
         if lag_bytes <= CATCH_UP_LAG_BYTES or now_ms >= catch_up.until_ms:
             return False
-        if now_ms >= catch_up.turn_ends_ms:
+        if now_ms >= catch_up.phase_ends_ms:
             catch_up.interrupted = not catch_up.interrupted
-            turn_ms = INTERRUPTION_MS if catch_up.interrupted else BETWEEN_INTERRUPTIONS_MS
-            catch_up.turn_ends_ms = now_ms + turn_ms  # not sooner: a starved node ends an interruption late
+            phase_ms = INTERRUPTION_MS if catch_up.interrupted else BETWEEN_INTERRUPTIONS_MS
+            catch_up.phase_ends_ms = now_ms + phase_ms  # not sooner: a starved node ends an interruption late
             if catch_up.interrupted:
-                self._core.emit(PauseWrites(catch_up.turn_ends_ms))
+                self._core.emit(PauseWrites(catch_up.phase_ends_ms))
         return True
 
     def on_cancel(self, sender: Node, message: Message) -> None:
         paused = self._paused
         if paused is not None and (paused.replica_id, paused.nonce) == (sender.id, message.body[0]):
-            self._core.voter.ceded_epoch = 0
+            self._core.voter.granted_epoch = 0
             self.end()
         if self._catch_up is not None and self._catch_up.nonce == message.body[0]:
             self._catch_up = None

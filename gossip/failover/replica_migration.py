@@ -35,7 +35,7 @@ class ReplicaMigration:
             return
         period_ms = max(CHECK_PERIOD_MS, CHECK_PERIOD_PER_MEMBER_MS * len(core.nodes))
         self._next_check_at_ms = core.now_ms + period_ms
-        if not core.config.allow_replica_migration or not core.health.ok or core.election.busy:
+        if not core.config.allow_replica_migration or not core.health.ok or core.election.is_busy:
             return
         orphans = self._orphans()
         self._orphaned_since_ms = {node.id: self._orphaned_since_ms.get(node.id, core.now_ms) for node in orphans}
@@ -47,26 +47,26 @@ class ReplicaMigration:
                     core.roles.set_primary(node)
                 return
 
-    def _works(self, replica: Node) -> bool:
+    def _is_working(self, replica: Node) -> bool:
         """Whether it neither failed nor is about to."""
         return not replica.failed and not self._core.detector.evidence(replica)
 
     def _has_working_replica(self, primary: Node) -> bool:
-        return any(self._works(replica) for replica in self._core.roster.replicas_of(primary.id))
+        return any(self._is_working(replica) for replica in self._core.member_index.replicas_of(primary.id))
 
     def _orphans(self) -> list[Node]:
         """Primaries that serve, are meant to have replicas (others are or were in their shard), and have none."""
         core, detector = self._core, self._core.detector
         suspects = [*core.failed.values(), *detector.refused.values()]
         suspects += detector.silent_for(core.config.node_timeout_ms)
-        bereft = {core.nodes.get(node.primary_id) for node in suspects}.union(core.roster.without_replicas())
+        candidates = {core.nodes.get(node.primary_id) for node in suspects}.union(core.member_index.without_replicas())
         orphans = [
             node
-            for node in bereft
+            for node in candidates
             if node is not None
             and node.serves_slots
             and not node.failed
-            and core.roster.shard_size(node.record.shard_id) > 1
+            and core.member_index.shard_size(node.record.shard_id) > 1
             and not self._has_working_replica(node)
         ]
         return sorted(orphans, key=lambda node: node.id)
@@ -75,7 +75,7 @@ class ReplicaMigration:
         core = self._core
         working: dict[str, list[str]] = {}
         for node in core.nodes.values():
-            if node.primary_id and self._works(node):
+            if node.primary_id and self._is_working(node):
                 working.setdefault(node.primary_id, []).append(node.id)
         mine = working.get(core.myself.primary_id, [])
         most = max(map(len, working.values()), default=0)

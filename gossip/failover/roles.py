@@ -34,28 +34,28 @@ class Roles:
         """Whose data this replica holds, all of them up to some moment: the primary's id, and its configEpoch then."""
         self.synced_at_ms = NEVER
         """When this process's replication link last came up. Before that, data loaded from disk is of unknown age."""
-        self._told_epoch = 0
+        self._stream_epoch = 0
         """The configEpoch that this replica's primary last told of in the replication stream."""
 
-    def slots_changed(self, changed: int, claimant: Node | None) -> None:
+    def on_slots_changed(self, changed: int, claimant: Node | None) -> None:
         """`claimant`'s record is new and `changed` slots have other owners than before."""
         core = self._core
-        core.handover.settle()
+        core.handoff.settle()
         if changed:
             core.emit(SlotMapChanged())
             self._follow_moved_slots()
         mine, owned = core.myself.record.slots, core.myself.owned
-        lost = 0 if mine == owned else mine & ~owned & ~self._ceded()
+        lost = 0 if mine == owned else mine & ~owned & ~self._reassigned_slots()
         if lost:
-            self._lose(lost, claimant)
+            self._give_up_slots(lost, claimant)
 
-    def _lose(self, lost: int, claimant: Node | None) -> None:
+    def _give_up_slots(self, lost: int, claimant: Node | None) -> None:
         core = self._core
         core.change_self(slots=core.myself.record.slots & ~lost)
         if core.myself.record.slots or not self._follow_claimant(core.myself, claimant):
             core.emit(SlotsLost(lost))
 
-    def _ceded(self) -> int:
+    def _reassigned_slots(self) -> int:
         """Slots an operator gave away here whose new owner has not claimed them yet: no longer served, not
         lost.
         """
@@ -67,29 +67,29 @@ class Roles:
             if node is not None and not node.record.slots >> slot & 1
         )
 
-    def _follow_claimant(self, heir_of: Node, claimant: Node | None) -> bool:
-        """Become a replica of `claimant`, who took the last slots of `heir_of`, where the rules want it.
+    def _follow_claimant(self, old_primary: Node, claimant: Node | None) -> bool:
+        """Become a replica of `claimant`, who took the last slots of `old_primary`, where the rules want it.
 
         The shard's own primary goes first: another shard may have taken slots of it too, by a reshard, and
         its claim may have been the last to arrive.
         """
         core = self._core
-        claimant = self._successor(heir_of) or claimant
+        claimant = self._successor(old_primary) or claimant
         if claimant is None or claimant is core.myself or not claimant.is_primary or not claimant.owned:
             return False
-        if not core.config.allow_replica_migration and claimant.record.shard_id != heir_of.record.shard_id:
+        if not core.config.allow_replica_migration and claimant.record.shard_id != old_primary.record.shard_id:
             return False
         core.log("notice", f"Configuration change detected. Reconfiguring myself as a replica of {claimant.label}")
         self.set_primary(claimant)
         return True
 
-    def _successor(self, heir_of: Node) -> Node | None:
-        """The primary, other than `heir_of` itself, that serves slots in its shard."""
+    def _successor(self, old_primary: Node) -> Node | None:
+        """The primary, other than `old_primary` itself, that serves slots in its shard."""
         others = (
             node
             for node in self._core.nodes.values()
-            if node is not heir_of and node.serves_slots
-            if node.record.shard_id == heir_of.record.shard_id
+            if node is not old_primary and node.serves_slots
+            if node.record.shard_id == old_primary.record.shard_id
         )
         return max(others, key=lambda node: node.config_epoch, default=None)
 
@@ -102,8 +102,8 @@ class Roles:
                 if successor is not None and successor.is_primary and successor is not core.myself:
                     moves[slot] = successor
 
-    def heard_epoch(self, node: Node) -> None:
-        """heard_epoch(node): its record is new."""
+    def check_epoch_collision(self, node: Node) -> None:
+        """check_epoch_collision(node): its record is new."""
         mine = self._core.myself
         if node.config_epoch == mine.config_epoch and node.is_primary and mine.is_primary:
             self._may_collide = True
@@ -124,11 +124,11 @@ class Roles:
         if core.slot_map.hints:
             changed = core.slot_map.expire_hints(core.now_ms, core.nodes.values())
             if changed:
-                self.slots_changed(changed, None)
-        core.handover.settle()
-        if self._may_collide and not core.handover.under_way():  # a new epoch decides whose slots are
+                self.on_slots_changed(changed, None)
+        core.handoff.settle()
+        if self._may_collide and not core.handoff.is_in_progress():  # a new epoch decides whose slots are
             self._may_collide = self._collides() and not self.renew_epoch()
-        if core.handover.blocks_failover() and not core.handover.under_way():
+        if core.handoff.blocks_failover() and not core.handoff.is_in_progress():
             self.renew_epoch()
 
     def max_epoch(self) -> int:
@@ -149,7 +149,7 @@ class Roles:
 
         What others have claimed unheard is outbid.
         """
-        epoch = self._core.reservation.epoch_for(self._core.myself)
+        epoch = self._core.reservation.request_epoch(self._core.myself)
         if epoch:
             self.raise_epoch(epoch)
         return epoch != 0
@@ -162,8 +162,8 @@ class Roles:
         core = self._core
         core.current_epoch = max(core.current_epoch, epoch)
         core.emit(EpochTaken(epoch))
-        core.change_self(config_epoch=epoch, slots=core.myself.record.slots & ~self._ceded() | claimed)
-        core.handover.settle()
+        core.change_self(config_epoch=epoch, slots=core.myself.record.slots & ~self._reassigned_slots() | claimed)
+        core.handoff.settle()
 
     def set_primary(self, primary: Node) -> None:
         """Turn into a replica of `primary`; whatever this node claimed is given up."""
@@ -173,7 +173,7 @@ class Roles:
             core.slot_map.migrating.clear()
             core.slot_map.importing.clear()
         core.election.reset()
-        self._last_owned = self._told_epoch = 0
+        self._last_owned = self._stream_epoch = 0
         flags = core.myself.record.flags & ~(BEHIND | SHARD_NUMBER_MASK) | primary.record.flags & SHARD_NUMBER_MASK
         core.change_self(primary_id=primary.id, shard_id=primary.record.shard_id, slots=0, config_epoch=0, flags=flags)
         self.follow_primary()
@@ -185,11 +185,11 @@ class Roles:
         assert primary is not None and epoch > primary.config_epoch
         assert votes is None or votes >= core.majority(), "promotion without a majority"
         core.current_epoch = max(core.current_epoch, epoch)
-        core.stats.last_failover = core.election.time_line(primary, epoch, votes)
+        core.stats.last_failover = core.election.build_timeline(primary, epoch, votes)
         core.election.reset()
         self.become_primary(primary.id)
         core.change_self(primary_id="", slots=primary.owned, config_epoch=epoch)
-        core.handover.await_cession(core.myself.owned, succeeded=primary)
+        core.handoff.await_release(core.myself.owned, succeeded=primary)
         if len(core.nodes) > EAGER_ALL_MAX:
             # In a large cluster the word gets around; but clients that were held back wait for this node.
             core.send_to(primary, Kind.GOSSIP, (), (record_rumor(core.myself),))
@@ -215,37 +215,39 @@ class Roles:
             slots=record.slots,
             config_epoch=record.config_epoch,
         )
-        core.handover.await_cession(core.myself.owned)
+        core.handoff.await_release(core.myself.owned)
         return True
 
     def become_primary(self, replaces: str) -> None:
         """Tell the data plane to stop replicating; the record is the caller's to change."""
-        self._core.health.led = True
+        self._core.health.has_served = True
         self._replicating = None
         self._history = None
         self._core.emit(BecomePrimary(replaces))
 
-    def synced(self) -> None:
+    def on_synced(self) -> None:
         """The data plane holds what the present primary has, and is being fed the rest."""
         primary = self._core.my_primary()
         if primary is not None:
             self._history = (primary.id, primary.config_epoch)
             self.synced_at_ms = self._core.now_ms
 
-    def tell_synced(self) -> None:
-        """tell_synced(): the others hear now how far this replica is: they send clients to it from then on."""
+    def announce_offset(self) -> None:
+        """announce_offset(): the others hear now how far this replica is: they send clients to it from then on."""
         core = self._core
-        for node in core.roster.pick(core.rng, EAGER_ALL_MAX, lambda node: node is not core.myself and not node.failed):
+        for node in core.member_index.pick(
+            core.rng, EAGER_ALL_MAX, lambda node: node is not core.myself and not node.failed
+        ):
             core.send_to(node, Kind.GOSSIP, ())
 
-    def told_epoch(self, config_epoch: int) -> None:
-        """told_epoch(config_epoch): the primary took it, says the replication stream; what came before belongs to it.
+    def on_stream_epoch(self, config_epoch: int) -> None:
+        """on_stream_epoch(config_epoch): the primary took it, says the replication stream; what came before belongs to it.
 
         The bus may tell of it when the link is gone.
         """
-        self._told_epoch = config_epoch
+        self._stream_epoch = config_epoch
 
-    def recall(self, primary_id: str, config_epoch: int) -> None:
+    def restore_history(self, primary_id: str, config_epoch: int) -> None:
         """recall(primary_id, config_epoch): data were loaded that `history` told of when they were saved."""
         self._history = (primary_id, config_epoch)
 
@@ -290,7 +292,7 @@ class Roles:
                 if node is not core.myself:
                     core.send_to(node, Kind.GOSSIP, (), (record_rumor(core.myself),))
 
-    def _leave(self, primary: Node) -> bool:
+    def _follow_lost_slots(self, primary: Node) -> bool:
         """Whether this replica has gone where the last slots of `primary` went; one that never had any has lost none.
 
         What it says of itself counts too: a replica may have started after its primary was gone.
@@ -307,15 +309,15 @@ class Roles:
         primary = core.my_primary()
         if primary is None:
             return
-        if self._leave(primary):
+        if self._follow_lost_slots(primary):
             return
-        goes_on = core.replication.in_sync() or primary.config_epoch == self._told_epoch
-        if goes_on and self._history is not None and primary.id == self._history[0]:
+        is_continuous = core.replication.in_sync() or primary.config_epoch == self._stream_epoch
+        if is_continuous and self._history is not None and primary.id == self._history[0]:
             self._history = (primary.id, max(self._history[1], primary.config_epoch))  # it may have a new epoch
         if primary.primary_id and primary.primary_id != core.myself.id:
-            grand = core.nodes.get(primary.primary_id)
-            if grand is not None and grand.is_primary:
-                self.set_primary(grand)
+            top_primary = core.nodes.get(primary.primary_id)
+            if top_primary is not None and top_primary.is_primary:
+                self.set_primary(top_primary)
                 return
         host = primary.record.ip or primary.source[0]
         target = (primary.id, host, primary.record.client_port(core.config.tls_replication))

@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from ..membership.convergence import Agreement
+from ..membership.convergence import ConvergenceCheck
 from ..model.effects import SlotMapChanged
 from ..model.member import Node
 
@@ -32,14 +32,14 @@ class _Offer:
     expires_at_ms: float
 
 
-class Handover:
-    """The part of a ClusterCore that knows which of its own slots it may not serve yet (`SlotMap.unceded`)."""
+class SlotHandoff:
+    """The part of a ClusterCore that knows which of its own slots it may not serve yet (`SlotMap.unreleased`)."""
 
     def __init__(self, core: ClusterCore) -> None:
         self._core = core
         self._claimed: dict[str, int] = {}
         """Whose slots, by the id of who has yet to cede them."""
-        self._agreement = Agreement(core)
+        self._convergence = ConvergenceCheck(core)
         self._offers: dict[tuple[Node, Node], _Offer] = {}
         """The offers whose outcome is unknown, by source and target."""
 
@@ -61,7 +61,7 @@ class Handover:
             and source.contact_at_ms < offer.expires_at_ms
         )
 
-    def may_hide_claim(self, primary: Node) -> bool:
+    def may_have_unseen_claim(self, primary: Node) -> bool:
         """Return whether `primary` may have failed with an unannounced claim, which a successor would not inherit."""
         return primary.failed and any(target is primary for _, target in self._offers)
 
@@ -74,16 +74,16 @@ class Handover:
         """Return whether a failed target cannot be replaced until this node overrides its offer with a later epoch."""
         return any(source is self._core.myself and target.failed for source, target in self._offers)
 
-    def under_way(self) -> bool:
+    def is_in_progress(self) -> bool:
         """under_way() -> whether slots go from or to this node: a new epoch of it would decide whose they are."""
-        return self._core.slot_map.unceded != 0 or self._core.replication.handing_over()
+        return self._core.slot_map.unreleased != 0 or self._core.replication.is_handing_off()
 
-    def awaits(self, node_id: str) -> bool:
+    def is_awaiting(self, node_id: str) -> bool:
         """awaits(id) -> whether that node has yet to cede slots."""
         return node_id in self._claimed
 
-    def await_cession(self, slots: int, succeeded: Node | None = None) -> None:
-        """await_cession(slots[, succeeded]): `slots` are this node's now; what other primaries claim of them, too, has
+    def await_release(self, slots: int, succeeded: Node | None = None) -> None:
+        """await_release(slots[, succeeded]): `slots` are this node's now; what other primaries claim of them, too, has
         to wait for their word. The primary that this node has `succeeded` is out of it already.
         """
         core = self._core
@@ -91,7 +91,7 @@ class Handover:
             contested = slots & node.record.slots if node.is_primary else 0
             if contested and node is not core.myself and node is not succeeded:
                 self._claimed[node.id] = self._claimed.get(node.id, 0) | contested
-        self._agreement = Agreement(core)
+        self._convergence = ConvergenceCheck(core)
         self.settle()
 
     def settle(self) -> None:
@@ -99,17 +99,19 @@ class Handover:
         if self._offers:
             self._drop_settled_offers()
         slot_map = self._core.slot_map
-        if not self._claimed and not slot_map.unceded:
+        if not self._claimed and not slot_map.unreleased:
             return
-        agreed = self._agreement.reached()
+        agreed = self._convergence.is_reached()
         self._claimed = {
-            node_id: left for node_id, slots in self._claimed.items() if (left := self._left(node_id, slots, agreed))
+            node_id: left
+            for node_id, slots in self._claimed.items()
+            if (left := self._still_unreleased(node_id, slots, agreed))
         }
-        unceded = 0
+        unreleased = 0
         for slots in self._claimed.values():
-            unceded |= slots
-        if unceded != slot_map.unceded:
-            slot_map.unceded = unceded
+            unreleased |= slots
+        if unreleased != slot_map.unreleased:
+            slot_map.unreleased = unreleased
             self._core.emit(SlotMapChanged())
 
     def _drop_settled_offers(self) -> None:
@@ -118,7 +120,7 @@ class Handover:
                 del self._offers[source, target]
                 self._core.persist_lazily()
 
-    def _left(self, node_id: str, slots: int, agreed: bool) -> int:
+    def _still_unreleased(self, node_id: str, slots: int, agreed: bool) -> int:
         """What of `slots` that node may still serve, or take back. Its death counts if others know of the claim."""
         core = self._core
         node = core.nodes.get(node_id)

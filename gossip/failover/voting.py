@@ -13,7 +13,7 @@ from __future__ import annotations
 from hashlib import blake2b
 from typing import TYPE_CHECKING
 
-from ..membership.broadcast import fitting
+from ..membership.broadcast import fit_in_datagram
 from ..model.deltas import record_rumor
 from ..model.member import Node
 from ..model.messages import Kind, Message, Rumor
@@ -40,12 +40,12 @@ class Voter:
 
     def __init__(self, core: ClusterCore, saved: SavedState | None, *, restarted: bool) -> None:
         self._core = core
-        self.ceded_epoch = saved.ceded_epoch if saved is not None else 0
+        self.granted_epoch = saved.granted_epoch if saved is not None else 0
         """In which this node, a primary, last voted for the replica that it held writes back for: it may have won."""
         self._restarted = restarted
         self._votes: dict[int, str] = {}
         self._floor = core.last_vote_epoch
-        self._chosen: dict[str, tuple[str, float]] = {}
+        self._last_choice: dict[str, tuple[str, float]] = {}
         """Whom it last voted for in whose place, and when."""
         self._is_voter = not core.config.voters_primaries_only
 
@@ -54,9 +54,9 @@ class Voter:
         self._votes.clear()
         self._floor = self._core.last_vote_epoch = 0
         self._restarted = False
-        self.ceded_epoch = 0
+        self.granted_epoch = 0
 
-    def ready(self) -> bool:
+    def can_vote(self) -> bool:
         """ready() -> whether this node may vote: it is a voter and knows which epochs it may have voted in."""
         self.update()
         return self._is_voter and not self._restarted
@@ -79,7 +79,7 @@ class Voter:
         known = max(core.current_epoch, core.last_vote_epoch)
         self._floor = max(self._floor, known + 2 * EPOCH_STEP * len(core.nodes))
 
-    def confirmed(self) -> None:
+    def on_confirmed(self) -> None:
         """This node is known to be part of the cluster (again).
 
         A disk may be older than the last vote. So a restarted node first hears the others.
@@ -88,20 +88,24 @@ class Voter:
             self._restarted = False
             self._close_known_epochs()
 
-    def outbids_heir(self) -> bool:
-        """outbids_heir() -> whether no replica can be the primary in this node's place by its own vote, unheard.
+    def override_granted_epoch(self) -> bool:
+        """override_granted_epoch() -> whether no replica can be the primary in this node's place by its own vote, unheard.
 
         Asked when a majority has this node's picture. Where there was such a vote, and the replica has not given up, it
         takes a higher epoch.
         """
         core = self._core
-        if self.ceded_epoch <= core.myself.config_epoch or not core.myself.is_primary or core.election.pause.active:
+        if (
+            self.granted_epoch <= core.myself.config_epoch
+            or not core.myself.is_primary
+            or core.election.pause.is_active
+        ):
             return True
-        self.confirmed()
-        return not core.replication.handing_over() and core.roles.renew_epoch()
+        self.on_confirmed()
+        return not core.replication.is_handing_off() and core.roles.renew_epoch()
 
-    def open_epoch(self, epoch: int) -> bool:
-        """open_epoch(epoch) -> whether this node has not voted in it, for sure."""
+    def is_epoch_open(self, epoch: int) -> bool:
+        """is_epoch_open(epoch) -> whether this node has not voted in it, for sure."""
         return epoch > self._floor and epoch not in self._votes
 
     def voted_for(self, epoch: int) -> str:
@@ -114,17 +118,17 @@ class Voter:
         self.update()
         return self._floor
 
-    def choose(self, epoch: int, candidate_id: str, primary: Node) -> None:
+    def vote_for_replica(self, epoch: int, candidate_id: str, primary: Node) -> None:
         """choose(epoch, id, primary): vote in `epoch` for that replica to take the place of `primary`."""
         now_ms = self._core.now_ms
         since_ms = now_ms - 2 * request_timeout_ms(self._core)
-        self._chosen = {key: choice for key, choice in self._chosen.items() if choice[1] > since_ms}
-        self._chosen[primary.id] = (candidate_id, now_ms)
+        self._last_choice = {key: choice for key, choice in self._last_choice.items() if choice[1] > since_ms}
+        self._last_choice[primary.id] = (candidate_id, now_ms)
         self._vote(epoch, candidate_id)
 
     def _vote(self, epoch: int, candidate_id: str) -> None:
         core = self._core
-        assert self.open_epoch(epoch), "a second vote in one epoch"
+        assert self.is_epoch_open(epoch), "a second vote in one epoch"
         self._votes[epoch] = candidate_id
         if epoch > core.last_vote_epoch:
             core.last_vote_epoch = epoch
@@ -139,22 +143,22 @@ class Voter:
         primary = core.nodes.get(raw.hex())
         if primary is not None:
             primary.contested_at_ms = core.now_ms
-        if not self.ready():
+        if not self.can_vote():
             return
         if self.voted_for(epoch) == sender.id:
             core.send_to(sender, Kind.AUTH_ACK, (epoch,))
             return
         if not self._agrees(sender, primary, slots_epoch, claim):
-            news = slot_news(core, primary) if primary is not None else ()
-            core.send_to(sender, Kind.AUTH_NACK, (epoch, self._floor, True), news)
+            rumors = slot_rumors(core, primary) if primary is not None else ()
+            core.send_to(sender, Kind.AUTH_NACK, (epoch, self._floor, True), rumors)
             return
         assert primary is not None
         if not self._may_vote(sender, epoch, primary, manual=manual):
             core.send_to(sender, Kind.AUTH_NACK, (epoch, max(self._floor, primary.reserved_epoch), False))
             return
-        if primary is core.myself and core.election.pause.active:
-            self.ceded_epoch = epoch
-        self.choose(epoch, sender.id, primary)
+        if primary is core.myself and core.election.pause.is_active:
+            self.granted_epoch = epoch
+        self.vote_for_replica(epoch, sender.id, primary)
         core.send_to(sender, Kind.AUTH_ACK, (epoch,))
         core.log("notice", f"Failover auth granted to {sender.label} for epoch {epoch}")
 
@@ -168,15 +172,15 @@ class Voter:
         )
 
     def _may_vote(self, sender: Node, epoch: int, primary: Node, *, manual: bool) -> bool:
-        if not self.open_epoch(epoch) or epoch <= primary.reserved_epoch:
+        if not self.is_epoch_open(epoch) or epoch <= primary.reserved_epoch:
             return False
-        lacks_data = primary.has_saved_beyond(sender.offset) or self._is_emptier(sender, primary)
-        if not manual and (not primary.replaceable or lacks_data or self._core.handover.may_hide_claim(primary)):
+        lacks_data = primary.has_saved_beyond(sender.offset) or self._is_empty_candidate(sender, primary)
+        if not manual and (not primary.replaceable or lacks_data or self._core.handoff.may_have_unseen_claim(primary)):
             return False
-        chosen, at_ms = self._chosen.get(primary.id, (sender.id, 0.0))
+        chosen, at_ms = self._last_choice.get(primary.id, (sender.id, 0.0))
         return chosen == sender.id or self._core.now_ms - at_ms >= VOTE_HOLD_MS
 
-    def _is_emptier(self, candidate: Node, primary: Node) -> bool:
+    def _is_empty_candidate(self, candidate: Node, primary: Node) -> bool:
         """Whether the candidate has nothing of the primary's data, while another that may be elected has some."""
         return not candidate.offset and any(
             node.offset and node.primary_id == primary.id and not node.failed and node.electable
@@ -187,31 +191,31 @@ class Voter:
         """A primary asks for an epoch for itself, or for another one that is to claim slots of it."""
         epoch, raw, claim = message.body
         core = self._core
-        heir = core.nodes.get(raw.hex())
-        if heir is None or not self.ready():
+        target = core.nodes.get(raw.hex())
+        if target is None or not self.can_vote():
             return
         agreed = slots_digest(sender.owned) == claim
-        if self.voted_for(epoch) == sender.id or (agreed and self.reserve(epoch, sender, heir)):
+        if self.voted_for(epoch) == sender.id or (agreed and self.reserve(epoch, sender, target)):
             core.send_to(sender, Kind.AUTH_ACK, (epoch,))
         else:
-            news = None if agreed else slot_news(core, sender)
-            core.send_to(sender, Kind.AUTH_NACK, (epoch, self._floor, not agreed), news)
+            rumors = None if agreed else slot_rumors(core, sender)
+            core.send_to(sender, Kind.AUTH_NACK, (epoch, self._floor, not agreed), rumors)
 
-    def reserve(self, epoch: int, primary: Node, heir: Node) -> bool:
+    def reserve(self, epoch: int, primary: Node, target: Node) -> bool:
         """reserve(epoch, primary, heir) -> whether this node votes for `primary`, which keeps its place, and for
-        `heir`, which takes slots from it (or is the same).
+        `target`, which takes slots from it (or is the same).
 
         Not while somebody may win the place of either with an earlier vote, or may just have won it unheard.
         """
         since_ms = self._core.now_ms - 2 * request_timeout_ms(self._core)
-        for node in (primary, heir):
-            if not node.is_primary or node.failed or self._chosen.get(node.id, ("", since_ms))[1] > since_ms:
+        for node in (primary, target):
+            if not node.is_primary or node.failed or self._last_choice.get(node.id, ("", since_ms))[1] > since_ms:
                 return False
-        if not self.open_epoch(epoch):
+        if not self.is_epoch_open(epoch):
             return False
         self._vote(epoch, primary.id)
-        self._core.handover.record_offer(primary, heir, epoch)
-        for node in (primary, heir):
+        self._core.handoff.record_offer(primary, target, epoch)
+        for node in (primary, target):
             node.reserved_epoch = max(node.reserved_epoch, epoch)
         return True
 
@@ -237,8 +241,8 @@ def slots_digest(slots: int) -> int:
     return int.from_bytes(blake2b(slots.to_bytes(SLOT_COUNT // 8, "little"), digest_size=8).digest(), "big")
 
 
-def slot_news(core: ClusterCore, primary: Node) -> tuple[Rumor, ...]:
-    """slot_news(core, primary) -> what shows which slots `primary` owns: its record, and those of who took some."""
+def slot_rumors(core: ClusterCore, primary: Node) -> tuple[Rumor, ...]:
+    """slot_rumors(core, primary) -> what shows which slots `primary` owns: its record, and those of who took some."""
     contested = primary.record.slots & ~primary.owned
     takers = [node for node in core.nodes.values() if node.owned & contested] if contested else []
-    return fitting(record_rumor(node) for node in (core.myself, primary, *takers))
+    return fit_in_datagram(record_rumor(node) for node in (core.myself, primary, *takers))

@@ -138,7 +138,7 @@ class SyncExchange:
         if (self._initiator or self._frames > 1) and ours != self._nonce:
             raise Dropped("replayed")
         if ours == self._nonce:  # not the first frame, which may be a recorded one
-            self.core.unsharded_databases.hear(
+            self.core.unsharded_databases.merge(
                 unsharded_epoch, int.from_bytes(unsharded, "little"), self.core.nodes[sender.hex()]
             )
         self._their_nonce = theirs

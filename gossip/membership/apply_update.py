@@ -23,7 +23,7 @@ def on_rumor(core: ClusterCore, rumor: Rumor, sender: Node) -> None:
         core.merge(unpack_record(rumor[1]))
         return
     if kind == RumorKind.UNSHARDED_DATABASES:
-        core.unsharded_databases.hear(rumor[2], int.from_bytes(rumor[1], "little"), sender)
+        core.unsharded_databases.merge(rumor[2], int.from_bytes(rumor[1], "little"), sender)
         return
     if kind == RumorKind.LOADING:
         sender.offset_at_ms = NEVER
@@ -38,13 +38,13 @@ def on_rumor(core: ClusterCore, rumor: Rumor, sender: Node) -> None:
         _on_delta(core, node, rumor, sender)
     elif kind == RumorKind.NOTICE:
         if node is None or node.record.version < rumor[2]:
-            core.membership.want_sync(sender)
+            core.membership.schedule_sync(sender)
     elif node is None or node.record.version != rumor[2]:
         return
     elif kind == RumorKind.FAIL:
         core.mark_failed(node, origin=False)
     elif kind == RumorKind.SUSPECT and node is core.myself:
-        core.detector.on_accusation()
+        core.detector.on_self_suspected()
     elif kind == RumorKind.SUSPECT:
         core.detector.on_suspicion(node, rumor[3])
 
@@ -57,7 +57,7 @@ def _on_delta(core: ClusterCore, node: Node | None, rumor: Rumor, sender: Node) 
         return
     record = apply_delta(node.record, rumor) if node is not None else None
     if node is None or record is None:
-        core.membership.want_sync(sender)
+        core.membership.schedule_sync(sender)
         return
     node.delta = (record.version, rumor)
     core.merge(record)

@@ -25,12 +25,12 @@ EAGER_BURST_MAX: Final = 32
 """Eager rounds, each of one datagram to some members, that may follow each other at once."""
 EAGER_ROUND_MS: Final = 5.0
 """In this time one more becomes due after such a burst."""
-RETELL_FACTOR = 4
+RETRANSMIT_FACTOR = 4
 QUEUE_MAX = 4096
 """Rumors kept; the oldest go first. The anti-entropy sync carries what is cut off."""
 
 
-class _Told:
+class _QueuedRumor:
     __slots__ = ("key", "left", "rumor", "size")
 
     def __init__(self, key: tuple[int, bytes], rumor: Rumor, left: int) -> None:
@@ -40,65 +40,65 @@ class _Told:
         self.left = left
 
 
-class RumorMill:
+class BroadcastQueue:
     """Rumors by what they are about: a newer one on the same subject replaces the older."""
 
     def __init__(self, now_ms: float) -> None:
-        self._told: dict[tuple[int, bytes], _Told] = {}
+        self._queue: dict[tuple[int, bytes], _QueuedRumor] = {}
         self._originated: dict[tuple[int, bytes], Rumor] = {}
         self._relayed: dict[tuple[int, bytes], Rumor] = {}
         self._spent_until_ms = now_ms
         """When all that was sent eagerly will have been made up for, each round by EAGER_ROUND_MS."""
 
-    def tell(self, rumor: Rumor, subject: bytes, members: int, *, origin: bool) -> None:
+    def enqueue(self, rumor: Rumor, subject: bytes, members: int, *, origin: bool) -> None:
         """Queue `rumor` about `subject` and mark it for the next eager round."""
         key = (rumor[0], subject)
-        self._told.pop(key, None)
+        self._queue.pop(key, None)
         if rumor[0] == RumorKind.FAIL:
             self._drop((int(RumorKind.SUSPECT), subject))
-        retell = RETELL_FACTOR * ceil(log10(members + 1))
-        self._told[key] = _Told(key, rumor, retell)
-        while len(self._told) > QUEUE_MAX:
-            del self._told[next(iter(self._told))]
+        transmissions = RETRANSMIT_FACTOR * ceil(log10(members + 1))
+        self._queue[key] = _QueuedRumor(key, rumor, transmissions)
+        while len(self._queue) > QUEUE_MAX:
+            del self._queue[next(iter(self._queue))]
         if origin:
-            self._waits(self._originated, key, rumor)
+            self._add_bounded(self._originated, key, rumor)
         elif members > EAGER_ALL_MAX:
-            self._waits(self._relayed, key, rumor)
+            self._add_bounded(self._relayed, key, rumor)
 
     @staticmethod
-    def _waits(eager: dict[tuple[int, bytes], Rumor], key: tuple[int, bytes], rumor: Rumor) -> None:
+    def _add_bounded(eager: dict[tuple[int, bytes], Rumor], key: tuple[int, bytes], rumor: Rumor) -> None:
         eager[key] = rumor
         while len(eager) > QUEUE_MAX:
             del eager[next(iter(eager))]
 
     def clear(self) -> None:
         """clear(): what is told to nobody yet would be told to the members of another cluster, who take it for true."""
-        for waiting in (self._told, self._originated, self._relayed):
+        for waiting in (self._queue, self._originated, self._relayed):
             waiting.clear()
 
     def _drop(self, key: tuple[int, bytes]) -> None:
-        self._told.pop(key, None)
+        self._queue.pop(key, None)
         self._originated.pop(key, None)
         self._relayed.pop(key, None)
 
     def piggyback(self) -> tuple[Rumor, ...]:
         """piggyback() -> rumors that fit into one datagram, the ones told least recently first."""
-        if not self._told:
+        if not self._queue:
             return ()
-        picked: list[_Told] = []
-        room = RUMORS_MAX_BYTES
-        for told in self._told.values():
-            if told.size <= room:
-                room -= told.size
-                picked.append(told)
-                if room < 32:
+        picked: list[_QueuedRumor] = []
+        free_bytes = RUMORS_MAX_BYTES
+        for entry in self._queue.values():
+            if entry.size <= free_bytes:
+                free_bytes -= entry.size
+                picked.append(entry)
+                if free_bytes < 32:
                     break
-        for told in picked:
-            del self._told[told.key]
-            told.left -= 1
-            if told.left > 0:
-                self._told[told.key] = told
-        return tuple([told.rumor for told in picked])
+        for entry in picked:
+            del self._queue[entry.key]
+            entry.left -= 1
+            if entry.left > 0:
+                self._queue[entry.key] = entry
+        return tuple([entry.rumor for entry in picked])
 
     def take_eager(self, now_ms: float) -> list[tuple[int, tuple[Rumor, ...]]]:
         """take_eager(now_ms) -> (fan-out, rumors of one datagram) pairs, as many as may be sent now."""
@@ -107,7 +107,7 @@ class RumorMill:
             return rounds
         for fanout, waiting in ((EAGER_ORIGIN_FANOUT, self._originated), (EAGER_RELAY_FANOUT, self._relayed)):
             while waiting and now_ms >= self._due_ms():
-                rumors = fitting(waiting.values())
+                rumors = fit_in_datagram(waiting.values())
                 for key in list(islice(waiting, len(rumors))):
                     del waiting[key]
                 rounds.append((fanout, rumors))
@@ -122,13 +122,13 @@ class RumorMill:
         return self._spent_until_ms - (EAGER_BURST_MAX - 1) * EAGER_ROUND_MS
 
 
-def fitting(rumors: Iterable[Rumor]) -> tuple[Rumor, ...]:
+def fit_in_datagram(rumors: Iterable[Rumor]) -> tuple[Rumor, ...]:
     """fitting(rumors) -> as many of the first ones as one datagram carries; one at least."""
     picked: list[Rumor] = []
-    room = RUMORS_MAX_BYTES
+    free_bytes = RUMORS_MAX_BYTES
     for rumor in rumors:
-        room -= rumor_size(rumor)
-        if room < 0 and picked:
+        free_bytes -= rumor_size(rumor)
+        if free_bytes < 0 and picked:
             break
         picked.append(rumor)
     return tuple(picked)

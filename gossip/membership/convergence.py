@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from ..model.member import Node
 
 
-class Agreement:
+class ConvergenceCheck:
     """Agreement(core): reached once a majority has told that it has this node's picture, asked after this was made.
 
     What was asked before is no help: a process that was stopped finds in its socket what others told it back then.
@@ -27,7 +27,7 @@ class Agreement:
 
     def __init__(self, core: ClusterCore) -> None:
         self._core = core
-        self._asked_before = core.detector.last_probe
+        self._last_probe_before = core.detector.last_probe
         self._in_reach_since_ms: float | None = None
         self._voters_before = len(core.voter_ids())
 
@@ -39,7 +39,7 @@ class Agreement:
     def _due_ms(self) -> float:
         return inf if self._in_reach_since_ms is None else self._in_reach_since_ms + self._core.config.rejoin_delay_ms
 
-    def reached(self) -> bool:
+    def is_reached(self) -> bool:
         """reached() -> whether a majority agrees. O(voters); ask again after each input."""
         core = self._core
         agreeing = in_reach = itself = 1 if core.myself.id in core.voter_ids() else 0
@@ -47,7 +47,7 @@ class Agreement:
             if node is core.myself:
                 continue
             agreeing += self._agrees(node)
-            in_reach += node.answered > self._asked_before
+            in_reach += node.answered > self._last_probe_before
         if core.myself.is_learner:
             return in_reach >= core.majority() and agreeing > itself
         if agreeing >= core.majority() and (agreeing > 1 or self._another_agrees()):
@@ -63,10 +63,10 @@ class Agreement:
         core = self._core
         if len(core.voter_ids()) == len(core.nodes):
             return 0
-        return sum(node.is_learner and node.answered <= self._asked_before for node in core.nodes.values())
+        return sum(node.is_learner and node.answered <= self._last_probe_before for node in core.nodes.values())
 
     def _agrees(self, node: Node) -> bool:
-        return node.agreed > self._asked_before
+        return node.agreed > self._last_probe_before
 
     def _another_agrees(self) -> bool:
         """Whether any other member has told so, if there are any."""

@@ -23,7 +23,7 @@ HANDSHAKES_MAX = 1024
 BLACKLIST_MS = 60_000
 """Redis's CLUSTER_BLACKLIST_TTL."""
 BLACKLIST_MAX = 4096
-REMIND_UNTIL_MS = 5_000
+REPEAT_FORGET_MIN_MS = 5_000
 """Who still speaks of a forgotten node has missed the FORGET and is told again, with what is left of the ban, unless
 that is less than this: then bans end here and there, and the node may have been invited again.
 """
@@ -60,7 +60,7 @@ class Membership:
     def tick(self) -> None:
         now_ms = self._core.now_ms
         for address, handshake in list(self._handshakes.items()):
-            if now_ms >= handshake.deadline_ms or self._speaks_to_us(handshake):
+            if now_ms >= handshake.deadline_ms or self._is_accepted(handshake):
                 del self._handshakes[address]
             elif now_ms >= handshake.repeat_at_ms:
                 self._send_meet(address, handshake)
@@ -76,7 +76,7 @@ class Membership:
         self._handshakes[address] = handshake
         self._send_meet(address, handshake)
 
-    def _speaks_to_us(self, handshake: _Handshake) -> bool:
+    def _is_accepted(self, handshake: _Handshake) -> bool:
         """Whether the invited node has accepted this one: it speaks to it as to a member."""
         node = self._core.nodes.get(handshake.answered_by)
         return node is not None and node.heard_at_ms > handshake.answered_at_ms
@@ -110,7 +110,7 @@ class Membership:
             raise Dropped("truncated")
         core = self._core
         known = sender is not None and sender.boot == message.boot
-        challenge = 0 if known else core.proofs.challenge(message.sender, met_at=dialled).nonce
+        challenge = 0 if known else core.replay_protection.challenge(message.sender, met_at=dialled).nonce
         core.send(source, Kind.MEET_PONG, (nonce, source[0], self.introduction(), challenge))
 
     def _on_acceptance(self, record: NodeRecord, message: Message, source: Address) -> None:
@@ -128,11 +128,11 @@ class Membership:
         core.current_epoch = max(core.current_epoch, message.epoch)
         core.merge(record)
         node = core.nodes[record.id]
-        core.proofs.prove(node, message, source)
+        core.replay_protection.prove(node, message, source)
         if challenge:
-            core.proofs.answer(challenge, source)
+            core.replay_protection.answer(challenge, source)
         self._next_sync_at_ms = core.now_ms
-        self.want_sync(node)
+        self.schedule_sync(node)
         core.persist()
 
     def welcome(self, node_id: str, my_ip: str) -> None:
@@ -146,8 +146,8 @@ class Membership:
         core = self._core
         if len(core.nodes) == 1 and not core.myself.record.slots and not core.config.voters_primaries_only:
             core.change_self(flags=core.myself.record.flags | LEARNER)
-            core.health.doubt()
-        core.proofs.joined()
+            core.health.require_confirmation()
+        core.replay_protection.on_join()
 
     def _learn_my_ip(self, ip: str) -> None:
         """A node that was not told its address takes the one it was first reached at."""
@@ -161,7 +161,7 @@ class Membership:
         """Remove `node` here and, by telling them, everywhere; nobody takes it back for BLACKLIST_MS."""
         self._blacklist_add(node.id, BLACKLIST_MS)
         self._core.remove_node(node)
-        self._tell_ban(node.id, origin=True)
+        self._broadcast_ban(node.id, origin=True)
         self._core.persist()
 
     def on_forget(self, node: Node | None, node_id: str, left_ms: int) -> None:
@@ -174,7 +174,7 @@ class Membership:
         if core.now_ms < self._invited_again.get(node_id, 0.0):
             return
         self._blacklist_add(node_id, min(left_ms, BLACKLIST_MS))
-        self._tell_ban(node_id, origin=False)
+        self._broadcast_ban(node_id, origin=False)
         if node is not None:
             core.remove_node(node)
             core.persist_lazily()
@@ -186,19 +186,19 @@ class Membership:
             return False
         return until_ms is not None
 
-    def is_unwanted(self, node_id: str) -> bool:
-        """is_unwanted(id) -> is_blacklisted(id), asked because somebody speaks of it as of a member."""
+    def check_blacklist(self, node_id: str) -> bool:
+        """check_blacklist(id) -> is_blacklisted(id), asked because somebody speaks of it as of a member."""
         if not self.is_blacklisted(node_id):
             return False
-        if self._blacklist[node_id] - self._core.now_ms > REMIND_UNTIL_MS:
-            self._tell_ban(node_id, origin=False)
+        if self._blacklist[node_id] - self._core.now_ms > REPEAT_FORGET_MIN_MS:
+            self._broadcast_ban(node_id, origin=False)
         return True
 
-    def _tell_ban(self, node_id: str, *, origin: bool) -> None:
+    def _broadcast_ban(self, node_id: str, *, origin: bool) -> None:
         core = self._core
         raw = bytes.fromhex(node_id)
         rumor = (int(RumorKind.FORGET), raw, int(self._blacklist[node_id] - core.now_ms))
-        core.tell(rumor, raw, origin=origin)
+        core.broadcast(rumor, raw, origin=origin)
 
     def reset(self) -> None:
         """reset(): whom this node has invited and whom it keeps out is of the cluster that it leaves."""
@@ -227,10 +227,10 @@ class Membership:
             return True
         self._mismatches += 1
         if self._mismatches >= MISMATCHES_BEFORE_SYNC or not core.health.confirmed:
-            self.want_sync(sender)
+            self.schedule_sync(sender)
         return False
 
-    def want_sync(self, node: Node) -> None:
+    def schedule_sync(self, node: Node) -> None:
         core = self._core
         if core.now_ms < self._next_sync_at_ms:
             return
@@ -253,7 +253,7 @@ class Membership:
         for node_id, (version, failed, digest) in known.items():
             node = core.nodes.get(node_id)
             if node is None:
-                if not self.is_unwanted(node_id):
+                if not self.check_blacklist(node_id):
                     wanted.append(bytes.fromhex(node_id))
             elif digest != node.digest and (version, failed) >= (node.record.version, node.failed):
                 wanted.append(bytes.fromhex(node_id))

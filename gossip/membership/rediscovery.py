@@ -54,7 +54,7 @@ class Rediscovery:
         """
         core = self._core
         named = (node for node in unreachable if node.record.hostname)
-        wanted = [node for node in named if node.contact_at_ms == NEVER or core.health.cut_off]
+        wanted = [node for node in named if node.contact_at_ms == NEVER or core.health.is_isolated]
         looked_up_at_ms = {node.id: self._looked_up_at_ms.get(node.id, NEVER) for node in wanted}
         wanted.sort(key=lambda node: looked_up_at_ms[node.id])
         for node in wanted[:LOOKUPS_PER_ROUND]:

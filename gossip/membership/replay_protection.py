@@ -40,7 +40,7 @@ class _Challenge:
     expires_at_ms: float
     met_at: str = ""
     """The address that a MEET was sent to: this challenge is the answer to an invitation."""
-    owed: int = 0
+    peer_nonce: int = 0
     """The nonce of a challenge by that node, to be answered when it has proved itself."""
 
 
@@ -49,7 +49,7 @@ def new_boot(rng: Rng) -> int:
     return rng.getrandbits(60) | BOOT_BIT
 
 
-class Proofs:
+class ReplayProtection:
     """The part of a ClusterCore that tells living processes from recorded datagrams."""
 
     def __init__(self, core: ClusterCore) -> None:
@@ -58,8 +58,8 @@ class Proofs:
         self._joined_at_ms: float | None = None
 
     @staticmethod
-    def heard_of(node: Node) -> None:
-        """heard_of(node): its record is new, and may be that of a new process."""
+    def on_new_record(node: Node) -> None:
+        """on_new_record(node): its record is new, and may be that of a new process."""
         if node.record.boot not in (0, node.boot):
             node.boot = node.record.boot
             node.sequence = node.window = 0
@@ -89,7 +89,7 @@ class Proofs:
         self._challenges.clear()
         self._joined_at_ms = None
 
-    def joined(self) -> None:
+    def on_join(self) -> None:
         """A handshake was completed: for a while this node introduces itself to who does not know it."""
         self._joined_at_ms = self._core.now_ms
 
@@ -99,7 +99,7 @@ class Proofs:
         It is where it answers a probe. Raises Dropped for strangers that can't prove anything.
         """
         core = self._core
-        core.stir()
+        core.mark_dirty()
         if message.kind == Kind.CHALLENGE:
             self._on_unproved_challenge(sender, message, source)
             return False
@@ -117,7 +117,7 @@ class Proofs:
                 return False
             if pending is not None and not may_prove_itself:
                 core.stats.dropped["unknown_sender"] += 1
-        elif message.kind == Kind.PONG and core.detector.awaits(sender, message.body[0]):
+        elif message.kind == Kind.PONG and core.detector.is_awaiting(sender, message.body[0]):
             self.prove(sender, message, source)
             return True
         else:
@@ -150,7 +150,7 @@ class Proofs:
             self._core.send_bare(source, Kind.PROOF, (nonce,))
         elif sender is not None and sender.address is not None and self._is_newcomer():
             challenge = self.challenge(sender.id)
-            challenge.owed = nonce
+            challenge.peer_nonce = nonce
             self._core.send_bare(sender.address, Kind.CHALLENGE, (challenge.nonce, False))
 
     def _is_newcomer(self) -> bool:
@@ -185,8 +185,8 @@ class Proofs:
         if node is None:
             return
         self.prove(node, message, source)
-        if challenge.owed:
-            self.answer(challenge.owed, source)
+        if challenge.peer_nonce:
+            self.answer(challenge.peer_nonce, source)
         if message.epoch > core.current_epoch:
             core.current_epoch = message.epoch
             core.persist_lazily()

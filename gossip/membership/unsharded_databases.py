@@ -62,9 +62,9 @@ class UnshardedDatabases:
         if saved is not None and saved.unsharded_databases is not None:
             self._set(*saved.unsharded_databases)
         elif core.myself.record.slots:
-            self.found()
+            self.establish()
 
-    def found(self) -> None:
+    def establish(self) -> None:
         """found(): this node has slots that nobody had. What it was configured with holds for the cluster."""
         if not self.epoch and 0 < self.databases < 1 << DATABASES_MAX:
             self._adopt(1, self.databases, origin=True)
@@ -73,7 +73,7 @@ class UnshardedDatabases:
         """forget(): CLUSTER RESET; this node is in no cluster."""
         self._set(0, self.databases)
 
-    def hear(self, epoch: int, databases: int, sender: Node) -> None:
+    def merge(self, epoch: int, databases: int, sender: Node) -> None:
         """hear(epoch, databases, sender): what another member knows."""
         is_later = epoch > 0 and (epoch, databases) > (self.epoch, self.databases)
         is_owners = not epoch and not self.epoch and bool(sender.owned) and not self._core.myself.owned
@@ -95,7 +95,7 @@ class UnshardedDatabases:
         core.persist()
         if epoch:
             rumor = (int(RumorKind.UNSHARDED_DATABASES), pack_databases(databases), epoch)
-            core.tell(rumor, b"", origin=origin)
+            core.broadcast(rumor, b"", origin=origin)
         self._promised_until_ms = -inf
         if databases != before:
             core.emit(UnshardedDatabasesChanged())
@@ -122,7 +122,7 @@ class UnshardedDatabases:
             return
         owners = [node for node in core.nodes.values() if node.owned]
         if core.myself in owners and core.myself.id not in change.promised:
-            self._hear_answer(core.myself, *self._promise(change.epoch, core.myself.id, change.databases))
+            self._handle_answer(core.myself, *self._promise(change.epoch, core.myself.id, change.databases))
         waiting = [node for node in owners if node.id not in change.promised]
         if self._change is None:
             return
@@ -153,15 +153,15 @@ class UnshardedDatabases:
             elif node.owned:
                 core.send_to(node, Kind.UNSHARDED_REQUEST, (change.epoch, pack_databases(change.databases), False))
 
-    def _promise(self, epoch: int, asker: str, databases: int) -> tuple[bool, int]:
+    def _promise(self, epoch: int, requester: str, databases: int) -> tuple[bool, int]:
         """Whether the databases concerned are empty and stay so; and those that aren't."""
-        core, concerned = self._core, databases ^ self.databases
-        in_use = core.replication.databases_in_use() & concerned
-        is_free = core.now_ms >= self._promised_until_ms or self._promised_to == (epoch, asker)
+        core, affected = self._core, databases ^ self.databases
+        in_use = core.replication.databases_in_use() & affected
+        is_free = core.now_ms >= self._promised_until_ms or self._promised_to == (epoch, requester)
         if epoch != self.epoch + 1 or in_use or not is_free:
             return False, in_use
-        self._promised_to, self._promised_until_ms = (epoch, asker), core.now_ms + PROMISE_MS
-        core.emit(KeepEmpty(concerned, self._promised_until_ms))
+        self._promised_to, self._promised_until_ms = (epoch, requester), core.now_ms + PROMISE_MS
+        core.emit(KeepEmpty(affected, self._promised_until_ms))
         return True, 0
 
     def _release(self, promised_to: tuple[int, str]) -> None:
@@ -182,9 +182,9 @@ class UnshardedDatabases:
         """An owner of slots has promised, or not."""
         epoch, promised, in_use = message.body
         if self._change is not None and self._change.epoch == epoch:
-            self._hear_answer(sender, promised, int.from_bytes(in_use, "little"))
+            self._handle_answer(sender, promised, int.from_bytes(in_use, "little"))
 
-    def _hear_answer(self, sender: Node, promised: bool, in_use: int) -> None:
+    def _handle_answer(self, sender: Node, promised: bool, in_use: int) -> None:
         assert self._change is not None
         if promised:
             self._change.promised[sender.id] = None

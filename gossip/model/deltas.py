@@ -29,7 +29,7 @@ class History:
         self._steps: deque[tuple[int, int]] = deque([(max(record.version - 1, 0), 0)], STEPS_MAX)
         self._version = record.version
 
-    def changed(self, before: NodeRecord, after: NodeRecord) -> None:
+    def record_change(self, before: NodeRecord, after: NodeRecord) -> None:
         """changed(before, after): the record is another one now."""
         if before.version != self._version:
             self._steps.clear()

@@ -104,7 +104,7 @@ class EpochTaken:
 
 @dataclass(frozen=True, slots=True)
 class EpochReserved:
-    """Votes have come for an epoch that somebody waits for (see `Reservation.epoch_for`)."""
+    """Votes have come for an epoch that somebody waits for (see `EpochReservation.request_epoch`)."""
 
 
 @dataclass(frozen=True, slots=True)

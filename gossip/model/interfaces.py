@@ -34,7 +34,7 @@ class LocalReplication(ABC):
         """Whether a replica holds its primary's history and is being fed the rest of it."""
 
     @abstractmethod
-    def handing_over(self) -> bool:
+    def is_handing_off(self) -> bool:
         """Whether another primary may be taking slots of ours this moment."""
 
     @abstractmethod

@@ -21,7 +21,7 @@ PICKS_FACTOR = 4
 """Random tries for each member wanted, before the whole list is looked through."""
 
 
-class Roster:
+class MemberIndex:
     """Roster(nodes): `nodes` by id stays the caller's, who says who `joined`, who `left` and whose record `changed`."""
 
     def __init__(self, nodes: dict[str, Node]) -> None:
@@ -36,24 +36,24 @@ class Roster:
         self._voter_ids: dict[str, Node] = {}
         self._sentinels: list[Node] | None = None
         for node in nodes.values():
-            self.joined(node)
+            self.on_join(node)
 
-    def joined(self, node: Node) -> None:
+    def on_join(self, node: Node) -> None:
         """joined(node): it has been added to the mapping."""
-        self._forget_views()
-        self._follows(node, "", node.primary_id)
+        self._invalidate_views()
+        self._update_replicas(node, "", node.primary_id)
 
-    def left(self, node: Node) -> None:
+    def on_leave(self, node: Node) -> None:
         """left(node): it has been removed from the mapping."""
-        self._forget_views()
-        self._follows(node, node.primary_id, "")
+        self._invalidate_views()
+        self._update_replicas(node, node.primary_id, "")
 
-    def _forget_views(self) -> None:
+    def _invalidate_views(self) -> None:
         self._members, self._ids, self._by_address, self._voters = [], [], {}, []
         self._sentinels = None
         self._shard_sizes.clear()
 
-    def changed(self, node: Node, before: NodeRecord) -> None:
+    def on_record_changed(self, node: Node, before: NodeRecord) -> None:
         """changed(node, before): it has another record than before."""
         if node.record.flags != before.flags:
             self._voters = []
@@ -61,7 +61,7 @@ class Roster:
         if node.record.shard_id != before.shard_id:
             self._shard_sizes.clear()
         if node.primary_id != before.primary_id:
-            self._follows(node, before.primary_id, node.primary_id)
+            self._update_replicas(node, before.primary_id, node.primary_id)
 
     def members(self) -> list[Node]:
         """members() -> all of them; the list is shared and not the caller's to change."""
@@ -105,8 +105,8 @@ class Roster:
         """voters() -> all members but learners; all where there is nobody else, as in a cluster that is being made."""
         if not self._voters:
             self._voters = [node for node in self._nodes.values() if not node.is_learner] or self.members()
-            everybody = len(self._voters) == len(self._nodes)
-            self._voter_ids = self._nodes if everybody else {node.id: node for node in self._voters}
+            are_all_voters = len(self._voters) == len(self._nodes)
+            self._voter_ids = self._nodes if are_all_voters else {node.id: node for node in self._voters}
         return self._voters
 
     def voter_ids(self) -> dict[str, Node]:
@@ -121,7 +121,7 @@ class Roster:
             self._sentinels = [node for node in self._nodes.values() if node.sentinel_port]
         return self._sentinels
 
-    def _follows(self, node: Node, before: str, after: str) -> None:
+    def _update_replicas(self, node: Node, before: str, after: str) -> None:
         """The id of the primary that `node` replicates changed; "" is none."""
         self._without_replicas = None
         if before:

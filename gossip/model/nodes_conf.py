@@ -54,8 +54,8 @@ def describe(core: ClusterCore, node: Node, wall: Callable[[float], int], *, tls
     link = "connected" if is_own or is_connected(node) else "disconnected"
     primary = core.nodes.get(node.primary_id) if node.primary_id else None
     epoch = node.config_epoch if primary is None else primary.config_epoch
-    who = f"{node.id} {address} {flags} {node.primary_id or '-'} {ping_ms} {pong_ms}"
-    return f"{who} {epoch} {link}{_ranges_text(node.owned)}{_moves_text(core) if is_own else ''}"
+    prefix = f"{node.id} {address} {flags} {node.primary_id or '-'} {ping_ms} {pong_ms}"
+    return f"{prefix} {epoch} {link}{_ranges_text(node.owned)}{_moves_text(core) if is_own else ''}"
 
 
 def _state(core: ClusterCore, node: Node) -> str:
@@ -111,7 +111,7 @@ def snapshot(core: ClusterCore) -> Callable[[], str]:
     lines = [_saved_line(core, node) for node in core.nodes.values()]
     unsharded = core.unsharded_databases
     is_agreed = unsharded.epoch > 0 or unsharded.databases != core.config.unsharded_databases
-    epochs = core.current_epoch, core.last_vote_epoch, max(core.voter.ceded_epoch, core.handover.offered_epoch())
+    epochs = core.current_epoch, core.last_vote_epoch, max(core.voter.granted_epoch, core.handoff.offered_epoch())
     return partial(
         _render, lines, _moves_text(core), epochs, (unsharded.epoch, unsharded.databases) if is_agreed else None
     )
@@ -124,9 +124,9 @@ def initial_text(records: Iterable[NodeRecord], my_id: str) -> str:
 
 
 def _render(
-    lines: list[SavedLine], moves: str, its_epochs: tuple[int, int, int], unsharded: tuple[int, int] | None
+    lines: list[SavedLine], moves: str, saved_epochs: tuple[int, int, int], unsharded: tuple[int, int] | None
 ) -> str:
-    current_epoch, last_vote_epoch, ceded_epoch = its_epochs
+    current_epoch, last_vote_epoch, granted_epoch = saved_epochs
     epochs = {line.record.id: line.record.config_epoch for line in lines}
     text = ""
     for line in lines:
@@ -144,8 +144,8 @@ def _render(
         text += f" sentinelFlags {entries}"
     if zones := ",".join(f"{line.record.id}:{line.record.zone}" for line in lines if line.record.zone):
         text += f" zones {zones}"
-    if ceded_epoch:
-        text += f" cededEpoch {ceded_epoch}"
+    if granted_epoch:
+        text += f" cededEpoch {granted_epoch}"
     if unsharded is not None:
         text += f" wholeDatabases {unsharded[0]}:{unsharded[1]:x}"
     return text + "\n"
@@ -171,8 +171,8 @@ def _line_text(line: SavedLine) -> tuple[str, str]:
         address += f",nodename={record.human_nodename}"
     flags = _flags(record, line.is_own, "fail" if line.failed else "", no_address=not record.ip)
     link = "disconnected" if line.failed else "connected"
-    who = f"{record.id} {address},shard-id={record.shard_id} {flags} {record.primary_id or '-'} 0 0"
-    return who, link + _ranges_text(line.owned)
+    prefix = f"{record.id} {address},shard-id={record.shard_id} {flags} {record.primary_id or '-'} 0 0"
+    return prefix, link + _ranges_text(line.owned)
 
 
 @dataclass(slots=True)
@@ -188,7 +188,7 @@ class SavedState:
     importing: dict[int, str] = field(default_factory=dict)
     current_epoch: int = 0
     last_vote_epoch: int = 0
-    ceded_epoch: int = 0
+    granted_epoch: int = 0
     unsharded_databases: tuple[int, int] | None = None
     """(the epoch, the set); None: nothing has been agreed on, or the file is older than that."""
 
@@ -234,7 +234,7 @@ def _read_vars(words: list[str], state: SavedState) -> dict[str, int]:
         elif name.lower() == "lastvoteepoch":
             state.last_vote_epoch = int(value)
         elif name.lower() == "cededepoch":
-            state.ceded_epoch = int(value)
+            state.granted_epoch = int(value)
         elif name.lower() == "wholedatabases":
             epoch, _, databases = value.partition(":")
             state.unsharded_databases = int(epoch), int(databases, 16)

@@ -23,7 +23,7 @@ class SlotMap:
     """`owners[slot]` is a Node or None, `owned[slot]` is 1 where `myself` is the owner: plain lookups for
     dispatch.
 
-    `migrating` and `importing` are the operator's SETSLOT states of this node: slot -> the other node. `unceded` are
+    `migrating` and `importing` are the operator's SETSLOT states of this node: slot -> the other node. `unreleased` are
     slots that this node owns and does not serve yet: who served them may not know that they are gone (see `handover`).
     """
 
@@ -34,7 +34,7 @@ class SlotMap:
         self.migrating: dict[int, Node] = {}
         self.importing: dict[int, Node] = {}
         self.unassigned = slot_set.ALL_SLOTS
-        self.unceded = 0
+        self.unreleased = 0
         self.hints: dict[int, tuple[Node | None, float]] = {}
 
     def restore_moves(

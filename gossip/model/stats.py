@@ -114,7 +114,7 @@ class BusStats:
         self.round_trips = RoundTrips()
         self.probes_unanswered = 0
 
-    def answered(self, node: Node, trip_ms: float) -> None:
+    def record_round_trip(self, node: Node, trip_ms: float) -> None:
         """answered(node, trip_ms): it has answered a probe directly."""
         self.round_trips.add(trip_ms)
         node.rtt_ms = node.rtt_ms * 0.875 + trip_ms * 0.125 if node.rtt_ms else trip_ms
@@ -123,12 +123,12 @@ class BusStats:
         if trip_ms < node.rtt_min_ms or not node.rtt_min_ms:
             node.rtt_min_ms = trip_ms
 
-    def election_began(self, epoch: int, now_ms: float) -> None:
+    def record_election_start(self, epoch: int, now_ms: float) -> None:
         self.elections += 1
         self.last_election = ElectionRecord(epoch, now_ms)
 
-    def election_ended(self, outcome: str, votes: int, now_ms: float) -> None:
-        """election_ended(outcome, votes, now_ms): the one that runs, if there is one."""
+    def record_election_end(self, outcome: str, votes: int, now_ms: float) -> None:
+        """record_election_end(outcome, votes, now_ms): the one that runs, if there is one."""
         election = self.last_election
         if election is not None and election.ended_ms is None:
             election.outcome, election.votes, election.ended_ms = outcome, votes, now_ms

@@ -38,7 +38,7 @@ def assemble(nodes: Sequence[SimNode], replicas: int, *, diskless: bool = False)
         core = node.core
         assert core is not None
         core.health.confirm()
-        core.health.led = True
+        core.health.has_served = True
         core.digest = digest ^ core.unsharded_databases.digest
         now_ms = node.clock()
         for member in core.nodes.values():

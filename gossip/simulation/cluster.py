@@ -234,7 +234,7 @@ class Simulation:
 
     def _link_lost(self, node: SimNode, primary_id: str) -> None:
         if node.running and node.core is not None:
-            node.core.link_lost(primary_id, node.clock())
+            node.core.on_link_lost(primary_id, node.clock())
             node.apply()
 
     def restart(self, node: SimNode) -> None:
@@ -277,11 +277,11 @@ class Simulation:
         node.refresh()
         self.relink()
 
-    def stand_aside(self, node: SimNode) -> None:
+    def abort_for_role_change(self, node: SimNode) -> None:
         """The role of `node` changes, or is about to: its slot moves end where they can."""
         for move in list(self.moves):
             if move.source is node:
-                move.stand_aside()
+                move.abort_for_role_change()
 
     def relink(self) -> None:
         """What replicas can be fed from may have changed."""

@@ -269,7 +269,7 @@ def refuse(stage: Stage, rest: str) -> None:
     def lie(source: SimNode, send: Send) -> list[Send]:
         def refused() -> None:
             if source.running and source.core is not None:
-                source.core.refused(send.address, source.clock())
+                source.core.on_refused(send.address, source.clock())
                 source.apply()
 
         stage.simulation.at(stage.simulation.now_ms + REFUSAL_MS, refused)
@@ -363,7 +363,7 @@ def reshard(stage: Stage, rest: str) -> None:
     if not move.start(stream_ms=0.0):
         raise ValueError("the migration does not begin")
     end_ms = simulation.now_ms + RESERVED_MS
-    while not move.handing_over and simulation.now_ms < end_ms:
+    while not move.is_handing_off and simulation.now_ms < end_ms:
         simulation.run(RESERVED_MS / 100)
 
 

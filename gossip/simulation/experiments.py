@@ -311,7 +311,7 @@ def _move_slot(simulation: Simulation, turn: int) -> SimNode:
     simulation.ledger.on_claim(source, target, 1 << slot)
     admin.claim_slots(target.core, 1 << slot, epoch, target.clock())
     target.apply()
-    admin.hear_claim(source.core, target.core.myself.record, source.clock())
+    admin.apply_claim(source.core, target.core.myself.record, source.clock())
     source.apply()
     return target
 

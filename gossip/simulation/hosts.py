@@ -110,8 +110,8 @@ class SimNode(LocalReplication):
     def in_sync(self) -> bool:
         return self.feeder is not None
 
-    def handing_over(self) -> bool:
-        return any(move.source is self and move.handing_over for move in self.simulation.moves)
+    def is_handing_off(self) -> bool:
+        return any(move.source is self and move.is_handing_off for move in self.simulation.moves)
 
     def age_ms(self) -> float:
         if self.feeder is None:
@@ -138,7 +138,7 @@ class SimNode(LocalReplication):
         self._link_down_ms = self.simulation.now_ms
         self.core = ClusterCore(self.simulation.config, record, self.rng, self.clock(), self, saved)
         if self._saved_history is not None:
-            self.core.roles.recall(*self._saved_history)
+            self.core.roles.restore_history(*self._saved_history)
         self._marks = self.core.stats.failures
         self.simulation.audits.restored(self)
         self.following = None
@@ -340,7 +340,7 @@ class SimNode(LocalReplication):
         """Something that decides about writing has changed: see to it."""
         served = 0
         if self.core is not None and self.serves_writes():
-            served = self.core.myself.owned & ~self.core.slot_map.unceded & ~self.held
+            served = self.core.myself.owned & ~self.core.slot_map.unreleased & ~self.held
         before = self.served
         if served == before:
             return
@@ -370,7 +370,7 @@ class SimNode(LocalReplication):
     def _become_replica(self, effect: effects.BecomeReplica) -> None:
         self.writes_paused_until_ms = 0.0
         self.refresh()
-        self.simulation.stand_aside(self)
+        self.simulation.abort_for_role_change(self)
         self._unlink()
         self._link_down_ms = self.simulation.now_ms
         self.following = (effect.host, effect.node_id)
@@ -379,11 +379,11 @@ class SimNode(LocalReplication):
     def _epoch_taken(self, effect: effects.EpochTaken) -> None:
         for node in self.simulation.nodes:
             if node.feeder is self and node.core is not None:
-                node.core.roles.told_epoch(effect.config_epoch)
+                node.core.roles.on_stream_epoch(effect.config_epoch)
 
     def _pause_writes(self, effect: effects.PauseWrites) -> None:
         self.writes_paused_until_ms = effect.until_ms
-        self.simulation.stand_aside(self)
+        self.simulation.abort_for_role_change(self)
         end_ms = (effect.until_ms - self.clock_offset_ms) / self.clock_rate
         self.simulation.at(max(end_ms, self.simulation.now_ms) + 0.01, self.refresh)
         self.refresh()
@@ -421,11 +421,11 @@ class SimNode(LocalReplication):
             return
         assert self.core is not None and source.core is not None
         now_ms = self.simulation.now_ms
-        if not source.core.health.led and not source.data.continues(self.data, now_ms):
+        if not source.core.health.has_served and not source.data.continues(self.data, now_ms):
             self.simulation.at(now_ms + REFUSED_RETRY_MS, self._link, source, attempt)  # -NOMASTERLINK
             return
         self.feeder = source
-        self.core.roles.synced()
+        self.core.roles.on_synced()
         self.simulation.ledger.on_follow(self, source)
         self.data.follow(source.data, self._data_rng.uniform(*self.simulation.lags_ms), now_ms)
 

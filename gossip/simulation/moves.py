@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 POLL_MS = 100.0
 VOTES_MS = 2.0
 """How soon a source that has asked for an epoch looks for the answers."""
-HANDOVER_TIMEOUT_MS = 3000.0
+HANDOFF_TIMEOUT_MS = 3000.0
 """How long writes stay held back for a target that does not answer."""
 STREAM_TIMEOUT_MS = 10_000.0
 STEP_MS = (0.1, 20.0)
@@ -38,7 +38,7 @@ class SlotMove:
         self.slots = slots
         self._source_core = source.core
         self._target_core = target.core
-        self.handing_over = False
+        self.is_handing_off = False
         self._deadline_ms = 0.0
         self._in_doubt = False
         """Whether the source wants the slots back, not knowing whether the target has claimed them."""
@@ -88,8 +88,8 @@ class SlotMove:
         elif not (epoch := self._reserve(core)):
             self._simulation.at(now_ms + (VOTES_MS if core.health.ok else POLL_MS), self._hold)
         else:
-            self.handing_over = True
-            self._deadline_ms = now_ms + HANDOVER_TIMEOUT_MS
+            self.is_handing_off = True
+            self._deadline_ms = now_ms + HANDOFF_TIMEOUT_MS
             self.source.hold(self.slots)
             self._say(self._claim, epoch)
             self._simulation.at(now_ms + POLL_MS, self._watch)
@@ -140,7 +140,7 @@ class SlotMove:
         """At the source, if the answer gets there."""
         core = self._source_core
         network = self._simulation.network
-        if not self.handing_over or core is None or self.source.core is not core:
+        if not self.is_handing_off or core is None or self.source.core is not core:
             return
         if not network.reachable(self.target, self.source):
             return
@@ -156,7 +156,7 @@ class SlotMove:
     def _ask_again(self) -> None:
         """Writes wait for a later epoch than the target has taken meanwhile."""
         core = self._source_core
-        if not self.handing_over or core is None or self.source.core is not core or self._in_doubt:
+        if not self.is_handing_off or core is None or self.source.core is not core or self._in_doubt:
             return
         epoch = self._reserve(core) if self.source.running else 0
         if epoch:
@@ -167,7 +167,7 @@ class SlotMove:
     def _watch(self) -> None:
         """The source's cron."""
         core = self._source_core
-        if not self.handing_over or core is None:
+        if not self.is_handing_off or core is None:
             return
         if self.source.core is not core:
             self._end()
@@ -186,7 +186,7 @@ class SlotMove:
     def _cede(self, claim: NodeRecord) -> None:
         core = self._source_core
         assert core is not None
-        admin.hear_claim(core, claim, self.source.clock())
+        admin.apply_claim(core, claim, self.source.clock())
         self._end()
         self.source.apply()
         self._say(self._hear_cession, core.myself.record)
@@ -199,19 +199,19 @@ class SlotMove:
         if target.stopped:
             self._simulation.at(target.paused_until_ms + POLL_MS / 100, self._hear_cession, record)
             return
-        admin.hear_cession(core, record, target.clock())
+        admin.apply_release(core, record, target.clock())
         target.apply()
 
-    def stand_aside(self) -> None:
-        """stand_aside(): a role changes, or is about to."""
+    def abort_for_role_change(self) -> None:
+        """abort_for_role_change(): a role changes, or is about to."""
         core = self._source_core
-        if self.source.core is core and core is not None and (not self.handing_over or not core.myself.is_primary):
+        if self.source.core is core and core is not None and (not self.is_handing_off or not core.myself.is_primary):
             self.fail()
 
     def fail(self) -> None:
         """fail(): the slots stay with the source, as soon as it is sure that the target has not claimed them."""
         core = self._source_core
-        if not self.handing_over or core is None or not core.myself.is_primary or self.source.core is not core:
+        if not self.is_handing_off or core is None or not core.myself.is_primary or self.source.core is not core:
             self._end()
         else:
             self._in_doubt = True
@@ -220,13 +220,13 @@ class SlotMove:
         taken = admin.take_back_slots(core, self.source.clock())
         if taken:
             for other in list(self._simulation.moves):
-                if other.source is self.source and other.handing_over:
+                if other.source is self.source and other.is_handing_off:
                     other._end()  # this one, and those whose targets have been outbid with it
         self.source.apply()
         return taken
 
     def _end(self) -> None:
-        self.handing_over = False
+        self.is_handing_off = False
         if self in self._simulation.moves:
             self._simulation.moves.remove(self)
             self.source.release(self.slots)

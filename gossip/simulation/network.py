@@ -208,7 +208,7 @@ class Network:
 
     def _refuse(self, source: SimNode, address: Address) -> None:
         if source.running and source.core is not None:
-            source.core.refused(address, source.clock())
+            source.core.on_refused(address, source.clock())
             source.apply()
 
     # Streams

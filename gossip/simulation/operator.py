@@ -221,7 +221,7 @@ class Operator:
         primaries = [other for other in core.nodes.values() if other.serves_slots and not other.failed]
         if not primaries:
             return
-        least = min(primaries, key=lambda other: (len(core.roster.replicas_of(other.id)), other.id))
+        least = min(primaries, key=lambda other: (len(core.member_index.replicas_of(other.id)), other.id))
         try:
             admin.replicate(core, least.id, has_keys=False, now_ms=node.clock())
         except ClusterError:

@@ -105,7 +105,7 @@ class Bus(LocalReplication):
         self._port = port
         self._has_loaded = False
         self.filtered: frozenset[int] = frozenset()  # the kinds of datagrams that DEBUG wants lost
-        self._performing = self._again = False
+        self._is_applying = self._has_more_effects = False
         self._late_at_ms = float("inf")
         self._timer = trio.CancelScope()
         self._pending_syncs: list[effects.Sync] = []
@@ -134,7 +134,7 @@ class Bus(LocalReplication):
         self._fence = Fence(server, self.core, self._serve_once)
         self._heartbeat = BusyHeartbeat(self.core, config, self.now_ms, self._send)
         server.reactor.update_clock = self._update_clock
-        server.reactor.urgent = self._look_in
+        server.reactor.urgent = self._poll_urgent
         self._announce()
         for name in _WATCHED:
             config.on_change(name, self._config_changed)
@@ -147,7 +147,7 @@ class Bus(LocalReplication):
         server.info.on_reset.append(self.core.stats.reset_round_trips)
         server.tasks.append(self.run)
         server.at_exit.append(self.close)
-        self.perform()
+        self.apply_effects()
 
     # What the core asks of the data plane
 
@@ -160,9 +160,9 @@ class Bus(LocalReplication):
     def in_sync(self) -> bool:
         return self.server.replication.link_up
 
-    def handing_over(self) -> bool:
+    def is_handing_off(self) -> bool:
         """Whether the target of a slot migration may be claiming slots of ours."""
-        return self.server.migrations.handing_over
+        return self.server.migrations.is_handing_off
 
     def age_ms(self) -> float:
         """How long ago the primary was last heard, by the server's clock; 0 on a primary."""
@@ -195,7 +195,7 @@ class Bus(LocalReplication):
 
     def _advance(self) -> None:
         self.core.advance(self.now_ms())
-        self.perform()
+        self.apply_effects()
 
     # Running
 
@@ -205,12 +205,12 @@ class Bus(LocalReplication):
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(self._streams.serve, nursery)
-            nursery.start_soon(supervised, self._keep_time)
+            nursery.start_soon(supervised, self._run_timer)
             for sock in self._sockets.sockets:
                 nursery.start_soon(supervised, partial(self._receive, sock))
             self._start_syncs()
 
-    async def _keep_time(self) -> None:
+    async def _run_timer(self) -> None:
         while True:
             wait_seconds = max(0.0, (self.core.next_deadline_ms() - self.now_ms()) / 1000)
             with trio.CancelScope(deadline=trio.current_time() + wait_seconds) as self._timer:
@@ -220,14 +220,14 @@ class Bus(LocalReplication):
 
     def _tick(self) -> None:
         self.core.tick(self.now_ms())
-        self.perform()
+        self.apply_effects()
 
     async def _receive(self, sock: socket.socket) -> None:
         while True:
             await trio.lowlevel.wait_readable(sock)
             dropped = self.core.stats.dropped.total()
             taken = self._drain(sock)
-            self._hear_refusals(sock)
+            self._read_refusals(sock)
             if taken < DRAIN_MAX and self.core.stats.dropped.total() != dropped:
                 await trio.sleep(FLOOD_PAUSE_SECONDS)
 
@@ -242,26 +242,26 @@ class Bus(LocalReplication):
                 report("the bus, with a datagram, which is dropped", error)
         return taken
 
-    def _hear_refusals(self, sock: socket.socket) -> None:
+    def _read_refusals(self, sock: socket.socket) -> None:
         for address in self._sockets.refused(sock):
             contained("bus", partial(self._refused, address))
 
-    def _look_in(self) -> None:
+    def _poll_urgent(self) -> None:
         """Between rounds of clients' work: what would otherwise wait until the reactor lets go."""
         if self._sockets.has_arrivals:
             for sock in self._sockets.sockets:
                 self._drain(sock)
                 if self._sockets.error_seen:
-                    self._hear_refusals(sock)
+                    self._read_refusals(sock)
         if self.now_ms() >= self.core.next_deadline_ms():
             contained("bus", self._tick)
 
     def _serve_once(self) -> bool:
         """Block until a datagram arrives or a tick is due, and handle it. Return False if the bus is already busy."""
-        if self._performing:
+        if self._is_applying:
             return False
         self._sockets.wait(max(0.0, self.core.next_deadline_ms() - self.now_ms()))
-        self._look_in()
+        self._poll_urgent()
         return True
 
     def _received(self, data: bytes, source: Address) -> None:
@@ -277,30 +277,30 @@ class Bus(LocalReplication):
                 log.warning(text, *source, data[0], PROTOCOL_VERSION)
         else:
             self.core.stats.received_bytes[message.kind] += len(data)
-            self.perform()
+            self.apply_effects()
 
     def _refused(self, address: Address) -> None:
-        self.core.refused(address, self.now_ms())
-        self.perform()
+        self.core.on_refused(address, self.now_ms())
+        self.apply_effects()
 
-    def perform(self) -> None:
+    def apply_effects(self) -> None:
         """perform(): carry out what the core asks for; call it after each of its inputs."""
-        if self._performing:
-            self._again = True
+        if self._is_applying:
+            self._has_more_effects = True
             return
-        self._performing = True
+        self._is_applying = True
         try:
             while True:
-                self._again = False
+                self._has_more_effects = False
                 pending = self.core.take_effects()
                 if self.server.sentinel is not None:
                     self.server.sentinel.check_role()  # before an effect can answer blocked clients with MOVED
                 for effect in pending:
                     self._handlers[type(effect)](effect)
-                if not self._again:
+                if not self._has_more_effects:
                     break
         finally:
-            self._performing = False
+            self._is_applying = False
         self._move_timer()
         self._fence.review()
 
@@ -324,13 +324,13 @@ class Bus(LocalReplication):
             effects.ResumeWrites: lambda effect: self._resume_writes(),
             effects.SlotsLost: self._delete_slots,
             effects.SlotMapChanged: lambda effect: self._slot_map_changed(),
-            effects.EpochTaken: lambda effect: self.server.replication.primary.tell_epoch(effect.config_epoch),
-            effects.EpochReserved: lambda effect: self.server.migrations.epoch_reserved(),
+            effects.EpochTaken: lambda effect: self.server.replication.primary.propagate_epoch(effect.config_epoch),
+            effects.EpochReserved: lambda effect: self.server.migrations.on_epoch_reserved(),
             effects.StateChanged: lambda effect: self.router.refresh(),
             effects.DropData: self._drop_data,
             effects.KeepEmpty: lambda effect: self.unsharded_databases.keep_empty(effect),
             effects.UnshardedDatabasesChanged: lambda effect: self.unsharded_databases.apply(),
-            effects.UnshardedDatabasesDecided: lambda effect: self.unsharded_databases.decided(effect),
+            effects.UnshardedDatabasesDecided: lambda effect: self.unsharded_databases.on_decided(effect),
             effects.Log: lambda effect: log.log(_LEVELS[effect.level], "%s", effect.text),
         }
 
@@ -380,30 +380,30 @@ class Bus(LocalReplication):
             contained("bus", partial(self._resolved, effect.node_id, ips))
 
     def _resolved(self, node_id: str, ips: list[str]) -> None:
-        self.core.resolved(node_id, ips, self.now_ms())
-        self.perform()
+        self.core.on_resolved(node_id, ips, self.now_ms())
+        self.apply_effects()
 
     def _become_primary(self, effect: effects.BecomePrimary) -> None:
         self.server.replication.promote()
-        self.server.migrations.promoted()
+        self.server.migrations.on_promotion()
         self.router.refresh()
-        self._note_promotion()
+        self._record_promotion()
 
-    def _note_promotion(self) -> None:
+    def _record_promotion(self) -> None:
         failover = self.core.stats.last_failover
         if failover is not None and "promoted" not in failover.stages:
             failover.stages["promoted"] = self.now_ms()
-            self._first_write.await_in(failover)
+            self._first_write.start(failover)
 
     def _become_replica(self, effect: effects.BecomeReplica) -> None:
         self.server.replication.follow(effect.host, effect.port, effect.node_id)
-        self.server.migrations.stand_aside("this node is a replica now")
+        self.server.migrations.abort_for_role_change("this node is a replica now")
         self.router.refresh()
-        self._first_write.give_up()
+        self._first_write.cancel()
         self._resume_writes()
 
     def _pause_writes(self, effect: effects.PauseWrites) -> None:
-        self.server.migrations.stand_aside("a manual failover begins")
+        self.server.migrations.abort_for_role_change("a manual failover begins")
         self.server.blocking.pause(PausePurpose.FAILOVER, self.wall_ms(effect.until_ms), writes_only=True)
 
     def _resume_writes(self) -> None:
@@ -411,7 +411,7 @@ class Bus(LocalReplication):
 
     def _slot_map_changed(self) -> None:
         self.router.refresh()
-        self.server.migrations.slot_map_changed()
+        self.server.migrations.on_slot_map_changed()
 
     def _delete_slots(self, effect: effects.SlotsLost) -> None:
         """Keys of slots that another primary owns go away, here and on our replicas (Redis: delKeysInSlot)."""
@@ -424,26 +424,26 @@ class Bus(LocalReplication):
 
     def _link_changed(self) -> None:
         if self.server.replication.link_up:
-            self.core.roles.synced()
-            self.core.roles.tell_synced()
-            self.perform()
+            self.core.roles.on_synced()
+            self.core.roles.announce_offset()
+            self.apply_effects()
         elif self.core.myself.primary_id:
-            self.core.link_lost(self.core.myself.primary_id, self.now_ms())
-            self.perform()
+            self.core.on_link_lost(self.core.myself.primary_id, self.now_ms())
+            self.apply_effects()
 
     def _replica_lost(self) -> None:
         """Check the quorum at once: if a firewall has reset the link, the replica can stand for election."""
         if self.core.myself.serves_slots and self.server.scripting.running is None:
             self.core.advance(self.now_ms())
             self.core.detector.probe_voters()
-            self.perform()
+            self.apply_effects()
 
     def _config_changed(self) -> None:
         self._read_config()
         self.core.roles.follow_primary()  # with tls-replication on another port
         self.core.advance(self.now_ms())
         self._announce()
-        self.perform()
+        self.apply_effects()
 
     def _secrets_changed(self) -> None:
         """The file is read again: with two secrets, then one, a cluster changes its secret while it runs."""
@@ -494,11 +494,11 @@ class Bus(LocalReplication):
     def _data_loaded(self) -> None:
         self._has_loaded = True
         if not self.core.myself.is_primary:
-            self._recall_history()
+            self._restore_history()
             return
         self.server.migrations.purge.add(adopt_loaded_slots(self.core, self.server.keyspace))
         self.core.advance(self.now_ms())
-        self.perform()
+        self.apply_effects()
 
     @property
     def listening(self) -> bool:
@@ -510,10 +510,10 @@ class Bus(LocalReplication):
         history = self.core.roles.history()
         return {_PRIMARY_AUX: b"%b %d" % (history[0].encode(), history[1])} if history is not None else {}
 
-    def _recall_history(self) -> None:
+    def _restore_history(self) -> None:
         primary_id, _, epoch = self.server.loader.loaded_aux.get(_PRIMARY_AUX, b"").partition(b" ")
         if epoch.isdigit():
-            self.core.roles.recall(primary_id.decode("latin-1"), int(epoch))
+            self.core.roles.restore_history(primary_id.decode("latin-1"), int(epoch))
 
     def close(self) -> None:
         """close(): the ports and nodes.conf are free again. What was heard lately and waits to be saved is saved."""

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 Fields = dict[str, object]
 PEERS_SHOWN_MAX = 100
 """INFO names so many peers at most, those with the longest round trips first."""
-_NO_WRITES = frozenset((b"PING", b"REPLCONF", b"SELECT", b"MULTI", b"EXEC"))
+_CONTROL_COMMANDS = frozenset((b"PING", b"REPLCONF", b"SELECT", b"MULTI", b"EXEC"))
 
 
 class FirstWrite:
@@ -32,21 +32,21 @@ class FirstWrite:
         self._now_ms = now_ms
         self._failover: Failover | None = None
 
-    def await_in(self, failover: Failover) -> None:
-        """await_in(failover): its stage first_write is the time of the next write."""
-        self.give_up()
+    def start(self, failover: Failover) -> None:
+        """start(failover): its stage first_write is the time of the next write."""
+        self.cancel()
         self._failover = failover
         self._journal.subscribe(self)
 
-    def give_up(self) -> None:
+    def cancel(self) -> None:
         if self._failover is not None:
             self._failover = None
             self._journal.unsubscribe(self)
 
     def journal_entry(self, data: bytes, offset: int, database: int, args: list[bytes]) -> None:
-        if self._failover is not None and args and args[0] not in _NO_WRITES:
+        if self._failover is not None and args and args[0] not in _CONTROL_COMMANDS:
             self._failover.stages["first_write"] = self._now_ms()
-            self.give_up()
+            self.cancel()
 
 
 def message_fields(stats: BusStats) -> Fields:

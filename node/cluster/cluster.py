@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, TypeVar
 
 from pyredis_cluster.gossip import admin
-from pyredis_cluster.gossip.membership.convergence import Agreement
+from pyredis_cluster.gossip.membership.convergence import ConvergenceCheck
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.errors import ClusterError, Dropped, StaleEpoch
 from pyredis_cluster.gossip.model.member import unpack_record
@@ -53,8 +53,8 @@ class Cluster:
             raise CommandError(f"Node {node_id} is a witness: it holds no slots and no data")
         return self.router.ip(node), node.record.client_port(self._server.config.tls_cluster)
 
-    def serves_all(self, slots: Iterable[int]) -> bool:
-        """serves_all(slots) -> whether this node is the owner of each."""
+    def owns_all(self, slots: Iterable[int]) -> bool:
+        """owns_all(slots) -> whether this node is the owner of each."""
         owned = self.core.slot_map.owned
         return all(owned[slot] for slot in slots)
 
@@ -63,14 +63,14 @@ class Cluster:
         owner = self.core.slot_map.owners[slot]
         return owner.id if owner is not None else None
 
-    def owned_by(self, slots: Iterable[int], node_id: str) -> bool:
-        """owned_by(slots, id) -> whether that node is the owner of each."""
+    def is_owned_by(self, slots: Iterable[int], node_id: str) -> bool:
+        """is_owned_by(slots, id) -> whether that node is the owner of each."""
         owners = self.core.slot_map.owners
         node = self.core.nodes.get(node_id)
         return node is not None and all(owners[slot] is node for slot in slots)
 
-    def moved_by_hand(self, slots: Iterable[int]) -> bool:
-        """moved_by_hand(slots) -> whether any of them is migrating or importing by CLUSTER SETSLOT."""
+    def has_open_slots(self, slots: Iterable[int]) -> bool:
+        """has_open_slots(slots) -> whether any of them is migrating or importing by CLUSTER SETSLOT."""
         slot_map = self.core.slot_map
         return any(slot in slot_map.migrating or slot in slot_map.importing for slot in slots)
 
@@ -87,25 +87,25 @@ class Cluster:
             return False
         return not owner.failed and bool(owner.record.slots >> slot & 1)
 
-    def agreement(self) -> Agreement:
+    def start_convergence_check(self) -> ConvergenceCheck:
         """agreement() -> what is `reached()` when a majority has this node's picture of the cluster, from now on."""
         self.core.advance(self.bus.now_ms())
-        return Agreement(self.core)
+        return ConvergenceCheck(self.core)
 
-    def handover_under_way(self) -> bool:
-        """handover_under_way() -> whether slots are between this node and another one: it can't claim more now."""
-        return self.core.handover.under_way()
+    def is_handoff_in_progress(self) -> bool:
+        """is_handoff_in_progress() -> whether slots are between this node and another one: it can't claim more now."""
+        return self.core.handoff.is_in_progress()
 
-    def awaits_cession(self) -> bool:
-        """awaits_cession() -> whether slots that this node has claimed are still to be ceded."""
-        return self.core.slot_map.unceded != 0
+    def is_awaiting_release(self) -> bool:
+        """is_awaiting_release() -> whether slots that this node has claimed are still to be ceded."""
+        return self.core.slot_map.unreleased != 0
 
-    def may_feed(self) -> bool:
-        """may_feed() -> whether replicas may replace their data by this node's: none of them has more of it."""
-        return self.core.health.led
+    def can_serve_full_sync(self) -> bool:
+        """can_serve_full_sync() -> whether replicas may replace their data by this node's: none of them has more of it."""
+        return self.core.health.has_served
 
-    def may_hand_over(self) -> bool:
-        """may_hand_over() -> whether slots may change hands: the cluster is up and no manual failover is under way."""
+    def can_hand_off(self) -> bool:
+        """can_hand_off() -> whether slots may change hands: the cluster is up and no manual failover is under way."""
         pauses = self._server.blocking.pauses
         return self.core.health.ok and not pauses.holds(PausePurpose.FAILOVER)
 
@@ -117,31 +117,31 @@ class Cluster:
         core = self.core
         replicas = [
             node
-            for node in core.roster.replicas_of(self.my_id)
+            for node in core.member_index.replicas_of(self.my_id)
             if node.electable and not node.failed and not core.detector.evidence(node)
         ]
-        if not replicas or not core.myself.serves_slots or core.health.cut_off:
+        if not replicas or not core.myself.serves_slots or core.health.is_isolated:
             return False
-        if not core.election.pause.active:
+        if not core.election.pause.is_active:
             replicas.sort(key=lambda node: (node.record.priority, node.id))
             core.advance(self.bus.now_ms())
             core.election.request_manual(replicas[self._requests % len(replicas)], self.my_id, core.myself.config_epoch)
             self._requests += 1
-            self.bus.perform()
+            self.bus.apply_effects()
         return True
 
     def set_stopped(self, *, is_stopped: bool) -> None:
         """Announce that a complete copy of this primary's data remains, so that no replica with less is elected."""
         self.core.advance(self.bus.now_ms())
         self.core.roles.set_stopped(is_stopped=is_stopped and self.core.myself.serves_slots)
-        self.bus.perform()
+        self.bus.apply_effects()
 
     def reserve_epoch(self, node_id: str) -> int:
         """reserve_epoch(id) -> an epoch for that node to claim slots of ours under; 0 while there is none.
 
         Then ask again; `Migrations.epoch_reserved` is told when it is worth while. CommandError for an unknown node.
         """
-        if not self.may_hand_over():
+        if not self.can_hand_off():
             return 0
         return self.run(lambda: admin.reserve_epoch(self.core, node_id, self.bus.now_ms()))
 
@@ -151,32 +151,32 @@ class Cluster:
         """
         self.run(lambda: admin.claim_slots(self.core, slot_set.mask_of(slots), epoch, self.bus.now_ms()))
 
-    def hear_epoch(self, config_epoch: int) -> None:
-        """hear_epoch(config_epoch): our primary has taken that one, it says in the replication stream."""
-        self.core.roles.told_epoch(config_epoch)
+    def on_stream_epoch(self, config_epoch: int) -> None:
+        """on_stream_epoch(config_epoch): our primary has taken that one, it says in the replication stream."""
+        self.core.roles.on_stream_epoch(config_epoch)
 
     def my_record(self) -> bytes:
         """my_record() -> what this node tells of itself on the bus."""
         return self.core.myself.record.packed
 
-    def hear_claim(self, data: bytes, slots: Iterable[int], node_id: str) -> bool:
-        """hear_claim(data, slots, id) -> whether that node's record, from its `my_record`, takes `slots` over."""
+    def apply_claim(self, data: bytes, slots: Iterable[int], node_id: str) -> bool:
+        """apply_claim(data, slots, id) -> whether that node's record, from its `my_record`, takes `slots` over."""
         try:
             record = unpack_record(data)
         except Dropped:
             return False
         if record.id != node_id:
             return False
-        self.run(lambda: admin.hear_claim(self.core, record, self.bus.now_ms()))
-        return self.owned_by(slots, node_id)
+        self.run(lambda: admin.apply_claim(self.core, record, self.bus.now_ms()))
+        return self.is_owned_by(slots, node_id)
 
-    def hear_cession(self, data: bytes) -> None:
-        """hear_cession(data): a source's `my_record`, without the slots that were claimed here. CommandError."""
+    def apply_release(self, data: bytes) -> None:
+        """apply_release(data): a source's `my_record`, without the slots that were claimed here. CommandError."""
         try:
             record = unpack_record(data)
         except Dropped:
             raise CommandError("Invalid node record") from None
-        self.run(lambda: admin.hear_cession(self.core, record, self.bus.now_ms()))
+        self.run(lambda: admin.apply_release(self.core, record, self.bus.now_ms()))
 
     def take_back_slots(self) -> bool:
         """take_back_slots() -> whether those that a target may have claimed unheard are ours again; ask until then."""
@@ -189,4 +189,4 @@ class Cluster:
         except ClusterError as error:
             raise CommandError(str(error), STALE_EPOCH if isinstance(error, StaleEpoch) else None) from None
         finally:
-            self.bus.perform()
+            self.bus.apply_effects()

@@ -88,7 +88,7 @@ class BusSockets:
 
     def send(self, address: Address, data: bytes) -> None:
         """send(address, data): loss, a full buffer and unreachable hosts are no errors."""
-        sock = self._for(address[0])
+        sock = self._socket_for(address[0])
         if sock is None or (self.drop_to and address[1] in self.drop_to):
             return
         for _ in range(2):
@@ -104,7 +104,7 @@ class BusSockets:
             else:
                 return
 
-    def _for(self, host: str) -> socket.socket | None:
+    def _socket_for(self, host: str) -> socket.socket | None:
         """The socket that can reach `host`: of its family, and on the loopback exactly where `host` is."""
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         candidates = [sock for sock in self.sockets if sock.family == family]

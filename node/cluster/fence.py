@@ -49,7 +49,7 @@ class Fence:
         held, self._held = self._held, []
         deadline_ms = core.now_ms + core.config.node_timeout_ms + core.config.rejoin_delay_ms
         # Serving other clients meanwhile would only give them CLUSTERDOWN, for what usually takes one round trip.
-        while core.myself.is_primary and not (health.confirmed or health.cut_off) and core.now_ms < deadline_ms:
+        while core.myself.is_primary and not (health.confirmed or health.is_isolated) and core.now_ms < deadline_ms:
             if not self._serve_bus():
                 break
         if not (core.myself.is_primary and health.confirmed):

@@ -51,24 +51,24 @@ class ClusterRouter:
     def served_slots(self) -> int:
         """Bitmap of the slots whose keys are all here and may be used now."""
         core = self._core
-        return self._exclusive & ~core.slot_map.unceded if core.health.ok else 0
+        return self._exclusive & ~core.slot_map.unreleased if core.health.ok else 0
 
     def refresh(self) -> None:
         """refresh(): the slot map, the role or the state has changed. O(slots being moved and parked clients)."""
         core = self._core
         if core.health.ok and core.myself.is_primary:
             self._served[:] = core.slot_map.owned
-            for slot in (*core.slot_map.migrating, *slot_set.slots_of(core.slot_map.unceded)):
+            for slot in (*core.slot_map.migrating, *slot_set.slots_of(core.slot_map.unreleased)):
                 self._served[slot] = 0
         else:
             self._served[:] = bytes(SLOT_COUNT)
-        for home, served in self._served_pinned.items():
-            served[:] = bytes((self._served[home],)) * SLOT_COUNT
+        for pinned_slot, served in self._served_pinned.items():
+            served[:] = bytes((self._served[pinned_slot],)) * SLOT_COUNT
         self._report_lost_slots()
         self._redirect_parked()
-        for told in self.on_refresh:
-            told()
-        self._server.pubsub.close_shard_channels(lambda channel: self.in_shard(key_slot(channel)))
+        for callback in self.on_refresh:
+            callback()
+        self._server.pubsub.close_shard_channels(lambda channel: self.is_in_shard(key_slot(channel)))
 
     def _report_lost_slots(self) -> None:
         myself, slot_map = self._core.myself, self._core.slot_map
@@ -82,8 +82,8 @@ class ClusterRouter:
             self._server.tracking.lose_slots(range(SLOT_COUNT))  # The majority may be electing a successor.
         self._was_ok = self._core.health.ok
         if lost:
-            has_homes = any(lost >> home & 1 for home in self._served_pinned)
-            self._server.tracking.lose_slots(range(SLOT_COUNT) if has_homes else [*slot_set.slots_of(lost)])
+            has_pinned = any(lost >> pinned_slot & 1 for pinned_slot in self._served_pinned)
+            self._server.tracking.lose_slots(range(SLOT_COUNT) if has_pinned else [*slot_set.slots_of(lost)])
             for callback in self.on_slots_lost:
                 callback(lost)
 
@@ -118,7 +118,7 @@ class ClusterRouter:
             return None
         readonly = bool(client.flags & CLIENT_READONLY) and not command.is_write
         error = self._decide(client, keys, command.is_write, asking, readonly, moves_keys=moves_keys)
-        error = error or self._check_unceded(client, keys, command.may_write)
+        error = error or self._check_unreleased(client, keys, command.may_write)
         return error or self._check_patterns(client, command, args)
 
     def _redirect_transaction(self, client: Client, transaction: Transaction, asking: bool) -> RedirectError | None:
@@ -131,18 +131,18 @@ class ClusterRouter:
                 return error  # Shard channels are not pinned to the database's slot.
         readonly = bool(client.flags & CLIENT_READONLY) and not transaction.has_write
         error = self._decide(client, keys, transaction.has_write, asking, readonly)
-        error = error or self._check_unceded(client, keys, transaction.may_write)
+        error = error or self._check_unreleased(client, keys, transaction.may_write)
         for command, args in transaction.commands:
             error = error or self._check_patterns(client, command, args)
         return error
 
-    def _check_unceded(self, client: Client, keys: list[bytes], may_write: bool) -> RedirectError | None:
+    def _check_unreleased(self, client: Client, keys: list[bytes], may_write: bool) -> RedirectError | None:
         """Reject possible writes to a slot that this node has claimed and that its previous owner has not released.
 
         Scripts are rejected before they start, because a client cannot retry one that has failed halfway.
         """
-        unceded = self._core.slot_map.unceded
-        return DOWN_UNBOUND if may_write and keys and unceded >> client.db.slot_of(keys[0]) & 1 else None
+        unreleased = self._core.slot_map.unreleased
+        return DOWN_UNBOUND if may_write and keys and unreleased >> client.db.slot_of(keys[0]) & 1 else None
 
     def _check_patterns(self, client: Client, command: Command, args: list[bytes]) -> RedirectError | None:
         """Reject SORT with BY or GET in a half-migrated slot, where keys on the other node would seem not to exist."""
@@ -208,7 +208,7 @@ class ClusterRouter:
     def _acts_as_standalone_replica(self, client: Client, owner: Node | None, is_write: bool) -> bool:
         """Return whether to skip the redirect to `owner` because the client may have come here through Sentinel."""
         core, server = self._core, self._server
-        if owner is None or core.myself.primary_id != owner.id or not core.roster.sentinels():
+        if owner is None or core.myself.primary_id != owner.id or not core.member_index.sentinels():
             return False
         # A write passes only if the read-only check, which comes next, is certain to reject it.
         is_safe = server.is_replica and (not is_write or server.config.replica_read_only)
@@ -226,23 +226,23 @@ class ClusterRouter:
             return CROSSSLOT
         if not self._core.health.ok and not self._server.config.cluster_allow_pubsubshard_when_down:
             return DOWN
-        return None if self.in_shard(slot) else self.moved(client, slot, owner)
+        return None if self.is_in_shard(slot) else self.moved(client, slot, owner)
 
-    def in_shard(self, slot: int) -> bool:
-        """in_shard(slot) -> whether its owner is this node, or this node's primary."""
+    def is_in_shard(self, slot: int) -> bool:
+        """is_in_shard(slot) -> whether its owner is this node, or this node's primary."""
         owner, myself = self._core.slot_map.owners[slot], self._core.myself
         return owner is myself or (owner is not None and owner.id == myself.primary_id)
 
     # Telling
 
     def moved(self, client: Client, slot: int, node: Node) -> RedirectError:
-        return RedirectError(f"{slot} {self.endpoint(node)}:{node.record.client_port(self.by_tls(client))}", "MOVED")
+        return RedirectError(f"{slot} {self.endpoint(node)}:{node.record.client_port(self.uses_tls(client))}", "MOVED")
 
     def ask(self, client: Client, slot: int, node: Node) -> RedirectError:
-        return RedirectError(f"{slot} {self.endpoint(node)}:{node.record.client_port(self.by_tls(client))}", "ASK")
+        return RedirectError(f"{slot} {self.endpoint(node)}:{node.record.client_port(self.uses_tls(client))}", "ASK")
 
-    def by_tls(self, client: Client) -> bool:
-        """by_tls(client) -> whether it is told of TLS ports: it has come to one (Redis: shouldReturnTlsInfo).
+    def uses_tls(self, client: Client) -> bool:
+        """uses_tls(client) -> whether it is told of TLS ports: it has come to one (Redis: shouldReturnTlsInfo).
 
         A script's client has no connection of its own: then its caller's counts.
         """

@@ -39,7 +39,7 @@ LISTEN_RETRY_SECONDS = 0.5
 
 
 @dataclass(eq=False, slots=True)
-class _Guest:
+class _Inbound:
     """An inbound exchange; `proved` once its first frame was genuine."""
 
     host: str
@@ -59,7 +59,7 @@ class BusStreams:
         self._hosts = hosts
         self._port = port
         self._listening = 0
-        self._inbound: dict[_Guest, None] = {}
+        self._inbound: dict[_Inbound, None] = {}
         self._outbound = 0
         self._tls_failed = False
         """Whether the last handshake has: the log tells the first of a series."""
@@ -76,16 +76,16 @@ class BusStreams:
 
     async def _serve_host(self, host: str, nursery: trio.Nursery) -> None:
         host = {"*": "0.0.0.0", "::*": "::"}.get(host, host)
-        told = False
+        is_logged = False
         while True:
             try:
                 listener = _listen(host, self._port)
             except OSError as error:
                 if error.errno != errno.EADDRINUSE:
                     return  # an address this host does not have; the UDP socket has judged that already
-                if not told:
+                if not is_logged:
                     log.warning("The cluster bus's TCP port %d is in use for now; trying on.", self._port)
-                    told = True
+                    is_logged = True
                 await trio.sleep(LISTEN_RETRY_SECONDS)
             else:
                 with listener:
@@ -107,39 +107,39 @@ class BusStreams:
                 log.debug("Accepting a cluster state exchange: %s", error)
                 await trio.sleep(LISTEN_RETRY_SECONDS)
                 continue
-            guest = _Guest(source[0])
-            if self._admit(guest):
+            inbound = _Inbound(source[0])
+            if self._admit(inbound):
                 stream = trio.SocketStream(trio.socket.from_stdlib_socket(sock))
-                nursery.start_soon(self._answer, stream, guest)
+                nursery.start_soon(self._answer, stream, inbound)
             else:
                 sock.close()
 
-    def _admit(self, guest: _Guest) -> bool:
+    def _admit(self, inbound: _Inbound) -> bool:
         """Whether there is a place for it; one that has proved nothing yet makes room for the next."""
         unproved = [other for other in self._inbound if not other.proved]
-        same_host = [other for other in unproved if other.host == guest.host]
+        same_host = [other for other in unproved if other.host == inbound.host]
         if len(same_host) >= UNPROVED_PER_HOST_MAX:
             self._evict(same_host[0])
         elif len(self._inbound) >= INBOUND_MAX:
             if not unproved:
                 return False
             self._evict(unproved[0])
-        self._inbound[guest] = None
+        self._inbound[inbound] = None
         return True
 
-    def _evict(self, guest: _Guest) -> None:
-        del self._inbound[guest]
-        guest.scope.cancel()
+    def _evict(self, inbound: _Inbound) -> None:
+        del self._inbound[inbound]
+        inbound.scope.cancel()
         self._bus.core.stats.dropped["sync_evicted"] += 1
 
-    async def _answer(self, stream: trio.SocketStream, guest: _Guest) -> None:
+    async def _answer(self, stream: trio.SocketStream, inbound: _Inbound) -> None:
         try:
-            with guest.scope:
-                await self._exchange(stream, guest)
+            with inbound.scope:
+                await self._exchange(stream, inbound)
         except Exception as error:
             report("a cluster state exchange", error)
         finally:
-            self._inbound.pop(guest, None)
+            self._inbound.pop(inbound, None)
 
     async def initiate(self, address: Address) -> None:
         """initiate(address): exchange states with the node there; failure is only logged."""
@@ -157,32 +157,32 @@ class BusStreams:
         finally:
             self._outbound -= 1
 
-    def _secured(self, stream: trio.SocketStream, *, answers: bool) -> trio.abc.Stream:
+    def _wrap_tls(self, stream: trio.SocketStream, *, server_side: bool) -> trio.abc.Stream:
         """The stream under TLS, if tls-cluster asks for that."""
         server = self._bus.server
         if not server.config.tls_cluster:
             return stream
-        context = server.tls.accepting if answers else server.tls.connecting
+        context = server.tls.accepting if server_side else server.tls.connecting
         assert context is not None, "tls-cluster is on"
-        return trio.SSLStream(stream, context, server_side=answers, https_compatible=True)
+        return trio.SSLStream(stream, context, server_side=server_side, https_compatible=True)
 
-    def _tls_ended(self, error: BaseException | None) -> None:
+    def _record_tls_result(self, error: BaseException | None) -> None:
         """An exchange is over, by that error if it isn't None."""
         failed = isinstance(error, ssl.SSLError)
         if failed and not self._tls_failed:
             log.warning("TLS with another node's cluster bus failed: %s", error)
         self._tls_failed = failed
 
-    async def _exchange(self, raw: trio.SocketStream, guest: _Guest | None = None) -> None:
+    async def _exchange(self, raw: trio.SocketStream, inbound: _Inbound | None = None) -> None:
         """With a guest, as the one who answers."""
         bus = self._bus
-        stream = self._secured(raw, answers=guest is not None)
+        stream = self._wrap_tls(raw, server_side=inbound is not None)
         stats = bus.core.stats
-        exchange = SyncExchange(bus.core, bus.keyring, initiator=guest is None)
-        with trio.move_on_after(EXCHANGE_SECONDS_MAX if guest is None else PROOF_SECONDS_MAX) as limit:
+        exchange = SyncExchange(bus.core, bus.keyring, initiator=inbound is None)
+        with trio.move_on_after(EXCHANGE_SECONDS_MAX if inbound is None else PROOF_SECONDS_MAX) as limit:
             async with stream:
                 try:
-                    if guest is None:
+                    if inbound is None:
                         await self._send(stream, exchange.start())
                     while not exchange.done:
                         data = await stream.receive_some(READ_BYTES)
@@ -190,19 +190,19 @@ class BusStreams:
                             return
                         stats.sync_received_bytes += len(data)
                         answer = exchange.feed(data, bus.now_ms())
-                        bus.perform()
-                        if guest is not None and exchange.proved and not guest.proved:
-                            guest.proved = True
+                        bus.apply_effects()
+                        if inbound is not None and exchange.proved and not inbound.proved:
+                            inbound.proved = True
                             limit.deadline += EXCHANGE_SECONDS_MAX
                         if answer:
                             await self._send(stream, answer)
-                    self._tls_ended(None)
+                    self._record_tls_result(None)
                 except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
-                    self._tls_ended(error.__cause__)
+                    self._record_tls_result(error.__cause__)
                     return
                 except Dropped as dropped:
                     stats.dropped[dropped.reason] += 1
-        if guest is not None and limit.cancelled_caught and not guest.proved:
+        if inbound is not None and limit.cancelled_caught and not inbound.proved:
             stats.dropped["sync_unproved"] += 1
 
     async def _send(self, stream: trio.abc.Stream, data: bytes) -> None:

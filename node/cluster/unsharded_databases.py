@@ -117,7 +117,7 @@ class UnshardedDatabases:
             return None
         return _error(self._failure).encode() if self._failure else OK
 
-    def decided(self, effect: UnshardedDatabasesDecided) -> None:
+    def on_decided(self, effect: UnshardedDatabasesDecided) -> None:
         """decided(effect): who waits for it goes on."""
         self._failure = effect.failure
         self._server.blocking.check_conditions()

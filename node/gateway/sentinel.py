@@ -168,7 +168,7 @@ class Sentinel:
     def _claim_shard_number(self) -> None:
         """Store the shard's number in this node's record, so that it survives resharding, failover and restarts."""
         core = self._core
-        if not core.roster.sentinels():
+        if not core.member_index.sentinels():
             self._announce(SHARD_NUMBER_MASK, 0)
         elif core.health.ok:
             number = self._shard_numbers().get(core.my_primary() or core.myself, 0)
@@ -180,11 +180,11 @@ class Sentinel:
         if flags & mask != value:
             self._core.advance(self._bus.now_ms())
             self._core.change_self(flags=self._core.myself.record.flags & ~mask | value)
-            self._bus.perform()
+            self._bus.apply_effects()
 
     def info_text(self, names: list[str]) -> str:
         """Return the requested sections of a Sentinel's INFO."""
-        server, roster, primaries = self._server, self._core.roster, self.primaries()
+        server, roster, primaries = self._server, self._core.member_index, self.primaries()
         sections = {name: server.info.fields(name) for name in ("server", "clients", "stats", "cpu")}
         sections["server"].update(redis_mode="sentinel", tcp_port=server.config.sentinel_port)
         sections["stats"].update(self.pubsub.info_fields())
@@ -214,7 +214,9 @@ class Sentinel:
             raise CommandError("Failover already in progress", "INPROG")
         if now_ms < self._cooldown_until_ms.pop(name, 0):
             return OK
-        eligible = [node for node in self._core.roster.replicas_of(primary.id) if node.electable and not node.failed]
+        eligible = [
+            node for node in self._core.member_index.replicas_of(primary.id) if node.electable and not node.failed
+        ]
         if not eligible:
             raise CommandError("No suitable replica to promote", "NOGOODSLAVE")
         replica = min(eligible, key=lambda node: (node.record.priority, -self.offset(node), node.id))
@@ -230,7 +232,7 @@ class Sentinel:
             if now_ms - failover.started_ms < REQUEST_WINDOW_MS:
                 self._core.advance(now_ms)
                 self._core.election.request_manual(failover.replica, failover.primary.id, failover.config_epoch)
-                self._bus.perform()
+                self._bus.apply_effects()
 
     def _finish_failovers(self, primaries: dict[str, Node]) -> None:
         for name, failover in [*self._failovers.items()]:
@@ -258,7 +260,7 @@ class Sentinel:
         server, old, new = self._server, self._last_record, self._core.myself.record
         self._last_record = new
         has_joined_as_replica = new.primary_id and (not old.primary_id or old.shard_id != new.shard_id)
-        if not has_joined_as_replica or not self._core.roster.sentinels():
+        if not has_joined_as_replica or not self._core.member_index.sentinels():
             return
         for client in [*server.clients.values()]:
             connection = client.connection
@@ -288,7 +290,7 @@ class Sentinel:
         for name, primary in primaries.items():
             if primary.failed:
                 down[primary] = self._describe(primary, name, primary)
-            for replica in self._core.roster.replicas_of(primary.id):
+            for replica in self._core.member_index.replicas_of(primary.id):
                 replicas.add((replica, primary))
                 if (replica, primary) not in self._last_replicas:
                     self._publish("+slave", self._describe(replica, name, primary))

@@ -15,17 +15,17 @@ _SCRIPT: Final = b"redis.pcall(unpack(ARGV))"
 _HEAD: Final = [b"EVAL", _SCRIPT, b"1"]
 
 
-def if_known(key: bytes, *args: bytes) -> list[bytes]:
-    """if_known(key, b"XNACK", key, ...) -> what the journal gets for that command on that key."""
+def wrap_optional(key: bytes, *args: bytes) -> list[bytes]:
+    """wrap_optional(key, b"XNACK", key, ...) -> what the journal gets for that command on that key."""
     return [*_HEAD, key, *args]
 
 
 def configuration_entry(key: bytes, producers: Producers) -> list[bytes]:
     """Return the entry that gives a stream these IDMP limits, whatever the defaults of the node that replays it."""
     duration, size = b"%d" % producers.duration_seconds, b"%d" % producers.entries_max
-    return if_known(key, b"XCFGSET", key, b"IDMP-DURATION", duration, b"IDMP-MAXSIZE", size)
+    return wrap_optional(key, b"XCFGSET", key, b"IDMP-DURATION", duration, b"IDMP-MAXSIZE", size)
 
 
-def plain(args: list[bytes]) -> list[bytes]:
-    """plain(args) -> the command itself, for a reader of the journal who is sure to know it."""
+def unwrap_optional(args: list[bytes]) -> list[bytes]:
+    """unwrap_optional(args) -> the command itself, for a reader of the journal who is sure to know it."""
     return args[len(_HEAD) + 1 :] if args[: len(_HEAD)] == _HEAD and len(args) > len(_HEAD) + 1 else args

@@ -16,7 +16,7 @@ from pyredis_cluster.client.protocol.resp import encode_command
 from ..arguments.numbers import integer_or_none
 from ..errors import CommandError
 from ..native.binding import overridden_in_c
-from .optional import plain
+from .optional import unwrap_optional
 
 if TYPE_CHECKING:
     from ..dispatch.command import Command
@@ -60,8 +60,8 @@ class Stream:
         table = server.dispatcher.table
         self._unusual = frozenset((*map(table.get, _UNUSUAL), *table.renamed))
 
-    def forget_open_transaction(self) -> None:
-        """forget_open_transaction(): the link was lost in the middle of one; it comes again from its MULTI on."""
+    def discard_open_transaction(self) -> None:
+        """discard_open_transaction(): the link was lost in the middle of one; it comes again from its MULTI on."""
         self._open = None
         self.held_bytes = 0
 
@@ -115,7 +115,7 @@ class Stream:
     def _hold(self, transaction: list[list[bytes]], args: list[bytes]) -> None:
         """One command of an open transaction; with EXEC all of them are applied."""
         if len(args) == 1 and args[0].upper() == b"EXEC":
-            self.forget_open_transaction()
+            self.discard_open_transaction()
             for queued in transaction:
                 self._apply_one(queued)
             return
@@ -131,9 +131,9 @@ class Stream:
                 self.ack_wanted = True
                 epoch = integer_or_none(args[-1])
                 if epoch is not None and server.config.cluster_enabled:
-                    server.cluster.hear_epoch(epoch)
+                    server.cluster.on_stream_epoch(epoch)
             return
-        table, unwrapped = server.dispatcher.table, plain(args)
+        table, unwrapped = server.dispatcher.table, unwrap_optional(args)
         if unwrapped is not args and table.find_for_replay(unwrapped) is None:
             return  # An optional command of a later version.
         args = unwrapped

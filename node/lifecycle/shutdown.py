@@ -93,7 +93,7 @@ class Shutdown:
         if options.now or not timeout_ms or self._replicas_have_all():
             return self._finish(options)
         self._enter(_Phase.CATCH_UP, timeout_ms)
-        server.replication.primary.ask_for_acks()
+        server.replication.primary.request_acks()
         log.info("Waiting for replicas before shutting down.")
         return True
 

@@ -34,7 +34,7 @@ log = logging.getLogger("pyredis")
 WINDOW_BYTES = 4 << 20
 """Nothing more is sent while this much is unanswered."""
 
-HANDOVER_BACKLOG_BYTES = 128 * 1024
+HANDOFF_BACKLOG_BYTES = 128 * 1024
 """Writes are paused for the handover once the target is less than this far behind."""
 
 TAIL_MAX_BYTES = 256 << 20
@@ -47,13 +47,13 @@ KNOWN_LIBRARY = "already exists"
 """How a target's answer to FUNCTION LOAD ends that has the library, or one with such functions: it keeps its own."""
 
 SILENCE_TIMEOUT_MS = 10_000
-HANDOVER_TIMEOUT_MS = 3_000
+HANDOFF_TIMEOUT_MS = 3_000
 """How long writes stay held back for a target that does not answer, before the others are asked."""
 
 VOTES_TIMEOUT_MS = 10_000
 """How long a job that is ready for the handover waits for a majority to agree to it."""
 
-HOLD_MS = 10_000
+PAUSE_MS = 10_000
 """Writes are held back for so long at a time, again and again until the job ends."""
 
 
@@ -83,12 +83,12 @@ class SlotExport:
         self._last_sent_ms = 0
         self._snapshot: ForkedSnapshot | None = None
         self._tail = JournalTail(server.keyspace.databases, job.slots, server.dispatcher.table)
-        self._held_since_ms = 0
+        self._paused_since_ms = 0
         self._epoch = 0
         """Under which the target may claim the slots; 0 while none is reserved, or the target has left it behind."""
         self._ready_since_ms = 0
         """Since when only the epoch is missing; 0 while more is."""
-        self._doubt = ""
+        self._take_back_reason = ""
         """Why the slots are wanted back without knowing whether the target has claimed them."""
 
     @property
@@ -105,15 +105,15 @@ class SlotExport:
 
     def start(self) -> None:
         """start(): connect to the target and introduce the job."""
-        self.job.turn(JobState.CONNECTING, self._server.clock.now_ms)
+        self.job.transition(JobState.CONNECTING, self._server.clock.now_ms)
         self.connection.connect()
 
     def on_connected(self) -> None:
         bounds = [b"%d" % bound for pair in slot_ranges(self.job.slots) for bound in pair]
         source, name = self.job.source_id.encode(), self.job.name.encode()
-        self._ask(b"CLUSTER", b"SYNCSLOTS", b"ESTABLISH", source, name, b"SLOTSRANGE", *bounds)
+        self._send_command(b"CLUSTER", b"SYNCSLOTS", b"ESTABLISH", source, name, b"SLOTSRANGE", *bounds)
 
-    def _ask(self, *args: bytes) -> None:
+    def _send_command(self, *args: bytes) -> None:
         self._send(Batch(bytearray(encode_command(args)), commands=1))
 
     def _send(self, batch: Batch) -> None:
@@ -133,14 +133,14 @@ class SlotExport:
         try:
             self._reader.feed(data)
             while connection.connected and (reply := self._reader.gets()) is not False:
-                self._answered(reply)
+                self._handle_reply(reply)
         except hiredis.ProtocolError:
             connection.close()
             self.on_lost(Lost.CLOSED, "it doesn't answer in RESP")
         if connection.connected:
             self.proceed()
 
-    def _answered(self, reply: object) -> None:
+    def _handle_reply(self, reply: object) -> None:
         is_expected = bool(self._unanswered)
         if is_expected:
             self._replies += 1
@@ -148,17 +148,17 @@ class SlotExport:
                 self._unanswered_bytes -= self._unanswered.popleft()[1]
                 self._replies = 0
         if isinstance(reply, hiredis.ReplyError) and not str(reply).endswith(KNOWN_LIBRARY):
-            if self.job.state is JobState.HANDOVER and not self._doubt and str(reply).startswith(STALE_EPOCH):
+            if self.job.state is JobState.HANDOFF and not self._take_back_reason and str(reply).startswith(STALE_EPOCH):
                 self._epoch = 0
             else:
                 # A refusal is a clear answer: the target has not claimed the slots and won't.
                 self._end(JobState.FAILED, f"the target refused: {reply}")
         elif not is_expected:
             self.fail("the target answered what it was not asked")
-        elif self.job.state is JobState.HANDOVER:
+        elif self.job.state is JobState.HANDOFF:
             claim = reply if isinstance(reply, bytes) else b""
-            if self._server.cluster.hear_claim(claim, self.job.slots, self.job.target_id):
-                self._handed_over()
+            if self._server.cluster.apply_claim(claim, self.job.slots, self.job.target_id):
+                self._complete_handoff()
             else:
                 self.fail("the target answered what is no claim")
 
@@ -177,7 +177,7 @@ class SlotExport:
         if self._snapshot is not None:
             self._send_snapshot(self._snapshot)
         self._send_tail()
-        self._advance_handover()
+        self._advance_handoff()
 
     def _start_snapshot(self) -> None:
         server, job = self._server, self.job
@@ -192,12 +192,12 @@ class SlotExport:
                 self.fail(f"cannot fork for the snapshot: {error.strerror}")
                 return
         server.journal.subscribe(self)
-        job.turn(JobState.SNAPSHOT if small is None else JobState.STREAMING, server.clock.now_ms)
+        job.transition(JobState.SNAPSHOT if small is None else JobState.STREAMING, server.clock.now_ms)
         self._last_sent_ms = server.clock.now_ms
         if small is not None and small.commands:
             self._send(small)  # First, because sending can trigger an eviction, whose DEL must follow the snapshot.
         for code in server.scripting.functions.codes:
-            self._ask(b"FUNCTION", b"LOAD", code)
+            self._send_command(b"FUNCTION", b"LOAD", code)
 
     def _send_snapshot(self, snapshot: ForkedSnapshot) -> None:
         self._fill_window(snapshot)
@@ -205,7 +205,7 @@ class SlotExport:
             self.fail(f"the snapshot failed: {snapshot.error}")
         elif snapshot.is_finished and self.job.state is JobState.SNAPSHOT:
             self._snapshot = None
-            self.job.turn(JobState.STREAMING, self._server.clock.now_ms)
+            self.job.transition(JobState.STREAMING, self._server.clock.now_ms)
 
     def _send_tail(self) -> None:
         if self.job.state in (JobState.STREAMING, JobState.PAUSED):
@@ -229,27 +229,27 @@ class SlotExport:
 
     # -- the handover
 
-    def _advance_handover(self) -> None:
+    def _advance_handoff(self) -> None:
         job, now_ms = self.job, self._server.clock.now_ms
         behind_bytes = self._unanswered_bytes + self._tail.size_bytes
-        is_near = job.state is JobState.STREAMING and behind_bytes < HANDOVER_BACKLOG_BYTES
+        is_near = job.state is JobState.STREAMING and behind_bytes < HANDOFF_BACKLOG_BYTES
         self._ready_since_ms = (self._ready_since_ms or now_ms) if is_near else 0
         if is_near and self._reserve_epoch():
-            job.turn(JobState.PAUSED, now_ms)
-            self._held_since_ms = now_ms
-            self._migrations.hold_writes(job, HOLD_MS)
+            job.transition(JobState.PAUSED, now_ms)
+            self._paused_since_ms = now_ms
+            self._migrations.pause_writes(job, PAUSE_MS)
         if job.state is JobState.PAUSED and not behind_bytes:
-            if not self._server.cluster.serves_all(job.slots):
+            if not self._server.cluster.owns_all(job.slots):
                 self.fail("this node does not own the slots any more")
-            elif self._server.cluster.moved_by_hand(job.slots):
+            elif self._server.cluster.has_open_slots(job.slots):
                 self.fail("the slots are being moved with CLUSTER SETSLOT")
             else:
-                job.turn(JobState.HANDOVER, now_ms)
+                job.transition(JobState.HANDOFF, now_ms)
                 # The bus may report the claim before the answer arrives. The purge's DELs must not reach the target.
                 self._server.journal.unsubscribe(self)
-                self._ask_to_claim()
-        elif job.state is JobState.HANDOVER and not self._epoch and not self._doubt and self._reserve_epoch():
-            self._ask_to_claim()
+                self._request_claim()
+        elif job.state is JobState.HANDOFF and not self._epoch and not self._take_back_reason and self._reserve_epoch():
+            self._request_claim()
 
     def _reserve_epoch(self) -> bool:
         """Whether there is an epoch for the target to claim the slots under."""
@@ -260,38 +260,38 @@ class SlotExport:
             return False
         return self._epoch != 0
 
-    def _ask_to_claim(self) -> None:
-        self._ask(b"CLUSTER", b"SYNCSLOTS", b"FINISH", self.job.name.encode(), b"%d" % self._epoch)
+    def _request_claim(self) -> None:
+        self._send_command(b"CLUSTER", b"SYNCSLOTS", b"FINISH", self.job.name.encode(), b"%d" % self._epoch)
 
-    def _handed_over(self) -> None:
-        if self.job.state is not JobState.HANDOVER:
+    def _complete_handoff(self) -> None:
+        if self.job.state is not JobState.HANDOFF:
             return  # with its last slot this node became a replica, which has ended the job already
-        self._ask(b"CLUSTER", b"SYNCSLOTS", b"CEDED", self._server.cluster.my_record())
+        self._send_command(b"CLUSTER", b"SYNCSLOTS", b"CEDED", self._server.cluster.my_record())
         self.connection.flush()
-        self._release_writes()
+        self._resume_writes()
         self._close()
-        self.job.turn(JobState.CLEANUP, self._server.clock.now_ms)
+        self.job.transition(JobState.CLEANUP, self._server.clock.now_ms)
         self._on_end(self)
 
-    def _release_writes(self) -> None:
-        if self._held_since_ms:
-            self.job.paused_ms = self._server.clock.update() - self._held_since_ms
-            self._held_since_ms = 0
-            self._migrations.release_writes(self.job)
+    def _resume_writes(self) -> None:
+        if self._paused_since_ms:
+            self.job.paused_ms = self._server.clock.update() - self._paused_since_ms
+            self._paused_since_ms = 0
+            self._migrations.resume_writes(self.job)
 
     def cron(self) -> None:
         """cron(): a target that is silent for too long, or a handover whose answer does not come."""
         server, job = self._server, self.job
         now_ms = server.clock.now_ms
-        if self._held_since_ms:
-            self._migrations.hold_writes(job, HOLD_MS)
-        if job.state is JobState.HANDOVER and server.cluster.owned_by(job.slots, job.target_id):
-            self._handed_over()
-        elif self._doubt:
+        if self._paused_since_ms:
+            self._migrations.pause_writes(job, PAUSE_MS)
+        if job.state is JobState.HANDOFF and server.cluster.is_owned_by(job.slots, job.target_id):
+            self._complete_handoff()
+        elif self._take_back_reason:
             self._take_back()
-        elif self._held_since_ms and now_ms - self._held_since_ms >= HANDOVER_TIMEOUT_MS:
+        elif self._paused_since_ms and now_ms - self._paused_since_ms >= HANDOFF_TIMEOUT_MS:
             self.fail("the target did not answer in time")
-        elif not server.cluster.serves_all(job.slots):
+        elif not server.cluster.owns_all(job.slots):
             self.fail("this node does not own the slots any more")
         elif self._ready_since_ms and now_ms - self._ready_since_ms >= VOTES_TIMEOUT_MS:
             self.fail("no majority of the cluster agrees to the claim: is half of it out of reach?")
@@ -306,52 +306,52 @@ class SlotExport:
 
     def on_lost(self, why: Lost, detail: str) -> None:
         reason = f"the target: {why.value}" + f": {detail}" * bool(detail)
-        if self.job.state is JobState.HANDOVER:
+        if self.job.state is JobState.HANDOFF:
             # Ask for the slots back at once. A target that crashed may have saved a claim that no one has heard of,
             # and could return with it after its replica has taken over without these slots, even with no data.
             log.warning("Slot migration %s: connection lost in the handover: %s", self.job.name, reason)
             self._close()
         self.fail(reason)
-        self.resolve_doubt()
+        self.continue_take_back()
 
     def cancel(self) -> None:
         """cancel(): CLUSTER CANCELSLOTMIGRATIONS; a handover under way can't be called back."""
-        if self.job.state is not JobState.HANDOVER:
+        if self.job.state is not JobState.HANDOFF:
             self._end(JobState.CANCELLED, "cancelled by the operator")
 
     def fail(self, reason: str) -> None:
         """fail(reason): the slots stay here. In the handover that takes votes of who knows of no claim."""
-        if self.job.state is not JobState.HANDOVER:
+        if self.job.state is not JobState.HANDOFF:
             self._end(JobState.FAILED, reason)
-        elif self._server.cluster.owned_by(self.job.slots, self.job.target_id):
-            self._handed_over()
+        elif self._server.cluster.is_owned_by(self.job.slots, self.job.target_id):
+            self._complete_handoff()
         elif self._server.is_replica:
             self._end(JobState.FAILED, reason)
         else:
-            self._doubt = self._doubt or reason
+            self._take_back_reason = self._take_back_reason or reason
 
-    def resolve_doubt(self) -> None:
+    def continue_take_back(self) -> None:
         """Go on with taking the slots back, if that has begun, without waiting for the next `cron`."""
-        if self._doubt and self.job.state is JobState.HANDOVER:
+        if self._take_back_reason and self.job.state is JobState.HANDOFF:
             self.cron()
 
     def _take_back(self) -> None:
         """The slots are served here again, if the others know of no claim."""
         if self._server.cluster.take_back_slots():
-            self._end(JobState.FAILED, self._doubt)
-            self._migrations.outbid()
+            self._end(JobState.FAILED, self._take_back_reason)
+            self._migrations.fail_overridden_handoffs()
 
-    def outbid(self) -> None:
+    def fail_overridden_handoffs(self) -> None:
         """outbid(): a new epoch of this node takes back whatever the target claims now."""
-        if self.job.state is JobState.HANDOVER:
+        if self.job.state is JobState.HANDOFF:
             self._end(JobState.FAILED, "another migration's slots were taken back, and with them these")
 
     def _end(self, state: JobState, reason: str) -> None:
-        if self.job.state.ended or self.job.state is JobState.CLEANUP:
+        if self.job.state.is_final or self.job.state is JobState.CLEANUP:
             return
-        self.job.turn(state, self._server.clock.now_ms, reason)
+        self.job.transition(state, self._server.clock.now_ms, reason)
         self._close()
-        self._release_writes()
+        self._resume_writes()
         log.warning("Slot migration %s to %s %s: %s", self.job.name, self.job.target_id, state.value, reason)
         self._on_end(self)
 

@@ -37,12 +37,12 @@ REPLICA_SILENCE_MS = 2_500
 """A replica that has not acknowledged anything for this long is not waited for. A healthy one does so every second."""
 
 CLAIM_TIMEOUT_MS = 1_000
-"""How long FINISH waits for another handover to end. The source waits longer (HANDOVER_TIMEOUT_MS)."""
+"""How long FINISH waits for another handover to end. The source waits longer (HANDOFF_TIMEOUT_MS)."""
 
-TALK = frozenset({b"CLUSTER", b"SELECT", b"FUNCTION"})
+CONTROL_COMMANDS = frozenset({b"CLUSTER", b"SELECT", b"FUNCTION"})
 """What the source says beside the writes: its part of the protocol, which database they are for, its functions."""
 
-CESSION_WAIT_MS = 500
+RELEASE_WAIT_MS = 500
 """How long writes wait for the source to cede the slots: as a rule a round trip. After it those to the slots fail."""
 
 
@@ -65,7 +65,7 @@ class SlotImport:
         connection.client.user = server.users.superuser
         self._listen(self)
         server.journal.subscribe(self)
-        job.turn(JobState.SNAPSHOT, server.clock.now_ms)
+        job.transition(JobState.SNAPSHOT, server.clock.now_ms)
 
     @property
     def client(self) -> Client:
@@ -91,7 +91,7 @@ class SlotImport:
         if not data:
             connection.close("closed by peer")
             return
-        if self.job.state.ended:
+        if self.job.state.is_final:
             return  # Rejected: the source disconnects when it reads the error.
         server = self._server
         connection.client.last_interaction_ms = server.clock.now_ms
@@ -120,10 +120,10 @@ class SlotImport:
         offset, start = server.journal.offset, len(out)
         with server.expiry_rule.applying():
             self.job.keys_moved += server.dispatcher.run(self.client, commands)
-        if not self.job.state.ended and (self._replies or server.journal.offset != offset):
+        if not self.job.state.is_final and (self._replies or server.journal.offset != offset):
             self._replies.append((server.journal.offset, out[start:]))
             del out[start:]
-            server.replication.primary.ask_for_acks()
+            server.replication.primary.request_acks()
             self.release_replies()
 
     def release_replies(self) -> None:
@@ -145,7 +145,7 @@ class SlotImport:
         name, databases = args[0].upper(), self._server.keyspace.databases
         if name == b"SELECT" and len(args) == 2 and args[1].isdigit() and int(args[1]) < len(databases):
             self._database = databases[int(args[1])]
-        if name in TALK:
+        if name in CONTROL_COMMANDS:
             return True
         command = self._server.dispatcher.table.find_for_replay(args)
         if command is None:
@@ -170,7 +170,7 @@ class SlotImport:
         server = self._server
 
         def claim_when_possible() -> bytes | None:
-            return None if server.cluster.handover_under_way() else self._claim(epoch)
+            return None if server.cluster.is_handoff_in_progress() else self._claim(epoch)
 
         reply = claim_when_possible()
         if reply is None:
@@ -184,25 +184,25 @@ class SlotImport:
         # A node that was stopped meanwhile learns of that here, before it claims what it may not any more.
         self._server.reactor.update_clock()
         cluster = self._server.cluster
-        if self.job.state.ended:
+        if self.job.state.is_final:
             raise CommandError("The slot migration has ended")
-        if self._server.is_replica or not cluster.may_hand_over():
+        if self._server.is_replica or not cluster.can_hand_off():
             raise CommandError("I can't take over slots now")
-        if not cluster.owned_by(self.job.slots, self.job.source_id):
+        if not cluster.is_owned_by(self.job.slots, self.job.source_id):
             raise CommandError("The source does not own the slots")
-        if cluster.moved_by_hand(self.job.slots):
+        if cluster.has_open_slots(self.job.slots):
             raise CommandError("Slots are being moved with CLUSTER SETSLOT")
 
     def _claim(self, epoch: int) -> bytes:
         migrations = self._server.migrations
         try:
             self._require_claimable()
-            migrations.hold_writes(self.job, CESSION_WAIT_MS)
+            migrations.pause_writes(self.job, RELEASE_WAIT_MS)
             self._server.cluster.claim_slots(self.job.slots, epoch)
         except CommandError as error:
-            migrations.release_writes(self.job)
+            migrations.resume_writes(self.job)
             return error.encode()
-        self.job.turn(JobState.SUCCESS, self._server.clock.now_ms)
+        self.job.transition(JobState.SUCCESS, self._server.clock.now_ms)
         self._leave()
         if not self._connection.closed:
             self._listen(self._connection)
@@ -221,8 +221,8 @@ class SlotImport:
         self._server.reactor.schedule(self._connection)
 
     def _fail(self, reason: str) -> None:
-        if not self.job.state.ended:
-            self.job.turn(JobState.FAILED, self._server.clock.now_ms, reason)
+        if not self.job.state.is_final:
+            self.job.transition(JobState.FAILED, self._server.clock.now_ms, reason)
             log.warning("Slot migration %s from %s failed: %s", self.job.name, self.job.source_id, reason)
             self._leave()
 

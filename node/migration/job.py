@@ -19,14 +19,14 @@ class JobState(enum.Enum):
     SNAPSHOT = "snapshotting"
     STREAMING = "streaming-buffer"
     PAUSED = "paused"
-    HANDOVER = "failover-granted"
+    HANDOFF = "failover-granted"
     CLEANUP = "cleaning-up"
     SUCCESS = "success"
     FAILED = "failed"
     CANCELLED = "cancelled"
 
     @property
-    def ended(self) -> bool:
+    def is_final(self) -> bool:
         """Whether nothing more will happen."""
         return self in (JobState.SUCCESS, JobState.FAILED, JobState.CANCELLED)
 
@@ -48,9 +48,9 @@ class Job:
     paused_ms: int = 0
     """How long writes were held back for the handover."""
 
-    def turn(self, state: JobState, now_ms: int, message: str = "") -> None:
+    def transition(self, state: JobState, now_ms: int, message: str = "") -> None:
         """turn(state, now_ms): the job's next state."""
-        assert not self.state.ended, f"{self.name} has ended"
+        assert not self.state.is_final, f"{self.name} has ended"
         self.state = state
         self.updated_ms = now_ms
         self.message = message or self.message

@@ -11,7 +11,7 @@ from itertools import chain, groupby, islice
 from operator import itemgetter
 from typing import Final
 
-from ..journal.optional import configuration_entry, if_known
+from ..journal.optional import configuration_entry, wrap_optional
 from ..keyspace.database import Value
 from ..persistence.rdb.encode_values import dump_value
 from ..resp.reply import format_double
@@ -134,7 +134,7 @@ def _stream(key: bytes, stream: Stream) -> _Commands:
         yield configuration_entry(key, stream.producers)
         for producer, entries in stream.producers.items():
             for idempotent_id, entry_id in entries:
-                yield if_known(key, b"XIDMPRECORD", key, producer, idempotent_id, format_id(entry_id))
+                yield wrap_optional(key, b"XIDMPRECORD", key, producer, idempotent_id, format_id(entry_id))
 
 
 def _without_entries(stream: Stream) -> Stream:
@@ -161,4 +161,4 @@ def _pending_entries(key: bytes, name: bytes, group: Group) -> _Commands:
             yield claim_command(key, name, group, entry_id, group.last_id)
     for entry_id in group.released_ids():
         options = [b"IDS", b"1", format_id(entry_id), b"RETRYCOUNT", b"%d" % group.pending[entry_id][2], b"FORCE"]
-        yield if_known(key, b"XNACK", key, name, b"FAIL", *options)
+        yield wrap_optional(key, b"XNACK", key, name, b"FAIL", *options)

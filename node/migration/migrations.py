@@ -23,7 +23,7 @@ from .job import Job, JobState
 from .purge import SlotPurge
 
 if TYPE_CHECKING:
-    from pyredis_cluster.gossip.membership.convergence import Agreement
+    from pyredis_cluster.gossip.membership.convergence import ConvergenceCheck
 
     from ..server import Server
 
@@ -48,9 +48,9 @@ class Migrations:
         self._imports: dict[Client, SlotImport] = {}
         self._ended: deque[Job] = deque(maxlen=JOBS_KEPT_MAX)
         self._cleaning: list[Job] = []
-        self._holding: dict[Job, None] = {}
+        self._pausing: dict[Job, None] = {}
         """Jobs for which writes are held back."""
-        self._promoted: Agreement | None = None
+        self._promotion_check: ConvergenceCheck | None = None
         """What has to be reached before keys of the old primary are removed."""
         self.purge = SlotPurge(server)
         server.tasks.append(self.purge.run)
@@ -65,9 +65,9 @@ class Migrations:
         address = cluster.primary_address(target_id)
         if target_id == cluster.my_id:
             raise CommandError("Slots are already served by the target node")
-        if not cluster.serves_all(slots):
+        if not cluster.owns_all(slots):
             raise CommandError("Slots are not served by this node")
-        self._refuse_busy(slots)
+        self._require_not_migrating(slots)
         if len(self._waiting) >= EXPORTS_WAITING_MAX:
             raise CommandError("Too many slot migrations are waiting")
         now_ms = server.clock.now_ms
@@ -77,11 +77,11 @@ class Migrations:
         self._start_waiting()
         return job
 
-    def _refuse_busy(self, slots: Sequence[int]) -> None:
-        if self._server.cluster.moved_by_hand(slots):
+    def _require_not_migrating(self, slots: Sequence[int]) -> None:
+        if self._server.cluster.has_open_slots(slots):
             raise CommandError("Slots are being moved with CLUSTER SETSLOT")
         wanted = set(slots)
-        if not wanted.isdisjoint(slot for job in self._moving() for slot in job.slots):
+        if not wanted.isdisjoint(slot for job in self._active_jobs() for slot in job.slots):
             raise CommandError("There is already an active migration of these slots")
 
     def _start_waiting(self) -> None:
@@ -96,14 +96,14 @@ class Migrations:
         for export in [*waiting, *self._exports.values()]:
             export.cancel()
 
-    def _moving(self) -> list[Job]:
+    def _active_jobs(self) -> list[Job]:
         """Jobs whose keys are under way, or will be."""
         exports = [export.job for export in [*self._exports.values(), *self._waiting]]
         return exports + [item.job for item in self._imports.values()]
 
     def jobs(self) -> list[Job]:
         """jobs() -> active and remembered jobs, the newest first."""
-        every = [*self._moving(), *self._cleaning, *self._ended]
+        every = [*self._active_jobs(), *self._cleaning, *self._ended]
         return sorted(every, key=lambda job: job.created_ms, reverse=True)
 
     # -- the source's side
@@ -113,7 +113,7 @@ class Migrations:
         if export.job.state is JobState.CLEANUP:
             self._cleaning.append(export.job)
             self.purge.add(export.job.slots)
-            self.purged()
+            self.on_purge_progress()
         else:
             self._ended.append(export.job)
         self._start_waiting()
@@ -128,48 +128,48 @@ class Migrations:
         """The memory taken by data that outgoing jobs have not sent yet."""
         return sum(export.buffered_bytes for export in self._exports.values())
 
-    def hold_writes(self, job: Job, duration_ms: int) -> None:
-        """hold_writes(job, duration_ms): no client's write runs until then, or `release_writes` of all such jobs."""
-        self._holding[job] = None
+    def pause_writes(self, job: Job, duration_ms: int) -> None:
+        """pause_writes(job, duration_ms): no client's write runs until then, or `resume_writes` of all such jobs."""
+        self._pausing[job] = None
         until_ms = self._server.clock.now_ms + duration_ms
         self._server.blocking.pause(PausePurpose.SLOT_MIGRATION, until_ms, writes_only=True)
 
-    def release_writes(self, job: Job) -> None:
-        """release_writes(job) undoes `hold_writes`; what was held back runs now, or is sent on."""
-        self._holding.pop(job, None)
-        if not self._holding:
+    def resume_writes(self, job: Job) -> None:
+        """resume_writes(job) undoes `pause_writes`; what was held back runs now, or is sent on."""
+        self._pausing.pop(job, None)
+        if not self._pausing:
             self._server.blocking.unpause(PausePurpose.SLOT_MIGRATION)
 
     @property
-    def handing_over(self) -> bool:
+    def is_handing_off(self) -> bool:
         """Whether a target may be claiming slots of ours this moment: no time for a manual failover."""
-        return any(job.state is JobState.HANDOVER for job in self._holding)
+        return any(job.state is JobState.HANDOFF for job in self._pausing)
 
-    def slot_map_changed(self) -> None:
+    def on_slot_map_changed(self) -> None:
         """slot_map_changed(): claimed slots may have been ceded, for which writes, and other claims, have waited."""
-        claimed = [job for job in self._holding if not job.exporting]
-        if claimed and not self._server.cluster.awaits_cession():
+        claimed = [job for job in self._pausing if not job.exporting]
+        if claimed and not self._server.cluster.is_awaiting_release():
             for job in claimed:
-                self.release_writes(job)
+                self.resume_writes(job)
             self._server.blocking.check_conditions()
 
-    def epoch_reserved(self) -> None:
+    def on_epoch_reserved(self) -> None:
         """epoch_reserved(): what a handover has waited for may be there."""
         for export in [*self._exports.values()]:
             export.proceed()
-            export.resolve_doubt()
+            export.continue_take_back()
 
-    def outbid(self) -> None:
+    def fail_overridden_handoffs(self) -> None:
         """outbid(): this node has raised its epoch above those that other handovers were promised: they fail."""
         for export in [*self._exports.values()]:
-            export.outbid()
+            export.fail_overridden_handoffs()
 
-    def purged(self) -> None:
+    def on_purge_progress(self) -> None:
         """purged(): jobs whose keys are all gone have succeeded; who waits for clean slots is served."""
         for job in [*self._cleaning]:
-            if not self.purge.pending(job.slots):
+            if not self.purge.has_pending(job.slots):
                 self._cleaning.remove(job)
-                job.turn(JobState.SUCCESS, self._server.clock.now_ms)
+                job.transition(JobState.SUCCESS, self._server.clock.now_ms)
                 self._ended.append(job)
         self._server.blocking.check_conditions()
 
@@ -177,14 +177,14 @@ class Migrations:
 
     def establish(self, client: Client, args: list[bytes], job: Job) -> bytes:
         """establish(client, args, job) -> OK once the slots are empty here; CommandError if it may not be."""
-        self._refuse_import(client, job)
+        self._require_importable(client, job)
         count = self._server.keyspace.count_in_slot
 
         def begin_when_clean() -> bytes | None:
             if any(map(count, job.slots)):
                 return None
             try:
-                self._refuse_import(client, job)
+                self._require_importable(client, job)
             except CommandError as error:
                 return error.encode()
             assert client.connection is not None
@@ -201,17 +201,17 @@ class Migrations:
             return NO_REPLY
         return reply
 
-    def _refuse_import(self, client: Client, job: Job) -> None:
+    def _require_importable(self, client: Client, job: Job) -> None:
         server = self._server
         if server.is_replica:
             raise CommandError("Only a master can import slots")
         if client.connection is None or client in self._imports or not client.may_block:
             raise CommandError("This connection can't import slots")
-        if not server.cluster.owned_by(job.slots, job.source_id):
+        if not server.cluster.is_owned_by(job.slots, job.source_id):
             raise CommandError("The source does not own the slots")
-        if not server.cluster.may_hand_over():
+        if not server.cluster.can_hand_off():
             raise CommandError("I can't take over slots now")
-        self._refuse_busy(job.slots)
+        self._require_not_migrating(job.slots)
 
     def finish(self, client: Client, args: list[bytes], name: str, epoch: int) -> bytes:
         """finish(client, args, name, epoch) -> OK: everything is here, the slots are claimed under `epoch`."""
@@ -244,30 +244,30 @@ class Migrations:
 
     # -- roles and time
 
-    def promoted(self) -> None:
+    def on_promotion(self) -> None:
         """promoted(): the old primary may have left keys here of slots that it gave away, or was being given."""
-        self._promoted = self._server.cluster.agreement()
+        self._promotion_check = self._server.cluster.start_convergence_check()
 
-    def stand_aside(self, reason: str) -> None:
-        """stand_aside(reason): this node's role changes, or is about to; every job that still can ends."""
+    def abort_for_role_change(self, reason: str) -> None:
+        """abort_for_role_change(reason): this node's role changes, or is about to; every job that still can ends."""
         for export in [*self._waiting, *self._exports.values()]:
-            if export.job.state is not JobState.HANDOVER or self._server.is_replica:
+            if export.job.state is not JobState.HANDOFF or self._server.is_replica:
                 export.fail(reason)
         for found in [*self._imports.values()]:
             found.abort(reason)
         if self._server.is_replica:
-            self._promoted = None  # A replica owns no slot, so the purge would delete all of its data.
+            self._promotion_check = None  # A replica owns no slot, so the purge would delete all of its data.
             self.purge.clear()
-            self.purged()
+            self.on_purge_progress()
 
     def cron(self) -> None:
         """cron(): time-outs of outgoing jobs, sources that lost their slots, keys left over by the old primary."""
         for export in [*self._exports.values()]:
             export.cron()
         for found in [*self._imports.values()]:
-            if not self._server.cluster.owned_by(found.job.slots, found.job.source_id):
+            if not self._server.cluster.is_owned_by(found.job.slots, found.job.source_id):
                 found.abort("the source does not own the slots any more")
         self.release_replies()
-        if self._promoted is not None and self._promoted.reached():
-            self._promoted = None
+        if self._promotion_check is not None and self._promotion_check.is_reached():
+            self._promotion_check = None
             self.purge.add(range(SLOT_COUNT))

@@ -16,7 +16,7 @@ import trio
 if TYPE_CHECKING:
     from ..server import Server
 
-TIME_SLICE_NS = 2_000_000
+SLICE_NS = 2_000_000
 KEYS_PER_DEL = 64
 UNDECIDED_INTERVAL_SECONDS = 0.05
 """How soon slots are looked at again whose owner has not spoken yet."""
@@ -46,28 +46,28 @@ class SlotPurge:
         """clear(): this node is a replica now, its primary decides."""
         self._slots.clear()
 
-    def pending(self, slots: Iterable[int]) -> bool:
+    def has_pending(self, slots: Iterable[int]) -> bool:
         """pending(slots) -> whether keys of any of them are still to be removed."""
         return bool(self._slots) and any(slot in self._slots for slot in slots)
 
-    def turn(self) -> bool:
-        """turn() -> whether keys were removed, for TIME_SLICE_NS at most."""
+    def run_slice(self) -> bool:
+        """turn() -> whether keys were removed, for SLICE_NS at most."""
         server = self._server
         cluster, keyspace = server.cluster, server.keyspace
-        ends_ns = perf_counter_ns() + TIME_SLICE_NS
+        ends_ns = perf_counter_ns() + SLICE_NS
         removed = False
         for slot in [*self._slots]:
-            while held := next((each for each in keyspace.databases if len(each.keys_in_slot(slot))), None):
+            while database := next((each for each in keyspace.databases if len(each.keys_in_slot(slot))), None):
                 if not cluster.is_foreign(slot):
                     break
-                keys = [*islice(held.keys_in_slot(slot), KEYS_PER_DEL)]
+                keys = [*islice(database.keys_in_slot(slot), KEYS_PER_DEL)]
                 for key in keys:
-                    held.drop(key, 1, b"")  # no event: it lives on elsewhere (Redis: delKeysInSlot)
-                server.journal.append(held.index, [b"DEL", *keys])
+                    database.drop(key, 1, b"")  # no event: it lives on elsewhere (Redis: delKeysInSlot)
+                server.journal.append(database.index, [b"DEL", *keys])
                 removed = True
                 if perf_counter_ns() > ends_ns:
                     return True
-            if held is None or cluster.is_ours(slot):
+            if database is None or cluster.is_ours(slot):
                 del self._slots[slot]
         return removed
 
@@ -77,6 +77,6 @@ class SlotPurge:
             await self._wake.wait()
             self._wake = trio.Event()
             while self._slots:
-                removed = self._server.reactor.batch(self.turn)
-                self._server.migrations.purged()
+                removed = self._server.reactor.batch(self.run_slice)
+                self._server.migrations.on_purge_progress()
                 await trio.sleep(0 if removed else UNDECIDED_INTERVAL_SECONDS)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from pyredis_cluster.client.protocol.resp import encode_command
 
-from ..journal.optional import plain
+from ..journal.optional import unwrap_optional
 from ..keyspace.database import Database
 from ..persistence.files import write_pipe
 from ..persistence.fork import Child, Report
@@ -77,7 +77,7 @@ def _slot_steps(database: Database, keys: Iterable[bytes]) -> Iterator[_Step]:
                 pairs = []
         else:
             for index, args in enumerate(rebuild(key, value, expiry_ms)):
-                yield plain(args), int(index == 0)
+                yield unwrap_optional(args), int(index == 0)
     if pairs:
         yield [b"MSET", *pairs], len(pairs) // 2
 

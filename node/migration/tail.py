@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from pyredis_cluster.client.protocol.resp import encode_command
 
-from ..journal.optional import plain
+from ..journal.optional import unwrap_optional
 from .snapshot import BATCH_BYTES, Batch
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ class JournalTail:
 
     def add(self, database: int, data: bytes, args: list[bytes]) -> None:
         """Queue a journal entry, whose encoding is `data`, if it concerns one of the slots."""
-        unwrapped = plain(args)
+        unwrapped = unwrap_optional(args)
         command = self._table.find_for_replay(unwrapped)
         if command is None or "pubsub" in command.flags:
             return

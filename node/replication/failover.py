@@ -30,7 +30,7 @@ class FailoverState(enum.Enum):
     NONE = "no-failover"
     WAITING = "waiting-for-sync"
     """The replica has yet to acknowledge all that was written."""
-    UNDER_WAY = "failover-in-progress"
+    IN_PROGRESS = "failover-in-progress"
     """This node follows the replica, which is to become the primary with our PSYNC."""
 
 
@@ -45,9 +45,9 @@ class Failover:
         self._timeout_ends_ms: int | None = None
 
     @property
-    def under_way(self) -> bool:
+    def is_in_progress(self) -> bool:
         """Whether the replica is asked to become the primary."""
-        return self.state is FailoverState.UNDER_WAY
+        return self.state is FailoverState.IN_PROGRESS
 
     def begin(self, target: tuple[str, int] | None, timeout_ms: int, *, force: bool) -> None:
         """begin(target, timeout_ms, force): hold writes back until the target, or any replica, has them all.
@@ -76,13 +76,13 @@ class Failover:
         self._force = force
         self._timeout_ends_ms = server.clock.now_ms + timeout_ms if timeout_ms else None
         server.blocking.pause(PausePurpose.FAILOVER, PAUSE_ENDS_MS, writes_only=True)
-        server.replication.primary.ask_for_acks()
+        server.replication.primary.request_acks()
 
     def _find(self, target: tuple[str, int]) -> ReplicaLink | None:
         host, port = target
         for link in self._server.replication.primary.links.values():
-            its_host, its_port = link.address
-            if (its_host.lower(), its_port) == (host.lower(), port):
+            link_host, link_port = link.address
+            if (link_host.lower(), link_port) == (host.lower(), port):
                 return link
         return None
 
@@ -93,7 +93,7 @@ class Failover:
         if self._timeout_ends_ms is not None and self._server.clock.now_ms >= self._timeout_ends_ms:
             if self._force and self._target is not None:
                 log.info("FAILOVER to %s time out exceeded, failing over.", _name(self._target))
-                self._hand_over(self._target)
+                self._hand_off(self._target)
             else:
                 self.abort("Replica never caught up before timeout")
             return
@@ -103,17 +103,17 @@ class Failover:
             if link is not None and link.in_sync and link.listening_port and link.ack_offset == replication.offset:
                 target = self._target or link.address
                 log.info("Failover target %s is synced, failing over.", _name(target))
-                self._hand_over(target)
+                self._hand_off(target)
                 return
 
-    def _hand_over(self, target: tuple[str, int]) -> None:
-        self.state = FailoverState.UNDER_WAY
+    def _hand_off(self, target: tuple[str, int]) -> None:
+        self.state = FailoverState.IN_PROGRESS
         self._target = target
         self._server.replication.follow(*target)
 
-    def answered(self, *, accepted: bool) -> bool:
+    def on_psync_reply(self, *, accepted: bool) -> bool:
         """answered(accepted) -> False if a failover was given up with that, and the link to the target too."""
-        if not self.under_way:
+        if not self.is_in_progress:
             return True
         if accepted:
             self._end()
@@ -124,7 +124,7 @@ class Failover:
     def abort(self, reason: str) -> None:
         """abort(reason): this node stays the primary, or is it again."""
         log.info("FAILOVER to %s aborted: %s", _name(self._target), reason)
-        if self.under_way:
+        if self.is_in_progress:
             self._server.replication.promote()
         self._end()
 

@@ -166,7 +166,7 @@ class FullSync:
             self._fd = -1
 
     @property
-    def open_to_others(self) -> bool:
+    def is_joinable(self) -> bool:
         """Whether a replica that comes now can be given this snapshot too: nothing of it was sent so far."""
         return self.marker is None and self._fd < 0 and self._child_ok is None
 

@@ -25,10 +25,10 @@ class Identity:
     def renew(self) -> None:
         """renew(): a new history; nobody can go on from the old one (changeReplicationId, clearReplicationId2)."""
         self.replid = secrets.token_hex(ID_LENGTH // 2)
-        self.forget_second()
+        self.clear_secondary()
 
-    def forget_second(self) -> None:
-        """forget_second(): only the present ID is known."""
+    def clear_secondary(self) -> None:
+        """clear_secondary(): only the present ID is known."""
         self.replid2 = NO_ID
         self.second_offset = -1
 
@@ -47,6 +47,6 @@ class Identity:
         self.replid = replid
         return True
 
-    def continues(self, replid: str, offset: int) -> bool:
+    def shares_history(self, replid: str, offset: int) -> bool:
         """continues(replid, offset) -> whether a replica of that history, wanting `offset`, shares ours."""
         return replid == self.replid or (replid == self.replid2 and offset <= self.second_offset)

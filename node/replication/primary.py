@@ -69,7 +69,7 @@ class PrimarySide:
 
     # -- the journal
 
-    def _entries_came(self) -> None:
+    def _on_backlog_data(self) -> None:
         """The backlog has more: replicas get it before the reactor waits again."""
         self.server.reactor.schedule(self)
 
@@ -119,7 +119,7 @@ class PrimarySide:
         """open_backlog(): from now on the journal's offset moves and replicas can go on from it."""
         if self.backlog is None:
             size_bytes = self.server.config.repl_backlog_size
-            self.backlog = Backlog(size_bytes, self.server.journal.offset + 1, self._needed_from, self._entries_came)
+            self.backlog = Backlog(size_bytes, self.server.journal.offset + 1, self._needed_from, self._on_backlog_data)
             self.server.journal.subscribe(self.backlog)
             if not self.links:
                 self._no_replicas_since_ms = self.server.clock.now_ms
@@ -153,7 +153,7 @@ class PrimarySide:
         if link.state is not None:
             return NO_REPLY
         backlog = self.backlog
-        if backlog is not None and self.identity.continues(replid, offset) and backlog.holds(offset):
+        if backlog is not None and self.identity.shares_history(replid, offset) and backlog.holds(offset):
             self._enter(link)
             answer = f"+CONTINUE {self.identity.replid}" if link.accepts_psync2 else "+CONTINUE"
             client.out += answer.encode() + b"\r\n"
@@ -166,7 +166,7 @@ class PrimarySide:
             return NO_REPLY
         reason = "new"
         if len(replid) == ID_LENGTH:
-            reason = "backlog" if self.identity.continues(replid, offset) else "history"
+            reason = "backlog" if self.identity.shares_history(replid, offset) else "history"
             self.partial_refused += 1
             log.info("Partial resynchronization not accepted from %s: it asked for '%s' at offset %d, we are '%s' "
                      "and '%s' up to %d", link.name, replid, offset, self.identity.replid, self.identity.replid2,
@@ -179,7 +179,7 @@ class PrimarySide:
         if link.state is not None:
             return NO_REPLY
         server = self.server
-        if server.config.cluster_enabled and not server.is_replica and not server.cluster.may_feed():
+        if server.config.cluster_enabled and not server.is_replica and not server.cluster.can_serve_full_sync():
             raise CommandError("Can't SYNC before it is known that no replica has more data", "NOMASTERLINK")
         link.answers_psync = answers_psync
         self.full_syncs[reason] += 1
@@ -196,7 +196,7 @@ class PrimarySide:
         link.state = SyncState.WAIT_SNAPSHOT
         self._enter(link)
         sync = self.full_sync
-        if sync is not None and sync.open_to_others and sync.links:
+        if sync is not None and sync.is_joinable and sync.links:
             self._attach(link, sync)
         else:
             self.start_full_sync()
@@ -253,7 +253,7 @@ class PrimarySide:
 
     def start_full_sync(self) -> None:
         """start_full_sync(): begin a snapshot for all who wait, unless one is under way or the delay isn't over."""
-        self._send_parts()
+        self._send_keyless_snapshots()
         waiting = self.waiting()
         if not waiting or self.full_sync is not None or self.server.persistence.child_active:
             return
@@ -272,7 +272,7 @@ class PrimarySide:
         self.full_sync = FullSync(self.server, waiting, marker, offset, self._full_sync_ended)
         self.full_sync.start()
 
-    def _send_parts(self) -> None:
+    def _send_keyless_snapshots(self) -> None:
         """Those who want no keys need not wait for a child."""
         for link in self.waiting():
             if link.snapshot_parts is not None:
@@ -327,14 +327,14 @@ class PrimarySide:
         """count_synced(offset) -> how many online replicas have the journal on their disks up to `offset`."""
         return sum(link.in_sync and link.synced_offset >= offset for link in self.links.values())
 
-    def ask_for_acks(self) -> None:
-        """ask_for_acks(): REPLCONF GETACK goes into the stream, once for all who ask before the reactor waits."""
+    def request_acks(self) -> None:
+        """request_acks(): REPLCONF GETACK goes into the stream, once for all who ask before the reactor waits."""
         if self.links:
             self._acks_wanted = True
             self.server.reactor.schedule(self)
 
-    def tell_epoch(self, config_epoch: int) -> None:
-        """tell_epoch(config_epoch): the replicas hear of it in the stream, before anybody does on the cluster's bus.
+    def propagate_epoch(self, config_epoch: int) -> None:
+        """propagate_epoch(config_epoch): the replicas hear of it in the stream, before anybody does on the cluster's bus.
 
         As REPLCONF GETACK with the epoch in the place of `*`, which Redis's replicas don't look at.
         """

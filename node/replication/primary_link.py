@@ -32,7 +32,7 @@ log = logging.getLogger("pyredis")
 LINE_MAX_BYTES = 1024
 OFFSET_DIGITS_MAX = 19
 RETRY_INTERVAL_MS = 250
-SOON_READY_MS = 1_000
+FAST_RETRY_MS = 1_000
 """A primary that isn't ready has most likely just been started: for so long it's asked again at each cron."""
 """How soon a lost link is tried again."""
 
@@ -63,7 +63,7 @@ class LinkState(enum.Enum):
 
 
 _NOT_ALLOWED = (b"-NOAUTH", b"-NOPERM", b"-ERR operation not permitted")
-_ENDS = {
+_LOSS_MESSAGES = {
     Lost.UNREACHABLE: "Unable to connect to MASTER",
     Lost.REFUSED: "Unable to AUTH to MASTER",
     Lost.CLOSED: "Connection with master lost",
@@ -131,14 +131,14 @@ class PrimaryLink:
         return None
 
     def on_lost(self, why: Lost, detail: str) -> None:
-        if why is Lost.CLOSED and self._expected == [self._psync]:
+        if why is Lost.CLOSED and self._expected == [self._on_psync_reply]:
             log.warning("Master did not reply to PSYNC, will try later")
-            if not self.server.replication.failover.answered(accepted=False):
+            if not self.server.replication.failover.on_psync_reply(accepted=False):
                 return
         if why is Lost.SILENT:
             self.lost(_TIMEOUTS.get(self.state, "Timeout connecting to the MASTER..."))
         else:
-            self.lost(f"{_ENDS[why]}: {detail}" if detail else _ENDS[why])
+            self.lost(f"{_LOSS_MESSAGES[why]}: {detail}" if detail else _LOSS_MESSAGES[why])
 
     @property
     def last_io_ms(self) -> int:
@@ -157,9 +157,9 @@ class PrimaryLink:
 
     def _received(self, data: bytes) -> None:
         if self.streaming:
-            self._stream_came(data)
+            self._on_stream_data(data)
         elif self.transfer is not None:
-            self._transferred(data)
+            self._on_snapshot_data(data)
         else:
             self._in += data
             self._read_lines()
@@ -184,16 +184,16 @@ class PrimaryLink:
     def _handshake(self) -> None:
         config = self.server.config
         self.state = LinkState.HANDSHAKE
-        self._request([b"PING"], self._pong)
+        self._request([b"PING"], self._on_pong)
         if self.node_id:
-            self._request([b"REPLCONF", b"cluster-node-id", self.node_id.encode()], self._recognised)
+            self._request([b"REPLCONF", b"cluster-node-id", self.node_id.encode()], self._on_node_id_reply)
         own_port = config.tls_port if config.tls_replication and config.tls_port else config.port
         port = config.replica_announce_port or own_port
-        self._request([b"REPLCONF", b"listening-port", b"%d" % port], self._tolerated)
+        self._request([b"REPLCONF", b"listening-port", b"%d" % port], self._on_optional_reply)
         if config.replica_announce_ip:
-            self._request([b"REPLCONF", b"ip-address", config.replica_announce_ip.encode()], self._tolerated)
+            self._request([b"REPLCONF", b"ip-address", config.replica_announce_ip.encode()], self._on_optional_reply)
         self._request([b"REPLCONF", b"version", VALKEY_VERSION], lambda line: True)  # Redis doesn't know it
-        self._request([b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"], self._introduced)
+        self._request([b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"], self._on_capa_reply)
 
     def _request(self, args: list[bytes], answer: Callable[[bytes], bool]) -> None:
         self._expected.append(answer)
@@ -207,17 +207,17 @@ class PrimaryLink:
 
     def _line(self, line: bytes) -> bool:
         if not self._expected:
-            return self._psync(line)
+            return self._on_psync_reply(line)
         return self._expected.pop(0)(line)
 
-    def _pong(self, line: bytes) -> bool:
+    def _on_pong(self, line: bytes) -> bool:
         # A user who may not PING may still be allowed to PSYNC.
         refused = line.startswith(b"-") and not line.startswith(_NOT_ALLOWED)
         if refused:
             self.lost(f"Error reply to PING from master: '{line.decode(errors='replace')}'")
         return not refused
 
-    def _recognised(self, line: bytes) -> bool:
+    def _on_node_id_reply(self, line: bytes) -> bool:
         # Another node may have come to this address, an empty one even: its data must not replace ours.
         if line.startswith(b"-"):
             self.lost(f"The node at {self.host}:{self.port} is not our master: {line.decode(errors='replace')}")
@@ -225,24 +225,24 @@ class PrimaryLink:
         return True
 
     @staticmethod
-    def _tolerated(line: bytes) -> bool:
+    def _on_optional_reply(line: bytes) -> bool:
         if line.startswith(b"-"):
             log.info("(Non critical) Master does not understand REPLCONF: %s", line.decode(errors="replace"))
         return True
 
-    def _introduced(self, line: bytes) -> bool:
+    def _on_capa_reply(self, line: bytes) -> bool:
         # Redis refuses a PSYNC that comes while earlier answers are still in its output buffer.
-        self._tolerated(line)
+        self._on_optional_reply(line)
         replication = self.server.replication
         replid, offset = replication.position()
-        demand = [b"FAILOVER"] if replication.failover.under_way else []
-        self._request([b"PSYNC", replid.encode(), b"%d" % offset, *demand], self._psync)
+        failover_option = [b"FAILOVER"] if replication.failover.is_in_progress else []
+        self._request([b"PSYNC", replid.encode(), b"%d" % offset, *failover_option], self._on_psync_reply)
         return True
 
-    def _psync(self, line: bytes) -> bool:
+    def _on_psync_reply(self, line: bytes) -> bool:
         words = [word.decode(errors="replace") for word in line.split()]
         replication = self.server.replication
-        if not replication.failover.answered(accepted=words[0] in ("+FULLRESYNC", "+CONTINUE")):
+        if not replication.failover.on_psync_reply(accepted=words[0] in ("+FULLRESYNC", "+CONTINUE")):
             return False
         if words[0] == "+FULLRESYNC" and len(words) == 3 and len(words[1]) == ID_LENGTH and words[2].isdigit():
             log.info("Full resync from master: %s:%s", words[1], words[2])
@@ -250,13 +250,13 @@ class PrimaryLink:
             return True
         if words[0] == "+CONTINUE":
             log.info("Successful partial resynchronization with master.")
-            replication.continues(words[1] if len(words) > 1 and len(words[1]) == ID_LENGTH else None)
-            self._online()
+            replication.on_partial_sync(words[1] if len(words) > 1 and len(words[1]) == ID_LENGTH else None)
+            self._go_online()
             return True
         if line.startswith((b"-NOMASTERLINK", b"-LOADING")):
             log.info("MASTER is unable to PSYNC now: %s", line.decode("utf-8", "replace"))
             self.lost("")
-            if self.server.clock.now_ms - self.down_since_ms < SOON_READY_MS:
+            if self.server.clock.now_ms - self.down_since_ms < FAST_RETRY_MS:
                 self._next_try_ms = 0
             return False
         if line.startswith(b"-") and not self._expected:
@@ -272,7 +272,7 @@ class PrimaryLink:
         self.state = LinkState.TRANSFER
         self.transfer = Transfer(self.server, replid, offset)
 
-    def _transferred(self, data: bytes) -> None:
+    def _on_snapshot_data(self, data: bytes) -> None:
         transfer = self.transfer
         assert transfer is not None
         started, keys = transfer.started, transfer.keys_loaded
@@ -288,26 +288,26 @@ class PrimaryLink:
             self._slow_down(transfer.keys_loaded - keys)
             return
         self.transfer = None
-        self.server.replication.loaded(transfer)
+        self.server.replication.on_snapshot_loaded(transfer)
         log.info("MASTER <-> REPLICA sync: Finished with success")
-        self._online()
+        self._go_online()
         self.acknowledge()
         if rest:
-            self._stream_came(rest)
+            self._on_stream_data(rest)
 
     def _slow_down(self, keys: int) -> None:
         """key-load-delay: the socket isn't read until the delay of these keys is over."""
         delay_ms = keys * self.server.config.key_load_delay // 1000
         if delay_ms > 0:
             self._resume_ms = self.server.clock.now_ms + delay_ms
-            self._read_on(False)
+            self._set_reading(False)
 
-    def _read_on(self, reading: bool) -> None:
+    def _set_reading(self, reading: bool) -> None:
         if self._connection is not None:
             self._connection.reading = reading
             self._connection.watch()
 
-    def _online(self) -> None:
+    def _go_online(self) -> None:
         self.state = LinkState.CONNECTED
         self.client.created_ns = perf_counter_ns()
         self.server.clients[self.client.id] = self.client
@@ -319,7 +319,7 @@ class PrimaryLink:
     def _paused(self) -> bool:
         return self.server.blocking.pauses.holds(PausePurpose.CLIENT)
 
-    def _stream_came(self, data: bytes) -> None:
+    def _on_stream_data(self, data: bytes) -> None:
         """More of the stream: it is applied now, or when CLIENT PAUSE is over."""
         if self._postponed or self._paused():
             self._postponed += data
@@ -366,8 +366,8 @@ class PrimaryLink:
         """acknowledge(): REPLCONF ACK with the offset applied so far."""
         self._last_ack_ms = self.server.clock.now_ms
         synced = self.server.append_only.synced_offset
-        told = [b"FACK", b"%d" % synced] if synced >= 0 else []
-        self._send([b"REPLCONF", b"ACK", b"%d" % self.server.journal.offset, *told])
+        fack = [b"FACK", b"%d" % synced] if synced >= 0 else []
+        self._send([b"REPLCONF", b"ACK", b"%d" % self.server.journal.offset, *fack])
 
     # -- the end, and time
 
@@ -402,7 +402,7 @@ class PrimaryLink:
         self._unapplied.clear()
         self._postponed.clear()
         self._parser = RequestParser(STREAM_BULK_MAX_BYTES)
-        self._stream.forget_open_transaction()
+        self._stream.discard_open_transaction()
 
     def close(self) -> None:
         """close(): for good; the node is a primary now or follows another one."""
@@ -423,7 +423,7 @@ class PrimaryLink:
             connection.last_heard_ms = now_ms
             if now_ms >= self._resume_ms:
                 self._resume_ms = 0
-                self._read_on(True)
+                self._set_reading(True)
         else:
             connection.expire(self.server.config.repl_timeout * 1000)
             if self.streaming and now_ms - self._last_ack_ms >= ACK_INTERVAL_MS:

@@ -190,14 +190,14 @@ class Replication:
             return "?", -1
         return self.identity.replid, self.offset + 1
 
-    def continues(self, replid: str | None) -> None:
+    def on_partial_sync(self, replid: str | None) -> None:
         """continues(replid): the primary goes on from our offset, under that name of the history."""
         self.primary.open_backlog()
         if replid is not None and self.identity.adopt(replid, self.offset):
             log.info("Master replication ID changed to %s", replid)
             self.primary.disconnect_all("the history changed its name")
 
-    def loaded(self, transfer: Transfer) -> None:
+    def on_snapshot_loaded(self, transfer: Transfer) -> None:
         """loaded(transfer): the primary's snapshot takes the place of our data."""
         keyspace = self.server.keyspace
         for ours, theirs in zip(keyspace.databases, transfer.staging.databases, strict=True):
@@ -211,7 +211,7 @@ class Replication:
         except CommandError as error:
             log.warning("Failed loading the functions of the primary: %s", error)
         self.identity.replid = transfer.replid
-        self.identity.forget_second()
+        self.identity.clear_secondary()
         self.server.journal.offset = transfer.offset
         self.primary.disconnect_all("the data set was replaced")
         self.primary.restart_backlog()

@@ -153,7 +153,7 @@ def test_a_witness_votes_unless_only_primaries_do() -> None:
         config = ClusterConfig(voters_primaries_only=primaries_only)
         bench = Bench(record(1, flags=WITNESS), record(2, slots=1), record(3, primary_id=B), config=config)
         assert len(bench.core.voters()) == voters
-        assert bench.core.voter.ready() is not primaries_only
+        assert bench.core.voter.can_vote() is not primaries_only
 
 
 def test_meet_invites_until_somebody_answers() -> None:
@@ -205,16 +205,16 @@ def test_a_newcomer_votes_when_a_majority_of_the_voters_has_got_to_know_it() -> 
     invite(bench)
     assert bench.core.myself.is_learner
     bench.core.merge(record(3, slots=1, config_epoch=1))
-    assert not bench.core.voter.ready()
+    assert not bench.core.voter.can_vote()
     assert bench.core.majority() == 2
     bench.hear_from(2)
     bench.core.now_ms += bench.core.config.rejoin_delay_ms
-    bench.core.stir()
+    bench.core.mark_dirty()
     bench.effects()
     assert bench.core.myself.is_learner, "one of two is no majority, for however long it was in reach"
     bench.hear_from(3)
     assert not bench.core.myself.is_learner
-    assert bench.core.voter.ready()
+    assert bench.core.voter.can_vote()
 
 
 def test_who_has_slots_votes_wherever_it_is_introduced() -> None:
@@ -350,7 +350,7 @@ def test_a_handover_moves_all_its_slots_at_once() -> None:
     )
     slots = slot_set.range_mask(10, 19)
     admin.claim_slots(target.core, slots, reserved(source, 2), NOW)
-    admin.hear_claim(source.core, target.core.myself.record, NOW)
+    admin.apply_claim(source.core, target.core.myself.record, NOW)
     assert all(source.core.slot_map.owners[slot] is source.core.nodes[B] for slot in range(10, 20))
     assert source.core.myself.record.slots == slot_set.range_mask(0, 99) & ~slots
 

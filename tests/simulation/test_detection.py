@@ -31,7 +31,7 @@ def lie(simulation: Simulation, liars: list[SimNode], victim: SimNode, duration_
     while simulation.now_ms < end_ms:
         for node in liars:
             assert node.core is not None
-            node.core.refused(victim.address, node.clock())
+            node.core.on_refused(victim.address, node.clock())
             node.apply()
         simulation.run(7)
 

@@ -16,12 +16,12 @@ from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.detection.detector import Detector
 from pyredis_cluster.gossip.failover.election import Election
-from pyredis_cluster.gossip.failover.epoch_reservation import Reservation
-from pyredis_cluster.gossip.failover.slot_handoff import Handover
+from pyredis_cluster.gossip.failover.epoch_reservation import EpochReservation
+from pyredis_cluster.gossip.failover.slot_handoff import SlotHandoff
 from pyredis_cluster.gossip.failover.voting import Voter
-from pyredis_cluster.gossip.membership.convergence import Agreement
+from pyredis_cluster.gossip.membership.convergence import ConvergenceCheck
 from pyredis_cluster.gossip.membership.join import Membership
-from pyredis_cluster.gossip.membership.replay_protection import Proofs
+from pyredis_cluster.gossip.membership.replay_protection import ReplayProtection
 from pyredis_cluster.gossip.model import slot_map as slotmap
 from pyredis_cluster.gossip.model.config import ClusterConfig
 from pyredis_cluster.gossip.model.effects import Effect, PauseWrites, Persist, Send
@@ -148,7 +148,7 @@ def lie(observer: SimNode, victim: SimNode) -> None:
     """Tell `observer` twice that nobody listens at `victim`."""
     assert observer.core is not None
     for _ in range(2):
-        observer.core.refused(victim.address, observer.clock())
+        observer.core.on_refused(victim.address, observer.clock())
         observer.apply()
 
 
@@ -236,7 +236,7 @@ def reshard_begun(seed: int) -> tuple[Simulation, SimNode, SimNode]:
     source, target = simulation.nodes[:2]
     move = SlotMove(simulation, source, target, MOVED)
     assert move.start(stream_ms=0.0)
-    while not move.handing_over:
+    while not move.is_handing_off:
         simulation.run(0.1)
     simulation.run(0.1)
     return simulation, source, target
@@ -246,16 +246,16 @@ def reshard_begun(seed: int) -> tuple[Simulation, SimNode, SimNode]:
 
 
 def serve_what_was_not_ceded(patch: Patch) -> None:
-    patch.setattr(Handover, "_left", lambda self, node_id, slots, agreed: 0)
+    patch.setattr(SlotHandoff, "_still_unreleased", lambda self, node_id, slots, agreed: 0)
 
 
 def take_back_without_asking(patch: Patch) -> None:
-    patch.setattr(Reservation, "_is_won", lambda self, ballot: True)
+    patch.setattr(EpochReservation, "_is_won", lambda self, ballot: True)
 
 
 def vote_twice(patch: Patch) -> None:
     patch.setattr(Voter, "_may_vote", lambda self, *args, **kwargs: True)
-    patch.setattr(Voter, "open_epoch", lambda self, epoch: True)
+    patch.setattr(Voter, "is_epoch_open", lambda self, epoch: True)
 
 
 def skip_the_persist(patch: Patch) -> None:
@@ -272,8 +272,8 @@ def persist_last(patch: Patch) -> None:
 
 
 def forget_votes_over_a_restart(patch: Patch) -> None:
-    patch.setattr(Voter, "open_epoch", lambda self, epoch: epoch not in self._votes)
-    patch.setattr(Voter, "ready", lambda self: True)
+    patch.setattr(Voter, "is_epoch_open", lambda self, epoch: epoch not in self._votes)
+    patch.setattr(Voter, "can_vote", lambda self: True)
 
 
 def promote_without_majority(patch: Patch) -> None:
@@ -308,7 +308,7 @@ def count_stale_reports(patch: Patch) -> None:
 
 
 def accept_what_is_played_again(patch: Patch) -> None:
-    patch.setattr(Proofs, "check_fresh", staticmethod(lambda sender, sequence: None))
+    patch.setattr(ReplayProtection, "check_fresh", staticmethod(lambda sender, sequence: None))
 
 
 def forget_the_offset_rank(patch: Patch) -> None:
@@ -331,7 +331,7 @@ def ignore_epochs_in_claims(patch: Patch) -> None:
 
 
 def never_rest(patch: Patch) -> None:
-    patch.setattr(Agreement, "deadline_ms", lambda self: self._core.now_ms)
+    patch.setattr(ConvergenceCheck, "deadline_ms", lambda self: self._core.now_ms)
 
 
 @dataclass(frozen=True)

@@ -39,7 +39,7 @@ class Still(LocalReplication):
     def in_sync(self) -> bool:
         return self.synced
 
-    def handing_over(self) -> bool:
+    def is_handing_off(self) -> bool:
         return self.hands_over
 
     def age_ms(self) -> float:
@@ -81,7 +81,7 @@ class Bench:
         self.core = ClusterCore(config or ClusterConfig(), myself, Prng(1), self.now_ms, self.replication, saved)
         for other in others:
             self.core.merge(other)
-        self.core.roles.synced()
+        self.core.roles.on_synced()
         self.core.take_effects()
 
     def receive(

@@ -51,7 +51,7 @@ def nodes(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N) where N is the total number of Cluster nodes
     """
     cluster = client.server.cluster
-    tls = cluster.router.by_tls(client)
+    tls = cluster.router.uses_tls(client)
     return client.resp.verbatim(nodes_text(cluster.core, cluster.bus.wall_ms, tls=tls).encode())
 
 
@@ -60,8 +60,8 @@ def _replicas(client: Client, args: list[bytes]) -> bytes:
     node = cluster.run(lambda: admin.known(cluster.core, as_text(args[2])))
     if not node.is_primary:
         raise CommandError("The specified node is not a master")
-    replicas = cluster.core.roster.replicas_of(node.id)
-    tls = cluster.router.by_tls(client)
+    replicas = cluster.core.member_index.replicas_of(node.id)
+    tls = cluster.router.uses_tls(client)
     return bulk_array([describe(cluster.core, other, cluster.bus.wall_ms, tls=tls).encode() for other in replicas])
 
 
@@ -117,7 +117,7 @@ def _endpoint(client: Client, node: Node) -> bytes:
         more += [b"hostname", hostname]
     if node.record.zone:
         more += [b"availability-zone", node.record.zone.encode()]
-    port = node.record.client_port(cluster.router.by_tls(client))
+    port = node.record.client_port(cluster.router.uses_tls(client))
     return array([endpoint, integer(port), bulk(node.id.encode()), client.resp.bulk_map(more)])
 
 
@@ -134,7 +134,9 @@ def slots(client: Client, args: list[bytes]) -> bytes:
         if not node.owned:
             continue
         available = [
-            other for other in cluster.core.roster.replicas_of(node.id) if not other.failed and _offset(cluster, other)
+            other
+            for other in cluster.core.member_index.replicas_of(node.id)
+            if not other.failed and _offset(cluster, other)
         ]
         available.sort(key=lambda other: other.id)  # all nodes answer the same
         served_by = [_endpoint(client, other) for other in (node, *available)]

@@ -84,6 +84,6 @@ def cluster_scan(client: Client, args: list[bytes]) -> bytes:
         if options.slot is not None or slot + 1 == SLOT_COUNT:
             return _reply(START, names)
         slot += 1
-        if not cluster.router.in_shard(slot):
+        if not cluster.router.is_in_shard(slot):
             break
     return _reply(_cursor(slot, position), names)

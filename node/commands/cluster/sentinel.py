@@ -61,8 +61,8 @@ def _primary_reply(client: Client, name: str, primary: Node) -> bytes:
     extra: dict[str, object] = {
         "role-reported": "master",
         "config-epoch": primary.config_epoch,
-        "num-slaves": len(core.roster.replicas_of(primary.id)),
-        "num-other-sentinels": len(core.roster.sentinels()) - 1,
+        "num-slaves": len(core.member_index.replicas_of(primary.id)),
+        "num-other-sentinels": len(core.member_index.sentinels()) - 1,
         "quorum": core.majority(),
         "failover-timeout": _sentinel(client).FAILOVER_TIMEOUT_MS,
         "parallel-syncs": 1,
@@ -116,7 +116,7 @@ def sentinel_replicas(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N) where N is the number of nodes
     """
     primary = _find_primary(client, args[2])
-    replicas = client.server.cluster.core.roster.replicas_of(primary.id)
+    replicas = client.server.cluster.core.member_index.replicas_of(primary.id)
     return array([_replica_reply(client, replica, primary) for replica in replicas])
 
 
@@ -129,7 +129,7 @@ def sentinel_sentinels(client: Client, args: list[bytes]) -> bytes:
     """
     _find_primary(client, args[2])
     core = client.server.cluster.core
-    others = [node for node in core.roster.sentinels() if node is not core.myself]
+    others = [node for node in core.member_index.sentinels() if node is not core.myself]
     return array([_instance_reply(client, "sentinel", node.id, node, {}) for node in others])
 
 

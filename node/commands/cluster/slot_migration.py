@@ -119,7 +119,7 @@ def sync_slots(client: Client, args: list[bytes]) -> bytes:
     if verb == b"FINISH" and len(args) == 5:
         return migrations.finish(client, args, args[3].decode("ascii", "replace"), parse_integer(args[4]))
     if verb == b"CEDED" and len(args) == 4:
-        cluster.hear_cession(args[3])
+        cluster.apply_release(args[3])
         return OK
     if verb != b"ESTABLISH" or len(args) < 8 or args[5].upper() != b"SLOTSRANGE":
         raise SyntaxError_

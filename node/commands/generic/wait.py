@@ -22,7 +22,7 @@ def _wait(client: Client, args: list[bytes], enough: Callable[[], bool], reply: 
     server.blocking.block_until(
         client, args, timeout_ms, lambda: reply() if enough() else None, on_timeout=lambda _: reply()
     )
-    server.replication.primary.ask_for_acks()
+    server.replication.primary.request_acks()
     return NO_REPLY
 
 

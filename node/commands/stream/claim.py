@@ -13,7 +13,7 @@ from ...arguments.numbers import INT64_MAX, parse_integer, parse_integer_between
 from ...arguments.options import Options, as_given, flag, option
 from ...dispatch.command import command, key
 from ...errors import CommandError, as_text
-from ...journal.optional import if_known
+from ...journal.optional import wrap_optional
 from ...networking.client import CLIENT_TRUSTED, Client
 from ...resp.reply import array, bulk, integer
 from ...values.stream.groups import DELIVERIES_MAX
@@ -315,7 +315,7 @@ def xnack(client: Client, args: list[bytes]) -> bytes:
             rest += [b"RETRYCOUNT", b"%d" % options.deliveries]
         client.propagate_as(
             *(
-                if_known(args[1], *args[:4], b"IDS", b"%d" % len(texts), *texts, *rest)
+                wrap_optional(args[1], *args[:4], b"IDS", b"%d" % len(texts), *texts, *rest)
                 for texts in with_ids([], released)
             )
         )

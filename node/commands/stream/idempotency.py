@@ -15,7 +15,7 @@ from ...arguments.numbers import parse_integer
 from ...arguments.options import Options, repeated
 from ...dispatch.command import command, key
 from ...errors import CommandError, NoSuchKeyError
-from ...journal.optional import configuration_entry, if_known
+from ...journal.optional import configuration_entry, wrap_optional
 from ...networking.client import CLIENT_TRUSTED, Client
 from ...resp.reply import OK
 from ...values.stream.block import UINT64_MAX
@@ -84,7 +84,7 @@ def record(client: Client, name: bytes, stream: Stream, ids: tuple[bytes, bytes,
     producers = producers_of(client, stream)
     entries = [] if producers.added else [configuration_entry(name, producers)]
     producers.record(producer, idempotent_id, entry_id, client.server.clock.now_ms)
-    return [*entries, if_known(name, b"XIDMPRECORD", name, producer, idempotent_id, format_id(entry_id))]
+    return [*entries, wrap_optional(name, b"XIDMPRECORD", name, producer, idempotent_id, format_id(entry_id))]
 
 
 def _between(name: str, most: int, unit: str) -> Callable[[bytes], int]:

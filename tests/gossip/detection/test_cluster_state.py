@@ -31,7 +31,7 @@ def run_for(bench: Bench, duration_ms: int) -> None:
 
 def assert_yields_to_replica(bench: Bench) -> None:
     bench.effects()
-    assert not bench.core.health.led
+    assert not bench.core.health.has_served
     bench.receive(2, Kind.GOSSIP, offset=100)
     bench.effects()
     assert bench.core.myself.is_behind
@@ -45,7 +45,7 @@ def test_empty_primary_waits_for_replica_that_starts_late() -> None:
 
 def test_empty_primary_waits_only_the_rejoin_delay_for_failed_replica() -> None:
     bench = restart_primary(0, REPLICA.id)
-    assert not bench.core.health.led
+    assert not bench.core.health.has_served
     run_for(bench, 3000)
     assert bench.core.health.ok
 

@@ -36,7 +36,7 @@ def report(bench: Bench, sender: int, evidence: Evidence = Evidence.REFUSED, ver
 def refuse(bench: Bench) -> None:
     """Node 2's host refuses a probe of ours."""
     bench.core.detector.probe(bench.core.nodes[B])
-    bench.core.refused(address(2), bench.now_ms)
+    bench.core.on_refused(address(2), bench.now_ms)
 
 
 def test_a_refusal_is_reported_at_once_but_is_no_failure_yet() -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pyredis_cluster.gossip.detection.detector import SELF_DOUBT_MAX
+from pyredis_cluster.gossip.detection.detector import HEALTH_PENALTY_MAX
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.member import NEVER
 from pyredis_cluster.gossip.model.messages import Evidence, Kind, RumorKind
@@ -28,25 +28,25 @@ def accusation(node_id: str, evidence: Evidence = Evidence.SILENT) -> tuple[obje
 def test_a_node_whose_probes_fail_grows_patient_and_answers_in_time_restore_its_trust() -> None:
     bench = six()
     detector, usual_ms = bench.core.detector, bench.core.config.probe_timeout_ms
-    assert detector.patience_ms() == usual_ms
+    assert detector.ack_timeout_ms() == usual_ms
     bench.pass_time(1000)
-    assert detector.self_doubt == SELF_DOUBT_MAX
-    assert detector.patience_ms() == (1 + SELF_DOUBT_MAX) * usual_ms
+    assert detector.health_penalty == HEALTH_PENALTY_MAX
+    assert detector.ack_timeout_ms() == (1 + HEALTH_PENALTY_MAX) * usual_ms
     for number in (2, 3, 4, 5):
         bench.hear_from(number)
-    assert detector.patience_ms() == usual_ms
+    assert detector.ack_timeout_ms() == usual_ms
 
 
 def test_the_most_patient_node_still_suspects_before_silence_counts() -> None:
     config = six().core.config
-    assert 2 * (1 + SELF_DOUBT_MAX) * config.probe_timeout_ms <= config.node_timeout_ms / 2
+    assert 2 * (1 + HEALTH_PENALTY_MAX) * config.probe_timeout_ms <= config.node_timeout_ms / 2
 
 
 def test_patience_does_not_change_when_silence_is_evidence() -> None:
     bench = six()
     detector, node = bench.core.detector, bench.core.nodes[B]
-    for _ in range(SELF_DOUBT_MAX):
-        detector.doubt_self()
+    for _ in range(HEALTH_PENALTY_MAX):
+        detector.raise_health_penalty()
     detector.probe(node)
     assert node.unanswered_since_ms != NEVER
     bench.core.now_ms = node.unanswered_since_ms + bench.core.config.node_timeout_ms
@@ -68,7 +68,7 @@ def test_a_suspect_is_told_with_the_first_probe_that_follows() -> None:
 def test_who_is_told_that_it_is_suspected_doubts_itself() -> None:
     bench = six()
     bench.receive(2, Kind.GOSSIP, rumors=(accusation("1" * 40),))
-    assert bench.core.detector.self_doubt == 1
+    assert bench.core.detector.health_penalty == 1
 
 
 def test_answers_by_others_end_a_silence_and_the_next_one_has_its_full_time() -> None:
@@ -95,7 +95,7 @@ def test_a_node_that_reaches_no_majority_keeps_what_it_holds_against_others_to_i
         bench.now_ms = max(bench.now_ms + 0.01, core.next_deadline_ms())
         core.tick(bench.now_ms)
         reports += len(bench.sent(Kind.REPORT))
-    assert core.health.cut_off
+    assert core.health.is_isolated
     assert len(core.detector.silent_for(core.config.node_timeout_ms)) == 5
     assert reports == 0
 

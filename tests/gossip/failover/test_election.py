@@ -384,7 +384,7 @@ def test_an_offset_counts_nothing_until_the_replica_has_been_in_step_with_its_pr
     for primary in ("4" * 40, P):
         admin.replicate(replica.core, primary, has_keys=False, now_ms=replica.now_ms)
         assert replica.core.roles.offset() == 0
-    replica.core.roles.synced()
+    replica.core.roles.on_synced()
     assert replica.core.roles.offset() == replica.replication.position
 
 
@@ -445,7 +445,7 @@ def test_restarted_replica_reports_data_that_is_newer_than_its_nodes_conf() -> N
     core = bench.core
     assert isinstance(core.replication, Still)
     core.replication.synced = False
-    core.roles.recall(P, 2)
+    core.roles.restore_history(P, 2)
     core.merge(record(3, version=2))
     assert core.roles.offset() == core.replication.position
     core.merge(record(1, slots=SLOTS, config_epoch=2, version=2))

@@ -24,9 +24,9 @@ def voter() -> Bench:
     return Bench(PRIMARIES[3], *PRIMARIES[:3], record(5, primary_id=PRIMARIES[0].id))
 
 
-def ask_for_epoch(bench: Bench, epoch: int, *, heir: str = HEIR, slots: int = SLOTS[1]) -> list[Send]:
+def ask_for_epoch(bench: Bench, epoch: int, *, target: str = HEIR, slots: int = SLOTS[1]) -> list[Send]:
     """Node 1 asks -> the answer, if that is a vote."""
-    bench.receive(1, Kind.EPOCH_REQUEST, epoch, bytes.fromhex(heir), slots_digest(slots), epoch=epoch)
+    bench.receive(1, Kind.EPOCH_REQUEST, epoch, bytes.fromhex(target), slots_digest(slots), epoch=epoch)
     return bench.sent(Kind.AUTH_ACK)
 
 
@@ -39,8 +39,8 @@ def ask_to_succeed(bench: Bench, epoch: int) -> list[Send]:
 
 def test_an_epoch_takes_the_votes_of_a_majority_and_is_given_once() -> None:
     bench = primary()
-    heir = bench.core.nodes[HEIR]
-    assert not bench.core.reservation.epoch_for(heir)
+    target = bench.core.nodes[HEIR]
+    assert not bench.core.reservation.request_epoch(target)
     effects = bench.effects()
     assert isinstance(effects[0], Persist) and effects[0].durable, "its own vote"
     assert {send.address for send in of_type(effects, Send, Kind.EPOCH_REQUEST)} == {*map(address, (2, 3, 4, 5))}
@@ -48,45 +48,45 @@ def test_an_epoch_takes_the_votes_of_a_majority_and_is_given_once() -> None:
     assert epoch == 5
     bench.receive(2, Kind.AUTH_ACK, epoch)
     assert not of_type(bench.effects(), EpochReserved)
-    assert not bench.core.reservation.epoch_for(heir)
+    assert not bench.core.reservation.request_epoch(target)
     bench.receive(3, Kind.AUTH_ACK, epoch)
     assert of_type(bench.effects(), EpochReserved)
-    assert bench.core.reservation.epoch_for(heir) == epoch
-    assert not bench.core.reservation.epoch_for(heir)
+    assert bench.core.reservation.request_epoch(target) == epoch
+    assert not bench.core.reservation.request_epoch(target)
 
 
 def test_half_of_the_votes_are_too_few() -> None:
     """Without one of that half, the other one is a majority, and may elect a successor in an earlier epoch."""
     bench = Bench(PRIMARIES[0], record(5, primary_id=PRIMARIES[0].id))
     reservation, mine = bench.core.reservation, bench.core.myself
-    assert not reservation.epoch_for(mine)
+    assert not reservation.request_epoch(mine)
     bench.receive(5, Kind.AUTH_ACK, bench.core.current_epoch)
-    assert reservation.epoch_for(mine)
+    assert reservation.request_epoch(mine)
 
 
 def test_who_does_not_answer_is_asked_again() -> None:
     bench = primary()
-    heir = bench.core.nodes[HEIR]
-    bench.core.reservation.epoch_for(heir)
+    target = bench.core.nodes[HEIR]
+    bench.core.reservation.request_epoch(target)
     bench.receive(2, Kind.AUTH_ACK, bench.core.current_epoch)
     bench.effects()
     bench.core.now_ms += 100
-    bench.core.reservation.epoch_for(heir)
+    bench.core.reservation.request_epoch(target)
     assert {send.address for send in bench.sent(Kind.EPOCH_REQUEST)} == {*map(address, (3, 4, 5))}
 
 
 def test_an_epoch_that_too_many_refuse_is_given_up_for_a_later_one() -> None:
     bench = primary()
-    heir = bench.core.nodes[HEIR]
-    bench.core.reservation.epoch_for(heir)
+    target = bench.core.nodes[HEIR]
+    bench.core.reservation.request_epoch(target)
     epoch = bench.core.current_epoch
     for number in (2, 3, 4):
         bench.receive(number, Kind.AUTH_NACK, epoch, 20, False)
     bench.effects()
-    assert not bench.core.reservation.epoch_for(heir)
+    assert not bench.core.reservation.request_epoch(target)
     assert not bench.sent(Kind.EPOCH_REQUEST), "not at once"
     bench.core.now_ms += 100
-    bench.core.reservation.epoch_for(heir)
+    bench.core.reservation.request_epoch(target)
     assert {send.message.body[0] for send in bench.sent(Kind.EPOCH_REQUEST)} == {21}
 
 
@@ -99,12 +99,12 @@ def test_who_votes_for_an_epoch_votes_for_no_successor_in_an_earlier_one() -> No
 
 
 def test_who_has_voted_for_a_successor_gives_no_epoch_until_that_one_has_been_heard_of_or_has_lost() -> None:
-    for heir, slots in ((HEIR, SLOTS[1]), (PRIMARIES[0].id, SLOTS[1])):
+    for target, slots in ((HEIR, SLOTS[1]), (PRIMARIES[0].id, SLOTS[1])):
         bench = voter()
         assert ask_to_succeed(bench, 8)
-        assert not ask_for_epoch(bench, 9, heir=heir, slots=slots)
+        assert not ask_for_epoch(bench, 9, target=target, slots=slots)
         bench.now_ms += 2 * request_timeout_ms(bench.core)
-        assert ask_for_epoch(bench, 10, heir=heir, slots=slots)
+        assert ask_for_epoch(bench, 10, target=target, slots=slots)
 
 
 def test_no_epoch_is_given_for_slots_that_another_one_has_claimed() -> None:

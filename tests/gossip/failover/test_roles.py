@@ -76,14 +76,14 @@ def test_data_from_before_the_primarys_new_epoch_is_stale_but_keeps_its_offset()
     bench.core.merge(record(1, version=2, slots=KEPT, config_epoch=9))
     assert bench.core.roles.data_age_ms() == inf
     assert bench.core.roles.offset() == bench.replication.position
-    bench.core.roles.synced()
+    bench.core.roles.on_synced()
     assert bench.core.roles.history() == ("1" * 40, 9)
 
 
 def test_an_epoch_that_the_replication_stream_told_of_goes_with_the_data_before_it() -> None:
     """The primary died then, and the bus told of the epoch when the link was down."""
     bench = replica()
-    bench.core.roles.told_epoch(9)
+    bench.core.roles.on_stream_epoch(9)
     assert bench.core.roles.history() == ("1" * 40, 4)
     bench.replication.synced = False
     bench.core.merge(record(1, version=2, slots=KEPT, config_epoch=9))
@@ -101,7 +101,7 @@ def test_data_of_a_primary_that_takes_an_epoch_while_it_feeds_the_replica_go_on_
 def test_loaded_data_count_for_the_primary_and_the_epoch_that_they_were_saved_under() -> None:
     bench = replica()
     for epoch, counts in ((3, False), (4, True)):
-        bench.core.roles.recall("1" * 40, epoch)
+        bench.core.roles.restore_history("1" * 40, epoch)
         assert (bench.core.roles.data_age_ms() == 0) is counts
 
 

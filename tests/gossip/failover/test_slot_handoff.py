@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.failover.voting import VOTE_HOLD_MS
-from pyredis_cluster.gossip.membership.convergence import Agreement
+from pyredis_cluster.gossip.membership.convergence import ConvergenceCheck
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.config import ClusterConfig
 from pyredis_cluster.gossip.model.effects import SlotMapChanged
@@ -31,38 +31,38 @@ def target() -> Bench:
 
 def test_claimed_slots_are_not_served_until_the_source_has_ceded_them(target: Bench) -> None:
     assert target.core.myself.owned & MOVED == MOVED
-    assert target.core.slot_map.unceded == MOVED
+    assert target.core.slot_map.unreleased == MOVED
     target.core.merge(CEDED)
-    assert target.core.slot_map.unceded == 0
+    assert target.core.slot_map.unreleased == 0
     assert of_type(target.effects(), SlotMapChanged)
 
 
 def test_the_source_may_say_so_itself_and_nobody_else(target: Bench) -> None:
-    admin.hear_cession(target.core, record(3, version=2), target.now_ms)
+    admin.apply_release(target.core, record(3, version=2), target.now_ms)
     assert target.core.nodes[THIRD.id].record.slots == THIRD.slots
-    admin.hear_cession(target.core, CEDED, target.now_ms)
-    assert target.core.slot_map.unceded == 0
+    admin.apply_release(target.core, CEDED, target.now_ms)
+    assert target.core.slot_map.unreleased == 0
 
 
 def test_a_dead_source_is_waited_for_until_a_majority_knows_of_the_claim(target: Bench) -> None:
     target.core.mark_failed(target.core.nodes[SOURCE.id], origin=True)
     target.core.roles.tick()
-    assert target.core.slot_map.unceded == MOVED
+    assert target.core.slot_map.unreleased == MOVED
     target.now_ms += 1
     target.hear_from(3)
     target.core.roles.tick()
-    assert target.core.slot_map.unceded == 0
+    assert target.core.slot_map.unreleased == 0
 
 
 def test_a_source_that_was_forgotten_is_not_waited_for(target: Bench) -> None:
     admin.forget(target.core, SOURCE.id, target.now_ms)
     target.core.roles.tick()
-    assert target.core.slot_map.unceded == 0
+    assert target.core.slot_map.unreleased == 0
 
 
 def test_a_source_that_takes_the_slots_back_has_them(target: Bench) -> None:
     target.core.merge(record(2, version=2, slots=THEIRS, config_epoch=11))
-    assert target.core.slot_map.unceded == 0
+    assert target.core.slot_map.unreleased == 0
     assert not target.core.myself.owned & MOVED
 
 
@@ -98,7 +98,7 @@ def test_a_restart_does_not_make_unceded_slots_served(target: Bench) -> None:
     records = {node.id: node.record for node in target.core.nodes.values()}
     saved = SavedState(target.core.myself.id, records, current_epoch=9)
     again = Bench(target.core.myself.record, saved=saved)
-    assert again.core.slot_map.unceded == MOVED
+    assert again.core.slot_map.unreleased == MOVED
 
 
 def test_a_majority_agrees_when_it_has_told_so_since() -> None:
@@ -106,10 +106,10 @@ def test_a_majority_agrees_when_it_has_told_so_since() -> None:
     bench.hear_from(2)
     bench.now_ms += 1
     bench.core.advance(bench.now_ms)
-    agreement = Agreement(bench.core)
-    assert not agreement.reached()
+    agreement = ConvergenceCheck(bench.core)
+    assert not agreement.is_reached()
     bench.hear_from(2)
-    assert agreement.reached()
+    assert agreement.is_reached()
 
 
 def test_what_a_majority_was_asked_before_says_nothing_about_now() -> None:
@@ -129,21 +129,21 @@ def test_a_lone_voter_agrees_with_itself_only_when_another_member_does() -> None
     replica = record(2, primary_id=record(1).id)
     config = ClusterConfig(voters_primaries_only=True)
     bench = Bench(record(1, slots=THEIRS, config_epoch=1), replica, config=config)
-    agreement = Agreement(bench.core)
-    assert not agreement.reached()
+    agreement = ConvergenceCheck(bench.core)
+    assert not agreement.is_reached()
     bench.hear_from(2)
-    assert agreement.reached()
-    assert Agreement(Bench(record(1, slots=THEIRS), config=config).core).reached(), "there is nobody to ask"
+    assert agreement.is_reached()
+    assert ConvergenceCheck(Bench(record(1, slots=THEIRS), config=config).core).is_reached(), "there is nobody to ask"
 
 
 def test_being_in_reach_for_the_rejoin_delay_will_do() -> None:
     """In a large cluster it takes long until a majority has told what it knows."""
     others = [record(number, slots=1 << number, config_epoch=number) for number in range(2, 6)]
     bench = Bench(record(1, slots=1, config_epoch=1), *others)
-    agreement = Agreement(bench.core)
+    agreement = ConvergenceCheck(bench.core)
     for node in bench.core.nodes.values():
         node.answered = bench.core.detector.last_probe + 1
-    assert not agreement.reached()
+    assert not agreement.is_reached()
     assert agreement.deadline_ms() == bench.now_ms + bench.core.config.rejoin_delay_ms
     bench.core.now_ms = agreement.deadline_ms()
-    assert agreement.reached()
+    assert agreement.is_reached()

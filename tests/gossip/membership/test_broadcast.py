@@ -5,7 +5,12 @@ from __future__ import annotations
 from collections import Counter
 from math import inf
 
-from pyredis_cluster.gossip.membership.broadcast import EAGER_BURST_MAX, EAGER_RELAY_FANOUT, EAGER_ROUND_MS, RumorMill
+from pyredis_cluster.gossip.membership.broadcast import (
+    EAGER_BURST_MAX,
+    EAGER_RELAY_FANOUT,
+    EAGER_ROUND_MS,
+    BroadcastQueue,
+)
 from pyredis_cluster.gossip.model.messages import RUMORS_MAX_BYTES, Evidence, Rumor, RumorKind, rumor_size
 
 MEMBERS = 1000
@@ -21,12 +26,12 @@ def fail(number: int, version: int = 1) -> Rumor:
     return int(RumorKind.FAIL), subject(number), version
 
 
-def relay(mill: RumorMill, number: int) -> None:
-    mill.tell(fail(number), subject(number), MEMBERS, origin=False)
+def relay(mill: BroadcastQueue, number: int) -> None:
+    mill.enqueue(fail(number), subject(number), MEMBERS, origin=False)
 
 
 def test_a_burst_of_news_is_passed_on_at_once_and_what_follows_in_fewer_datagrams() -> None:
-    mill = RumorMill(0.0)
+    mill = BroadcastQueue(0.0)
     for number in range(EAGER_BURST_MAX):
         relay(mill, number)
         assert mill.take_eager(0.0) == [(EAGER_RELAY_FANOUT, (fail(number),))]
@@ -41,7 +46,7 @@ def test_a_burst_of_news_is_passed_on_at_once_and_what_follows_in_fewer_datagram
 
 
 def test_all_that_waited_is_told_in_the_end_and_then_nothing_is_due() -> None:
-    mill = RumorMill(0.0)
+    mill = BroadcastQueue(0.0)
     for number in range(2000):
         relay(mill, number)
     told: list[Rumor] = []
@@ -56,23 +61,23 @@ def test_all_that_waited_is_told_in_the_end_and_then_nothing_is_due() -> None:
 
 
 def test_of_news_that_waits_only_the_newest_about_a_subject_is_told() -> None:
-    mill = RumorMill(0.0)
+    mill = BroadcastQueue(0.0)
     for version in (1, 2):
-        mill.tell(fail(7, version), subject(7), MEMBERS, origin=False)
+        mill.enqueue(fail(7, version), subject(7), MEMBERS, origin=False)
     assert mill.take_eager(0.0) == [(EAGER_RELAY_FANOUT, (fail(7, 2),))]
 
 
 def test_a_suspicion_is_not_passed_on_any_more_once_its_subject_is_known_to_have_failed() -> None:
-    mill = RumorMill(0.0)
+    mill = BroadcastQueue(0.0)
     suspect = (int(RumorKind.SUSPECT), subject(7), 1, int(Evidence.REFUSED))
-    mill.tell(suspect, subject(7), MEMBERS, origin=False)
+    mill.enqueue(suspect, subject(7), MEMBERS, origin=False)
     relay(mill, 7)
     assert mill.take_eager(0.0) == [(EAGER_RELAY_FANOUT, (fail(7),))]
     assert mill.piggyback() == (fail(7),)
 
 
 def test_each_rumor_is_told_as_often_as_the_cluster_is_large_whatever_goes_with_it() -> None:
-    mill = RumorMill(0.0)
+    mill = BroadcastQueue(0.0)
     relay(mill, 1)
     alone = [mill.piggyback() for _ in range(5)]
     relay(mill, 2)
@@ -84,7 +89,7 @@ def test_each_rumor_is_told_as_often_as_the_cluster_is_large_whatever_goes_with_
 
 
 def test_what_one_datagram_has_no_room_for_goes_by_turns() -> None:
-    mill = RumorMill(0.0)
+    mill = BroadcastQueue(0.0)
     told = Counter[Rumor]()
     for number in range(60):
         relay(mill, number)

@@ -75,7 +75,7 @@ class Network:
         core = self.cores[ip]
         if isinstance(effect, Resolve):
             self.lookups.append(effect.hostname)
-            core.resolved(effect.node_id, self.dns.get(effect.hostname, []), self.now_ms)
+            core.on_resolved(effect.node_id, self.dns.get(effect.hostname, []), self.now_ms)
             return [ip]
         if not isinstance(effect, Send | Sync) or effect.address[0] not in self.cores:
             return []

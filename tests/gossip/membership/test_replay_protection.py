@@ -10,7 +10,7 @@ from pyredis_cluster.gossip.membership.replay_protection import (
     FIRST_SEQUENCE,
     INTRODUCTION_MS,
     WINDOW,
-    Proofs,
+    ReplayProtection,
 )
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.config import ClusterConfig
@@ -114,14 +114,14 @@ def test_the_window_takes_what_was_overtaken_once_and_nothing_that_is_too_old() 
     node = Node(record(1))
     start = FIRST_SEQUENCE + 10 * WINDOW
     for number in (0, 5, 3, 50, 4, 2):
-        Proofs.check_fresh(node, start + number)
+        ReplayProtection.check_fresh(node, start + number)
     for number in (0, 2, 3, 4, 5, 50, 50 - WINDOW):
         with pytest.raises(Dropped, match="replayed"):
-            Proofs.check_fresh(node, start + number)
-    Proofs.check_fresh(node, start + 51 - WINDOW)
-    Proofs.check_fresh(node, start + 5 * WINDOW)
+            ReplayProtection.check_fresh(node, start + number)
+    ReplayProtection.check_fresh(node, start + 51 - WINDOW)
+    ReplayProtection.check_fresh(node, start + 5 * WINDOW)
     with pytest.raises(Dropped, match="replayed"):
-        Proofs.check_fresh(node, start + 51)
+        ReplayProtection.check_fresh(node, start + 51)
 
 
 def test_no_answer_to_an_unproved_address_is_larger_than_what_it_answers() -> None:
@@ -151,7 +151,7 @@ def stranger(config: ClusterConfig | None = None) -> tuple[Bench, Bench]:
 
 def test_a_newcomer_introduces_itself_to_a_member_that_has_not_heard_of_it() -> None:
     newcomer, member = stranger()
-    newcomer.core.proofs.joined()
+    newcomer.core.replay_protection.on_join()
     for _ in range(3):
         newcomer.core.detector.probe(newcomer.core.nodes[B])
         converse(newcomer, member)
@@ -171,7 +171,7 @@ def test_without_a_secret_only_meet_admits() -> None:
 @pytest.mark.parametrize("when", ["while it is banned", "long after it joined"])
 def test_a_forgotten_node_does_not_talk_itself_back_in(when: str) -> None:
     newcomer, member = stranger()
-    newcomer.core.proofs.joined()
+    newcomer.core.replay_protection.on_join()
     member.core.merge(record(3))
     member.core.membership.forget(member.core.nodes[C])
     member.effects()
@@ -193,7 +193,7 @@ def test_a_forgotten_node_does_not_talk_itself_back_in(when: str) -> None:
 
 def test_a_record_in_somebody_elses_name_does_not_get_a_stranger_in() -> None:
     newcomer, member = stranger()
-    newcomer.core.proofs.joined()
+    newcomer.core.replay_protection.on_join()
     newcomer.core.send(address(2), Kind.GOSSIP, (), ())
     (send,) = sends(newcomer)
     member.core.receive(send.message, address(3), member.now_ms)

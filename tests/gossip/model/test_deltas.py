@@ -27,7 +27,7 @@ def test_every_version_that_a_delta_goes_back_to_leads_to_the_present_one(change
     for change in changes:
         before = versions[-1]
         after = replace(before, version=before.version + 1, slots=before.slots ^ slot_set.mask_of(change))
-        history.changed(before, after)
+        history.record_change(before, after)
         versions.append(after)
     delta = history.delta(versions[-1])
     assert delta is not None
@@ -41,7 +41,7 @@ def test_every_version_that_a_delta_goes_back_to_leads_to_the_present_one(change
 
 def follow(known: NodeRecord, now: NodeRecord) -> NodeRecord | None:
     history = History(replace(now, version=now.version - 1, slots=now.slots ^ 4))
-    history.changed(replace(now, version=now.version - 1, slots=now.slots ^ 4), now)
+    history.record_change(replace(now, version=now.version - 1, slots=now.slots ^ 4), now)
     delta = history.delta(now)
     assert delta is not None
     return apply_delta(known, delta[1])

@@ -6,15 +6,15 @@ from dataclasses import replace
 from typing import Any
 
 from pyredis_cluster.gossip.model.member import LEARNER, Node
-from pyredis_cluster.gossip.model.member_index import Roster
+from pyredis_cluster.gossip.model.member_index import MemberIndex
 from pyredis_cluster.gossip.model.prng import Prng
 
 from tests.support.cores import address, record
 
 
-def made(count: int) -> tuple[dict[str, Node], Roster]:
+def made(count: int) -> tuple[dict[str, Node], MemberIndex]:
     nodes = {node.id: node for node in (Node(record(number)) for number in range(1, count + 1))}
-    return nodes, Roster(nodes)
+    return nodes, MemberIndex(nodes)
 
 
 def test_members_are_picked_once_each_and_only_if_wanted() -> None:
@@ -37,9 +37,9 @@ def test_successors_go_round_in_the_order_of_ids() -> None:
     assert [node.id[0] for node in roster.successors("3" * 40)] == ["4", "1", "2"]
 
 
-def change(roster: Roster, node: Node, **fields: Any) -> None:
+def change(roster: MemberIndex, node: Node, **fields: Any) -> None:
     before, node.record = node.record, replace(node.record, **fields)
-    roster.changed(node, before)
+    roster.on_record_changed(node, before)
 
 
 def test_learners_do_not_vote_unless_there_is_nobody_else() -> None:
@@ -60,7 +60,7 @@ def test_replicas_are_found_by_their_primary_wherever_they_go() -> None:
         change(roster, node, primary_id=record(primary).id)
     assert roster.replicas_of("1" * 40) == [moving, leaving]
     assert [node.id[0] for node in roster.without_replicas()] == ["2"]
-    roster.left(nodes.pop("4" * 40))
+    roster.on_leave(nodes.pop("4" * 40))
     change(roster, moving, primary_id="2" * 40)
     assert roster.replicas_of("1" * 40) == []
     assert [node.id[0] for node in roster.without_replicas()] == ["1"]
@@ -70,7 +70,7 @@ def test_replicas_are_found_by_their_primary_wherever_they_go() -> None:
 def test_a_member_that_went_is_not_seen_any_more() -> None:
     nodes, roster = made(3)
     assert len(roster.members()) == 3
-    roster.left(nodes.pop("2" * 40))
+    roster.on_leave(nodes.pop("2" * 40))
     assert [node.id[0] for node in roster.members()] == ["1", "3"]
     assert [node.id[0] for node in roster.successors("1" * 40)] == ["3"]
 

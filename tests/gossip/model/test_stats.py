@@ -39,11 +39,11 @@ def test_the_histogram_stays_small() -> None:
 
 def test_an_election_has_one_outcome() -> None:
     stats = BusStats()
-    stats.election_ended("abandoned", 0, 5.0)
+    stats.record_election_end("abandoned", 0, 5.0)
     assert not stats.election_outcomes
-    stats.election_began(7, 10.0)
-    stats.election_ended("won", 3, 14.0)
-    stats.election_ended("abandoned", 0, 20.0)
+    stats.record_election_start(7, 10.0)
+    stats.record_election_end("won", 3, 14.0)
+    stats.record_election_end("abandoned", 0, 20.0)
     assert stats.election_outcomes == {"won": 1}
     assert stats.last_election is not None
     assert (stats.last_election.outcome, stats.last_election.votes, stats.last_election.ended_ms) == ("won", 3, 14.0)
@@ -96,7 +96,7 @@ def test_a_suspicion_that_an_answer_refutes_is_counted() -> None:
     bench.hear_from(2)
     bench.core.detector.probe(node)
     (ping,) = bench.sent(Kind.PING)
-    bench.core.refused(("10.0.0.2", 17000), bench.now_ms)
+    bench.core.on_refused(("10.0.0.2", 17000), bench.now_ms)
     assert node.suspected_at_ms == bench.now_ms
     bench.now_ms += 3
     bench.receive(2, Kind.PONG, ping.message.body[0], "10.0.0.1")

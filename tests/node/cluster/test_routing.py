@@ -34,7 +34,7 @@ class ClusterNode:
         self.core.merge(NodeRecord(OTHER, 1, "127.0.0.2", 7001, 17001, "b.example", "", "b" * 40, "", 2, THEIRS, 0))
         self.core.merge(NodeRecord(REPLICA, 1, "127.0.0.3", 7002, 17002, "", "", "b" * 40, OTHER))
         self.core.change_self(ip="127.0.0.1", slots=MINE, config_epoch=1)
-        self.cluster.bus.perform()
+        self.cluster.bus.apply_effects()
         self.client = Client(self.server, 1)
 
     def ask(self, *args: bytes | str | int, client: Client | None = None) -> Any:
@@ -108,7 +108,7 @@ def test_loaded_keys_of_a_foreign_slot_are_purged_unless_it_is_importing(node: C
     if is_open:
         node.ask("CLUSTER", "SETSLOT", THERE_SLOT, "IMPORTING", OTHER)
     node.server.cluster.bus._data_loaded()
-    node.server.migrations.purge.turn()
+    node.server.migrations.purge.run_slice()
     assert node.ask("DBSIZE") == is_open
 
 
@@ -144,7 +144,7 @@ def test_a_slot_lost_between_multi_and_exec_is_redirected(node: ClusterNode) -> 
     node.core.merge(
         NodeRecord(OTHER, 2, "127.0.0.2", 7001, 17001, "b.example", "", "b" * 40, "", 9, THEIRS | 1 << HERE_SLOT, 0)
     )
-    node.cluster.bus.perform()
+    node.cluster.bus.apply_effects()
     assert node.error("EXEC") == f"MOVED {HERE_SLOT} 127.0.0.2:7001"
 
 
@@ -153,7 +153,7 @@ def test_a_transaction_of_a_demoted_primary_is_redirected_not_aborted(node: Clus
     assert node.ask("SET", HERE, "v") == b"QUEUED"
     other = NodeRecord(OTHER, 2, "127.0.0.2", 7001, 17001, "b.example", "", "b" * 40, "", 9, slot_set.ALL_SLOTS, 0)
     node.core.merge(other)
-    node.cluster.bus.perform()
+    node.cluster.bus.apply_effects()
     assert node.server.is_replica
     assert node.error("EXEC") == f"MOVED {HERE_SLOT} 127.0.0.2:7001"
 
@@ -206,17 +206,17 @@ def test_an_unassigned_slot_is_down(node: ClusterNode) -> None:
 def test_a_claimed_slot_is_read_and_not_written_until_it_was_ceded(node: ClusterNode) -> None:
     slot = key_slot(THERE.encode())
     admin.claim_slots(node.core, 1 << slot, 9, node.cluster.bus.now_ms())
-    node.cluster.bus.perform()
+    node.cluster.bus.apply_effects()
     assert node.ask("GET", THERE) is None
     assert node.error("SET", THERE, "x") == "CLUSTERDOWN Hash slot not served"
     node.core.merge(NodeRecord(OTHER, 2, "127.0.0.2", 7001, 17001, "", "", "b" * 40, "", 2, THEIRS & ~(1 << slot), 0))
-    node.cluster.bus.perform()
+    node.cluster.bus.apply_effects()
     assert node.ask("SET", THERE, "x") == b"OK"
 
 
 def test_a_cluster_that_is_down_says_so_and_reads_only_if_allowed(node: ClusterNode) -> None:
     node.core.mark_failed(node.core.nodes[OTHER], origin=False)
-    node.cluster.bus.perform()
+    node.cluster.bus.apply_effects()
     assert node.error("GET", HERE) == "CLUSTERDOWN The cluster is down"
     node.ask("CONFIG", "SET", "cluster-allow-reads-when-down", "yes")
     assert node.ask("GET", HERE) is None
@@ -242,7 +242,7 @@ def test_a_replica_reads_for_who_said_readonly(node: ClusterNode) -> None:
 def test_a_parked_client_is_redirected_when_its_slot_goes(node: ClusterNode) -> None:
     assert node.ask("BLPOP", HERE, 0) is False
     node.core.merge(NodeRecord(OTHER, 2, "127.0.0.2", 7001, 17001, "", "", "b" * 40, "", 9, THEIRS | 1 << HERE_SLOT, 0))
-    node.cluster.bus.perform()
+    node.cluster.bus.apply_effects()
     assert bytes(node.client.out) == f"-MOVED {HERE_SLOT} 127.0.0.2:7001\r\n".encode()
 
 

@@ -55,13 +55,13 @@ class FakeCluster:
     def give(self, slots: Iterable[int], owner: str) -> None:
         self.owners.update(dict.fromkeys(slots, owner))
 
-    def serves_all(self, slots: Iterable[int]) -> bool:
-        return self.owned_by(slots, ME)
+    def owns_all(self, slots: Iterable[int]) -> bool:
+        return self.is_owned_by(slots, ME)
 
-    def owned_by(self, slots: Iterable[int], node_id: str) -> bool:
+    def is_owned_by(self, slots: Iterable[int], node_id: str) -> bool:
         return all(self.owners.get(slot) == node_id for slot in slots)
 
-    def moved_by_hand(self, slots: Iterable[int]) -> bool:
+    def has_open_slots(self, slots: Iterable[int]) -> bool:
         return not self.importing.isdisjoint(slots)
 
     def is_ours(self, slot: int) -> bool:
@@ -70,20 +70,20 @@ class FakeCluster:
     def is_foreign(self, slot: int) -> bool:
         return slot in self.owners and not self.is_ours(slot) and slot not in self.unconfirmed
 
-    def agreement(self) -> FakeCluster:
+    def start_convergence_check(self) -> FakeCluster:
         return self
 
-    def reached(self) -> bool:
+    def is_reached(self) -> bool:
         """Whether the others agree: the fake is its own `Agreement`."""
         return self.agreed
 
-    def handover_under_way(self) -> bool:
+    def is_handoff_in_progress(self) -> bool:
         return self.ceding
 
-    def awaits_cession(self) -> bool:
+    def is_awaiting_release(self) -> bool:
         return self.ceding
 
-    def may_hand_over(self) -> bool:
+    def can_hand_off(self) -> bool:
         return self.up
 
     def primary_address(self, node_id: str) -> tuple[str, int]:
@@ -105,14 +105,14 @@ class FakeCluster:
     def my_record(self) -> bytes:
         return ME.encode()
 
-    def hear_claim(self, data: bytes, slots: Iterable[int], node_id: str) -> bool:
+    def apply_claim(self, data: bytes, slots: Iterable[int], node_id: str) -> bool:
         if data != node_id.encode():
             return False
         self.give(slots, node_id)
         self.done.append("cede")
         return True
 
-    def hear_cession(self, data: bytes) -> None:
+    def apply_release(self, data: bytes) -> None:
         self.ceding = False
 
     def take_back_slots(self) -> bool:

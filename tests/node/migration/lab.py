@@ -16,7 +16,7 @@ from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.local.processes import kill, send_signal
-from pyredis_cluster.node.migration.export import HANDOVER_TIMEOUT_MS
+from pyredis_cluster.node.migration.export import HANDOFF_TIMEOUT_MS
 from redis.exceptions import RedisError
 
 from tests.support.clusters import RunningNodes
@@ -27,7 +27,7 @@ KEYS_OF_EACH_TYPE = 60
 WRITERS = 3
 COUNTERS_EACH = 20
 HEAL_TIMEOUT_S = 30.0
-SOCKET_TIMEOUT_S = HANDOVER_TIMEOUT_MS / 1000 + 2
+SOCKET_TIMEOUT_S = HANDOFF_TIMEOUT_MS / 1000 + 2
 """Longer than writes are held back at most."""
 
 TAG_OF_SLOT: dict[int, str] = {}

@@ -138,7 +138,7 @@ def migrate(source: Node, target: Node, extra_rounds: int) -> Iterator[None]:
     target.server.accept(connection, b"source")
     deadline = time.monotonic() + 30
     while job.state is not JobState.CLEANUP:
-        assert not job.state.ended, job.message
+        assert not job.state.is_final, job.message
         assert time.monotonic() < deadline, job.state
         extra_rounds -= job.state is JobState.STREAMING
         source_cluster.votes = extra_rounds < 0

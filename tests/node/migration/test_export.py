@@ -11,7 +11,7 @@ import pytest
 from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.node.dispatch.pausing import PausePurpose
 from pyredis_cluster.node.migration import export as export_module
-from pyredis_cluster.node.migration.export import HANDOVER_TIMEOUT_MS, HOLD_MS, SILENCE_TIMEOUT_MS, VOTES_TIMEOUT_MS
+from pyredis_cluster.node.migration.export import HANDOFF_TIMEOUT_MS, PAUSE_MS, SILENCE_TIMEOUT_MS, VOTES_TIMEOUT_MS
 from pyredis_cluster.node.migration.job import Job, JobState
 
 from .fakes import CLAIM, ME, OTHER, THIRD, FakeCluster, ScriptedTarget, with_cluster
@@ -91,7 +91,7 @@ def test_removing_the_keys_is_not_told_to_the_target(node: Node, cluster: FakeCl
     target.until_finish()
     cluster.give([SLOT], OTHER)
     node.server.migrations.purge.add([SLOT])
-    assert node.server.migrations.purge.turn()
+    assert node.server.migrations.purge.run_slice()
     assert [b"DEL", b"{a}k"] in node.propagated()
     assert target.received() == []
 
@@ -133,7 +133,7 @@ def test_writes_wait_for_another_epoch_as_long_as_for_an_answer(node: Node, clus
     target.answer(b"-STALEEPOCH a configEpoch above 11")
     assert target.received() == []
     assert writes_are_held(node)
-    node.advance(HANDOVER_TIMEOUT_MS)
+    node.advance(HANDOFF_TIMEOUT_MS)
     target.export.cron()
     cluster.agreed = True
     target.export.cron()
@@ -158,7 +158,7 @@ def test_no_write_is_held_back_before_there_is_an_epoch_for_the_claim(
     target = begin_and_wait(node, begin)
     cluster.votes = True
     node.server.migrations._exports["j"] = target.export
-    node.server.migrations.epoch_reserved()
+    node.server.migrations.on_epoch_reserved()
     assert target.received()[0][2] == b"FINISH"
 
 
@@ -179,7 +179,7 @@ def test_a_lost_connection_in_the_handover_is_waited_out(node: Node, cluster: Fa
     target.until_finish()
     target.sock.close()
     target.export.connection.on_readable()
-    assert target.job.state is JobState.HANDOVER
+    assert target.job.state is JobState.HANDOFF
     assert writes_are_held(node)
     cluster.give([SLOT], OTHER)
     target.export.cron()
@@ -193,7 +193,7 @@ def test_source_takes_slots_back_as_soon_as_the_target_is_lost(node: Node, clust
     target.sock.close()
     target.export.connection.on_readable()
     cluster.agreed = True
-    node.server.migrations.epoch_reserved()
+    node.server.migrations.on_epoch_reserved()
     assert cluster.done == ["take back"]
     assert target.job.state is JobState.FAILED
     assert not writes_are_held(node)
@@ -204,16 +204,16 @@ def test_writes_are_held_until_the_others_agree_and_a_higher_epoch_is_taken(
 ) -> None:
     target = begin()
     target.until_finish()
-    for _ in range(3 * HOLD_MS // HANDOVER_TIMEOUT_MS):
-        node.advance(HANDOVER_TIMEOUT_MS)
+    for _ in range(3 * PAUSE_MS // HANDOFF_TIMEOUT_MS):
+        node.advance(HANDOFF_TIMEOUT_MS)
         target.export.cron()
         node.server.blocking.expire(node.server.clock.now_ms)
         assert writes_are_held(node), "the pause must not end by itself"
     assert cluster.done == []
     cluster.agreed = True
     released: list[list[str]] = []
-    release = node.server.migrations.release_writes
-    node.server.migrations.release_writes = lambda job: (released.append([*cluster.done]), release(job))
+    release = node.server.migrations.resume_writes
+    node.server.migrations.resume_writes = lambda job: (released.append([*cluster.done]), release(job))
     target.export.cron()
     assert target.job.state is JobState.FAILED
     assert released == [["take back"]]
@@ -223,7 +223,7 @@ def test_writes_are_held_until_the_others_agree_and_a_higher_epoch_is_taken(
 def test_a_claim_that_is_heard_of_in_time_is_not_outbid(node: Node, cluster: FakeCluster, begin: Any) -> None:
     target = begin()
     target.until_finish()
-    node.advance(HANDOVER_TIMEOUT_MS)
+    node.advance(HANDOFF_TIMEOUT_MS)
     target.export.cron()
     cluster.give([SLOT], OTHER)
     cluster.agreed = True
@@ -256,7 +256,7 @@ def test_a_handover_is_not_cancelled(begin: Any) -> None:
     target = begin()
     target.until_finish()
     target.export.cancel()
-    assert target.job.state is JobState.HANDOVER
+    assert target.job.state is JobState.HANDOFF
 
 
 def test_a_lost_connection_before_the_handover_ends_the_job(node: Node, cluster: FakeCluster, begin: Any) -> None:
@@ -290,7 +290,7 @@ def test_slots_that_were_lost_meanwhile_end_the_job(cluster: FakeCluster, begin:
 
 def test_a_tail_that_grows_too_long_ends_the_job(node: Node, begin: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(export_module, "TAIL_MAX_BYTES", 1000)
-    monkeypatch.setattr(export_module, "HANDOVER_BACKLOG_BYTES", 0)
+    monkeypatch.setattr(export_module, "HANDOFF_BACKLOG_BYTES", 0)
     node.run(b"SET", b"{a}k", b"1")
     target = begin()
     target.answer_all()
@@ -349,11 +349,11 @@ def test_a_flush_is_told_to_every_subscriber_although_it_ends_the_job(
 def test_writes_stay_held_until_the_last_of_two_jobs_is_done(node: Node, cluster: FakeCluster) -> None:
     migrations = node.server.migrations
     first, second = (Job(name, True, (SLOT,), ME, OTHER, 0, 0) for name in "xy")
-    migrations.hold_writes(first, HOLD_MS)
-    migrations.hold_writes(second, HOLD_MS)
-    migrations.release_writes(first)
+    migrations.pause_writes(first, PAUSE_MS)
+    migrations.pause_writes(second, PAUSE_MS)
+    migrations.resume_writes(first)
     assert writes_are_held(node)
-    migrations.release_writes(second)
+    migrations.resume_writes(second)
     assert not writes_are_held(node)
 
 
@@ -371,15 +371,15 @@ def test_a_handover_outbids_others_that_are_under_way(node: Node, cluster: FakeC
     target = begin()
     target.until_finish()
     node.server.migrations._exports["other"] = target.export
-    node.server.migrations.outbid()
+    node.server.migrations.fail_overridden_handoffs()
     assert target.job.state is JobState.FAILED
     assert not writes_are_held(node)
 
 
 def test_a_claim_may_be_under_way_only_in_the_handover(node: Node, begin: Any) -> None:
     target = begin()
-    assert not node.server.migrations.handing_over
+    assert not node.server.migrations.is_handing_off
     target.until_finish()
-    assert node.server.migrations.handing_over
+    assert node.server.migrations.is_handing_off
     target.answer(CLAIM)
-    assert not node.server.migrations.handing_over
+    assert not node.server.migrations.is_handing_off

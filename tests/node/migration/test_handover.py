@@ -10,7 +10,7 @@ from collections.abc import Callable
 import pytest
 from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.client.protocol.errors import ResponseError
-from pyredis_cluster.node.migration.export import HANDOVER_TIMEOUT_MS
+from pyredis_cluster.node.migration.export import HANDOFF_TIMEOUT_MS
 
 from tests.support.processes import wait_until
 
@@ -154,7 +154,7 @@ def test_the_target_is_frozen_in_the_handover(lab: Lab, stage: tuple[bytes, bool
 def test_an_answer_that_comes_too_late_changes_nothing(lab: Lab) -> None:
     """FINISH reaches the target after the source gave it up: the slots stay with the source."""
     released = threading.Event()
-    lab.tap(lab.target).on(b"FINISH", lambda: released.wait(2 * HANDOVER_TIMEOUT_MS / 1000) and None)
+    lab.tap(lab.target).on(b"FINISH", lambda: released.wait(2 * HANDOFF_TIMEOUT_MS / 1000) and None)
     lab.load()
     lab.migrate()
     state = lab.wait_until_state(*ENDED)

@@ -10,7 +10,7 @@ import hiredis
 import pytest
 from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.node.errors import CommandError
-from pyredis_cluster.node.migration.imports import CESSION_WAIT_MS, CLAIM_TIMEOUT_MS, REPLICA_SILENCE_MS
+from pyredis_cluster.node.migration.imports import CLAIM_TIMEOUT_MS, RELEASE_WAIT_MS, REPLICA_SILENCE_MS
 from pyredis_cluster.node.migration.migrations import CLEANING_TIMEOUT_MS
 
 from .fakes import ME, OTHER, THIRD, FakeCluster, ScriptedSource, with_cluster
@@ -56,9 +56,9 @@ def last_message(node: Node) -> str:
 
 
 def purge(node: Node) -> None:
-    while node.server.migrations.purge.turn():
+    while node.server.migrations.purge.run_slice():
         pass
-    node.server.migrations.purged()
+    node.server.migrations.on_purge_progress()
 
 
 def test_what_the_source_sends_is_run_and_propagated(node: Node, source: ScriptedSource) -> None:
@@ -100,7 +100,7 @@ def test_writes_wait_until_the_source_has_ceded_the_slots(
     client = node.connect()
     assert node.run(b"SET", b"{a}k", b"1", client=client) == b""
     source.send([b"CLUSTER", b"SYNCSLOTS", b"CEDED", OTHER.encode()])
-    node.server.migrations.slot_map_changed()
+    node.server.migrations.on_slot_map_changed()
     assert client.blocked is None
 
 
@@ -111,7 +111,7 @@ def test_writes_do_not_wait_for_long_for_a_silent_source(
     source.finish(11)
     client = node.connect()
     assert node.run(b"SET", b"{b}k", b"1", client=client) == b""
-    node.advance(CESSION_WAIT_MS)
+    node.advance(RELEASE_WAIT_MS)
     node.server.blocking.expire(node.server.clock.now_ms)
     assert client.blocked is None
 
@@ -218,7 +218,7 @@ def test_an_import_ends_when_the_source_loses_the_slots(
 
 @pytest.mark.parametrize("reason", ["a manual failover begins", "this node is a replica now"])
 def test_jobs_end_when_the_role_changes(node: Node, source: ScriptedSource, reason: str) -> None:
-    node.server.migrations.stand_aside(reason)
+    node.server.migrations.abort_for_role_change(reason)
     assert source.connection.closed
     assert last_message(node) == reason
 
@@ -320,11 +320,11 @@ def test_keys_stay_until_the_new_owner_has_spoken(node: Node, cluster: FakeClust
     node.server.migrations.purge.add([SLOT])
     purge(node)
     assert node.ask("EXISTS", "{a}k") == 1
-    assert node.server.migrations.purge.pending([SLOT])
+    assert node.server.migrations.purge.has_pending([SLOT])
     cluster.unconfirmed = set()
     purge(node)
     assert node.ask("EXISTS", "{a}k") == 0
-    assert not node.server.migrations.purge.pending([SLOT])
+    assert not node.server.migrations.purge.has_pending([SLOT])
 
 
 def test_a_slot_that_came_back_keeps_its_keys(node: Node, cluster: FakeCluster) -> None:
@@ -333,14 +333,14 @@ def test_a_slot_that_came_back_keeps_its_keys(node: Node, cluster: FakeCluster) 
     cluster.give([SLOT], ME)
     purge(node)
     assert node.ask("EXISTS", "{a}k") == 1
-    assert not node.server.migrations.purge.pending([SLOT])
+    assert not node.server.migrations.purge.has_pending([SLOT])
 
 
 def test_a_promoted_replica_removes_foreign_keys_once_the_others_agree(node: Node, cluster: FakeCluster) -> None:
     node.run(b"SET", b"{a}k", b"1")
     node.run(b"SET", b"{b}k", b"1")
     migrations = node.server.migrations
-    migrations.promoted()
+    migrations.on_promotion()
     migrations.cron()
     purge(node)
     assert node.ask("DBSIZE") == 2

@@ -131,6 +131,6 @@ def test_keys_that_live_on_at_another_node_go_without_an_event(node: Any, heard:
     heard()
     cluster.give([key_slot(b"k")], OTHER)
     node.server.migrations.purge.add([key_slot(b"k")])
-    assert node.server.migrations.purge.turn()
+    assert node.server.migrations.purge.run_slice()
     assert len(node.server.keyspace.databases[0]) == 0
     assert heard() == []

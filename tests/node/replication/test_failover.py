@@ -237,7 +237,7 @@ def test_in_a_cluster_another_command_does_it(node: Node) -> None:
 # -- the other side
 
 
-def demand(node: Node, replid: str) -> bytes:
+def failover_option(node: Node, replid: str) -> bytes:
     """The answer to PSYNC ... FAILOVER, as from our primary."""
     caller = Caller(node)
     caller.tell(b"PSYNC", replid.encode(), b"%d" % (node.server.replication.offset + 1), b"failover")
@@ -248,13 +248,13 @@ def demand(node: Node, replid: str) -> bytes:
 
 def test_a_replica_becomes_the_primary_of_the_one_that_asks(node: Node) -> None:
     replication = node.server.replication
-    assert demand(node, NEW_ID) == b"-ERR PSYNC FAILOVER can't be sent to a master.\r\n"
+    assert failover_option(node, NEW_ID) == b"-ERR PSYNC FAILOVER can't be sent to a master.\r\n"
     replication.primary.open_backlog()
     replication.follow("127.0.0.1", 1, connect=False)
-    assert demand(node, NEW_ID) == b"-ERR PSYNC FAILOVER replid must match my replid.\r\n"
+    assert failover_option(node, NEW_ID) == b"-ERR PSYNC FAILOVER replid must match my replid.\r\n"
     assert replication.is_replica
     replid = replication.identity.replid
-    assert demand(node, replid) == b"+CONTINUE\r\n"
+    assert failover_option(node, replid) == b"+CONTINUE\r\n"
     assert not replication.is_replica
     assert replication.identity.replid2 == replid
     assert node.ask("SET", "k", "v") == b"OK"

@@ -174,7 +174,7 @@ def test_pings_and_acknowledgement_requests_select_no_database(primary: Any) -> 
     primary.ask("SET", "k", "v")
     primary.advance(10_000)
     primary.server.replication.cron()
-    primary.server.replication.primary.ask_for_acks()
+    primary.server.replication.primary.request_acks()
     primary.ask("SET", "k", "v")
     ping, getack = encode_command([b"PING"]), encode_command([b"REPLCONF", b"GETACK", b"*"])
     assert wire.take() == encode_command([b"SELECT", b"3"]) + SET + ping + getack + SET
@@ -183,7 +183,7 @@ def test_pings_and_acknowledgement_requests_select_no_database(primary: Any) -> 
 def test_a_new_epoch_is_sent_at_once_as_what_redis_takes_for_an_acknowledgement_request(primary: Any) -> None:
     wire, _ = follow(primary, primary.server.journal.offset + 1)
     wire.take()
-    primary.server.replication.primary.tell_epoch(7)
+    primary.server.replication.primary.propagate_epoch(7)
     assert wire.take() == encode_command([b"REPLCONF", b"GETACK", b"7"])
 
 

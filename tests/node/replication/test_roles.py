@@ -28,8 +28,8 @@ def test_a_restored_primary_serves_replicas_of_its_old_history(node: Any) -> Non
     replication.restore(REPLID, 500, 0)
     assert replication.identity.replid != REPLID
     assert replication.offset == 500
-    assert replication.identity.continues(REPLID, 501)
-    assert not replication.identity.continues(REPLID, 502)
+    assert replication.identity.shares_history(REPLID, 501)
+    assert not replication.identity.shares_history(REPLID, 502)
     assert replication.primary.backlog.start == 501
 
 

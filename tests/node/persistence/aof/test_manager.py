@@ -127,7 +127,7 @@ def test_after_a_crash_replicas_go_on_from_their_offset(start: Start) -> None:
     replid, end = node.server.replication.identity.replid, node.server.journal.offset
     again = start().server
     assert again.journal.offset == end
-    assert again.replication.identity.continues(replid, end + 1)
+    assert again.replication.identity.shares_history(replid, end + 1)
     assert again.replication.primary.backlog.holds(end + 1)
 
 
