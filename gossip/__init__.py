@@ -1,3 +1,1 @@
-"""Sans-IO cluster core: messages, membership, failure detection, election, slot map. No clock, socket or RNG
-inside.
-"""
+"""The sans-IO cluster core: membership, failure detection, elections and the slot map."""

@@ -1,8 +1,7 @@
-"""What an operator may ask of a node: the state-changing CLUSTER subcommands of Redis 7.2, with its error
-texts.
+"""The state-changing CLUSTER subcommands, with the error messages of Redis 7.2.
 
-Each checks everything first, then changes the core; the driver takes the effects afterwards, so that several
-of them in one MULTI become one change. What depends on the data set is passed in.
+Each function validates its arguments before it changes the core, and raises ClusterError otherwise. The caller
+applies the effects afterwards, and passes in any facts about the dataset.
 """
 
 from __future__ import annotations
@@ -21,8 +20,8 @@ from .model.nodes_conf import BUS_PORT_OFFSET
 NODE_ID_BYTES = 20
 
 
-def known(core: ClusterCore, node_id: str) -> Node:
-    """known(core, id) -> Node. Raises ClusterError("Unknown node ...")."""
+def require_node(core: ClusterCore, node_id: str) -> Node:
+    """Return the member with this ID, or raise ClusterError."""
     node = core.nodes.get(node_id)
     if node is None:
         raise ClusterError(f"Unknown node {node_id}")
@@ -34,7 +33,7 @@ def _require_data_node(core: ClusterCore) -> None:
         raise ClusterError("This node is a witness: it votes, but holds no slots and no data")
 
 
-def _primary(node: Node, role_error: str) -> Node:
+def _require_primary_node(node: Node, role_error: str) -> Node:
     if not node.is_primary:
         raise ClusterError(role_error)
     if node.is_witness:
@@ -43,7 +42,7 @@ def _primary(node: Node, role_error: str) -> Node:
 
 
 def meet(core: ClusterCore, host: str, port: int, bus_port: int | None, now_ms: float) -> None:
-    """CLUSTER MEET: invite the node at `host` (an IP address); the rest happens on the bus."""
+    """Start a handshake with the node at the IP address `host` (CLUSTER MEET)."""
     core.advance(now_ms)
     bus_port = port + BUS_PORT_OFFSET if bus_port is None else bus_port
     try:
@@ -56,7 +55,7 @@ def meet(core: ClusterCore, host: str, port: int, bus_port: int | None, now_ms: 
 
 
 def forget(core: ClusterCore, node_id: str, now_ms: float) -> None:
-    """CLUSTER FORGET: remove a member, here and by gossip everywhere, for at least a minute."""
+    """Remove a member from the whole cluster and ban it for a minute (CLUSTER FORGET)."""
     core.advance(now_ms)
     node = core.nodes.get(node_id)
     if node is None:
@@ -71,20 +70,20 @@ def forget(core: ClusterCore, node_id: str, now_ms: float) -> None:
 
 
 def replicate(core: ClusterCore, node_id: str, *, has_keys: bool, now_ms: float) -> None:
-    """CLUSTER REPLICATE: become a replica of a primary."""
+    """Become a replica of the given primary (CLUSTER REPLICATE)."""
     core.advance(now_ms)
     _require_data_node(core)
-    node = known(core, node_id)
+    node = require_node(core, node_id)
     if node is core.myself:
         raise ClusterError("Can't replicate myself")
-    _primary(node, "I can only replicate a master, not a replica.")
+    _require_primary_node(node, "I can only replicate a master, not a replica.")
     if core.myself.is_primary and (core.myself.owned or core.myself.record.slots or has_keys):
         raise ClusterError("To set a master the node must be empty and without assigned slots.")
     core.roles.set_primary(node)
 
 
 def failover(core: ClusterCore, mode: str, now_ms: float) -> None:
-    """CLUSTER FAILOVER; `mode` is "", "force" or "takeover"."""
+    """Replace this replica's primary (CLUSTER FAILOVER). `mode` is "", "force" or "takeover"."""
     core.advance(now_ms)
     if core.myself.is_primary:
         raise ClusterError("You should send CLUSTER FAILOVER to a replica")
@@ -102,14 +101,14 @@ def failover(core: ClusterCore, mode: str, now_ms: float) -> None:
 
 
 def bump_epoch(core: ClusterCore, now_ms: float) -> bool:
-    """CLUSTER BUMPEPOCH -> whether the configEpoch was raised (it is not where it is the greatest already)."""
+    """Take the highest config epoch, or return False if this node already has it (CLUSTER BUMPEPOCH)."""
     core.advance(now_ms)
     _require_settled(core)
     return core.roles.bump_without_consensus()
 
 
 def set_config_epoch(core: ClusterCore, epoch: int, now_ms: float) -> None:
-    """CLUSTER SET-CONFIG-EPOCH: give a fresh node its first configEpoch."""
+    """Give a new node its first config epoch (CLUSTER SET-CONFIG-EPOCH)."""
     core.advance(now_ms)
     if epoch < 0:
         raise ClusterError(f"Invalid config epoch specified: {epoch}")
@@ -122,7 +121,7 @@ def set_config_epoch(core: ClusterCore, epoch: int, now_ms: float) -> None:
 
 
 def reset(core: ClusterCore, *, hard: bool, has_keys: bool, now_ms: float) -> None:
-    """CLUSTER RESET: forget everybody and all slots; with `hard`, be a new node with a new id and epoch 0."""
+    """Forget all members and slots (CLUSTER RESET). With `hard`, also take a new ID and reset the epochs."""
     core.advance(now_ms)
     if core.myself.is_primary and has_keys:
         raise ClusterError("CLUSTER RESET can't be called with master nodes containing keys")
@@ -148,7 +147,7 @@ def reset(core: ClusterCore, *, hard: bool, has_keys: bool, now_ms: float) -> No
 
 
 def _rename(core: ClusterCore, record: NodeRecord) -> None:
-    """Be another node, which knows nobody, from now on; `reset` changes the record once more."""
+    """Take a new identity. The caller must announce it with `change_self`."""
     core.nodes.clear()
     core.member_index.on_leave(core.myself)
     core.myself.record = record
@@ -158,7 +157,7 @@ def _rename(core: ClusterCore, record: NodeRecord) -> None:
 
 
 def add_slots(core: ClusterCore, slots: Sequence[int], now_ms: float) -> None:
-    """CLUSTER ADDSLOTS and ADDSLOTSRANGE: claim slots that nobody owns."""
+    """Claim unassigned slots (CLUSTER ADDSLOTS and ADDSLOTSRANGE)."""
     core.advance(now_ms)
     _require_data_node(core)
     mask = 0
@@ -174,7 +173,7 @@ def add_slots(core: ClusterCore, slots: Sequence[int], now_ms: float) -> None:
 
 
 def del_slots(core: ClusterCore, slots: Sequence[int], now_ms: float) -> None:
-    """CLUSTER DELSLOTS and DELSLOTSRANGE: give up own slots; forget, for a moment, who owns others."""
+    """Give up this node's slots, and briefly unassign those of others (CLUSTER DELSLOTS and DELSLOTSRANGE)."""
     core.advance(now_ms)
     mask = 0
     for slot in slots:
@@ -198,7 +197,7 @@ def _unassign(core: ClusterCore, mask: int) -> None:
 
 
 def flush_slots(core: ClusterCore, *, has_keys: bool, now_ms: float) -> None:
-    """CLUSTER FLUSHSLOTS: give up all own slots."""
+    """Give up all slots (CLUSTER FLUSHSLOTS)."""
     core.advance(now_ms)
     if has_keys:
         raise ClusterError("DB must be empty to perform CLUSTER FLUSHSLOTS.")
@@ -211,40 +210,40 @@ def _drop_moves(moves: dict[int, Node], mask: int) -> None:
 
 
 def set_slot_migrating(core: ClusterCore, slot: int, node_id: str) -> None:
-    """CLUSTER SETSLOT <slot> MIGRATING <node>."""
+    """Mark a slot as migrating to a node (CLUSTER SETSLOT MIGRATING)."""
     require_primary(core)
     if core.slot_map.owners[slot] is not core.myself:
         raise ClusterError(f"I'm not the owner of hash slot {slot}")
     core.slot_map.migrating[slot] = _move_partner(core, node_id)
-    _moves_changed(core)
+    _on_moves_changed(core)
 
 
 def set_slot_importing(core: ClusterCore, slot: int, node_id: str) -> None:
-    """CLUSTER SETSLOT <slot> IMPORTING <node>."""
+    """Mark a slot as importing from a node (CLUSTER SETSLOT IMPORTING)."""
     require_primary(core)
     if core.slot_map.owners[slot] is core.myself:
         raise ClusterError(f"I'm already the owner of hash slot {slot}")
     core.slot_map.importing[slot] = _move_partner(core, node_id)
-    _moves_changed(core)
+    _on_moves_changed(core)
 
 
 def set_slot_stable(core: ClusterCore, slot: int) -> None:
-    """CLUSTER SETSLOT <slot> STABLE."""
+    """Clear a slot's migrating or importing state (CLUSTER SETSLOT STABLE)."""
     require_primary(core)
     core.slot_map.importing.pop(slot, None)
     core.slot_map.migrating.pop(slot, None)
-    _moves_changed(core)
+    _on_moves_changed(core)
 
 
 def set_slot_node(core: ClusterCore, slot: int, node_id: str, *, keys: int, now_ms: float) -> None:
-    """CLUSTER SETSLOT <slot> NODE <node>; `keys` is how many keys this node holds in the slot.
+    """Assign a slot (CLUSTER SETSLOT NODE). `keys` is the number of local keys in it.
 
-    The new owner claims the slot under a new epoch, which is what convinces the others; any other node takes
-    the operator's word until that claim arrives.
+    The new owner claims the slot under a new epoch. Any other node keeps the assignment as a hint until that claim
+    arrives.
     """
     core.advance(now_ms)
     require_primary(core)
-    node = _primary(known(core, node_id), "Target node is not a master")
+    node = _require_primary_node(require_node(core, node_id), "Target node is not a master")
     owner = core.slot_map.owners[slot]
     if owner is core.myself and node is not core.myself and keys:
         raise ClusterError(
@@ -269,21 +268,21 @@ def set_slot_node(core: ClusterCore, slot: int, node_id: str, *, keys: int, now_
 
 
 def reserve_epoch(core: ClusterCore, node_id: str, now_ms: float) -> int:
-    """reserve_epoch(core, id, now_ms) -> an epoch under which that primary may claim slots of this one.
+    """Return an epoch under which the given primary may claim slots of this node, or 0 if there is none yet.
 
-    0 while there is none: the voters are asked for it (see `EpochReservation`), and there will be none while slots are still
-    to be ceded to this node. Raises ClusterError for an unknown node.
+    No epoch is requested while this node is itself waiting for slots to be released.
     """
     core.advance(now_ms)
-    node = known(core, node_id)
+    node = require_node(core, node_id)
     return 0 if core.slot_map.unreleased else core.reservation.request_epoch(node)
 
 
 def claim_slots(core: ClusterCore, slots: int, epoch: int, now_ms: float) -> None:
-    """claim_slots(core, slots, epoch, now_ms): own `slots` (a set) under the configEpoch that their owner reserved.
+    """Claim a set of slots under the epoch that their owner reserved. They are served once it releases them.
 
-    The owner outbids it should it not hear of the claim, so the epoch is taken exactly, or not at all (StaleEpoch); and
-    the slots are served here when the owner has ceded them (see `handover`).
+    Raises:
+        StaleEpoch: If either node has already reached `epoch`. A higher one cannot be substituted, because the
+            source must be able to override the claim.
     """
     core.advance(now_ms)
     require_primary(core)
@@ -301,50 +300,51 @@ def claim_slots(core: ClusterCore, slots: int, epoch: int, now_ms: float) -> Non
 
 
 def apply_claim(core: ClusterCore, record: NodeRecord, now_ms: float) -> None:
-    """apply_claim(core, record, now_ms): the primary that was asked to claim slots of ours answers with its record."""
+    """Merge the record with which a migration target has claimed slots of this node."""
     core.advance(now_ms)
     _drop_moves(core.slot_map.migrating, record.slots)
     core.merge(record)
 
 
 def apply_release(core: ClusterCore, record: NodeRecord, now_ms: float) -> None:
-    """apply_release(core, record, now_ms): the primary whose slots were claimed here says that it gave them up."""
+    """Merge the record with which a migration source has released the slots that this node claimed."""
     core.advance(now_ms)
     if core.handoff.is_awaiting(record.id):
         core.merge(record)
 
 
 def take_back_slots(core: ClusterCore, now_ms: float) -> bool:
-    """take_back_slots(core, now_ms) -> whether slots that others may have claimed unheard are this primary's again.
+    """Try to override any unannounced claim on this primary's slots with a later epoch.
 
-    Ask again until they are, or somebody's claim is heard of: the voters are asked.
+    That needs votes, so repeat the call until it returns True or the claim arrives.
     """
     core.advance(now_ms)
     return core.roles.renew_epoch()
 
 
-def _moves_changed(core: ClusterCore) -> None:
+def _on_moves_changed(core: ClusterCore) -> None:
     core.emit(SlotMapChanged())
     core.persist_lazily()
 
 
 def _require_settled(core: ClusterCore) -> None:
-    """A new epoch of this node would decide whose the slots are that go from or to it, or who is their primary."""
+    """Reject a new epoch while it would decide the outcome of a slot handoff or an election."""
     if core.handoff.is_in_progress():
-        raise ClusterError("Slots are being handed over, try again later")
+        raise ClusterError("Slots are being handed off, try again later")
     _require_uncontested(core, core.myself)
 
 
 def _require_uncontested(core: ClusterCore, primary: Node) -> None:
-    """Who is elected in its place acknowledges writes, which a later epoch of this primary would undo, or a claim of
-    its slots. Votes rule that out (see `reservation`), but what an operator does at one node has none.
+    """Reject an epoch change that could undo the writes of a replica that is being elected in place of `primary`.
+
+    Reserved epochs cannot do that, but admin commands take epochs without a vote.
     """
     if core.now_ms - primary.contested_at_ms < VOTE_HOLD_MS:
         raise ClusterError(f"A replica of {primary.id} asks for votes to take its place, try again later")
 
 
 def require_primary(core: ClusterCore) -> None:
-    """require_primary(core): ClusterError on a replica and on a witness."""
+    """Raise ClusterError on a replica or a witness."""
     if not core.myself.is_primary:
         raise ClusterError("Please use SETSLOT only with masters.")
     _require_data_node(core)
@@ -354,4 +354,4 @@ def _move_partner(core: ClusterCore, node_id: str) -> Node:
     node = core.nodes.get(node_id)
     if node is None:
         raise ClusterError(f"I don't know about node {node_id}")
-    return _primary(node, "Target node is not a master")
+    return _require_primary_node(node, "Target node is not a master")

@@ -1,7 +1,8 @@
-"""ClusterCore: one node's part in the cluster, as a pure state machine.
+"""The cluster state machine of one node.
 
-Inputs are datagrams, refused addresses, ticks and operator requests, each with the driver's time in milliseconds;
-`take_effects` then gives what is to be done, in order. No clock, socket or global randomness: equal in, equal out.
+Inputs are datagrams, ICMP refusals, ticks and admin commands, each with the driver's time in milliseconds.
+`take_effects` returns the resulting actions in order. The core uses no clock, socket or global randomness, so it is
+deterministic.
 """
 
 from __future__ import annotations
@@ -40,23 +41,23 @@ from .model.slot_map import SlotMap
 from .model.stats import BusStats
 
 LATE_MS: Final = 100
-"""A tick that comes later than this after its deadline shows that this node was paused or starved."""
+"""A tick that is overdue by more than this means that the process was paused or starved."""
 PERSIST_LAZY_MS: Final = 500
-"""What peers said is saved within this time; votes, epochs and own changes at once."""
+"""The longest delay before peers' records are saved. Votes, epochs and local changes are saved at once."""
 _PING: Final = int(Kind.PING)
 _PONG: Final = int(Kind.PONG)
 _GOSSIP: Final = int(Kind.GOSSIP)
 _DETECTOR_KINDS: Final = (int(Kind.PING_REQ), int(Kind.REPORT))
-"""What follows from these, the detector says itself."""
+"""Message kinds for which the detector marks the core dirty itself, if needed."""
 _MAY_BE_BARE: Final = (int(Kind.CHALLENGE), int(Kind.PROOF), int(Kind.BUSY))
 _MEET: Final = int(Kind.MEET)
 _MEET_PONG: Final = int(Kind.MEET_PONG)
 
 
 class ClusterCore:
-    """ClusterCore(config, myself, rng, now_ms, replication[, saved]): the state machine of one node.
+    """The state machine of one node.
 
-    `slot_map.owners` and `slot_map.owned` are made for lookups by the data plane; `health.ok` is cluster_state.
+    The data plane reads `slot_map` to route commands, and `health.ok` for `cluster_state`.
     """
 
     def __init__(
@@ -92,13 +93,13 @@ class ClusterCore:
         self._syncs: list[Sync] = []
         self._expected_tick_ms = now_ms
         self._is_dirty = True
-        """Whether anything but the regular probing has happened since the last `take_effects`."""
+        """Whether anything other than routine probing has happened since the last `take_effects`."""
         self._is_quiescent = False
-        """Whether nothing is under way that every answer might decide (an election, a confirmation)."""
+        """Whether no election or confirmation is pending, so that a routine PONG can skip the full update."""
         self._is_electing = True
-        """Whether every datagram might, by what it says of its sender."""
+        """Whether an election is pending, which the header of any datagram can affect."""
         self._update_due_ms = now_ms
-        """When `tick` is due for other reasons than probing, at the latest."""
+        """When the next full update is due."""
         self.replay_protection = ReplayProtection(self)
         self._sequences = count(FIRST_SEQUENCE + 1)
         self.detector = Detector(self, now_ms)
@@ -134,7 +135,11 @@ class ClusterCore:
     # Inputs
 
     def receive(self, message: Message, source: Address, now_ms: float) -> None:
-        """A decoded datagram has arrived. Raises Dropped where its sender is no member."""
+        """Handle a decoded datagram.
+
+        Raises:
+            Dropped: If the datagram is replayed or malformed, or its sender is not a member.
+        """
         self._move_clock(now_ms)
         sender = self.nodes.get(message.sender)
         if sender is self.myself:
@@ -175,7 +180,7 @@ class ClusterCore:
     def _record_offset(self, sender: Node, message: Message) -> None:
         kind = message.kind
         if not message.offset and (kind in _MAY_BE_BARE or (kind == _PONG and message.body[1])):
-            return  # `send_bare` writes 0 whatever the real offset is
+            return  # `send_bare` writes 0 instead of the real offset.
         if sender.offset_at_ms == NEVER and not self.health.has_served and sender.primary_id == self.myself.id:
             self._is_dirty = True
         sender.offset = message.offset
@@ -183,7 +188,7 @@ class ClusterCore:
 
     def _apply_updates(self, sender: Node, message: Message) -> None:
         if self._is_electing:
-            self._is_dirty = True  # else only by what is really new
+            self._is_dirty = True  # Otherwise only a real change marks the core dirty.
         if message.epoch > self.current_epoch:
             self.current_epoch = message.epoch
             self.persist_lazily()
@@ -191,10 +196,10 @@ class ClusterCore:
             on_rumor(self, rumor, sender)
         if message.kind == _PING and sender.contact_at_ms == NEVER and self.myself.is_learner:
             self._is_dirty = True
-            self.detector.probe(sender)  # it knows this node: let it say so
+            self.detector.probe(sender)  # The sender knows this learner, and its PONG will confirm that.
 
     def on_refused(self, address: Address, now_ms: float) -> None:
-        """The host at bus address `address` refused a datagram (ICMP port unreachable)."""
+        """Handle an ICMP "port unreachable" error from a bus address."""
         self.advance(now_ms)
         self.detector.on_refused(address)
 
@@ -204,7 +209,7 @@ class ClusterCore:
         self.rediscovery.on_resolved(node_id, ips)
 
     def on_link_lost(self, node_id: str, now_ms: float) -> None:
-        """The data plane's connection to `node_id` broke: no evidence, but a reason to look at once."""
+        """Probe a member at once because the replication link to it broke. That alone is no evidence of failure."""
         self.advance(now_ms)
         self.election.on_link_lost()
         node = self.nodes.get(node_id)
@@ -212,7 +217,7 @@ class ClusterCore:
             self.detector.probe(node)
 
     def tick(self, now_ms: float) -> None:
-        """Time has passed; due no later than `next_deadline_ms`."""
+        """Run timers. Call this no later than `next_deadline_ms`."""
         self._move_clock(now_ms)
         if not self._is_quiescent or now_ms >= self._update_due_ms:
             self._is_dirty = True
@@ -226,19 +231,19 @@ class ClusterCore:
             self._plan_tick()
 
     def mark_dirty(self) -> None:
-        """Have the next `take_effects` think over everything: more has changed than regular probing changes."""
+        """Make the next `take_effects` do a full update."""
         self._is_dirty = True
 
     def schedule_update(self, due_ms: float) -> None:
-        """As `stir`, but at that time."""
+        """Make the first tick at or after `due_ms` do a full update."""
         self._update_due_ms = min(self._update_due_ms, due_ms)
 
     def schedule_tick(self, due_ms: float) -> None:
-        """Have `tick` called by that time."""
+        """Request a tick no later than `due_ms`."""
         self._expected_tick_ms = min(self._expected_tick_ms, due_ms)
 
     def advance(self, now_ms: float) -> None:
-        """Move the clock before an input; if this node was away for a while, doubt itself first."""
+        """Set the time before an input. After a long stall, the node needs to be confirmed again."""
         self._is_dirty = True
         self._move_clock(now_ms)
 
@@ -249,25 +254,25 @@ class ClusterCore:
             self._is_dirty = True
             self._expected_tick_ms = now_ms
             absence_max_ms = self.config.absence_max_ms
-            # A shorter absence is enough if this node was already cut off when it began.
+            # A shorter stall is enough if this node was already isolated when it began.
             is_isolated = len(self.detector.silent_for(absence_max_ms)) >= self.majority()
             self.detector.shift_clocks(lag_ms)
             if (lag_ms >= absence_max_ms or is_isolated) and len(self.nodes) > 1:
                 self.health.require_confirmation()
 
     def next_deadline_ms(self) -> float:
-        """next_deadline_ms() -> when `tick` is due next, as of the last `take_effects`."""
+        """Return when the next tick is due, as of the last `take_effects`."""
         return self._expected_tick_ms
 
     def _plan_tick(self) -> None:
-        """Say when `tick` is due: what is overdue is so since now, for lateness is made up for only once."""
+        """Set the next deadline. It is never in the past, so that a stall is compensated only once."""
         self._expected_tick_ms = max(self.now_ms, min(self._update_due_ms, self.detector.deadline_ms()))
 
     def take_effects(self) -> list[Effect]:
-        """take_effects() -> what the inputs since the last call ask for, in the order to do it in."""
+        """Return the effects of all inputs since the last call, in execution order."""
         if not self._is_dirty:
             sends, self._sends = self._sends, []
-            if self._effects:  # log lines
+            if self._effects:  # Only log lines.
                 sends, self._effects = self._effects + sends, []
             return sends
         self.voter.update()
@@ -304,7 +309,7 @@ class ClusterCore:
         self._effects.append(Log(level, text))
 
     def persist(self, *, durable: bool = True) -> None:
-        """Save before anything else is done."""
+        """Save nodes.conf before any other pending effect."""
         self._is_dirty = self._persist_now = True
         self._persist_durably |= durable
 
@@ -313,7 +318,7 @@ class ClusterCore:
         self._persist_by_ms = min(self._persist_by_ms, self.now_ms + PERSIST_LAZY_MS)
 
     def send(self, address: Address, kind: int, body: tuple[Any, ...], rumors: tuple[Rumor, ...] | None = None) -> None:
-        """Queue a datagram; without `rumors` of its own it carries what is to be told."""
+        """Queue a datagram. Without explicit `rumors`, queued ones are piggybacked on it."""
         if rumors is None:
             rumors = () if kind in (_MEET, _MEET_PONG) else self.rumors.piggyback()
         if self.replication.loading() and not self.myself.is_primary and kind not in (_MEET, _MEET_PONG):
@@ -321,7 +326,7 @@ class ClusterCore:
         self._send(address, kind, self.current_epoch, self.digest, self.roles.offset(), body, rumors)
 
     def send_bare(self, address: Address, kind: int, body: tuple[Any, ...]) -> None:
-        """Queue an answer to an unproved address, which must be small: without rumors and what may be left out."""
+        """Queue a minimal reply to an unverified address, so that the bus cannot amplify traffic."""
         epoch, digest = (self.current_epoch, self.digest) if kind == _PONG else (0, 0)
         self._send(address, kind, epoch, digest, 0, body, ())
 
@@ -365,7 +370,7 @@ class ClusterCore:
     # Views
 
     def voters(self) -> list[Node]:
-        """voters() -> the members whose votes and reports count, alive or not; not the caller's to change."""
+        """Return the members whose votes and reports count, including failed ones. Do not modify the list."""
         if self.config.voters_primaries_only:
             return [node for node in self.nodes.values() if node.serves_slots]
         return self.member_index.voters()
@@ -376,16 +381,16 @@ class ClusterCore:
         return self.member_index.voter_ids()
 
     def majority(self) -> int:
-        """majority() -> votes needed to mark FAIL and to be elected."""
+        """Return the number of votes needed to mark a node FAIL or to win an election."""
         return len(self.voter_ids()) // 2 + 1
 
     def blocking_quorum(self, others: int) -> int:
-        """blocking_quorum(others) -> voters in reach without which a majority could exist where `others` vote, too."""
+        """Return how many voters are needed to prevent a majority, assuming `others` additional voters."""
         voters = len(self.voter_ids()) + others
         return voters - voters // 2
 
     def my_primary(self) -> Node | None:
-        """my_primary() -> the primary this replica follows, or None."""
+        """Return this replica's primary, or None if it is unknown or this node is a primary."""
         return self.nodes.get(self.myself.primary_id) if self.myself.primary_id else None
 
     # Members and records
@@ -413,7 +418,7 @@ class ClusterCore:
             self.emit(SlotMapChanged())
 
     def merge(self, record: NodeRecord, *, failed: bool = False) -> None:
-        """merge(record): somebody's copy of a member's record, older or newer than ours."""
+        """Merge a peer's copy of a member's record, which may be older than the local one."""
         if record.config_epoch > self.current_epoch:
             self.current_epoch = record.config_epoch
             self.persist_lazily()
@@ -425,7 +430,7 @@ class ClusterCore:
             if self.membership.check_blacklist(record.id):
                 return
             node = self.add_node(record)
-            self.persist(durable=False)  # whom this process forgets by dying may not be allowed to speak again
+            self.persist(durable=False)  # After a restart, datagrams from an unsaved member might be dropped.
             if len(self.nodes) <= EAGER_ALL_MAX:
                 self.detector.probe(node)
             self._on_record_merged(node, record, node.owned)
@@ -445,7 +450,7 @@ class ClusterCore:
         self.roles.follow_primary()
 
     def _refute(self, record: NodeRecord, *, failed: bool) -> None:
-        """Someone holds another version of this node's own record: only ours is true, so outbid theirs."""
+        """Correct a peer's conflicting copy of this node's record by announcing a higher version."""
         mine = self.myself.record
         if record.version < mine.version or (record.packed == mine.packed and not failed):
             return
@@ -466,11 +471,11 @@ class ClusterCore:
         return self.slot_map.update(node, self.nodes.values())
 
     def change_self(self, **fields: Any) -> int:
-        """change_self(**fields) -> changed slots: a new version of this node's record, saved and announced."""
+        """Update, save and announce this node's record, and return the slots whose owner changed."""
         fields.setdefault("version", self.myself.record.version + 1)
         given_up = self.myself.record.slots & ~fields.get("slots", self.myself.record.slots)
-        # Slots that come under one epoch survive the process; epochs, roles and what is another's now survive the
-        # machine: it must not serve slots again whose keys have moved on.
+        # Epochs, roles and released slots must survive a power cut: the node must never serve a slot again whose keys
+        # have moved away. Other changes only need to survive the process.
         self.persist(durable="config_epoch" in fields or "primary_id" in fields or given_up != 0)
         before = self.myself.record
         changed = self._replace_record(self.myself, replace(before, **fields))
@@ -485,12 +490,12 @@ class ClusterCore:
         self.broadcast(record_rumor(node), bytes.fromhex(node.id), origin=origin)
 
     def broadcast(self, rumor: Rumor, subject: bytes, *, origin: bool) -> None:
-        """Pass `rumor` on, which is about the member with that id; `origin`: it is this node's own word."""
+        """Spread a rumor about the member with the raw ID `subject`. `origin` means that it starts at this node."""
         self._is_dirty = True
         self.rumors.enqueue(rumor, subject, len(self.nodes), origin=origin)
 
     def mark_failed(self, node: Node, *, origin: bool) -> None:
-        """Mark `node`, in its present version, as FAIL, and pass it on."""
+        """Mark the current version of `node` as FAIL and spread that."""
         if node.failed:
             return
         if node is self.myself:

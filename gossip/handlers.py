@@ -1,4 +1,4 @@
-"""Who in a core deals with which kind of datagram; PING, PONG, GOSSIP and MEET are the core's own."""
+"""The dispatch table for bus messages. The core handles PING, PONG, GOSSIP and MEET itself."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def message_handlers(core: ClusterCore) -> dict[int, Callable[[Node, Message], None]]:
-    """message_handlers(core) -> {kind: handler(sender, message)}"""
+    """Return the handler for each message kind."""
     return {
         Kind.PING_REQ: core.detector.on_ping_req,
         Kind.RELAY: core.detector.on_relay,

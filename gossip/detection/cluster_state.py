@@ -1,10 +1,8 @@
-"""cluster_state: whether this node may serve, and whether a primary may still take writes.
+"""Compute `cluster_state`, which decides whether this node serves clients.
 
-Fail means: a slot without a living owner (cluster-require-full-coverage), or too few voters within reach.
-With more than half of them unreachable, a majority may elect a successor; with half or fewer it cannot, so a
-primary goes on exactly as long as no majority can exist without it. After a start, a pause or an isolation it
-first has to hear a majority again, in agreement about the state, or to have been back for the rejoin delay.
-A primary that was started anew may have lost data that its replicas have. It asks them before it serves.
+The state is `fail` if a slot has no live owner (`cluster-require-full-coverage`), or if so many voters are unreachable
+that they could form a majority and elect a successor. After a start, a stall or an isolation, a primary must first be
+confirmed by a majority. A restarted primary also checks that no replica has more data than it has loaded.
 """
 
 from __future__ import annotations
@@ -21,18 +19,18 @@ if TYPE_CHECKING:
 
 
 class Health:
-    """`ok` is the verdict that clients see; `confirmed` whether this node knows to be part of the cluster."""
+    """The cluster state as this node sees it. If `ok` is False, `reason` says why."""
 
     def __init__(self, core: ClusterCore, *, confirmed: bool) -> None:
         self._core = core
         self.ok = False
         self.reason = "starting"
         self.is_isolated = False
-        """Whether so many voters are out of reach that it is rather this node that is."""
+        """Whether the unreachable voters could form a majority."""
         self._convergence = None if confirmed else ConvergenceCheck(core)
-        """What is missing for `confirmed`."""
+        """The pending confirmation, if any."""
         self.has_served = confirmed
-        """Whether this node has served as a primary since it was started: then no replica has more of its data."""
+        """Whether this process has served as a primary, in which case no replica has more data."""
         self._compare_until_ms = core.now_ms + core.config.rejoin_delay_ms
 
     @property
@@ -40,11 +38,11 @@ class Health:
         return self._convergence is None
 
     def require_confirmation(self) -> None:
-        """This node may have missed something (start, pause, isolation): it has to be confirmed again."""
+        """Stop trusting the local view until a majority confirms it, because updates may have been missed."""
         self._convergence = ConvergenceCheck(self._core)
 
     def confirm(self) -> None:
-        """This node knows to be part of the cluster; if it has been a learner, it votes from now on."""
+        """Mark this node as confirmed. A learner becomes a voter."""
         core = self._core
         core.mark_dirty()
         self._convergence = None
@@ -60,7 +58,7 @@ class Health:
         return due_ms if self._convergence is None else min(due_ms, self._convergence.deadline_ms())
 
     def update(self) -> None:
-        """Form the verdict anew; O(suspects), for it runs after every input."""
+        """Recompute the state. This runs after most inputs, so it is O(suspects)."""
         reason = self._failure()
         ok = not reason
         self.reason = reason
@@ -92,7 +90,7 @@ class Health:
         return ""
 
     def _missing_data_reason(self) -> str:
-        """What speaks against serving what this process has loaded: a replica with more, or one that hasn't said."""
+        """Return why a restarted primary may not serve its data yet, or "" if it may."""
         core = self._core
         if core.replication.loading():
             self._compare_until_ms = core.now_ms + core.config.rejoin_delay_ms
@@ -100,17 +98,17 @@ class Health:
         replicas = [node for node in core.nodes.values() if node.primary_id == core.myself.id]
         flags, offset = core.myself.record.flags, core.replication.offset()
         if any(node.offset > offset and not node.failed for node in replicas):
-            # A replica may be elected for as long after this as votes count.
+            # A replica's election can still succeed for a while after this.
             self._compare_until_ms = core.now_ms + core.config.rejoin_delay_ms
             if not flags & BEHIND:
-                core.log("warning", "A replica has more of my data than I have: it has to take my place.")
+                core.log("warning", "A replica has more data than this node. Waiting for it to take over.")
                 core.change_self(flags=flags | BEHIND)
-            return "a replica has more of this node's data"
+            return "a replica has more data"
         if self._wait_for_offsets(replicas):
-            return "its replicas have not said how much data they have"
+            return "waiting for the offsets of the replicas"
         if flags & BEHIND:
             if core.now_ms < self._compare_until_ms:
-                return "a replica had more of this node's data"
+                return "waiting for a replica that had more data"
             core.change_self(flags=flags & ~BEHIND)
         return ""
 
@@ -128,7 +126,7 @@ class Health:
         return any(in_time or not node.failed for node in pending)
 
     def _unreachable(self) -> tuple[int, int]:
-        """How many voters are out of reach, and how many learners."""
+        """Return the numbers of unreachable voters and learners."""
         core = self._core
         detector = core.detector
         if not core.failed and not detector.unanswered:

@@ -1,19 +1,19 @@
-"""Failure detection: probes, suspicion, graded reports, and FAIL by a majority of the voters.
+"""SWIM-style failure detection: probes, suspicion, failure reports, and FAIL by a majority of the voters.
 
-One peer is probed each period; a late answer is asked for through others. A refused datagram (the process is gone) is
-reported at once, silence only after the node timeout, and both only while this node has that evidence itself: however
-often one path lies, it is one voter's word. A node that was itself late moves its clocks on and blames nobody.
+A node probes one peer per period, and retries a late probe through other members. It reports a refused datagram at
+once, because the process is gone, and silence only after the node timeout. It reports only its own observations, so
+one faulty path is worth one vote.
 
-What Lifeguard (arXiv 1707.00788) adds to SWIM is here so. Local health: a node whose probes fail or that hears that
-it is suspected (`health_penalty`) gives answers more time, and with much of that, or without a majority in reach, reports
-nobody for silence; what it can measure, by how much it was late itself, it takes off exactly (`shift_clocks`). The
-probe period stays, for its probes are what tells a primary that it has to stop. Suspicion: Lifeguard's timeout shrinks
-with independent confirmations; here a suspicion only makes others look for themselves, and FAIL takes a majority of
-them, each with evidence of its own: more confirmations, but no waiting beyond the node timeout. Buddy system: each
-probe to a suspect says so, besides asking it directly, and one answer each takes the suspicions back.
+The extensions of Lifeguard (arXiv 1707.00788) appear as follows:
 
-Nothing that a datagram or a period causes takes time or traffic in proportion to the number of members; one failure
-costs each member about two dozen datagrams, whatever that number is.
+- Local health: a node whose probes fail, or that is itself suspected, waits longer for replies (`health_penalty`).
+  With a high penalty it reports no silence, and without a quorum nothing. Its own stalls are subtracted exactly. The
+  probe period does not grow, because probes are what tells an isolated primary to stop.
+- Suspicion: a rumor only makes others probe the suspect. FAIL needs a majority of independent reports.
+- Buddy system: each probe of a suspect carries the suspicion, so that it can refute it.
+
+The work per datagram and per period does not depend on the cluster size. A failure costs each member about two dozen
+datagrams.
 """
 
 from __future__ import annotations
@@ -34,23 +34,20 @@ if TYPE_CHECKING:
 
 INDIRECT_PROBES = 3
 SUSPECT_PROBES_MAX = 8
-"""Peers under suspicion that are probed again in each period, besides the regular one."""
+"""How many suspects are probed in each period, in addition to the regular probe."""
 SUSPECT_SHARE_MIN = 0.5
-"""In a large cluster each suspect is probed again in this share of the periods. All members do that, and a host
-that was stopped finds their probes in a socket buffer of a few hundred datagrams when it goes on.
+"""The share of periods in which a suspect is probed in a large cluster.
+
+All members do that, and a stopped process has a socket buffer of only a few hundred datagrams.
 """
 RUMOR_TIMEOUT_SHARE = 0.25
-"""Who was told of a suspicion passes it on if the suspect leaves it without answer for this share of the time that
-an answer may take otherwise: others have tried already, and each step of the way to all members costs so long.
-"""
+"""The share of the probe timeout after which a rumored suspicion is passed on. Others have already waited longer."""
 HEALTH_PENALTY_MAX: Final = 4
-"""A node whose own probes keep failing waits up to so many times longer, and once, before it asks others about a
-member and then suspects it. Its evidence of silence is counted from the first probe all the same.
-"""
+"""Each point of penalty adds one probe timeout to the wait for a reply. Silence still counts from the first probe."""
 HEALTH_PENALTY_MUTE: Final = 3
-"""Whose probes have failed so often lately, on balance, reports nobody for silence."""
+"""The penalty from which this node stops reporting silent members."""
 CATCH_UP_PROBES_MAX = 32
-"""Voters that an unconfirmed node probes in each period."""
+"""How many voters an unconfirmed node probes in each period."""
 REPORT_REPEAT_MS = 250
 PENDING_MAX: Final = 4096
 _PING: Final = int(Kind.PING)
@@ -66,30 +63,31 @@ class _Probe:
 
 
 class Detector:
-    """The detecting half of a ClusterCore.
+    """Probes the members and decides when they have failed.
 
-    `unanswered` holds the members that owe an answer, the longest silent first; `refused` those of them whose host
-    says that they are gone. Members marked FAIL are in neither.
+    Attributes:
+        unanswered: The members with an outstanding probe, longest silent first. Failed members are excluded.
+        refused: Those of them whose host has refused a datagram.
     """
 
     def __init__(self, core: ClusterCore, now_ms: float) -> None:
         self._core = core
         self.last_probe = core.rng.getrandbits(31)
-        """The number of the last one sent; they rise, and are not to be guessed."""
+        """The sequence number of the last probe. It starts at a random value, so that it cannot be guessed."""
         self._pending: dict[int, _Probe] = {}
         self._escalations: list[tuple[float, int, bool]] = []
-        """When, which probe, and whether it has been asked for again."""
+        """A heap of (due time, probe sequence number, whether indirect probes have been tried)."""
         self._round: list[str] = []
         self._is_primarys_turn = False
         self._next_stray_probe_ms = now_ms
         self._relays: dict[str, list[int]] = {}
         self._rumored: set[str] = set()
         self.health_penalty = 0
-        """Lifeguard's local health: one more for a probe that failed, one less for one that was answered in time."""
+        """Lifeguard's local health multiplier: raised by a failed probe, lowered by a timely reply."""
         self.unanswered: dict[str, Node] = {}
         self.refused: dict[str, Node] = {}
         self._silence_due_ms = inf
-        """No member in `unanswered` will have been silent for the node timeout before, but for those that are."""
+        """The earliest time at which another member can reach the node timeout."""
         self.next_probe_at_ms = now_ms + core.rng.random() * core.config.probe_period_ms
 
     def deadline_ms(self) -> float:
@@ -101,7 +99,7 @@ class Detector:
         return min(due, self._silence_due_ms) if self.unanswered else due
 
     def first_deadline_ms(self, silence_ms: float) -> float:
-        """first_deadline_ms(silence_ms) -> when the next member will have been silent for so long."""
+        """Return when the next member will have been silent for `silence_ms`."""
         for node in self.unanswered.values():
             due_ms = node.unanswered_since_ms + silence_ms
             if due_ms > self._core.now_ms:
@@ -109,11 +107,11 @@ class Detector:
         return inf
 
     def silent_for(self, silence_ms: float) -> list[Node]:
-        """silent_for(silence_ms) -> the members that have owed an answer for so long. O(what it returns)."""
+        """Return the members that have not answered for `silence_ms`. O(result)."""
         now_ms = self._core.now_ms
         found = []
         for node in self.unanswered.values():
-            if node.unanswered_since_ms + silence_ms > now_ms:  # the same sum as above: each is either silent or due
+            if node.unanswered_since_ms + silence_ms > now_ms:  # Must round exactly as in `first_deadline_ms`.
                 break
             found.append(node)
         return found
@@ -134,7 +132,7 @@ class Detector:
                 self._silence_due_ms = self.first_deadline_ms(self._core.config.node_timeout_ms)
 
     def shift_clocks(self, lag_ms: float) -> None:
-        """This node was late by `lag_ms`: nobody else's silence in that time counts."""
+        """Discount a stall of this node from every member's silence."""
         for node in self.unanswered.values():
             node.unanswered_since_ms += lag_ms
         self._silence_due_ms += lag_ms
@@ -145,7 +143,7 @@ class Detector:
     # Probing
 
     def probe(self, node: Node, relay: tuple[Node, int] | None = None) -> None:
-        """Ask `node` for an answer; with `relay`, on behalf of (requester, its sequence)."""
+        """Send a PING to `node`. For an indirect probe, `relay` is the requester and its sequence number."""
         address = node.address
         if address is None:
             return
@@ -169,20 +167,19 @@ class Detector:
         self._core.send(address, _PING, (sequence, PING_PADDING), rumors)
 
     def _schedule_escalation(self, due_ms: float, sequence: int, *, again: bool) -> None:
-        """See then whether that probe has been answered."""
         heappush(self._escalations, (due_ms, sequence, again))
         self._core.schedule_tick(due_ms)
 
     def ack_timeout_ms(self) -> float:
-        """ack_timeout_ms() -> how long an answer may take before others are asked, and then they."""
+        """Return how long to wait for a reply to a direct or an indirect probe."""
         return self._core.config.probe_timeout_ms * (1 + self.health_penalty)
 
     def raise_health_penalty(self) -> None:
-        """It may be this node that is slow, or that datagrams don't reach."""
+        """Note a sign that this node itself is slow or losing datagrams."""
         self.health_penalty = min(HEALTH_PENALTY_MAX, self.health_penalty + 1)
 
     def forget(self, node: Node) -> None:
-        """Whatever was held against `node` is settled: it answered, was marked FAIL, came back, or is gone."""
+        """Clear all suspicion of `node`, because it has answered, failed, recovered or left."""
         self.unanswered.pop(node.id, None)
         self.refused.pop(node.id, None)
         self._rumored.discard(node.id)
@@ -219,8 +216,9 @@ class Detector:
                 self.probe(regular)
 
     def probe_voters(self) -> None:
-        """probe_voters(): ask all of a small cluster, and some of a large one, but for who owes an answer already. A
-        voter asks learners, too: one that can't be heard may have become a voter.
+        """Probe up to CATCH_UP_PROBES_MAX voters that have no outstanding probe.
+
+        A voter also probes learners, because an unreachable one may have become a voter.
         """
         core = self._core
         asked = (
@@ -233,10 +231,9 @@ class Detector:
             self.probe(node)
 
     def _probe_again(self, suspects: list[Node]) -> None:
-        """Ask suspects and failed members once more: all the time in a small cluster, in turns in a large one.
+        """Probe suspects and failed members again.
 
-        What a member under suspicion receives from all the others then stays bounded, and so does, for each of
-        them, the cost of members that are gone for good.
+        Large clusters sample them, which bounds both a suspect's incoming traffic and the cost of dead members.
         """
         core = self._core
         share = REPORT_ALL_MAX / len(core.nodes)
@@ -251,15 +248,14 @@ class Detector:
             self.probe(node)
 
     def _overdue(self) -> list[Node]:
-        """The members whose answer is late enough for direct and indirect probes to have failed."""
+        """Return the members for which both direct and indirect probes have timed out."""
         late = self.silent_for(2 * self._core.config.probe_timeout_ms)
         return late + [node for node in islice(self.unanswered.values(), len(late), None) if node.suspected]
 
     def _next_in_round(self) -> Node | None:
-        """Whom to ask next: all members in turn, and a replica its own primary every other time.
+        """Return the next member in a shuffled round.
 
-        The outage is the shard's own, so its replicas look closely, and a silent primary is noticed in even time
-        however many others there are.
+        A replica probes its primary in every second period, so that failover time does not grow with the cluster.
         """
         core = self._core
         primary = core.my_primary()
@@ -284,7 +280,7 @@ class Detector:
         if subject.unanswered_since_ms == NEVER or subject.suspected or subject.failed:
             return
         if probe.sent_at_ms < subject.unanswered_since_ms:
-            return  # others have answered for it meanwhile, and it has been probed anew
+            return  # An indirect probe was answered, and the current silence began later.
         if not again and subject.id not in self._rumored:
             self.raise_health_penalty()
             for helper in core.member_index.pick(core.rng, INDIRECT_PROBES, self._can_relay):
@@ -311,17 +307,17 @@ class Detector:
     def _suspect_rumor(subject: Node, evidence: int = Evidence.SILENT) -> Rumor:
         return int(RumorKind.SUSPECT), bytes.fromhex(subject.id), subject.record.version, int(evidence)
 
-    # What peers and the network say
+    # Incoming messages
 
     def is_awaiting(self, node: Node, sequence: int) -> bool:
-        """awaits(node, sequence) -> whether a probe of that number to `node` has not been answered yet."""
+        """Return whether the given probe of `node` is still outstanding."""
         probe = self._pending.get(sequence)
         return probe is not None and probe.subject is node
 
     def on_pong(self, sender: Node, message: Message) -> bool:
-        """on_pong(sender, message) -> whether nothing but the next probe follows from this direct answer.
+        """Handle a PONG, and return whether it was routine, so that no full update is needed.
 
-        One that matches no probe of ours proves nothing (it may be a replay).
+        A PONG that matches no outstanding probe is ignored, because it may be a replay.
         """
         sequence = message.body[0]
         probe = self._pending.get(sequence)
@@ -341,7 +337,7 @@ class Detector:
         if self.health_penalty and not late:
             self.health_penalty -= 1
         is_routine = not (was_suspected or late or probe.relay is not None or sender.reported_at_ms != NEVER)
-        self._answered(sender)
+        self._clear_suspicion(sender)
         if probe.relay is not None:
             requester, relayed = probe.relay
             self._relay(requester, relayed, sender, answered=True)
@@ -358,7 +354,7 @@ class Detector:
             self.probe(subject, relay=(sender, sequence))
 
     def on_ping(self, sender: Node) -> None:
-        """One held to be gone pings: ask it at once, and thereby tell it what is said of it."""
+        """Probe a suspected or failed member that has sent a PING, which lets it refute the suspicion."""
         if not sender.suspected and not sender.failed:
             return
         if sender.source != sender.address:
@@ -369,22 +365,22 @@ class Detector:
         self.probe(sender)
 
     def on_busy(self, sender: Node, message: Message) -> None:
-        """Excuse the silence of a node that is alive but busy. It limits for how long it says so."""
+        """Treat a BUSY notice as a reply. The sender enforces `cluster-busy-timeout`."""
         sender.busy_at_ms = self._core.now_ms
         if not sender.failed and sender.refused_at_ms == NEVER:
-            self._answered(sender)
+            self._clear_suspicion(sender)
 
     def on_relay(self, sender: Node, message: Message) -> None:
         sequence, raw, answered = message.body
         probe = self._pending.get(sequence)
         if answered and probe is not None and probe.subject.id == raw.hex():
-            self._answered(probe.subject)
+            self._clear_suspicion(probe.subject)
 
     def on_suspicion(self, subject: Node, evidence: int) -> None:
-        """Somebody suspects `subject`: look for ourselves, unless we do already or just did.
+        """Probe a member that a peer suspects, unless it has just answered.
 
-        Only who finds the same passes it on, so a wrong suspicion dies with the few who were told first. Silence
-        is old news by the time it is told; a refusal is not.
+        The rumor is passed on only if that probe fails too, so a false suspicion dies out. Reported silence is older
+        than a reported refusal, so an older reply is enough to dismiss it.
         """
         if subject.failed or subject.id in self._rumored:
             return
@@ -399,9 +395,9 @@ class Detector:
         self._schedule_escalation(due_ms, self.last_probe, again=False)
 
     def on_self_suspected(self) -> None:
-        """Somebody suspects this node, by its present version: in a large cluster a new one says that it lives.
+        """Refute a suspicion of this node.
 
-        Its answers take long to reach all who ask then; in a small one each suspect is asked by all, all the time.
+        In a large cluster a new record version spreads faster than replies to individual probes would.
         """
         self._core.mark_dirty()
         self.raise_health_penalty()
@@ -409,15 +405,14 @@ class Detector:
             self._core.change_self()
 
     def on_new_version(self, node: Node) -> None:
-        """A member has changed its record: if it was suspected, that is its answer."""
+        """Treat a suspect's new record version as a reply."""
         if node.suspected and node.refused_at_ms == NEVER and len(self._core.nodes) > REPORT_ALL_MAX:
-            self._answered(node)
+            self._clear_suspicion(node)
 
     def on_refused(self, address: Address) -> None:
-        """The host at `address` answers that nobody listens there.
+        """Handle an ICMP refusal from a bus address.
 
-        That means death for a member this node has heard since it started; one that it has not
-        may simply not have been started yet, and only its silence counts.
+        It counts only for members that this process has heard from. Others may not have been started yet.
         """
         subject = self._core.member_index.at(address)
         if subject is None or subject is self._core.myself or subject.failed or subject.heard_at_ms == NEVER:
@@ -453,10 +448,10 @@ class Detector:
         subject.reports[sender.id] = (self._core.now_ms, version)
         self._fail_on_majority(subject)
 
-    # Judgement
+    # Verdicts
 
     def evidence(self, node: Node) -> Evidence:
-        """evidence(node) -> what this node itself has against `node`."""
+        """Return this node's own evidence that `node` has failed."""
         if node.unanswered_since_ms == NEVER:
             return Evidence.CLEAR
         if node.refused_at_ms != NEVER:
@@ -466,7 +461,7 @@ class Detector:
         return Evidence.CLEAR
 
     def report_count(self, subject: Node) -> int:
-        """report_count(subject) -> valid failure reports of other voters on `subject`."""
+        """Return the number of valid failure reports about `subject` from other voters."""
         oldest_ms = self._core.now_ms - self._core.config.report_window_ms
         voters = self._core.voter_ids()
         return sum(
@@ -475,7 +470,7 @@ class Detector:
         )
 
     def _report_if_due(self, subject: Node) -> None:
-        """Report `subject` if there is evidence and the last report has worn off; count what is there."""
+        """Report `subject` if there is evidence and no recent report, then check for a majority."""
         evidence = self.evidence(subject)
         if evidence is Evidence.CLEAR or subject.failed or self._core.health.is_isolated:
             return
@@ -499,7 +494,7 @@ class Detector:
         if count >= core.majority():
             core.mark_failed(subject, origin=True)
 
-    def _answered(self, node: Node) -> None:
+    def _clear_suspicion(self, node: Node) -> None:
         self._core.stats.suspicions_refuted += node.suspected
         node.suspected_at_ms = NEVER
         self.forget(node)

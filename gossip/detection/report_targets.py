@@ -1,4 +1,4 @@
-"""Who gets failure reports: all members of a small cluster, in a large one whom the death concerns, and a few more."""
+"""Choose the recipients of failure reports."""
 
 from __future__ import annotations
 
@@ -10,15 +10,13 @@ if TYPE_CHECKING:
     from ..core import ClusterCore
 
 REPORT_ALL_MAX = 16
-"""Up to so many other members, reports go to all of them, and one in doubt is probed by all."""
+"""With up to this many other members, reports go to all of them and all of them probe a suspect."""
 COLLECTORS = 4
-"""In a larger cluster reports go to the subject's replicas, whom they concern, and to so many of its successors
-by id that are not suspects themselves. They count; a repetition finds others where these have died.
-"""
+"""In a larger cluster, reports go to the subject's replicas and to this many healthy members that follow it by ID."""
 
 
 def collectors(core: ClusterCore, subject: Node) -> list[Node]:
-    """collectors(core, subject) -> the members to which this one reports that `subject` fails, or is back."""
+    """Return the members that count failure reports about `subject`."""
     myself = core.myself
     if len(core.nodes) - 2 <= REPORT_ALL_MAX:
         return [node for node in core.member_index.members() if node is not myself and node is not subject]

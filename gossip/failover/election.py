@@ -1,9 +1,8 @@
-"""Failover: elections by the voters' majority, and the operator's manual failover. The votes are in `voting`.
+"""The candidate's side of automatic and manual failovers. `voting` has the voter's side.
 
-Redis's scheme of epochs, with three changes: the replica that knows that it is the best one starts at once; a
-voter that refuses says so, so that a lost election is repeated after a short random wait instead of a
-time-out; and where many primaries failed together, each shard has epochs of its own, so that their elections
-don't compete.
+This is Redis's epoch scheme with three changes. A replica that knows it has the most data starts at once. Voters
+send explicit rejections, so a lost election is retried after a short random delay instead of a timeout. When many
+primaries fail together, each shard uses its own epochs, so their elections do not compete.
 """
 
 from __future__ import annotations
@@ -24,18 +23,18 @@ MANUAL_POLL_MS = 2
 MANUAL_REPEAT_MS = 10
 REQUEST_REPEAT_MS = 100
 RANK_WAIT_MS = 60
-"""How long a replica waits for its siblings' offsets before it goes by what it last heard."""
+"""How long a replica waits for its siblings' current offsets before it uses the last known ones."""
 RANK_DELAY_MS = 100
 JITTER_MS = 30
 RETRY_BASE_MS = 40
 RETRY_MAX_MS = 2000
 FAILURE_BURST_MS = 10_000
-"""Failures that follow each other within this time are taken to be one event."""
+"""Failures that follow each other within this time count as one event."""
 
 
 @dataclass(slots=True)
 class _Candidacy:
-    """One attempt to be elected. `epoch` is 0 until votes were asked for."""
+    """One election attempt. `epoch` is 0 until votes have been requested."""
 
     start_at_ms: float
     rank: int = 0
@@ -52,7 +51,7 @@ class _Candidacy:
 
 @dataclass(slots=True)
 class _Manual:
-    """A manual failover on the replica's side."""
+    """The replica's state during a manual failover."""
 
     nonce: int
     deadline_ms: float
@@ -60,14 +59,14 @@ class _Manual:
     repeat_at_ms: float
     target_offset: int | None = None
     boot: int = 0
-    """Of the primary's process that holds writes back."""
+    """The boot ID of the primary process that paused writes."""
     config_epoch: int = 0
-    """Under which that primary does: it takes writes again when it has become one anew."""
+    """The primary's epoch when it paused writes. A higher one means that it may have resumed them."""
     stages: dict[str, float] = field(default_factory=dict)
 
 
 class Election:
-    """The electing half of a ClusterCore, as candidate and as voter."""
+    """Runs this replica's elections and manual failovers."""
 
     def __init__(self, core: ClusterCore) -> None:
         self._core = core
@@ -82,11 +81,11 @@ class Election:
 
     @property
     def is_busy(self) -> bool:
-        """Whether an election or a manual failover of this node is under way."""
+        """Whether this node has an election or a manual failover in progress."""
         return self._candidacy is not None or self._manual is not None
 
     def is_idle(self) -> bool:
-        """idle() -> whether no datagram or moment decides anything here before the situation changes."""
+        """Return whether there is nothing for `tick` to do."""
         is_inactive = not self.pause.is_active and self._manual is None and self._candidacy is None
         return is_inactive and not self._wants_election()
 
@@ -130,7 +129,7 @@ class Election:
         else:
             self._count(candidacy)
 
-    # As candidate
+    # Candidacy
 
     def _wants_election(self) -> bool:
         core = self._core
@@ -139,11 +138,11 @@ class Election:
             return False
         manual = self._manual
         if manual is not None and (manual.ready or (manual.target_offset is not None and core.replication.in_sync())):
-            return True  # the votes are asked for while the last writes arrive: clients are waiting
+            return True  # Collect votes while the last writes arrive, because clients are waiting.
         return self._can_replace(primary)
 
     def _can_replace(self, primary: Node) -> bool:
-        """Whether `primary` has failed and this replica may stand in for it."""
+        """Return whether `primary` needs replacing and this replica is eligible."""
         core = self._core
         if not primary.replaceable or not core.myself.record.priority or core.config.replica_no_failover:
             return False
@@ -182,13 +181,13 @@ class Election:
         ]
 
     def _rank(self) -> int:
-        """How many siblings have more of the primary's data; priority, then id decide between equals."""
+        """Return how many siblings rank higher: by offset, then priority, then ID."""
         core = self._core
         mine = (-core.roles.offset(), core.myself.record.priority, core.myself.id)
         return sum((-node.offset, node.record.priority, node.id) < mine for node in self._siblings())
 
     def _is_known_best(self) -> bool:
-        """Whether every sibling has told its offset since the primary failed, and none has more."""
+        """Return whether every sibling has reported its offset since the failure, and none ranks higher."""
         primary = self._core.my_primary()
         if primary is None or primary.failed_at_ms == NEVER:
             return False
@@ -213,24 +212,24 @@ class Election:
         self._request(candidacy)
 
     def _update_rank(self, candidacy: _Candidacy) -> None:
-        """Siblings that turn out to have more data go first."""
+        """Delay the election for each sibling that turns out to rank higher."""
         rank = self._rank() if self._manual is None else 0
         if rank > candidacy.rank:
             candidacy.start_at_ms += (rank - candidacy.rank) * RANK_DELAY_MS
             candidacy.rank = rank
 
     def on_failure(self) -> None:
-        """A member was marked FAIL: the epoch that was current when a series of failures began is kept."""
+        """Remember the epoch at the start of a burst of failures."""
         if self._core.now_ms - self._last_failure_ms > FAILURE_BURST_MS:
             self._pre_failure_epoch = self._core.current_epoch
         self._last_failure_ms = self._core.now_ms
 
     def _next_epoch(self, primary: Node) -> int:
-        """The epoch to be elected for.
+        """Choose the epoch for an election.
 
-        Above all known ones, and above the one that somebody who can't be heard may have taken. But where several
-        primaries failed, hundreds of candidates would all take that one. Then each takes the next after the calm before
-        that fits its shard's place among all, by slots: who has the same slot map shares no epoch with another shard.
+        Normally it is above all known epochs, with a gap for one that an unreachable node may have taken. If several
+        primaries have failed, all their candidates would choose the same one. Each then uses only epochs that are
+        congruent to its shard's position in the slot map.
         """
         core = self._core
         floor = max(self._epoch_floor, primary.config_epoch, primary.reserved_epoch, core.voter.floor)
@@ -288,12 +287,12 @@ class Election:
         if sender.id in self._core.voter_ids():
             candidacy.granted[sender.id] = None
             if self._manual is not None:
-                self._tick_manual(self._manual)  # its primary may have been restarted, which ends the candidacy
+                self._tick_manual(self._manual)  # This ends the candidacy if the primary has restarted.
             if self._candidacy is candidacy:
                 self._count(candidacy)
 
     def on_nack(self, sender: Node, message: Message) -> None:
-        """A voter refuses. Where it knew of other slots, one of the two has just learned from the other."""
+        """Handle a rejected vote request. If the slot maps differed, one of the two nodes has just been updated."""
         epoch, floor, slots_differ = message.body
         candidacy = self._candidacy
         if candidacy is None or not candidacy.epoch or epoch != candidacy.epoch:
@@ -323,7 +322,7 @@ class Election:
     def _count(self, candidacy: _Candidacy) -> None:
         core = self._core
         if len(candidacy.granted) < core.majority() or core.now_ms >= candidacy.give_up_at_ms:
-            return  # counting out every one of a thousand votes takes time in proportion to their square
+            return  # Validating the voters after every vote would take quadratic time.
         votes = valid_votes(core, candidacy.granted)
         if votes < core.majority() or not self._wants_election():
             return
@@ -335,7 +334,7 @@ class Election:
         if manual is not None and not manual.ready and not self._can_replace(primary):
             return
         if primary.config_epoch >= epoch or slots_digest(primary.owned) != candidacy.claim:
-            self._retry_later("abandoned")  # the votes are for other slots than those that are known now
+            self._retry_later("abandoned")  # The votes were for a different set of slots.
             return
         core.log("notice", "Failover election won: I'm the new master.")
         core.stats.record_election_end("won", votes, core.now_ms)
@@ -344,7 +343,7 @@ class Election:
     # Manual failover
 
     def start_manual(self, *, force: bool) -> None:
-        """CLUSTER FAILOVER [FORCE] on this replica; with `force`, without the primary's cooperation."""
+        """Start CLUSTER FAILOVER on this replica. With `force`, the primary is not asked to pause writes."""
         core = self._core
         self.reset()
         nonce = core.rng.getrandbits(32)
@@ -387,7 +386,7 @@ class Election:
         elif manual.target_offset is not None and (
             primary.boot != manual.boot or primary.config_epoch > manual.config_epoch
         ):
-            core.log("notice", "The master may take writes again; asking it anew to hold them back.")
+            core.log("notice", "The master may have resumed writes. Restarting the manual failover.")
             self._restart_manual(manual)
         elif manual.ready:
             return
@@ -406,7 +405,7 @@ class Election:
         self._abandon()
 
     def on_link_lost(self) -> None:
-        """The primary's process may be gone, and the next one, which the data may come from, takes writes."""
+        """Restart a manual failover, because the primary may have restarted and resumed writes."""
         if self._manual is not None and self._manual.target_offset is not None:
             self._restart_manual(self._manual)
 
@@ -426,7 +425,7 @@ class Election:
         self._candidacy = None
 
     def build_timeline(self, primary: Node, epoch: int, votes: int | None) -> Failover:
-        """time_line(primary, epoch, votes) -> how it came to the promotion that happens now."""
+        """Return the record of the promotion that is happening now."""
         core, manual = self._core, self._manual
         stages: dict[str, float] = {}
         if votes is None:
@@ -445,7 +444,7 @@ class Election:
         return Failover(kind, primary.id, epoch, votes or 0, stages)
 
     def reset(self) -> None:
-        """Give up whatever is under way: the role of this node changes."""
+        """Abandon any election or manual failover, because this node's role is changing."""
         self.pause.end()
         self._abandon()
         self._manual = None

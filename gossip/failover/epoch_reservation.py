@@ -1,9 +1,9 @@
-"""Epochs for primaries that stay in office: reserved by votes, so that no successor is elected under an earlier one.
+"""Obtain new epochs for primaries by majority vote.
 
-An elected replica acknowledges writes before anybody has heard of it. A later epoch of the primary in whose place it
-was elected, or of who takes slots from that one, would undo them. So whoever needs an epoch asks the voters for it, and
-each that agrees keeps its vote from successors in earlier epochs (see `voting`). It takes a majority: half of the
-voters would do only until one of them dies and is forgotten, for then the other half is a majority.
+An elected replica acknowledges writes before others have heard of its promotion. A later epoch of the old primary,
+or of a node that imports its slots, would undo those writes. A primary therefore asks the voters for each new epoch,
+and those that agree no longer elect a successor in an earlier one. Half of the voters would not be enough: if one of
+them died and was forgotten, the other half would be a majority.
 """
 
 from __future__ import annotations
@@ -36,21 +36,21 @@ class _Ballot:
 
 
 class EpochReservation:
-    """The part of a ClusterCore that asks for epochs. Nothing happens but while somebody waits for one."""
+    """Requests epochs from the voters. It has no timer and makes progress only when it is polled."""
 
     def __init__(self, core: ClusterCore) -> None:
         self._core = core
         self._ballots: dict[str, _Ballot] = {}
-        """By the id of the primary that the epoch is for."""
+        """The open ballots, by the ID of the primary that will use the epoch."""
         self._floor = 0
         self._attempts = 0
         self._not_before_ms = 0.0
 
     def request_epoch(self, node: Node) -> int:
-        """request_epoch(node) -> an epoch for this primary, or for one that is to claim slots of it; 0 while there is none.
+        """Return a reserved epoch for `node`, which is this primary or a migration target, or 0 if none is ready.
 
-        Ask again until there is one, each 200 ms or sooner, and when `EpochReserved` says so; it is given once. Whoever
-        votes for it knows of nobody else that claims slots of this node.
+        Poll at least every 200 ms and after `EpochReserved`. Each epoch is returned once. Its voters knew of no
+        competing claim on this node's slots.
         """
         core = self._core
         ballot = self._ballots.get(node.id)
@@ -72,7 +72,7 @@ class EpochReservation:
     def _begin(self, node: Node) -> _Ballot:
         core, now_ms = self._core, self._core.now_ms
         self._ballots = {key: ballot for key, ballot in self._ballots.items() if now_ms < ballot.expires_at_ms}
-        # Primaries whose epochs collide need one each: by their ids they don't ask for the same.
+        # Primaries whose epochs collide ask for different ones, by the order of their IDs.
         rivals = sum(
             other.is_primary and other.config_epoch == core.myself.config_epoch and other.id > core.myself.id
             for other in core.nodes.values()
@@ -100,7 +100,7 @@ class EpochReservation:
         return next((ballot for ballot in self._ballots.values() if ballot.epoch == epoch), None)
 
     def on_ack(self, sender: Node, message: Message) -> None:
-        """A vote, for this or for an election, which is a replica's."""
+        """Count a vote, or pass it on to the election if it matches no ballot."""
         ballot = self._ballot(message.body[0])
         if ballot is not None:
             ballot.granted[sender.id] = None
@@ -110,7 +110,7 @@ class EpochReservation:
             self._core.election.on_ack(sender, message)
 
     def on_nack(self, sender: Node, message: Message) -> None:
-        """Where so many refuse that nothing can come of it, a later epoch is asked for, after a while."""
+        """Count a rejection. If no majority is possible any more, back off and then try a later epoch."""
         core = self._core
         epoch, floor, _ = message.body
         ballot = self._ballot(epoch)

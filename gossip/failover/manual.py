@@ -1,7 +1,6 @@
-"""The primary's half of a manual failover: it lets the replica come close, then holds writes back until it is replaced.
+"""The primary's side of a manual failover: let the replica catch up, then pause writes until it takes over.
 
-Nobody else takes writes meanwhile, so what the replica has when it has reached the offset at the pause is all that was
-acknowledged.
+A replica that reaches the offset at which writes were paused has every acknowledged write.
 """
 
 from __future__ import annotations
@@ -18,25 +17,24 @@ if TYPE_CHECKING:
     from ..core import ClusterCore
 
 MANUAL_TIMEOUT_MS = 5000
-"""Redis's CLUSTER_MF_TIMEOUT: so long the replica tries. The primary pauses for twice as long, so that it never resumes
-first.
+"""How long the replica tries (Redis: CLUSTER_MF_TIMEOUT). The primary pauses twice as long, so it never resumes first.
 """
 MANUAL_PAUSE_MS = 2 * MANUAL_TIMEOUT_MS
 CATCH_UP_MS = 3500
-"""How long a primary takes writes with interruptions, before it holds them back until it is replaced: meanwhile a
-replica that is behind gets the chance to come closer, for clients wait as long as it has to catch up after that. What
-remains of MANUAL_TIMEOUT_MS is for the rest of the way and the election.
+"""How long the primary throttles writes for a lagging replica before it pauses them anyway.
+
+Clients wait for whatever lag remains at the pause. The rest of MANUAL_TIMEOUT_MS covers that and the election.
 """
 CATCH_UP_LAG_BYTES = 128 * 1024
-"""So far behind a replica may be when writes are held back: a few milliseconds of what it can apply."""
+"""The lag at which writes are paused. A replica applies this much in a few milliseconds."""
 INTERRUPTION_MS = 40
 BETWEEN_INTERRUPTIONS_MS = 10
-"""Clients don't notice the one; the other lets what has waited pass, but hardly the replica fall behind again."""
+"""Long enough to run the waiting writes, but too short for the replica to fall far behind again."""
 
 
 @dataclass(slots=True)
 class _Paused:
-    """A manual failover on the primary's side."""
+    """The phase in which writes are paused."""
 
     replica_id: str
     nonce: int
@@ -45,7 +43,7 @@ class _Paused:
 
 @dataclass(slots=True)
 class _CatchUp:
-    """The time before that: writes are interrupted while the replica is far behind."""
+    """The phase before the pause, in which writes are throttled."""
 
     replica_id: str
     nonce: int
@@ -55,7 +53,7 @@ class _CatchUp:
 
 
 class FailoverPause:
-    """The pausing half of a ClusterCore's manual failovers."""
+    """Throttles and pauses a primary's writes for a manual failover."""
 
     def __init__(self, core: ClusterCore) -> None:
         self._core = core
@@ -64,7 +62,7 @@ class FailoverPause:
 
     @property
     def is_active(self) -> bool:
-        """Whether writes are held back for a replica."""
+        """Whether writes are paused for a replica."""
         return self._paused is not None
 
     def deadline_ms(self) -> float:
@@ -75,21 +73,21 @@ class FailoverPause:
         if self._paused is not None and core.now_ms >= self._paused.until_ms:
             self.end()
             if core.voter.granted_epoch > core.myself.config_epoch:
-                core.health.require_confirmation()  # the replica may have won, and not have been heard since
+                core.health.require_confirmation()  # The replica may have won without this node hearing of it.
 
     def on_start(self, sender: Node, message: Message) -> None:
         core = self._core
         if not core.myself.is_primary or sender.primary_id != core.myself.id:
             return
         if core.handoff.is_in_progress():
-            return  # the replica's epoch would decide whose the slots are; it asks again
+            return  # The replica's new epoch would decide who owns the slots. It will retry.
         if self._is_serving_other(sender):
-            return  # its pause must last until it has taken over or given up; this one asks again
+            return  # The other replica's pause must last until it has taken over or given up.
         nonce = message.body[0]
         if self._paused is None or self._paused.nonce != nonce:
             lag_bytes = core.roles.offset() - message.offset
             if self._paused is None and self._continue_catch_up(sender.id, nonce, lag_bytes):
-                return  # it asks again
+                return  # The replica will retry.
             self._paused = _Paused(sender.id, nonce, core.now_ms + MANUAL_PAUSE_MS)
             core.log("notice", f"Manual failover requested by replica {sender.label}.")
             core.emit(PauseWrites(self._paused.until_ms))
@@ -102,7 +100,7 @@ class FailoverPause:
         return catch_up is not None and catch_up.replica_id != replica.id and self._core.now_ms < catch_up.until_ms
 
     def _continue_catch_up(self, replica_id: str, nonce: int, lag_bytes: int) -> bool:
-        """Whether the replica is to come closer first. Writes are interrupted for it, which promises nothing."""
+        """Throttle writes and return True while the replica is too far behind for a pause."""
         now_ms = self._core.now_ms
         if self._catch_up is None or self._catch_up.nonce != nonce:
             self._catch_up = _CatchUp(replica_id, nonce, now_ms + CATCH_UP_MS, now_ms)
@@ -112,7 +110,7 @@ class FailoverPause:
         if now_ms >= catch_up.phase_ends_ms:
             catch_up.interrupted = not catch_up.interrupted
             phase_ms = INTERRUPTION_MS if catch_up.interrupted else BETWEEN_INTERRUPTIONS_MS
-            catch_up.phase_ends_ms = now_ms + phase_ms  # not sooner: a starved node ends an interruption late
+            catch_up.phase_ends_ms = now_ms + phase_ms  # Counted from now, because a starved node ends a phase late.
             if catch_up.interrupted:
                 self._core.emit(PauseWrites(catch_up.phase_ends_ms))
         return True
@@ -126,7 +124,7 @@ class FailoverPause:
             self._catch_up = None
 
     def end(self) -> None:
-        """end(): take writes again, if they are held back; also when this node's role changes."""
+        """Resume writes if they are paused."""
         self._catch_up = None
         if self._paused is not None:
             self._paused = None

@@ -1,7 +1,7 @@
-"""Replica migration: a spare replica moves to a primary that has lost all of its own (cluster-migration-barrier).
+"""Move a spare replica to a primary that has lost all of its own (`cluster-migration-barrier`).
 
-Redis's rules: only from a primary with the most working replicas, only where enough stay behind, only to a primary
-that used to have replicas and has been without for a while; of those that could move, the one with the smallest id.
+As in Redis, the donor is a primary with the most working replicas, and enough of them must stay behind. The recipient
+must have had replicas before. Of the eligible replicas, the one with the smallest ID moves.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ if TYPE_CHECKING:
     from ..core import ClusterCore
 
 MIGRATION_DELAY_MS = 5000
-"""Redis's CLUSTER_SLAVE_MIGRATION_DELAY: the primary's own replicas have so long to come back."""
+"""How long an orphaned primary's own replicas have to come back (Redis: CLUSTER_SLAVE_MIGRATION_DELAY)."""
 CHECK_PERIOD_MS = 500
 CHECK_PERIOD_PER_MEMBER_MS = 5
-"""With more than a hundred members they are looked through less often, so that the time this takes stays flat."""
+"""Clusters of more than 100 members are checked less often, which keeps the CPU cost constant."""
 
 
 class ReplicaMigration:
-    """The part of a ClusterCore that looks for a primary in need of this replica."""
+    """Looks for an orphaned primary that this replica should move to."""
 
     def __init__(self, core: ClusterCore) -> None:
         self._core = core
@@ -29,7 +29,7 @@ class ReplicaMigration:
         self._orphaned_since_ms: dict[str, float] = {}
 
     def tick(self) -> None:
-        """Move, if it is this node's turn to. O(suspects), and O(members) where there is an orphan, now and then."""
+        """Move to an orphaned primary if this replica is the one to do so."""
         core = self._core
         if core.now_ms < self._next_check_at_ms or core.myself.is_primary:
             return
@@ -48,14 +48,13 @@ class ReplicaMigration:
                 return
 
     def _is_working(self, replica: Node) -> bool:
-        """Whether it neither failed nor is about to."""
         return not replica.failed and not self._core.detector.evidence(replica)
 
     def _has_working_replica(self, primary: Node) -> bool:
         return any(self._is_working(replica) for replica in self._core.member_index.replicas_of(primary.id))
 
     def _orphans(self) -> list[Node]:
-        """Primaries that serve, are meant to have replicas (others are or were in their shard), and have none."""
+        """Return the serving primaries that have other members in their shard but no working replica."""
         core, detector = self._core, self._core.detector
         suspects = [*core.failed.values(), *detector.refused.values()]
         suspects += detector.silent_for(core.config.node_timeout_ms)

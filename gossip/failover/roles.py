@@ -1,7 +1,7 @@
-"""Who this node is and what follows from slots changing hands: promotion, demotion, whom to replicate from.
+"""Role changes: promotion, demotion and the choice of the primary to replicate.
 
-A primary that loses its last slot to a successor becomes its replica; one that loses some deletes their keys;
-a replica goes where its primary's slots went. Epochs that collide are taken apart by Redis's rule.
+A primary that loses some slots deletes their keys, and one that loses its last slot becomes a replica of the new
+owner. Its replicas follow it there. Config epoch collisions are resolved by Redis's rule.
 """
 
 from __future__ import annotations
@@ -21,24 +21,24 @@ if TYPE_CHECKING:
 
 
 class Roles:
-    """The part of a ClusterCore that decides its own role."""
+    """Manages this node's role and config epoch."""
 
     def __init__(self, core: ClusterCore) -> None:
         self._core = core
         self._replicating: tuple[str, str, int] | None = None
         self._last_owned = 0
-        """The slots that the primary of this replica had when it last had any."""
+        """The last non-empty set of slots of this replica's primary."""
         self._may_collide = False
-        """Whether a primary with this one's configEpoch has been heard of."""
+        """Whether another primary has been seen with this node's config epoch."""
         self._history: tuple[str, int] | None = None
-        """Whose data this replica holds, all of them up to some moment: the primary's id, and its configEpoch then."""
+        """The ID of the primary that this replica's data came from, and its last config epoch that the data covers."""
         self.synced_at_ms = NEVER
         """When this process's replication link last came up. Before that, data loaded from disk is of unknown age."""
         self._stream_epoch = 0
-        """The configEpoch that this replica's primary last told of in the replication stream."""
+        """The last config epoch that the primary announced in the replication stream."""
 
     def on_slots_changed(self, changed: int, claimant: Node | None) -> None:
-        """`claimant`'s record is new and `changed` slots have other owners than before."""
+        """React to a change of owner of the `changed` slots, caused by a new record of `claimant`."""
         core = self._core
         core.handoff.settle()
         if changed:
@@ -56,9 +56,7 @@ class Roles:
             core.emit(SlotsLost(lost))
 
     def _reassigned_slots(self) -> int:
-        """Slots an operator gave away here whose new owner has not claimed them yet: no longer served, not
-        lost.
-        """
+        """Return the slots that CLUSTER SETSLOT has given to a node whose claim has not arrived yet."""
         if not self._core.slot_map.hints:
             return 0
         return slot_set.mask_of(
@@ -68,10 +66,9 @@ class Roles:
         )
 
     def _follow_claimant(self, old_primary: Node, claimant: Node | None) -> bool:
-        """Become a replica of `claimant`, who took the last slots of `old_primary`, where the rules want it.
+        """Become a replica of the node that took the last slots of `old_primary`, and return whether that happened.
 
-        The shard's own primary goes first: another shard may have taken slots of it too, by a reshard, and
-        its claim may have been the last to arrive.
+        A successor in the same shard is preferred to `claimant`, which may only have imported some of the slots.
         """
         core = self._core
         claimant = self._successor(old_primary) or claimant
@@ -84,7 +81,7 @@ class Roles:
         return True
 
     def _successor(self, old_primary: Node) -> Node | None:
-        """The primary, other than `old_primary` itself, that serves slots in its shard."""
+        """Return another primary that serves slots in the shard of `old_primary`, if any."""
         others = (
             node
             for node in self._core.nodes.values()
@@ -94,7 +91,7 @@ class Roles:
         return max(others, key=lambda node: node.config_epoch, default=None)
 
     def _follow_moved_slots(self) -> None:
-        """A slot being moved keeps its partner when the partner's shard fails over to another node."""
+        """Point migrating and importing slots at the new primary after their peer's shard has failed over."""
         core = self._core
         for moves in (core.slot_map.migrating, core.slot_map.importing):
             for slot, partner in list(moves.items()):
@@ -103,15 +100,13 @@ class Roles:
                     moves[slot] = successor
 
     def check_epoch_collision(self, node: Node) -> None:
-        """check_epoch_collision(node): its record is new."""
+        """Note whether the new record of `node` collides with this node's config epoch."""
         mine = self._core.myself
         if node.config_epoch == mine.config_epoch and node.is_primary and mine.is_primary:
             self._may_collide = True
 
     def _collides(self) -> bool:
-        """Whether another primary has this one's configEpoch, and the greater id: then this one needs a new epoch
-        (Redis's rule).
-        """
+        """Return whether a primary with a greater ID has the same config epoch, so that this node must change."""
         mine = self._core.myself
         return mine.is_primary and any(
             node.is_primary and node.config_epoch == mine.config_epoch and node.id > mine.id
@@ -119,25 +114,25 @@ class Roles:
         )
 
     def tick(self) -> None:
-        """What a handover waits for, or has kept waiting; and an operator's word about slots that has run out."""
+        """Expire slot hints, advance handoffs, and take a new epoch if one is needed."""
         core = self._core
         if core.slot_map.hints:
             changed = core.slot_map.expire_hints(core.now_ms, core.nodes.values())
             if changed:
                 self.on_slots_changed(changed, None)
         core.handoff.settle()
-        if self._may_collide and not core.handoff.is_in_progress():  # a new epoch decides whose slots are
+        if self._may_collide and not core.handoff.is_in_progress():
             self._may_collide = self._collides() and not self.renew_epoch()
         if core.handoff.blocks_failover() and not core.handoff.is_in_progress():
             self.renew_epoch()
 
     def max_epoch(self) -> int:
-        """max_epoch() -> the greatest epoch this node knows of."""
+        """Return the highest known epoch."""
         core = self._core
         return max(core.current_epoch, *(node.config_epoch for node in core.nodes.values()))
 
     def bump_without_consensus(self) -> bool:
-        """bump_without_consensus() -> whether this node took a new, highest configEpoch by itself."""
+        """Take the highest config epoch without a vote, or return False if this node already has it."""
         core = self._core
         if core.myself.config_epoch and core.myself.config_epoch == self.max_epoch():
             return False
@@ -145,19 +140,16 @@ class Roles:
         return True
 
     def renew_epoch(self) -> bool:
-        """renew_epoch() -> whether this primary has a new configEpoch; the voters are asked, so ask again until it has.
-
-        What others have claimed unheard is outbid.
-        """
+        """Try to take a new config epoch, which overrides unannounced claims. Repeat the call until it returns True."""
         epoch = self._core.reservation.request_epoch(self._core.myself)
         if epoch:
             self.raise_epoch(epoch)
         return epoch != 0
 
     def raise_epoch(self, epoch: int, claimed: int = 0) -> None:
-        """raise_epoch(epoch[, claimed]): a new configEpoch for the slots of this primary, and those that it claims.
+        """Announce this primary's slots, plus the `claimed` ones, under a new config epoch.
 
-        What an operator gave to a node whose claim has not been heard yet is left out: it would be taken back.
+        Slots given away with CLUSTER SETSLOT are left out, because the new epoch would take them back.
         """
         core = self._core
         core.current_epoch = max(core.current_epoch, epoch)
@@ -166,7 +158,7 @@ class Roles:
         core.handoff.settle()
 
     def set_primary(self, primary: Node) -> None:
-        """Turn into a replica of `primary`; whatever this node claimed is given up."""
+        """Give up all slots and become a replica of `primary`."""
         core = self._core
         assert primary is not core.myself
         if core.myself.is_primary:
@@ -179,7 +171,7 @@ class Roles:
         self.follow_primary()
 
     def promote(self, epoch: int, votes: int | None) -> None:
-        """Take over the primary's slots with configEpoch `epoch`; `votes` is None for an operator's TAKEOVER."""
+        """Take over the primary's slots under `epoch`. `votes` is None for CLUSTER FAILOVER TAKEOVER."""
         core = self._core
         primary = core.my_primary()
         assert primary is not None and epoch > primary.config_epoch
@@ -191,21 +183,20 @@ class Roles:
         core.change_self(primary_id="", slots=primary.owned, config_epoch=epoch)
         core.handoff.await_release(core.myself.owned, succeeded=primary)
         if len(core.nodes) > EAGER_ALL_MAX:
-            # In a large cluster the word gets around; but clients that were held back wait for this node.
+            # Gossip takes a while in a large cluster, and the old primary's paused clients are waiting.
             core.send_to(primary, Kind.GOSSIP, (), (record_rumor(core.myself),))
         core.stats.promotions += 1
         core.log("notice", f"configEpoch set to {epoch} after successful failover")
 
     def resume(self, record: NodeRecord) -> bool:
-        """resume(record) -> whether this replica is a primary again.
+        """Become a primary again if `record` shows a promotion that nodes.conf has lost, and return whether it did.
 
-        It is where others know from an earlier process that it was elected, and its disk has not kept that. They follow
-        it, and would follow each other in a circle.
+        Otherwise this node and its replicas would replicate each other in a circle.
         """
         core = self._core
         if core.myself.is_primary or record.primary_id or not record.slots or record.boot in (0, core.boot):
             return False
-        core.log("notice", "Others know of a later role of this node than its disk: it is a master again.")
+        core.log("notice", "Other nodes know of a promotion that nodes.conf lacks. Becoming a master again.")
         core.election.reset()
         self.become_primary("")
         core.change_self(
@@ -219,21 +210,21 @@ class Roles:
         return True
 
     def become_primary(self, replaces: str) -> None:
-        """Tell the data plane to stop replicating; the record is the caller's to change."""
+        """Tell the data plane to stop replicating. The caller must update the record."""
         self._core.health.has_served = True
         self._replicating = None
         self._history = None
         self._core.emit(BecomePrimary(replaces))
 
     def on_synced(self) -> None:
-        """The data plane holds what the present primary has, and is being fed the rest."""
+        """Note that the replication link to the current primary has come up."""
         primary = self._core.my_primary()
         if primary is not None:
             self._history = (primary.id, primary.config_epoch)
             self.synced_at_ms = self._core.now_ms
 
     def announce_offset(self) -> None:
-        """announce_offset(): the others hear now how far this replica is: they send clients to it from then on."""
+        """Send this replica's offset to its peers, which list it to clients only once that is not 0."""
         core = self._core
         for node in core.member_index.pick(
             core.rng, EAGER_ALL_MAX, lambda node: node is not core.myself and not node.failed
@@ -241,18 +232,18 @@ class Roles:
             core.send_to(node, Kind.GOSSIP, ())
 
     def on_stream_epoch(self, config_epoch: int) -> None:
-        """on_stream_epoch(config_epoch): the primary took it, says the replication stream; what came before belongs to it.
+        """Note an epoch that the primary announced in the replication stream, after all data that it covers.
 
-        The bus may tell of it when the link is gone.
+        The record with that epoch may arrive after the link has gone down.
         """
         self._stream_epoch = config_epoch
 
     def restore_history(self, primary_id: str, config_epoch: int) -> None:
-        """recall(primary_id, config_epoch): data were loaded that `history` told of when they were saved."""
+        """Restore the value of `history` that was saved with the loaded data."""
         self._history = (primary_id, config_epoch)
 
     def history(self) -> tuple[str, int] | None:
-        """history() -> (id, configEpoch) of the primary whose data this replica holds, or None."""
+        """Return the primary's ID and the config epoch that this replica's data covers, or None."""
         return self._history if self._has_history() else None
 
     def _has_history(self) -> bool:
@@ -263,10 +254,9 @@ class Roles:
         return self._history is not None and primary.is_primary and self._history[0] == primary.id
 
     def offset(self) -> int:
-        """offset() -> the replication offset, or 0 on a replica that has never been in step with its primary.
+        """Return the replication offset, or 0 if this replica's data did not come from its current primary.
 
-        What it has is of another history, and being far in that says nothing: a primary that was cut off may have
-        gone further than its successor, with writes that nobody else has.
+        Offsets of different histories are not comparable. An isolated primary can be ahead of its successor.
         """
         return self._core.replication.offset() if self._has_history() else 0
 
@@ -293,9 +283,9 @@ class Roles:
                     core.send_to(node, Kind.GOSSIP, (), (record_rumor(core.myself),))
 
     def _follow_lost_slots(self, primary: Node) -> bool:
-        """Whether this replica has gone where the last slots of `primary` went; one that never had any has lost none.
+        """Follow the new owner if `primary` has lost all its slots, and return whether that happened.
 
-        What it says of itself counts too: a replica may have started after its primary was gone.
+        The primary's own record counts too, because this replica may have started after the primary was gone.
         """
         if primary.owned:
             self._last_owned = primary.owned
@@ -304,7 +294,7 @@ class Roles:
         return lost != 0 and self._follow_claimant(primary, self._core.slot_map.owners[next(slot_set.slots_of(lost))])
 
     def follow_primary(self) -> None:
-        """Keep the data plane replicating from the right place; a replica of a replica moves to the primary."""
+        """Keep the data plane connected to the right primary. A replica of a replica moves up to the primary."""
         core = self._core
         primary = core.my_primary()
         if primary is None:
@@ -313,7 +303,7 @@ class Roles:
             return
         is_continuous = core.replication.in_sync() or primary.config_epoch == self._stream_epoch
         if is_continuous and self._history is not None and primary.id == self._history[0]:
-            self._history = (primary.id, max(self._history[1], primary.config_epoch))  # it may have a new epoch
+            self._history = (primary.id, max(self._history[1], primary.config_epoch))
         if primary.primary_id and primary.primary_id != core.myself.id:
             top_primary = core.nodes.get(primary.primary_id)
             if top_primary is not None and top_primary.is_primary:
@@ -324,5 +314,6 @@ class Roles:
         if host and target != self._replicating:
             self._replicating = target
             if self._history is not None and primary.id != self._history[0]:
-                self._history = None  # even if it comes back: the earlier primary may have another history by then
+                # If this node returns to the old primary, that one may have a different history by then.
+                self._history = None
             core.emit(BecomeReplica(*target))

@@ -1,8 +1,12 @@
-"""Slots between two owners: claimed here, and not given up yet by the primary that served them.
+"""The handoff that ends a slot migration: the target claims the slots and the source releases them.
 
-Law: they are served by one side at a time, whatever gets lost. The new owner waits until the old one has ceded them,
-or is dead by a majority's word; the old one takes them back only under an epoch that it is given by voters who know of
-no claim. And no claim undoes what an elected successor has acknowledged: its epoch is reserved (see `reservation`).
+At most one side serves the slots, whichever messages are lost. The target waits until the source has released them,
+or has failed and a majority knows of the claim. The source takes them back only under an epoch from voters that know
+of no claim.
+
+The target can crash with a claim that is only on its disk. A successor would not inherit those slots and would delete
+the imported keys, and the claim would win when the target returned. Voters therefore remember each reserved epoch as
+an *offer*, and replace a failed target only once they have seen its claim or an epoch that overrides it.
 """
 
 from __future__ import annotations
@@ -33,12 +37,12 @@ class _Offer:
 
 
 class SlotHandoff:
-    """The part of a ClusterCore that knows which of its own slots it may not serve yet (`SlotMap.unreleased`)."""
+    """Tracks open offers, and the slots that this node has claimed but may not serve yet (`SlotMap.unreleased`)."""
 
     def __init__(self, core: ClusterCore) -> None:
         self._core = core
         self._claimed: dict[str, int] = {}
-        """Whose slots, by the id of who has yet to cede them."""
+        """The claimed slots, by the ID of the node that has yet to release them."""
         self._convergence = ConvergenceCheck(core)
         self._offers: dict[tuple[Node, Node], _Offer] = {}
         """The offers whose outcome is unknown, by source and target."""
@@ -75,17 +79,15 @@ class SlotHandoff:
         return any(source is self._core.myself and target.failed for source, target in self._offers)
 
     def is_in_progress(self) -> bool:
-        """under_way() -> whether slots go from or to this node: a new epoch of it would decide whose they are."""
+        """Return whether slots are being handed to or from this node, so that it must not take a new epoch."""
         return self._core.slot_map.unreleased != 0 or self._core.replication.is_handing_off()
 
     def is_awaiting(self, node_id: str) -> bool:
-        """awaits(id) -> whether that node has yet to cede slots."""
+        """Return whether the given node has yet to release slots to this one."""
         return node_id in self._claimed
 
     def await_release(self, slots: int, succeeded: Node | None = None) -> None:
-        """await_release(slots[, succeeded]): `slots` are this node's now; what other primaries claim of them, too, has
-        to wait for their word. The primary that this node has `succeeded` is out of it already.
-        """
+        """Withhold newly owned `slots` until all other claimants, except the `succeeded` primary, release them."""
         core = self._core
         for node in core.nodes.values():
             contested = slots & node.record.slots if node.is_primary else 0
@@ -95,7 +97,7 @@ class SlotHandoff:
         self.settle()
 
     def settle(self) -> None:
-        """settle(): serve what has been ceded since, and what nobody is left to cede."""
+        """Drop offers that are decided, and start serving the slots that no other node can serve any more."""
         if self._offers:
             self._drop_settled_offers()
         slot_map = self._core.slot_map
@@ -121,7 +123,7 @@ class SlotHandoff:
                 self._core.persist_lazily()
 
     def _still_unreleased(self, node_id: str, slots: int, agreed: bool) -> int:
-        """What of `slots` that node may still serve, or take back. Its death counts if others know of the claim."""
+        """Return the `slots` that the node may still serve. Its failure counts only if a majority knows the claim."""
         core = self._core
         node = core.nodes.get(node_id)
         if node is None or not node.is_primary or (node.failed and agreed):

@@ -1,11 +1,11 @@
-"""The voters' half of elections: one vote an epoch, saved before it is sent, and only for who knows what is owned.
+"""The voter's side of elections and epoch reservations.
 
-Votes need not come in the order of their epochs, so that hundreds of elections can go on at once. The disk holds
-the highest epoch voted in; a restarted node votes only above all it may have forgotten, and only once it is sure
-to be part of the cluster again. Where primaries alone vote, who becomes one keeps off the epochs in which its
-predecessor may have voted.
+A node votes once per epoch, saves the vote before sending it, and votes only for a requester whose slots match its
+own slot map. Votes may be cast out of epoch order, so that hundreds of elections can run at once.
 
-A primary asks, too, when it needs a later epoch to keep its slots or to hand some over (see `reservation`).
+Only the highest voted epoch is saved. A restarted node therefore waits until it is confirmed, and then votes only
+above every epoch that it may have forgotten. If only primaries vote, a new primary likewise skips the epochs in which
+its predecessor may have voted.
 """
 
 from __future__ import annotations
@@ -24,45 +24,46 @@ if TYPE_CHECKING:
     from ..model.nodes_conf import SavedState
 
 EPOCH_STEP = 2
-"""An election is for an epoch so far above the last one: the next may have been taken without votes (TAKEOVER, SETSLOT,
-BUMPEPOCH) by who can't be heard.
-"""
+"""Elections skip one epoch, which an unreachable node may have taken without a vote (TAKEOVER, SETSLOT, BUMPEPOCH)."""
 REQUEST_TIMEOUT_MS = 500
 REQUEST_TIMEOUT_PER_VOTER_MS = 1
 VOTE_HOLD_MS = 400
-"""After a vote for one replica of a primary, no vote for another one of it for so long."""
+"""How long after voting for a replica a node rejects that replica's siblings."""
 VOTES_MAX = 4096
-"""Votes remembered; all epochs up to the oldest forgotten one are closed."""
+"""How many votes are remembered. All epochs up to the last forgotten one are closed."""
 
 
 class Voter:
-    """The voting half of a ClusterCore."""
+    """Casts and remembers this node's votes."""
 
     def __init__(self, core: ClusterCore, saved: SavedState | None, *, restarted: bool) -> None:
         self._core = core
         self.granted_epoch = saved.granted_epoch if saved is not None else 0
-        """In which this node, a primary, last voted for the replica that it held writes back for: it may have won."""
+        """An epoch under which another node may have taken this primary's slots without announcing it.
+
+        It is set by the vote for a manual failover, and after a restart also by an unfinished slot handoff.
+        """
         self._restarted = restarted
         self._votes: dict[int, str] = {}
         self._floor = core.last_vote_epoch
         self._last_choice: dict[str, tuple[str, float]] = {}
-        """Whom it last voted for in whose place, and when."""
+        """The last candidate voted for and the time of that vote, by the ID of the primary to be replaced."""
         self._is_voter = not core.config.voters_primaries_only
 
     def forget(self) -> None:
-        """CLUSTER RESET HARD: be a new voter."""
+        """Forget all votes (CLUSTER RESET HARD)."""
         self._votes.clear()
         self._floor = self._core.last_vote_epoch = 0
         self._restarted = False
         self.granted_epoch = 0
 
     def can_vote(self) -> bool:
-        """ready() -> whether this node may vote: it is a voter and knows which epochs it may have voted in."""
+        """Return whether this node is a voter and knows in which epochs it may have voted."""
         self.update()
         return self._is_voter and not self._restarted
 
     def update(self) -> None:
-        """update(): who is a voter may have changed. What the former voters have decided is not decided again."""
+        """Check whether this node has become a voter. If so, close the epochs that earlier voters decided."""
         core = self._core
         was_voter = self._is_voter
         self._is_voter = core.myself.serves_slots if core.config.voters_primaries_only else not core.myself.is_learner
@@ -71,29 +72,22 @@ class Voter:
         if core.config.voters_primaries_only:
             self._close_known_epochs()
         else:
-            self._floor = max(self._floor, core.current_epoch)  # a majority has told a learner of all that were used
+            self._floor = max(self._floor, core.current_epoch)  # A majority has told the learner all used epochs.
 
     def _close_known_epochs(self) -> None:
-        """Keep off the epochs known here and as many more as elections may have used without this node's hearing."""
+        """Close all known epochs, and a margin for elections that this node may have missed."""
         core = self._core
         known = max(core.current_epoch, core.last_vote_epoch)
         self._floor = max(self._floor, known + 2 * EPOCH_STEP * len(core.nodes))
 
     def on_confirmed(self) -> None:
-        """This node is known to be part of the cluster (again).
-
-        A disk may be older than the last vote. So a restarted node first hears the others.
-        """
+        """Allow a restarted node to vote again, now that it knows the current epoch. Its disk may have been stale."""
         if self._restarted:
             self._restarted = False
             self._close_known_epochs()
 
     def override_granted_epoch(self) -> bool:
-        """override_granted_epoch() -> whether no replica can be the primary in this node's place by its own vote, unheard.
-
-        Asked when a majority has this node's picture. Where there was such a vote, and the replica has not given up, it
-        takes a higher epoch.
-        """
+        """Take an epoch above `granted_epoch` if necessary, and return whether this node may be confirmed."""
         core = self._core
         if (
             self.granted_epoch <= core.myself.config_epoch
@@ -105,21 +99,21 @@ class Voter:
         return not core.replication.is_handing_off() and core.roles.renew_epoch()
 
     def is_epoch_open(self, epoch: int) -> bool:
-        """is_epoch_open(epoch) -> whether this node has not voted in it, for sure."""
+        """Return whether this node has certainly not voted in `epoch`."""
         return epoch > self._floor and epoch not in self._votes
 
     def voted_for(self, epoch: int) -> str:
-        """voted_for(epoch) -> the id of the candidate that has this node's vote in `epoch`, or ""."""
+        """Return the ID of the node that got this node's vote in `epoch`, or ""."""
         return self._votes.get(epoch, "")
 
     @property
     def floor(self) -> int:
-        """No vote is given in this epoch or any lower one."""
+        """The epoch up to which this node no longer votes."""
         self.update()
         return self._floor
 
     def vote_for_replica(self, epoch: int, candidate_id: str, primary: Node) -> None:
-        """choose(epoch, id, primary): vote in `epoch` for that replica to take the place of `primary`."""
+        """Vote for a replica to replace `primary`."""
         now_ms = self._core.now_ms
         since_ms = now_ms - 2 * request_timeout_ms(self._core)
         self._last_choice = {key: choice for key, choice in self._last_choice.items() if choice[1] > since_ms}
@@ -163,7 +157,7 @@ class Voter:
         core.log("notice", f"Failover auth granted to {sender.label} for epoch {epoch}")
 
     def _agrees(self, sender: Node, primary: Node | None, slots_epoch: int, claim: int) -> bool:
-        """Whether the candidate is what it says, and would claim exactly what its primary owns by our knowledge."""
+        """Return whether the candidate replicates `primary` and claims exactly its slots, by the local slot map."""
         return (
             primary is not None
             and sender.primary_id == primary.id
@@ -181,14 +175,14 @@ class Voter:
         return chosen == sender.id or self._core.now_ms - at_ms >= VOTE_HOLD_MS
 
     def _is_empty_candidate(self, candidate: Node, primary: Node) -> bool:
-        """Whether the candidate has nothing of the primary's data, while another that may be elected has some."""
+        """Return whether the candidate has no data while an electable sibling has some."""
         return not candidate.offset and any(
             node.offset and node.primary_id == primary.id and not node.failed and node.electable
             for node in self._core.nodes.values()
         )
 
     def on_epoch_request(self, sender: Node, message: Message) -> None:
-        """A primary asks for an epoch for itself, or for another one that is to claim slots of it."""
+        """Handle a primary's request for an epoch, for itself or for the target of a slot migration."""
         epoch, raw, claim = message.body
         core = self._core
         target = core.nodes.get(raw.hex())
@@ -202,10 +196,9 @@ class Voter:
             core.send_to(sender, Kind.AUTH_NACK, (epoch, self._floor, not agreed), rumors)
 
     def reserve(self, epoch: int, primary: Node, target: Node) -> bool:
-        """reserve(epoch, primary, heir) -> whether this node votes for `primary`, which keeps its place, and for
-        `target`, which takes slots from it (or is the same).
+        """Vote to reserve `epoch` for `target`, which is `primary` itself or will claim slots from it.
 
-        Not while somebody may win the place of either with an earlier vote, or may just have won it unheard.
+        Returns False if either has failed, or a recent vote may still elect a successor to either.
         """
         since_ms = self._core.now_ms - 2 * request_timeout_ms(self._core)
         for node in (primary, target):
@@ -221,28 +214,28 @@ class Voter:
 
 
 def request_timeout_ms(core: ClusterCore) -> int:
-    """request_timeout_ms(core) -> how long votes for one epoch are asked for and count."""
+    """Return how long a request for votes stays valid."""
     return REQUEST_TIMEOUT_MS + REQUEST_TIMEOUT_PER_VOTER_MS * len(core.nodes)
 
 
 def valid_votes(core: ClusterCore, granted: dict[str, None]) -> int:
-    """valid_votes(core, granted) -> how many of those ids are voters' now."""
+    """Return how many of the given IDs belong to current voters."""
     voters = core.voter_ids()
     return sum(voter in voters for voter in granted)
 
 
 def votes_left(core: ClusterCore, refused: dict[str, None]) -> int:
-    """votes_left(core, refused) -> how many votes there can be at most, where those ids have refused theirs."""
+    """Return the most votes that are still possible after the given rejections."""
     return sum(voter.id not in refused and not voter.failed for voter in core.voters())
 
 
 def slots_digest(slots: int) -> int:
-    """slots_digest(slots) -> a 64-bit hash of a set of slots."""
+    """Return a 64-bit hash of a set of slots."""
     return int.from_bytes(blake2b(slots.to_bytes(SLOT_COUNT // 8, "little"), digest_size=8).digest(), "big")
 
 
 def slot_rumors(core: ClusterCore, primary: Node) -> tuple[Rumor, ...]:
-    """slot_rumors(core, primary) -> what shows which slots `primary` owns: its record, and those of who took some."""
+    """Return the records that determine which slots `primary` owns, including those of competing claimants."""
     contested = primary.record.slots & ~primary.owned
     takers = [node for node in core.nodes.values() if node.owned & contested] if contested else []
     return fit_in_datagram(record_rumor(node) for node in (core.myself, primary, *takers))

@@ -1,9 +1,8 @@
-"""Whole-state exchange between two members over a stream, sans IO: three frames, then both know the same.
+"""The sans-IO exchange of full state between two members, in three frames.
 
-The initiator sends a summary of all it knows, the other answers with what the initiator lacks and the ids it
-wants, and the initiator sends those. A frame is a 4-byte length, a tag under the cluster's secret and
-msgpack. Each side chooses a nonce, which the other's next frame must repeat: a recorded exchange teaches nobody
-anything.
+The initiator sends a summary. The peer replies with the records that the initiator lacks and the IDs that it wants,
+and the initiator sends those records. A frame is a 4-byte length, an authentication tag and a msgpack payload. Each
+side chooses a nonce that the other's next frame must repeat, so a replayed exchange has no effect.
 """
 
 from __future__ import annotations
@@ -23,16 +22,15 @@ if TYPE_CHECKING:
 FRAME_MAX_BYTES = 4 * 1024 * 1024
 MEMBERS_MAX = 16_384
 SUMMARY_MAX_BYTES = MEMBERS_MAX * 48
-"""What is kept of a peer that has not yet shown that it has the secret: the first frame of an exchange."""
+"""The size limit of the first frame, which is buffered before the peer has been authenticated."""
 _PURPOSE = b"sync"
 
 
 class SyncExchange:
-    """SyncExchange(core, keyring, initiator): one side of an exchange.
+    """One side of an exchange.
 
-    `start()` gives the initiator's first bytes; `feed(data, now_ms)` takes what was read and gives what to
-    write; `done` says that the connection can be closed. Both raise Dropped for bytes that are no such
-    exchange. After each `feed` the core's effects are due.
+    The initiator first sends the result of `start`. `feed` takes received bytes and returns bytes to send, or raises
+    Dropped if they are invalid. Apply the core's effects after each call, and close the connection once `done` is set.
     """
 
     def __init__(self, core: ClusterCore, keyring: Keyring, *, initiator: bool) -> None:
@@ -44,7 +42,7 @@ class SyncExchange:
         self._nonce = core.rng.getrandbits(62)
         self._their_nonce = 0
         self.proved = False
-        """Whether a frame with a right tag has come from the other side."""
+        """Whether the peer has sent a frame with a valid tag."""
         self.done = False
 
     def start(self) -> bytes:
@@ -82,7 +80,7 @@ class SyncExchange:
         wanted = _checked_list(body[1])
         if not all(isinstance(raw, bytes) and len(raw) == ID_BYTES for raw in wanted):
             raise Dropped("malformed")
-        # What the other asked for is from before its answer is merged; newer than that can only be better.
+        # Merge first, so that the reply has the newest records.
         self._merge(epoch, body[0])
         self.done = True
         return self._frame([self.core.membership.records(wanted)]) if wanted else b""
@@ -127,7 +125,7 @@ class SyncExchange:
             raise Dropped("malformed") from None
         if type(fields) is not list or [type(part) for part in fields[:7]] != [bytes, int, int, int, int, bytes, list]:
             raise Dropped("malformed")
-        sender, epoch, theirs, ours, unsharded_epoch, unsharded, body = fields[:7]  # later versions may add to them
+        sender, epoch, theirs, ours, unsharded_epoch, unsharded, body = fields[:7]  # Later versions may add fields.
         if (
             not 0 <= min(epoch, theirs, unsharded_epoch) <= max(epoch, theirs, unsharded_epoch) <= COUNTER_MAX
             or not body
@@ -137,7 +135,7 @@ class SyncExchange:
             raise Dropped("unknown_sender")
         if (self._initiator or self._frames > 1) and ours != self._nonce:
             raise Dropped("replayed")
-        if ours == self._nonce:  # not the first frame, which may be a recorded one
+        if ours == self._nonce:  # Not the first frame, which may be a replay.
             self.core.unsharded_databases.merge(
                 unsharded_epoch, int.from_bytes(unsharded, "little"), self.core.nodes[sender.hex()]
             )

@@ -1,4 +1,4 @@
-"""What a rumor does at who hears it. Rumors come late, twice and out of order: each says which version it is about."""
+"""Apply received rumors to local state. Each names a record version, so duplicates and reordering are harmless."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ if TYPE_CHECKING:
     from ..core import ClusterCore
 
 _RECORD: Final = int(RumorKind.RECORD)
-"""Nearly all are of this kind."""
+"""The most frequent kind, as a plain integer for speed."""
 
 
 def on_rumor(core: ClusterCore, rumor: Rumor, sender: Node) -> None:
-    """on_rumor(core, rumor, sender): raises Dropped("malformed") for a record that is none."""
+    """Apply one rumor, or raise Dropped if it is malformed."""
     kind = rumor[0]
     if kind == _RECORD:
         core.merge(unpack_record(rumor[1]))

@@ -1,11 +1,9 @@
-"""Dissemination: what this node has to tell, how often, and to whom at once.
+"""The queue of rumors that this node spreads.
 
-News goes out eagerly (to everybody in a small cluster, to a few who pass it on in a large one) and then rides
-on later datagrams a number of times that grows with the logarithm of the cluster. What is lost anyway is
-found by comparing digests.
+A rumor is first sent eagerly: to all members of a small cluster, or to a few that relay it in a large one. It is then
+piggybacked on O(log n) later datagrams. Anti-entropy repairs whatever is still lost.
 
-What is sent eagerly is limited: a failure or two spread at once, but where hundreds of members fail together, what
-there is to tell of them waits some milliseconds for a datagram that carries many of them.
+Eager sends are rate-limited, so that the rumors of a mass failure are batched into fewer datagrams.
 """
 
 from __future__ import annotations
@@ -18,16 +16,16 @@ from typing import Final
 from ..model.messages import RUMORS_MAX_BYTES, Rumor, RumorKind, rumor_size
 
 EAGER_ALL_MAX: Final = 24
-"""Up to so many members, the origin tells everybody itself."""
+"""Up to this cluster size, the origin of a rumor sends it to every member."""
 EAGER_ORIGIN_FANOUT = 8
 EAGER_RELAY_FANOUT = 4
 EAGER_BURST_MAX: Final = 32
-"""Eager rounds, each of one datagram to some members, that may follow each other at once."""
+"""How many eager rounds may be sent without delay. A round is one datagram to several members."""
 EAGER_ROUND_MS: Final = 5.0
-"""In this time one more becomes due after such a burst."""
+"""The interval between eager rounds after a burst."""
 RETRANSMIT_FACTOR = 4
 QUEUE_MAX = 4096
-"""Rumors kept; the oldest go first. The anti-entropy sync carries what is cut off."""
+"""The oldest rumors beyond this number are dropped and left to anti-entropy."""
 
 
 class _QueuedRumor:
@@ -41,17 +39,17 @@ class _QueuedRumor:
 
 
 class BroadcastQueue:
-    """Rumors by what they are about: a newer one on the same subject replaces the older."""
+    """The pending rumors. A new one replaces an older one of the same kind and subject."""
 
     def __init__(self, now_ms: float) -> None:
         self._queue: dict[tuple[int, bytes], _QueuedRumor] = {}
         self._originated: dict[tuple[int, bytes], Rumor] = {}
         self._relayed: dict[tuple[int, bytes], Rumor] = {}
         self._spent_until_ms = now_ms
-        """When all that was sent eagerly will have been made up for, each round by EAGER_ROUND_MS."""
+        """The rate limiter's virtual time. Each eager round advances it by EAGER_ROUND_MS."""
 
     def enqueue(self, rumor: Rumor, subject: bytes, members: int, *, origin: bool) -> None:
-        """Queue `rumor` about `subject` and mark it for the next eager round."""
+        """Queue a rumor about `subject` for piggybacking and, if appropriate, for the next eager round."""
         key = (rumor[0], subject)
         self._queue.pop(key, None)
         if rumor[0] == RumorKind.FAIL:
@@ -72,7 +70,7 @@ class BroadcastQueue:
             del eager[next(iter(eager))]
 
     def clear(self) -> None:
-        """clear(): what is told to nobody yet would be told to the members of another cluster, who take it for true."""
+        """Drop all rumors, so that they cannot reach another cluster after CLUSTER RESET."""
         for waiting in (self._queue, self._originated, self._relayed):
             waiting.clear()
 
@@ -82,7 +80,7 @@ class BroadcastQueue:
         self._relayed.pop(key, None)
 
     def piggyback(self) -> tuple[Rumor, ...]:
-        """piggyback() -> rumors that fit into one datagram, the ones told least recently first."""
+        """Return the rumors for one datagram, least recently sent first."""
         if not self._queue:
             return ()
         picked: list[_QueuedRumor] = []
@@ -101,7 +99,7 @@ class BroadcastQueue:
         return tuple([entry.rumor for entry in picked])
 
     def take_eager(self, now_ms: float) -> list[tuple[int, tuple[Rumor, ...]]]:
-        """take_eager(now_ms) -> (fan-out, rumors of one datagram) pairs, as many as may be sent now."""
+        """Return the eager rounds that may be sent now, each as its fan-out and the rumors of one datagram."""
         rounds: list[tuple[int, tuple[Rumor, ...]]] = []
         if not self._originated and not self._relayed:
             return rounds
@@ -115,7 +113,7 @@ class BroadcastQueue:
         return rounds
 
     def deadline_ms(self) -> float:
-        """deadline_ms() -> when `take_eager` has something to give that had to wait."""
+        """Return when the next delayed eager round is due."""
         return self._due_ms() if self._originated or self._relayed else inf
 
     def _due_ms(self) -> float:
@@ -123,7 +121,7 @@ class BroadcastQueue:
 
 
 def fit_in_datagram(rumors: Iterable[Rumor]) -> tuple[Rumor, ...]:
-    """fitting(rumors) -> as many of the first ones as one datagram carries; one at least."""
+    """Return the leading rumors that fit into one datagram, and at least one."""
     picked: list[Rumor] = []
     free_bytes = RUMORS_MAX_BYTES
     for rumor in rumors:

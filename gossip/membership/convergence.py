@@ -1,7 +1,4 @@
-"""Agreement: whether what this node knows is what the cluster knows.
-
-Whoever has been deaf, or may have been, asks for it before it acts on its own picture of who owns what.
-"""
+"""Check that this node's view of the cluster is current, before it acts on a view that may be stale."""
 
 from __future__ import annotations
 
@@ -14,15 +11,17 @@ if TYPE_CHECKING:
 
 
 class ConvergenceCheck:
-    """Agreement(core): reached once a majority has told that it has this node's picture, asked after this was made.
+    """A check that succeeds once a majority has answered later probes with this node's state digest.
 
-    What was asked before is no help: a process that was stopped finds in its socket what others told it back then.
-    Where primaries vote and this node is the only one, the word of a replica is needed: it may have been promoted.
-    In a large cluster it takes long to hear of so many. There it will do to have been in reach for the rejoin delay:
-    news gets around in that time. But who was a minority is not made half of the voters by forgetting some: the others
-    may have decided with their votes.
-    A learner has to know all voters, by what one of them knows, and to be known by a majority, which has answered it:
-    only members are answered.
+    Earlier probes do not count, because a stopped process finds stale replies in its socket. If this node is the only
+    voter, another member must agree too, because a replica may have been promoted.
+
+    Hearing from a majority takes long in a large cluster, so it is also enough to have had a quorum for the rejoin
+    delay, in which gossip converges. Voters that are forgotten meanwhile still count towards that quorum, because the
+    other side of a partition may have used their votes.
+
+    A learner needs the same digest as one voter, so that it knows all members, and replies from a majority, which
+    show that those know it.
     """
 
     def __init__(self, core: ClusterCore) -> None:
@@ -32,7 +31,7 @@ class ConvergenceCheck:
         self._voters_before = len(core.voter_ids())
 
     def deadline_ms(self) -> float:
-        """deadline_ms() -> when it will be reached without another word, as things stand; inf once it is."""
+        """Return when the check will succeed through the rejoin delay, or infinity if that is not pending."""
         due_ms = self._due_ms()
         return due_ms if due_ms > self._core.now_ms else inf
 
@@ -40,7 +39,7 @@ class ConvergenceCheck:
         return inf if self._in_reach_since_ms is None else self._in_reach_since_ms + self._core.config.rejoin_delay_ms
 
     def is_reached(self) -> bool:
-        """reached() -> whether a majority agrees. O(voters); ask again after each input."""
+        """Return whether the check has succeeded. Call it after each input. O(voters)."""
         core = self._core
         agreeing = in_reach = itself = 1 if core.myself.id in core.voter_ids() else 0
         for node in core.voters():
@@ -69,6 +68,6 @@ class ConvergenceCheck:
         return node.agreed > self._last_probe_before
 
     def _another_agrees(self) -> bool:
-        """Whether any other member has told so, if there are any."""
+        """Return whether another member agrees, or there is none."""
         others = [node for node in self._core.nodes.values() if node is not self._core.myself]
         return not others or any(map(self._agrees, others))

@@ -1,7 +1,7 @@
-"""Joining, leaving and staying in agreement: MEET handshakes, the blacklist of FORGET, and anti-entropy.
+"""MEET handshakes, the FORGET blacklist, and the decision to run anti-entropy.
 
-Every pong carries a digest of all that its sender knows. Where digests stay different, the two exchange whole
-states over a stream, which after any loss or partition brings all members to the same knowledge.
+Every PONG carries a digest of its sender's state. If the digests keep differing, the two nodes exchange their full
+state over TCP, which repairs any loss or partition.
 """
 
 from __future__ import annotations
@@ -21,15 +21,13 @@ MEET_TIMEOUT_MS = 15_000
 MEET_REPEAT_MS = 250
 HANDSHAKES_MAX = 1024
 BLACKLIST_MS = 60_000
-"""Redis's CLUSTER_BLACKLIST_TTL."""
+"""How long a forgotten node is banned (Redis: CLUSTER_BLACKLIST_TTL)."""
 BLACKLIST_MAX = 4096
 REPEAT_FORGET_MIN_MS = 5_000
-"""Who still speaks of a forgotten node has missed the FORGET and is told again, with what is left of the ban, unless
-that is less than this: then bans end here and there, and the node may have been invited again.
-"""
+"""FORGET is repeated to peers that missed it only while this much of the ban remains. Later it may be invited again."""
 SYNC_INTERVAL_MS = 400
 MISMATCHES_BEFORE_SYNC = 2
-"""Digests differ for moments whenever something changes; a sync is for those that stay different."""
+"""Digests differ briefly after every change, so a single mismatch starts no sync."""
 
 
 @dataclass(slots=True)
@@ -42,7 +40,7 @@ class _Handshake:
 
 
 class Membership:
-    """The members' coming and going, for a ClusterCore."""
+    """Adds and removes members, and compares state with peers."""
 
     def __init__(self, core: ClusterCore) -> None:
         self._core = core
@@ -68,7 +66,7 @@ class Membership:
     # MEET
 
     def start_handshake(self, address: Address) -> None:
-        """Invite whoever listens at the bus address `address`, for MEET_TIMEOUT_MS."""
+        """Send MEET to a bus address until it is accepted or MEET_TIMEOUT_MS has passed."""
         if address in self._handshakes or len(self._handshakes) >= HANDSHAKES_MAX:
             return
         now_ms = self._core.now_ms
@@ -77,7 +75,7 @@ class Membership:
         self._send_meet(address, handshake)
 
     def _is_accepted(self, handshake: _Handshake) -> bool:
-        """Whether the invited node has accepted this one: it speaks to it as to a member."""
+        """Return whether the invited node has started to treat this one as a member."""
         node = self._core.nodes.get(handshake.answered_by)
         return node is not None and node.heard_at_ms > handshake.answered_at_ms
 
@@ -88,7 +86,7 @@ class Membership:
         self._core.send(address, Kind.MEET, (handshake.nonce, address[0], record, padding))
 
     def introduction(self) -> bytes:
-        """introduction() -> this node's record, without the slots where they are too many for a datagram."""
+        """Return this node's packed record, without its slots if they do not fit into a datagram."""
         record = self._core.myself.record
         if len(record.packed) > MEET_RECORD_MAX_BYTES:
             record = replace(record, version=0, slots=0)
@@ -104,7 +102,7 @@ class Membership:
             self._on_acceptance(record, message, source)
 
     def _on_invitation(self, sender: Node | None, message: Message, source: Address) -> None:
-        """Nothing is believed yet: who can't answer the challenge is a recorded datagram."""
+        """Answer a MEET with a challenge. Nothing in it is trusted yet, because it may be a replay."""
         nonce, dialled, packed, padding = message.body
         if len(packed) + len(padding) < MEET_PADDED_BYTES:
             raise Dropped("truncated")
@@ -136,7 +134,7 @@ class Membership:
         core.persist()
 
     def welcome(self, node_id: str, my_ip: str) -> None:
-        """welcome(id, my_ip): an operator introduced that node and this one, which was reached at `my_ip`."""
+        """Complete a MEET with the given node, which reached this one at `my_ip`."""
         until_ms = self._blacklist.pop(node_id, None)
         if until_ms is not None:
             self._invited_again[node_id] = until_ms
@@ -150,7 +148,7 @@ class Membership:
         core.replay_protection.on_join()
 
     def _learn_my_ip(self, ip: str) -> None:
-        """A node that was not told its address takes the one it was first reached at."""
+        """Adopt `ip` as this node's address if it has none."""
         core = self._core
         if not core.myself.record.ip and not core.config.announce_ip and ip:
             core.change_self(ip=ip)
@@ -158,14 +156,14 @@ class Membership:
     # FORGET
 
     def forget(self, node: Node) -> None:
-        """Remove `node` here and, by telling them, everywhere; nobody takes it back for BLACKLIST_MS."""
+        """Remove `node` from the cluster and ban it for BLACKLIST_MS."""
         self._blacklist_add(node.id, BLACKLIST_MS)
         self._core.remove_node(node)
         self._broadcast_ban(node.id, origin=True)
         self._core.persist()
 
     def on_forget(self, node: Node | None, node_id: str, left_ms: int) -> None:
-        """on_forget(node, id, left_ms): it was forgotten elsewhere, where the ban ends in `left_ms`."""
+        """Apply a FORGET rumor whose ban ends in `left_ms`."""
         core = self._core
         if node is core.myself or self.is_blacklisted(node_id):
             return
@@ -187,7 +185,7 @@ class Membership:
         return until_ms is not None
 
     def check_blacklist(self, node_id: str) -> bool:
-        """check_blacklist(id) -> is_blacklisted(id), asked because somebody speaks of it as of a member."""
+        """Return whether a node that a peer still lists is banned, and if so, repeat the FORGET rumor."""
         if not self.is_blacklisted(node_id):
             return False
         if self._blacklist[node_id] - self._core.now_ms > REPEAT_FORGET_MIN_MS:
@@ -201,7 +199,7 @@ class Membership:
         core.broadcast(rumor, raw, origin=origin)
 
     def reset(self) -> None:
-        """reset(): whom this node has invited and whom it keeps out is of the cluster that it leaves."""
+        """Drop all handshakes and bans, which belong to the cluster that this node is leaving."""
         self._handshakes.clear()
         self._blacklist.clear()
         self._invited_again.clear()
@@ -210,7 +208,7 @@ class Membership:
         node = self._core.nodes.get(node_id)
         for address, handshake in list(self._handshakes.items()):
             if handshake.answered_by == node_id or (node is not None and address == node.address):
-                del self._handshakes[address]  # else it would be invited again
+                del self._handshakes[address]  # Otherwise the node would be invited again.
         self._blacklist.pop(node_id, None)
         self._blacklist[node_id] = self._core.now_ms + ban_ms
         self._invited_again.pop(node_id, None)
@@ -220,7 +218,7 @@ class Membership:
     # Anti-entropy
 
     def compare_digest(self, sender: Node, digest: int) -> bool:
-        """compare_digest(sender, digest) -> whether `sender` knows just what this node does."""
+        """Return whether `digest` matches the local one, and schedule a sync after repeated mismatches."""
         core = self._core
         if digest == core.digest:
             self._mismatches = 0
@@ -239,14 +237,14 @@ class Membership:
         core.request_sync(node)
 
     def summary(self) -> list[tuple[bytes, int, bool, int]]:
-        """summary() -> (id, version, failed, digest) for each member."""
+        """Return the ID, version, FAIL mark and digest of each member."""
         return [
             (bytes.fromhex(node.id), node.record.version, node.failed, node.digest)
             for node in self._core.nodes.values()
         ]
 
     def answer_summary(self, theirs: list[Any]) -> tuple[list[Any], list[bytes]]:
-        """answer_summary(theirs) -> (records they lack, ids whose records we lack)."""
+        """Compare a peer's summary, and return the records that it lacks and the IDs of those that this node lacks."""
         core = self._core
         known = {raw.hex(): (version, failed, digest) for raw, version, failed, digest in theirs}
         wanted = []
@@ -265,12 +263,12 @@ class Membership:
         return lacking, wanted
 
     def records(self, wanted: list[bytes]) -> list[tuple[bytes, bool]]:
-        """records(wanted) -> (packed record, failed) for those of the ids that are known."""
+        """Return the packed record and FAIL mark of each wanted member that is known."""
         nodes = (self._core.nodes.get(raw.hex()) for raw in wanted)
         return [(node.record.packed, node.failed) for node in nodes if node is not None]
 
     def merge_all(self, epoch: int, records: list[tuple[NodeRecord, bool]]) -> None:
-        """merge_all(epoch, records): what a peer sent over a stream."""
+        """Merge the epoch and the records received in a sync."""
         core = self._core
         if epoch > core.current_epoch:
             core.current_epoch = epoch

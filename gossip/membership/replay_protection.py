@@ -1,9 +1,8 @@
-"""Proof that a datagram is new: which process of a member speaks, and which of its datagrams were seen.
+"""Reject replayed datagrams without clocks or persistent counters.
 
-Every process numbers its datagrams under a random boot id, which its record carries to all. What comes under another
-boot id has no effect but a question that only the living process can answer, so neither clocks nor counters on disk
-are needed: what was recorded of an earlier process, or of this one, can be played again without any effect. An
-answer to an unproved address is never larger than what it answers.
+Each process numbers its datagrams under a random boot ID, which is part of its record. A datagram with any other boot
+ID only triggers a challenge, which a recording cannot answer. A reply to an unverified address is never larger than
+the request.
 """
 
 from __future__ import annotations
@@ -20,17 +19,19 @@ if TYPE_CHECKING:
     from ..model.interfaces import Rng
 
 WINDOW: Final = 62
-"""Datagrams of a process may overtake each other by so many; older ones are dropped. One each bit of a machine word."""
+"""How far datagrams may be reordered before they are dropped. The window's bitmap fits into a machine word."""
 WINDOW_MASK: Final = (1 << WINDOW) - 1
 FIRST_SEQUENCE = 1 << 32
 BOOT_BIT = 1 << 60
-"""Boot ids and sequence numbers have one size on the wire: an answer is then never the larger for them."""
+"""Gives all boot IDs the same encoded size, as FIRST_SEQUENCE does for sequence numbers, so replies are no larger."""
 CHALLENGE_TTL_MS = 2000
 CHALLENGE_REPEAT_MS = 20
 CHALLENGES_MAX = 4096
 INTRODUCTION_MS = 60_000
-"""Who joined within this time introduces itself to members that have not heard of it. As long as the blacklist, so
-that a forgotten node does not talk itself back in."""
+"""How long a new node introduces itself to members that do not know it.
+
+It equals the blacklist's duration, so that a forgotten node cannot rejoin by itself.
+"""
 
 
 @dataclass(slots=True)
@@ -39,18 +40,18 @@ class _Challenge:
     asked_at_ms: float
     expires_at_ms: float
     met_at: str = ""
-    """The address that a MEET was sent to: this challenge is the answer to an invitation."""
+    """The address that the MEET was sent to, if this challenge answers one."""
     peer_nonce: int = 0
-    """The nonce of a challenge by that node, to be answered when it has proved itself."""
+    """The nonce of the peer's own challenge, which is answered once the peer is verified."""
 
 
 def new_boot(rng: Rng) -> int:
-    """new_boot(rng) -> a boot id for a process that starts."""
+    """Return a random boot ID."""
     return rng.getrandbits(60) | BOOT_BIT
 
 
 class ReplayProtection:
-    """The part of a ClusterCore that tells living processes from recorded datagrams."""
+    """Verifies that datagrams come from a live process and have not been seen before."""
 
     def __init__(self, core: ClusterCore) -> None:
         self._core = core
@@ -59,14 +60,14 @@ class ReplayProtection:
 
     @staticmethod
     def on_new_record(node: Node) -> None:
-        """on_new_record(node): its record is new, and may be that of a new process."""
+        """Reset the sequence window if the new record of `node` comes from a new process."""
         if node.record.boot not in (0, node.boot):
             node.boot = node.record.boot
             node.sequence = node.window = 0
 
     @staticmethod
     def check_fresh(sender: Node, sequence: int) -> None:
-        """check_fresh(sender, sequence): raises Dropped("replayed") for a datagram that was or may have been here."""
+        """Record a sequence number, or raise Dropped if it is a duplicate or too old."""
         ahead = sequence - sender.sequence
         if ahead > 0:
             sender.window = (sender.window & WINDOW_MASK >> ahead) << ahead | 1 if ahead < WINDOW else 1
@@ -77,7 +78,7 @@ class ReplayProtection:
             sender.window |= 1 << -ahead
 
     def prove(self, node: Node, message: Message, source: Address) -> None:
-        """prove(node, message, source): `message` answers a question of ours: its process is `node`'s present one."""
+        """Accept the sender of `message`, which answers a probe or a challenge, as the current process of `node`."""
         node.boot = message.boot
         node.sequence = message.sequence
         node.window = WINDOW_MASK
@@ -85,18 +86,19 @@ class ReplayProtection:
         node.heard_at_ms = self._core.now_ms
 
     def reset(self) -> None:
-        """reset(): who still answers a question of this node's is a member of the cluster that it has left."""
+        """Drop all open challenges, which belong to the cluster that this node is leaving."""
         self._challenges.clear()
         self._joined_at_ms = None
 
     def on_join(self) -> None:
-        """A handshake was completed: for a while this node introduces itself to who does not know it."""
+        """Start the period in which this node introduces itself to other members."""
         self._joined_at_ms = self._core.now_ms
 
     def admit(self, sender: Node | None, message: Message, source: Address) -> bool:
-        """admit(sender, message, source) -> whether `message`, of an unproved process, is to be acted upon.
+        """Challenge an unverified process, and return whether to handle its message, which is so for a probe's reply.
 
-        It is where it answers a probe. Raises Dropped for strangers that can't prove anything.
+        Raises:
+            Dropped: If the sender is not a member and may not introduce itself.
         """
         core = self._core
         core.mark_dirty()
@@ -109,7 +111,7 @@ class ReplayProtection:
         pending = self._challenges.get(message.sender)
         if sender is None:
             may_prove_itself = pending is not None and core.now_ms < pending.expires_at_ms
-            # Who is alone has a cluster without newcomers.
+            # A node without peers accepts new members only through MEET.
             only_by_meet = len(core.nodes) == 1 or not core.config.tags_prove_membership
             if core.membership.is_blacklisted(message.sender) or (only_by_meet and not may_prove_itself):
                 raise Dropped("unknown_sender")
@@ -132,7 +134,7 @@ class ReplayProtection:
         return False
 
     def challenge(self, node_id: str, met_at: str = "") -> _Challenge:
-        """challenge(id) -> the one that is open for that node, or a new one."""
+        """Return the open challenge for a node, creating it if necessary."""
         now_ms = self._core.now_ms
         found = self._challenges.get(node_id)
         if found is None or now_ms >= found.expires_at_ms:
@@ -158,13 +160,13 @@ class ReplayProtection:
         return joined_at_ms is not None and self._core.now_ms - joined_at_ms < INTRODUCTION_MS
 
     def on_challenge(self, sender: Node, message: Message) -> None:
-        """A proved member asks, for it has not seen this process before, or not even this node."""
+        """Answer a verified member that does not know this process or this node yet."""
         nonce, stranger = message.body
         if not stranger or self._is_newcomer():
             self.answer(nonce, sender.source)
 
     def answer(self, nonce: int, address: Address) -> None:
-        """answer(nonce, address): tell a proved member that this process lives, and what it says of itself."""
+        """Answer a challenge with a PROOF that carries this node's record."""
         introduction = (int(RumorKind.RECORD), self._core.membership.introduction())
         self._core.send(address, Kind.PROOF, (nonce,), (introduction,))
 

@@ -1,8 +1,8 @@
-"""Which databases are whole (`cluster-unsharded-databases`): one value for the cluster, under an epoch of its own.
+"""Cluster-wide agreement on `cluster-unsharded-databases`.
 
-Laws: a later epoch wins everywhere. The value changes only when every owner of slots has promised that the databases
-concerned are empty, and that they stay so until it knows what came of it. An owner promises that to one change at a
-time: so no two of them get the same epoch.
+The value has its own epoch, and the later epoch wins. It changes only after every slot owner has promised that the
+affected databases are empty and will stay so until it learns the outcome. An owner promises to one change at a time,
+so two changes never get the same epoch.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ if TYPE_CHECKING:
     from ..model.nodes_conf import SavedState
 
 DATABASES_MAX: Final = 4096
-"""Numbers above that can't be agreed on: the set has to fit into a datagram."""
+"""The limit on database numbers, so that the set fits into a datagram."""
 CHANGE_MAX_MS: Final = 1000
-"""A change that not all owners have agreed to by then has failed."""
+"""A change fails unless all slot owners have promised within this time."""
 PROMISE_MS: Final = 3000
-"""An owner that hears no more of a change keeps its promise for so long."""
+"""How long an owner keeps its promise if it does not learn the outcome."""
 REPEAT_MS: Final = 100
 
 
 def pack_databases(databases: int) -> bytes:
-    """pack_databases(0b110) -> b"\\x06": databases 1 and 2."""
+    """Encode a bitmap of database numbers as little-endian bytes."""
     return databases.to_bytes((databases.bit_length() + 7) // 8, "little")
 
 
@@ -45,9 +45,9 @@ class _Change:
 
 
 class UnshardedDatabases:
-    """The part of a ClusterCore that knows them: `databases` is a set, a bit for each number.
+    """Holds and changes the set of unsharded databases. `databases` is a bitmap of their numbers.
 
-    Under epoch 0 nothing was agreed: it is what this node was configured with, or what the owners of slots have.
+    Epoch 0 means that nothing has been agreed yet. The value then comes from the configuration or from a slot owner.
     """
 
     def __init__(self, core: ClusterCore, saved: SavedState | None) -> None:
@@ -55,7 +55,7 @@ class UnshardedDatabases:
         self.epoch = 0
         self.databases = core.config.unsharded_databases
         self.digest = 0
-        """Its part in the core's digest."""
+        """This value's contribution to the core's state digest."""
         self._change: _Change | None = None
         self._promised_to = (0, "")
         self._promised_until_ms = -inf
@@ -65,16 +65,16 @@ class UnshardedDatabases:
             self.establish()
 
     def establish(self) -> None:
-        """found(): this node has slots that nobody had. What it was configured with holds for the cluster."""
+        """Make the configured value the cluster's, because this node has claimed unassigned slots."""
         if not self.epoch and 0 < self.databases < 1 << DATABASES_MAX:
             self._adopt(1, self.databases, origin=True)
 
     def forget(self) -> None:
-        """forget(): CLUSTER RESET; this node is in no cluster."""
+        """Reset the epoch (CLUSTER RESET)."""
         self._set(0, self.databases)
 
     def merge(self, epoch: int, databases: int, sender: Node) -> None:
-        """hear(epoch, databases, sender): what another member knows."""
+        """Merge the value that `sender` has."""
         is_later = epoch > 0 and (epoch, databases) > (self.epoch, self.databases)
         is_owners = not epoch and not self.epoch and bool(sender.owned) and not self._core.myself.owned
         if is_later or (is_owners and databases != self.databases):
@@ -100,23 +100,24 @@ class UnshardedDatabases:
         if databases != before:
             core.emit(UnshardedDatabasesChanged())
 
-    # A change
+    # Changing the value
 
     def change(self, databases: int, now_ms: float) -> None:
-        """change(databases, now): CONFIG SET. `UnshardedDatabasesDecided` says what came of it, within CHANGE_MAX_MS.
+        """Start a change (CONFIG SET). `UnshardedDatabasesDecided` reports the outcome within CHANGE_MAX_MS.
 
-        Raises ClusterError where it can't even begin.
+        Raises:
+            ClusterError: If another change is in progress or a database number is too high.
         """
         core = self._core
         core.advance(now_ms)
         if self._change is not None:
-            raise ClusterError("another change of cluster-unsharded-databases is under way")
+            raise ClusterError("another change of cluster-unsharded-databases is in progress")
         if databases >= 1 << DATABASES_MAX:
-            raise ClusterError(f"databases from {DATABASES_MAX} on can't be whole")
+            raise ClusterError(f"databases from {DATABASES_MAX} on cannot be unsharded")
         self._change = _Change(self.epoch + 1, databases, now_ms + CHANGE_MAX_MS, now_ms)
 
     def tick(self) -> None:
-        """tick(): after each input."""
+        """Advance the pending change, if any."""
         core, change = self._core, self._change
         if change is None:
             return
@@ -130,14 +131,14 @@ class UnshardedDatabases:
             self._adopt(change.epoch if owners else 0, change.databases, origin=True)
             self._end("")
         elif core.now_ms >= change.ends_at_ms:
-            self._end(f"{waiting[0].label} doesn't answer")
+            self._end(f"{waiting[0].label} does not answer")
         elif core.now_ms >= change.repeat_at_ms:
             change.repeat_at_ms = core.now_ms + REPEAT_MS
             for node in waiting:
                 core.send_to(node, Kind.UNSHARDED_REQUEST, (change.epoch, pack_databases(change.databases), True))
 
     def deadline_ms(self) -> float:
-        """deadline_ms() -> when `tick` has something to do."""
+        """Return when the next tick is due."""
         return inf if self._change is None else min(self._change.ends_at_ms, self._change.repeat_at_ms)
 
     def _end(self, failure: str) -> None:
@@ -154,7 +155,7 @@ class UnshardedDatabases:
                 core.send_to(node, Kind.UNSHARDED_REQUEST, (change.epoch, pack_databases(change.databases), False))
 
     def _promise(self, epoch: int, requester: str, databases: int) -> tuple[bool, int]:
-        """Whether the databases concerned are empty and stay so; and those that aren't."""
+        """Promise to keep the affected databases empty. Return whether that worked, and those that have keys."""
         core, affected = self._core, databases ^ self.databases
         in_use = core.replication.databases_in_use() & affected
         is_free = core.now_ms >= self._promised_until_ms or self._promised_to == (epoch, requester)
@@ -170,7 +171,7 @@ class UnshardedDatabases:
             self._core.emit(KeepEmpty(0, self._core.now_ms))
 
     def on_request(self, sender: Node, message: Message) -> None:
-        """Another node wants to change it, or has given that up."""
+        """Handle a peer's request for a promise, or its cancellation."""
         epoch, packed, is_wanted = message.body
         if not is_wanted:
             self._release((epoch, sender.id))
@@ -179,7 +180,7 @@ class UnshardedDatabases:
         self._core.send_to(sender, Kind.UNSHARDED_ANSWER, (epoch, promised, pack_databases(in_use)))
 
     def on_answer(self, sender: Node, message: Message) -> None:
-        """An owner of slots has promised, or not."""
+        """Handle a slot owner's reply to a request for a promise."""
         epoch, promised, in_use = message.body
         if self._change is not None and self._change.epoch == epoch:
             self._handle_answer(sender, promised, int.from_bytes(in_use, "little"))
@@ -192,4 +193,4 @@ class UnshardedDatabases:
             number = (in_use & -in_use).bit_length() - 1
             self._end(f"database {number} has keys at {sender.label}")
         else:
-            self._end(f"{sender.label} takes part in another change")
+            self._end(f"{sender.label} is taking part in another change")

@@ -1,7 +1,6 @@
-"""What an operator can set about the cluster, with Redis's directive names and this project's defaults.
+"""The configuration of the cluster core, and the timeouts derived from it.
 
-Times are in milliseconds. The derived periods shrink with `node_timeout_ms`, so that a short timeout still
-leaves room for several probes before it passes.
+The derived periods scale with the node timeout, so that several probes always fit into it.
 """
 
 from __future__ import annotations
@@ -17,12 +16,12 @@ REJOIN_DELAY_MAX_MS = 5000
 
 @dataclass(slots=True)
 class ClusterConfig:
-    """The directives that the core reads; the driver keeps them up to date on CONFIG SET."""
+    """The directives that the core reads. The driver updates them on CONFIG SET."""
 
     node_timeout_ms: int = 2000
     voters_primaries_only: bool = False
     tags_prove_membership: bool = True
-    """There is a secret: who signs with it belongs to the cluster, or is meant to."""
+    """Whether the cluster has a secret, so that a valid tag is enough for a new node to introduce itself."""
     require_full_coverage: bool = True
     allow_replica_migration: bool = True
     migration_barrier: int = 1
@@ -32,37 +31,37 @@ class ClusterConfig:
     announce_ip: str = ""
     """The address that the configuration fixes, or "" if the node learns it from its peers."""
     unsharded_databases: int = 0
-    """Those that are whole where nothing has been agreed on: a bit for each number."""
+    """The bitmap of unsharded databases that applies until the cluster has agreed on one."""
     tls_replication: bool = False
-    """Replicas connect to their primary's TLS port."""
+    """Whether replicas connect to their primary's TLS port."""
 
     @property
     def probe_period_ms(self) -> float:
-        """Each node probes one peer in this time."""
+        """The interval between regular probes."""
         return _probe_period_ms(self.node_timeout_ms)
 
     @property
     def probe_timeout_ms(self) -> float:
-        """An answer later than this is asked for again, through others as well."""
+        """The time after which a probe is repeated, directly and through other members."""
         return _probe_period_ms(self.node_timeout_ms) / 2
 
     @property
     def report_window_ms(self) -> float:
-        """A failure report older than this no longer counts (Redis: twice the node timeout)."""
+        """How long a failure report stays valid. As in Redis, twice the node timeout."""
         return self.node_timeout_ms * 2
 
     @property
     def quorum_timeout_ms(self) -> float:
-        """Voters silent for this long count as unreachable for a primary's right to take writes.
+        """The silence after which a voter no longer counts towards a primary's quorum.
 
-        Shorter than the node timeout by more than the spread of the observers' clocks (a probe period and its
-        indirect retry), so that a cut-off primary stops before the other side can have elected its successor.
+        It is shorter than the node timeout by more than a probe period and a retry, so an isolated primary stops
+        before the majority can elect its successor.
         """
         return self.node_timeout_ms * 0.6
 
     @property
     def absence_max_ms(self) -> float:
-        """A node that was away for longer may have been replaced: nobody can be failed for less silence."""
+        """The stall after which this node may have been marked FAIL and replaced."""
         return self.node_timeout_ms - self.probe_period_ms
 
     @property
@@ -71,7 +70,7 @@ class ClusterConfig:
 
 
 def _probe_period_ms(node_timeout_ms: float) -> float:
-    """Comparisons rather than `min` and `max`, because it is asked for several times with each datagram."""
+    """Clamp with comparisons, which are faster than `min` and `max`. This runs several times per datagram."""
     period_ms = node_timeout_ms / 10
     if period_ms > PROBE_PERIOD_MAX_MS:
         return PROBE_PERIOD_MAX_MS

@@ -1,7 +1,7 @@
-"""Changes of a record that is too long for a datagram: its other fields, and which slots changed from which version.
+"""Delta encoding for records that are too large for a datagram because their slots are fragmented.
 
-A delta holds the last few changes, so that whoever has any of those versions can follow, and a hash of the record
-that must come out; who can't follow asks for the whole.
+A delta has the record's other fields, its last few slot changes and the hash of the result. A node that has none of
+the base versions requests a full sync instead.
 """
 
 from __future__ import annotations
@@ -18,28 +18,27 @@ from .member import UNPACK_ERRORS, Node, NodeRecord, unpack_record
 from .messages import RUMOR_RECORD_MAX_BYTES, Rumor, RumorKind
 
 STEPS_MAX = 16
-"""Changes that a delta goes back at most."""
+"""The most changes in one delta."""
 
 
 class History:
-    """The last changes of this node's own record."""
+    """The recent slot changes of this node's own record."""
 
     def __init__(self, record: NodeRecord) -> None:
-        # What the peers know from before a restart is most likely the last that was saved.
+        # After a restart, the peers most likely have the last saved version.
         self._steps: deque[tuple[int, int]] = deque([(max(record.version - 1, 0), 0)], STEPS_MAX)
         self._version = record.version
 
     def record_change(self, before: NodeRecord, after: NodeRecord) -> None:
-        """changed(before, after): the record is another one now."""
         if before.version != self._version:
             self._steps.clear()
         self._version = after.version
         self._steps.append((before.version, before.slots ^ after.slots))
 
     def delta(self, record: NodeRecord) -> tuple[int, Rumor] | None:
-        """delta(record) -> its version, and the rumor that leads to it from as far back as a datagram has room for.
+        """Return the record's version and a DELTA rumor with as many changes as fit.
 
-        None for a record that is short enough itself, and where there is no room.
+        Returns None if the record needs no delta, or if not even one change fits.
         """
         if len(record.packed) <= RUMOR_RECORD_MAX_BYTES:
             return None
@@ -54,9 +53,10 @@ class History:
 
 
 def apply_delta(record: NodeRecord, rumor: Rumor) -> NodeRecord | None:
-    """apply_delta(record, rumor) -> the record that the delta leads to, or None where it does not start from `record`.
+    """Return the updated record, or None if the delta does not apply to `record`.
 
-    Raises Dropped("malformed").
+    Raises:
+        Dropped: If the delta is malformed.
     """
     _, _, header, digest, packed = rumor
     slots = record.slots
@@ -83,7 +83,7 @@ def _steps(packed: bytes) -> list[tuple[int, bytes]]:
 
 
 def record_rumor(node: Node) -> Rumor:
-    """record_rumor(node) -> its record or, where that is too long for a datagram, what changed, or that it exists."""
+    """Return a rumor with the node's record or, if that is too large, with a delta or only its version."""
     record = node.record
     if len(record.packed) <= RUMOR_RECORD_MAX_BYTES:
         return int(RumorKind.RECORD), record.packed

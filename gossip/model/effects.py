@@ -1,7 +1,7 @@
-"""What the core asks its driver to do. The driver carries a list out in its order.
+"""The actions that the core asks its driver to perform, in order.
 
-The order is the law: Persist stands before everything else, so that no datagram, promotion or reply can
-depend on a vote or an epoch that a crash would take back. Role and write effects come next, Sends last.
+`Persist` always comes first, so that no datagram, promotion or reply depends on a vote or an epoch that a crash could
+undo. Role changes and pauses come next, and sends last.
 """
 
 from __future__ import annotations
@@ -15,9 +15,11 @@ from .messages import Message
 
 @dataclass(frozen=True, slots=True)
 class Persist:
-    """Write nodes.conf atomically. `render()` gives the text as of now, whenever it is called.
+    """Write nodes.conf atomically.
 
-    `durable`: it must be on the disk before the effects after it; otherwise it holds only what peers said.
+    Attributes:
+        render: Returns the contents as of the creation of this effect.
+        durable: Whether the file must be fsynced before the next effect.
     """
 
     render: Callable[[], str]
@@ -26,7 +28,7 @@ class Persist:
 
 @dataclass(slots=True, init=False)
 class Send:
-    """Send one datagram; loss is no error. Not frozen only because that would double the cost of making one."""
+    """Send one datagram, ignoring errors. The class is not frozen because that would double its construction time."""
 
     address: Address
     message: Message
@@ -38,7 +40,7 @@ class Send:
 
 @dataclass(frozen=True, slots=True)
 class Sync:
-    """Exchange whole states with a peer over a stream (see `sync`); failure is no error."""
+    """Exchange full state with a peer over TCP, ignoring errors."""
 
     address: Address
     peer_id: str
@@ -46,7 +48,7 @@ class Sync:
 
 @dataclass(frozen=True, slots=True)
 class Resolve:
-    """Look up a member's hostname without blocking and pass the result to `ClusterCore.resolved`. Ignore failures."""
+    """Resolve a member's hostname in the background and call `ClusterCore.on_resolved`, ignoring errors."""
 
     node_id: str
     hostname: str
@@ -54,17 +56,14 @@ class Resolve:
 
 @dataclass(frozen=True, slots=True)
 class BecomePrimary:
-    """Stop replicating, keep the data, take writes as soon as the state is ok.
-
-    `replaces` is the primary whose slots this node took over, or "".
-    """
+    """Stop replicating and keep the data. `replaces` is the ID of the previous primary, or ""."""
 
     replaces: str
 
 
 @dataclass(frozen=True, slots=True)
 class BecomeReplica:
-    """Replicate from this primary. Issued again when its address changes."""
+    """Replicate this primary. The effect is repeated when its address changes."""
 
     node_id: str
     host: str
@@ -73,50 +72,50 @@ class BecomeReplica:
 
 @dataclass(frozen=True, slots=True)
 class PauseWrites:
-    """Hold back clients' writes until `until_ms`, a role change or ResumeWrites (manual failover)."""
+    """Pause client writes for a manual failover, until `until_ms`, a role change or `ResumeWrites`."""
 
     until_ms: float
 
 
 @dataclass(frozen=True, slots=True)
 class ResumeWrites:
-    """The manual failover that paused writes is over."""
+    """End the pause of a manual failover."""
 
 
 @dataclass(frozen=True, slots=True)
 class SlotsLost:
-    """Another primary owns these slots (a set as in `bitmap`) now: their keys are to be deleted."""
+    """Delete the keys of this set of slots, which another primary owns now."""
 
     slots: int
 
 
 @dataclass(frozen=True, slots=True)
 class SlotMapChanged:
-    """`owners` or `owned` has changed; blocked clients may need a redirect."""
+    """Refresh the routing tables and redirect blocked clients."""
 
 
 @dataclass(frozen=True, slots=True)
 class EpochTaken:
-    """This primary has a new configEpoch: to be told in the replication stream, behind the data of before."""
+    """Announce this primary's new config epoch in the replication stream."""
 
     config_epoch: int
 
 
 @dataclass(frozen=True, slots=True)
 class EpochReserved:
-    """Votes have come for an epoch that somebody waits for (see `EpochReservation.request_epoch`)."""
+    """Poll `EpochReservation.request_epoch` again, because a ballot has been won."""
 
 
 @dataclass(frozen=True, slots=True)
 class StateChanged:
-    """cluster_state went to ok or fail."""
+    """React to a change of `cluster_state`."""
 
     ok: bool
 
 
 @dataclass(frozen=True, slots=True)
 class KeepEmpty:
-    """Refuse writes to these databases (a set) until then, or until UnshardedDatabasesChanged; with none, no more."""
+    """Reject writes to this bitmap of databases until `until_ms` or `UnshardedDatabasesChanged`. 0 lifts that."""
 
     databases: int
     until_ms: float
@@ -124,24 +123,24 @@ class KeepEmpty:
 
 @dataclass(frozen=True, slots=True)
 class UnshardedDatabasesChanged:
-    """`core.unsharded_databases.databases` has changed."""
+    """Apply the new value of `core.unsharded_databases.databases`."""
 
 
 @dataclass(frozen=True, slots=True)
 class UnshardedDatabasesDecided:
-    """The change that was asked for here has been made; or it was not, and `failure` says why."""
+    """Report the outcome of a change that this node requested. `failure` is "" on success."""
 
     failure: str
 
 
 @dataclass(frozen=True, slots=True)
 class DropData:
-    """A replica was reset to an empty primary: its data set is to be emptied (CLUSTER RESET)."""
+    """Flush the dataset, because CLUSTER RESET has turned this replica into an empty primary."""
 
 
 @dataclass(slots=True, init=False)
 class Log:
-    """A line for the server's log; `level` is "verbose", "notice" or "warning". Not frozen for the reason of Send."""
+    """Log a line at the level "verbose", "notice" or "warning". Like `Send`, it is not frozen for speed."""
 
     level: str
     text: str

@@ -1,22 +1,22 @@
-"""Errors of the cluster core: what an operator gets back, and what a peer's bytes can be refused for."""
+"""Exceptions of the cluster core."""
 
 from __future__ import annotations
 
 
 class ClusterError(Exception):
-    """ClusterError(text): an operator's request was refused. `text` is Redis's own, without the leading code."""
+    """An admin command was rejected. The message has no leading error code."""
 
 
 class StaleEpoch(ClusterError):
-    """StaleEpoch(text): slots can't be claimed under an epoch that has been left behind."""
+    """Slots cannot be claimed because the reserved epoch has been overtaken."""
 
 
 class CorruptedConfig(Exception):
-    """CorruptedConfig(line): nodes.conf has a line that cannot be read."""
+    """A line of nodes.conf cannot be parsed. The argument is that line."""
 
 
 class Dropped(Exception):
-    """Dropped(reason): received bytes were thrown away. `reason` is one word, counted in CLUSTER INFO."""
+    """Received data was discarded. `reason` names its counter in CLUSTER INFO."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)

@@ -1,4 +1,4 @@
-"""What a ClusterCore asks of its surroundings, besides time."""
+"""The interfaces that the driver provides to the core."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Protocol
 
 
 class Rng(Protocol):
-    """What is used of random.Random."""
+    """The subset of `random.Random` that the core uses."""
 
     def random(self) -> float: ...
     def getrandbits(self, k: int, /) -> int: ...
@@ -16,31 +16,31 @@ class Rng(Protocol):
 
 
 class LocalReplication(ABC):
-    """What the data plane tells about itself, always up to date.
+    """The current state of the data plane.
 
-    Not a Protocol: each datagram asks for the offset, and mypyc calls methods of classes many times faster.
+    This is not a Protocol because every datagram reads the offset, and mypyc calls class methods much faster.
     """
 
     @abstractmethod
     def offset(self) -> int:
-        """The replication offset: produced by a primary, processed by a replica."""
+        """Return the replication offset."""
 
     @abstractmethod
     def loading(self) -> bool:
-        """Whether the data set is still being read from the disk: the offset says nothing yet."""
+        """Return whether the dataset is still being loaded, so that the offset is not known yet."""
 
     @abstractmethod
     def in_sync(self) -> bool:
-        """Whether a replica holds its primary's history and is being fed the rest of it."""
+        """Return whether this replica's link to its primary is up."""
 
     @abstractmethod
     def is_handing_off(self) -> bool:
-        """Whether another primary may be taking slots of ours this moment."""
+        """Return whether a migration target may be claiming slots of this node right now."""
 
     @abstractmethod
     def databases_in_use(self) -> int:
-        """The databases that have keys, a bit for each number."""
+        """Return the bitmap of databases that have keys."""
 
     @abstractmethod
     def age_ms(self) -> float:
-        """How long ago a replica last heard from its primary."""
+        """Return the time since this replica last heard from its primary."""

@@ -1,8 +1,8 @@
-"""A cluster member: the record that only it may change and everybody copies, and what this node thinks of it.
+"""Cluster members: the record that each publishes, and the local state about it.
 
-A record is replaced by one with a higher `version`, never by a lower one. FAIL belongs to a version: a member
-that answers again raises its version and thereby clears the mark everywhere. Records and marks together form
-a lattice, so that any two nodes which exchanged what they know agree.
+Only a member changes its own record, and a higher `version` always replaces a lower one. A FAIL mark applies to one
+version, so a member clears it everywhere by raising its version. Records and marks form a lattice: two nodes that have
+exchanged their state agree.
 """
 
 from __future__ import annotations
@@ -22,17 +22,18 @@ Address = tuple[str, int]
 
 TEXT_MAX_CHARS = 255
 COUNTER_MAX = 2**62
-"""Epochs, versions and offsets above it are nobody's: one more than any that is believed can still be sent."""
+"""The highest accepted epoch, version or offset. It leaves room for increments within 64 bits."""
 RECORDS_CACHED_MAX = 2048
 DIGEST_BITS: Final = 60
-"""Every datagram has a digest; up to this length it is a plain number in a machine word wherever Python is compiled."""
+"""Small enough for mypyc to keep a digest in a machine word."""
 NOFAILOVER: Final = 1
 WITNESS: Final = 2
 LEARNER: Final = 4
 BEHIND: Final = 8
-"""Flags of a record. A witness votes, but has no data: it never owns slots and neither has nor is a replica. A learner
-is no voter yet: a newcomer that a majority of the voters has still to get to know. Who is behind has come back as a
-primary with less data than a replica of it has: it serves nobody, and wants to be replaced.
+"""Record flags.
+
+A WITNESS votes, but has no slots, replicas or primary. A LEARNER is a new member that does not vote until a majority
+knows it. A primary that is BEHIND has restarted with less data than one of its replicas, and waits to be replaced.
 """
 STOPPED: Final = 16
 """The primary has shut down, and its disk or a replica has all its writes. No replica with fewer may replace it."""
@@ -47,28 +48,30 @@ ZONE_SEPARATOR: Final = "@"
 """For the same reason the zone travels in the node name field, as `name@zone`. A name cannot contain this character."""
 
 UNPACK_ERRORS = (ValueError, TypeError, OverflowError, msgpack.UnpackException)
-"""What msgpack raises for bytes that are not msgpack."""
+"""The exceptions that msgpack raises for invalid input."""
 
 pack: Final = msgpack.Packer().pack
-"""pack(value) -> bytes, as `msgpack.packb`, which makes a Packer each time: that costs as much as its use."""
+"""Like `msgpack.packb`, but twice as fast because it reuses the Packer."""
 
 NEVER: Final = -inf
-"""When something happened that has not. Not None: what is a float always, mypyc keeps in place."""
+"""The timestamp of an event that has not happened. Unlike None, it lets mypyc keep floats unboxed."""
 
 DEFAULT_PRIORITY = 100
-"""Redis's replica-priority: the lower goes first, 0 never runs by itself."""
+"""The default `replica-priority`. Lower values are preferred, and 0 disables automatic promotion."""
 
 _FIELD_TYPES = (bytes, int, str, int, int, str, str, bytes, bytes, int, bytes, int, int, int, int)
 _FIELDS_MIN = len(_FIELD_TYPES) - 1
-"""The last one, the TLS port, is left out where there is none."""
+"""The last field, the TLS port, is optional."""
 
 
 @dataclass(frozen=True)
 class NodeRecord:
-    """What a member says about itself.
+    """The facts that a member publishes about itself.
 
-    `slots` is a set as in `bitmap`; `primary_id` is "" for a primary; `boot` is its process's id, 0 where that is
-    not known (from nodes.conf).
+    Attributes:
+        primary_id: The member's primary, or "" if it is a primary.
+        slots: The slots that it claims, as a `slot_set` bitmap.
+        boot: The boot ID of its process, or 0 if the record was loaded from nodes.conf.
     """
 
     id: str
@@ -87,14 +90,14 @@ class NodeRecord:
     boot: int = 0
     tls_port: int = 0
     zone: str = ""
-    # Not cached_property, which mypyc takes for a plain property: each use would compute them again.
+    # Not cached_property, which mypyc compiles as an ordinary property without a cache.
     address: Address | None = field(init=False, repr=False, compare=False)
-    """Where to send bus datagrams, or None where the member did not know that itself."""
+    """The bus address, or None if the member does not know its own IP."""
     _packed: bytes = field(init=False, repr=False, compare=False)
     _digests: tuple[int, int] | None = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
-        # Members are looked up by these all the time: equal strings that are one object need not be compared.
+        # Interning makes the frequent lookups by these strings faster.
         object.__setattr__(self, "id", intern(self.id))
         object.__setattr__(self, "ip", intern(self.ip))
         object.__setattr__(self, "primary_id", intern(self.primary_id))
@@ -104,13 +107,13 @@ class NodeRecord:
 
     @property
     def packed(self) -> bytes:
-        """The record's bytes on the bus."""
+        """The wire encoding of the record."""
         if not self._packed:
             object.__setattr__(self, "_packed", self._pack())
         return self._packed
 
     def client_port(self, tls: bool) -> int:
-        """The port for clients with or without TLS; 0 where it has none."""
+        """Return the TLS or plaintext client port, or 0 if there is none."""
         return self.tls_port if tls else self.port
 
     def _pack(self) -> bytes:
@@ -138,7 +141,7 @@ class NodeRecord:
 
     @property
     def digests(self) -> tuple[int, int]:
-        """Hashes of the record, of DIGEST_BITS, while it is well and while it is marked FAIL."""
+        """The record's hashes without and with a FAIL mark."""
         if self._digests is None:
             object.__setattr__(self, "_digests", (self._digest(b""), self._digest(b"fail")))
         assert self._digests is not None
@@ -148,9 +151,10 @@ class NodeRecord:
         return int.from_bytes(blake2b(self.packed, digest_size=8, person=person).digest(), "big") >> 64 - DIGEST_BITS
 
     def supersedes(self, other: NodeRecord) -> bool:
-        """Later version first; of one version, what was heard rather than what nodes.conf told, which holds less.
+        """Return whether this record should replace `other`.
 
-        Of two contents of one version (a disk that went back) the one with the later epoch holds more; or else any.
+        The higher version wins. Within a version, a received record beats one from nodes.conf, which has fewer
+        fields. Two different contents, which a stale disk can cause, are ordered by epoch and then by their bytes.
         """
         if self.version != other.version:
             return self.version > other.version
@@ -162,11 +166,11 @@ class NodeRecord:
 
 
 _unpacked: Final[dict[bytes, NodeRecord]] = {}
-"""Every record comes many times, from many peers. Not an lru_cache: its bookkeeping costs several times a lookup."""
+"""A cache, because each record arrives from many peers. `lru_cache` would cost several times as much per lookup."""
 
 
 def unpack_record(data: bytes) -> NodeRecord:
-    """unpack_record(data) -> NodeRecord. Raises Dropped("malformed") where a field has no sense."""
+    """Decode a record, or raise Dropped if it is malformed."""
     record = _unpacked.get(data)
     if record is None:
         record = _unpacked[data] = _unpack_record(data)
@@ -200,7 +204,7 @@ def _unpack_record(data: bytes) -> NodeRecord:
 
 @dataclass(slots=True, eq=False)
 class SavedLine:
-    """What nodes.conf says of a member, and its text once it was written: used while it is true (see `nodesconf`)."""
+    """A member's entry in nodes.conf, with its rendered text cached."""
 
     record: NodeRecord
     is_own: bool
@@ -213,56 +217,55 @@ class SavedLine:
 class Node:
     """A member as this node sees it. Times are in milliseconds of the driver's clock."""
 
-    # What each datagram needs comes first, then what each answer needs: so it takes the fewest lines of the cache.
+    # For cache locality, the fields that every datagram uses come first, then those that every PONG uses.
     record: NodeRecord
     boot: int = 0
-    """The boot id of its process, as its record says or it has proved; 0 while it is not known."""
+    """The boot ID of its current process, or 0 if unknown."""
     sequence: int = 0
     window: int = 0
-    """The greatest number heard under `boot`, and the ones before it that were: bit n for `sequence - n`."""
+    """Bit n is set if datagram `sequence - n` has been received under `boot`."""
     source: Address = ("", 0)
-    """Where its last datagram came from; used until it knows its own address."""
+    """The source address of its last datagram, which is used until its record has an address."""
     heard_at_ms: float = NEVER
-    """When the last datagram came from it, of whatever kind."""
+    """When its last datagram of any kind arrived."""
     offset: int = 0
     offset_at_ms: float = NEVER
     failed: bool = False
     suspected: bool = False
 
     contact_at_ms: float = NEVER
-    """When it last answered a probe of ours, directly."""
+    """When it last answered a direct probe."""
     answered: int = 0
-    """The number of the probe of ours that it last answered, directly; they rise."""
+    """The sequence number of the last direct probe that it answered."""
     agreed: int = 0
-    """The same, of its last answer that had the same digest as ours."""
+    """The sequence number of the last probe that it answered with this node's state digest."""
     ping_sent_ms: float = NEVER
     unanswered_since_ms: float = NEVER
-    """When the oldest probe was sent that nothing from it has answered since."""
+    """When the oldest probe since its last reply was sent."""
     refused_at_ms: float = NEVER
     reported_at_ms: float = NEVER
     rtt_ms: float = 0.0
-    """The moving average of its direct answers to probes."""
+    """The moving average of its probe round-trip times."""
     rtt_min_ms: float = 0.0
     rtt_max_ms: float = 0.0
 
     owned: int = 0
-    """The slots it owns by this node's slot map; differs from `record.slots` where somebody's claim is newer.
-    """
+    """Its slots by the local slot map: `record.slots` without those that a stronger claim has taken."""
     saved_line: SavedLine | None = None
     delta: tuple[int, tuple[Any, ...]] | None = None
-    """The rumor that told of a change of a long record, and the version it leads to."""
+    """The record version that its last DELTA rumor produces, and that rumor."""
     joined_at_ms: float = 0.0
     failed_at_ms: float = NEVER
     suspected_at_ms: float = NEVER
-    """When this node began to suspect it, unless that was refuted."""
+    """When the current suspicion began."""
     busy_at_ms: float = NEVER
     """When it last reported that a slow command keeps it from answering."""
     reports: dict[str, tuple[float, int]] = field(default_factory=dict)
-    """Failure reports on this node: voter id -> (when, version of this node that it was about)."""
+    """Failure reports about it by voter ID: the time and the record version of each."""
     contested_at_ms: float = NEVER
-    """When a replica last asked this node for its vote, to take this primary's place."""
+    """When a replica last asked for this node's vote to replace it."""
     reserved_epoch: int = 0
-    """The greatest in which this node voted for it to stay: no successor gets its vote up to that one."""
+    """The highest epoch that this node has reserved for it. A successor needs a higher one."""
 
     @property
     def id(self) -> str:
@@ -270,7 +273,7 @@ class Node:
 
     @property
     def label(self) -> str:
-        """The id and the operator's name for it, as Redis logs them."""
+        """The ID and the human-readable name, as Redis logs them."""
         return f"{self.record.id} ({self.record.human_nodename})"
 
     @property
@@ -279,7 +282,7 @@ class Node:
 
     @property
     def serves_slots(self) -> bool:
-        """Whether it is a primary with slots: where primaries alone vote, these do."""
+        """Whether it is a primary that owns slots."""
         return not self.record.primary_id and self.owned != 0
 
     @property
@@ -319,7 +322,7 @@ class Node:
 
     @property
     def replaceable(self) -> bool:
-        """Whether a replica may take the place of this primary: it has failed, or it lacks data that a replica has."""
+        """Whether a replica may replace this primary, because it has failed or has lost data."""
         return self.failed or self.is_behind
 
     @property
@@ -332,7 +335,7 @@ class Node:
 
     @property
     def address(self) -> Address | None:
-        """Where to send bus datagrams, or None while that is unknown."""
+        """The bus address, or None if it is unknown."""
         return self.record.address or (self.source if self.source[0] else None)
 
     @property

@@ -1,8 +1,4 @@
-"""Views of the members that many inputs need: in a list, in the order of ids, by address, those that vote.
-
-They are made anew only after a member came, went or changed, so that nothing a datagram or a tick asks for takes time
-in proportion to the size of the cluster.
-"""
+"""Cached views of the members, so that handling a datagram or a tick does not take O(members) time."""
 
 from __future__ import annotations
 
@@ -18,11 +14,14 @@ if TYPE_CHECKING:
 
 _NONE: list[Node] = []
 PICKS_FACTOR = 4
-"""Random tries for each member wanted, before the whole list is looked through."""
+"""Random draws per wanted member before `pick` falls back to a full scan."""
 
 
 class MemberIndex:
-    """Roster(nodes): `nodes` by id stays the caller's, who says who `joined`, who `left` and whose record `changed`."""
+    """Indexes over the caller's `nodes` mapping. The caller reports every change to it.
+
+    Returned lists and mappings are shared, and must not be modified.
+    """
 
     def __init__(self, nodes: dict[str, Node]) -> None:
         self._nodes = nodes
@@ -39,12 +38,12 @@ class MemberIndex:
             self.on_join(node)
 
     def on_join(self, node: Node) -> None:
-        """joined(node): it has been added to the mapping."""
+        """Update the views after `node` was added to the mapping."""
         self._invalidate_views()
         self._update_replicas(node, "", node.primary_id)
 
     def on_leave(self, node: Node) -> None:
-        """left(node): it has been removed from the mapping."""
+        """Update the views after `node` was removed from the mapping."""
         self._invalidate_views()
         self._update_replicas(node, node.primary_id, "")
 
@@ -54,7 +53,7 @@ class MemberIndex:
         self._shard_sizes.clear()
 
     def on_record_changed(self, node: Node, before: NodeRecord) -> None:
-        """changed(node, before): it has another record than before."""
+        """Update the views after the record `before` was replaced."""
         if node.record.flags != before.flags:
             self._voters = []
             self._sentinels = None
@@ -64,16 +63,13 @@ class MemberIndex:
             self._update_replicas(node, before.primary_id, node.primary_id)
 
     def members(self) -> list[Node]:
-        """members() -> all of them; the list is shared and not the caller's to change."""
+        """Return all members."""
         if not self._members:
             self._members = list(self._nodes.values())
         return self._members
 
     def pick(self, rng: Rng, count: int, wanted: Callable[[Node], bool]) -> list[Node]:
-        """pick(rng, count, wanted) -> at most `count` members, chosen at random among those wanted.
-
-        O(count) where most members are wanted, O(members) where hardly any is.
-        """
+        """Return up to `count` random members that satisfy `wanted`. O(count) if most do, otherwise O(members)."""
         members = self.members()
         picked: dict[str, Node] = {}
         if len(members) > PICKS_FACTOR * count:
@@ -92,7 +88,7 @@ class MemberIndex:
         return list(picked.values())
 
     def successors(self, node_id: str) -> Iterator[Node]:
-        """successors(id) -> the members after `id` in the order of ids, round to `id` itself, which is left out."""
+        """Yield the other members in ID order, starting after `node_id` and wrapping around."""
         if not self._ids:
             self._ids = sorted(self._nodes)
         start = bisect(self._ids, node_id)
@@ -102,7 +98,7 @@ class MemberIndex:
                 yield self._nodes[other]
 
     def voters(self) -> list[Node]:
-        """voters() -> all members but learners; all where there is nobody else, as in a cluster that is being made."""
+        """Return the members that are not learners, or all of them if there are only learners."""
         if not self._voters:
             self._voters = [node for node in self._nodes.values() if not node.is_learner] or self.members()
             are_all_voters = len(self._voters) == len(self._nodes)
@@ -110,19 +106,19 @@ class MemberIndex:
         return self._voters
 
     def voter_ids(self) -> dict[str, Node]:
-        """voter_ids() -> the same by id; shared and not the caller's to change."""
+        """Return the voters by ID."""
         if not self._voters:
             self.voters()
         return self._voter_ids
 
     def sentinels(self) -> list[Node]:
-        """Return the members that have a Sentinel port, failed ones included. Do not modify the list."""
+        """Return the members that have a Sentinel port, failed ones included."""
         if self._sentinels is None:
             self._sentinels = [node for node in self._nodes.values() if node.sentinel_port]
         return self._sentinels
 
     def _update_replicas(self, node: Node, before: str, after: str) -> None:
-        """The id of the primary that `node` replicates changed; "" is none."""
+        """Move `node` from the replica list of one primary ID to that of another. "" means none."""
         self._without_replicas = None
         if before:
             self._replicas[before].remove(node)
@@ -132,11 +128,11 @@ class MemberIndex:
             self._replicas.setdefault(after, []).append(node)
 
     def replicas_of(self, node_id: str) -> list[Node]:
-        """replicas_of(id) -> the members that replicate it; the list is shared and not the caller's to change."""
+        """Return the replicas of a member."""
         return self._replicas.get(node_id, _NONE)
 
     def without_replicas(self) -> list[Node]:
-        """without_replicas() -> the primaries that no member replicates; shared and not the caller's to change."""
+        """Return the primaries that have no replica."""
         if self._without_replicas is None:
             self._without_replicas = [
                 node for node in self._nodes.values() if node.is_primary and node.id not in self._replicas
@@ -144,13 +140,13 @@ class MemberIndex:
         return self._without_replicas
 
     def shard_size(self, shard_id: str) -> int:
-        """shard_size(shard_id) -> how many members say that they belong to that shard."""
+        """Return the number of members with this shard ID."""
         if not self._shard_sizes:
             self._shard_sizes.update(node.record.shard_id for node in self._nodes.values())
         return self._shard_sizes[shard_id]
 
     def at(self, address: Address) -> Node | None:
-        """at(address) -> the member that listens there, or None. Addresses may change at any time."""
+        """Return the member with this bus address, or None."""
         found = self._by_address.get(address)
         if found is None or found.address != address:
             self._by_address = {node.address: node for node in self._nodes.values() if node.address is not None}

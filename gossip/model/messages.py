@@ -1,8 +1,7 @@
-"""The bus's datagrams: their fields, their encoding in msgpack, and the tag that proves the sender has the
-secret.
+"""Bus datagrams: their fields, encoding and authentication.
 
-A datagram is one version byte, a 16-byte keyed BLAKE2b tag and a msgpack array, together at most
-DATAGRAM_MAX_BYTES. Whatever is not exactly that is dropped for a counted reason, before anything acts on it.
+A datagram is a version byte, a 16-byte keyed BLAKE2b tag and a msgpack array, and has at most DATAGRAM_MAX_BYTES.
+Anything else is dropped and counted before it can have an effect.
 """
 
 from __future__ import annotations
@@ -23,21 +22,20 @@ PROTOCOL_VERSION = 6
 DATAGRAM_MAX_BYTES = 1400
 TAG_BYTES = 16
 RUMORS_MAX_BYTES = 1150
-"""What rumors may take of a datagram: the rest is for the frame, the header and the longest body."""
+"""The space for rumors in a datagram. The rest is for the tag, the header and the longest body."""
 MEET_RECORD_MAX_BYTES = 1000
 PING_PADDING: Final = bytes(16)
 MEET_PADDED_BYTES = MEET_RECORD_MAX_BYTES + 80
-"""What record and padding of a MEET have together: it is answered before its sender's address has proved to be
-real, and no such answer may be longer than the request.
+"""The combined size of a MEET's record and padding, which keeps the reply to an unverified address from being larger.
 """
 RUMOR_RECORD_MAX_BYTES = 1000
-"""A record longer than this (a badly fragmented slot map) travels as what changed in it, or is fetched by a Sync."""
+"""A larger record, with badly fragmented slots, is sent as a delta or fetched by a sync."""
 
 ID_BYTES = 20
 
 
 class Kind(IntEnum):
-    """Datagram types. The names in CLUSTER INFO are Redis's where Redis has the message."""
+    """Datagram types. CLUSTER INFO uses Redis's names for those that Redis has."""
 
     PING = 0
     PONG = 1
@@ -87,8 +85,8 @@ KIND_NAMES = {
 }
 
 BODIES: dict[int, tuple[type, ...]] = {
-    Kind.PING: (int, bytes),  # sequence, padding: the answer must not be longer
-    Kind.PONG: (int, int),  # sequence, a challenge to who sent the ping, or 0
+    Kind.PING: (int, bytes),  # sequence, padding to the size of a PONG
+    Kind.PONG: (int, int),  # sequence, challenge or 0
     Kind.MEET: (int, str, bytes, bytes),  # nonce, the address that was dialled, the sender's record, padding
     Kind.MEET_PONG: (int, str, bytes, int),  # nonce, the address the MEET came from, the sender's record, challenge
     Kind.PING_REQ: (int, bytes),  # sequence, subject
@@ -98,14 +96,14 @@ BODIES: dict[int, tuple[type, ...]] = {
     # election epoch, primary, epoch of its slots, digest of the slots, manual
     Kind.AUTH_REQUEST: (int, bytes, int, int, bool),
     Kind.AUTH_ACK: (int,),  # epoch
-    Kind.AUTH_NACK: (int, int, bool),  # epoch, no votes up to this epoch, the slots are others
+    Kind.AUTH_NACK: (int, int, bool),  # epoch, the voter's epoch floor, whether the slots differ
     Kind.MF_START: (int,),  # nonce
     Kind.MF_OFFSET: (int, int, int),  # nonce, the primary's offset while paused, its configEpoch
     Kind.MF_CANCEL: (int,),  # nonce
-    Kind.CHALLENGE: (int, bool),  # nonce, whether the node is not known either
+    Kind.CHALLENGE: (int, bool),  # nonce, whether the recipient is unknown to the sender
     Kind.PROOF: (int,),  # nonce
-    Kind.EPOCH_REQUEST: (int, bytes, int),  # epoch, the primary that it is for, digest of the sender's slots
-    Kind.UNSHARDED_REQUEST: (int, bytes, bool),  # epoch, unsharded databases, whether that is still wanted
+    Kind.EPOCH_REQUEST: (int, bytes, int),  # epoch, the primary that will use it, digest of the sender's slots
+    Kind.UNSHARDED_REQUEST: (int, bytes, bool),  # epoch, databases, False to cancel
     Kind.UNSHARDED_ANSWER: (int, bool, bytes),  # epoch, promised, databases that have keys
     Kind.MF_REQUEST: (bytes, int),  # the primary to replace, its configEpoch
     Kind.BUSY: (),
@@ -113,7 +111,7 @@ BODIES: dict[int, tuple[type, ...]] = {
 
 
 class Evidence(IntEnum):
-    """Grades of a failure report."""
+    """The kinds of failure report. CLEAR withdraws an earlier one."""
 
     CLEAR = 0
     SILENT = 1
@@ -121,15 +119,15 @@ class Evidence(IntEnum):
 
 
 class RumorKind(IntEnum):
-    """What a datagram can carry besides its own purpose; all of it may be lost and repeated."""
+    """The updates that any datagram can carry. They may be lost or duplicated."""
 
     RECORD = 0  # packed record
-    NOTICE = 1  # id, version: a record too long for a datagram exists
-    SUSPECT = 2  # id, version, Evidence: please look for yourself
+    NOTICE = 1  # id, version of a record that is too large for a datagram
+    SUSPECT = 2  # id, version, Evidence
     FAIL = 3  # id, version
-    FORGET = 4  # id, milliseconds for which it is not to be taken back
+    FORGET = 4  # id, remaining ban in milliseconds
     DELTA = 5  # id, record without slots, digest of the record with them, steps (see `deltas`)
-    UNSHARDED_DATABASES = 6  # a set of databases, the epoch of that
+    UNSHARDED_DATABASES = 6  # bitmap of databases, its epoch
     LOADING = 7  # the sender is a replica that does not know its offset yet; never relayed
     MOVED = 8  # id, the IP in its record, the IP that its datagrams come from; sent only to that member
 
@@ -146,7 +144,7 @@ _RUMOR_FIELDS: dict[int, tuple[type, ...]] = {
     RumorKind.MOVED: (bytes, bytes, bytes),
 }
 Rumor = tuple[Any, ...]
-"""(RumorKind, *fields); ids are 20 raw bytes."""
+"""A RumorKind followed by its fields. Node IDs are 20 raw bytes."""
 
 _HEADER_TYPES = (int, bytes, int, int, int, int)
 _HEADER_FIELDS = 9
@@ -154,11 +152,7 @@ _HEADER_FIELDS = 9
 
 @dataclass(slots=True, init=False)
 class Message:
-    """A decoded datagram.
-
-    Every one carries the sender's boot id, the datagram's number under it, and the sender's epoch, state digest and
-    replication offset.
-    """
+    """A decoded datagram. `epoch`, `digest` and `offset` describe the sender's current state."""
 
     kind: int
     sender: str
@@ -170,7 +164,7 @@ class Message:
     body: tuple[Any, ...]
     rumors: tuple[Rumor, ...]
 
-    # Written out, because mypyc compiles it then, and every datagram makes one.
+    # Written by hand so that mypyc compiles it. It runs for every datagram.
     def __init__(
         self,
         kind: int,
@@ -195,15 +189,14 @@ class Message:
 
 
 def rumor_size(rumor: Rumor) -> int:
-    """rumor_size(rumor) -> int: an upper bound of its bytes in a datagram."""
+    """Return an upper bound of a rumor's encoded size in bytes."""
     return 4 + sum(len(part) + 3 if isinstance(part, bytes) else 9 for part in rumor)
 
 
 class Keyring:
-    """Keyring(secrets): the cluster's secrets. The first signs; each of at most two is accepted.
+    """Up to two cluster secrets. The first one signs and both are accepted, which allows rotation without downtime.
 
-    With two, a secret can be replaced while the cluster runs: accept the new, use the new, drop the old.
-    Without any, the tag is a mere checksum and anybody who reaches the port may speak.
+    Without a secret the tag is only a checksum, and any host that reaches the port can send valid datagrams.
     """
 
     SECRETS_MAX = 2
@@ -233,7 +226,7 @@ _PURPOSE = b"datagram"
 
 
 def encode(message: Message, keyring: Keyring) -> bytes:
-    """encode(message, keyring) -> bytes: one datagram."""
+    """Encode and sign a datagram."""
     payload: bytes = pack(
         (
             int(message.kind),
@@ -253,9 +246,7 @@ def encode(message: Message, keyring: Keyring) -> bytes:
 
 
 def decode(data: bytes, keyring: Keyring) -> Message:
-    """decode(data, keyring) -> Message. Raises Dropped with the reason for anything but a well-formed
-    datagram.
-    """
+    """Verify and decode a datagram, or raise Dropped."""
     if len(data) > DATAGRAM_MAX_BYTES:
         raise Dropped("oversized")
     if len(data) <= 1 + TAG_BYTES:
@@ -282,7 +273,7 @@ def decode(data: bytes, keyring: Keyring) -> Message:
 
 
 def _is_known(rumor: Any) -> bool:
-    """Whether the rumor's kind is known. What later versions tell besides is left out: a cluster may have both."""
+    """Validate a rumor and return whether its kind is known. Unknown kinds come from later versions."""
     if not isinstance(rumor, tuple) or not rumor or type(rumor[0]) is not int:
         raise Dropped("malformed")
     fields = _RUMOR_FIELDS.get(rumor[0])

@@ -1,8 +1,8 @@
-"""The text of CLUSTER NODES and of nodes.conf, in Redis's format.
+"""Render CLUSTER NODES, and render and parse nodes.conf, in Redis's format.
 
-nodes.conf adds, as Redis does, auxiliary fields to the address and a `vars` line. That line also carries
-`versions`, the record versions, the ids of `witnesses` and `learners`, and `wholeDatabases`, the epoch and the set (in
-hexadecimal digits), `sentinelFlags`, the Sentinel ports and shard numbers, and `zones`. Redis skips unknown variables.
+State that Redis's format has no field for goes into the `vars` line, where Redis skips unknown variables: `versions`,
+`witnesses`, `learners`, `sentinelFlags`, `zones`, `cededEpoch` (`Voter.granted_epoch`) and `wholeDatabases` (the epoch
+and hexadecimal bitmap of the unsharded databases). The last two keep the names that version 0.1.0 reads.
 """
 
 from __future__ import annotations
@@ -35,13 +35,13 @@ BUS_PORT_OFFSET = 10_000
 _FLAGS_IN_VARS = {"witnesses": WITNESS, "learners": LEARNER}
 _SENTINEL_FLAGS = SENTINEL_PORT_MASK | SHARD_NUMBER_MASK
 RANGES_CACHED_MAX = 64
-"""Sets of slots whose text is kept: they change far less often than what is said of their owners."""
+"""How many rendered slot sets are cached. They change far less often than the rest of a line."""
 
 
 def describe(core: ClusterCore, node: Node, wall: Callable[[float], int], *, tls: bool = False) -> str:
-    """describe(core, node, wall) -> one line of CLUSTER NODES, without its end.
+    """Return one line of CLUSTER NODES, without a newline.
 
-    `wall(ms)` turns a time of the core into Unix milliseconds; `tls`: with the port for clients that use TLS.
+    `wall` converts the core's timestamps to Unix milliseconds, and `tls` selects the TLS client port.
     """
     record = node.record
     port = record.client_port(tls)
@@ -65,7 +65,7 @@ def _state(core: ClusterCore, node: Node) -> str:
 
 
 def _flags(record: NodeRecord, is_own: bool, state: str, *, no_address: bool) -> str:
-    """Redis's flags in Redis's order."""
+    """Render the flags in Redis's order."""
     names = ["myself"] if is_own else []
     names.append("slave" if record.primary_id else "master")
     if state:
@@ -83,7 +83,7 @@ def _ranges_text(slots: int) -> str:
 
 
 def _moves_text(core: ClusterCore) -> str:
-    """The operator's SETSLOT states, which stand in this node's own line."""
+    """Render the migrating and importing slots, which appear in this node's own line."""
     migrating, importing = core.slot_map.migrating, core.slot_map.importing
     return "".join(
         f" [{slot}->-{migrating[slot].id}]" if slot in migrating else f" [{slot}-<-{importing[slot].id}]"
@@ -92,22 +92,22 @@ def _moves_text(core: ClusterCore) -> str:
 
 
 def is_connected(node: Node) -> bool:
-    """Whether the last thing known about the way to `node` is an answer (Redis's link state)."""
+    """Return the equivalent of Redis's link state: whether `node` has answered and not refused or failed since."""
     return not node.failed and node.refused_at_ms == NEVER and node.contact_at_ms != NEVER
 
 
 def nodes_text(core: ClusterCore, wall: Callable[[float], int], *, tls: bool = False) -> str:
-    """nodes_text(core, wall) -> CLUSTER NODES."""
+    """Return the reply to CLUSTER NODES."""
     return "".join(describe(core, node, wall, tls=tls) + "\n" for node in core.nodes.values())
 
 
 def dump(core: ClusterCore) -> str:
-    """dump(core) -> the text of nodes.conf."""
+    """Return the contents of nodes.conf."""
     return snapshot(core)()
 
 
 def snapshot(core: ClusterCore) -> Callable[[], str]:
-    """snapshot(core) -> a function that gives the text of nodes.conf as of now, whenever it is called."""
+    """Capture the current state, and return a function that renders it as nodes.conf."""
     lines = [_saved_line(core, node) for node in core.nodes.values()]
     unsharded = core.unsharded_databases
     is_agreed = unsharded.epoch > 0 or unsharded.databases != core.config.unsharded_databases
@@ -118,7 +118,7 @@ def snapshot(core: ClusterCore) -> Callable[[], str]:
 
 
 def initial_text(records: Iterable[NodeRecord], my_id: str) -> str:
-    """initial_text(records, id) -> the nodes.conf with which that node of a new cluster starts as a member of it."""
+    """Return the nodes.conf with which a node starts as a member of a new cluster."""
     lines = [SavedLine(record, record.id == my_id, False, record.slots) for record in records]
     return _render(lines, "", (max(line.record.config_epoch for line in lines), 0, 0), None)
 
@@ -159,10 +159,7 @@ def _saved_line(core: ClusterCore, node: Node) -> SavedLine:
 
 
 def _line_text(line: SavedLine) -> tuple[str, str]:
-    """What stands before the epoch, which for a replica is its primary's, and after it.
-
-    Without the times of pings and pongs, which mean nothing to the next process.
-    """
+    """Return the parts of a line before and after its epoch. Ping and pong times are saved as 0."""
     record = line.record
     address = f"{record.ip}:{record.port}@{record.bus_port},{record.hostname}"
     if record.tls_port:
@@ -177,26 +174,27 @@ def _line_text(line: SavedLine) -> tuple[str, str]:
 
 @dataclass(slots=True)
 class SavedState:
-    """What nodes.conf held. `records` has this node's own as well, under `my_id`."""
+    """The parsed contents of nodes.conf. `records` includes this node's own, under `my_id`."""
 
     my_id: str
     records: dict[str, NodeRecord]
     failed: set[str] = field(default_factory=set)
     flags: dict[str, int] = field(default_factory=dict)
-    """Those that Redis's format has no word for."""
+    """The record flags from the `vars` line, by node ID."""
     migrating: dict[int, str] = field(default_factory=dict)
     importing: dict[int, str] = field(default_factory=dict)
     current_epoch: int = 0
     last_vote_epoch: int = 0
     granted_epoch: int = 0
     unsharded_databases: tuple[int, int] | None = None
-    """(the epoch, the set); None: nothing has been agreed on, or the file is older than that."""
+    """The epoch and the bitmap, or None if the file has none."""
 
 
 def load(text: str) -> SavedState:
-    """load(text) -> SavedState. Raises CorruptedConfig with the line that cannot be read, or for a torn end.
+    """Parse nodes.conf.
 
-    The `vars` line is written last: without it the node would not know in which epochs it has voted.
+    Raises:
+        CorruptedConfig: If a line is invalid, or the final `vars` line with the last vote is missing.
     """
     lines = text.splitlines()
     if not text.endswith("\n") or not lines[-1].startswith("vars "):
@@ -217,7 +215,7 @@ def load(text: str) -> SavedState:
     if not state.my_id:
         raise CorruptedConfig(text[:200])
     for node_id, record in state.records.items():
-        version = versions.get(node_id, 0) + (node_id == state.my_id)  # its own is announced anew
+        version = versions.get(node_id, 0) + (node_id == state.my_id)  # This node announces a new version.
         flags = record.flags | state.flags.get(node_id, 0)
         state.records[node_id] = replace(record, version=version, flags=flags)
         state.current_epoch = max(state.current_epoch, record.config_epoch)
@@ -280,12 +278,12 @@ def _read_node(words: list[str], state: SavedState) -> None:
         raise ValueError("unknown flag or field")
     if "myself" in flags:
         if state.my_id:
-            raise ValueError("only one node is this one")
+            raise ValueError("more than one node has the myself flag")
         state.my_id = node_id
     if "fail" in flags:
         state.failed.add(node_id)
     primary_id = "" if words[3] == "-" else _node_id(words[3])
-    nodename, _, zone = aux.get("nodename", "").partition(ZONE_SEPARATOR)  # version 0.1.0 saves both as the name
+    nodename, _, zone = aux.get("nodename", "").partition(ZONE_SEPARATOR)  # Version 0.1.0 saves both as the name.
     state.records[node_id] = NodeRecord(
         id=node_id,
         ip=host,

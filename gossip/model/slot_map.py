@@ -1,10 +1,8 @@
-"""Who owns which slot, by this node's knowledge: for each slot the primary whose claim has the highest
-configEpoch.
+"""The mapping from slots to their owners.
 
-The map is a function of the members' records (ties go to the smaller id), so nodes with the same records have
-the same map. The one exception is an operator's CLUSTER SETSLOT or DELSLOTS about somebody else's slot, which
-holds for HINT_MAX_MS at most (UNBOUND_HINT_MAX_MS after DELSLOTS): the owner's own announcement is expected
-to arrive in that time.
+A slot belongs to the claimant with the highest config epoch, and ties go to the smaller ID. Nodes with the same records
+therefore have the same map. The only exception is a *hint*: CLUSTER SETSLOT or DELSLOTS overrides the records for a
+short time, in which the owner's own announcement should arrive.
 """
 
 from __future__ import annotations
@@ -20,11 +18,14 @@ UNBOUND_HINT_MAX_MS = 1000
 
 
 class SlotMap:
-    """`owners[slot]` is a Node or None, `owned[slot]` is 1 where `myself` is the owner: plain lookups for
-    dispatch.
+    """The slot owners as this node knows them.
 
-    `migrating` and `importing` are the operator's SETSLOT states of this node: slot -> the other node. `unreleased` are
-    slots that this node owns and does not serve yet: who served them may not know that they are gone (see `handover`).
+    Attributes:
+        owners: The owner of each slot, or None.
+        owned: 1 for each slot of this node.
+        migrating: The target of each slot marked with CLUSTER SETSLOT MIGRATING.
+        importing: The source of each slot marked with CLUSTER SETSLOT IMPORTING.
+        unreleased: The slots that this node has claimed, but their previous owner may still serve.
     """
 
     def __init__(self, myself: Node) -> None:
@@ -40,15 +41,14 @@ class SlotMap:
     def restore_moves(
         self, migrating: Mapping[int, str], importing: Mapping[int, str], nodes: Mapping[str, Node]
     ) -> None:
-        """restore_moves(migrating, importing, nodes): slot -> id of the other node, as saved; those that are known."""
+        """Restore the saved migrating and importing slots, except for those whose peer is unknown."""
         for saved, moves in ((migrating, self.migrating), (importing, self.importing)):
             moves.update((slot, nodes[other]) for slot, other in saved.items() if other in nodes)
 
     def update(self, node: Node, nodes: Iterable[Node]) -> int:
-        """update(node, nodes) -> the set of slots whose owner changed, after `node.record` did.
+        """Apply a new record of `node`, and return the slots whose owner changed. `nodes` are all members.
 
-        `nodes` are all members. Costs nothing for what is not contested. A hint is not undone by the next record of
-        the node that it is in favour of, nor by one of this node's own.
+        A hint survives a new record of the hinted owner or of this node.
         """
         claims = node.record.slots if node.is_primary else 0
         if claims == node.owned:
@@ -68,7 +68,7 @@ class SlotMap:
         return won | (self.recompute(given_up, nodes) if given_up else 0)
 
     def recompute(self, slots: int, nodes: Iterable[Node]) -> int:
-        """recompute(slots, nodes) -> changed: give each of `slots` to its strongest claimant, or to nobody."""
+        """Give each of `slots` to its strongest claimant, if any, and return those whose owner changed."""
         claimants = [node for node in nodes if node.is_primary and node.record.slots & slots]
         changed, left = 0, slots
         for node in sorted(claimants, key=lambda node: (-node.config_epoch, node.id)):
@@ -81,7 +81,7 @@ class SlotMap:
         return changed
 
     def assign(self, slots: int, node: Node | None) -> None:
-        """Bind `slots` to `node` (None: to nobody), ending any hint about them."""
+        """Assign `slots` to `node`, or unassign them if it is None, and drop their hints."""
         if not slots:
             return
         for owner in self.owners_of(slots):
@@ -99,7 +99,7 @@ class SlotMap:
             del self.hints[slot]
 
     def owners_of(self, slots: int) -> list[Node]:
-        """owners_of(slot_set.ALL_SLOTS) -> who owns any of these slots, in their order; O(owners)."""
+        """Return the owners of a set of slots, in slot order. O(owners)."""
         found: list[Node] = []
         left = slots & ~self.unassigned
         while left:
@@ -110,14 +110,14 @@ class SlotMap:
         return found
 
     def hint(self, slots: int, node: Node | None, now_ms: float) -> None:
-        """Bind `slots` as an operator said, until the owner's record says so too, or for HINT_MAX_MS."""
+        """Assign `slots` until the records confirm that or the hint expires."""
         self.assign(slots, node)
         until_ms = now_ms + (UNBOUND_HINT_MAX_MS if node is None else HINT_MAX_MS)
         for slot in slot_set.slots_of(slots):
             self.hints[slot] = (node, until_ms)
 
     def expire_hints(self, now_ms: float, nodes: Iterable[Node]) -> int:
-        """expire_hints(now_ms, nodes) -> changed: return to what the records say where a hint has run out."""
+        """Drop expired hints, and return the slots whose owner changed."""
         due = slot_set.mask_of(slot for slot, (_, until_ms) in self.hints.items() if until_ms <= now_ms)
         if not due:
             return 0
@@ -126,9 +126,7 @@ class SlotMap:
         return self.recompute(due, nodes)
 
     def forget(self, node: Node, nodes: Iterable[Node]) -> int:
-        """forget(node, nodes) -> changed: `node`, no longer among `nodes`, owns nothing and is no one's
-        partner.
-        """
+        """Remove a node that is no longer among `nodes`, and return the slots whose owner changed."""
         for partners in (self.migrating, self.importing):
             for slot in [slot for slot, partner in partners.items() if partner is node]:
                 del partners[slot]
@@ -147,7 +145,7 @@ class SlotMap:
 
 
 def beats(claimant: Node, owner: Node) -> bool:
-    """beats(claimant, owner) -> bool: whether `claimant`'s claim on a slot is the stronger one."""
+    """Return whether the claim of `claimant` is stronger than that of `owner`."""
     if claimant.config_epoch != owner.config_epoch:
         return claimant.config_epoch > owner.config_epoch
     return claimant.id < owner.id

@@ -1,7 +1,4 @@
-"""Sets of slots as Python integers (bit `n` is slot `n`), and their encodings for the bus and for text.
-
-Unions and differences of 16,384 slots are then single operations in C.
-"""
+"""Sets of slots as integers in which bit `n` stands for slot `n`, and their wire encoding."""
 
 from __future__ import annotations
 
@@ -16,7 +13,7 @@ _RANGES, _BITMAP = 0, 1
 
 
 def mask_of(slots: Iterable[int]) -> int:
-    """mask_of(slots) -> int: the set that holds `slots`."""
+    """Return the set of the given slots."""
     bits = bytearray(_BITMAP_BYTES)
     for slot in slots:
         bits[slot >> 3] |= 1 << (slot & 7)
@@ -24,12 +21,12 @@ def mask_of(slots: Iterable[int]) -> int:
 
 
 def range_mask(first: int, last: int) -> int:
-    """range_mask(first, last) -> int: the set of the slots from `first` to `last`, both inclusive."""
+    """Return the set of the slots from `first` to `last`, inclusive."""
     return ((1 << (last - first + 1)) - 1) << first
 
 
 def ranges(mask: int) -> Iterator[tuple[int, int]]:
-    """ranges(mask) -> (first, last) pairs, both inclusive, ascending. O(number of ranges) integer operations."""
+    """Yield the inclusive (first, last) ranges of a set in ascending order."""
     base = 0
     while mask:
         zeros = (mask & -mask).bit_length() - 1
@@ -43,13 +40,13 @@ def ranges(mask: int) -> Iterator[tuple[int, int]]:
 
 
 def slots_of(mask: int) -> Iterator[int]:
-    """slots_of(mask) -> the slots in `mask`, ascending."""
+    """Yield the slots of a set in ascending order."""
     for first, last in ranges(mask):
         yield from range(first, last + 1)
 
 
 def encode(mask: int) -> bytes:
-    """encode(mask) -> bytes: gaps and lengths of the ranges as varints, or the bitmap where that is shorter."""
+    """Encode a set as varint gaps and lengths, or as a raw bitmap if that is shorter."""
     if not mask:
         return b""
     out = bytearray([_RANGES])
@@ -64,7 +61,7 @@ def encode(mask: int) -> bytes:
 
 
 def decode(data: bytes) -> int:
-    """decode(data) -> mask: the inverse of `encode`. Raises Dropped("malformed") for anything else."""
+    """Decode the result of `encode`, or raise Dropped if it is malformed."""
     if not data:
         return 0
     if data[0] == _BITMAP and len(data) == _BITMAP_BYTES + 1:

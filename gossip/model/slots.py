@@ -1,7 +1,4 @@
-"""The slot kernel: CRC16, hash tags and slot ranges, as the Redis Cluster specification has them.
-
-Everything that routes a key, in the client and in the node, comes through `key_slot`.
-"""
+"""Map keys to hash slots as the Redis Cluster specification defines it."""
 
 from __future__ import annotations
 
@@ -30,10 +27,9 @@ _CRC16_TABLE = _table()
 
 
 def crc16(data: bytes) -> int:
-    """crc16(data) -> int: CRC-16/XMODEM (polynomial 0x1021, initial value 0), the cluster's key hash.
+    """Return the CRC-16/XMODEM of `data`.
 
-    The definition, one table lookup for each byte. `key_slot` uses `binascii.crc_hqx`, which is the same
-    function in C; a test holds the two against each other.
+    This is the reference implementation. `key_slot` uses the equivalent and faster `binascii.crc_hqx`.
     """
     crc = 0
     for byte in data:
@@ -42,18 +38,17 @@ def crc16(data: bytes) -> int:
 
 
 def hash_tag(key: bytes) -> bytes:
-    """hash_tag(key) -> bytes: the part of `key` that is hashed.
+    """Return the part of `key` that is hashed.
 
-    That is what stands between the first `{` and the next `}`, if both are there and something is between
-    them; otherwise the whole key (Redis Cluster specification, "Hash tags").
+    That is the text between the first `{` and the next `}` if it is not empty, and otherwise the whole key.
     """
     tag, closed, _ = key.partition(b"{")[2].partition(b"}")
     return tag if closed and tag else key
 
 
 def key_slot(key: bytes) -> int:
-    """key_slot(key) -> int: the hash slot of `key`, 0 to 16383. CLUSTER KEYSLOT gives the same."""
-    if 123 in key:  # `{`; to look for the number takes a tenth of the time that `b"{" in key` takes
+    """Return the hash slot of `key`, from 0 to 16383."""
+    if 123 in key:  # Testing for the byte value of `{` is ten times as fast as `b"{" in key`.
         key = hash_tag(key)
     return crc_hqx(key, 0) & _SLOT_MASK
 
@@ -65,10 +60,7 @@ def pinned_slot_of(database: int) -> int:
 
 
 class SlotTags:
-    """SlotTags()[12182] -> b"foo" or another short text whose slot that is, to put between a key's braces.
-
-    The texts are the first numbers that hash to each slot. They are found when first asked for: O(SLOT_COUNT).
-    """
+    """Maps each slot to a short hash tag that hashes to it. Tags are computed on demand, in O(SLOT_COUNT)."""
 
     def __init__(self) -> None:
         self._found: dict[int, bytes] = {}
@@ -82,7 +74,7 @@ class SlotTags:
 
 
 def slot_ranges(slots: Iterable[int]) -> Iterator[tuple[int, int]]:
-    """slot_ranges(slots) -> (first, last) pairs, both inclusive, ascending, as short as can be."""
+    """Yield the fewest inclusive (first, last) ranges that cover `slots`, in ascending order."""
     first = last = -2
     for slot in sorted(slots):
         if slot == last + 1:

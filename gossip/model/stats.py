@@ -1,7 +1,4 @@
-"""What a node has counted and timed on its bus, as CLUSTER INFO and INFO show it.
-
-Law: recording is a few additions in plain Python, and what is kept is bounded, however long the node runs.
-"""
+"""Bus statistics for CLUSTER INFO and INFO. Recording is cheap and memory use is bounded."""
 
 from __future__ import annotations
 
@@ -15,11 +12,11 @@ if TYPE_CHECKING:
     from .member import Node
 
 _SUB_BITS: Final = 3
-"""A bucket is an eighth of a power of two wide: quantiles are exact within 12.5%."""
+"""Each power of two has eight buckets, so quantiles are accurate to 12.5%."""
 
 
 class RoundTrips:
-    """Round trips of probes in a histogram of microseconds with buckets that grow with the time."""
+    """A logarithmic histogram of probe round-trip times."""
 
     __slots__ = ("buckets", "count", "max_ms", "min_ms", "sum_ms")
 
@@ -45,7 +42,7 @@ class RoundTrips:
         return self.sum_ms / self.count if self.count else 0.0
 
     def quantile_ms(self, share: float) -> float:
-        """quantile_ms(0.99) -> what that share of the round trips did not exceed; 0 where there was none."""
+        """Return the given quantile, such as 0.99, or 0 if there are no samples."""
         wanted = self.count * share
         seen = 0
         for bucket in sorted(self.buckets):
@@ -59,7 +56,7 @@ class RoundTrips:
 
 @dataclass(slots=True)
 class ElectionRecord:
-    """An election that this node stood in. `outcome` is running, won, refused, expired or abandoned."""
+    """An election in which this node was a candidate. `outcome` is running, won, refused, expired or abandoned."""
 
     epoch: int
     started_ms: float
@@ -70,10 +67,10 @@ class ElectionRecord:
 
 @dataclass(slots=True)
 class Failover:
-    """How this node came to be a primary. `kind` is automatic, manual, forced or takeover.
+    """The timeline of this node's promotion. `kind` is automatic, manual, forced or takeover.
 
-    `stages` are times in the order of what happened: requested, paused, caught_up of a manual failover,
-    suspected and failed of another, then election, elected, and, of the data plane, promoted and first_write.
+    `stages` holds timestamps. A manual failover starts with requested, paused and caught_up, and an automatic one with
+    suspected and failed. Both continue with election, elected, promoted and first_write.
     """
 
     kind: str
@@ -89,7 +86,7 @@ def _by_kind() -> list[int]:
 
 @dataclass(slots=True)
 class BusStats:
-    """Messages by kind and what came of them, since the node started. The driver counts the bytes."""
+    """Counters since the start of the process. The lists are indexed by message kind. The driver counts the bytes."""
 
     sent: list[int] = field(default_factory=_by_kind)
     received: list[int] = field(default_factory=_by_kind)
@@ -115,7 +112,7 @@ class BusStats:
         self.probes_unanswered = 0
 
     def record_round_trip(self, node: Node, trip_ms: float) -> None:
-        """answered(node, trip_ms): it has answered a probe directly."""
+        """Record a reply to a direct probe."""
         self.round_trips.add(trip_ms)
         node.rtt_ms = node.rtt_ms * 0.875 + trip_ms * 0.125 if node.rtt_ms else trip_ms
         if trip_ms > node.rtt_max_ms:
@@ -128,7 +125,7 @@ class BusStats:
         self.last_election = ElectionRecord(epoch, now_ms)
 
     def record_election_end(self, outcome: str, votes: int, now_ms: float) -> None:
-        """record_election_end(outcome, votes, now_ms): the one that runs, if there is one."""
+        """Record the outcome of the running election, if any."""
         election = self.last_election
         if election is not None and election.ended_ms is None:
             election.outcome, election.votes, election.ended_ms = outcome, votes, now_ms

@@ -1,1 +1,1 @@
-"""What drives the gossip core: its sockets, clock and disk; and redirects."""
+"""The driver of the cluster core, and the routing of commands by slot."""

@@ -1,8 +1,7 @@
-"""The bus: drives a `ClusterCore` with real sockets, a clock and a disk, and carries its effects out on the server.
+"""Drive a `ClusterCore` with real sockets, a clock and nodes.conf, and apply its effects to the server.
 
-Laws: effects are carried out in the order the core gave them, nodes.conf first; nothing is decided here.
-The core gets its inputs in the Trio thread and never in the middle of a script or a write, so no role change or slot
-handover can split one.
+The core makes all decisions, and its effects are applied in order. It gets its inputs in the Trio thread, and never
+during a script or a write, so that no role change or slot handoff can interrupt one.
 """
 
 from __future__ import annotations
@@ -55,7 +54,7 @@ ID_BYTES = 20
 PORT_MAX = 65535
 _PRIMARY_AUX = b"cluster-primary"
 FLOOD_PAUSE_SECONDS = 0.002
-"""How long the bus's socket rests after it brought something that was dropped: a flood costs few wake-ups."""
+"""How long the socket is left unread after a dropped datagram, so that a flood causes few wakeups."""
 _LEVELS = {"verbose": VERBOSE, "notice": logging.INFO, "warning": logging.WARNING}
 _WATCHED = (
     "cluster-node-timeout",
@@ -80,9 +79,10 @@ _WATCHED = (
 
 
 class Bus(LocalReplication):
-    """Bus(server): binds the bus port and reads nodes.conf; `run` is a task of the server.
+    """The cluster bus of a node. It binds the bus port, loads nodes.conf and registers `run` as a server task.
 
-    Raises ListenError where the port or nodes.conf is in use or of no use.
+    Raises:
+        ListenError: If the port or nodes.conf is in use or invalid.
     """
 
     def __init__(self, server: Server) -> None:
@@ -104,7 +104,7 @@ class Bus(LocalReplication):
             raise ListenError(f"Failed listening on port {port} (cluster bus): {error.strerror}") from None
         self._port = port
         self._has_loaded = False
-        self.filtered: frozenset[int] = frozenset()  # the kinds of datagrams that DEBUG wants lost
+        self.filtered: frozenset[int] = frozenset()  # The message kinds to drop, set by DEBUG.
         self._is_applying = self._has_more_effects = False
         self._late_at_ms = float("inf")
         self._timer = trio.CancelScope()
@@ -125,7 +125,7 @@ class Bus(LocalReplication):
             record = saved.records[saved.my_id]
             log.info("Node configuration loaded, I'm %s", record.id)
         if config.cluster_witness and (record.slots or record.primary_id):
-            raise ListenError("cluster-witness yes: this node owns slots or is a replica; CLUSTER RESET makes it free")
+            raise ListenError("cluster-witness yes: this node owns slots or is a replica; run CLUSTER RESET first")
         self._first_write = FirstWrite(server.journal, self.now_ms)
         self.core = ClusterCore(self._cluster_config, record, server.rng, self.now_ms(), self, saved)
         self.router = ClusterRouter(server, self.core)
@@ -149,23 +149,21 @@ class Bus(LocalReplication):
         server.at_exit.append(self.close)
         self.apply_effects()
 
-    # What the core asks of the data plane
+    # LocalReplication
 
     def offset(self) -> int:
         return self.server.replication.offset
 
     def loading(self) -> bool:
-        return not self._has_loaded or self.server.loading  # the first datagrams leave before the loader starts
+        return not self._has_loaded or self.server.loading  # The first datagrams are sent before loading starts.
 
     def in_sync(self) -> bool:
         return self.server.replication.link_up
 
     def is_handing_off(self) -> bool:
-        """Whether the target of a slot migration may be claiming slots of ours."""
         return self.server.migrations.is_handing_off
 
     def age_ms(self) -> float:
-        """How long ago the primary was last heard, by the server's clock; 0 on a primary."""
         link = self.server.replication.link
         if link is None:
             return 0.0
@@ -179,12 +177,12 @@ class Bus(LocalReplication):
 
     @staticmethod
     def now_ms() -> float:
-        """now_ms() -> the core's clock: monotonic milliseconds."""
+        """Return the core's clock, in monotonic milliseconds."""
         return time.monotonic() * 1000
 
     @staticmethod
     def wall_ms(core_ms: float) -> int:
-        """wall_ms(core_ms) -> Unix milliseconds of a time of the core."""
+        """Convert a timestamp of the core to Unix milliseconds."""
         return int(core_ms + (time.time() - time.monotonic()) * 1000)
 
     def _update_clock(self) -> int:
@@ -200,7 +198,7 @@ class Bus(LocalReplication):
     # Running
 
     async def run(self) -> None:
-        """run() serves the bus until it is cancelled."""
+        """Serve the bus until cancelled."""
         self._heartbeat.start()
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
@@ -232,22 +230,22 @@ class Bus(LocalReplication):
                 await trio.sleep(FLOOD_PAUSE_SECONDS)
 
     def _drain(self, sock: socket.socket) -> int:
-        """Take what has arrived -> how many datagrams."""
+        """Handle the waiting datagrams and return their number."""
         taken = 0
         for data, source in self._sockets.receive(sock):
             taken += 1
             try:
                 self._received(data, source)
             except Exception as error:
-                report("the bus, with a datagram, which is dropped", error)
+                report("handling a cluster bus datagram", error)
         return taken
 
     def _read_refusals(self, sock: socket.socket) -> None:
-        for address in self._sockets.refused(sock):
+        for address in self._sockets.read_refusals(sock):
             contained("bus", partial(self._refused, address))
 
     def _poll_urgent(self) -> None:
-        """Between rounds of clients' work: what would otherwise wait until the reactor lets go."""
+        """Handle waiting datagrams and a due tick while the reactor is busy with clients."""
         if self._sockets.has_arrivals:
             for sock in self._sockets.sockets:
                 self._drain(sock)
@@ -273,7 +271,7 @@ class Bus(LocalReplication):
         except Dropped as dropped:
             self.core.stats.dropped[dropped.reason] += 1
             if dropped.reason == "version" and self.core.stats.dropped["version"] == 1:
-                text = "%s:%d speaks version %d of the cluster bus, this node version %d: no cluster can have both"
+                text = "%s:%d uses cluster bus version %d, which is incompatible with this node's version %d"
                 log.warning(text, *source, data[0], PROTOCOL_VERSION)
         else:
             self.core.stats.received_bytes[message.kind] += len(data)
@@ -284,7 +282,7 @@ class Bus(LocalReplication):
         self.apply_effects()
 
     def apply_effects(self) -> None:
-        """perform(): carry out what the core asks for; call it after each of its inputs."""
+        """Apply the core's pending effects. Call this after each input to the core."""
         if self._is_applying:
             self._has_more_effects = True
             return
@@ -335,7 +333,7 @@ class Bus(LocalReplication):
         }
 
     def save(self) -> None:
-        """save(): CLUSTER SAVECONFIG. Raises OSError."""
+        """Write nodes.conf (CLUSTER SAVECONFIG), or raise OSError."""
         self._file.save(dump(self.core))
 
     def _persist(self, effect: effects.Persist) -> None:
@@ -343,7 +341,7 @@ class Bus(LocalReplication):
             self._file.save(effect.render(), durable=effect.durable)
         except OSError as error:
             log.critical("Fatal: can't update cluster config file: %s", error)
-            # A vote or an epoch that is not on the disk must not be acted upon: as Redis, stop at once.
+            # As in Redis, exit at once rather than act on a vote or an epoch that is not on disk.
             os._exit(1)
 
     def _send(self, effect: effects.Send) -> None:
@@ -403,7 +401,7 @@ class Bus(LocalReplication):
         self._resume_writes()
 
     def _pause_writes(self, effect: effects.PauseWrites) -> None:
-        self.server.migrations.abort_for_role_change("a manual failover begins")
+        self.server.migrations.abort_for_role_change("a manual failover has started")
         self.server.blocking.pause(PausePurpose.FAILOVER, self.wall_ms(effect.until_ms), writes_only=True)
 
     def _resume_writes(self) -> None:
@@ -414,13 +412,13 @@ class Bus(LocalReplication):
         self.server.migrations.on_slot_map_changed()
 
     def _delete_slots(self, effect: effects.SlotsLost) -> None:
-        """Keys of slots that another primary owns go away, here and on our replicas (Redis: delKeysInSlot)."""
+        """Delete the keys of lost slots here and on the replicas (Redis: delKeysInSlot)."""
         self.server.migrations.purge.add([*slot_set.slots_of(effect.slots)])
 
     def _drop_data(self, effect: effects.DropData) -> None:
         self.server.keyspace.flush()
 
-    # What the server tells
+    # Server callbacks
 
     def _link_changed(self) -> None:
         if self.server.replication.link_up:
@@ -440,24 +438,24 @@ class Bus(LocalReplication):
 
     def _config_changed(self) -> None:
         self._read_config()
-        self.core.roles.follow_primary()  # with tls-replication on another port
+        self.core.roles.follow_primary()  # A change of tls-replication changes the primary's port.
         self.core.advance(self.now_ms())
         self._announce()
         self.apply_effects()
 
     def _secrets_changed(self) -> None:
-        """The file is read again: with two secrets, then one, a cluster changes its secret while it runs."""
+        """Reload `cluster-secret-file`, which is how a running cluster rotates its secret."""
         config = self.server.config
         if config.cluster_secret:
             raise ConfigError("cluster-secret is set, which takes precedence")
         if not config.cluster_secret_file:
-            raise ConfigError("a cluster's secret can't be taken away while it runs")
+            raise ConfigError("the secret of a running cluster cannot be removed")
         try:
             found = read_secrets("", config.cluster_secret_file)
         except ListenError as error:
             raise ConfigError(str(error)) from None
         self.keyring = Keyring(found)
-        log.info("Cluster secrets read again: the first one signs, %d accepted.", len(found))
+        log.info("Reloaded %d cluster secrets. The first one signs.", len(found))
 
     def _read_config(self) -> None:
         config, ours = self.server.config, self._cluster_config
@@ -472,7 +470,7 @@ class Bus(LocalReplication):
         ours.tls_replication = config.tls_replication
 
     def _announce(self) -> None:
-        """Bring this node's record in line with the configuration."""
+        """Update this node's record from the configuration."""
         config = self.server.config
         record = self.core.myself.record
         ip = self._cluster_config.announce_ip or record.ip
@@ -502,11 +500,11 @@ class Bus(LocalReplication):
 
     @property
     def listening(self) -> bool:
-        """Whether whole-state exchanges can reach this node: the TCP port of the bus is taken."""
+        """Whether the bus's TCP port is bound, so that peers can start a sync."""
         return self._streams.listening
 
     def _history_aux(self) -> dict[bytes, bytes]:
-        """Whose data a replica saves: they are worth an election only in the place of that primary, in that epoch."""
+        """Return the RDB aux field that names the primary and the epoch that a replica's data came from."""
         history = self.core.roles.history()
         return {_PRIMARY_AUX: b"%b %d" % (history[0].encode(), history[1])} if history is not None else {}
 
@@ -516,7 +514,7 @@ class Bus(LocalReplication):
             self.core.roles.restore_history(primary_id.decode("latin-1"), int(epoch))
 
     def close(self) -> None:
-        """close(): the ports and nodes.conf are free again. What was heard lately and waits to be saved is saved."""
+        """Save pending changes, and release the UDP port and nodes.conf."""
         self._nursery = None
         self._heartbeat.stop()
         try:
@@ -528,7 +526,7 @@ class Bus(LocalReplication):
 
 
 def _only_address(bind: list[str]) -> str:
-    """The address others can reach this node at, if `bind` names exactly one; else "": MEET will tell."""
+    """Return the address in `bind` if it names exactly one. Otherwise return "", and MEET will supply it."""
     if len(bind) != 1:
         return ""
     try:

@@ -1,7 +1,6 @@
-"""What CLUSTER INFO and INFO tell about the cluster and its bus: state, slots, traffic, drops, round trips, suspicions,
-elections, failovers.
+"""The cluster fields of CLUSTER INFO and INFO.
 
-Law: fields are only added to Redis's, and no value has a colon in it, for clients split the lines at colons.
+They are a superset of Redis's. No value contains a colon, because clients split the lines there.
 """
 
 from __future__ import annotations
@@ -20,12 +19,12 @@ if TYPE_CHECKING:
 
 Fields = dict[str, object]
 PEERS_SHOWN_MAX = 100
-"""INFO names so many peers at most, those with the longest round trips first."""
+"""INFO lists at most this many peers, slowest first."""
 _CONTROL_COMMANDS = frozenset((b"PING", b"REPLCONF", b"SELECT", b"MULTI", b"EXEC"))
 
 
 class FirstWrite:
-    """FirstWrite(journal, now_ms): notes in a failover's stages when the journal gets its first write."""
+    """Records the time of the first write after a promotion."""
 
     def __init__(self, journal: Journal, now_ms: Callable[[], float]) -> None:
         self._journal = journal
@@ -33,7 +32,7 @@ class FirstWrite:
         self._failover: Failover | None = None
 
     def start(self, failover: Failover) -> None:
-        """start(failover): its stage first_write is the time of the next write."""
+        """Watch the journal, and add the `first_write` stage to `failover` at the next write."""
         self.cancel()
         self._failover = failover
         self._journal.subscribe(self)
@@ -50,7 +49,7 @@ class FirstWrite:
 
 
 def message_fields(stats: BusStats) -> Fields:
-    """message_fields(stats) -> messages and bytes by type, and what was dropped, by reason."""
+    """Return the message and byte counters by kind, and the drop counters by reason."""
     fields: Fields = {}
     for name, counts in (("sent", stats.sent), ("received", stats.received)):
         for kind, kind_name in KIND_NAMES.items():
@@ -59,20 +58,20 @@ def message_fields(stats: BusStats) -> Fields:
         fields[f"cluster_stats_messages_{name}"] = sum(counts)
     for reason in sorted(stats.dropped):
         fields[f"cluster_stats_messages_dropped_{reason}"] = stats.dropped[reason]
-    for name, sizes, of_syncs in (
+    for name, sizes, sync_bytes in (
         ("sent", stats.sent_bytes, stats.sync_sent_bytes),
         ("received", stats.received_bytes, stats.sync_received_bytes),
     ):
         for kind, kind_name in KIND_NAMES.items():
             if sizes[kind]:
                 fields[f"cluster_stats_bytes_{kind_name}_{name}"] = sizes[kind]
-        fields[f"cluster_stats_bytes_sync_{name}"] = of_syncs
-        fields[f"cluster_stats_bytes_{name}"] = sum(sizes) + of_syncs
+        fields[f"cluster_stats_bytes_sync_{name}"] = sync_bytes
+        fields[f"cluster_stats_bytes_{name}"] = sum(sizes) + sync_bytes
     return fields
 
 
 def health_fields(bus: Bus) -> Fields:
-    """health_fields(bus) -> how well the bus does. Times are in milliseconds."""
+    """Return the statistics of probes, failures and elections."""
     stats = bus.core.stats
     trips = stats.round_trips
     fields: Fields = {
@@ -117,7 +116,7 @@ def _election_text(election: ElectionRecord, now_ms: float) -> str:
 
 
 def _failover_text(failover: Failover, wall_ms: Callable[[float], int]) -> str:
-    """The time line: `at` is the wall clock of its first stage, the stages are milliseconds after that."""
+    """Render a timeline. `at` is the Unix time of the first stage, and the stages are milliseconds after it."""
     stages = sorted(failover.stages.items(), key=lambda stage: stage[1])
     first_ms = stages[0][1]
     times = "".join(f",{name}={at_ms - first_ms:.1f}" for name, at_ms in stages)
@@ -128,7 +127,7 @@ def _failover_text(failover: Failover, wall_ms: Callable[[float], int]) -> str:
 
 
 def peer_fields(bus: Bus) -> Fields:
-    """peer_fields(bus) -> a field for each peer: its id, its state, and the round trips of probes to it."""
+    """Return one field per peer, with its ID, state and round-trip times."""
     core = bus.core
     now_ms = bus.now_ms()
     peers = [node for node in core.nodes.values() if node is not core.myself]
@@ -145,7 +144,7 @@ def peer_fields(bus: Bus) -> Fields:
 
 
 def _slot_counts(cluster: Cluster) -> tuple[int, int, int]:
-    """(ok, pfail, fail): slots by what is thought of their owners."""
+    """Return the numbers of slots whose owners are ok, PFAIL and FAIL."""
     ok = pfail = fail = 0
     for node in cluster.core.nodes.values():
         count = node.owned.bit_count()
@@ -159,7 +158,7 @@ def _slot_counts(cluster: Cluster) -> tuple[int, int, int]:
 
 
 def info_fields(cluster: Cluster) -> Fields:
-    """info_fields(cluster) -> CLUSTER INFO: Redis's fields first. O(nodes)."""
+    """Return the fields of CLUSTER INFO, Redis's first. O(nodes)."""
     core = cluster.core
     ok, pfail, fail = _slot_counts(cluster)
     fields: Fields = {

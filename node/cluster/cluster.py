@@ -1,7 +1,6 @@
-"""The cluster as the rest of the node sees it: who owns which slots, and the few changes a slot handover makes.
+"""The interface between the cluster core and the rest of the node.
 
-Law: everything here reads or changes the core's state at once, and the bus has told the others (and the disk)
-when a method returns.
+A method that changes the core has also saved and announced the change when it returns.
 """
 
 from __future__ import annotations
@@ -24,11 +23,11 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 STALE_EPOCH = "STALEEPOCH"
-"""The error code where slots are to be claimed under an epoch that has been left behind: a later one will do."""
+"""The error code for a claim under an epoch that has been overtaken. The source can retry with a later one."""
 
 
 class Cluster:
-    """Cluster(server): `bus` drives the node's part in the cluster; `core` is its state, `router` its redirects."""
+    """Slot ownership queries and the cluster operations that migration, replication and shutdown need."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
@@ -39,11 +38,11 @@ class Cluster:
 
     @property
     def my_id(self) -> str:
-        """This node's id."""
+        """This node's ID."""
         return self.core.myself.id
 
     def primary_address(self, node_id: str) -> tuple[str, int]:
-        """primary_address(id) -> (host, port) for other nodes. CommandError unless it is a known primary."""
+        """Return the host and port at which other nodes reach a primary, or raise CommandError if it is not one."""
         node = self.core.nodes.get(node_id)
         if node is None:
             raise CommandError(f"Unknown node {node_id}")
@@ -54,58 +53,53 @@ class Cluster:
         return self.router.ip(node), node.record.client_port(self._server.config.tls_cluster)
 
     def owns_all(self, slots: Iterable[int]) -> bool:
-        """owns_all(slots) -> whether this node is the owner of each."""
+        """Return whether this node owns all of `slots`."""
         owned = self.core.slot_map.owned
         return all(owned[slot] for slot in slots)
 
-    def owner_id(self, slot: int) -> str | None:
-        """owner_id(slot) -> the id of its owner, or None."""
-        owner = self.core.slot_map.owners[slot]
-        return owner.id if owner is not None else None
-
     def is_owned_by(self, slots: Iterable[int], node_id: str) -> bool:
-        """is_owned_by(slots, id) -> whether that node is the owner of each."""
+        """Return whether the given node owns all of `slots`."""
         owners = self.core.slot_map.owners
         node = self.core.nodes.get(node_id)
         return node is not None and all(owners[slot] is node for slot in slots)
 
     def has_open_slots(self, slots: Iterable[int]) -> bool:
-        """has_open_slots(slots) -> whether any of them is migrating or importing by CLUSTER SETSLOT."""
+        """Return whether CLUSTER SETSLOT has marked any of `slots` as migrating or importing."""
         slot_map = self.core.slot_map
         return any(slot in slot_map.migrating or slot in slot_map.importing for slot in slots)
 
     def is_ours(self, slot: int) -> bool:
-        """is_ours(slot) -> whether its keys belong here: it is served here, or being moved here."""
+        """Return whether this node owns or is importing `slot`."""
         owner = self.core.slot_map.owners[slot]
         wanted = slot in self.core.slot_map.importing or slot in self._server.keyspace.importing_slots
         return owner is self.core.myself or wanted
 
     def is_foreign(self, slot: int) -> bool:
-        """is_foreign(slot) -> whether its keys have no place here: by its own word a living primary owns it."""
+        """Return whether another live primary owns `slot` and has announced that, so its local keys can go."""
         owner = self.core.slot_map.owners[slot]
         if owner is None or self.is_ours(slot):
             return False
         return not owner.failed and bool(owner.record.slots >> slot & 1)
 
     def start_convergence_check(self) -> ConvergenceCheck:
-        """agreement() -> what is `reached()` when a majority has this node's picture of the cluster, from now on."""
+        """Start checking that a majority shares this node's view of the cluster."""
         self.core.advance(self.bus.now_ms())
         return ConvergenceCheck(self.core)
 
     def is_handoff_in_progress(self) -> bool:
-        """is_handoff_in_progress() -> whether slots are between this node and another one: it can't claim more now."""
+        """Return whether slots are being handed to or from this node, so that it cannot claim others."""
         return self.core.handoff.is_in_progress()
 
     def is_awaiting_release(self) -> bool:
-        """is_awaiting_release() -> whether slots that this node has claimed are still to be ceded."""
+        """Return whether this node has claimed slots that their source has not released yet."""
         return self.core.slot_map.unreleased != 0
 
     def can_serve_full_sync(self) -> bool:
-        """can_serve_full_sync() -> whether replicas may replace their data by this node's: none of them has more of it."""
+        """Return whether it is safe to overwrite a replica, because none has more data than this primary."""
         return self.core.health.has_served
 
     def can_hand_off(self) -> bool:
-        """can_hand_off() -> whether slots may change hands: the cluster is up and no manual failover is under way."""
+        """Return whether slots may change owner: the cluster is up and no manual failover is in progress."""
         pauses = self._server.blocking.pauses
         return self.core.health.ok and not pauses.holds(PausePurpose.FAILOVER)
 
@@ -137,30 +131,28 @@ class Cluster:
         self.bus.apply_effects()
 
     def reserve_epoch(self, node_id: str) -> int:
-        """reserve_epoch(id) -> an epoch for that node to claim slots of ours under; 0 while there is none.
+        """Return an epoch under which the given node may claim slots of this one, or 0 if there is none yet.
 
-        Then ask again; `Migrations.epoch_reserved` is told when it is worth while. CommandError for an unknown node.
+        `Migrations.on_epoch_reserved` signals when to try again. Raises CommandError for an unknown node.
         """
         if not self.can_hand_off():
             return 0
         return self.run(lambda: admin.reserve_epoch(self.core, node_id, self.bus.now_ms()))
 
     def claim_slots(self, slots: Iterable[int], epoch: int) -> None:
-        """claim_slots(slots, epoch): this node owns them, under that epoch. CommandError on a replica, and with the
-        code STALE_EPOCH.
-        """
+        """Claim `slots` under `epoch`, or raise CommandError. The code STALE_EPOCH asks for a later epoch."""
         self.run(lambda: admin.claim_slots(self.core, slot_set.mask_of(slots), epoch, self.bus.now_ms()))
 
     def on_stream_epoch(self, config_epoch: int) -> None:
-        """on_stream_epoch(config_epoch): our primary has taken that one, it says in the replication stream."""
+        """Pass on a config epoch that the primary has announced in the replication stream."""
         self.core.roles.on_stream_epoch(config_epoch)
 
     def my_record(self) -> bytes:
-        """my_record() -> what this node tells of itself on the bus."""
+        """Return this node's packed bus record."""
         return self.core.myself.record.packed
 
     def apply_claim(self, data: bytes, slots: Iterable[int], node_id: str) -> bool:
-        """apply_claim(data, slots, id) -> whether that node's record, from its `my_record`, takes `slots` over."""
+        """Merge a migration target's packed record, and return whether that node now owns `slots`."""
         try:
             record = unpack_record(data)
         except Dropped:
@@ -171,7 +163,7 @@ class Cluster:
         return self.is_owned_by(slots, node_id)
 
     def apply_release(self, data: bytes) -> None:
-        """apply_release(data): a source's `my_record`, without the slots that were claimed here. CommandError."""
+        """Merge the packed record with which a migration source releases slots. Raises CommandError if invalid."""
         try:
             record = unpack_record(data)
         except Dropped:
@@ -179,11 +171,11 @@ class Cluster:
         self.run(lambda: admin.apply_release(self.core, record, self.bus.now_ms()))
 
     def take_back_slots(self) -> bool:
-        """take_back_slots() -> whether those that a target may have claimed unheard are ours again; ask until then."""
+        """Try to override any unannounced claim on this node's slots. Repeat the call until it returns True."""
         return self.run(lambda: admin.take_back_slots(self.core, self.bus.now_ms()))
 
     def run(self, operation: Callable[[], T]) -> T:
-        """run(operation) -> its result; an operator's request, its effects carried out. Raises CommandError."""
+        """Run an operation on the core and apply its effects. ClusterError is converted to CommandError."""
         try:
             return operation()
         except ClusterError as error:

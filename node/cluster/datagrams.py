@@ -1,7 +1,7 @@
-"""The bus's UDP sockets: datagrams out and in, and which addresses answered that nobody listens there.
+"""The UDP sockets of the cluster bus.
 
-Linux reports an ICMP error on the error queue of the socket that sent the datagram (IP_RECVERR), with the
-address it was sent to; that is how a dead process is noticed within a round trip.
+With IP_RECVERR, Linux queues each ICMP error on the sending socket together with the destination address. That reveals
+a dead process within one round trip.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from collections.abc import Iterator
 from pyredis_cluster.gossip.model.member import Address
 
 DRAIN_MAX = 1024
-"""Datagrams taken from a socket before others get their turn: about 3 ms of work if all are forged."""
+"""The most datagrams read from a socket at a time: about 3 ms of work if all are forged."""
 REFUSALS_MAX = 128
-"""Refused addresses taken from a socket's error queue at once."""
+"""The most entries read from a socket's error queue at a time."""
 RECEIVE_MAX_BYTES = 2048
-"""More than a datagram may have, so that a longer one is seen to be too long."""
+"""Larger than any valid datagram, so that an oversized one is recognized."""
 SOCKET_BUFFER_BYTES = 4 << 20
-"""Holds what a flood of 50,000 datagrams a second brings in 100 ms and more; the system may allow less."""
+"""Enough for 100 ms of a flood of 50,000 datagrams per second. The kernel may grant less."""
 _IP_RECVERR = 11
 _IPV6_RECVERR = 25
 _MSG_ERRQUEUE = 0x2000
@@ -31,13 +31,13 @@ _ANCILLARY_BYTES = 256
 
 
 class BusSockets:
-    """BusSockets(hosts, port): bound on each host. Raises OSError where the port is taken."""
+    """One UDP socket for each bind address. The constructor raises OSError if the port is in use."""
 
     def __init__(self, hosts: list[str], port: int) -> None:
         self.sockets: list[socket.socket] = []
         self._arrivals = select.poll()
         self.error_seen = False
-        """Whether a call since the last `refused` has reported an ICMP error."""
+        """Whether an ICMP error has been reported since the last call of `read_refusals`."""
         self.drop_to: frozenset[int] = frozenset()
         self.drop_from: frozenset[int] = frozenset()
         """The ports to which, and from which, datagrams are dropped (DEBUG CUT-OFF)."""
@@ -79,7 +79,7 @@ class BusSockets:
 
     @property
     def has_arrivals(self) -> bool:
-        """Whether a datagram or an ICMP error waits at any socket; a tenth of the time that trying to receive takes."""
+        """Whether a datagram or an ICMP error is waiting. This is ten times cheaper than an empty read."""
         return self.error_seen or bool(self._arrivals.poll(0))
 
     def wait(self, timeout_ms: float) -> None:
@@ -87,7 +87,7 @@ class BusSockets:
         self._arrivals.poll(timeout_ms)
 
     def send(self, address: Address, data: bytes) -> None:
-        """send(address, data): loss, a full buffer and unreachable hosts are no errors."""
+        """Send a datagram, ignoring full buffers and unreachable hosts."""
         sock = self._socket_for(address[0])
         if sock is None or (self.drop_to and address[1] in self.drop_to):
             return
@@ -97,7 +97,7 @@ class BusSockets:
             except (BlockingIOError, InterruptedError):
                 return
             except OSError as error:
-                # A pending ICMP error is reported by the next call, whatever that was about.
+                # The error belongs to an earlier datagram, so retry this one.
                 if error.errno != errno.ECONNREFUSED:
                     return
                 self.error_seen = True
@@ -105,7 +105,7 @@ class BusSockets:
                 return
 
     def _socket_for(self, host: str) -> socket.socket | None:
-        """The socket that can reach `host`: of its family, and on the loopback exactly where `host` is."""
+        """Return a socket of the family of `host` that is bound to loopback only if `host` is."""
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         candidates = [sock for sock in self.sockets if sock.family == family]
         if len(candidates) < 2:
@@ -119,7 +119,7 @@ class BusSockets:
         return next(filter(fits, candidates), candidates[0])
 
     def receive(self, sock: socket.socket) -> Iterator[tuple[bytes, Address]]:
-        """receive(sock) -> (datagram, source) pairs that have arrived, at most DRAIN_MAX of them."""
+        """Yield up to DRAIN_MAX waiting datagrams with their source addresses."""
         for _ in range(DRAIN_MAX):
             try:
                 data, source = sock.recvfrom(RECEIVE_MAX_BYTES)
@@ -127,13 +127,13 @@ class BusSockets:
                 return
             except OSError:
                 self.error_seen = True
-                continue  # an ICMP error; `refused` reads it from the error queue
+                continue  # An ICMP error, which `read_refusals` takes from the error queue.
             if self.drop_from and source[1] in self.drop_from:
                 continue
             yield data, (source[0], source[1])
 
-    def refused(self, sock: socket.socket) -> list[Address]:
-        """refused(sock) -> the addresses that refused a datagram since the last call, at most REFUSALS_MAX."""
+    def read_refusals(self, sock: socket.socket) -> list[Address]:
+        """Return up to REFUSALS_MAX addresses that have refused a datagram since the last call."""
         found: list[Address] = []
         self.error_seen = False
         for _ in range(REFUSALS_MAX):

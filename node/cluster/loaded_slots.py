@@ -1,4 +1,4 @@
-"""After a start: keys that were loaded, and the slot map of nodes.conf (Redis: verifyClusterConfigWithData)."""
+"""Reconcile the loaded keys with the slot map at startup (Redis: verifyClusterConfigWithData)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def adopt_loaded_slots(core: ClusterCore, keyspace: Keyspace) -> list[int]:
     if not any(map(len, keyspace.databases)):
         return []
     if core.myself.is_witness:
-        log.warning("A witness serves no data: the keys that were loaded can't be reached.")
+        log.warning("This node is a witness, so the loaded keys are not accessible.")
         return []
     free, foreign = 0, []
     for slot, owner in enumerate(core.slot_map.owners):

@@ -1,4 +1,4 @@
-"""nodes.conf on disk: locked while the node lives, replaced as a whole, synced before anything depends on it."""
+"""Lock, load and atomically replace nodes.conf."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ log = logging.getLogger("pyredis")
 
 
 class NodesFileError(Exception):
-    """The file cannot be used; the text says why, as Redis words it."""
+    """nodes.conf cannot be used. The message is Redis's."""
 
 
 class NodesFile:
-    """NodesFile(path): raises NodesFileError where another node has it. `close` gives the lock back.
+    """An exclusively locked nodes.conf. The constructor raises NodesFileError if another process holds the lock.
 
-    The lock is on a file beside it, for the file itself is replaced by renaming.
+    The lock is on a separate file, because nodes.conf is replaced by renaming.
     """
 
     def __init__(self, path: str) -> None:
@@ -41,7 +41,7 @@ class NodesFile:
             ) from None
 
     def load(self) -> SavedState | None:
-        """load() -> what the file says, or None if there is none yet. Raises NodesFileError."""
+        """Return the saved state, or None if the file is missing or empty. Raises NodesFileError."""
         try:
             text = self._path.read_text()
         except FileNotFoundError:
@@ -56,10 +56,7 @@ class NodesFile:
             raise NodesFileError(f'Unrecoverable error: corrupted cluster config file "{error}".') from None
 
     def save(self, text: str, *, durable: bool = True) -> None:
-        """save(text): afterwards the node's death leaves this text or a later one. Raises OSError.
-
-        If `durable`, so does the machine's.
-        """
+        """Replace the file atomically, with fsync if `durable`. Raises OSError."""
         temporary = self._path.with_name(f"{self._path.name}.tmp-{os.getpid()}")
         try:
             with open(temporary, "w") as file:
@@ -81,5 +78,5 @@ class NodesFile:
             os.close(directory)
 
     def close(self) -> None:
-        """close(): another node may use the file."""
+        """Release the lock."""
         os.close(self._lock)

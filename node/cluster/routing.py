@@ -1,7 +1,7 @@
-"""Where a command must run in a cluster: here, or the redirect and error that Redis answers (getNodeByQuery).
+"""Decide whether a command runs on this node or gets a redirect or an error (Redis: getNodeByQuery).
 
-Law: `served` says, for each slot, that a command on one key of it may run without another thought; everything
-else is decided in `redirect`. A redirect tells only what the slot map knows now.
+The dispatcher's fast path runs a single-key command directly if its slot is marked in the `served_in` table. All other
+cases go through `redirect`.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class ClusterRouter:
         """Called after each `refresh`."""
         self._served = bytearray(SLOT_COUNT)
         self._served_pinned: dict[int, bytearray] = {}
-        """For each slot that is the home of unsharded databases: all ones, or all zeros."""
+        """For each slot that unsharded databases are pinned to, a table of all ones or all zeros."""
         self.on_slots_lost: list[Callable[[int], None]] = []
         """Called with a bitmap of slots whose keys may be written on another node from now on."""
         self._was_ok = False
@@ -54,7 +54,7 @@ class ClusterRouter:
         return self._exclusive & ~core.slot_map.unreleased if core.health.ok else 0
 
     def refresh(self) -> None:
-        """refresh(): the slot map, the role or the state has changed. O(slots being moved and parked clients)."""
+        """Update the tables after a change of the slot map, role or state. O(open slots + blocked clients)."""
         core = self._core
         if core.health.ok and core.myself.is_primary:
             self._served[:] = core.slot_map.owned
@@ -88,15 +88,15 @@ class ClusterRouter:
                 callback(lost)
 
     def served_in(self, database: Database) -> bytearray:
-        """served_in(database): see dispatch's `Router`."""
+        """Return the live table of slots for which commands in `database` need no routing check."""
         if database.pinned_slot is None:
             return self._served
         return self._served_pinned.setdefault(database.pinned_slot, bytearray(SLOT_COUNT))
 
-    # Deciding
+    # Routing decisions
 
     def redirect(self, client: Client, command: Command, args: list[bytes]) -> RedirectError | None:
-        """redirect(client, command, args) -> MOVED, ASK, TRYAGAIN, CROSSSLOT, CLUSTERDOWN, or None: run it."""
+        """Return a MOVED, ASK, TRYAGAIN, CROSSSLOT or CLUSTERDOWN error, or None if the command may run here."""
         if client.flags & CLIENT_TRUSTED:
             return None
         if client.backend is not None and (error := client.backend.check_scope(command)) is not None:
@@ -111,7 +111,7 @@ class ClusterRouter:
             return self._redirect_channels(client, keys)
         moves_keys = command.name == "migrate"
         if not keys and command.group == "scripting" and client.db.pinned_slot is not None:
-            # A script that names no keys may use any; here it's known where they all are.
+            # A script without declared keys may use any key, and all of them are in the pinned slot.
             keys, moves_keys = [b""], True
         slots = set(map(client.db.slot_of, keys))
         if len(slots) == 1 and self._served[slots.pop()]:
@@ -215,7 +215,7 @@ class ClusterRouter:
         return is_safe and not client.origin.cluster_aware
 
     def _redirect_channels(self, client: Client, channels: list[bytes]) -> RedirectError | None:
-        """Shard channels: every node of the shard that owns the slot takes them, wherever keys on the move are."""
+        """Route shard channels. Any node of the owning shard serves them, even during a key migration."""
         if not channels:
             return None
         slot = key_slot(channels[0])
@@ -229,11 +229,11 @@ class ClusterRouter:
         return None if self.is_in_shard(slot) else self.moved(client, slot, owner)
 
     def is_in_shard(self, slot: int) -> bool:
-        """is_in_shard(slot) -> whether its owner is this node, or this node's primary."""
+        """Return whether this node or its primary owns `slot`."""
         owner, myself = self._core.slot_map.owners[slot], self._core.myself
         return owner is myself or (owner is not None and owner.id == myself.primary_id)
 
-    # Telling
+    # Redirect addresses
 
     def moved(self, client: Client, slot: int, node: Node) -> RedirectError:
         return RedirectError(f"{slot} {self.endpoint(node)}:{node.record.client_port(self.uses_tls(client))}", "MOVED")
@@ -242,16 +242,13 @@ class ClusterRouter:
         return RedirectError(f"{slot} {self.endpoint(node)}:{node.record.client_port(self.uses_tls(client))}", "ASK")
 
     def uses_tls(self, client: Client) -> bool:
-        """uses_tls(client) -> whether it is told of TLS ports: it has come to one (Redis: shouldReturnTlsInfo).
-
-        A script's client has no connection of its own: then its caller's counts.
-        """
+        """Return whether to give `client` TLS ports (Redis: shouldReturnTlsInfo). A script uses its caller's."""
         caller = self._server.dispatcher.caller
         connection = client.connection or (caller.connection if caller is not None else None)
         return connection.is_tls if connection is not None else self._server.config.tls_cluster
 
     def endpoint(self, node: Node) -> str:
-        """endpoint(node) -> how clients are told to reach it (cluster-preferred-endpoint-type)."""
+        """Return the host that clients are given for `node` (`cluster-preferred-endpoint-type`)."""
         kind = self._server.config.cluster_preferred_endpoint_type
         if kind == "hostname":
             return node.record.hostname or "?"
@@ -259,15 +256,13 @@ class ClusterRouter:
 
     @staticmethod
     def ip(node: Node) -> str:
-        """ip(node) -> its address; one that does not know its own is shown with where it speaks from."""
+        """Return the IP in the node's record, or else the source IP of its datagrams."""
         return node.record.ip or node.source[0]
 
-    # BlockedState clients
+    # Blocked clients
 
     def _redirect_parked(self) -> None:
-        """Clients parked on a key that is not served here any more are sent on
-        (clusterRedirectBlockedClientIfNeeded).
-        """
+        """Redirect clients blocked on keys that have moved (Redis: clusterRedirectBlockedClientIfNeeded)."""
         core = self._core
         for client in self._server.blocking:
             blocked = client.blocked

@@ -1,4 +1,4 @@
-"""The secrets that a cluster's nodes share: from the configuration, or a file."""
+"""Read the secrets that authenticate the cluster bus."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ log = logging.getLogger("pyredis")
 
 
 def read_secrets(secret: str, path: str) -> list[bytes]:
-    """read_secrets("", path) -> the directive's, or each line of the file: at most two, of which the first signs."""
+    """Return `secret` if it is set, or else the one or two lines of the file at `path`. Raises ListenError."""
     if secret:
         return [secret.encode("utf-8", "surrogateescape")]
     if path:
@@ -23,10 +23,10 @@ def read_secrets(secret: str, path: str) -> list[bytes]:
             raise ListenError(f"Can't read cluster-secret-file {path}: {error.strerror}") from None
         found = [line.strip() for line in lines if line.strip()]
         if not 0 < len(found) <= Keyring.SECRETS_MAX:
-            raise ListenError(f"cluster-secret-file {path} must hold one or two secrets, one on a line")
+            raise ListenError(f"cluster-secret-file {path} must hold one or two secrets, one per line")
         return found
     log.warning(
-        "No cluster-secret is configured: whoever reaches the cluster bus port can join or disturb the cluster. "
+        "No cluster-secret is configured: any host that reaches the bus port can join or disrupt the cluster. "
         "Set cluster-secret or cluster-secret-file to the same value on all nodes."
     )
     return []

@@ -1,8 +1,7 @@
-"""Whole-state exchanges of the bus over TCP, on the bus's own port number: the I/O around `SyncExchange`.
+"""Run anti-entropy exchanges (`SyncExchange`) over TCP on the bus port, with TLS if `tls-cluster` is set.
 
-Few at a time, each with a time limit; a broken one is given up, for the next difference of digests starts another.
-Law: whoever has not yet shown that it has the cluster's secret holds a place, and memory, for a moment only, and
-gives it up to the next one from its address. With tls-cluster all of it goes through TLS.
+Exchanges are limited in number and duration. A failed one is not retried, because the next digest mismatch starts
+another. An unauthenticated peer can hold a connection only briefly, and is evicted by newer ones.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ log = logging.getLogger("pyredis")
 
 EXCHANGE_SECONDS_MAX = 5.0
 PROOF_SECONDS_MAX = 1.0
-"""Within this time an inbound stream must have brought a frame with a right tag."""
+"""How long an inbound connection has to send a frame with a valid tag."""
 INBOUND_MAX = 16
 UNPROVED_PER_HOST_MAX = 4
 OUTBOUND_MAX = 4
@@ -40,7 +39,7 @@ LISTEN_RETRY_SECONDS = 0.5
 
 @dataclass(eq=False, slots=True)
 class _Inbound:
-    """An inbound exchange; `proved` once its first frame was genuine."""
+    """An inbound exchange. It is `proved` once its first frame has been authenticated."""
 
     host: str
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
@@ -48,10 +47,10 @@ class _Inbound:
 
 
 class BusStreams:
-    """BusStreams(bus, hosts, port): `serve` listens on each host, `initiate` begins an exchange.
+    """Accepts and initiates exchanges.
 
-    The UDP socket on the same port is what makes the port ours. A TCP port of that number may for a while be
-    some outgoing connection's own, so taking it is tried again and again.
+    The UDP socket is what reserves the bus port. An outgoing connection on this host can temporarily occupy the TCP
+    port of the same number, so binding it is retried.
     """
 
     def __init__(self, bus: Bus, hosts: list[str], port: int) -> None:
@@ -62,15 +61,15 @@ class BusStreams:
         self._inbound: dict[_Inbound, None] = {}
         self._outbound = 0
         self._tls_failed = False
-        """Whether the last handshake has: the log tells the first of a series."""
+        """Whether the last TLS handshake failed. Only the first failure in a row is logged."""
 
     @property
     def listening(self) -> bool:
-        """Whether the port is ours; False while some outgoing connection of this host has that number."""
+        """Whether the TCP port is bound."""
         return self._listening > 0
 
     async def serve(self, nursery: trio.Nursery) -> None:
-        """serve(nursery): accept exchanges until cancelled."""
+        """Start a listener task for each bind address."""
         for host in self._hosts:
             nursery.start_soon(supervised, partial(self._serve_host, host.removeprefix("-"), nursery))
 
@@ -82,9 +81,9 @@ class BusStreams:
                 listener = _listen(host, self._port)
             except OSError as error:
                 if error.errno != errno.EADDRINUSE:
-                    return  # an address this host does not have; the UDP socket has judged that already
+                    return  # The host lacks this address. Binding the UDP socket has shown that it is optional.
                 if not is_logged:
-                    log.warning("The cluster bus's TCP port %d is in use for now; trying on.", self._port)
+                    log.warning("The cluster bus's TCP port %d is in use. Retrying.", self._port)
                     is_logged = True
                 await trio.sleep(LISTEN_RETRY_SECONDS)
             else:
@@ -115,7 +114,7 @@ class BusStreams:
                 sock.close()
 
     def _admit(self, inbound: _Inbound) -> bool:
-        """Whether there is a place for it; one that has proved nothing yet makes room for the next."""
+        """Register a connection if there is capacity, evicting an unauthenticated one if necessary."""
         unproved = [other for other in self._inbound if not other.proved]
         same_host = [other for other in unproved if other.host == inbound.host]
         if len(same_host) >= UNPROVED_PER_HOST_MAX:
@@ -142,7 +141,7 @@ class BusStreams:
             self._inbound.pop(inbound, None)
 
     async def initiate(self, address: Address) -> None:
-        """initiate(address): exchange states with the node there; failure is only logged."""
+        """Exchange state with the node at `address`. Failures are only logged."""
         if self._outbound >= OUTBOUND_MAX:
             return
         self._outbound += 1
@@ -158,7 +157,6 @@ class BusStreams:
             self._outbound -= 1
 
     def _wrap_tls(self, stream: trio.SocketStream, *, server_side: bool) -> trio.abc.Stream:
-        """The stream under TLS, if tls-cluster asks for that."""
         server = self._bus.server
         if not server.config.tls_cluster:
             return stream
@@ -167,14 +165,13 @@ class BusStreams:
         return trio.SSLStream(stream, context, server_side=server_side, https_compatible=True)
 
     def _record_tls_result(self, error: BaseException | None) -> None:
-        """An exchange is over, by that error if it isn't None."""
         failed = isinstance(error, ssl.SSLError)
         if failed and not self._tls_failed:
             log.warning("TLS with another node's cluster bus failed: %s", error)
         self._tls_failed = failed
 
     async def _exchange(self, raw: trio.SocketStream, inbound: _Inbound | None = None) -> None:
-        """With a guest, as the one who answers."""
+        """Run one exchange, as the responder if `inbound` is given."""
         bus = self._bus
         stream = self._wrap_tls(raw, server_side=inbound is not None)
         stats = bus.core.stats
@@ -211,7 +208,6 @@ class BusStreams:
 
 
 def _listen(host: str, port: int) -> socket.socket:
-    """A listening TCP socket. Raises OSError."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     sock = socket.socket(family, socket.SOCK_STREAM)
     try:

@@ -1,7 +1,4 @@
-"""`cluster-unsharded-databases` on this node: keyspace, router and CONFIG GET have what the cluster has agreed on.
-
-Law: the gossip core decides; here its word is carried out, and CONFIG SET waits for it.
-"""
+"""Apply the cluster's agreed `cluster-unsharded-databases` to the keyspace, the router and the configuration."""
 
 from __future__ import annotations
 
@@ -32,24 +29,24 @@ _RANK = 45
 
 
 def set_of(databases: Iterable[int]) -> int:
-    """set_of([1, 2]) -> 0b110"""
+    """Return the bitmap of the given database numbers."""
     return sum(1 << number for number in databases)
 
 
 class UnshardedDatabases:
-    """`change` is CONFIG SET; the rest are the core's effects."""
+    """Handles CONFIG SET of the directive, and the core's effects that concern it."""
 
     def __init__(self, server: Server, bus: Bus) -> None:
         self._server = server
         self._bus = bus
         self._failure: str | None = None
-        """What came of the change that was asked for here; "": it was made, None: nothing yet."""
+        """The outcome of this node's last change: an error, "" on success, or None while it is pending."""
         self._kept_empty = KeepEmpty(0, 0.0)
         server.cron.append(self._open_gate)
         self.apply()
 
     def apply(self) -> None:
-        """apply(): the keyspace is as the cluster wants it. O(databases)."""
+        """Apply the agreed value. O(databases)."""
         server, agreed = self._server, self._bus.core.unsharded_databases.databases
         unsharded = tuple(slot_set.slots_of(agreed))
         server.config.cluster_unsharded_databases = unsharded
@@ -57,9 +54,7 @@ class UnshardedDatabases:
         for database in changed:
             database.served = self._bus.router.served_in(database)
             if database.size:
-                log.warning(
-                    "Database %d is whole, or no longer, and has keys: they may be out of reach", database.index
-                )
+                log.warning("Database %d had keys when its sharding changed. They may be inaccessible.", database.index)
         self._kept_empty = KeepEmpty(0, 0.0)
         self._open_gate()
         if changed:
@@ -74,7 +69,7 @@ class UnshardedDatabases:
                 client.watch.failed = True
 
     def keep_empty(self, effect: KeepEmpty) -> None:
-        """keep_empty(effect): this node has promised that."""
+        """Reject writes to the databases that this node has promised to keep empty."""
         self._kept_empty = effect
         if effect.databases:
             self._server.dispatcher.add_admission_check(_GATE, CHECK_WRITE, _RANK, self._refuse)
@@ -94,7 +89,7 @@ class UnshardedDatabases:
     # CONFIG SET
 
     def change(self, client: Client, args: list[bytes]) -> bytes:
-        """change(client, [b"CONFIG", b"SET", name, value]) -> the reply, once all owners of slots have agreed."""
+        """Run CONFIG SET, blocking the client until all slot owners have agreed."""
         server = self._server
         try:
             wanted = server.config.table[DIRECTIVE].parse([as_text(args[3])], None)
@@ -109,7 +104,7 @@ class UnshardedDatabases:
         reply = self._reply()
         if reply is not None:
             return reply
-        late = _error("the other nodes don't answer").encode()
+        late = _error("the other nodes do not answer").encode()
         return server.blocking.block_until(client, args, DECIDED_WITHIN_MS, self._reply, lambda client: late)
 
     def _reply(self) -> bytes | None:
@@ -118,7 +113,7 @@ class UnshardedDatabases:
         return _error(self._failure).encode() if self._failure else OK
 
     def on_decided(self, effect: UnshardedDatabasesDecided) -> None:
-        """decided(effect): who waits for it goes on."""
+        """Unblock the client that requested the change."""
         self._failure = effect.failure
         self._server.blocking.check_conditions()
 

@@ -1,1 +1,1 @@
-"""The ordered stream of effective writes, and the backlog that its readers share."""
+"""The ordered stream of writes, and the replication backlog."""

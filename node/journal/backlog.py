@@ -1,7 +1,7 @@
-"""The replication backlog: the last bytes of the journal, for replicas that were away and for those that lag.
+"""The replication backlog: the most recent bytes of the journal, for lagging and reconnecting replicas.
 
-Laws: it holds a contiguous stretch of the stream that ends at the journal's offset; the bytes exist once,
-however many replicas have yet to be sent them; nothing that such a replica needs is dropped.
+It holds one contiguous range that ends at the journal's offset. All replicas share that copy, and nothing that a
+connected replica still needs is dropped.
 """
 
 from __future__ import annotations
@@ -14,21 +14,21 @@ from ..process.allocated import buffer_bytes
 BLOCK_MIN_BYTES = 16 * 1024
 BLOCK_MAX_BYTES = 64 * 1024
 BLOCKS_MIN = 16
-"""The oldest bytes are dropped a block at a time: a sixteenth of the backlog, within these sizes."""
+"""Data is dropped in blocks of a sixteenth of the backlog, within the limits above."""
 
 BLOCK_OVERHEAD_BYTES = 124
-"""What the bytearray, its offset and the two lists take for each block."""
+"""The memory per block for the bytearray object, its offset and two list entries."""
 
 SIZE_MIN_BYTES = 16 * 1024
-"""A smaller repl-backlog-size counts as this (Redis: CONFIG_REPL_BACKLOG_MIN_SIZE)."""
+"""The minimum effective `repl-backlog-size` (Redis: CONFIG_REPL_BACKLOG_MIN_SIZE)."""
 
 
 class Backlog:
-    """The bytes of the stream from `start` (the offset of the first byte held) to `end`, exclusive.
+    """The bytes of the stream from `start` up to, but excluding, `end`. As in PSYNC, the first byte has offset 1.
 
-    Offsets count as in PSYNC: the first byte of the stream has offset 1. `needed_from()` gives the offset that
-    the slowest replica needs next; what comes after it stays, however much that is (its output limit bounds it).
-    `on_data()` is called with the first entry after `quiet` was set.
+    Args:
+        needed_from: Returns the next offset of the slowest reader. Later data is kept even beyond `size_bytes`.
+        on_data: Called for the first entry after `quiet` was set.
     """
 
     __slots__ = ("_block_bytes", "_blocks", "_needed_from", "_on_data", "_size_bytes", "_starts", "_tail", "quiet")
@@ -43,7 +43,7 @@ class Backlog:
         self._needed_from = needed_from
         self._on_data = on_data
         self.quiet = True
-        """Nobody was told of data since this was set."""
+        """Whether the next entry calls `on_data`."""
         self._tail = bytearray()
         self._blocks = [self._tail]
         self._starts = [next_offset]
@@ -58,30 +58,30 @@ class Backlog:
 
     @property
     def allocated_bytes(self) -> int:
-        """What it takes in memory. O(blocks)."""
+        """The memory in use. O(blocks)."""
         return sum(map(buffer_bytes, self._blocks)) + BLOCK_OVERHEAD_BYTES * len(self._blocks)
 
     @property
     def behind_bytes(self) -> int:
-        """How much of that is more than its size: for those who have yet to read it. O(blocks)."""
+        """The memory beyond the configured size, which is kept for slow readers. O(blocks)."""
         return max(0, self.allocated_bytes - self._size_bytes)
 
     @property
     def start(self) -> int:
-        """The offset of the first byte held."""
+        """The offset of the first byte."""
         return self._starts[0]
 
     @property
     def end(self) -> int:
-        """The offset of the next byte to come."""
+        """The offset of the next byte to be appended."""
         return self._starts[-1] + len(self._tail)
 
     def append(self, data: bytes) -> None:
-        """append(data): amortised O(len(data))."""
+        """Append bytes to the stream."""
         self.journal_entry(data, 0, 0, [])
 
     def journal_entry(self, data: bytes, offset: int, database: int, args: list[bytes]) -> None:
-        """The journal's subscriber: `append`, in one call for each write."""
+        """Append a journal entry. This runs for every write."""
         tail = self._tail
         tail += data
         if len(tail) >= self._block_bytes:
@@ -92,7 +92,7 @@ class Backlog:
             self._on_data()
 
     def _seal(self) -> None:
-        """The tail becomes a block, several if one entry was that large; a new tail follows."""
+        """Start a new tail block, and split the old one if a large entry made it oversized."""
         tail, size = self._tail, self._block_bytes
         if len(tail) >= 2 * size:
             start = self._starts[-1]
@@ -104,27 +104,27 @@ class Backlog:
         self._blocks.append(self._tail)
 
     def trim(self) -> None:
-        """trim() drops the oldest blocks that neither the size nor a replica asks to keep."""
+        """Drop the oldest blocks that are beyond the configured size and that no reader needs."""
         keep_from = self.end - self._size_bytes
         needed = self._needed_from()
         if needed is not None:
             keep_from = min(keep_from, needed)
-        # A block may go when the one after it begins at or before what is kept.
+        # A block can go if the next one starts at or before `keep_from`.
         count = bisect_right(self._starts, keep_from) - 1
         if count > 0:
             del self._blocks[:count], self._starts[:count]
 
     def resize(self, size_bytes: int) -> None:
-        """resize(size_bytes) keeps the newest bytes (CONFIG SET repl-backlog-size)."""
+        """Change the size, keeping the newest bytes."""
         self._set_size(size_bytes)
         self.trim()
 
     def holds(self, offset: int) -> bool:
-        """holds(offset) -> whether a replica that wants the stream from `offset` can have it."""
+        """Return whether the stream can be continued from `offset`."""
         return self._starts[0] <= offset <= self.end
 
     def read(self, offset: int, limit_bytes: int) -> bytes:
-        """read(offset, limit) -> up to `limit` bytes of the stream from `offset` on; b"" at the end. O(result)."""
+        """Return up to `limit_bytes` from `offset`, or b"" at the end."""
         starts = self._starts
         index = len(starts) - 1 if offset >= starts[-1] else bisect_right(starts, offset) - 1
         assert index >= 0
@@ -142,7 +142,7 @@ class Backlog:
         return b"".join(parts)
 
     def _check(self) -> None:
-        """Assert the laws; tests call this after each operation."""
+        """Assert the invariants. For tests."""
         assert len(self._blocks) == len(self._starts) > 0
         assert self._blocks[-1] is self._tail
         for index, block in enumerate(self._blocks[:-1]):

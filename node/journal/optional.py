@@ -16,7 +16,7 @@ _HEAD: Final = [b"EVAL", _SCRIPT, b"1"]
 
 
 def wrap_optional(key: bytes, *args: bytes) -> list[bytes]:
-    """wrap_optional(key, b"XNACK", key, ...) -> what the journal gets for that command on that key."""
+    """Return the journal entry for an optional command on `key`."""
     return [*_HEAD, key, *args]
 
 
@@ -27,5 +27,5 @@ def configuration_entry(key: bytes, producers: Producers) -> list[bytes]:
 
 
 def unwrap_optional(args: list[bytes]) -> list[bytes]:
-    """unwrap_optional(args) -> the command itself, for a reader of the journal who is sure to know it."""
+    """Return the command inside an optional entry, or `args` itself for any other entry."""
     return args[len(_HEAD) + 1 :] if args[: len(_HEAD)] == _HEAD and len(args) > len(_HEAD) + 1 else args

@@ -1,7 +1,7 @@
-"""Applying a journal's stream to the keyspace: the primary's, or that of an append-only file.
+"""Replay a journal stream, from the primary or from an AOF, on the keyspace.
 
-Laws: a transaction is applied whole or not at all; expiry is the business of who wrote the stream, so keys are seen as
-they are; a command that fails here is told to `on_error`, and the stream goes on, as in Redis.
+A transaction is applied completely or not at all. Keys do not expire during replay, because the stream contains their
+deletions. As in Redis, a command that fails is reported and the replay continues.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("pyredis")
 
 TRANSACTION_MAX_BYTES = 1 << 32
-"""A transaction of more is refused: it is held until its EXEC comes."""
+"""The size limit of a transaction, which is buffered until its EXEC arrives."""
 
 UNKNOWN = "<unknown>"
 _UNUSUAL = (b"MULTI", b"PING", b"REPLCONF", b"EVAL")
@@ -36,13 +36,14 @@ _PANICS = ("panic", "panic-on-replicas")
 
 
 class StreamError(Exception):
-    """The stream can't be followed any further; the text says why."""
+    """The stream cannot be replayed any further."""
 
 
 class Stream:
-    """apply(commands) in order. `ack_wanted` is set when the primary asked for an acknowledgement.
+    """Replays commands. `ack_wanted` is set when the primary asks for an acknowledgement.
 
-    `on_error(reply, name)` is told of a command that failed; its name is UNKNOWN if there is no such command.
+    Args:
+        on_error: Called with the reply and the name of a failed command, or UNKNOWN. By default the error is logged.
     """
 
     __slots__ = ("_client", "_dispatcher", "_on_error", "_open", "_server", "_unusual", "ack_wanted", "held_bytes")
@@ -55,18 +56,18 @@ class Stream:
         self._open: list[list[bytes]] | None = None
         """The commands since MULTI."""
         self.held_bytes = 0
-        """The size of the transaction that is open, MULTI included: read, but not applied."""
+        """The size of the open transaction, including its MULTI."""
         self.ack_wanted = False
         table = server.dispatcher.table
         self._unusual = frozenset((*map(table.get, _UNUSUAL), *table.renamed))
 
     def discard_open_transaction(self) -> None:
-        """discard_open_transaction(): the link was lost in the middle of one; it comes again from its MULTI on."""
+        """Drop an incomplete transaction after the link was lost. The primary resends it from its MULTI."""
         self._open = None
         self.held_bytes = 0
 
     def apply(self, commands: list[list[bytes]]) -> None:
-        """apply([[name, argument, ...], ...]). O(commands), besides what they do. Raises StreamError."""
+        """Apply commands in order, or raise StreamError."""
         dispatcher = self._dispatcher
         outer, dispatcher.caller = dispatcher.caller, self._client
         try:
@@ -85,7 +86,7 @@ class Stream:
 
     @overridden_in_c("stream__run_ordinary")
     def _run_ordinary(self, commands: list[list[bytes]], done: int) -> int:
-        """Run the commands from that place on -> the place of the first one that is not ordinary, or their number."""
+        """Run commands from index `done`, and return the index of the first that needs `_apply_unusual`."""
         by_name = self._dispatcher.by_name
         unusual = self._unusual
         while self._open is None and done < len(commands):
@@ -103,7 +104,7 @@ class Stream:
         return done
 
     def _apply_unusual(self, args: list[bytes]) -> None:
-        """What is part of a transaction, is about the stream, or has to be looked at."""
+        """Handle a command that is part of a transaction, controls the stream or needs a full lookup."""
         if self._open is not None:
             self._hold(self._open, args)
         elif len(args) == 1 and args[0].upper() == b"MULTI":
@@ -113,7 +114,7 @@ class Stream:
             self._apply_one(args)
 
     def _hold(self, transaction: list[list[bytes]], args: list[bytes]) -> None:
-        """One command of an open transaction; with EXEC all of them are applied."""
+        """Buffer a command of the open transaction, or apply the transaction at its EXEC."""
         if len(args) == 1 and args[0].upper() == b"EXEC":
             self.discard_open_transaction()
             for queued in transaction:
@@ -166,7 +167,7 @@ class Stream:
             self._diverged(reply, name)
 
     def _diverged(self, reply: bytes, name: str) -> None:
-        """The primary could do what we can't: our data differ from its (Redis: afterErrorReply)."""
+        """Report a command that succeeded on the primary but failed here (Redis: afterErrorReply)."""
         log.critical(
             "== CRITICAL == This replica is sending an error to its master: '%s' after processing the command '%s'",
             reply[1:-2].decode(errors="replace"), name,

@@ -1,1 +1,1 @@
-"""Atomic slot migration: snapshot and tail of some slots to another primary, then one handover."""
+"""Atomic slot migration: a snapshot, the journal tail, and then a handoff."""

@@ -1,8 +1,8 @@
-"""The source's side of a slot migration: send a snapshot, then the journal tail, then hand the slots over.
+"""The source's side of a slot migration: send a snapshot, then the journal tail, then hand off the slots.
 
-The source gives up a slot only after the target has claimed it, under an epoch that the voters reserved for this.
-Writes are paused from the request until the answer. If no answer comes, the source asks the voters for a later epoch
-before it serves the slot again, so that a late claim loses.
+The source releases the slots only after the target has claimed them, under an epoch that the voters have reserved.
+Writes are paused from the request for that claim until the reply. Without a reply, the source obtains a later epoch
+before it serves the slots again, so that a late claim loses.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ WINDOW_BYTES = 4 << 20
 """Nothing more is sent while this much is unanswered."""
 
 HANDOFF_BACKLOG_BYTES = 128 * 1024
-"""Writes are paused for the handover once the target is less than this far behind."""
+"""Writes are paused for the handoff once the target is less than this far behind."""
 
 TAIL_MAX_BYTES = 256 << 20
 """The job fails if more writes than this are waiting to be sent."""
@@ -44,21 +44,21 @@ SNAPSHOT_TIMEOUT_MS = 60_000
 """The job fails if the snapshot's child produces nothing for this long."""
 
 KNOWN_LIBRARY = "already exists"
-"""How a target's answer to FUNCTION LOAD ends that has the library, or one with such functions: it keeps its own."""
+"""The end of the FUNCTION LOAD error for a library or function that the target already has. It keeps its own."""
 
 SILENCE_TIMEOUT_MS = 10_000
 HANDOFF_TIMEOUT_MS = 3_000
-"""How long writes stay held back for a target that does not answer, before the others are asked."""
+"""How long writes stay paused for a silent target before the source takes the slots back."""
 
 VOTES_TIMEOUT_MS = 10_000
-"""How long a job that is ready for the handover waits for a majority to agree to it."""
+"""How long a job that is ready for the handoff waits for a reserved epoch."""
 
 PAUSE_MS = 10_000
-"""Writes are held back for so long at a time, again and again until the job ends."""
+"""The duration of the write pause, which is renewed until the job ends."""
 
 
 class SlotExport:
-    """One outgoing job: owner of its connection, subscriber of the journal; `on_end(self)` is called once."""
+    """An outgoing job, which owns a connection and subscribes to the journal. `on_end` is called once."""
 
     def __init__(
         self,
@@ -85,11 +85,11 @@ class SlotExport:
         self._tail = JournalTail(server.keyspace.databases, job.slots, server.dispatcher.table)
         self._paused_since_ms = 0
         self._epoch = 0
-        """Under which the target may claim the slots; 0 while none is reserved, or the target has left it behind."""
+        """The epoch reserved for the target's claim, or 0 if there is none or it has been overtaken."""
         self._ready_since_ms = 0
-        """Since when only the epoch is missing; 0 while more is."""
+        """Since when the job has been waiting only for the epoch, or 0."""
         self._take_back_reason = ""
-        """Why the slots are wanted back without knowing whether the target has claimed them."""
+        """Why the source is taking the slots back without knowing whether the target has claimed them."""
 
     @property
     def is_forked(self) -> bool:
@@ -101,10 +101,10 @@ class SlotExport:
         """The memory taken by data that has not been sent yet."""
         return self._tail.size_bytes + buffer_bytes(self.connection.output)
 
-    # -- the connection
+    # Connection
 
     def start(self) -> None:
-        """start(): connect to the target and introduce the job."""
+        """Connect to the target."""
         self.job.transition(JobState.CONNECTING, self._server.clock.now_ms)
         self.connection.connect()
 
@@ -136,7 +136,7 @@ class SlotExport:
                 self._handle_reply(reply)
         except hiredis.ProtocolError:
             connection.close()
-            self.on_lost(Lost.CLOSED, "it doesn't answer in RESP")
+            self.on_lost(Lost.CLOSED, "its reply is not valid RESP")
         if connection.connected:
             self.proceed()
 
@@ -151,21 +151,21 @@ class SlotExport:
             if self.job.state is JobState.HANDOFF and not self._take_back_reason and str(reply).startswith(STALE_EPOCH):
                 self._epoch = 0
             else:
-                # A refusal is a clear answer: the target has not claimed the slots and won't.
+                # After an error reply, the target has not claimed the slots and never will.
                 self._end(JobState.FAILED, f"the target refused: {reply}")
         elif not is_expected:
-            self.fail("the target answered what it was not asked")
+            self.fail("the target sent an unexpected reply")
         elif self.job.state is JobState.HANDOFF:
             claim = reply if isinstance(reply, bytes) else b""
             if self._server.cluster.apply_claim(claim, self.job.slots, self.job.target_id):
                 self._complete_handoff()
             else:
-                self.fail("the target answered what is no claim")
+                self.fail("the target replied to FINISH without a valid claim")
 
     def on_fault(self) -> None:
         self.fail("internal error, see the log")
 
-    # -- snapshot and tail
+    # Snapshot and tail
 
     def proceed(self) -> None:
         """Take the job as far as it can go now."""
@@ -227,7 +227,7 @@ class SlotExport:
             self._tail.add(database, data, args)
             self._send_tail()
 
-    # -- the handover
+    # Handoff
 
     def _advance_handoff(self) -> None:
         job, now_ms = self.job, self._server.clock.now_ms
@@ -252,7 +252,7 @@ class SlotExport:
             self._request_claim()
 
     def _reserve_epoch(self) -> bool:
-        """Whether there is an epoch for the target to claim the slots under."""
+        """Ask for an epoch for the target's claim, and return whether one is reserved."""
         try:
             self._epoch = self._server.cluster.reserve_epoch(self.job.target_id)
         except CommandError as error:
@@ -265,7 +265,7 @@ class SlotExport:
 
     def _complete_handoff(self) -> None:
         if self.job.state is not JobState.HANDOFF:
-            return  # with its last slot this node became a replica, which has ended the job already
+            return  # This node lost its last slot and became a replica, which has already ended the job.
         self._send_command(b"CLUSTER", b"SYNCSLOTS", b"CEDED", self._server.cluster.my_record())
         self.connection.flush()
         self._resume_writes()
@@ -280,7 +280,7 @@ class SlotExport:
             self._migrations.resume_writes(self.job)
 
     def cron(self) -> None:
-        """cron(): a target that is silent for too long, or a handover whose answer does not come."""
+        """Check the timeouts and advance the job."""
         server, job = self._server, self.job
         now_ms = server.clock.now_ms
         if self._paused_since_ms:
@@ -294,7 +294,7 @@ class SlotExport:
         elif not server.cluster.owns_all(job.slots):
             self.fail("this node does not own the slots any more")
         elif self._ready_since_ms and now_ms - self._ready_since_ms >= VOTES_TIMEOUT_MS:
-            self.fail("no majority of the cluster agrees to the claim: is half of it out of reach?")
+            self.fail("no majority of the cluster approved the handoff; check that most nodes are reachable")
         elif self.is_forked and not self._unanswered and now_ms - self._last_sent_ms >= SNAPSHOT_TIMEOUT_MS:
             self.fail("the snapshot's child process makes no progress")
         else:
@@ -302,25 +302,24 @@ class SlotExport:
                 self.connection.expire(SILENCE_TIMEOUT_MS)
             self.proceed()
 
-    # -- the end
+    # Ending the job
 
     def on_lost(self, why: Lost, detail: str) -> None:
         reason = f"the target: {why.value}" + f": {detail}" * bool(detail)
         if self.job.state is JobState.HANDOFF:
-            # Ask for the slots back at once. A target that crashed may have saved a claim that no one has heard of,
-            # and could return with it after its replica has taken over without these slots, even with no data.
-            log.warning("Slot migration %s: connection lost in the handover: %s", self.job.name, reason)
+            # Take the slots back at once. If the target has crashed, its failover is waiting for that.
+            log.warning("Slot migration %s: connection lost during the handoff: %s", self.job.name, reason)
             self._close()
         self.fail(reason)
         self.continue_take_back()
 
     def cancel(self) -> None:
-        """cancel(): CLUSTER CANCELSLOTMIGRATIONS; a handover under way can't be called back."""
+        """Cancel the job, unless the handoff has begun."""
         if self.job.state is not JobState.HANDOFF:
             self._end(JobState.CANCELLED, "cancelled by the operator")
 
     def fail(self, reason: str) -> None:
-        """fail(reason): the slots stay here. In the handover that takes votes of who knows of no claim."""
+        """Fail the job. During the handoff, this only starts the vote to take the slots back."""
         if self.job.state is not JobState.HANDOFF:
             self._end(JobState.FAILED, reason)
         elif self._server.cluster.is_owned_by(self.job.slots, self.job.target_id):
@@ -331,20 +330,19 @@ class SlotExport:
             self._take_back_reason = self._take_back_reason or reason
 
     def continue_take_back(self) -> None:
-        """Go on with taking the slots back, if that has begun, without waiting for the next `cron`."""
+        """Continue taking the slots back, if that has begun, without waiting for the next `cron`."""
         if self._take_back_reason and self.job.state is JobState.HANDOFF:
             self.cron()
 
     def _take_back(self) -> None:
-        """The slots are served here again, if the others know of no claim."""
         if self._server.cluster.take_back_slots():
             self._end(JobState.FAILED, self._take_back_reason)
             self._migrations.fail_overridden_handoffs()
 
     def fail_overridden_handoffs(self) -> None:
-        """outbid(): a new epoch of this node takes back whatever the target claims now."""
+        """Fail the handoff, because this node's new epoch overrides the target's claim."""
         if self.job.state is JobState.HANDOFF:
-            self._end(JobState.FAILED, "another migration's slots were taken back, and with them these")
+            self._end(JobState.FAILED, "another migration failed during its handoff, which cancels this one too")
 
     def _end(self, state: JobState, reason: str) -> None:
         if self.job.state.is_final or self.job.state is JobState.CLEANUP:

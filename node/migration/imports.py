@@ -1,7 +1,7 @@
 """The target's side of a slot migration: apply the source's commands to slots that this node does not own yet.
 
 Only the import changes the keys of those slots: they are neither expired nor evicted. It ends with FINISH, which
-claims all slots at once, or its keys are purged. After the claim, writes wait until the source has ceded the slots.
+claims all slots at once, or its keys are purged. After the claim, writes wait until the source has released the slots.
 
 A command is answered only once this node's replicas have it. That paces the source to the slowest replica, and the
 source sends FINISH only when every command has been answered.
@@ -28,26 +28,26 @@ if TYPE_CHECKING:
 log = logging.getLogger("pyredis")
 
 READ_BYTES = 32 * 1024
-"""What one event reads, and so what other clients wait for."""
+"""The most data applied per event, which bounds the delay for other clients."""
 
 BULK_MAX_BYTES = 1 << 40
-"""The source's values are as large as they are: its own limit applied to them."""
+"""Effectively unlimited, because the source has already applied its own limit."""
 
 REPLICA_SILENCE_MS = 2_500
 """A replica that has not acknowledged anything for this long is not waited for. A healthy one does so every second."""
 
 CLAIM_TIMEOUT_MS = 1_000
-"""How long FINISH waits for another handover to end. The source waits longer (HANDOFF_TIMEOUT_MS)."""
+"""How long FINISH waits for another handoff to end. The source waits longer (HANDOFF_TIMEOUT_MS)."""
 
 CONTROL_COMMANDS = frozenset({b"CLUSTER", b"SELECT", b"FUNCTION"})
-"""What the source says beside the writes: its part of the protocol, which database they are for, its functions."""
+"""The commands that the source may send besides writes."""
 
 RELEASE_WAIT_MS = 500
-"""How long writes wait for the source to cede the slots: as a rule a round trip. After it those to the slots fail."""
+"""How long writes wait for the source to release the slots. After that, writes to those slots are rejected."""
 
 
 class SlotImport:
-    """One incoming job: reads the source's connection in place of its `Connection`; `on_end(self)` once."""
+    """An incoming job, which takes over reading from the source's `Connection`. `on_end` is called once."""
 
     def __init__(self, server: Server, connection: Connection, job: Job, on_end: Callable[[SlotImport], None]) -> None:
         self.job = job
@@ -57,7 +57,7 @@ class SlotImport:
         self._on_end = on_end
         self._parser = RequestParser(BULK_MAX_BYTES)
         self._database = connection.client.db
-        """The one that what came last has selected; it may not have run yet."""
+        """The database selected by the last validated command, which may not have run yet."""
         self._replies: deque[tuple[int, bytearray]] = deque()
         """Withheld replies, each with the journal offset that the replicas must reach first."""
         server.keyspace.importing_slots |= self.slots
@@ -69,7 +69,7 @@ class SlotImport:
 
     @property
     def client(self) -> Client:
-        """Whom the source's commands run as."""
+        """The client that runs the source's commands."""
         return self._connection.client
 
     def _listen(self, handler: SlotImport | Connection) -> None:
@@ -77,7 +77,7 @@ class SlotImport:
         reactor.remove(fd)
         reactor.add(fd, handler, self._connection.watching)
 
-    # -- the connection
+    # Connection
 
     def on_readable(self) -> None:
         connection = self._connection
@@ -114,7 +114,7 @@ class SlotImport:
     def _apply(self, commands: list[list[bytes]]) -> None:
         stray = next((args for args in commands if not self._may_run(args)), None)
         if stray is not None or self.client.flags & CLIENT_BLOCKED:
-            self.abort(f"the source sent what does not belong here: {stray[0]!r}" if stray else "sent after FINISH")
+            self.abort(f"the source sent an unexpected command: {stray[0]!r}" if stray else "data after FINISH")
             return
         server, out = self._server, self.client.out
         offset, start = server.journal.offset, len(out)
@@ -141,7 +141,7 @@ class SlotImport:
             server.reactor.schedule(self._connection)
 
     def _may_run(self, args: list[bytes]) -> bool:
-        """Whether it is a write to our slots alone, or part of the migration's own talk."""
+        """Return whether `args` is a control command or a write to the imported slots only."""
         name, databases = args[0].upper(), self._server.keyspace.databases
         if name == b"SELECT" and len(args) == 2 and args[1].isdigit() and int(args[1]) < len(databases):
             self._database = databases[int(args[1])]
@@ -152,20 +152,21 @@ class SlotImport:
             return False
         positions = command.key_positions(args)
         slots = self.slots
-        writes = command.is_write or (command.may_write and command.reads_keys)  # PFCOUNT keeps its count in the value
+        # PFCOUNT caches its result in the value.
+        writes = command.is_write or (command.may_write and command.reads_keys)
         return writes and bool(positions) and all(self._database.slot_of(args[at]) in slots for at in positions)
 
-    # -- the journal
+    # Journal subscriber
 
     def journal_entry(self, data: bytes, offset: int, database: int, args: list[bytes]) -> None:
-        """The journal's subscriber: a flush takes what came in, and the source would not know."""
+        """Abort on a flush, which deletes imported keys without the source knowing."""
         if args and args[0].upper() in FLUSHES:
             self.abort("the database was flushed")
 
-    # -- the end
+    # Ending the job
 
     def finish(self, args: list[bytes], epoch: int) -> bytes:
-        """Claim the slots and return the reply to FINISH, or block the client while another handover runs."""
+        """Claim the slots and return the reply to FINISH, or block the client while another handoff runs."""
         self._require_claimable()
         server = self._server
 
@@ -181,7 +182,7 @@ class SlotImport:
         return reply
 
     def _require_claimable(self) -> None:
-        # A node that was stopped meanwhile learns of that here, before it claims what it may not any more.
+        # If the process was stalled, the core must notice that before the claim.
         self._server.reactor.update_clock()
         cluster = self._server.cluster
         if self.job.state.is_final:

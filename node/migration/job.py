@@ -1,7 +1,4 @@
-"""What is known of one slot migration on either side: CLUSTER GETSLOTMIGRATIONS answers from it.
-
-Law: a job ends once, in SUCCESS, FAILED or CANCELLED, and keeps its message.
-"""
+"""The state of a slot migration, as CLUSTER GETSLOTMIGRATIONS reports it."""
 
 from __future__ import annotations
 
@@ -12,7 +9,7 @@ from pyredis_cluster.gossip.model.slots import slot_ranges
 
 
 class JobState(enum.Enum):
-    """The states of a job, with Valkey's words for them."""
+    """The states of a job. The values are Valkey's."""
 
     WAITING = "waiting-to-start"
     CONNECTING = "connecting"
@@ -27,13 +24,13 @@ class JobState(enum.Enum):
 
     @property
     def is_final(self) -> bool:
-        """Whether nothing more will happen."""
+        """Whether the job has ended."""
         return self in (JobState.SUCCESS, JobState.FAILED, JobState.CANCELLED)
 
 
 @dataclass(slots=True, eq=False)
 class Job:
-    """One migration of `slots` (ascending) from `source_id` to `target_id`."""
+    """One migration, on either side. `slots` is in ascending order."""
 
     name: str
     exporting: bool
@@ -46,10 +43,10 @@ class Job:
     message: str = ""
     keys_moved: int = 0
     paused_ms: int = 0
-    """How long writes were held back for the handover."""
+    """How long writes were paused for the handoff."""
 
     def transition(self, state: JobState, now_ms: int, message: str = "") -> None:
-        """turn(state, now_ms): the job's next state."""
+        """Move to `state`. A job that has ended cannot change any more."""
         assert not self.state.is_final, f"{self.name} has ended"
         self.state = state
         self.updated_ms = now_ms
@@ -57,5 +54,5 @@ class Job:
 
     @property
     def slot_ranges(self) -> str:
-        """`0-99 200`: as CLUSTER NODES writes slots."""
+        """The slots in the format of CLUSTER NODES, such as "0-99 200"."""
         return " ".join(f"{first}-{last}" if first != last else f"{first}" for first, last in slot_ranges(self.slots))

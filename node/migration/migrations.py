@@ -1,7 +1,7 @@
-"""All slot migrations of this node, both ways: starting, ending, remembering, and cleaning up after them.
+"""The registry of this node's incoming and outgoing slot migrations.
 
-Laws: a slot is in one active job at most; the last JOBS_KEPT_MAX ended jobs are remembered; keys of slots
-that were handed over, or whose import failed, are removed from this node; a change of role ends every job.
+A slot is in at most one active job, and a role change ends every job. The keys of slots that were handed off, or whose
+import failed, are purged.
 """
 
 from __future__ import annotations
@@ -29,17 +29,17 @@ if TYPE_CHECKING:
 
 JOBS_KEPT_MAX = 128
 EXPORTS_ACTIVE_MAX = 4
-"""So many outgoing jobs run at a time; the others wait their turn."""
+"""How many outgoing jobs run at a time. The others are queued."""
 
 EXPORTS_WAITING_MAX = 1024
 CLEANING_TIMEOUT_MS = 5_000
-"""How long a source waits for its slots to be empty here; keys of an earlier migration may still be there."""
+"""How long an import waits for the keys of an earlier migration to be purged from its slots."""
 
 _NO_MEMORY = CommandError("the slots do not fit within the target's maxmemory: raise it or move fewer slots", "OOM")
 
 
 class Migrations:
-    """The registry. `jobs()` lists active and ended ones, newest first."""
+    """Starts, tracks and cleans up after slot migrations."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
@@ -49,17 +49,17 @@ class Migrations:
         self._ended: deque[Job] = deque(maxlen=JOBS_KEPT_MAX)
         self._cleaning: list[Job] = []
         self._pausing: dict[Job, None] = {}
-        """Jobs for which writes are held back."""
+        """The jobs for which writes are paused."""
         self._promotion_check: ConvergenceCheck | None = None
-        """What has to be reached before keys of the old primary are removed."""
+        """After a promotion, leftover keys are purged once this check has confirmed the slot map."""
         self.purge = SlotPurge(server)
         server.tasks.append(self.purge.run)
         server.cron.append(self.cron)
 
-    # -- what the operator asks
+    # Admin commands
 
     def start(self, slots: Sequence[int], target_id: str) -> Job:
-        """start(slots, target_id) -> the new job (CLUSTER MIGRATESLOTS). CommandError if it can't be."""
+        """Queue an outgoing job (CLUSTER MIGRATESLOTS), or raise CommandError."""
         server = self._server
         cluster = server.cluster
         address = cluster.primary_address(target_id)
@@ -91,22 +91,21 @@ class Migrations:
             export.start()
 
     def cancel_all(self) -> None:
-        """cancel_all(): CLUSTER CANCELSLOTMIGRATIONS; ends every outgoing job that isn't handing over."""
+        """Cancel every outgoing job whose handoff has not begun (CLUSTER CANCELSLOTMIGRATIONS)."""
         waiting, self._waiting = self._waiting, deque()
         for export in [*waiting, *self._exports.values()]:
             export.cancel()
 
     def _active_jobs(self) -> list[Job]:
-        """Jobs whose keys are under way, or will be."""
         exports = [export.job for export in [*self._exports.values(), *self._waiting]]
         return exports + [item.job for item in self._imports.values()]
 
     def jobs(self) -> list[Job]:
-        """jobs() -> active and remembered jobs, the newest first."""
+        """Return the active and the recently ended jobs, newest first."""
         every = [*self._active_jobs(), *self._cleaning, *self._ended]
         return sorted(every, key=lambda job: job.created_ms, reverse=True)
 
-    # -- the source's side
+    # Source side
 
     def _export_ended(self, export: SlotExport) -> None:
         self._exports.pop(export.job.name, None)
@@ -129,24 +128,24 @@ class Migrations:
         return sum(export.buffered_bytes for export in self._exports.values())
 
     def pause_writes(self, job: Job, duration_ms: int) -> None:
-        """pause_writes(job, duration_ms): no client's write runs until then, or `resume_writes` of all such jobs."""
+        """Pause client writes for `duration_ms`, or until every job that paused them has resumed them."""
         self._pausing[job] = None
         until_ms = self._server.clock.now_ms + duration_ms
         self._server.blocking.pause(PausePurpose.SLOT_MIGRATION, until_ms, writes_only=True)
 
     def resume_writes(self, job: Job) -> None:
-        """resume_writes(job) undoes `pause_writes`; what was held back runs now, or is sent on."""
+        """End the write pause of `job`."""
         self._pausing.pop(job, None)
         if not self._pausing:
             self._server.blocking.unpause(PausePurpose.SLOT_MIGRATION)
 
     @property
     def is_handing_off(self) -> bool:
-        """Whether a target may be claiming slots of ours this moment: no time for a manual failover."""
+        """Whether a target may be claiming slots of this node right now."""
         return any(job.state is JobState.HANDOFF for job in self._pausing)
 
     def on_slot_map_changed(self) -> None:
-        """slot_map_changed(): claimed slots may have been ceded, for which writes, and other claims, have waited."""
+        """Resume writes and waiting claims if the claimed slots have been released."""
         claimed = [job for job in self._pausing if not job.exporting]
         if claimed and not self._server.cluster.is_awaiting_release():
             for job in claimed:
@@ -154,18 +153,18 @@ class Migrations:
             self._server.blocking.check_conditions()
 
     def on_epoch_reserved(self) -> None:
-        """epoch_reserved(): what a handover has waited for may be there."""
+        """Advance the outgoing jobs that were waiting for an epoch."""
         for export in [*self._exports.values()]:
             export.proceed()
             export.continue_take_back()
 
     def fail_overridden_handoffs(self) -> None:
-        """outbid(): this node has raised its epoch above those that other handovers were promised: they fail."""
+        """Fail all handoffs in progress, because this node has taken an epoch above their reserved ones."""
         for export in [*self._exports.values()]:
             export.fail_overridden_handoffs()
 
     def on_purge_progress(self) -> None:
-        """purged(): jobs whose keys are all gone have succeeded; who waits for clean slots is served."""
+        """Complete the jobs whose keys are gone, and wake imports that wait for empty slots."""
         for job in [*self._cleaning]:
             if not self.purge.has_pending(job.slots):
                 self._cleaning.remove(job)
@@ -173,14 +172,14 @@ class Migrations:
                 self._ended.append(job)
         self._server.blocking.check_conditions()
 
-    # -- the target's side
+    # Target side
 
     def establish(self, client: Client, args: list[bytes], job: Job) -> bytes:
-        """establish(client, args, job) -> OK once the slots are empty here; CommandError if it may not be."""
+        """Start an import, blocking the client until the slots are empty. Raises CommandError if it is not allowed."""
         self._require_importable(client, job)
         count = self._server.keyspace.count_in_slot
 
-        def begin_when_clean() -> bytes | None:
+        def start_when_empty() -> bytes | None:
             if any(map(count, job.slots)):
                 return None
             try:
@@ -191,12 +190,12 @@ class Migrations:
             self._imports[client] = SlotImport(self._server, client.connection, job, self._import_ended)
             return OK
 
-        reply = begin_when_clean()
+        reply = start_when_empty()
         if reply is None:
             self.purge.add(job.slots)
             late = CommandError("Keys of the slots are still being removed")
             self._server.blocking.block_until(
-                client, args, CLEANING_TIMEOUT_MS, begin_when_clean, lambda _: late.encode()
+                client, args, CLEANING_TIMEOUT_MS, start_when_empty, lambda _: late.encode()
             )
             return NO_REPLY
         return reply
@@ -214,7 +213,7 @@ class Migrations:
         self._require_not_migrating(job.slots)
 
     def finish(self, client: Client, args: list[bytes], name: str, epoch: int) -> bytes:
-        """finish(client, args, name, epoch) -> OK: everything is here, the slots are claimed under `epoch`."""
+        """Handle FINISH: claim the imported slots under `epoch` and return the reply."""
         found = self._imports.get(client)
         if found is None or found.job.name != name:
             raise CommandError("No such slot migration")
@@ -227,7 +226,7 @@ class Migrations:
             self.purge.add(ended.job.slots)
 
     def forget(self, client: Client) -> None:
-        """forget(client): its connection is closed; an import that was not finished is undone."""
+        """Abort the import of a client that has disconnected."""
         found = self._imports.get(client)
         if found is not None:
             found.abort("the source's connection was closed")
@@ -242,14 +241,14 @@ class Migrations:
         for found in [*self._imports.values()]:
             found.reject(_NO_MEMORY)
 
-    # -- roles and time
+    # Role changes and timers
 
     def on_promotion(self) -> None:
-        """promoted(): the old primary may have left keys here of slots that it gave away, or was being given."""
+        """Schedule a purge of the keys that the old primary had from unfinished or completed migrations."""
         self._promotion_check = self._server.cluster.start_convergence_check()
 
     def abort_for_role_change(self, reason: str) -> None:
-        """abort_for_role_change(reason): this node's role changes, or is about to; every job that still can ends."""
+        """End all jobs that can still be ended, because this node's role is changing."""
         for export in [*self._waiting, *self._exports.values()]:
             if export.job.state is not JobState.HANDOFF or self._server.is_replica:
                 export.fail(reason)
@@ -261,7 +260,7 @@ class Migrations:
             self.on_purge_progress()
 
     def cron(self) -> None:
-        """cron(): time-outs of outgoing jobs, sources that lost their slots, keys left over by the old primary."""
+        """Check timeouts and slot ownership, and start a purge that is due after a promotion."""
         for export in [*self._exports.values()]:
             export.cron()
         for found in [*self._imports.values()]:

@@ -1,7 +1,7 @@
-"""Removing the keys of slots that this node does not own, in short turns, propagated to its replicas.
+"""Delete the keys of slots that this node does not own, in short time slices.
 
-Laws: a key is removed only while its slot's owner is another living node by that node's own word, and no import
-fills it; each slot's keys go as DEL commands of bounded size.
+A key is deleted only while another live primary claims its slot and no import is filling it. The deletions are
+replicated as DEL commands of bounded size.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ if TYPE_CHECKING:
 SLICE_NS = 2_000_000
 KEYS_PER_DEL = 64
 UNDECIDED_INTERVAL_SECONDS = 0.05
-"""How soon slots are looked at again whose owner has not spoken yet."""
+"""How often to recheck slots whose owner is missing, has failed or has not announced its claim."""
 
 
 class SlotPurge:
-    """`add(slots)`; `run()` is the Trio task that does it. `pending` says whether work is left."""
+    """The queue of slots to purge, and the task that works through it."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
@@ -31,27 +31,22 @@ class SlotPurge:
         self._wake = trio.Event()
 
     def add(self, slots: Iterable[int]) -> None:
-        """add(slots): their keys are to go, if the slots are foreign when their turn comes."""
+        """Queue the slots that have keys. Their owner is checked again before each deletion."""
         count = self._server.keyspace.count_in_slot
         self._slots.update((slot, None) for slot in slots if count(slot))
         if self._slots:
             self._wake.set()
 
-    def discard(self, slots: Iterable[int]) -> None:
-        """discard(slots): they are about to be filled; nothing in them is to go any more."""
-        for slot in slots:
-            self._slots.pop(slot, None)
-
     def clear(self) -> None:
-        """clear(): this node is a replica now, its primary decides."""
+        """Empty the queue."""
         self._slots.clear()
 
     def has_pending(self, slots: Iterable[int]) -> bool:
-        """pending(slots) -> whether keys of any of them are still to be removed."""
+        """Return whether any of `slots` is still queued."""
         return bool(self._slots) and any(slot in self._slots for slot in slots)
 
     def run_slice(self) -> bool:
-        """turn() -> whether keys were removed, for SLICE_NS at most."""
+        """Delete keys for up to SLICE_NS, and return whether there were any."""
         server = self._server
         cluster, keyspace = server.cluster, server.keyspace
         ends_ns = perf_counter_ns() + SLICE_NS
@@ -62,7 +57,7 @@ class SlotPurge:
                     break
                 keys = [*islice(database.keys_in_slot(slot), KEYS_PER_DEL)]
                 for key in keys:
-                    database.drop(key, 1, b"")  # no event: it lives on elsewhere (Redis: delKeysInSlot)
+                    database.drop(key, 1, b"")  # No keyspace event, because the key still exists elsewhere.
                 server.journal.append(database.index, [b"DEL", *keys])
                 removed = True
                 if perf_counter_ns() > ends_ns:
@@ -72,7 +67,7 @@ class SlotPurge:
         return removed
 
     async def run(self) -> None:
-        """run() until cancelled; sleeps while there is nothing to remove."""
+        """Purge queued slots until cancelled."""
         while True:
             await self._wake.wait()
             self._wake = trio.Event()

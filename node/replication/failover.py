@@ -1,8 +1,8 @@
-"""FAILOVER of a node without a cluster: its primary hands over to one of its replicas (Redis: replication.c, 6.2).
+"""The FAILOVER command of a standalone node, which swaps roles with one of its replicas.
 
-Laws: from the order on no write runs until the replica has taken over or the failover was given up, so none is lost
-but with FORCE; this node is a replica before the other is asked to be the primary. As in Redis, it takes its place
-again when the other refuses, or when the connection ends before the answer to PSYNC came.
+Writes are paused until the replica has taken over or the failover is aborted, so none is lost without FORCE. This node
+becomes a replica before the target becomes a primary. As in Redis, it takes its role back if the target rejects its
+PSYNC or disconnects before replying.
 """
 
 from __future__ import annotations
@@ -21,21 +21,21 @@ if TYPE_CHECKING:
 log = logging.getLogger("pyredis")
 
 PAUSE_ENDS_MS = 1 << 53
-"""Writes wait for the end of the failover, however long that takes: an operator can end it with ABORT."""
+"""Writes are paused indefinitely. FAILOVER ABORT ends the pause."""
 
 
 class FailoverState(enum.Enum):
-    """How far it is; the values are INFO's master_failover_state."""
+    """The values of `master_failover_state` in INFO."""
 
     NONE = "no-failover"
     WAITING = "waiting-for-sync"
-    """The replica has yet to acknowledge all that was written."""
+    """The replica has not acknowledged all writes yet."""
     IN_PROGRESS = "failover-in-progress"
-    """This node follows the replica, which is to become the primary with our PSYNC."""
+    """This node follows the replica, which its PSYNC FAILOVER is about to promote."""
 
 
 class Failover:
-    """begin(...); `check` after acknowledgements and from cron; `answered` when the replica has answered our PSYNC."""
+    """The state machine of one FAILOVER command at a time."""
 
     def __init__(self, server: Server) -> None:
         self.state = FailoverState.NONE
@@ -46,14 +46,16 @@ class Failover:
 
     @property
     def is_in_progress(self) -> bool:
-        """Whether the replica is asked to become the primary."""
+        """Whether the replica is being asked to become the primary."""
         return self.state is FailoverState.IN_PROGRESS
 
     def begin(self, target: tuple[str, int] | None, timeout_ms: int, *, force: bool) -> None:
-        """begin(target, timeout_ms, force): hold writes back until the target, or any replica, has them all.
+        """Pause writes until `target`, or any replica if it is None, has caught up.
 
-        `timeout_ms` 0: wait for ever. After the time-out the target takes over as it is with `force`, and the
-        failover is given up without. Raises CommandError where there is nobody to hand over to.
+        After `timeout_ms`, unless that is 0, the failover proceeds with `force` and is aborted without it.
+
+        Raises:
+            CommandError: If the failover is not possible.
         """
         server = self._server
         if self.state is not FailoverState.NONE:
@@ -87,7 +89,7 @@ class Failover:
         return None
 
     def check(self) -> None:
-        """check(): the replica may have all by now, or the time may be over. O(replicas) while one is waited for."""
+        """Proceed if the target has caught up or the timeout has passed. Call it after each ACK and from cron."""
         if self.state is not FailoverState.WAITING:
             return
         if self._timeout_ends_ms is not None and self._server.clock.now_ms >= self._timeout_ends_ms:
@@ -112,7 +114,7 @@ class Failover:
         self._server.replication.follow(*target)
 
     def on_psync_reply(self, *, accepted: bool) -> bool:
-        """answered(accepted) -> False if a failover was given up with that, and the link to the target too."""
+        """Handle the reply to PSYNC. Return False if that aborted a failover and closed the link."""
         if not self.is_in_progress:
             return True
         if accepted:
@@ -122,7 +124,7 @@ class Failover:
         return accepted
 
     def abort(self, reason: str) -> None:
-        """abort(reason): this node stays the primary, or is it again."""
+        """End the failover with this node as the primary."""
         log.info("FAILOVER to %s aborted: %s", _name(self._target), reason)
         if self.is_in_progress:
             self._server.replication.promote()

@@ -1,7 +1,6 @@
-"""One full sync: a forked child writes the snapshot, its bytes go to every replica that waits for it.
+"""Send a snapshot from a forked child to all replicas that are waiting for one.
 
-Laws: all replicas of one full sync get the same bytes; the child's pipe is read only while no replica's
-socket is congested, so that nothing piles up here.
+They all get the same bytes. The snapshot is read only while no replica is congested, which bounds the memory use.
 """
 
 from __future__ import annotations
@@ -24,10 +23,12 @@ PIPE_READ_BYTES = 256 * 1024
 
 
 class FullSync:
-    """`start()` forks; `on_end(ok)` is called once, when every byte was passed on or it failed.
+    """One snapshot transfer.
 
-    With `marker` (40 bytes) the length is unknown and the payload is `$EOF:<marker>` framed, straight from the
-    child's pipe (diskless); without it the child writes the RDB file first, and that is sent with its length.
+    Args:
+        marker: The 40-byte EOF marker for a diskless transfer from the child's pipe. If None, the child first writes
+            the RDB file, which is then sent with its length.
+        on_end: Called once, with whether the whole snapshot was passed on.
     """
 
     def __init__(
@@ -42,7 +43,7 @@ class FullSync:
         self.links = links
         self.marker = marker
         self.offset = offset
-        """The journal's offset as of which the snapshot is."""
+        """The journal offset of the snapshot."""
         self._on_end = on_end
         self._fd = -1
         self._watched = False
@@ -51,7 +52,7 @@ class FullSync:
         self._at_end = False
 
     def start(self) -> None:
-        """start() begins; a failure to fork ends the full sync with on_end(False)."""
+        """Fork the child. If that fails, `on_end` is called with False."""
         persistence = self._server.persistence
         try:
             if self.marker is None:
@@ -91,7 +92,7 @@ class FullSync:
             link.send_snapshot(b"$%d\r\n" % size)
         self.drained()
 
-    # -- reading
+    # Reading the snapshot
 
     def on_readable(self) -> None:
         self._pump()
@@ -103,11 +104,11 @@ class FullSync:
         self._finish(False)
 
     def drained(self) -> None:
-        """drained(): a replica's output was sent; go on if none is congested. Files are read from here."""
+        """Continue after a replica's output was sent, unless another one is congested."""
         if self._fd < 0 or self._at_end or self._pumping:
             return
         if self.marker is None:
-            # One read: what it sends goes out in a later round, and comes back here.
+            # Read once. Sending that data calls this method again in a later iteration.
             self._pumping = True
             if not self._congested():
                 self._pump()
@@ -167,11 +168,11 @@ class FullSync:
 
     @property
     def is_joinable(self) -> bool:
-        """Whether a replica that comes now can be given this snapshot too: nothing of it was sent so far."""
+        """Whether another replica can still join, because the RDB file is still being written."""
         return self.marker is None and self._fd < 0 and self._child_ok is None
 
     def forget(self, link: ReplicaLink) -> None:
-        """forget(link): that replica is gone; without any left, the child is of no use, unless save points are set."""
+        """Remove a replica. After the last one the child is killed, unless its file is needed for save points."""
         if link in self.links:
             self.links.remove(link)
         if self.links:

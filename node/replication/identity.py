@@ -1,7 +1,7 @@
-"""The replication identity: which history this node's data belongs to (Redis: replid, replid2).
+"""Replication IDs (Redis: replid and replid2).
 
-Law: an ID names one history of writes. A node that begins to write on its own takes a new ID and remembers
-the old one up to the offset where they part, so that the replicas of that history can go on with it.
+An ID names one history of writes. A promoted replica takes a new ID, and remembers the old one up to the offset where
+the histories diverge, so that the other replicas can continue with a partial sync.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ NO_ID = "0" * ID_LENGTH
 
 
 class Identity:
-    """`replid`; and `replid2`, valid for offsets up to `second_offset` (-1: none)."""
+    """The current ID, and the previous one that is valid up to `second_offset` (-1 if there is none)."""
 
     __slots__ = ("replid", "replid2", "second_offset")
 
@@ -23,23 +23,23 @@ class Identity:
         self.second_offset = -1
 
     def renew(self) -> None:
-        """renew(): a new history; nobody can go on from the old one (changeReplicationId, clearReplicationId2)."""
+        """Start an unrelated history (Redis: changeReplicationId and clearReplicationId2)."""
         self.replid = secrets.token_hex(ID_LENGTH // 2)
         self.clear_secondary()
 
     def clear_secondary(self) -> None:
-        """clear_secondary(): only the present ID is known."""
+        """Forget the previous ID."""
         self.replid2 = NO_ID
         self.second_offset = -1
 
     def shift(self, offset: int) -> None:
-        """shift(offset): a promoted replica's new history, which shares the old one's up to `offset`."""
+        """Start a new history that shares the current one up to `offset`."""
         self.replid2 = self.replid
         self.second_offset = offset + 1
         self.replid = secrets.token_hex(ID_LENGTH // 2)
 
     def adopt(self, replid: str, offset: int) -> bool:
-        """adopt(replid, offset) -> whether the primary's ID is another; then the old one is remembered (+CONTINUE)."""
+        """Take the ID from a primary's +CONTINUE, keeping the old one up to `offset`. Return whether it differs."""
         if replid == self.replid:
             return False
         self.replid2 = self.replid
@@ -48,5 +48,5 @@ class Identity:
         return True
 
     def shares_history(self, replid: str, offset: int) -> bool:
-        """continues(replid, offset) -> whether a replica of that history, wanting `offset`, shares ours."""
+        """Return whether a replica that asks for `offset` under `replid` shares this node's history."""
         return replid == self.replid or (replid == self.replid2 and offset <= self.second_offset)

@@ -1,6 +1,6 @@
-"""Keys that a writable replica wrote with a time to live: no DEL comes for them, so they die here.
+"""Expire keys whose TTL was set on a writable replica (Redis: expireSlaveKeys).
 
-Law: only keys whose time was set here die here; the primary's keys wait for its DEL (Redis: expireSlaveKeys).
+The primary sends no DEL for them. All other keys wait for the primary's DEL.
 """
 
 from __future__ import annotations
@@ -9,11 +9,11 @@ from ..keyspace.expiry_rule import ExpiryPolicy
 from ..keyspace.keyspace import Keyspace
 
 CHECKED_MAX_KEYS = 1000
-"""So many keys are looked at in one round."""
+"""The most keys checked per call."""
 
 
 def expire_local_keys(keyspace: Keyspace) -> None:
-    """expire_local_keys(keyspace): one round over keys set under the policy LOCAL; the next one goes on from there."""
+    """Check the next batch of keys with a local TTL, and delete those that have expired."""
     remembered = keyspace.expiring_here
     if not remembered:
         return

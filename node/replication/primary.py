@@ -1,7 +1,6 @@
-"""The primary's side of replication: PSYNC, full syncs, the stream, acknowledgements (Redis: replication.c).
+"""The primary's side of replication: PSYNC, full syncs, the stream and acknowledgements (Redis: replication.c).
 
-Law: a replica is `ONLINE` only when what it was sent, snapshot and stream, is exactly this node's history up
-to `ReplicaLink.next_offset`.
+The snapshot and stream that an `ONLINE` replica was sent are exactly this node's history up to its `next_offset`.
 """
 
 from __future__ import annotations
@@ -28,14 +27,14 @@ log = logging.getLogger("pyredis")
 
 _MIN_REPLICAS_RANK = 40
 FULL_SYNC_REASONS: Final = ("new", "history", "backlog")
-"""The replica had no data, data of another history, or asked for what the backlog doesn't hold."""
+"""The replica had no data, had another history, or needed more than the backlog holds."""
 _NOT_ENOUGH = CommandError("Not enough good replicas to write.", "NOREPLICAS")
 _QUIET_PAUSES = frozenset({PausePurpose.FAILOVER.value, PausePurpose.SHUTDOWN.value})
-"""While these hold, replicas are to reach the primary's offset: no PING moves it on."""
+"""No PING is sent during these pauses, so that the replicas can reach the final offset."""
 
 
 class PrimarySide:
-    """Serves replicas. The backlog subscribes to the journal when the first replica comes."""
+    """Serves this node's replicas. The backlog is created when the first one connects."""
 
     __slots__ = (
         "_acks_wanted",
@@ -57,7 +56,7 @@ class PrimarySide:
         self.identity = identity
         self.backlog: Backlog | None = None
         self.links: dict[Client, ReplicaLink] = {}
-        """Links past PSYNC or SYNC, oldest first."""
+        """The replicas that have sent PSYNC or SYNC, oldest first."""
         self.full_sync: FullSync | None = None
         self.full_syncs = dict.fromkeys(FULL_SYNC_REASONS, 0)
         self.partial_syncs = 0
@@ -67,15 +66,14 @@ class PrimarySide:
         self._waiting_since_ms = 0
         self._acks_wanted = False
 
-    # -- the journal
+    # Journal
 
     def _on_backlog_data(self) -> None:
-        """The backlog has more: replicas get it before the reactor waits again."""
         self.server.reactor.schedule(self)
 
     @overridden_in_c("primary_side_flush")
     def flush(self) -> None:
-        """flush(): replicas are sent what the journal has for them. O(replicas), and what is copied."""
+        """Send new journal data to the replicas."""
         backlog = self.backlog
         if backlog is None:
             return
@@ -92,31 +90,31 @@ class PrimarySide:
                 self.server.output_limits.check(connection)
 
     def on_fault(self) -> None:
-        """A bug in `flush`: replicas may lack a part of the stream, they sync anew."""
+        """Disconnect all replicas after a bug in `flush`, because they may have missed part of the stream."""
         self._acks_wanted = False
         if self.backlog is not None:
             self.backlog.quiet = True
         self.disconnect_all("internal error")
 
     def drained(self, link: ReplicaLink) -> None:
-        """drained(link): its output was sent; more of the stream or of the snapshot may follow."""
+        """Send more of the stream or the snapshot after a replica's output has drained."""
         if self.backlog is not None:
             link.push(self.backlog)
         if self.full_sync is not None:
             self.full_sync.drained()
 
     def unsent_bytes(self, client: Client) -> int:
-        """unsent_bytes(client) -> how much of the stream that replica has yet to be sent."""
+        """Return how much of the stream has not been sent to a replica yet."""
         link = self.links.get(client)
         return link.unsent_bytes(self.backlog) if link is not None and self.backlog is not None else 0
 
     def _needed_from(self) -> int | None:
-        """The oldest offset that a replica, or the disk, has yet to get: the backlog keeps what follows."""
+        """Return the oldest offset that a replica or the AOF still needs."""
         offsets = [link.next_offset for link in self.links.values()] + [self.server.append_only.needed_from]
         return min((offset for offset in offsets if offset is not None), default=None)
 
     def open_backlog(self) -> None:
-        """open_backlog(): from now on the journal's offset moves and replicas can go on from it."""
+        """Create the backlog if there is none. From then on the journal's offset advances."""
         if self.backlog is None:
             size_bytes = self.server.config.repl_backlog_size
             self.backlog = Backlog(size_bytes, self.server.journal.offset + 1, self._needed_from, self._on_backlog_data)
@@ -125,30 +123,30 @@ class PrimarySide:
                 self._no_replicas_since_ms = self.server.clock.now_ms
 
     def close_backlog(self) -> None:
-        """close_backlog(): nobody follows this history any more, and it takes a new name."""
+        """Free the backlog and take a new replication ID."""
         if self.backlog is not None:
             self.server.journal.unsubscribe(self.backlog)
             self.backlog = None
             self.identity.renew()
 
     def restart_backlog(self) -> None:
-        """restart_backlog(): the data set was replaced by another history's, at the journal's offset."""
+        """Start an empty backlog at the journal's offset, after the dataset was replaced."""
         if self.backlog is not None:
             self.server.journal.unsubscribe(self.backlog)
         self.backlog = None
         self.open_backlog()
 
-    # -- commands
+    # Commands
 
     def link_of(self, client: Client) -> ReplicaLink:
-        """link_of(client) -> its replica link, made at the first REPLCONF or SYNC."""
+        """Return a client's replica link, creating it if necessary."""
         link = client.replica
         if not isinstance(link, ReplicaLink):
             link = client.replica = ReplicaLink(client)
         return link
 
     def psync(self, client: Client, replid: str, offset: int) -> bytes:
-        """psync(client, replid, offset) -> NO_REPLY; the replica gets +CONTINUE or a full sync. Offset -1: new."""
+        """Handle PSYNC with a partial sync if possible, or else a full one. The reply is sent separately."""
         link = self.link_of(client)
         if link.state is not None:
             return NO_REPLY
@@ -174,7 +172,7 @@ class PrimarySide:
         return self.sync(client, reason, answers_psync=True)
 
     def sync(self, client: Client, reason: str = "new", *, answers_psync: bool = False) -> bytes:
-        """sync(client) -> NO_REPLY: a full sync is due. `answers_psync`: +FULLRESYNC precedes the snapshot."""
+        """Queue a replica for a full sync. With `answers_psync`, +FULLRESYNC precedes the snapshot."""
         link = self.link_of(client)
         if link.state is not None:
             return NO_REPLY
@@ -188,7 +186,7 @@ class PrimarySide:
             self.server.journal.database = -1
             self.open_backlog()
             if self.server.config.cluster_enabled and not self.server.journal.offset:
-                self.server.journal.append_control([b"PING"])  # clients aren't sent to a replica whose offset is 0
+                self.server.journal.append_control([b"PING"])  # A replica at offset 0 is not listed to clients.
             log.info("Replication backlog created, my new replication IDs are '%s' and '%s'",
                      self.identity.replid, self.identity.replid2)  # fmt: skip
         if not self.waiting():
@@ -208,17 +206,17 @@ class PrimarySide:
         self._no_replicas_since_ms = None
 
     def _attach(self, link: ReplicaLink, sync: FullSync) -> None:
-        """The file that is being written for others serves this replica too."""
+        """Let a replica share the RDB file that is being written for others."""
         log.info("Waiting for end of BGSAVE for SYNC")
         self._begin(link, sync.offset)
         sync.links.append(link)
 
     def forget(self, client: Client) -> None:
-        """forget(client): its connection is closed."""
+        """Remove a replica whose connection has closed."""
         link = self.links.pop(client, None)
         if link is None:
             return
-        client.replica = None  # they refer to each other
+        client.replica = None  # Break the reference cycle.
         log.info("Connection with replica %s lost.", link.name)
         if self.full_sync is not None and link in self.full_sync.links:
             self.full_sync.forget(link)
@@ -229,12 +227,12 @@ class PrimarySide:
         self.update_gate()
 
     def disconnect_all(self, reason: str) -> None:
-        """disconnect_all(reason): our history changed its name; replicas come back and go on if they can."""
+        """Disconnect all replicas. They reconnect, with a partial sync if possible."""
         for link in [*self.links.values()]:
             link.close(reason)
 
     def replied(self, client: Client, args: list[bytes], reply: bytes) -> None:
-        """replied(client, args, reply): a replica asked for something on the stream's connection."""
+        """Disconnect a replica whose command produced a reply, which would corrupt the stream."""
         command = self.server.dispatcher.table.find(args)
         name = command.full_name if command is not None else "<unknown>"
         if reply.startswith(b"-"):
@@ -245,14 +243,14 @@ class PrimarySide:
             client.out.clear()
             client.connection.finish("a replica generated a reply")
 
-    # -- full sync
+    # Full sync
 
     def waiting(self) -> list[ReplicaLink]:
-        """waiting() -> the replicas for which no snapshot has begun yet."""
+        """Return the replicas whose snapshot has not begun."""
         return [link for link in self.links.values() if link.state is SyncState.WAIT_SNAPSHOT]
 
     def start_full_sync(self) -> None:
-        """start_full_sync(): begin a snapshot for all who wait, unless one is under way or the delay isn't over."""
+        """Start a snapshot for the waiting replicas, unless a child is running or the sync delay has not passed."""
         self._send_keyless_snapshots()
         waiting = self.waiting()
         if not waiting or self.full_sync is not None or self.server.persistence.child_active:
@@ -273,7 +271,7 @@ class PrimarySide:
         self.full_sync.start()
 
     def _send_keyless_snapshots(self) -> None:
-        """Those who want no keys need not wait for a child."""
+        """Serve clients that want a snapshot without keys, which needs no fork."""
         for link in self.waiting():
             if link.snapshot_parts is not None:
                 snapshot = self.server.persistence.snapshot_without_keys(
@@ -284,7 +282,7 @@ class PrimarySide:
                 link.snapshot_sent(wait_for_ack=False, now_ms=self.server.clock.now_ms)
 
     def _begin(self, link: ReplicaLink, offset: int) -> None:
-        # What the replica is sent of the stream must begin with a SELECT.
+        # The stream after the snapshot must begin with a SELECT.
         self.server.journal.database = -1
         link.begin(offset)
         if link.answers_psync:
@@ -308,10 +306,10 @@ class PrimarySide:
         self._waiting_since_ms = now_ms
         self.start_full_sync()
 
-    # -- acknowledgements
+    # Acknowledgements
 
     def acknowledge(self, client: Client, offset: int, synced_offset: int = 0) -> None:
-        """acknowledge(client, offset, synced_offset): REPLCONF ACK; WAIT and WAITAOF may be satisfied by it."""
+        """Handle REPLCONF ACK. `synced_offset` is the offset that the replica has fsynced."""
         link = self.links.get(client)
         if link is not None:
             link.synced_offset = max(link.synced_offset, synced_offset)
@@ -320,38 +318,38 @@ class PrimarySide:
                 link.push(self.backlog)
 
     def count_acknowledged(self, offset: int) -> int:
-        """count_acknowledged(offset) -> how many online replicas have the journal up to `offset`."""
+        """Return how many online replicas have acknowledged `offset`."""
         return sum(link.in_sync and link.ack_offset >= offset for link in self.links.values())
 
     def count_synced(self, offset: int) -> int:
-        """count_synced(offset) -> how many online replicas have the journal on their disks up to `offset`."""
+        """Return how many online replicas have fsynced `offset`."""
         return sum(link.in_sync and link.synced_offset >= offset for link in self.links.values())
 
     def request_acks(self) -> None:
-        """request_acks(): REPLCONF GETACK goes into the stream, once for all who ask before the reactor waits."""
+        """Send one REPLCONF GETACK at the end of this event-loop iteration."""
         if self.links:
             self._acks_wanted = True
             self.server.reactor.schedule(self)
 
     def propagate_epoch(self, config_epoch: int) -> None:
-        """propagate_epoch(config_epoch): the replicas hear of it in the stream, before anybody does on the cluster's bus.
+        """Send a new config epoch to the replicas before it is announced on the cluster bus.
 
-        As REPLCONF GETACK with the epoch in the place of `*`, which Redis's replicas don't look at.
+        It replaces the `*` in REPLCONF GETACK, which Redis replicas ignore.
         """
         self.server.journal.append_control([b"REPLCONF", b"GETACK", b"%d" % config_epoch])
         self.flush()
 
     def good_replicas(self) -> int:
-        """good_replicas() -> online replicas that acknowledged within min-replicas-max-lag seconds."""
+        """Return how many online replicas have sent an ACK within `min-replicas-max-lag`."""
         config = self.server.config
         oldest_ms = self.server.clock.now_ms - config.min_replicas_max_lag * 1000
         return sum(link.in_sync and link.ack_time_ms >= oldest_ms for link in self.links.values())
 
     def update_gate(self) -> None:
-        """update_gate(): writes are refused while fewer than min-replicas-to-write replicas are good."""
+        """Reject or allow writes according to `min-replicas-to-write`."""
         config = self.server.config
         dispatcher = self.server.dispatcher
-        # As in Redis, either of the two at zero turns it off.
+        # As in Redis, setting either directive to 0 disables the check.
         needed = config.min_replicas_to_write if config.min_replicas_max_lag else 0
         if needed and not self.server.replication.is_replica and self.good_replicas() < needed:
             dispatcher.add_admission_check("min-replicas", CHECK_WRITE, _MIN_REPLICAS_RANK, self._refuse_write)
@@ -362,10 +360,10 @@ class PrimarySide:
     def _refuse_write(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         return _NOT_ENOUGH if command.is_write else None
 
-    # -- cron
+    # Timers
 
     def cron(self) -> None:
-        """cron(): pings, keep-alives, time-outs, delayed full syncs, the backlog's time to live."""
+        """Ping and time out replicas, start delayed full syncs, and free an idle backlog."""
         config = self.server.config
         now_ms = self.server.clock.now_ms
         self._drop_silent(now_ms, config.repl_timeout * 1000)
@@ -385,7 +383,7 @@ class PrimarySide:
             log.info("Replication backlog freed after %d seconds without connected replicas.", config.repl_backlog_ttl)
 
     def _ping(self) -> None:
-        """Life signs: PING in the stream, a newline to those who wait for a snapshot (not while it is streamed)."""
+        """Send keepalives: PING in the stream, and a newline to replicas whose transfer has not begun."""
         quiet = self.server.blocking.pauses.reason in _QUIET_PAUSES
         if not self.server.replication.is_replica and not quiet:
             self.server.journal.append_control([b"PING"])

@@ -1,8 +1,7 @@
-"""The replica's side: the link to the primary, from connect to the stream (Redis: syncWithMaster, readSyncBulkPayload).
+"""A replica's connection to its primary (Redis: syncWithMaster and readSyncBulkPayload).
 
-Laws: the link is a state machine fed by the reactor, one function for each state; a snapshot is loaded into
-databases of its own and takes the place of the old ones only when it is complete and its checksum is right;
-what is applied of the stream moves the journal's offset by exactly its bytes.
+A snapshot is loaded into separate databases, which replace the old ones only after its checksum has been verified.
+Applying the stream advances the journal's offset by exactly the applied bytes.
 """
 
 from __future__ import annotations
@@ -33,31 +32,30 @@ LINE_MAX_BYTES = 1024
 OFFSET_DIGITS_MAX = 19
 RETRY_INTERVAL_MS = 250
 FAST_RETRY_MS = 1_000
-"""A primary that isn't ready has most likely just been started: for so long it's asked again at each cron."""
-"""How soon a lost link is tried again."""
+"""For this long after the link went down, a primary that is not ready yet is retried on every cron tick."""
 
 VALKEY_VERSION = b"9.0.0"
-"""A primary of Valkey sends a snapshot that such a replica can read: older ones can't have fields that expire."""
+"""The version announced to Valkey, which sends hash field TTLs only to replicas from 9.0."""
 
 ACK_INTERVAL_MS = 1000
 OUTPUT_MAX_BYTES = 64 * 1024
-"""A primary that leaves more of our acknowledgements unread is given up."""
+"""The link is closed if the primary leaves more acknowledgements than this unread."""
 
 STREAM_BULK_MAX_BYTES = 1 << 40
-"""The primary's commands are as large as they are: its own limit applied to them."""
+"""Effectively unlimited, because the primary has already applied its own limit."""
 
 
 _MULTI_HEADER = b"*1\r\n$5\r\n"
-"""How an open transaction begins in the stream."""
+"""The first bytes of an encoded MULTI."""
 
 
 class LinkState(enum.Enum):
-    """The states of the link; the values are ROLE's words."""
+    """The states of the link. The values are those of ROLE."""
 
     DOWN = "connect"
     CONNECTING = "connecting"
     HANDSHAKE = "handshake"
-    """Up to the answer to PSYNC, which comes when the primary begins a snapshot."""
+    """Lasts until the reply to PSYNC, which can wait for the start of a snapshot."""
     TRANSFER = "sync"
     CONNECTED = "connected"
 
@@ -77,14 +75,14 @@ _TIMEOUTS = {
 
 
 class PrimaryLink:
-    """The connection to one primary, which it owns. `cron` (re)connects, times out and acknowledges."""
+    """The state machine of the link. `cron` connects, reconnects and sends acknowledgements."""
 
     def __init__(self, server: Server, host: str, port: int, node_id: str = "") -> None:
         self.server = server
         self.host = host
         self.port = port
         self.node_id = node_id
-        """Which cluster member is expected there; "" where that is not known."""
+        """The ID of the cluster node that is expected at the address, or ""."""
         self.state = LinkState.DOWN
         self.down_since_ms = server.clock.now_ms
         self.client = Client(server, next(server.client_ids))
@@ -100,16 +98,16 @@ class PrimaryLink:
         self._next_try_ms = 0
         self._last_ack_ms = 0
         self._unapplied = bytearray()
-        """Bytes of the stream from the journal's offset on: an incomplete command, or an open transaction."""
+        """Received bytes beyond the journal's offset: an incomplete command or an open transaction."""
         self._postponed = bytearray()
-        """What of the stream came while CLIENT PAUSE holds writes back."""
+        """The part of the stream that arrived during CLIENT PAUSE."""
         self._resume_ms = 0
-        """While not 0 nothing is read, until then (key-load-delay)."""
+        """If not 0, the time until which reading is suspended for `key-load-delay`."""
 
-    # -- connecting
+    # Connecting
 
     def connect(self) -> None:
-        """connect(): begin; the reactor goes on when the socket is ready."""
+        """Start connecting to the primary."""
         self._reset()
         self._next_try_ms = self.server.clock.now_ms + RETRY_INTERVAL_MS
         self.state = LinkState.CONNECTING
@@ -142,17 +140,17 @@ class PrimaryLink:
 
     @property
     def last_io_ms(self) -> int:
-        """When the primary was heard last."""
+        """When data last arrived from the primary."""
         return self.client.last_interaction_ms
 
     @property
     def read_offset(self) -> int:
-        """The offset up to which the stream was read: beyond the applied one, there may be half a command."""
+        """The offset up to which the stream has been received, including bytes that are not applied yet."""
         return self.server.journal.offset + len(self._unapplied) + len(self._postponed)
 
     @property
     def streaming(self) -> bool:
-        """Whether what comes in is the primary's stream."""
+        """Whether the sync is complete and the command stream is being received."""
         return self.state is LinkState.CONNECTED
 
     def _received(self, data: bytes) -> None:
@@ -165,12 +163,12 @@ class PrimaryLink:
             self._read_lines()
 
     def _read_lines(self) -> None:
-        """The handshake's answers; what follows the answer to PSYNC is payload or stream."""
+        """Handle handshake replies, and pass on the snapshot or stream data that follows them."""
         while not self.streaming and self.transfer is None:
             line, newline, rest = bytes(self._in).partition(b"\n")
             if not newline:
                 if len(line) > LINE_MAX_BYTES:
-                    self.lost("the primary's answer is no line")
+                    self.lost("the primary's reply is too long")
                 return
             self._in = bytearray(rest)
             if line.strip() and not self._line(line.rstrip(b"\r")):
@@ -179,7 +177,7 @@ class PrimaryLink:
         if rest:
             self._received(rest)
 
-    # -- the handshake: a list of what the next lines are answers to
+    # Handshake. `_expected` holds a handler for each outstanding reply.
 
     def _handshake(self) -> None:
         config = self.server.config
@@ -192,7 +190,7 @@ class PrimaryLink:
         self._request([b"REPLCONF", b"listening-port", b"%d" % port], self._on_optional_reply)
         if config.replica_announce_ip:
             self._request([b"REPLCONF", b"ip-address", config.replica_announce_ip.encode()], self._on_optional_reply)
-        self._request([b"REPLCONF", b"version", VALKEY_VERSION], lambda line: True)  # Redis doesn't know it
+        self._request([b"REPLCONF", b"version", VALKEY_VERSION], lambda line: True)  # Redis rejects this.
         self._request([b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"], self._on_capa_reply)
 
     def _request(self, args: list[bytes], answer: Callable[[bytes], bool]) -> None:
@@ -218,7 +216,7 @@ class PrimaryLink:
         return not refused
 
     def _on_node_id_reply(self, line: bytes) -> bool:
-        # Another node may have come to this address, an empty one even: its data must not replace ours.
+        # Another node, possibly an empty one, may have taken this address. It must not overwrite the data.
         if line.startswith(b"-"):
             self.lost(f"The node at {self.host}:{self.port} is not our master: {line.decode(errors='replace')}")
             return False
@@ -231,7 +229,7 @@ class PrimaryLink:
         return True
 
     def _on_capa_reply(self, line: bytes) -> bool:
-        # Redis refuses a PSYNC that comes while earlier answers are still in its output buffer.
+        # Redis rejects a PSYNC that arrives while earlier replies are still in its output buffer.
         self._on_optional_reply(line)
         replication = self.server.replication
         replid, offset = replication.position()
@@ -266,7 +264,7 @@ class PrimaryLink:
         self.lost(f"Unexpected reply to PSYNC from master: {line.decode(errors='replace')}")
         return False
 
-    # -- the snapshot
+    # Snapshot
 
     def _begin_transfer(self, replid: str, offset: int) -> None:
         self.state = LinkState.TRANSFER
@@ -296,7 +294,7 @@ class PrimaryLink:
             self._on_stream_data(rest)
 
     def _slow_down(self, keys: int) -> None:
-        """key-load-delay: the socket isn't read until the delay of these keys is over."""
+        """Stop reading for the `key-load-delay` of this many keys."""
         delay_ms = keys * self.server.config.key_load_delay // 1000
         if delay_ms > 0:
             self._resume_ms = self.server.clock.now_ms + delay_ms
@@ -314,17 +312,17 @@ class PrimaryLink:
         self.server.replication.link_changed()
         self.acknowledge()
 
-    # -- the stream
+    # Stream
 
     def _paused(self) -> bool:
         return self.server.blocking.pauses.holds(PausePurpose.CLIENT)
 
     def _on_stream_data(self, data: bytes) -> None:
-        """More of the stream: it is applied now, or when CLIENT PAUSE is over."""
+        """Apply stream data, or buffer it during CLIENT PAUSE."""
         if self._postponed or self._paused():
             self._postponed += data
             if len(self._postponed) > self.server.config.client_query_buffer_limit:
-                self.lost("too much of the stream came during CLIENT PAUSE")
+                self.lost("too much replication data arrived during CLIENT PAUSE")
         else:
             self._apply(data)
 
@@ -338,7 +336,7 @@ class PrimaryLink:
             log.warning("Protocol error (Master using the inline protocol?) in the stream: %s", parser.error)
             self.lost("protocol error in the stream")
             return
-        # What was read as a whole is passed on as it is.
+        # Complete commands go into the journal byte for byte.
         read = unapplied if held else data
         complete = len(read) - parser.tail_bytes
         applied = 0
@@ -363,21 +361,21 @@ class PrimaryLink:
             self.acknowledge()
 
     def acknowledge(self) -> None:
-        """acknowledge(): REPLCONF ACK with the offset applied so far."""
+        """Send REPLCONF ACK with the applied offset."""
         self._last_ack_ms = self.server.clock.now_ms
         synced = self.server.append_only.synced_offset
         fack = [b"FACK", b"%d" % synced] if synced >= 0 else []
         self._send([b"REPLCONF", b"ACK", b"%d" % self.server.journal.offset, *fack])
 
-    # -- the end, and time
+    # Disconnection and timers
 
     def on_fault(self) -> None:
-        # The stream may have been applied in part: only a full sync makes this data the primary's again.
+        # A command may have been applied in part, so force a full sync.
         self.server.replication.identity.renew()
         self.lost("internal error")
 
     def lost(self, reason: str) -> None:
-        """lost(reason): the link is down; `cron` tries again. What was applied stays."""
+        """Close the connection and keep the data. `cron` reconnects."""
         was_up = self.state is LinkState.CONNECTED
         self._reset()
         if reason:
@@ -405,11 +403,11 @@ class PrimaryLink:
         self._stream.discard_open_transaction()
 
     def close(self) -> None:
-        """close(): for good; the node is a primary now or follows another one."""
+        """Close the link for good."""
         self._reset()
 
     def cron(self) -> None:
-        """cron(): connect, time out, acknowledge, go on after CLIENT PAUSE."""
+        """Connect, time out, acknowledge, and resume after CLIENT PAUSE."""
         now_ms = self.server.clock.now_ms
         if self._postponed and not self._paused():
             data = bytes(self._postponed)

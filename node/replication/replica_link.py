@@ -1,7 +1,7 @@
-"""What a primary knows of one replica: how far its full sync is, what it acknowledged, where it listens.
+"""A primary's state for one replica.
 
-Law: the stream reaches a replica in order and without a gap: `next_offset` is what it is sent next, from the
-snapshot's offset on, and the backlog keeps everything from there.
+The replica gets the stream in order and without gaps from the offset of its snapshot. The backlog keeps everything
+from `next_offset` on.
 """
 
 from __future__ import annotations
@@ -19,31 +19,31 @@ if TYPE_CHECKING:
     from ..networking.client import Client
 
 SNAPSHOT_OUTPUT_HIGH_BYTES = 1 << 20
-"""While more than this of a snapshot waits for a replica's socket, no more of it is read from the child."""
+"""Reading the snapshot stops while a replica's output buffer is larger than this."""
 
 STREAM_OUTPUT_HIGH_BYTES = 1 << 18
-"""So much of the stream is copied into a replica's output at a time; the rest waits in the backlog."""
+"""The most stream data copied into a replica's output buffer at a time. The rest stays in the backlog."""
 
 
 class SyncState(enum.Enum):
-    """Where a replica is on its way to being in sync; values are INFO's `state`."""
+    """The stages of a replica's sync."""
 
     WAIT_SNAPSHOT = "wait"
-    """No snapshot has begun for it."""
+    """Its snapshot has not begun."""
     IN_SNAPSHOT = "wait_bgsave"
-    """A child writes its snapshot, into a file or, through us, into its socket."""
+    """A child is writing its snapshot to a file or a pipe."""
     SENDING = "send_bulk"
-    """It is sent the file."""
+    """The RDB file is being sent."""
     ONLINE = "online"
 
     @property
     def shown(self) -> str:
-        """INFO's word for it."""
+        """The replica's `state` in INFO."""
         return "wait_bgsave" if self is SyncState.WAIT_SNAPSHOT else self.value
 
 
 class ReplicaLink:
-    """One replica's link. `client.replica` is this object."""
+    """The state of one replica, which is stored in `client.replica`."""
 
     __slots__ = (
         "_progress",
@@ -68,61 +68,61 @@ class ReplicaLink:
     def __init__(self, client: Client) -> None:
         self.client = client
         self.state: SyncState | None = None
-        """None until PSYNC or SYNC: only REPLCONF came so far."""
+        """None until the replica has sent PSYNC or SYNC."""
         self.listening_port = 0
         self.announced_ip = b""
         self.accepts_eof = False
         self.accepts_psync2 = False
         self.answers_psync = False
-        """Whether the transfer is introduced by +FULLRESYNC; SYNC has only the payload."""
+        """Whether +FULLRESYNC precedes the snapshot. It does not for SYNC."""
         self.snapshot_only = False
         self.snapshot_parts: frozenset[bytes] | None = None
-        """None: it wants all; {b"functions"}: the libraries alone, as redis-cli --functions-rdb; or nothing."""
+        """What a snapshot without keys should contain (`redis-cli --functions-rdb`), or None for a full one."""
         self.version = b""
         self.ack_offset = 0
         self.synced_offset = 0
-        """What its append-only file has on the disk; 0 if it has none."""
+        """The offset that its AOF has fsynced, or 0 without an AOF."""
         self.ack_time_ms = 0
         self.next_offset: int | None = None
-        """The offset of the stream that it is sent next; None while it needs none of the stream."""
+        """The next offset to send, or None if the replica does not need the stream."""
         self.streaming = False
-        """Whether it gets the stream now. After an EOF-marked snapshot that waits for its first REPLCONF ACK."""
+        """Whether the stream is being sent. After a diskless transfer, that starts with the first ACK."""
         self._snapshot_bytes = 0
         self._progress: tuple[int, int] | None = None
-        """Of the snapshot: how much its socket had taken, and since when it takes no more; None until looked at."""
+        """How many bytes of the snapshot had been sent when that number last changed, and the time of that."""
 
     @property
     def address(self) -> tuple[str, int]:
-        """(ip, port) at which this replica can be reached, as far as it told."""
+        """The IP address and the listening port of the replica."""
         host = self.announced_ip.decode() if self.announced_ip else peer_host(self.client.peer)
         return host, self.listening_port
 
     @property
     def name(self) -> str:
-        """How the log calls it: `ip:port`."""
+        """The replica's name in the log."""
         host, port = self.address
         return f"{host}:{port}" if port else f"client id #{self.client.id}"
 
     @property
     def in_sync(self) -> bool:
-        """Whether it gets the stream as it comes."""
+        """Whether the replica is online."""
         return self.state is SyncState.ONLINE
 
     @property
     def congested(self) -> bool:
-        """Whether its socket should be drained before more of a snapshot is read."""
+        """Whether its output must drain before more of the snapshot is read."""
         return len(self.client.out) > SNAPSHOT_OUTPUT_HIGH_BYTES
 
-    # -- the snapshot
+    # Snapshot
 
     def begin(self, offset: int) -> None:
-        """begin(offset): its snapshot, as of that offset, is being written."""
+        """Note that its snapshot at `offset` has begun."""
         self.state = SyncState.IN_SNAPSHOT
         self.ack_offset = offset
         self.next_offset = None if self.snapshot_only else offset + 1
 
     def send_snapshot(self, data: bytes) -> None:
-        """send_snapshot(data): the next bytes of the transfer. They go out in a later round of the reactor."""
+        """Queue snapshot data for a later event-loop iteration."""
         connection = self.client.connection
         if connection is not None and not connection.closed:
             self._snapshot_bytes += len(data)
@@ -130,14 +130,14 @@ class ReplicaLink:
             connection.send_later()
 
     def stalled_ms(self, now_ms: int) -> int:
-        """stalled_ms(now_ms) -> for how long its socket has taken nothing of the snapshot that waits for it."""
+        """Return how long the replica has not read any of its pending snapshot data."""
         taken = self._snapshot_bytes - len(self.client.out)
         if not self.client.out or self._progress is None or taken != self._progress[0]:
             self._progress = taken, now_ms
         return now_ms - self._progress[1]
 
     def snapshot_sent(self, *, wait_for_ack: bool, now_ms: int) -> None:
-        """snapshot_sent(...): the transfer is complete; the stream follows, at once or after the first ACK."""
+        """Mark the replica as online. With `wait_for_ack`, the stream starts only after its first ACK."""
         self.state = SyncState.ONLINE
         self.ack_time_ms = now_ms
         self.streaming = not wait_for_ack
@@ -145,10 +145,10 @@ class ReplicaLink:
         if self.snapshot_only and connection is not None:
             connection.finish("snapshot was sent")
 
-    # -- the stream
+    # Stream
 
     def resume(self, offset: int, now_ms: int) -> None:
-        """resume(offset, now_ms): a partial sync; the stream goes on from `offset`."""
+        """Continue the stream from `offset` after a partial sync."""
         self.state = SyncState.ONLINE
         self.streaming = True
         self.next_offset = offset
@@ -156,7 +156,7 @@ class ReplicaLink:
         self.ack_time_ms = now_ms
 
     def unsent_bytes(self, backlog: Backlog) -> int:
-        """unsent_bytes(backlog) -> how much of the stream it has yet to be sent; its output limit counts that."""
+        """Return how much of the stream has not been sent yet. This counts towards the output buffer limit."""
         if self.next_offset is None:
             return 0
         copied = len(self.client.out) if self.in_sync else 0
@@ -164,10 +164,7 @@ class ReplicaLink:
 
     @overridden_in_c("replica_link_push")
     def push(self, backlog: Backlog) -> None:
-        """push(backlog): the next part of the stream to its socket, or into its output. O(STREAM_OUTPUT_HIGH_BYTES).
-
-        What doesn't fit there is pushed when the output is drained.
-        """
+        """Send or buffer up to STREAM_OUTPUT_HIGH_BYTES of the stream. Call it again when the output has drained."""
         offset = self.next_offset
         connection = self.client.connection
         if offset is None or not self.streaming or connection is None:
@@ -185,29 +182,29 @@ class ReplicaLink:
             connection.send_later()
 
     def acknowledge(self, offset: int, now_ms: int) -> None:
-        """acknowledge(offset, now_ms): REPLCONF ACK came."""
+        """Handle REPLCONF ACK."""
         self.ack_offset = max(self.ack_offset, offset)
         self.ack_time_ms = now_ms
         if self.in_sync:
             self.streaming = True
 
     def enter(self, *, no_delay: bool) -> None:
-        """enter(no_delay): from now on its connection carries the stream, and nothing else may be written to it."""
+        """Turn the client into a replica, whose connection carries only the stream."""
         self.client.flags |= CLIENT_REPLICA
         connection = self.client.connection
         if connection is not None:
             connection.kind = "replica"
             if not no_delay:
-                with contextlib.suppress(OSError):  # a Unix socket has no such option
+                with contextlib.suppress(OSError):  # Unix sockets lack this option.
                     connection.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 0)
 
     def close(self, reason: str) -> None:
-        """close(reason) ends its connection; it comes back for a new sync."""
+        """Close the replica's connection."""
         if self.client.connection is not None:
             self.client.connection.close(reason)
 
 
 def peer_host(peer: bytes) -> str:
-    """peer_host(b"127.0.0.1:5") -> "127.0.0.1"; brackets of IPv6 are dropped."""
+    """Return the host of a "host:port" address, without IPv6 brackets."""
     host, _, _ = peer.decode().rpartition(":")
     return host.strip("[]")

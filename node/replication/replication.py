@@ -1,7 +1,7 @@
-"""Replication as a whole: which role this node has, and how it changes.
+"""This node's replication role, and the transitions between primary and replica.
 
-Laws: one identity and one journal offset for both roles; a replica takes no writes of its own and expires
-nothing; a promotion starts a new history that shares the old one up to its offset.
+Both roles share one replication ID and one journal offset. A promotion starts a new history that shares the old one up
+to the current offset.
 """
 
 from __future__ import annotations
@@ -39,16 +39,16 @@ _DEMOTED = CommandError(
 
 
 class Replication:
-    """`follow(host, port)` makes this node a replica, `promote()` a primary."""
+    """Owns both sides of replication. `follow` makes this node a replica and `promote` a primary."""
 
     def __init__(self, server: Server) -> None:
         self.server = server
         self.identity = Identity()
         self.primary = PrimarySide(server, self.identity)
         self.link: PrimaryLink | None = None
-        """The link to our primary; None on a primary."""
+        """The link to the primary, or None on a primary."""
         self.on_link_change: list[Callable[[], None]] = []
-        """Called when the link comes up or goes down (the cluster's bus looks at it)."""
+        """Called when the link comes up or goes down."""
         self.on_replica_lost: list[Callable[[], None]] = []
         """Called in the next event-loop iteration after a replica's connection has closed."""
         self.failover = Failover(server)
@@ -69,27 +69,27 @@ class Replication:
 
     @property
     def link_up(self) -> bool:
-        """Whether the stream flows."""
+        """Whether the link to the primary is up and in sync."""
         return self.link is not None and self.link.state is LinkState.CONNECTED
 
     @property
     def offset(self) -> int:
-        """The replication offset: written here (primary) or applied here (replica), in bytes of the stream."""
+        """The replication offset, in bytes of the stream."""
         return self.server.journal.offset
 
     @property
     def async_loading(self) -> bool:
-        """Whether a snapshot of the same history is loaded beside the data that is served (INFO async_loading)."""
+        """Whether a snapshot of the same history is loading while the old data is served (INFO async_loading)."""
         return self._transfer_kind == "async"
 
     @property
     def loading(self) -> bool:
-        """Whether a snapshot of another history is loaded as it comes in (INFO loading)."""
+        """Whether a snapshot is loading directly from the socket in any other way (INFO loading)."""
         return self._transfer_kind == "other"
 
     @property
     def _transfer_kind(self) -> str:
-        """What a running transfer is in repl-diskless-load's terms; "file" where Redis would receive a file first."""
+        """The kind of the current transfer under `repl-diskless-load`. It is "file" if Redis would use a file."""
         transfer = self.link.transfer if self.link is not None else None
         if transfer is None or not transfer.started:
             return "none"
@@ -100,21 +100,21 @@ class Replication:
         return "async" if mode == "swapdb" and same else "other"
 
     def history(self) -> bytes:
-        """history() -> for an append-only file: the history's name, and on a cluster's replica whose data it has.
+        """Return the replication ID and, on a cluster replica, the origin of its data, for the AOF.
 
-        b"" while nobody could go on from it.
+        Returns b"" if no partial sync could make use of them.
         """
         server = self.server
         if not (server.config.cluster_enabled or self.link is not None or self.primary.links):
             return b""
         return b" ".join((self.identity.replid.encode(), *server.persistence.more_aux().values()))
 
-    # -- changing roles
+    # Role changes
 
     def follow(self, host: str, port: int, node_id: str = "", *, connect: bool = True) -> None:
-        """follow(host, port[, node_id]): become a replica of that node. Our history is offered for a partial sync.
+        """Become a replica of the given node, with a partial sync if possible.
 
-        Without `connect`, and before the data set is loaded, that is left to cron.
+        If `connect` is False or the dataset is still loading, the connection is made later.
         """
         down_since_ms = self.server.clock.now_ms
         if self.link is not None:
@@ -131,13 +131,13 @@ class Replication:
         self.server.journal.frozen = True
         self.link = PrimaryLink(self.server, host, port, node_id)
         self.link.down_since_ms = down_since_ms
-        # If the new primary goes on with our history, then in the database that it had selected so far.
+        # After a partial sync, the stream continues in the selected database.
         self.link.client.db = database
         if not self.server.config.cluster_enabled:
             self.server.config.replicaof = (host, port)
         set_role(REPLICA)
         self.server.oom_score.become(oom_score.REPLICA)
-        # Our replicas stay: they may be able to go on with us. If our history changes its name they are told.
+        # Replicas stay connected, and are dropped only if the replication ID changes.
         self._update_gates()
         self.primary.update_gate()
         log.info("REPLICAOF %s:%d enabled", host, port)
@@ -145,7 +145,7 @@ class Replication:
             self.link.connect()
 
     def promote(self) -> None:
-        """promote(): become a primary (REPLICAOF NO ONE, a won election); nothing happens if it is one."""
+        """Become a primary, unless this node already is one."""
         if self.link is None:
             return
         self.link.close()
@@ -171,7 +171,7 @@ class Replication:
             self.link.connect()
 
     def restore(self, replid: str, offset: int, stream_database: int) -> None:
-        """restore(replid, offset, database): the data set was loaded from a snapshot of that history."""
+        """Restore the replication state that was saved with the loaded dataset."""
         self.server.journal.offset = offset
         if self.link is not None:
             self.identity.replid = replid
@@ -182,23 +182,23 @@ class Replication:
             self.identity.second_offset = offset + 1
             self.primary.open_backlog()
 
-    # -- what the link tells
+    # Callbacks from the link
 
     def position(self) -> tuple[str, int]:
-        """position() -> (replid, offset) that PSYNC asks with; ("?", -1) if there is no history to go on from."""
+        """Return the ID and offset to send in PSYNC, or ("?", -1) to ask for a full sync."""
         if self.primary.backlog is None:
             return "?", -1
         return self.identity.replid, self.offset + 1
 
     def on_partial_sync(self, replid: str | None) -> None:
-        """continues(replid): the primary goes on from our offset, under that name of the history."""
+        """Handle +CONTINUE, which may carry a new replication ID."""
         self.primary.open_backlog()
         if replid is not None and self.identity.adopt(replid, self.offset):
             log.info("Master replication ID changed to %s", replid)
-            self.primary.disconnect_all("the history changed its name")
+            self.primary.disconnect_all("the replication ID changed")
 
     def on_snapshot_loaded(self, transfer: Transfer) -> None:
-        """loaded(transfer): the primary's snapshot takes the place of our data."""
+        """Replace the dataset with the primary's snapshot."""
         keyspace = self.server.keyspace
         for ours, theirs in zip(keyspace.databases, transfer.staging.databases, strict=True):
             ours.swap_contents(theirs)
@@ -220,16 +220,16 @@ class Replication:
         self.server.persistence.data_replaced()
 
     def transfer_changed(self) -> None:
-        """transfer_changed(): a snapshot begins to be loaded."""
+        """Update the admission checks when a snapshot starts loading."""
         self._update_gates()
 
     def link_changed(self) -> None:
-        """link_changed(): it came up or went down."""
+        """Notify the listeners that the link has come up or gone down."""
         self._update_gates()
         for callback in self.on_link_change:
             callback()
 
-    # -- gates
+    # Admission checks
 
     def _update_gates(self) -> None:
         dispatcher = self.server.dispatcher
@@ -260,16 +260,16 @@ class Replication:
     def _refuse_stale(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         return None if client.flags & CLIENT_PRIMARY else _STALE
 
-    # -- the rest
+    # Other callbacks
 
     def drained(self, client: Client) -> None:
-        """drained(client): a replica's output was sent; the stream or a full sync may go on."""
+        """Continue the stream or the full sync after a replica's output has drained."""
         link = self.primary.links.get(client)
         if link is not None:
             self.primary.drained(link)
 
     def forget(self, client: Client) -> None:
-        """forget(client): its connection is closed; it may have been a replica."""
+        """Clean up after a client has disconnected, if it was a replica."""
         if client.replica is not None:
             self.primary.forget(client)
             self.server.reactor.continue_later(self)
@@ -286,7 +286,7 @@ class Replication:
             self.primary.backlog.resize(self.server.config.repl_backlog_size)
 
     def cron(self) -> None:
-        """cron(): both sides' periodic work."""
+        """Run the periodic work of both roles."""
         if self.link is not None:
             self.link.cron()
         self.failover.check()

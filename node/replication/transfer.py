@@ -1,6 +1,6 @@
-"""Receiving a full sync: the payload's framing, and loading it beside the data that is still served.
+"""Receive a full sync and load it into a staging keyspace.
 
-Law: nothing of the old data set changes before the whole snapshot was read and its checksum was right.
+The served data does not change until the whole snapshot has been read and its checksum verified.
 """
 
 from __future__ import annotations
@@ -26,20 +26,20 @@ DATABASE_DIGITS_MAX = 9
 
 
 class TransferError(Exception):
-    """The payload is broken; the text says how."""
+    """The snapshot or its framing is invalid."""
 
 
 class Transfer:
-    """feed(bytes) until it gives the rest after the payload: the beginning of the stream."""
+    """An incremental loader for the payload that follows +FULLRESYNC."""
 
     def __init__(self, server: Server, replid: str, offset: int) -> None:
         self.replid = replid
         self.offset = offset
         self.total_bytes = -1
-        """The payload's size; -1 while it isn't known (EOF-marked)."""
+        """The size of the payload, or -1 if it is unknown or ends with an EOF marker."""
         self.read_bytes = 0
         self.started = False
-        """Whether the payload has begun."""
+        """Whether the payload's header has been read."""
         self.started_ms = server.clock.now_ms
         self.keys_loaded = 0
         self._database_count = len(server.keyspace.databases)
@@ -52,7 +52,7 @@ class Transfer:
 
     @property
     def functions(self) -> list[bytes]:
-        """functions -> the code of each library that the primary has."""
+        """The code of the function libraries in the snapshot."""
         return self._reader.functions
 
     @property
@@ -63,7 +63,7 @@ class Transfer:
         return index if index < self._database_count else 0
 
     def feed(self, data: bytes) -> bytes | None:
-        """feed(data) -> None while the payload goes on, else the bytes after it. Raises TransferError."""
+        """Load more data. Return None until the payload ends, and then the bytes after it. Raises TransferError."""
         if not self.started:
             body = self._read_header(data)
             if body is None:
@@ -99,7 +99,7 @@ class Transfer:
             raise TransferError(f"bad payload header {line!r}")
         self.started = True
         kind = "with EOF" if self._marker else f"of {self.total_bytes} bytes"
-        log.info("MASTER <-> REPLICA sync: receiving RDB %s from master, into a data set beside the old one", kind)
+        log.info("MASTER <-> REPLICA sync: receiving RDB %s from master into a staging dataset", kind)
         log.info("MASTER <-> REPLICA sync: Loading DB in memory")
         return body
 
@@ -138,6 +138,6 @@ class Transfer:
             raise TransferError(str(error)) from error
 
     def drop(self) -> None:
-        """drop(): what stands in `staging`, half a snapshot or the data that one replaced, is freed in small steps."""
+        """Free the staging keyspace in the background."""
         self.staging.flush(lazily=True)
-        self.staging.databases.clear()  # they refer to their keyspace
+        self.staging.databases.clear()  # Break the reference cycle.

@@ -57,7 +57,7 @@ def nodes(client: Client, args: list[bytes]) -> bytes:
 
 def _replicas(client: Client, args: list[bytes]) -> bytes:
     cluster = client.server.cluster
-    node = cluster.run(lambda: admin.known(cluster.core, as_text(args[2])))
+    node = cluster.run(lambda: admin.require_node(cluster.core, as_text(args[2])))
     if not node.is_primary:
         raise CommandError("The specified node is not a master")
     replicas = cluster.core.member_index.replicas_of(node.id)
@@ -93,7 +93,7 @@ def count_failure_reports(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N) where N is the number of failure reports
     """
     cluster = client.server.cluster
-    node = cluster.run(lambda: admin.known(cluster.core, as_text(args[2])))
+    node = cluster.run(lambda: admin.require_node(cluster.core, as_text(args[2])))
     return integer(cluster.core.detector.report_count(node))
 
 

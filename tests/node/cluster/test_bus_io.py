@@ -35,7 +35,7 @@ def test_a_dead_peer_is_told_by_its_host(sockets: BusSockets) -> None:
     (sock,) = sockets.sockets
     dead = ("127.0.0.1", free_port())
     sockets.send(dead, b"anybody there?")
-    assert dead in wait_until(lambda: sockets.refused(sock), "the refusal")
+    assert dead in wait_until(lambda: sockets.read_refusals(sock), "the refusal")
     assert [*sockets.receive(sock)] == []
 
 

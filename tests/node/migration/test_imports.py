@@ -120,7 +120,7 @@ def test_a_claim_that_is_refused_at_last_is_answered_and_holds_no_write_back(
     node: Node, cluster: FakeCluster, source: ScriptedSource, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(slots: object, epoch: int) -> None:
-        raise CommandError("Slots are being handed over, try again later")
+        raise CommandError("Slots are being handed off, try again later")
 
     monkeypatch.setattr(cluster, "claim_slots", refuse)
     cluster.ceding = True
@@ -216,7 +216,7 @@ def test_an_import_ends_when_the_source_loses_the_slots(
     assert source.connection.closed
 
 
-@pytest.mark.parametrize("reason", ["a manual failover begins", "this node is a replica now"])
+@pytest.mark.parametrize("reason", ["a manual failover has started", "this node is a replica now"])
 def test_jobs_end_when_the_role_changes(node: Node, source: ScriptedSource, reason: str) -> None:
     node.server.migrations.abort_for_role_change(reason)
     assert source.connection.closed
