@@ -16,7 +16,7 @@ import trio
 if TYPE_CHECKING:
     from ..server import Server
 
-SLICE_NS = 2_000_000
+TIME_SLICE_NS = 2_000_000
 KEYS_PER_DEL = 64
 UNDECIDED_INTERVAL_SECONDS = 0.05
 """How often to recheck slots whose owner is missing, has failed or has not announced its claim."""
@@ -46,10 +46,10 @@ class SlotPurge:
         return bool(self._slots) and any(slot in self._slots for slot in slots)
 
     def run_slice(self) -> bool:
-        """Delete keys for up to SLICE_NS, and return whether there were any."""
+        """Delete keys for up to TIME_SLICE_NS, and return whether there were any."""
         server = self._server
         cluster, keyspace = server.cluster, server.keyspace
-        ends_ns = perf_counter_ns() + SLICE_NS
+        ends_ns = perf_counter_ns() + TIME_SLICE_NS
         removed = False
         for slot in [*self._slots]:
             while database := next((each for each in keyspace.databases if len(each.keys_in_slot(slot))), None):
