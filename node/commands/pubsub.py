@@ -96,7 +96,7 @@ def _pass_on(client: Client, args: list[bytes], *, is_in_shard: bool) -> None:
     """To who is subscribed elsewhere: other nodes, or outside of a cluster replicas, which read it in the stream."""
     peers = client.server.pubsub.peers
     if peers is not None:
-        peers.publish(args[1], args[2], is_in_shard=is_in_shard)
+        peers.publish(args[1], args[2], in_shard=is_in_shard)
     elif not client.flags & CLIENT_PRIMARY:  # that stream goes on by itself
         client.server.journal.append(client.db.index, args)
 
@@ -111,7 +111,7 @@ def publish(client: Client, args: list[bytes]) -> bytes:
     server = client.server
     count = server.pubsub.publish(args[1], args[2])
     if server.journal.active or server.pubsub.peers is not None:
-        _pass_on(client, args, is_in_shard=False)
+        _pass_on(client, args, in_shard=False)
     return integer(count) if count else ZERO
 
 
@@ -124,7 +124,7 @@ def spublish(client: Client, args: list[bytes]) -> bytes:
     """
     server = client.server
     count = server.pubsub.publish_in_shard(args[1], args[2])
-    _pass_on(client, args, is_in_shard=True)
+    _pass_on(client, args, in_shard=True)
     return integer(count)
 
 

@@ -280,21 +280,21 @@ class Peers:
 
     # -- what the others want
 
-    def publish(self, channel: bytes, message: bytes, *, is_in_shard: bool = False) -> None:
-        """publish(channel, message): to the nodes that want it; `is_in_shard`: to this shard's that listen. O(nodes)."""
+    def publish(self, channel: bytes, message: bytes, *, in_shard: bool = False) -> None:
+        """publish(channel, message): to the nodes that want it; `in_shard`: to this shard's that listen. O(nodes)."""
         if not self._listeners:
             return
         slot = key_slot(channel)
         encoded = b""
         for listener in self._listeners.values():
-            if not (self._in_my_shard(listener.node_id) if is_in_shard else listener.wants[slot]):
+            if not (self._in_my_shard(listener.node_id) if in_shard else listener.wants[slot]):
                 continue
             client = listener.client
             if client is None:
                 self.lost_messages += listener.wants[slot]
                 continue
             if not encoded:
-                kind = b"smessage" if is_in_shard else b"message"
+                kind = b"smessage" if in_shard else b"message"
                 encoded = RESP2.push([bulk(kind), bulk(channel), bulk(message)])
             listener.sent += 1
             client.push(encoded)
