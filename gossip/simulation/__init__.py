@@ -1,1 +1,1 @@
-"""The simulator of whole clusters: hosts, network, faults and checks in virtual time, from one seed."""
+"""A deterministic simulator of entire clusters, with virtual time, injected faults and invariant checks."""

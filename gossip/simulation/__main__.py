@@ -1,7 +1,6 @@
-"""python -m pyredis_cluster.gossip.simulation: whole clusters of cores under faults, in virtual time, from one seed.
+"""Run randomized cluster simulations: `python -m pyredis_cluster.gossip.simulation`.
 
-See `simulation` for what is simulated and checked. A run ends with its report; a broken invariant ends it with the
-command that replays it and the mishaps that it takes.
+A successful run prints a summary. A failed one prints the command that replays it and a minimal set of faults.
 """
 
 from __future__ import annotations
@@ -18,10 +17,10 @@ from .shrinking import ATTEMPTS_MAX
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """main(arguments) -> 0, or 1 where an invariant was broken."""
+    """Run the simulations, and return 1 if any of them failed."""
     options = _parser().parse_args(arguments)
     parse(options.faults)
-    gc.disable()  # what a simulation makes, lives as long as it does; between two of them is the time to collect
+    gc.disable()  # Objects live as long as their simulation, so collect only between runs.
     messages, failures, began_ns = 0, 0, time.process_time_ns()
     for seed in range(options.seed, options.seed + options.seeds):
         run = Run(
@@ -59,19 +58,19 @@ def _parser() -> ArgumentParser:
 
 def _summary(run: Run, report: Report) -> str:
     outages = " ".join(f"{outage_ms:.0f}" for outage_ms in report.outages_ms)
-    counts = {**report.mishaps, **report.datagrams}
+    counts = {**report.injected, **report.datagrams}
     faults = ", ".join(f"{name} {count}" for name, count in sorted(counts.items())) or "none"
     return (
         f"seed {run.seed}: {report.messages} messages, {report.promotions} promotions, {report.overlaps} overlaps, "
-        f"well after {report.settled_ms:.0f} ms, outages [{outages}] ms, faults: {faults}, trace {report.trace}"
+        f"recovered after {report.settled_ms:.0f} ms, outages [{outages}] ms, faults: {faults}, trace {report.trace}"
     )
 
 
 def _explain(run: Run, error: AssertionError, attempts_max: int) -> None:
     print(f"FAILED: {error}\nReplay: {run.command()} --trace")
     if attempts_max:
-        needed = run.shrunk(attempts_max)
-        print(f"It takes {len(needed)} of {len(run.schedule())} mishaps:\n{describe(needed)}")
+        needed = run.minimize(attempts_max)
+        print(f"Reproduced with {len(needed)} of {len(run.schedule())} faults:\n{describe(needed)}")
 
 
 if __name__ == "__main__":

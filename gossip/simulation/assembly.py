@@ -1,7 +1,6 @@
-"""Simulated clusters that are there from the first moment: every core knows every member, without a handshake.
+"""Build an already formed cluster without handshakes, for experiments on large clusters.
 
-For what is measured or proved about large clusters. Joining n nodes one by one costs O(n^2) records on the wire;
-here the records are made once and shared, so that only what a core thinks of its peers is its own.
+Joining n nodes one by one sends O(n^2) records. Here all cores share the same record objects.
 """
 
 from __future__ import annotations
@@ -19,11 +18,10 @@ if TYPE_CHECKING:
 
 
 def assemble(nodes: Sequence[SimNode], replicas: int, *, diskless: bool = False) -> None:
-    """assemble(nodes, replicas[, diskless]): start `nodes` as members that have long been in touch.
+    """Start `nodes` as an established cluster with `replicas` replicas per primary.
 
-    The first 1 / (replicas + 1) of them are primaries with equal shares of the slots; the others follow these in
-    turn. O(n^2) time and memory: 1,000 nodes take about 6 s and 0.5 GB. Where no node is going to start again,
-    `diskless` saves the rendering and keeping of n times n lines of nodes.conf.
+    This takes O(n^2) time and memory: about 6 s and 0.5 GB for 1,000 nodes. If no node will be restarted, `diskless`
+    avoids keeping a nodes.conf for each.
     """
     records = _records(nodes, replicas)
     digest = 0

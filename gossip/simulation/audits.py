@@ -1,9 +1,7 @@
-"""What is checked across all hosts of a simulation, with the knowledge that no single one has: elections and marks.
+"""Check the safety of FAIL marks and elections with a global view of the simulation.
 
-Each check counts for itself what the cores should have counted (votes as they were delivered, reports as they were
-sent), so that a core that counts wrong can't pass. Two faults are exempt from what they break by definition: a TAKEOVER
-needs no votes, and two of them may take one epoch; a disk that loses fsynced writes ("forgotten_writes") may let the
-epoch of its host fall when that starts. The ledger of acknowledged writes is kept in `ledger`.
+The checks count delivered votes and sent reports themselves, so a core that miscounts cannot pass. CLUSTER FAILOVER
+TAKEOVER is exempt, because it needs no votes. `ledger` checks acknowledged writes.
 """
 
 from __future__ import annotations
@@ -19,17 +17,15 @@ if TYPE_CHECKING:
     from .hosts import SimNode
 
 LATE_MAX_MS = 1000.0
-"""A report may be so much older than its arrival, besides the time for which its reader was stopped, and the network
-takes for it when it is told to.
-"""
+"""The allowed delay of a report, in addition to its receiver's pauses, unless the "delay" fault is on."""
 ACKS_MAX = 64
-"""Epochs for which a candidate's votes are kept."""
+"""For how many epochs a candidate's votes are kept."""
 SUBJECTS_MAX = 4096
-"""Versions of members whose reports are kept; the oldest go first."""
+"""For how many member versions reports are kept."""
 
 
 class Audits:
-    """Audits(simulation): told what hosts send and become; AssertionError where that must not be."""
+    """Observes messages and promotions, and raises AssertionError on a violation."""
 
     def __init__(self, simulation: Simulation) -> None:
         self._simulation = simulation
@@ -39,8 +35,8 @@ class Audits:
 
     # FAIL
 
-    def reported(self, source: SimNode, body: tuple[Any, ...]) -> None:
-        """`source` sends a REPORT."""
+    def on_report(self, source: SimNode, body: tuple[Any, ...]) -> None:
+        """Record a REPORT that `source` sends."""
         raw, version, evidence = body
         if evidence != Evidence.CLEAR:
             reports = self._reports.setdefault((raw.hex(), version), {})
@@ -48,14 +44,14 @@ class Audits:
             while len(self._reports) > SUBJECTS_MAX:
                 del self._reports[next(iter(self._reports))]
 
-    def restored(self, host: SimNode) -> None:
-        """`host` starts with the marks that its disk holds."""
+    def on_start(self, host: SimNode) -> None:
+        """Accept the FAIL marks that `host` has loaded from disk."""
         assert host.core is not None
         for subject in host.core.failed.values():
             self._marked[subject.id, subject.record.version] = None
 
-    def marked(self, host: SimNode) -> None:
-        """`host` has marked somebody: the first mark of a member's version takes a majority of fresh reports."""
+    def on_fail_mark(self, host: SimNode) -> None:
+        """Check that each new FAIL mark of `host` has a majority of fresh reports."""
         assert host.core is not None
         for subject in host.core.failed.values():
             key = (subject.id, subject.record.version)
@@ -84,14 +80,14 @@ class Audits:
 
     # Elections
 
-    def voted_for(self, host: SimNode, voter: str, epoch: int) -> None:
-        """An AUTH_ACK is delivered to `host`."""
+    def on_vote(self, host: SimNode, voter: str, epoch: int) -> None:
+        """Record an AUTH_ACK delivered to `host`."""
         host.acks.setdefault(epoch, set()).add(voter)
         while len(host.acks) > ACKS_MAX:
             del host.acks[min(host.acks)]
 
-    def promoted(self, host: SimNode, replaces: str, *, takeover: bool) -> None:
-        """`host` takes over from `replaces`."""
+    def on_promotion(self, host: SimNode, replaces: str, *, takeover: bool) -> None:
+        """Check that `host` is the only winner of its epoch and had a majority."""
         simulation, core = self._simulation, host.core
         assert core is not None
         if takeover:
@@ -99,17 +95,17 @@ class Audits:
         epoch = core.myself.config_epoch
         winner = self._winners.setdefault(epoch, host.id)
         assert winner == host.id, f"seed {simulation.seed}: two winners of epoch {epoch}"
-        host.check_candidacy(epoch)  # a lone voter has asked nobody
+        host.check_candidacy(epoch)  # A sole voter sends no request.
         voters = set(core.voter_ids())
         if core.config.voters_primaries_only:
             voters.discard(host.id)
-            voters.add(replaces)  # which was the one with slots until now
+            voters.add(replaces)  # It was the shard's voter during the election.
         votes = sum(voter in voters for voter in host.acks.get(epoch, ()))
         votes += host.votes.get(epoch) == host.address and host.id in voters
         assert votes > len(voters) // 2, f"seed {simulation.seed}: {votes} votes won epoch {epoch}"
 
-    def better_than(self, host: SimNode, replaces: str) -> int:
-        """better_than(host, replaces) -> how many siblings in reach of a failed primary's successor have more data."""
+    def count_better_siblings(self, host: SimNode, replaces: str) -> int:
+        """Return how many reachable, electable siblings had more data than the promoted `host`."""
         core, network = host.core, self._simulation.network
         assert core is not None
         if replaces not in core.failed:

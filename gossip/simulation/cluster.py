@@ -1,8 +1,7 @@
-"""Whole clusters of cores on one event heap, in virtual time, from one seed.
+"""The event loop of a simulation, and the life cycle of its cluster.
 
-Faults strike by a schedule drawn from the seed, an operator acts in the middle, and the invariants are asserted with
-the event that could break them; then all faults stop, and the cluster has to agree and be ok within a bound. The same
-seed gives the same trace.
+Faults are injected on a schedule drawn from the seed, and invariants are asserted at the event that could break them.
+Then all faults stop, and the cluster must recover within a bound. The same seed always gives the same trace.
 """
 
 from __future__ import annotations
@@ -23,51 +22,51 @@ from ..model.messages import KIND_NAMES, Kind, Message
 from ..model.prng import Prng, mixed
 from .assembly import assemble
 from .audits import Audits
-from .faults import Faults, Mishap, draw_schedule
+from .faults import Faults, ScheduledFault, draw_schedule
 from .hosts import FULL_SYNC_MS, LAGS_MS, SimNode
 from .ledger import Ledger
-from .mishaps import perform
+from .injection import inject
 from .moves import STEP_MS, SlotMove
 from .network import Network
 from .operator import Operator
 
 SETTLE_MAX_MS = 45_000.0
-"""Within this time after the last fault the cluster has to be ok and of one mind, and the operator content."""
+"""How long the cluster has to recover after the last fault."""
 JOIN_MAX_MS = 20_000.0
 CHECK_EVERY_MS = 20.0
 LINK_LOST_MS = 0.5
-"""After this a replica's host knows that its primary's process has closed the connection."""
+"""How soon a replica notices that its primary's process has died."""
 TICK_MIN_MS = 0.01
-HASTY_TICKS_MAX = 100
-"""A core may be due again at once, but not so many times in a row: its process would do nothing else."""
+IMMEDIATE_TICKS_MAX = 100
+"""This many immediate ticks in a row count as a busy loop."""
 TRACED_PER_MS = 1 << 20
-"""Of what happens, its time in such fractions of a millisecond is part of the trace."""
+"""The resolution of the timestamps that go into the trace hash."""
 
 
 @dataclass(slots=True)
 class Report:
-    """What a run came to. Outages are from the loss of a primary to its successor's taking writes."""
+    """The results of a run. An outage lasts from the loss of a primary to the promotion of its successor."""
 
     events: int = 0
     messages: int = 0
     promotions: int = 0
     overlaps: int = 0
-    """How often a node began to serve slots that another one still served: a failover of a living primary."""
+    """How often a node began to serve slots that another one was still serving."""
     worse_winners: int = 0
-    """Elected replicas that had less data than a sibling in reach: rare, where datagrams get lost."""
+    """How often the elected replica had less data than a reachable sibling, which packet loss can cause."""
     lost_bytes: int = 0
-    """Acknowledged by primaries whose successors did not have them."""
+    """The acknowledged bytes that were lost in failovers."""
     moves: int = 0
-    mishaps: Counter[str] = field(default_factory=Counter)
+    injected: Counter[str] = field(default_factory=Counter)
     datagrams: dict[str, int] = field(default_factory=dict)
-    """Datagrams that suffered each fault."""
+    """The number of datagrams hit by each fault."""
     settled_ms: float = 0.0
     outages_ms: list[float] = field(default_factory=list)
     trace: str = ""
 
 
 class Simulation:
-    """Simulation(seed, nodes, replicas): a cluster that has not been created yet; see `create` and `run`."""
+    """A simulated cluster. Call `create` or `assemble` to start it, and `run` to advance time."""
 
     def __init__(
         self,
@@ -89,12 +88,12 @@ class Simulation:
         self.sequence = 0
         self.lags_ms, self.full_sync_ms, self.move_step_ms = LAGS_MS, FULL_SYNC_MS, STEP_MS
         self.tap: Callable[[SimNode, list[Effect]], list[Effect]] | None = None
-        """Sees what a node asks for before it is done, and may change it (see `simulation.scenario`)."""
-        self._report = Report(datagrams=self.network.suffered)
+        """A hook that can inspect and change a node's effects before they are applied."""
+        self._report = Report(datagrams=self.network.fault_counts)
         self._trace = trace
         self._hash = 0
         self.takeovers: set[str] = set()
-        """Nodes that an operator makes primary without votes: their epochs may be taken by others, too."""
+        """The IDs of nodes that are promoted without votes, so that their epochs need not be unique."""
         self.audits = Audits(self)
         self.ledger = Ledger(self)
         self.operator = Operator(self)
@@ -107,7 +106,7 @@ class Simulation:
             self.add_node()
 
     def add_node(self) -> SimNode:
-        """add_node() -> another host, whose process has not been started."""
+        """Add a host without starting its process."""
         node = SimNode(self, self._born)
         self._born += 1
         if self.faults.drift:
@@ -117,20 +116,20 @@ class Simulation:
         self.network.connect(node)
         return node
 
-    # The event heap
+    # Event loop
 
     def at(self, time_ms: float, action: Callable[..., None], *arguments: Any) -> None:
         self.sequence += 1
         heappush(self.events, (time_ms, self.sequence, action, arguments))
 
     def run(self, duration_ms: float) -> None:
-        """Let `duration_ms` of virtual time pass."""
+        """Advance virtual time by `duration_ms`."""
         until_ms = self.now_ms + duration_ms
         events, network = self.events, self.network
         in_flight = network.in_flight
         while True:
             event_ms = events[0][0] if events else inf
-            # Most of what happens is that a datagram arrives: on a heap of their own, they hardly have to be sorted.
+            # Most events are datagrams. They have their own heap, which stays small and cheap.
             if in_flight and in_flight[0][0] < event_ms:
                 if in_flight[0][0] > until_ms:
                     break
@@ -144,7 +143,7 @@ class Simulation:
         self.now_ms = until_ms
 
     def run_until(self, condition: Callable[[], bool], limit_ms: float, what: str) -> float:
-        """run_until(condition, limit_ms, what) -> milliseconds it took; AssertionError if it takes longer."""
+        """Run until `condition` holds and return the elapsed time, or fail an assertion after `limit_ms`."""
         start_ms = self.now_ms
         while not condition():
             assert self.now_ms - start_ms < limit_ms, f"seed {self.seed}: not {what} within {limit_ms} ms"
@@ -161,7 +160,7 @@ class Simulation:
 
     @property
     def delays_ms(self) -> tuple[float, float]:
-        """Between these bounds is how long a datagram travels while no fault delays it."""
+        """The range of the network delay without faults."""
         return self.network.delays_ms
 
     @delays_ms.setter
@@ -169,7 +168,7 @@ class Simulation:
         self.network.delays_ms = bounds
 
     def retire(self, node: SimNode, *, machine: bool) -> None:
-        """retire(node, machine): it never starts again, and with the `machine` nothing even refuses for it."""
+        """Remove a node for good. If the `machine` is gone too, datagrams to it are lost instead of refused."""
         node.gone = machine
         self.nodes.remove(node)
 
@@ -180,13 +179,13 @@ class Simulation:
         if self._trace is not None:
             self._trace(line)
 
-    def mention(self, source: SimNode, what: str, target: SimNode) -> None:
-        """What happens to a datagram on its way, for whoever reads along."""
+    def trace_fault(self, source: SimNode, what: str, target: SimNode) -> None:
+        """Print a network fault if tracing is on."""
         if self._trace is not None:
             self._trace(f"{self.now_ms:.3f} {source.index} {what} to {target.index}")
 
-    def saw_message(self, target: SimNode, message: Message) -> None:
-        """A process reads a datagram: part of the trace, as numbers unless somebody reads along."""
+    def trace_message(self, target: SimNode, message: Message) -> None:
+        """Add a delivered datagram to the trace."""
         seen = mixed(self._hash, message.digest)
         seen = mixed(seen, message.epoch << 20 | target.index << 5 | message.kind)
         self._hash = mixed(seen, int(self.now_ms * TRACED_PER_MS))
@@ -211,23 +210,23 @@ class Simulation:
             return
         node.core.tick(node.clock())
         node.apply()
-        node.hasty_ticks = node.hasty_ticks + 1 if node.due_ms < queued_ms + TICK_MIN_MS else 0
-        assert node.hasty_ticks < HASTY_TICKS_MAX, f"seed {self.seed}: {node.index} is due at once, again and again"
+        node.immediate_ticks = node.immediate_ticks + 1 if node.due_ms < queued_ms + TICK_MIN_MS else 0
+        assert node.immediate_ticks < IMMEDIATE_TICKS_MAX, f"seed {self.seed}: {node.index} is in a busy loop"
         if node.tick_at_ms == inf:
             self.schedule_tick(node)
 
     def transmit(self, source: SimNode, send: Send) -> None:
-        """transmit(source, send): as if `source` had sent it."""
+        """Send a datagram from `source`."""
         self.network.transmit(source, send)
 
     def crash(self, node: SimNode) -> None:
-        """kill -9: peers' datagrams are refused from now on."""
+        """Kill a node's process, after which datagrams to it are refused."""
         if node.core is None:
             return
         self.note(node, "crashes")
-        self._mourn(node)
+        self._start_outage(node)
         for other in self.nodes:
-            if other.feeder is node:
+            if other.upstream is node:
                 self.at(self.now_ms + LINK_LOST_MS, self._link_lost, other, node.id)
         node.crash()
         self.relink()
@@ -245,11 +244,11 @@ class Simulation:
             self.relink()
 
     def pause(self, node: SimNode, duration_ms: float) -> None:
-        """SIGSTOP, and SIGCONT after `duration_ms`."""
+        """Stop a node's process for `duration_ms`, as SIGSTOP does."""
         if not node.running:
             return
         self.note(node, "pauses", f"{duration_ms:.0f}")
-        self._mourn(node)
+        self._start_outage(node)
         node.stopped = True
         node.stopped_at_ms = self.now_ms
         node.paused_until_ms = self.now_ms + duration_ms
@@ -258,7 +257,7 @@ class Simulation:
         self.at(node.paused_until_ms, self._resume, node, node.paused_until_ms)
 
     def resume(self, node: SimNode) -> None:
-        """SIGCONT, before its time."""
+        """End a pause early."""
         self._resume(node, node.paused_until_ms)
 
     def _resume(self, node: SimNode, until_ms: float) -> None:
@@ -278,13 +277,13 @@ class Simulation:
         self.relink()
 
     def abort_for_role_change(self, node: SimNode) -> None:
-        """The role of `node` changes, or is about to: its slot moves end where they can."""
+        """Abort the slot migrations of a node whose role is changing."""
         for move in list(self.moves):
             if move.source is node:
                 move.abort_for_role_change()
 
     def relink(self) -> None:
-        """What replicas can be fed from may have changed."""
+        """Update all replication links after a change of reachability or roles."""
         for node in self.nodes:
             if node.following is not None:
                 node.relink()
@@ -295,7 +294,7 @@ class Simulation:
         return self.network.reachable(source, target)
 
     def cut(self, sources: list[SimNode], targets: list[SimNode], duration_ms: float) -> None:
-        """Nothing gets from `sources` to `targets` for `duration_ms`."""
+        """Drop all traffic from `sources` to `targets` for `duration_ms`."""
         until_ms = self.now_ms + duration_ms
         self.network.cut(sources, targets, until_ms)
         self.relink()
@@ -306,29 +305,29 @@ class Simulation:
         self.network.heal()
         self.relink()
 
-    # What is checked and counted
+    # Checks and statistics
 
-    def _mourn(self, node: SimNode) -> None:
+    def _start_outage(self, node: SimNode) -> None:
         if node.core is not None and node.core.myself.serves_slots:
             self._lost_at_ms[node.id] = self.now_ms
 
     def on_promotion(self, node: SimNode, replaces: str) -> None:
-        """A replica takes over."""
+        """Check and count the promotion of `node`."""
         core = node.core
         assert core is not None
         self.note(node, "promoted", str(core.myself.config_epoch))
         self._report.promotions += 1
-        self.audits.promoted(node, replaces, takeover=node.id in self.takeovers)
-        self._report.worse_winners += self.audits.better_than(node, replaces) > 0
+        self.audits.on_promotion(node, replaces, takeover=node.id in self.takeovers)
+        self._report.worse_winners += self.audits.count_better_siblings(node, replaces) > 0
         self.ledger.on_promotion(node, replaces)
         self.takeovers.discard(node.id)
         if replaces in self._lost_at_ms:
             self._report.outages_ms.append(self.now_ms - self._lost_at_ms.pop(replaces))
 
-    # A cluster's life
+    # Life cycle
 
     def create(self) -> None:
-        """Start the nodes, join them, assign slots and replicas, and wait until all is well."""
+        """Form the cluster with admin commands, and wait until it is healthy."""
         for node in self.nodes:
             node.start()
         primaries = self.nodes[: max(1, len(self.nodes) // (self.replicas + 1))]
@@ -343,34 +342,29 @@ class Simulation:
             if index:
                 admin.meet(core, self.nodes[0].ip, 7000, None, node.clock())
             node.apply()
-        self.run_until(self.agreed, JOIN_MAX_MS, "joined")
+        self.run_until(self.is_converged, JOIN_MAX_MS, "joined")
         for index, node in enumerate(self.nodes[len(primaries) :]):
             core = node.core
             assert core is not None
             primary_id = primaries[index % len(primaries)].id
             admin.replicate(core, primary_id, has_keys=False, now_ms=node.clock())
             node.apply()
-        self.run_until(lambda: self.fed() and self.healthy(), JOIN_MAX_MS, "created")
+        self.run_until(lambda: self.is_replicating() and self.is_healthy(), JOIN_MAX_MS, "created")
 
     def assemble(self, *, diskless: bool = False) -> None:
-        """Be a cluster that has been there for a while, as `create` leaves it, without the joining.
-
-        With `diskless` no node can start again.
-        """
+        """Start as an already formed cluster. With `diskless`, no node can be restarted."""
         assemble(self.nodes, self.replicas, diskless=diskless)
         self.relink()
 
-    def agreed(self) -> bool:
-        """Whether all nodes run and know the same, of all of them."""
+    def is_converged(self) -> bool:
+        """Return whether all running nodes have the same state and know every node."""
         cores = [node.core for node in self.nodes if node.core is not None]
         return len({core.digest for core in cores}) == 1 and all(len(core.nodes) == len(self.nodes) for core in cores)
 
-    def healthy(self) -> bool:
-        """Whether all nodes agree, are ok, vote and follow living primaries, and each slot has one owner with its own
-        epoch.
-        """
+    def is_healthy(self) -> bool:
+        """Return whether all nodes run, agree, vote and report `ok`, and all primaries have distinct epochs."""
         cores = [node.core for node in self.nodes if node.core is not None]
-        if len(cores) < len(self.nodes) or not self.agreed() or not all(core.health.ok for core in cores):
+        if len(cores) < len(self.nodes) or not self.is_converged() or not all(core.health.ok for core in cores):
             return False
         if any(core.myself.is_learner for core in cores):
             return False
@@ -383,42 +377,42 @@ class Simulation:
         epochs = [core.myself.config_epoch for core in cores if core.myself.is_primary]
         return len(set(epochs)) == len(epochs)
 
-    def settled(self) -> bool:
-        """Whether the cluster is healthy, every replica is fed, and the operator is content."""
-        return self.fed() and not self.moves and self.operator.done() and self.healthy()
+    def is_settled(self) -> bool:
+        """Return whether the cluster is healthy and no sync, migration or operator task is pending."""
+        return self.is_replicating() and not self.moves and self.operator.done() and self.is_healthy()
 
-    def fed(self) -> bool:
-        """Whether every replica gets what its primary writes."""
-        return all(node.feeder is not None for node in self.nodes if node.following is not None)
+    def is_replicating(self) -> bool:
+        """Return whether every replica is linked to its primary."""
+        return all(node.upstream is not None for node in self.nodes if node.following is not None)
 
-    def endure(self, duration_ms: float, schedule: Sequence[Mishap] | None = None) -> None:
-        """Let the faults loose for `duration_ms`, then stop them all and wait until the cluster is well again.
+    def run_with_faults(self, duration_ms: float, schedule: Sequence[ScheduledFault] | None = None) -> None:
+        """Inject faults for `duration_ms`, then stop them and wait for the cluster to recover.
 
-        `schedule` stands in for the one that the seed gives.
+        `schedule` replaces the one drawn from the seed.
         """
         if schedule is None:
             schedule = draw_schedule(self.seed, self.faults, duration_ms)
         self.network.set_faults(self.faults)
         self.operator.begin()
-        self._await_mishap(iter(schedule), self.now_ms)
+        self._schedule_next_fault(iter(schedule), self.now_ms)
         self.run(duration_ms)
-        self.note(None, "peace")
+        self.note(None, "faults end")
         self.network.set_faults(Faults())
         self.heal()
         for node in self.nodes:
             self.restart(node)
             self.resume(node)
-        self._report.settled_ms = self.run_until(self.settled, SETTLE_MAX_MS, "well again")
+        self._report.settled_ms = self.run_until(self.is_settled, SETTLE_MAX_MS, "recovered")
         for node in self.nodes:
             assert node.core is not None
             node.core.slot_map.check(node.core.nodes.values())
 
-    def _await_mishap(self, schedule: Iterator[Mishap], began_ms: float) -> None:
-        """One waits on the heap at a time: each datagram that goes through it takes longer the more is there."""
-        mishap = next(schedule, None)
-        if mishap is not None:
-            self.at(began_ms + mishap.at_ms, self._strike, schedule, began_ms, mishap)
+    def _schedule_next_fault(self, schedule: Iterator[ScheduledFault], began_ms: float) -> None:
+        """Schedule only the next fault, which keeps the event heap small."""
+        fault = next(schedule, None)
+        if fault is not None:
+            self.at(began_ms + fault.at_ms, self._inject, schedule, began_ms, fault)
 
-    def _strike(self, schedule: Iterator[Mishap], began_ms: float, mishap: Mishap) -> None:
-        self._await_mishap(schedule, began_ms)
-        perform(self, mishap)
+    def _inject(self, schedule: Iterator[ScheduledFault], began_ms: float, fault: ScheduledFault) -> None:
+        self._schedule_next_fault(schedule, began_ms)
+        inject(self, fault)

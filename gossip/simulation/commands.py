@@ -1,6 +1,6 @@
-"""The commands of scenarios: what befalls a cluster, what an operator does to it, and what is expected of it.
+"""The commands of the scenario language.
 
-`COMMANDS` is the language. A command takes the stage and the rest of its line; ValueError says what is wrong with it.
+Each takes the stage and the rest of its line, and raises ValueError if that is invalid. The docstrings show examples.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ if TYPE_CHECKING:
     from .hosts import SimNode
 
 STEP_MS = 10.0
-"""How often an expectation is looked at."""
+"""How often `expect` checks its condition."""
 FOREVER_MS = 1e9
 REFUSAL_MS = 1.0
 RESERVED_MS = 10.0
-"""So long `reshard` waits for the votes that its epoch takes."""
+"""How long `reshard` waits for its epoch."""
 _RECORDS = (RumorKind.RECORD, RumorKind.NOTICE, RumorKind.DELTA)
 
 
@@ -52,15 +52,15 @@ def _core(node: SimNode) -> ClusterCore:
     return node.core
 
 
-# The cluster and its processes
+# Processes
 
 
 def cluster(stage: Stage, rest: str) -> None:
-    """cluster primaries=3 replicas=1 [setting=value ...]: a cluster that has been well for a second."""
+    """`cluster primaries=3 replicas=1 [setting=value ...]` creates a cluster and runs it for a second."""
     given = dict(word.split("=", 1) for word in rest.split())
     primaries, replicas = int(given.pop("primaries")), int(given.pop("replicas", "0"))
     config = _changed(ClusterConfig(), given)
-    stage.raise_curtain(config, primaries * (1 + replicas), replicas)
+    stage.create_cluster(config, primaries * (1 + replicas), replicas)
     stage.simulation.run(1000)
 
 
@@ -76,7 +76,7 @@ def _changed(config: ClusterConfig, given: dict[str, str]) -> ClusterConfig:
 
 
 def config(stage: Stage, rest: str) -> None:
-    """config d replica-no-failover=yes replica-priority=10 ...: CONFIG SET."""
+    """`config d replica-no-failover=yes replica-priority=10` runs CONFIG SET."""
     names, settings = _match(r"(\S+) (.+)", rest, "config d name=value ...")
     given = dict(word.split("=", 1) for word in settings.split())
     priority = given.pop("replica-priority", None)
@@ -93,7 +93,7 @@ def config(stage: Stage, rest: str) -> None:
 
 
 def start(stage: Stage, rest: str) -> None:
-    """start g [witness]: a new process that knows nobody."""
+    """`start g [witness]` starts a new node that is not a member yet."""
     name, witness = _match(r"(\w)( witness)?", rest, "start g [witness]")
     node = stage.add_node(witness=bool(witness))
     if stage.name(node) != name:
@@ -101,19 +101,19 @@ def start(stage: Stage, rest: str) -> None:
 
 
 def tick(stage: Stage, rest: str) -> None:
-    """tick 500ms: let time pass."""
+    """`tick 500ms` advances time."""
     stage.simulation.run(_duration_ms(rest))
 
 
 def kill(stage: Stage, rest: str) -> None:
-    """kill a,b: kill -9; their ports refuse from now on."""
+    """`kill a,b` kills processes, whose ports then refuse datagrams."""
     for node in stage.nodes(rest):
         stage.simulation.crash(node)
         stage.observer.lost(node)
 
 
 def stop(stage: Stage, rest: str) -> None:
-    """stop a: SHUTDOWN NOW with a final save."""
+    """`stop a` runs SHUTDOWN NOW with a final save."""
     for node in stage.nodes(rest):
         _core(node).advance(node.clock())
         _core(node).roles.set_stopped(is_stopped=_core(node).myself.serves_slots)
@@ -122,23 +122,23 @@ def stop(stage: Stage, rest: str) -> None:
 
 
 def restart(stage: Stage, rest: str) -> None:
-    """restart a,b [disk=2-old|torn] [data=lost]: from nodes.conf as it is, two writes back, or without its last line.
+    """`restart a,b [disk=2-old|torn] [data=lost]` starts processes again.
 
-    With `data=lost` the data set is empty.
+    `disk` rolls nodes.conf back by that many writes or cuts off its last line. `data=lost` empties the dataset.
     """
     names, disk, lost = _match(
         r"(\S+)(?: disk=(\d-old|torn))?( data=lost)?", rest, "restart a,b [disk=2-old|torn] [data=lost]"
     )
     for node in stage.nodes(names):
         if node.core is not None:
-            raise ValueError("it runs")
+            raise ValueError("the process is running")
         if disk == "torn":
             node.disk = node.disk[: node.disk.rindex("vars ")]
         elif disk:
             older = [text for text in stage.disks.get(node.id, []) if text != node.disk]
             writes = int(disk[0])
             if len(older) < writes:
-                raise ValueError("nothing so old was written")
+                raise ValueError("nodes.conf has no such old version")
             node.disk = older[-writes]
         if lost:
             node.lose_data()
@@ -149,29 +149,29 @@ def restart(stage: Stage, rest: str) -> None:
 
 
 def freeze(stage: Stage, rest: str) -> None:
-    """freeze b [5s]: SIGSTOP, and SIGCONT after that time."""
+    """`freeze b [5s]` sends SIGSTOP, and SIGCONT after the given time."""
     names, duration = _match(r"(\S+)(?: (\S+))?", rest, "freeze b [5s]")
     for node in stage.nodes(names):
         stage.simulation.pause(node, _duration_ms(duration) if duration else FOREVER_MS)
 
 
 def thaw(stage: Stage, rest: str) -> None:
-    """thaw b: SIGCONT."""
+    """`thaw b` sends SIGCONT."""
     for node in stage.nodes(rest):
         stage.simulation.resume(node)
 
 
 def stall(stage: Stage, rest: str) -> None:
-    """stall e: its replication link stands still; the bus works."""
+    """`stall e` blocks a replica's replication link, but not its bus."""
     for node in stage.nodes(rest):
         node.stall()
 
 
-# The network
+# Network
 
 
 def partition(stage: Stage, rest: str) -> None:
-    """partition a,b | c,d,e,f: nothing passes between the sides, until `heal`."""
+    """`partition a,b | c,d,e,f` drops all traffic between the groups."""
     sides = [stage.nodes(side.strip()) for side in rest.split("|")]
     for near in sides:
         for far in sides:
@@ -180,7 +180,7 @@ def partition(stage: Stage, rest: str) -> None:
 
 
 def cut(stage: Stage, rest: str) -> None:
-    """cut a -> b,c: nothing gets from a to b and c, but from them to a it does."""
+    """`cut a -> b,c` drops all traffic in one direction."""
     sources, targets = _match(r"(\S+) -> (\S+)", rest, "cut a -> b,c")
     for source in stage.nodes(sources):
         others = [node for node in stage.nodes(targets) if node is not source]
@@ -188,7 +188,7 @@ def cut(stage: Stage, rest: str) -> None:
 
 
 def heal(stage: Stage, rest: str) -> None:
-    """heal: ends partitions, and drop, duplicate, strip, delay, keep and refuse."""
+    """`heal` ends all partitions and datagram rules."""
     if rest:
         raise ValueError("usage: heal")
     stage.simulation.heal()
@@ -211,17 +211,17 @@ def _add_rule(stage: Stage, rest: str, action: Callable[[SimNode, Send], list[Se
 
 
 def drop(stage: Stage, rest: str) -> None:
-    """drop AUTH_ACK from c to d [next 2]: those datagrams get lost; `any` and `all` stand for every kind and node."""
+    """`drop AUTH_ACK from c to d [next 2]` drops datagrams. `any` matches every kind and `all` every node."""
     _add_rule(stage, rest, lambda source, send: [])
 
 
 def duplicate(stage: Stage, rest: str) -> None:
-    """duplicate REPORT from c to d [next 2]: those arrive twice."""
+    """`duplicate REPORT from c to d [next 2]` delivers datagrams twice."""
     _add_rule(stage, rest, lambda source, send: [send, send])
 
 
 def strip(stage: Stage, rest: str) -> None:
-    """strip REPORT from b to d [next 2]: those arrive without the records that ride on them, as if told too late."""
+    """`strip REPORT from b to d [next 2]` removes the piggybacked records from datagrams."""
 
     def without_records(source: SimNode, send: Send) -> list[Send]:
         rumors = tuple(rumor for rumor in send.message.rumors if rumor[0] not in _RECORDS)
@@ -231,7 +231,7 @@ def strip(stage: Stage, rest: str) -> None:
 
 
 def delay(stage: Stage, rest: str) -> None:
-    """delay 300ms AUTH_ACK from c to d [next 2]: those take so much longer."""
+    """`delay 300ms AUTH_ACK from c to d [next 2]` delays datagrams."""
     duration, rest = _match(r"(\S+) (.+)", rest, "delay 300ms AUTH_ACK from c to d [next 2]")
     wait_ms = _duration_ms(duration)
 
@@ -244,7 +244,7 @@ def delay(stage: Stage, rest: str) -> None:
 
 
 def keep(stage: Stage, rest: str) -> None:
-    """keep REPORT from b to c [next 2]: somebody listens and keeps copies, for `replay`."""
+    """`keep REPORT from b to c [next 2]` records datagrams for `replay`."""
 
     def copy(source: SimNode, send: Send) -> list[Send]:
         if len(stage.kept) < KEPT_MAX:
@@ -255,7 +255,7 @@ def keep(stage: Stage, rest: str) -> None:
 
 
 def replay(stage: Stage, rest: str) -> None:
-    """replay: what was kept is sent again, each to the same node."""
+    """`replay` sends the recorded datagrams again."""
     if rest or not stage.kept:
         raise ValueError("usage: replay, after keep")
     for source, send in stage.kept:
@@ -263,7 +263,7 @@ def replay(stage: Stage, rest: str) -> None:
 
 
 def refuse(stage: Stage, rest: str) -> None:
-    """refuse a to b,c: a proxy between them answers b and c that nobody listens at a, although a lives."""
+    """`refuse a to b,c` makes a firewall reject the datagrams that b and c send to a."""
     subject, observers = _match(r"(\S+) to (\S+)", rest, "refuse a to b,c")
 
     def lie(source: SimNode, send: Send) -> list[Send]:
@@ -278,7 +278,7 @@ def refuse(stage: Stage, rest: str) -> None:
     _add_rule(stage, f"any from {observers} to {subject}", lie)
 
 
-# The operator
+# Admin commands
 
 
 def _operate(node: SimNode, act: Callable[[ClusterCore, float], object]) -> None:
@@ -290,7 +290,7 @@ def _operate(node: SimNode, act: Callable[[ClusterCore, float], object]) -> None
 
 
 def failover(stage: Stage, rest: str) -> None:
-    """failover d [force | takeover]: CLUSTER FAILOVER."""
+    """`failover d [force|takeover]` runs CLUSTER FAILOVER."""
     name, mode = _match(r"(\w)(?: (force|takeover))?", rest, "failover d [force|takeover]")
     node = stage.node(name)
     if mode == "takeover":
@@ -299,52 +299,52 @@ def failover(stage: Stage, rest: str) -> None:
 
 
 def meet(stage: Stage, rest: str) -> None:
-    """meet g at a: CLUSTER MEET of g, sent to a."""
+    """`meet g at a` runs CLUSTER MEET on a."""
     name, at = _match(r"(\w) at (\w)", rest, "meet g at a")
     host, bus_port = stage.node(name).address
     _operate(stage.node(at), lambda core, now_ms: admin.meet(core, host, 7000, bus_port, now_ms))
 
 
 def forget(stage: Stage, rest: str) -> None:
-    """forget g at a: CLUSTER FORGET of g, sent to a."""
+    """`forget g at a` runs CLUSTER FORGET on a."""
     name, at = _match(r"(\w) at (\w)", rest, "forget g at a")
     node_id = stage.node(name).id
     _operate(stage.node(at), lambda core, now_ms: admin.forget(core, node_id, now_ms))
 
 
 def reset(stage: Stage, rest: str) -> None:
-    """reset g [soft]: CLUSTER RESET, as a rule HARD: then this letter means the new node from now on."""
+    """`reset g [soft]` runs CLUSTER RESET, by default HARD. The letter then names the new node."""
     name, soft = _match(r"(\w)(?: (soft))?", rest, "reset g [soft]")
     node = stage.node(name)
 
     def act(core: ClusterCore, now_ms: float) -> None:
         admin.reset(core, hard=not soft, has_keys=False, now_ms=now_ms)
         if not soft:
-            node.renamed()
+            node.on_hard_reset()
 
     _operate(node, act)
 
 
 def bump(stage: Stage, rest: str) -> None:
-    """bump a: CLUSTER BUMPEPOCH, sent to a."""
+    """`bump a` runs CLUSTER BUMPEPOCH."""
     _operate(stage.node(rest), admin.bump_epoch)
 
 
 def unshard(stage: Stage, rest: str) -> None:
-    """unshard 1-3 at a: CONFIG SET cluster-unsharded-databases, sent to a; `unshard none at a`."""
+    """`unshard 1-3|none at a` sets `cluster-unsharded-databases` on a."""
     databases, at = _match(r"(\S+) at (\w)", rest, "unshard 1-3 at a")
     wanted = 0 if databases == "none" else slots_of(databases)
     _operate(stage.node(at), lambda core, now_ms: core.unsharded_databases.change(wanted, now_ms))
 
 
 def use(stage: Stage, rest: str) -> None:
-    """use 1 at a: only these databases have keys there."""
+    """`use 1|none at a` sets which databases have keys on a."""
     databases, at = _match(r"(\S+) at (\w)", rest, "use 1 at a")
     stage.node(at).used_databases = 0 if databases == "none" else slots_of(databases)
 
 
 def replicate(stage: Stage, rest: str) -> None:
-    """replicate g of a: CLUSTER REPLICATE."""
+    """`replicate g of a` runs CLUSTER REPLICATE on g."""
     name, primary = _match(r"(\w) of (\w)", rest, "replicate g of a")
     node_id = stage.node(primary).id
     _operate(
@@ -354,24 +354,25 @@ def replicate(stage: Stage, rest: str) -> None:
 
 
 def reshard(stage: Stage, rest: str) -> None:
-    """reshard 0-99 from a to b: the end of an atomic slot migration. The command ends when a has got an epoch for it,
-    or after 10 ms without one; b claims 0.5 ms later, and a hears it after 0.5 ms.
+    """`reshard 0-99 from a to b` starts the handoff of an atomic slot migration.
+
+    It returns once a has reserved an epoch, or after 10 ms. The claim follows 0.5 ms later, and reaches a after 1 ms.
     """
     slots, source, target = _match(r"(\S+) from (\w) to (\w)", rest, "reshard 0-99 from a to b")
     simulation = stage.simulation
     move = SlotMove(simulation, stage.node(source), stage.node(target), slots_of(slots))
     if not move.start(stream_ms=0.0):
-        raise ValueError("the migration does not begin")
+        raise ValueError("the migration cannot start")
     end_ms = simulation.now_ms + RESERVED_MS
     while not move.is_handing_off and simulation.now_ms < end_ms:
         simulation.run(RESERVED_MS / 100)
 
 
-# What is shown and expected
+# Output and expectations
 
 
 def show(stage: Stage, rest: str) -> None:
-    """show votes,reports: from now on their lines, too."""
+    """`show votes,reports` adds those events to the output."""
     for detail in rest.split(","):
         if detail not in DETAILS:
             raise ValueError(f"one of {', '.join(DETAILS)}")
@@ -379,13 +380,13 @@ def show(stage: Stage, rest: str) -> None:
 
 
 def trace(stage: Stage, rest: str) -> None:
-    """trace on | off: a line for each datagram."""
+    """`trace on|off` controls whether every datagram is shown."""
     (mode,) = _match(r"(on|off)", rest, "trace on|off")
     (stage.observer.details.add if mode == "on" else stage.observer.details.discard)(MESSAGES)
 
 
 def expect(stage: Stage, rest: str) -> None:
-    """expect C | expect within 1s: C | expect for 5s: C; C is a sentence of `conditions`, or `not` and one."""
+    """`expect [within 1s:|for 5s:] [not] CONDITION` checks one of `conditions.CONDITIONS`."""
     how, duration, sentence = _match(r"(?:(within|for) (\S+): )?(.+)", rest, "expect [within 1s:|for 1s:] d is primary")
     holds = condition(stage, sentence)
     end_ms = stage.simulation.now_ms + (_duration_ms(duration) if duration else 0)
@@ -394,7 +395,7 @@ def expect(stage: Stage, rest: str) -> None:
             if how != "for" or stage.simulation.now_ms >= end_ms:
                 return
         elif how != "within" or stage.simulation.now_ms >= end_ms:
-            raise ValueError("it is not so")
+            raise ValueError("expectation failed")
         stage.simulation.run(STEP_MS)
 
 

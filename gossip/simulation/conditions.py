@@ -1,7 +1,4 @@
-"""What a scenario can expect of a simulated cluster: one sentence, one predicate.
-
-`CONDITIONS` is the language: the first pattern that fits a sentence decides it.
-"""
+"""The conditions of the `expect` command. The first matching pattern in `CONDITIONS` applies."""
 
 from __future__ import annotations
 
@@ -20,7 +17,7 @@ Condition = Callable[[], bool]
 
 
 def condition(stage: Stage, sentence: str) -> Condition:
-    """condition(stage, "d is primary") -> a predicate on the present state. ValueError for other sentences."""
+    """Parse a sentence such as "d is primary" into a predicate, or raise ValueError."""
     negated = sentence.startswith("not ")
     for pattern, holds in CONDITIONS:
         found = re.fullmatch(pattern, sentence.removeprefix("not "))
@@ -31,7 +28,7 @@ def condition(stage: Stage, sentence: str) -> Condition:
 
 
 def slots_of(text: str) -> int:
-    """slots_of("0-99,200") -> a set as in `bitmap`."""
+    """Parse ranges such as "0-99,200" into a slot set."""
     mask = 0
     for span in text.split(","):
         first, _, last = span.partition("-")
@@ -40,7 +37,7 @@ def slots_of(text: str) -> int:
 
 
 def _cores(stage: Stage, names: str) -> list[ClusterCore]:
-    """The cores of the named nodes; of those that run, for "all"."""
+    """Return the cores of the named nodes, or of all running ones for "all"."""
     if names == "all":
         return [node.core for node in stage.simulation.nodes if node.running and node.core is not None]
     return [_core(node) for node in stage.nodes(names)]
@@ -82,7 +79,7 @@ def _knows_not(stage: Stage, names: str, other: str) -> bool:
 
 
 def _is_voter(stage: Stage, names: str) -> bool:
-    """By everybody's count."""
+    """Return whether every running node counts them as voters."""
     return all(node.id in core.voter_ids() for core in _cores(stage, "all") for node in stage.nodes(names))
 
 
@@ -103,7 +100,7 @@ def _lacks_writes(stage: Stage, name: str, other: str) -> bool:
 
 
 def _owns(stage: Stage, name: str, slots: str) -> bool:
-    """By everybody's map."""
+    """Return whether every running node lists it as the owner."""
     node_id = stage.node(name).id
     mask = slots_of(slots)
     return all(node_id in core.nodes and core.nodes[node_id].owned & mask == mask for core in _cores(stage, "all"))
@@ -124,7 +121,7 @@ def _has_unsharded(stage: Stage, names: str, databases: str) -> bool:
 
 
 def _healthy(stage: Stage) -> bool:
-    return stage.simulation.healthy()
+    return stage.simulation.is_healthy()
 
 
 CONDITIONS: list[tuple[str, Callable[..., bool]]] = [

@@ -1,20 +1,22 @@
-"""A host's data set, reduced to what replication and failover turn on: how far which history has been written.
+"""A model of a node's dataset as a replication history and an offset.
 
-Offsets are functions of time, so that a cluster under load costs no events: a primary writes at a steady rate
-between two marks, and a linked replica is what its primary was a moment ago.
+Offsets are functions of time, so write load costs no events. A primary writes at a constant rate between two marks, and
+a linked replica has the offset that its primary had a moment ago.
 """
 
 from __future__ import annotations
 
 MARKS_MAX = 16
-"""Changes of the rate that are remembered: more than fit into the lag of any link."""
+"""How many rate changes are remembered. More than this cannot happen within a replica's lag."""
 
 
 class Branch:
-    """A history of writes, which left `parent`'s at the offset `fork` (what a replication id stands for).
+    """A replication history that diverged from `parent` at the offset `fork`.
 
-    `owner` is the index of the host that writes it, `kind` how that came to be its primary, and `grants` what it was
-    given by other histories: (the other, slots) for each move of slots.
+    Attributes:
+        owner: The index of the host that writes it.
+        kind: The kind of failover that started it.
+        grants: The source history and the slots of each migration into it.
     """
 
     __slots__ = ("fork", "grants", "kind", "owner", "parent")
@@ -27,7 +29,7 @@ class Branch:
         self.grants: list[tuple[Branch, int]] = []
 
     def lineage(self) -> list[Branch]:
-        """lineage() -> this history and all that came before it, the latest first."""
+        """Return this history and its ancestors, newest first."""
         found = [self]
         while (parent := found[-1].parent) is not None:
             found.append(parent)
@@ -37,12 +39,12 @@ class Branch:
         return other in self.lineage()
 
     def apart_from(self, other: Branch) -> list[Branch]:
-        """apart_from(other) -> this one and those before it that are not in the past of `other`, the latest first."""
+        """Return the part of the lineage that `other` does not share, newest first."""
         theirs = set(other.lineage())
         return [own for own in self.lineage() if own not in theirs]
 
     def shared_with(self, other: Branch) -> int | None:
-        """shared_with(other) -> the offset up to which both are one history; None where one is the other."""
+        """Return the offset at which the two histories diverge, or None if they are the same."""
         if self is other:
             return None
         mine: dict[Branch, int | None] = {self: None}
@@ -63,50 +65,50 @@ class Branch:
 
 
 class DataSet:
-    """DataSet(owner): `offset_at(now_ms)` of the history `branch`; empty at first."""
+    """A dataset, initially empty, that is at some offset of `branch`."""
 
     def __init__(self, owner: int) -> None:
         self._owner = owner
         self.branch = Branch(owner)
         self._marks: list[tuple[float, int, float]] = [(0.0, 0, 0.0)]
-        self._feeder: DataSet | None = None
+        self._upstream: DataSet | None = None
         self._lag_ms = 0.0
 
     def offset_at(self, now_ms: float) -> int:
-        feeder = self._feeder
-        if feeder is not None:
-            return max(self._marks[-1][1], feeder.offset_at(now_ms - self._lag_ms))
+        upstream = self._upstream
+        if upstream is not None:
+            return max(self._marks[-1][1], upstream.offset_at(now_ms - self._lag_ms))
         for at_ms, offset, rate in reversed(self._marks):
             if now_ms >= at_ms:
                 return offset + int((now_ms - at_ms) * rate)
         return self._marks[0][1]
 
     def _mark(self, now_ms: float, offset: int, rate: float) -> None:
-        self._feeder = None
+        self._upstream = None
         self._marks.append((now_ms, offset, rate))
         del self._marks[:-MARKS_MAX]
 
     def write(self, now_ms: float, bytes_per_ms: float) -> None:
-        """write(now_ms, bytes_per_ms): from now on; 0 ends it, and ends following as well."""
+        """Write at this rate from now on, and stop following a primary."""
         self._mark(now_ms, self.offset_at(now_ms), bytes_per_ms)
 
     def fork(self, now_ms: float) -> None:
-        """fork(now_ms): this host is a primary now, and goes on from here with a history of its own."""
+        """Start a new history, because this host has been promoted."""
         self._mark(now_ms, self.offset_at(now_ms), 0.0)
         self.branch = Branch(self._owner, self.branch, self._marks[-1][1])
 
     def continues(self, other: DataSet, now_ms: float) -> bool:
-        """continues(other, now_ms) -> whether this one holds all of `other` (a partial sync will do)."""
+        """Return whether this dataset contains all of `other`, so that a partial sync is possible."""
         shared = self.branch.shared_with(other.branch)
         mine = self.offset_at(now_ms)
         theirs = other.offset_at(now_ms)
         return theirs <= (mine if shared is None else min(shared, mine))
 
-    def follow(self, feeder: DataSet, lag_ms: float, now_ms: float) -> None:
-        """follow(feeder, lag_ms, now_ms): be what `feeder` was `lag_ms` ago, from now on."""
-        self._mark(now_ms, feeder.offset_at(now_ms - lag_ms), 0.0)
-        self.branch = feeder.branch
-        self._feeder, self._lag_ms = feeder, lag_ms
+    def follow(self, upstream: DataSet, lag_ms: float, now_ms: float) -> None:
+        """Replicate `upstream` with a lag of `lag_ms` from now on."""
+        self._mark(now_ms, upstream.offset_at(now_ms - lag_ms), 0.0)
+        self.branch = upstream.branch
+        self._upstream, self._lag_ms = upstream, lag_ms
 
     def clear(self, now_ms: float) -> None:
         self._mark(now_ms, 0, 0.0)

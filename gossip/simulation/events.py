@@ -1,7 +1,7 @@
-"""What happened in a simulated cluster, in the words of the protocol: suspicions, FAIL, elections, roles, slots.
+"""Turn what happens in a simulation into the output lines of a scenario.
 
-Read off the effects of the cores and the difference between what they knew before and after, never off their log:
-a scenario stays the same when a text or a counter changes.
+Events come from the cores' effects and state changes, never from their logs, so rewording a log line changes no
+scenario.
 """
 
 from __future__ import annotations
@@ -29,23 +29,23 @@ if TYPE_CHECKING:
     from .hosts import SimNode
 
 STATE_HOLD_MS = 500.0
-"""cluster_state is worth a line when it stays so for this long: nodes fail and recover with each failover."""
+"""A `cluster_state` is shown only if it lasts this long, because it flickers during every failover."""
 
 SUSPICIONS, VOTES, REPORTS, MESSAGES = "suspicions", "votes", "reports", "messages"
 DETAILS = (SUSPICIONS, VOTES, REPORTS, MESSAGES)
-"""What is not shown until it is asked for."""
+"""The kinds of event that are hidden until `show` enables them."""
 
 
 CONSEQUENCES = (
-    "gives up", "replica of", "replicates from", "FAIL is cleared", "no longer suspected", "gets to know", "forgets",
-    "takes writes again", "cluster_state",
+    "gives up", "replica of", "replicates from", "FAIL is cleared", "no longer suspected", "discovers", "forgets",
+    "resumes writes", "cluster_state",
 )  # fmt: skip
-"""What many nodes do in any order once something is decided."""
+"""Events that many nodes have in arbitrary order. They are listed after their causes."""
 
 
 @dataclass(slots=True)
 class Event:
-    """`who` did or suffered `what`; events of several nodes with the same `what` make one line."""
+    """Something that happened to a node. Events with the same `what` are merged into one line."""
 
     at_ms: float
     number: int
@@ -55,7 +55,7 @@ class Event:
 
 @dataclass(slots=True)
 class _View:
-    """What a node was last seen to be and to think."""
+    """A node's state when it was last observed."""
 
     primary_id: str = ""
     config_epoch: int = 0
@@ -76,7 +76,7 @@ class _Pending:
 
 @dataclass(slots=True)
 class Observer:
-    """Observer(name, clock): gathers events of all nodes; `name(id)` is what to call a node, `clock()` the time."""
+    """Collects the events of all nodes. `name` maps a node ID to its letter."""
 
     name: Callable[[str], str]
     clock: Callable[[], float]
@@ -86,30 +86,30 @@ class Observer:
     _count: int = 0
     _suspecting: dict[str, set[str]] = field(default_factory=dict)
     _suspicions: dict[str, Event] = field(default_factory=dict)
-    """The first suspicion of each episode, shown when it comes to a FAIL."""
+    """The first suspicion of each node, which is shown only if it leads to FAIL."""
     _failing: dict[str, set[str]] = field(default_factory=dict)
     _states: dict[str, _Pending] = field(default_factory=dict)
 
     def begin(self, nodes: Iterable[SimNode]) -> None:
-        """Take the present state as known."""
+        """Take the current state as the baseline."""
         for node in nodes:
             if node.core is not None:
                 self._views[node.id] = _view_of(node.core, _View())
         self.events.clear()
 
     def lost(self, node: SimNode) -> None:
-        """The process of `node` is gone, and with it what it thought."""
+        """Forget the state of a node whose process has died."""
         self._views.pop(node.id, None)
         self._states.pop(node.id, None)
         for observers in (*self._suspecting.values(), *self._failing.values()):
             observers.discard(node.id)
 
     def note(self, node: SimNode, what: str) -> None:
-        """`node` does or suffers `what`, which is not to be seen from its effects."""
+        """Add an event that the node's effects do not show."""
         self._add(node.id, what)
 
-    def look(self, node: SimNode, effects: Sequence[Effect]) -> None:
-        """`node` is about to carry out `effects`."""
+    def observe(self, node: SimNode, effects: Sequence[Effect]) -> None:
+        """Derive events from the state of `node` and the effects that it is about to apply."""
         core = node.core
         assert core is not None
         old = self._views.get(node.id)
@@ -125,18 +125,18 @@ class Observer:
             if isinstance(effect, Send):
                 self._message(core, new, effect)
             elif isinstance(effect, PauseWrites):
-                self._add(node.id, "holds writes back for a manual failover")
+                self._add(node.id, "pauses writes for a manual failover")
             elif isinstance(effect, ResumeWrites):
-                self._add(node.id, "takes writes again")
+                self._add(node.id, "resumes writes")
             elif isinstance(effect, UnshardedDatabasesChanged):
                 found = core.unsharded_databases
                 numbers = ",".join(str(number) for number in slot_set.slots_of(found.databases)) or "none"
                 self._add(node.id, f"unsharded databases {numbers} under epoch {found.epoch}")
             elif isinstance(effect, UnshardedDatabasesDecided) and effect.failure:
-                self._add(node.id, "unsharded databases stay as they are")
+                self._add(node.id, "unsharded databases unchanged")
 
     def take(self) -> list[Event]:
-        """take() -> the events since the last call, in their order; a failure that has not held yet comes later."""
+        """Return the events since the last call, in order. A failed state is withheld until it has lasted."""
         now_ms = self.clock()
         for node_id, pending in list(self._states.items()):
             held = now_ms - pending.at_ms >= STATE_HOLD_MS
@@ -155,7 +155,7 @@ class Observer:
         self.events.append(self._event(self.clock(), node_id, what))
 
     def _opinions(self, core: ClusterCore, old: _View, new: _View) -> None:
-        """The first observer's suspicion or mark begins an episode, the last one's change of mind ends it."""
+        """Report the first suspicion and FAIL mark of a node, and when the last observer clears them."""
         me = core.myself.id
         for subject in sorted(new.suspected - old.suspected):
             if not self._suspecting.setdefault(subject, set()):
@@ -183,7 +183,7 @@ class Observer:
                 self._add(subject, "no longer suspected")
 
     def _members(self, core: ClusterCore, old: _View, new: _View) -> None:
-        for what, others in (("gets to know", new.members - old.members), ("forgets", old.members - new.members)):
+        for what, others in (("discovers", new.members - old.members), ("forgets", old.members - new.members)):
             if others:
                 self._add(core.myself.id, f"{what} {','.join(sorted(map(self.name, others)))}")
 
@@ -193,7 +193,7 @@ class Observer:
         epoch = f"configEpoch {new.config_epoch}"
         if promoted is not None and promoted.replaces:
             slots = slots_text(new.slots)
-            self._add(me, f"primary of {slots} with {epoch}, in the place of {self.name(promoted.replaces)}")
+            self._add(me, f"primary of {slots} with {epoch}, replacing {self.name(promoted.replaces)}")
         elif old.primary_id != new.primary_id:
             self._add(me, f"replica of {self.name(new.primary_id)}" if new.primary_id else "primary without slots")
         elif not new.primary_id:
@@ -230,7 +230,7 @@ class Observer:
             view.candidate_epoch = body[0]
             self._add(me, f"asks for votes in epoch {body[0]}")
         elif kind == Kind.MF_START:
-            self._add(me, f"asks {to} to hold writes back")
+            self._add(me, f"asks {to} to pause writes")
         elif VOTES in self.details and kind == Kind.AUTH_ACK:
             self._add(me, f"votes for {to} in epoch {body[0]}")
         elif VOTES in self.details and kind == Kind.AUTH_NACK:
@@ -263,17 +263,16 @@ def _node_at(core: ClusterCore, address: tuple[str, int]) -> str:
 
 
 def slots_text(slots: int) -> str:
-    """slots_text(slots) -> "0-99,200", or "no slots"."""
+    """Format a slot set as "0-99,200" or "no slots"."""
     spans = (str(first) if first == last else f"{first}-{last}" for first, last in slot_set.ranges(slots))
     return ",".join(spans) or "no slots"
 
 
 def render(events: Iterable[Event], start_ms: float, order: Sequence[str], *, exact: bool) -> list[str]:
-    """render(events, start_ms, order, exact=False) -> lines "<1s  d,e: replica of a".
+    """Format events as lines such as "<1s  d,e: replica of a".
 
-    What events lead to comes behind them, in an order of its own. The nodes of equal events are joined, in `order`, and
-    repetitions left out. A time is an upper bound on a coarse scale, so that tuning doesn't change it; with `exact`,
-    milliseconds.
+    Equal events are merged, with their nodes sorted by `order`. Times are coarse upper bounds, so that tuning the
+    protocol does not change them, or milliseconds with `exact`.
     """
     joined: dict[str, dict[str, float]] = {}
     for event in events:

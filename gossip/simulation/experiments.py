@@ -1,7 +1,6 @@
-"""What is measured of the protocol in simulation: detection, outage, false positives, cost, dissemination.
+"""Experiments on detection time, outages, false positives, traffic and dissemination.
 
-Each experiment builds clusters in their joined state from fixed seeds and reads the cores from outside, so that
-measuring changes nothing. Times are virtual milliseconds, read every RESOLUTION_MS.
+Each one uses fixed seeds and only reads the cores' state. Times are virtual milliseconds, sampled every RESOLUTION_MS.
 """
 
 from __future__ import annotations
@@ -23,22 +22,22 @@ from .moves import VOTES_MS
 
 RESOLUTION_MS = 1.0
 WARM_UP_MS = 2000.0
-"""Longer than the rumors of the start live."""
+"""Long enough for the startup rumors to die out."""
 LIMIT_MS = 30_000.0
 FOREVER_MS = 1e9
 VICTIMS_SHARE = 12
-"""One node in so many may fail before a fresh cluster is taken."""
+"""A fresh cluster is used after one in this many nodes has failed."""
 LOSS = 0.01
 SLOW_SHARE = 20
-"""One node in so many is slow (5 %)."""
+"""One in this many nodes is slow."""
 SLOW_MS = (100.0, 1900.0)
 SLOW_GAP_MS = (100.0, 3900.0)
-"""A slow node stops for a time in the first range, then runs for one in the second, and so on."""
-LOOK_EVERY_MS = 200.0
-ROUND_LOOKS = 40
-"""How often FAIL marks are looked for while members stop and go on once."""
+"""A slow node alternates between pauses of SLOW_MS and runs of SLOW_GAP_MS."""
+SAMPLE_INTERVAL_MS = 200.0
+SAMPLES_PER_CYCLE = 40
+"""How often FAIL marks are sampled in each cycle of stopping and running."""
 MOVE_EVERY_MS = 100.0
-"""While the slot map changes, a slot changes hands this often, somewhere in the cluster."""
+"""The interval between slot moves in the `cost` experiment."""
 
 
 @dataclass(slots=True)
@@ -48,7 +47,7 @@ class Samples:
     values: list[float]
 
     def quantile(self, share: float) -> float:
-        """quantile(0.99) -> the smallest value that this share of the samples does not exceed."""
+        """Return the given quantile, such as 0.99."""
         ordered = sorted(self.values)
         return ordered[max(0, -int(-share * len(ordered) // 1) - 1)]
 
@@ -61,7 +60,7 @@ class Samples:
 
 
 class Meter(Simulation):
-    """A Simulation that counts the bytes of the datagrams that are sent."""
+    """A simulation that counts the bytes sent."""
 
     bytes = 0
     _signer = Keyring([b"simulation"])
@@ -72,7 +71,7 @@ class Meter(Simulation):
 
 
 def cluster(seed: int, nodes: int, kind: type[Simulation] = Simulation) -> Simulation:
-    """cluster(seed, nodes[, kind]) -> a joined cluster with one replica for each primary, and quiet."""
+    """Return a warmed-up cluster with one replica per primary."""
     simulation = kind(seed, nodes, 1, ClusterConfig())
     simulation.assemble(diskless=True)
     simulation.run(WARM_UP_MS)
@@ -80,7 +79,7 @@ def cluster(seed: int, nodes: int, kind: type[Simulation] = Simulation) -> Simul
 
 
 def wait(simulation: Simulation, done: Callable[[], bool], what: str) -> float:
-    """wait(simulation, done, what) -> when `done` held first, within RESOLUTION_MS."""
+    """Run until `done` holds, and return the time."""
     limit_ms = simulation.now_ms + LIMIT_MS
     while not done():
         assert simulation.now_ms < limit_ms, f"seed {simulation.seed}: not {what} within {LIMIT_MS} ms"
@@ -90,9 +89,7 @@ def wait(simulation: Simulation, done: Callable[[], bool], what: str) -> float:
 
 @dataclass(slots=True)
 class Failures:
-    """What came of nodes that failed: times from the event until the first node and all nodes know it as FAIL, and
-    until a replica was promoted, if it was a primary.
-    """
+    """The times from each failure to the first FAIL mark, to the last one, and to the promotion of a replica."""
 
     first: Samples
     all: Samples
@@ -100,13 +97,11 @@ class Failures:
 
 
 KILL_PRIMARY, KILL_REPLICA, FREEZE_PRIMARY = "kill", "kill_replica", "freeze"
-"""A killed process's host refuses, and a primary's replicas lose their link at once; of a replica nobody does. A
-frozen one is silent.
-"""
+"""A killed node refuses datagrams, and its replicas lose their link at once. A frozen node is silent."""
 
 
 def failures(nodes: int, samples: int, kind: str, *, seed: int = 1) -> Failures:
-    """failures(nodes, samples, kind) -> what came of that many failures of a kind, one after the other."""
+    """Measure `samples` consecutive failures of one kind."""
     found = Failures(Samples([]), Samples([]), Samples([]))
     while len(found.first.values) < samples:
         simulation = cluster(seed, nodes)
@@ -152,14 +147,13 @@ def _fail_one(simulation: Simulation, found: Failures, kind: str) -> None:
     found.outage.values.extend(outages_ms[promoted - 1 : promoted] if kind != KILL_REPLICA else ())
 
 
-def false_positives(nodes: int, minutes: float, trouble: str, *, seed: int = 1) -> dict[str, float]:
-    """false_positives(nodes, minutes, "loss" or "slow") -> how often an hour living nodes were held to be dead.
+def false_positives(nodes: int, minutes: float, condition: str, *, seed: int = 1) -> dict[str, float]:
+    """Measure how often live nodes are suspected or marked FAIL. `condition` is "loss" or "slow".
 
-    `fail_per_hour` counts FAIL marks of the member that has seen most of them; `suspected_per_hour`
-    each single observer's suspicion, which costs some datagrams and nothing else.
+    `fail_per_hour` is the maximum over all members, and `suspected_per_hour` the sum.
     """
     simulation = cluster(seed, nodes)
-    if trouble == "loss":
+    if condition == "loss":
         simulation.network.set_faults(Faults(loss=LOSS))
     else:
         for node in simulation.nodes[:: min(nodes, SLOW_SHARE)]:
@@ -180,7 +174,7 @@ def _suspicions(simulation: Simulation) -> int:
 
 
 def _slow_down(simulation: Simulation, node: SimNode) -> None:
-    """Stop `node` for a while, and again after a while, for good."""
+    """Pause `node` repeatedly from now on."""
 
     def stop() -> None:
         stopped_ms = simulation.rng.uniform(*SLOW_MS)
@@ -193,11 +187,10 @@ def _slow_down(simulation: Simulation, node: SimNode) -> None:
 def stopped_together(
     nodes: int, stopped: int, stop_ms: float, run_ms: float, seconds: float, *, seed: int = 1
 ) -> dict[str, float]:
-    """stopped_together(nodes, stopped, stop_ms, run_ms, seconds) -> FAIL marks while some members stop in step.
+    """Run the Lifeguard paper's experiment, in which some members repeatedly stop and resume together.
 
-    The experiment of the Lifeguard paper: `stopped` members stop for `stop_ms`, all at the same moment, then run for
-    `run_ms`, and so on. `healthy` counts the members that never stopped and were marked, which is wrong; `marked` the
-    others, which is right once they are silent for longer than the node timeout.
+    `healthy` counts the FAIL marks of members that never stopped, which are errors. `marked` counts those of the
+    others, which are correct if they stop for longer than the node timeout.
     """
     simulation = cluster(seed, nodes)
     slow = simulation.nodes[:: max(1, nodes // stopped)][:stopped]
@@ -207,8 +200,8 @@ def stopped_together(
     while simulation.now_ms < end_ms:
         for node in slow:
             simulation.pause(node, stop_ms)
-        for _ in range(ROUND_LOOKS):
-            simulation.run((stop_ms + run_ms) / ROUND_LOOKS)
+        for _ in range(SAMPLES_PER_CYCLE):
+            simulation.run((stop_ms + run_ms) / SAMPLES_PER_CYCLE)
             marked.update(*(node.core.failed for node in simulation.nodes if node.core is not None))
     healthy = [node.core for node in simulation.nodes if node.id not in slow_ids and node.core is not None]
     return {
@@ -223,10 +216,7 @@ def stopped_together(
 
 
 def half_deaf(nodes: int, minutes: float, share: float, *, seed: int = 1) -> dict[str, float]:
-    """half_deaf(nodes, minutes, share) -> what a node does to others whose socket loses that share of what they send.
-
-    `suspected_per_hour` counts its own suspicions, all wrong, and `reports_per_hour` what it reported to others.
-    """
+    """Measure the false suspicions and reports of a node that loses `share` of its incoming datagrams."""
     simulation = cluster(seed, nodes)
     deaf = simulation.nodes[-1]
     assert deaf.core is not None
@@ -246,7 +236,7 @@ def half_deaf(nodes: int, minutes: float, share: float, *, seed: int = 1) -> dic
     marked: set[str] = set()
     end_ms = simulation.now_ms + minutes * 60_000
     while simulation.now_ms < end_ms:
-        simulation.run(LOOK_EVERY_MS)
+        simulation.run(SAMPLE_INTERVAL_MS)
         marked.update(*(core.failed for core in healthy))
     return {
         "hours": hours,
@@ -257,10 +247,7 @@ def half_deaf(nodes: int, minutes: float, share: float, *, seed: int = 1) -> dic
 
 
 def mass_failure(nodes: int, killed: int, *, seed: int = 1) -> dict[str, float]:
-    """mass_failure(nodes, killed) -> what came of that many primaries killed in one moment, each with one replica.
-
-    Outages are those of the shards; `all_ok_ms` is until all nodes left say so; datagrams are counted until then.
-    """
+    """Kill `killed` primaries at once, and measure the outages and the traffic until all nodes report `ok`."""
     simulation = cluster(seed, nodes)
     victims = [node for node in simulation.nodes if node.core is not None and node.core.myself.owned][:killed]
     start_ms, datagrams = simulation.now_ms, simulation.report.messages
@@ -283,25 +270,25 @@ def mass_failure(nodes: int, killed: int, *, seed: int = 1) -> dict[str, float]:
 
 
 def cost(nodes: int, seconds: float, *, moving: bool, seed: int = 1) -> dict[str, float]:
-    """cost(nodes, seconds, moving) -> datagrams and bytes that a node sends in a second, idle or while slots move."""
+    """Measure the datagrams and bytes that a node sends per second, when idle or while slots are moving."""
     simulation = cluster(seed, nodes, Meter)
     assert isinstance(simulation, Meter)
-    datagrams, octets = simulation.report.messages, simulation.bytes
-    for turn in range(round(seconds * 1000 / MOVE_EVERY_MS)):
+    datagrams, sent_bytes = simulation.report.messages, simulation.bytes
+    for step in range(round(seconds * 1000 / MOVE_EVERY_MS)):
         if moving:
-            _move_slot(simulation, turn)
+            _move_slot(simulation, step)
         simulation.run(MOVE_EVERY_MS)
     scale = 1 / (nodes * seconds)
     return {
         "datagrams_per_s": round((simulation.report.messages - datagrams) * scale, 2),
-        "bytes_per_s": round((simulation.bytes - octets) * scale, 1),
+        "bytes_per_s": round((simulation.bytes - sent_bytes) * scale, 1),
     }
 
 
-def _move_slot(simulation: Simulation, turn: int) -> SimNode:
-    """A slot of a primary goes to another one, as it does at the end of its migration. Gives the new owner."""
+def _move_slot(simulation: Simulation, step: int) -> SimNode:
+    """Hand off one slot between two primaries, and return the new owner."""
     owners = [node for node in simulation.nodes if node.core is not None and node.core.myself.owned]
-    source, target = owners[turn % len(owners)], owners[(turn + 1) % len(owners)]
+    source, target = owners[step % len(owners)], owners[(step + 1) % len(owners)]
     assert source.core is not None and target.core is not None
     slot, _ = next(slot_set.ranges(source.core.myself.owned))
     while not (epoch := admin.reserve_epoch(source.core, target.id, source.clock())):
@@ -316,21 +303,21 @@ def _move_slot(simulation: Simulation, turn: int) -> SimNode:
     return target
 
 
-def dissemination(nodes: int, samples: int, news: str, *, seed: int = 1) -> Samples:
-    """dissemination(nodes, samples, "join" or "slots") -> times until all members know a newcomer, or a slot's move."""
+def dissemination(nodes: int, samples: int, change: str, *, seed: int = 1) -> Samples:
+    """Measure how long it takes until all members know of a new node ("join") or a slot move ("slots")."""
     simulation = cluster(seed, nodes)
     times = Samples([])
-    for turn in range(samples):
+    for step in range(samples):
         simulation.run(simulation.rng.uniform(200, 1200))
-        told = _join(simulation) if news == "join" else _move_slot(simulation, turn)
+        subject = _join(simulation) if change == "join" else _move_slot(simulation, step)
         start_ms = simulation.now_ms
-        assert told.core is not None
-        version = told.core.myself.record.version
+        assert subject.core is not None
+        version = subject.core.myself.record.version
         unaware = [node.core for node in simulation.nodes if node.core is not None]
 
-        def known(told: SimNode = told, version: int = version, unaware: list[ClusterCore] = unaware) -> bool:
+        def known(subject: SimNode = subject, version: int = version, unaware: list[ClusterCore] = unaware) -> bool:
             unaware[:] = [
-                core for core in unaware if told.id not in core.nodes or core.nodes[told.id].record.version < version
+                core for core in unaware if subject.id not in core.nodes or core.nodes[subject.id].record.version < version
             ]
             return not unaware
 
@@ -339,7 +326,7 @@ def dissemination(nodes: int, samples: int, news: str, *, seed: int = 1) -> Samp
 
 
 def _join(simulation: Simulation) -> SimNode:
-    """A new node meets one member, chosen at random."""
+    """Start a new node and let it meet a random member."""
     contact = simulation.nodes[simulation.rng.randrange(len(simulation.nodes))]
     node = simulation.add_node()
     node.diskless = True

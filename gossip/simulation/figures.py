@@ -1,7 +1,4 @@
-"""The tables (Markdown) and the plot (SVG) of what `measure` found. Pure functions of its results.
-
-The plot is written out here, for it needs no more than lines and text; it follows the reader's colour scheme.
-"""
+"""Render measurement results as Markdown tables and as an SVG plot that supports dark mode."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ WIDTH, HEIGHT = 940, 480
 PANEL_WIDTH, PANEL_HEIGHT = 370, 350
 LEFT, TOP, GAP = 62, 58, 98
 STEEP = 80
-"""A line that climbs by more than this has its name beside it."""
+"""A line that rises by more pixels than this is labeled at its side."""
 STYLE = """
   svg { font: 12px system-ui, -apple-system, "Segoe UI", Helvetica, Arial, sans-serif; }
   .paper { fill: #ffffff; } text { fill: #24292f; } .title { font-size: 14px; font-weight: 600; }
@@ -39,17 +36,17 @@ STYLE = """
 
 
 def tables(results: Results) -> str:
-    """tables(results) -> Markdown: what there is of detection, mass failures, false positives, cost, dissemination."""
+    """Return all result tables as Markdown."""
     sizes = results["sizes"]
     lifeguard, storms = results.get("lifeguard"), results.get("storms")
     parts = [
         "### Detection and outage\n\np50 / p99 in milliseconds after the event.\n\n" + _detection(sizes),
-        "By the rules of others (models, see below), p50 / p99 or least to greatest:\n\n" + _others(sizes),
+        "Models of other systems (see below), p50 / p99 or minimum to maximum:\n\n" + _comparison(sizes),
         "### In the Lifeguard paper's setting\n\n" + _lifeguard(lifeguard) if lifeguard else "",
         "### Half of the primaries killed at once\n\n" + _storms(storms) if storms else "",
-        "### Living nodes held to be dead\n\n" + _mistakes(sizes),
+        "### False positives\n\n" + _false_positives(sizes),
         "### Cost\n\nDatagrams and bytes that each node sends in a second.\n\n" + _costs(sizes),
-        "### Dissemination\n\np50 / p99 in milliseconds until all members know; a failure: after the first one does."
+        "### Dissemination\n\np50 / p99 in milliseconds until all members know. Failures count from the first FAIL mark."
         "\n\n" + _spread(sizes),
     ]
     return "\n\n".join(part for part in parts if part) + "\n"
@@ -70,7 +67,7 @@ def _detection(sizes: Sizes) -> str:
     )  # fmt: skip
 
 
-def _others(sizes: Sizes) -> str:
+def _comparison(sizes: Sizes) -> str:
     return _table(
         ["nodes", "memberlist: first member declares it dead", "all know", "Redis: outage"],
         [
@@ -105,7 +102,7 @@ def _lifeguard(found: Results) -> str:
         ],
     )  # fmt: skip
     deaf = _table(
-        ["nodes", "one loses of what it is sent", "it suspects/h", "it reports/h", "healthy ones marked FAIL"],
+        ["nodes", "inbound loss at one node", "its suspicions/h", "its reports/h", "healthy ones marked FAIL"],
         [
             [row["nodes"], f"{row['share']:.0%}", f"{row['suspected_per_hour']:,.0f}",
              f"{row['reports_per_hour']:,.0f}", f"{row['healthy_failed']:g}"]
@@ -117,7 +114,7 @@ def _lifeguard(found: Results) -> str:
 
 def _storms(storms: list[Results]) -> str:
     return _table(
-        ["nodes", "primaries killed", "outage p50", "p99", "longest", "all say ok after", "elections",
+        ["nodes", "primaries killed", "outage p50", "p99", "longest", "all ok after", "elections",
          "datagrams per node"],
         [
             [storm["nodes"], storm["killed"],
@@ -128,7 +125,7 @@ def _storms(storms: list[Results]) -> str:
     )  # fmt: skip
 
 
-def _mistakes(sizes: Sizes) -> str:
+def _false_positives(sizes: Sizes) -> str:
     return _table(
         ["nodes", "hours", "node hours", "1 % loss: FAIL/h", "suspected/h", "5 % slow: FAIL/h", "suspected/h"],
         [
@@ -149,7 +146,7 @@ def _mistakes(sizes: Sizes) -> str:
 
 def _costs(sizes: Sizes) -> str:
     return _table(
-        ["nodes", "idle", "", "10 slots move a second", "", "Redis, idle", "against ours"],
+        ["nodes", "idle", "", "10 slots move a second", "", "Redis, idle", "Redis / ours"],
         [
             [
                 size["nodes"],
@@ -167,7 +164,7 @@ def _costs(sizes: Sizes) -> str:
 
 def _spread(sizes: Sizes) -> str:
     return _table(
-        ["nodes", "a join", "a slot's move", "a failure"],
+        ["nodes", "a join", "a slot move", "a failure"],
         [[size["nodes"], *(_range(size[what]) for what in ("join", "slots", "failure"))] for size in sizes],
     )
 
@@ -189,28 +186,25 @@ def _bytes(value: float) -> str:
     return f"{value / 1e6:.1f} MB/s"
 
 
-# The plot
+# Plot
 
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """One line of a panel: its CSS class, its name, and its points (cluster size, value).
+    """A data series of (cluster size, value) points. A `thin` one is dashed and labeled above."""
 
-    A thin one is dashed and bears its name above, others below.
-    """
-
-    look: str
+    css_class: str
     name: str
     points: Sequence[tuple[float, float]]
     thin: bool = False
 
 
 def plot(results: Results) -> str:
-    """plot(results) -> SVG: times to a promotion, and bytes a node, against the size of the cluster."""
+    """Return an SVG of the outage and the traffic by cluster size."""
     sizes = results["sizes"]
 
-    def line(look: str, name: str, value: Callable[[Results], float], *, thin: bool = False) -> Line:
-        return Line(look, name, [(size["nodes"], value(size)) for size in sizes], thin)
+    def line(css_class: str, name: str, value: Callable[[Results], float], *, thin: bool = False) -> Line:
+        return Line(css_class, name, [(size["nodes"], value(size)) for size in sizes], thin)
 
     def seconds_of(kind: str, what: str, quantile: str) -> Callable[[Results], float]:
         return lambda size: float(size[kind][what][quantile]) / 1000
@@ -225,7 +219,7 @@ def plot(results: Results) -> str:
         line("kill", "primary killed: outage p99", seconds_of("kill", "outage", "p99"), thin=True),
         line("kill", "p50", seconds_of("kill", "outage", "p50")),
     ]
-    octets = [
+    traffic = [
         line("redis", "Redis, idle", lambda size: float(size["redis"]["bytes_per_s"])),
         line("moving", "10 slots move a second", lambda size: float(size["moving"]["bytes_per_s"]), thin=True),
         line("ours", "idle", lambda size: float(size["idle"]["bytes_per_s"])),
@@ -233,7 +227,7 @@ def plot(results: Results) -> str:
     seconds = [(0.001, "1 ms"), (0.01, "10 ms"), (0.1, "100 ms"), (1.0, "1 s"), (10.0, "10 s"), (30.0, "30 s")]
     amounts = [(10.0**power, _bytes(10**power).replace(".0", "")) for power in range(2, 8)]
     body = _panel(LEFT, "Detection and outage", times, seconds, sizes)
-    body += _panel(LEFT + PANEL_WIDTH + GAP, "Bytes that a node sends in a second", octets, amounts, sizes)
+    body += _panel(LEFT + PANEL_WIDTH + GAP, "Bytes that a node sends in a second", traffic, amounts, sizes)
     return (
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {HEIGHT}" width="{WIDTH}" height="{HEIGHT}">\n'
         f'<style>{STYLE}</style>\n<rect class="paper" width="{WIDTH}" height="{HEIGHT}"/>\n{body}</svg>\n'
@@ -243,7 +237,7 @@ def plot(results: Results) -> str:
 def _panel(
     left: int, title: str, lines: Sequence[Line], ticks: Sequence[tuple[float, str]], sizes: Sequence[Results]
 ) -> str:
-    """Both axes logarithmic; `ticks` are the horizontal lines, the first and last of them the limits."""
+    """Render one log-log panel. The first and last of `ticks` are the limits of the y axis."""
     low, high = log10(ticks[0][0]), log10(ticks[-1][0])
     first, last = log10(sizes[0]["nodes"]), log10(max(sizes[-1]["nodes"], sizes[0]["nodes"] + 1))
 
@@ -267,14 +261,14 @@ def _panel(
     for line in lines:
         dots = [(x(nodes), y(value)) for nodes, value in line.points]
         thin = " thin" if line.thin else ""
-        path = " ".join(f"{across},{down}" for across, down in dots)
-        out.append(f'<polyline class="line {line.look}{thin}" points="{path}"/>')
-        out.extend(f'<circle class="dot {line.look}" cx="{across}" cy="{down}" r="2.5"/>' for across, down in dots)
-        across, down = dots[(len(dots) - 1) * 4 // 5]
+        path = " ".join(f"{dot_x},{dot_y}" for dot_x, dot_y in dots)
+        out.append(f'<polyline class="line {line.css_class}{thin}" points="{path}"/>')
+        out.extend(f'<circle class="dot {line.css_class}" cx="{dot_x}" cy="{dot_y}" r="2.5"/>' for dot_x, dot_y in dots)
+        dot_x, dot_y = dots[(len(dots) - 1) * 4 // 5]
         anchor = "middle"
         if abs(dots[-1][1] - dots[0][1]) > STEEP:
-            anchor, across, down = "end", across - 8, down - 2
+            anchor, dot_x, dot_y = "end", dot_x - 8, dot_y - 2
         else:
-            down += -7 if line.thin or line.look == "redis" else 16
-        out.append(f'<text x="{across}" y="{down}" text-anchor="{anchor}">{line.name}</text>')
+            dot_y += -7 if line.thin or line.css_class == "redis" else 16
+        out.append(f'<text x="{dot_x}" y="{dot_y}" text-anchor="{anchor}">{line.name}</text>')
     return "\n".join(out) + "\n"

@@ -1,7 +1,4 @@
-"""One simulated host: a ClusterCore, its disk, and a data set that is a matter of offsets.
-
-It carries out the core's effects as a driver would, and keeps what `audits` and `ledger` judge by.
-"""
+"""A simulated host: a `ClusterCore`, its disk and a model of its data plane."""
 
 from __future__ import annotations
 
@@ -26,18 +23,18 @@ if TYPE_CHECKING:
 
 BUS_PORT = 17000
 LAGS_MS = (0.5, 20.0)
-"""How far a linked replica is behind."""
+"""The range of a linked replica's lag."""
 CONNECT_MS = (1.0, 30.0)
-"""How long a replica takes for a partial sync."""
+"""The range of the duration of a partial sync."""
 REFUSED_RETRY_MS = 250.0
-"""How long it waits after -NOMASTERLINK."""
+"""The delay before a replica retries after -NOMASTERLINK."""
 FULL_SYNC_MS = (50.0, 1000.0)
 WRITE_RATES = (0.5, 2.0)
-"""Bytes a millisecond that clients write to a primary."""
+"""The range of a primary's write rate, in bytes per millisecond."""
 
 
 class SimNode(LocalReplication):
-    """Host number `index` of a simulation. `core` is None while the process is down."""
+    """One host, which applies its core's effects as the real driver does. `core` is None while it is down."""
 
     def __init__(self, simulation: Simulation, index: int) -> None:
         self.simulation = simulation
@@ -56,20 +53,20 @@ class SimNode(LocalReplication):
         self.resumed_at_ms = -inf
         self.due_ms = self.tick_at_ms = inf
         self._deadline_ms = inf
-        self.hasty_ticks = 0
-        """How many in a row left it due again at once."""
+        self.immediate_ticks = 0
+        """How many ticks in a row have requested another one immediately."""
         self.clock_offset_ms = self.rng.random() * 1e6
         self.clock_rate = 1.0
         self.gone = False
-        """Whether the machine itself is gone: nothing refuses for it."""
+        """Whether the machine is gone, so that datagrams to it are not even refused."""
         self.cut_off_from: dict[SimNode, float] = {}
-        """Until when nothing gets through to whom."""
+        """Until when datagrams to each host are dropped."""
         self.refused_by: dict[SimNode, float] = {}
-        """Until when something on the way refuses for whom."""
+        """Until when datagrams to each host are refused by a firewall."""
         self.votes: dict[int, Address] = {}
-        """Whom it voted for, whatever it remembers."""
+        """The votes that it has sent, by epoch. They survive restarts."""
         self.acks: dict[int, set[str]] = {}
-        """Votes that were delivered to it."""
+        """The voters whose votes it has received, by epoch."""
         self.took_over_epoch = -1
         self.epoch_floor = 0
         self._marks = 0
@@ -78,25 +75,25 @@ class SimNode(LocalReplication):
         self.data = DataSet(index)
         self.used_databases = 0
         self.served = self.held = 0
-        """The slots that it takes writes to, and those that a move holds back."""
+        """The slots that accept writes, and those that a migration has paused."""
         self._shard = ""
-        self._performing = self._again = False
+        self._is_applying = self._has_more_effects = False
         self._data_rng = Prng(simulation.seed << 16 ^ index)
-        """Not the core's: what it decides does not depend on how its data flows."""
+        """Separate from the core's generator, so that the data model does not change the core's decisions."""
         self.bytes_per_ms = self._data_rng.uniform(*WRITE_RATES)
         self.following: tuple[str, str] | None = None
-        """The IP address and the id of the primary that it is to be fed by."""
-        self.feeder: SimNode | None = None
-        """The primary whose stream this replica is being fed."""
+        """The IP address and ID of the primary that it should replicate."""
+        self.upstream: SimNode | None = None
+        """The primary that it is linked to."""
         self.stalled = False
         self._saved_history: tuple[str, int] | None = None
-        """What the RDB says of whose data it holds."""
+        """The value of `Roles.history` that was saved with the data."""
         self._link_attempt = 0
         self._link_down_ms = 0.0
         self.writes_paused_until_ms = 0.0
         self._handlers = self._effect_handlers()
 
-    # What the core asks the data plane
+    # LocalReplication
 
     def offset(self) -> int:
         return self.data.offset_at(self.simulation.now_ms)
@@ -108,29 +105,29 @@ class SimNode(LocalReplication):
         return False
 
     def in_sync(self) -> bool:
-        return self.feeder is not None
+        return self.upstream is not None
 
     def is_handing_off(self) -> bool:
         return any(move.source is self and move.is_handing_off for move in self.simulation.moves)
 
     def age_ms(self) -> float:
-        if self.feeder is None:
+        if self.upstream is None:
             return self.simulation.now_ms - self._link_down_ms
-        return self.simulation.now_ms - self.feeder.stopped_at_ms if self.feeder.stopped else 0.0
+        return self.simulation.now_ms - self.upstream.stopped_at_ms if self.upstream.stopped else 0.0
 
-    # Life and death
+    # Process life cycle
 
     @property
     def running(self) -> bool:
-        """Whether the process runs and is not stopped."""
+        """Whether the process is up and not paused."""
         return self.core is not None and not self.stopped
 
     def clock(self) -> float:
-        """clock() -> this host's own milliseconds, which begin somewhere and may run fast or slow."""
+        """Return this host's clock, which has its own origin and drift."""
         return self.simulation.now_ms * self.clock_rate + self.clock_offset_ms
 
     def start(self, saved: SavedState | None = None) -> None:
-        """Start the process, with `saved` or else with what its disk holds. CorruptedConfig if that is no good."""
+        """Start the process from `saved` or from its disk. Raises CorruptedConfig."""
         if saved is None and self.disk:
             saved = load(self.disk)
         record = saved.records[saved.my_id] if saved else self._fresh_record()
@@ -140,7 +137,7 @@ class SimNode(LocalReplication):
         if self._saved_history is not None:
             self.core.roles.restore_history(*self._saved_history)
         self._marks = self.core.stats.failures
-        self.simulation.audits.restored(self)
+        self.simulation.audits.on_start(self)
         self.following = None
         self._deadline_ms = inf
         self.apply()
@@ -149,34 +146,34 @@ class SimNode(LocalReplication):
         shard = self.rng.getrandbits(160).to_bytes(20, "big").hex()
         return NodeRecord(self.id, ip=self.ip, port=7000, bus_port=BUS_PORT, shard_id=shard)
 
-    def renamed(self) -> None:
-        """The core is another node from now on (CLUSTER RESET HARD)."""
+    def on_hard_reset(self) -> None:
+        """Adopt the core's new ID after CLUSTER RESET HARD."""
         assert self.core is not None
         self.id = self.core.myself.id
-        self._be_new_voter()
+        self._reset_votes()
 
-    def _be_new_voter(self) -> None:
+    def _reset_votes(self) -> None:
         self.votes.clear()
         self.acks.clear()
         self.epoch_floor = self.persisted_vote = 0
         self.took_over_epoch = -1
 
     def lose_data(self) -> None:
-        """The data set is gone; nodes.conf is not."""
+        """Erase the dataset, but not nodes.conf."""
         assert self.core is None
         self.simulation.ledger.on_destroyed(self)
         self.data.clear(self.simulation.now_ms)
         self._saved_history = None
 
-    def be_new(self) -> None:
-        """The disk is lost, and with it the identity."""
+    def reinstall(self) -> None:
+        """Erase the disk, and with it the node's identity."""
         self.lose_data()
         self._disk = self._disk_synced = self._disk_before = str
         self.id = self._data_rng.getrandbits(160).to_bytes(20, "big").hex()
-        self._be_new_voter()
+        self._reset_votes()
 
     def shard(self) -> str:
-        """shard() -> the id of the primary that it follows, or its own; of the last process if none runs."""
+        """Return the ID of its primary, or its own. If the process is down, return the last value."""
         if self.core is not None:
             self._shard = self.core.myself.primary_id or self.id
         return self._shard
@@ -191,11 +188,11 @@ class SimNode(LocalReplication):
         self.backlog.clear()
         self.refresh()
 
-    # The disk
+    # Disk
 
     @property
     def disk(self) -> str:
-        """nodes.conf, or "". Its text is made for who looks at it: it is written far more often."""
+        """The contents of nodes.conf, or "". They are rendered on demand, because writes far outnumber reads."""
         return self._disk()
 
     @disk.setter
@@ -206,20 +203,20 @@ class SimNode(LocalReplication):
         return bool(self.disk)
 
     def lose_unsynced(self) -> None:
-        """lose_unsynced(): the host dies before what was written last without fsync reached the disk."""
+        """Roll nodes.conf back to its last fsynced version."""
         self._disk = self._disk_synced
 
     def forget_last_write(self) -> None:
-        """forget_last_write(): as lose_unsynced, but even an fsync was in vain."""
+        """Roll nodes.conf back by one write, even an fsynced one."""
         self._disk = self._disk_synced = self._disk_before
         self.epoch_floor = 0
 
     def tear_disk(self, rng: Prng) -> None:
-        """tear_disk(rng): nodes.conf ends somewhere in the middle."""
+        """Truncate nodes.conf at a random position."""
         self.disk = self.disk[: 1 + rng.randrange(len(self.disk) - 1)]
 
     def refuses_to_start(self) -> bool:
-        """refuses_to_start() -> whether a process would not accept the disk."""
+        """Return whether nodes.conf is too corrupt to load."""
         try:
             load(self.disk)
         except CorruptedConfig:
@@ -229,18 +226,18 @@ class SimNode(LocalReplication):
     # Effects
 
     def apply(self) -> None:
-        """Carry out what the core asks for, until it asks for nothing."""
-        if self._performing:
-            self._again = True
+        """Apply the core's effects until none are left."""
+        if self._is_applying:
+            self._has_more_effects = True
             return
-        self._performing = True
+        self._is_applying = True
         try:
             self._apply()
-            while self._again:
-                self._again = False
+            while self._has_more_effects:
+                self._has_more_effects = False
                 self._apply()
         finally:
-            self._performing = False
+            self._is_applying = False
 
     def _apply(self) -> None:
         core = self.core
@@ -256,7 +253,7 @@ class SimNode(LocalReplication):
                 self._handlers[effect.__class__](effect)
         if core.stats.failures != self._marks:
             self._marks = core.stats.failures
-            self.simulation.audits.marked(self)
+            self.simulation.audits.on_fail_mark(self)
         if core.current_epoch != self.epoch_floor:
             assert core.current_epoch > self.epoch_floor, f"{self.id}: the epoch fell"
             self.epoch_floor = core.current_epoch
@@ -298,13 +295,13 @@ class SimNode(LocalReplication):
         self.persisted_vote = self.core.last_vote_epoch
 
     def check_vote(self, address: Address, epoch: int) -> None:
-        """check_vote(address, epoch): what tells that this host votes for that one is about to be sent."""
+        """Check that a vote about to be sent has been saved and is the only one in its epoch."""
         assert self.persisted_vote >= epoch, f"{self.id}: a vote in epoch {epoch} was sent before it was saved"
         voted_for = self.votes.setdefault(epoch, address)
         assert voted_for == address, f"{self.id}: a second vote in epoch {epoch}"
 
     def check_candidacy(self, epoch: int) -> None:
-        """check_candidacy(epoch): this host asks for votes; if it votes for itself, that is one like any other."""
+        """Check this host's vote for itself, if it has cast one."""
         if self.core is not None and self.core.voter.voted_for(epoch) == self.id:
             self.check_vote(self.address, epoch)
 
@@ -313,15 +310,15 @@ class SimNode(LocalReplication):
         self.simulation.note(self, "state", "ok" if effect.ok else self.core.health.reason)
         self.refresh()
 
-    # The data plane, as far as the control plane can see it
+    # Data plane
 
     @property
     def written(self) -> int:
-        """The offset that this host's data set has now."""
+        """The current replication offset."""
         return self.offset()
 
     def failover_paused(self) -> bool:
-        """Whether a manual failover holds writes back."""
+        """Return whether a manual failover has paused writes."""
         return self.clock() < self.writes_paused_until_ms
 
     def serves_writes(self) -> bool:
@@ -330,14 +327,14 @@ class SimNode(LocalReplication):
             core is not None
             and not self.stopped
             and core.myself.is_primary
-            and self.following is None  # else the data plane has yet to hear of its promotion
+            and self.following is None  # The data plane has been promoted too.
             and core.health.ok
             and bool(core.myself.owned)
             and not self.failover_paused()
         )
 
     def refresh(self) -> None:
-        """Something that decides about writing has changed: see to it."""
+        """Recompute which slots accept writes, and tell the ledger."""
         served = 0
         if self.core is not None and self.serves_writes():
             served = self.core.myself.owned & ~self.core.slot_map.unreleased & ~self.held
@@ -350,7 +347,7 @@ class SimNode(LocalReplication):
         self.simulation.ledger.on_served(self, before, served)
 
     def hold(self, slots: int) -> None:
-        """hold(slots): a move keeps writes to them waiting."""
+        """Pause writes to `slots` for a migration."""
         self.held |= slots
         self.refresh()
 
@@ -378,7 +375,7 @@ class SimNode(LocalReplication):
 
     def _epoch_taken(self, effect: effects.EpochTaken) -> None:
         for node in self.simulation.nodes:
-            if node.feeder is self and node.core is not None:
+            if node.upstream is self and node.core is not None:
                 node.core.roles.on_stream_epoch(effect.config_epoch)
 
     def _pause_writes(self, effect: effects.PauseWrites) -> None:
@@ -392,14 +389,14 @@ class SimNode(LocalReplication):
         self.writes_paused_until_ms = 0.0
         self.refresh()
 
-    # The replica's link
+    # Replication link
 
     def relink(self) -> None:
-        """End the link where it can't last, and begin one where it can be had."""
+        """Drop the link if it has become impossible, and start one if it has become possible."""
         source = self._source()
-        if self.feeder is not None and self.feeder is not source:
+        if self.upstream is not None and self.upstream is not source:
             self._unlink()
-        if source is not None and self.feeder is None and not source.stopped:
+        if source is not None and self.upstream is None and not source.stopped:
             self._link_attempt += 1
             partial = source.data.continues(self.data, self.simulation.now_ms)
             low, high = CONNECT_MS if partial else self.simulation.full_sync_ms
@@ -417,26 +414,26 @@ class SimNode(LocalReplication):
         return source if network.reachable(source, self) and network.reachable(self, source) else None
 
     def _link(self, source: SimNode, attempt: int) -> None:
-        if attempt != self._link_attempt or self.feeder is not None or self._source() is not source:
+        if attempt != self._link_attempt or self.upstream is not None or self._source() is not source:
             return
         assert self.core is not None and source.core is not None
         now_ms = self.simulation.now_ms
         if not source.core.health.has_served and not source.data.continues(self.data, now_ms):
             self.simulation.at(now_ms + REFUSED_RETRY_MS, self._link, source, attempt)  # -NOMASTERLINK
             return
-        self.feeder = source
+        self.upstream = source
         self.core.roles.on_synced()
         self.simulation.ledger.on_follow(self, source)
         self.data.follow(source.data, self._data_rng.uniform(*self.simulation.lags_ms), now_ms)
 
     def stall(self) -> None:
-        """stall(): the link stands still from now on, whatever else does."""
+        """Block the replication link for good."""
         self.stalled = True
         self._unlink()
 
     def _unlink(self) -> None:
         self._link_attempt += 1
-        if self.feeder is not None:
-            self.feeder = None
+        if self.upstream is not None:
+            self.upstream = None
             self._link_down_ms = self.simulation.now_ms
             self.data.write(self.simulation.now_ms, 0.0)

@@ -1,8 +1,7 @@
-"""What clients have been told: which writes were acknowledged, by whom, and that they are not lost where they must not.
+"""Check that acknowledged writes are lost only where the consistency guarantees allow it.
 
-A manual failover and a slot's move lose no acknowledged write, and no slot is served twice under one configEpoch.
-kill -9, a lost disk and an election may lose the unreplicated tail of a history: replication is asynchronous. So may
-the election of a successor while the primary lives, by FORCE, TAKEOVER, a partition or a host that is said to refuse.
+Manual failovers and slot migrations lose nothing, and no two nodes serve a slot under the same config epoch. A crash, a
+lost disk or the replacement of a live primary may lose the unreplicated tail.
 """
 
 from __future__ import annotations
@@ -20,19 +19,19 @@ _BY_FORCE = ("forced", "takeover")
 
 
 class Ledger:
-    """Ledger(simulation): hosts tell it what they serve and become; a broken invariant is an AssertionError."""
+    """Tracks which history has served each slot, and raises AssertionError on a violation."""
 
     def __init__(self, simulation: Simulation) -> None:
         self._simulation = simulation
         self._last: dict[tuple[SimNode, Branch], int] = {}
-        """Who served each slot last, and in which history."""
+        """The slots that each host and history served last."""
         self._destroyed: set[Branch] = set()
 
     def _require(self, held: bool, text: str) -> None:
         assert held, f"seed {self._simulation.seed} at {self._simulation.now_ms:.3f} ms: {text}"
 
     def on_promotion(self, node: SimNode, replaces: str) -> None:
-        """A replica takes over; its core has just said so, and its new history has begun."""
+        """Check the promotion of a replica, whose new history has just begun."""
         core = node.core
         assert core is not None
         failover = core.stats.last_failover
@@ -42,18 +41,18 @@ class Ledger:
         elif node.data.branch.kind == "automatic":
             self._check_history(node, replaces)
         elif node.data.branch.kind == "manual":
-            self._check_handed_over(node, replaces)
+            self._check_manual_failover(node, replaces)
 
     def _check_history(self, node: SimNode, replaces: str) -> None:
-        """The successor holds the data of the primary that it replaces, not others that came before."""
+        """Check that the successor's data came from the primary that it replaces."""
         for old in self._simulation.nodes:
             came_back_empty = old.core is not None and old.core.myself.is_behind
             if old.id == replaces and old.data.branch.owner == old.index and not came_back_empty:
                 its = old.data.branch is node.data.branch.parent
                 self._require(its, f"{node.index} succeeds {old.index}, whose data it never had")
 
-    def _check_handed_over(self, node: SimNode, replaces: str) -> None:
-        """A plain manual failover: the successor has all that its primary has acknowledged."""
+    def _check_manual_failover(self, node: SimNode, replaces: str) -> None:
+        """Check that a manual failover kept every acknowledged write."""
         now_ms = self._simulation.now_ms
         for old in self._simulation.nodes:
             if old.id == replaces and old.data.branch is node.data.branch.parent:
@@ -62,15 +61,15 @@ class Ledger:
                 self._require(lost <= 0, f"a manual failover lost writes: {lost} bytes, {way}")
 
     def on_destroyed(self, node: SimNode) -> None:
-        """Its data are gone with its disk."""
+        """Record that the data of `node` has been erased."""
         self._destroyed.add(node.data.branch)
 
     def on_claim(self, source: SimNode, target: SimNode, slots: int) -> None:
-        """`target` has all writes to `slots` that `source` acknowledged, and owns them now."""
+        """Record that `target` has imported `slots` with all writes that `source` acknowledged."""
         target.data.branch.grants.append((source.data.branch, slots))
 
     def on_follow(self, node: SimNode, source: SimNode) -> None:
-        """`node` is about to throw away what it has beyond the history of `source`."""
+        """Count and check the writes that `node` discards to replicate `source`."""
         shared = node.data.branch.shared_with(source.data.branch)
         if shared is None or node.data.branch.owner != node.index:
             return
@@ -86,7 +85,7 @@ class Ledger:
             self._require(late <= 0, f"{node.index} acknowledged {late} bytes after its manual failover")
 
     def on_served(self, node: SimNode, before: int, served: int) -> None:
-        """`node` takes writes to the slots `served` from now on."""
+        """Check the slots for which `node` starts to accept writes."""
         gained = served & ~before
         if not gained:
             return
@@ -105,7 +104,7 @@ class Ledger:
         self._last[key] = self._last.get(key, 0) | gained
 
     def _check_alone(self, node: SimNode, gained: int) -> int:
-        """_check_alone(node, gained) -> those slots that another node serves under a higher epoch, which will win."""
+        """Check for other nodes that serve `gained`, and return the slots that they hold under a higher epoch."""
         core = node.core
         assert core is not None
         weaker = 0
@@ -124,21 +123,21 @@ class Ledger:
         return weaker
 
     def _check_succession(self, node: SimNode, last: SimNode, branch: Branch, slots: int) -> None:
-        """What `last` acknowledged about `slots` must be in the history of `node`, but for an unreplicated tail."""
+        """Check that `node` has the writes to `slots` that `last` acknowledged, except for a permitted tail."""
         if branch.descends_from(node.data.branch):
-            return  # its successor was elected while it lives: what it acknowledges now is the tail that is lost
+            return  # `node` has been replaced, and its new writes are the lost tail.
         if any(own.kind in _BY_FORCE for own in node.data.branch.apart_from(branch)):
-            return  # an operator wanted a primary, whatever it has
+            return  # A forced failover may lose data.
         epoch = node.core.myself.config_epoch if node.core is not None else 0
         if branch.kind in _BY_FORCE and last.core is not None and last.core.myself.config_epoch > epoch:
-            return  # the same, and `node`, which was replaced, lives and has yet to hear of it
+            return  # Likewise, and `node` does not know yet that it was replaced.
         if _elected_without(node.data.branch, branch):
-            return  # what had not been replicated is lost
+            return  # An automatic failover loses the unreplicated tail.
         if _elected_without(branch, node.data.branch):
-            return  # `last` was elected beside a primary that lives, whose history is the one that goes on
+            return  # `last` was elected while `node` was alive, and lost to it.
         for granted_from, granted in branch.grants:
             if _elected_without(node.data.branch, granted_from):
-                slots &= ~granted  # elected where the move had not been heard of: lost as if it had not been
+                slots &= ~granted  # The electing majority had not heard of the migration.
         left = slots
         for own in node.data.branch.lineage():
             if own is branch:
@@ -152,6 +151,6 @@ class Ledger:
 
 
 def _elected_without(successor: Branch, other: Branch) -> bool:
-    """Whether `successor` left the history of `other` otherwise than by a manual failover, which loses nothing."""
+    """Return whether `successor` diverged from `other` through a failover that may lose data."""
     apart = successor.apart_from(other) if successor.shared_with(other) else []
     return bool(apart) and apart[-1].kind != "manual"

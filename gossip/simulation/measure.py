@@ -1,7 +1,7 @@
-"""python -m pyredis_cluster.gossip.simulation.measure: all experiments on cluster sizes up to 1,000, from fixed seeds.
+"""Run the experiments on clusters of up to 1,000 nodes: `python -m pyredis_cluster.gossip.simulation.measure`.
 
-Writes failure-detection.json into the folder that is named, and from it alone the tables of failure-detection.md
-and the plot beside it. The same version gives the same numbers on every machine.
+The results go into failure-detection.json, from which the tables of failure-detection.md and the plot are generated.
+They are the same on every machine.
 """
 
 from __future__ import annotations
@@ -36,16 +36,14 @@ Results = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """How much is measured at one cluster size: numbers of samples, minutes and seconds of virtual time, primaries
-    that are killed at once.
-    """
+    """The sample counts and virtual durations for one cluster size. `killed` primaries fail at once."""
 
     nodes: int
     kills: int
     freezes: int
     false_positive_minutes: float
     cost_seconds: float
-    news: int
+    changes: int
     killed: int
 
 
@@ -59,7 +57,7 @@ FULL = (
 )
 SMALL = (Plan(6, 4, 3, 0.2, 2.0, 2, 0), Plan(30, 2, 1, 0.05, 1.0, 2, 7))
 ANOMALIES = ((32, 8192.0), (8, 8192.0), (4, 8192.0), (4, 1536.0), (4, 16384.0))
-"""One member in so many stops, together with the others, and for how long, as in the paper's experiment."""
+"""The paper's experiments: one in how many members stops, and for how long."""
 ANOMALY_RUN_MS = 256.0
 DEAF_NODES = (6, 30)
 DEAF_SHARES = (0.5, 0.7, 0.9, 1.0)
@@ -67,7 +65,7 @@ DEAF_SHARES = (0.5, 0.7, 0.9, 1.0)
 
 @dataclass(frozen=True, slots=True)
 class LifeguardPlan:
-    """How much is measured as in Lifeguard's paper: members, samples, seconds and minutes of virtual time."""
+    """The cluster size, sample count and virtual durations for the comparison with Lifeguard."""
 
     nodes: int
     freezes: int
@@ -80,29 +78,29 @@ SMALL_LIFEGUARD = LifeguardPlan(32, 2, 0.5, 0.05)
 
 
 def measure(plan: Plan) -> Results:
-    """measure(plan) -> everything about clusters of one size, as JSON has it."""
+    """Return the results for one cluster size."""
     size = plan.nodes
     killed = failures(size, plan.kills, KILL_PRIMARY)
     replica = failures(size, plan.kills, KILL_REPLICA)
     frozen = failures(size, plan.freezes, FREEZE_PRIMARY)
     spread = Samples([late - first for late, first in zip(frozen.all.values, frozen.first.values, strict=True)])
     minutes = plan.false_positive_minutes
-    mistakes = {trouble: false_positives(size, minutes, trouble) for trouble in ("loss", "slow") if minutes}
-    slowest, quickest = reference.redis_outage_s()
+    false_alarms = {condition: false_positives(size, minutes, condition) for condition in ("loss", "slow") if minutes}
+    least_s, most_s = reference.redis_outage_s()
     return {
         "nodes": size,
         "kill": {"first": killed.first.summary(), "all": killed.all.summary(), "outage": killed.outage.summary()},
         "kill_replica": {"first": replica.first.summary(), "all": replica.all.summary()},
         "freeze": {"first": frozen.first.summary(), "all": frozen.all.summary(), "outage": frozen.outage.summary()},
-        **mistakes,
+        **false_alarms,
         "idle": cost(size, plan.cost_seconds, moving=False),
         "moving": cost(size, plan.cost_seconds, moving=True),
-        "join": dissemination(size, plan.news, "join").summary(),
-        "slots": dissemination(size, plan.news, "slots").summary(),
+        "join": dissemination(size, plan.changes, "join").summary(),
+        "slots": dissemination(size, plan.changes, "slots").summary(),
         "failure": spread.summary(),
         "redis": {
             "bytes_per_s": round(reference.redis_bytes_per_s(size)),
-            "outage_s": [round(slowest, 1), round(quickest, 1)],
+            "outage_s": [round(least_s, 1), round(most_s, 1)],
         },
         "memberlist": {
             "detection_s": [round(value, 2) for value in reference.memberlist_detection_s(size)],
@@ -112,13 +110,13 @@ def measure(plan: Plan) -> Results:
 
 
 def measure_lifeguard(plan: LifeguardPlan) -> Results:
-    """measure_lifeguard(plan) -> what is measured in the setting of Lifeguard's paper."""
+    """Return the results for the setting of the Lifeguard paper."""
     nodes = plan.nodes
     frozen = failures(nodes, plan.freezes, FREEZE_PRIMARY)
     return {
         "detection_s": [round(value, 2) for value in reference.lifeguard_detection_s()],
-        "first": _three(frozen.first),
-        "all": _three(frozen.all),
+        "first": _quantiles(frozen.first),
+        "all": _quantiles(frozen.all),
         "nodes": nodes,
         "samples": plan.freezes,
         "anomalies": [
@@ -133,12 +131,12 @@ def measure_lifeguard(plan: LifeguardPlan) -> Results:
     }
 
 
-def _three(samples: Samples) -> list[float]:
+def _quantiles(samples: Samples) -> list[float]:
     return [round(samples.quantile(share), 1) for share in (0.5, 0.99, 0.999)]
 
 
 def measure_all(plans: tuple[Plan, ...], lifeguard: LifeguardPlan | None, known: Results) -> Results:
-    """measure_all(plans, lifeguard, known) -> the contents of failure-detection.json; what is not measured stays."""
+    """Return the `known` results, updated with new measurements."""
     sizes = {size["nodes"]: size for size in known.get("sizes", ())}
     storms = {storm["nodes"]: storm for storm in known.get("storms", ())}
     for plan in plans:
@@ -153,19 +151,19 @@ def measure_all(plans: tuple[Plan, ...], lifeguard: LifeguardPlan | None, known:
     return {**results, "storms": [storms[nodes] for nodes in sorted(storms)]}
 
 
-def filled(page: str, results: Results) -> str:
-    """filled(page, results) -> `page` with the tables between its two marks."""
+def fill_page(page: str, results: Results) -> str:
+    """Return `page` with new tables between its markers."""
     head, _, rest = page.partition(BEGIN)
     _, _, tail = rest.partition(END)
     return f"{head}{BEGIN}\n{tables(results)}\n{END}{tail}"
 
 
 def write(folder: Path, results: Results) -> None:
-    """write(folder, results): the data, the page's tables and the plot."""
+    """Write the JSON data, the plot and the page's tables."""
     (folder / f"{NAME}.json").write_text(json.dumps(results, indent=1) + "\n")
     (folder / f"{NAME}.svg").write_text(plot(results))
     page = folder / f"{NAME}.md"
-    page.write_text(filled(page.read_text() if page.exists() else BEGIN + END, results))
+    page.write_text(fill_page(page.read_text() if page.exists() else BEGIN + END, results))
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -174,16 +172,16 @@ def main(arguments: list[str] | None = None) -> int:
         description="Measure failure detection, outage, cost and dissemination in simulation.",
     )
     parser.add_argument("folder", type=Path, help=f"where {NAME}.json, .md and .svg are written")
-    parser.add_argument("--small", action="store_true", help="a quick look, with few samples")
-    parser.add_argument("--sizes", type=int, nargs="+", help="only these cluster sizes; what is known of others stays")
+    parser.add_argument("--small", action="store_true", help="take only a few samples")
+    parser.add_argument("--sizes", type=int, nargs="+", help="measure only these cluster sizes and keep the other results")
     parser.add_argument(
         "--storm",
         type=int,
         nargs=2,
         metavar=("NODES", "KILLED"),
-        help="only so many primaries killed at once in a cluster of that size; 2,000 nodes take 6 GB and long",
+        help="only kill KILLED primaries at once in a cluster of NODES; 2,000 nodes need 6 GB",
     )
-    parser.add_argument("--render", action="store_true", help="measure nothing; write page and plot from the data")
+    parser.add_argument("--render", action="store_true", help="only regenerate the page and the plot from the data")
     options = parser.parse_args(arguments)
     data = options.folder / f"{NAME}.json"
     results: Results = json.loads(data.read_text()) if data.exists() else {}

@@ -1,4 +1,4 @@
-"""How each mishap of a schedule is carried out on a simulated cluster."""
+"""Inject scheduled faults into a simulated cluster."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from ..model.prng import Prng
-from .faults import Mishap
+from .faults import ScheduledFault
 from .moves import SlotMove
 
 if TYPE_CHECKING:
@@ -14,28 +14,28 @@ if TYPE_CHECKING:
     from .hosts import SimNode
 
 GROWTH_MAX = 3
-"""Nodes that operators add in a run."""
+"""The most nodes that the operator adds in a run."""
 MOVES_MAX = 4
-"""Slot moves under way at once."""
+"""The most concurrent slot migrations."""
 SLOTS_MAX = 2000
-"""Slots of one move."""
+"""The most slots in a partial migration."""
 
 
-def perform(simulation: Simulation, mishap: Mishap) -> None:
-    """perform(simulation, mishap): do it, or leave it where the cluster is in no state for it."""
-    rng = Prng(mishap.seed)
-    detail = _PERFORM[mishap.kind](simulation, rng)
+def inject(simulation: Simulation, fault: ScheduledFault) -> None:
+    """Inject a fault, or skip it if the cluster's state does not allow it."""
+    rng = Prng(fault.seed)
+    detail = _INJECTORS[fault.kind](simulation, rng)
     if detail is not None:
-        simulation.report.mishaps[mishap.kind] += 1
-        simulation.note(None, mishap.kind, f"#{mishap.number} {detail}")
+        simulation.report.injected[fault.kind] += 1
+        simulation.note(None, fault.kind, f"#{fault.number} {detail}")
 
 
-def _any(simulation: Simulation, rng: Prng) -> SimNode:
+def _random_node(simulation: Simulation, rng: Prng) -> SimNode:
     return simulation.nodes[rng.randrange(len(simulation.nodes))]
 
 
 def _duration_ms(rng: Prng, low: float, high: float) -> float:
-    """Between 10**low and 10**high: short ones are as likely as long ones."""
+    """Return a log-uniform duration between 10**low and 10**high."""
     return float(10 ** rng.uniform(low, high))
 
 
@@ -49,7 +49,7 @@ def _partition(simulation: Simulation, rng: Prng) -> str:
 
 
 def _one_way(simulation: Simulation, rng: Prng) -> str:
-    node, duration_ms = _any(simulation, rng), _duration_ms(rng, 2.5, 4)
+    node, duration_ms = _random_node(simulation, rng), _duration_ms(rng, 2.5, 4)
     others = [other for other in simulation.nodes if other is not node and rng.random() < 0.8]
     if rng.random() < 0.5:
         simulation.cut([node], others, duration_ms)
@@ -59,14 +59,14 @@ def _one_way(simulation: Simulation, rng: Prng) -> str:
 
 
 def _isolation(simulation: Simulation, rng: Prng) -> str:
-    node, duration_ms = _any(simulation, rng), _duration_ms(rng, 2.5, 4)
+    node, duration_ms = _random_node(simulation, rng), _duration_ms(rng, 2.5, 4)
     simulation.cut([node], simulation.nodes, duration_ms)
     simulation.cut(simulation.nodes, [node], duration_ms)
     return f"{node.index} for {duration_ms:.0f} ms"
 
 
 def _pause(simulation: Simulation, rng: Prng) -> str | None:
-    node, duration_ms = _any(simulation, rng), _duration_ms(rng, 2, 4)
+    node, duration_ms = _random_node(simulation, rng), _duration_ms(rng, 2, 4)
     if not node.running:
         return None
     simulation.pause(node, duration_ms)
@@ -76,10 +76,10 @@ def _pause(simulation: Simulation, rng: Prng) -> str | None:
 def _crash_then(
     change: Callable[[SimNode, Prng], None],
 ) -> Callable[[Simulation, Prng], str | None]:
-    """The process dies, its disk changes, and it starts again."""
+    """Return a fault that kills a process, applies `change` to its host and restarts it later."""
 
-    def mishap(simulation: Simulation, rng: Prng) -> str | None:
-        node, down_ms = _any(simulation, rng), _duration_ms(rng, 2, 4.3)
+    def fault(simulation: Simulation, rng: Prng) -> str | None:
+        node, down_ms = _random_node(simulation, rng), _duration_ms(rng, 2, 4.3)
         if node.core is None:
             return None
         simulation.crash(node)
@@ -87,11 +87,11 @@ def _crash_then(
         simulation.at(simulation.now_ms + down_ms, simulation.restart, node)
         return f"{node.index} for {down_ms:.0f} ms"
 
-    return mishap
+    return fault
 
 
 def _torn_disk(simulation: Simulation, rng: Prng) -> str | None:
-    node = _any(simulation, rng)
+    node = _random_node(simulation, rng)
     if node.core is None or not simulation.operator.may_lose(node):
         return None
     simulation.crash(node)
@@ -102,7 +102,7 @@ def _torn_disk(simulation: Simulation, rng: Prng) -> str | None:
 
 
 def _lost_disk(simulation: Simulation, rng: Prng) -> str | None:
-    node = _any(simulation, rng)
+    node = _random_node(simulation, rng)
     if node.core is None or not simulation.operator.may_lose(node):
         return None
     simulation.crash(node)
@@ -111,7 +111,7 @@ def _lost_disk(simulation: Simulation, rng: Prng) -> str | None:
 
 
 def _replacement(simulation: Simulation, rng: Prng) -> str | None:
-    node = _any(simulation, rng)
+    node = _random_node(simulation, rng)
     if not simulation.operator.may_lose(node):
         return None
     simulation.crash(node)
@@ -126,7 +126,7 @@ def _meet(simulation: Simulation, rng: Prng) -> str | None:
 
 
 def _forget(simulation: Simulation, rng: Prng) -> str | None:
-    node = _any(simulation, rng)
+    node = _random_node(simulation, rng)
     if node.core is None or node.core.myself.is_primary or not simulation.operator.may_lose(node):
         return None
     simulation.operator.remove_and_reset(node)
@@ -134,14 +134,14 @@ def _forget(simulation: Simulation, rng: Prng) -> str | None:
 
 
 def _fail_over(mode: str) -> Callable[[Simulation, Prng], str | None]:
-    def mishap(simulation: Simulation, rng: Prng) -> str | None:
+    def fault(simulation: Simulation, rng: Prng) -> str | None:
         replicas = [node for node in simulation.nodes if node.core is not None and not node.core.myself.is_primary]
         if not replicas:
             return None
         node = replicas[rng.randrange(len(replicas))]
         return str(node.index) if simulation.operator.fail_over(node, mode) else None
 
-    return mishap
+    return fault
 
 
 def _reshard(simulation: Simulation, rng: Prng) -> str | None:
@@ -151,15 +151,15 @@ def _reshard(simulation: Simulation, rng: Prng) -> str | None:
     source = owners.pop(rng.randrange(len(owners)))
     target = owners[rng.randrange(len(owners))]
     assert source.core is not None
-    slots = _some_of(source.core.myself.owned, rng)
+    slots = _random_slots(source.core.myself.owned, rng)
     move = SlotMove(simulation, source, target, slots)
     if not move.start(rng.uniform(20, 2000)):
         return None
     return f"{slots.bit_count()} slots from {source.index} to {target.index}"
 
 
-def _some_of(owned: int, rng: Prng) -> int:
-    """A stretch of what is owned; now and then all of it."""
+def _random_slots(owned: int, rng: Prng) -> int:
+    """Return a random range of the owned slots, or occasionally all of them."""
     if rng.random() < 0.1:
         return owned
     first = rng.randrange(owned.bit_length())
@@ -167,11 +167,11 @@ def _some_of(owned: int, rng: Prng) -> int:
     return stretch or owned & -owned
 
 
-def _lie(simulation: Simulation, rng: Prng) -> str:
-    node, duration_ms = _any(simulation, rng), _duration_ms(rng, 2, 4)
+def _reject(simulation: Simulation, rng: Prng) -> str:
+    node, duration_ms = _random_node(simulation, rng), _duration_ms(rng, 2, 4)
     share = 1.0 if rng.random() < 0.3 else 0.5
     observers = [other for other in simulation.nodes if other is not node and rng.random() < share]
-    simulation.network.lie(observers, node, simulation.now_ms + duration_ms)
+    simulation.network.reject(observers, node, simulation.now_ms + duration_ms)
     return f"{node.index} to {[other.index for other in observers]} for {duration_ms:.0f} ms"
 
 
@@ -179,7 +179,7 @@ def _nothing(node: SimNode, rng: Prng) -> None:
     pass
 
 
-_PERFORM: dict[str, Callable[[Simulation, Prng], str | None]] = {
+_INJECTORS: dict[str, Callable[[Simulation, Prng], str | None]] = {
     "partitions": _partition,
     "one_way": _one_way,
     "isolations": _isolation,
@@ -196,5 +196,5 @@ _PERFORM: dict[str, Callable[[Simulation, Prng], str | None]] = {
     "forced_failovers": _fail_over("force"),
     "takeovers": _fail_over("takeover"),
     "reshards": _reshard,
-    "lies": _lie,
+    "rejections": _reject,
 }

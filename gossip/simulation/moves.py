@@ -1,7 +1,6 @@
-"""Slots that move between two primaries, as the data plane's migration does it: stream, hold, claim, cede.
+"""A model of atomic slot migration: stream, pause writes, claim, release.
 
-The source has an epoch reserved, holds writes back and asks the target to claim; without an answer it serves the slots
-again under a later epoch, which takes votes of who knows of no claim. What is said travels on the simulated network.
+It mirrors `node.migration`, and its messages depend on the simulated network's reachability.
 """
 
 from __future__ import annotations
@@ -20,16 +19,16 @@ if TYPE_CHECKING:
 
 POLL_MS = 100.0
 VOTES_MS = 2.0
-"""How soon a source that has asked for an epoch looks for the answers."""
+"""How often the source polls for its epoch."""
 HANDOFF_TIMEOUT_MS = 3000.0
-"""How long writes stay held back for a target that does not answer."""
+"""How long writes stay paused for a silent target."""
 STREAM_TIMEOUT_MS = 10_000.0
 STEP_MS = (0.1, 20.0)
-"""How long each word of the handover is under way; the target waits for its replicas, too."""
+"""The range of the delay of each handoff message, including the target's wait for its replicas."""
 
 
 class SlotMove:
-    """SlotMove(simulation, source, target, slots): one job of the source; ends by itself."""
+    """One migration job, which removes itself from `simulation.moves` when it ends."""
 
     def __init__(self, simulation: Simulation, source: SimNode, target: SimNode, slots: int) -> None:
         self._simulation = simulation
@@ -40,62 +39,62 @@ class SlotMove:
         self._target_core = target.core
         self.is_handing_off = False
         self._deadline_ms = 0.0
-        self._in_doubt = False
-        """Whether the source wants the slots back, not knowing whether the target has claimed them."""
+        self._is_taking_back = False
+        """Whether the source is taking the slots back."""
 
     def start(self, stream_ms: float) -> bool:
-        """start(stream_ms) -> whether both agree; the snapshot takes `stream_ms`."""
-        if not self._alive() or not self._connected() or not self._serves_all():
+        """Start the job, whose snapshot takes `stream_ms`, and return whether that was possible."""
+        if not self._is_source_alive() or not self._is_connected() or not self._owns_all():
             return False
         if any(move.slots & self.slots for move in self._simulation.moves):
             return False
         self._simulation.moves.append(self)
         self._deadline_ms = self._simulation.now_ms + stream_ms + STREAM_TIMEOUT_MS
-        self._simulation.at(self._simulation.now_ms + stream_ms, self._hold)
+        self._simulation.at(self._simulation.now_ms + stream_ms, self._start_handoff)
         return True
 
-    def _alive(self) -> bool:
-        """Whether the source's process is the one that began this, and runs."""
+    def _is_source_alive(self) -> bool:
+        """Return whether the source's original process is running."""
         return self.source.running and self.source.core is self._source_core
 
-    def _connected(self) -> bool:
+    def _is_connected(self) -> bool:
         network = self._simulation.network
         target = self.target
         there = target.running and target.core is self._target_core
         both = network.reachable(self.source, target) and network.reachable(target, self.source)
         return there and both and not network.refused(self.source, target)
 
-    def _serves_all(self) -> bool:
+    def _owns_all(self) -> bool:
         core = self._source_core
         return core is not None and core.myself.is_primary and core.myself.owned & self.slots == self.slots
 
-    def _say(self, hear: Callable[..., None], *words: Any) -> None:
-        """The other side will `hear` these words."""
+    def _send(self, handler: Callable[..., None], *args: Any) -> None:
+        """Deliver a handoff message after a random delay."""
         simulation = self._simulation
-        simulation.at(simulation.now_ms + simulation.rng.uniform(*simulation.move_step_ms), hear, *words)
+        simulation.at(simulation.now_ms + simulation.rng.uniform(*simulation.move_step_ms), handler, *args)
 
-    def _hold(self) -> None:
-        """Streaming is over: hold writes back as soon as that is allowed, and ask for the claim."""
+    def _start_handoff(self) -> None:
+        """Reserve an epoch, pause writes and ask the target to claim the slots."""
         core, now_ms = self._source_core, self._simulation.now_ms
         if self not in self._simulation.moves:
-            return  # it has been ended meanwhile
+            return
         if self.source.core is not core or core is None:
             self._end()
         elif not self.source.running:
-            self._simulation.at(now_ms + POLL_MS, self._hold)
-        elif not self._serves_all() or not self._connected() or now_ms > self._deadline_ms:
+            self._simulation.at(now_ms + POLL_MS, self._start_handoff)
+        elif not self._owns_all() or not self._is_connected() or now_ms > self._deadline_ms:
             self._end()
         elif not (epoch := self._reserve(core)):
-            self._simulation.at(now_ms + (VOTES_MS if core.health.ok else POLL_MS), self._hold)
+            self._simulation.at(now_ms + (VOTES_MS if core.health.ok else POLL_MS), self._start_handoff)
         else:
             self.is_handing_off = True
             self._deadline_ms = now_ms + HANDOFF_TIMEOUT_MS
             self.source.hold(self.slots)
-            self._say(self._claim, epoch)
+            self._send(self._claim, epoch)
             self._simulation.at(now_ms + POLL_MS, self._watch)
 
     def _reserve(self, core: ClusterCore) -> int:
-        """The epoch for the claim, or 0 while there is none."""
+        """Return the epoch for the claim, or 0 if there is none yet."""
         if not core.health.ok or self.source.failover_paused():
             return 0
         try:
@@ -106,7 +105,7 @@ class SlotMove:
             self.source.apply()
 
     def _claim(self, epoch: int) -> None:
-        """At the target."""
+        """Handle FINISH on the target."""
         target, core = self.target, self._target_core
         if core is None or target.core is not core or not self._simulation.network.reachable(self.source, target):
             return
@@ -125,7 +124,7 @@ class SlotMove:
         except ClusterError as refusal:
             answer = refusal
         target.apply()
-        self._say(self._answered, answer)
+        self._send(self._on_reply, answer)
 
     def _require_claimable(self) -> None:
         core = self._target_core
@@ -136,8 +135,8 @@ class SlotMove:
         if source is None or source.owned & self.slots != self.slots:
             raise ClusterError("The source does not own the slots")
 
-    def _answered(self, answer: NodeRecord | ClusterError) -> None:
-        """At the source, if the answer gets there."""
+    def _on_reply(self, answer: NodeRecord | ClusterError) -> None:
+        """Handle the target's reply on the source."""
         core = self._source_core
         network = self._simulation.network
         if not self.is_handing_off or core is None or self.source.core is not core:
@@ -145,27 +144,27 @@ class SlotMove:
         if not network.reachable(self.target, self.source):
             return
         if self.source.stopped:
-            self._simulation.at(self.source.paused_until_ms + POLL_MS / 100, self._answered, answer)
+            self._simulation.at(self.source.paused_until_ms + POLL_MS / 100, self._on_reply, answer)
         elif isinstance(answer, StaleEpoch):
             self._ask_again()
         elif isinstance(answer, ClusterError):
             self._end()
         else:
-            self._cede(answer)
+            self._release(answer)
 
     def _ask_again(self) -> None:
-        """Writes wait for a later epoch than the target has taken meanwhile."""
+        """Retry with a later epoch while writes stay paused."""
         core = self._source_core
-        if not self.is_handing_off or core is None or self.source.core is not core or self._in_doubt:
+        if not self.is_handing_off or core is None or self.source.core is not core or self._is_taking_back:
             return
         epoch = self._reserve(core) if self.source.running else 0
         if epoch:
-            self._say(self._claim, epoch)
+            self._send(self._claim, epoch)
         else:
             self._simulation.at(self._simulation.now_ms + VOTES_MS, self._ask_again)
 
     def _watch(self) -> None:
-        """The source's cron."""
+        """Run the source's periodic checks."""
         core = self._source_core
         if not self.is_handing_off or core is None:
             return
@@ -177,51 +176,51 @@ class SlotMove:
             if owner is not None and owner.owned & self.slots == self.slots:
                 self._end()
                 return
-            if self._in_doubt and self._take_back(core):
+            if self._is_taking_back and self._take_back(core):
                 return
-            if self._simulation.now_ms >= self._deadline_ms or not self._serves_all():
+            if self._simulation.now_ms >= self._deadline_ms or not self._owns_all():
                 self.fail()
         self._simulation.at(self._simulation.now_ms + POLL_MS, self._watch)
 
-    def _cede(self, claim: NodeRecord) -> None:
+    def _release(self, claim: NodeRecord) -> None:
         core = self._source_core
         assert core is not None
         admin.apply_claim(core, claim, self.source.clock())
         self._end()
         self.source.apply()
-        self._say(self._hear_cession, core.myself.record)
+        self._send(self._on_release, core.myself.record)
 
-    def _hear_cession(self, record: NodeRecord) -> None:
-        """At the target, if it gets there."""
+    def _on_release(self, record: NodeRecord) -> None:
+        """Handle the source's release on the target."""
         target, core = self.target, self._target_core
         if core is None or target.core is not core or not self._simulation.network.reachable(self.source, target):
             return
         if target.stopped:
-            self._simulation.at(target.paused_until_ms + POLL_MS / 100, self._hear_cession, record)
+            self._simulation.at(target.paused_until_ms + POLL_MS / 100, self._on_release, record)
             return
         admin.apply_release(core, record, target.clock())
         target.apply()
 
     def abort_for_role_change(self) -> None:
-        """abort_for_role_change(): a role changes, or is about to."""
+        """Fail the job if a role change of the source requires that."""
         core = self._source_core
         if self.source.core is core and core is not None and (not self.is_handing_off or not core.myself.is_primary):
             self.fail()
 
     def fail(self) -> None:
-        """fail(): the slots stay with the source, as soon as it is sure that the target has not claimed them."""
+        """End the job or, during the handoff, start taking the slots back."""
         core = self._source_core
         if not self.is_handing_off or core is None or not core.myself.is_primary or self.source.core is not core:
             self._end()
         else:
-            self._in_doubt = True
+            self._is_taking_back = True
 
     def _take_back(self, core: ClusterCore) -> bool:
         taken = admin.take_back_slots(core, self.source.clock())
         if taken:
             for other in list(self._simulation.moves):
                 if other.source is self.source and other.is_handing_off:
-                    other._end()  # this one, and those whose targets have been outbid with it
+                    other._end()  # The new epoch overrides every handoff of this source.
         self.source.apply()
         return taken
 

@@ -1,6 +1,6 @@
-"""The simulated network: datagrams that are lost, repeated, delayed, cut off and refused, and the streams of syncs.
+"""The simulated network, which loses, duplicates, delays and refuses datagrams, and carries syncs.
 
-Messages travel as objects; one in SAMPLE_EVERY, and each that could be too long, is encoded and decoded as well.
+Messages are passed as objects. One in SAMPLE_EVERY, and any that might be too large, is also encoded and decoded.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ if TYPE_CHECKING:
     from .hosts import SimNode
 
 DELAYS_MS = (0.1, 1.0)
-"""How long a datagram travels while no fault delays it."""
+"""The range of the network delay without faults."""
 REORDERED_MS = (1.0, 20.0)
 TAIL_MIN_MS = 5.0
 TAIL_MAX_MS = 10_000.0
 TAIL_EXPONENT = -1 / 1.1
-"""Delays under the fault of that name have Pareto's distribution (alpha 1.1): a few take seconds."""
+"""The "delay" fault has a Pareto distribution with alpha 1.1, so a few datagrams take seconds."""
 SOCKET_BUFFER_MAX = 256
-"""Datagrams that wait for a paused process; later ones are lost."""
+"""How many datagrams are queued for a paused process."""
 SAMPLE_EVERY: Final = 256
 RUMORS_SURE_MAX: Final = 4
-"""Up to so many rumors, none of them a record, fit into a datagram whatever they are."""
+"""This many rumors always fit into a datagram, unless one is a record."""
 _AUTH_ACK: Final = int(Kind.AUTH_ACK)
 _AUTH_REQUEST: Final = int(Kind.AUTH_REQUEST)
 _EPOCH_REQUEST: Final = int(Kind.EPOCH_REQUEST)
@@ -41,7 +41,7 @@ _REPORT: Final = int(Kind.REPORT)
 
 
 class Network:
-    """Network(simulation): `transmit` and `synchronise` carry what hosts send, `cut` keeps it from arriving."""
+    """Carries the hosts' datagrams and syncs, subject to faults and partitions."""
 
     def __init__(self, simulation: Simulation) -> None:
         self._simulation = simulation
@@ -50,18 +50,18 @@ class Network:
         self._cut_until_ms = 0.0
         """When the last partition ends."""
         self._by_ip: dict[str, SimNode] = {}
-        """All listen on one port."""
-        self._lies_until_ms = 0.0
-        self._fates = (0, 0, 0, 0)
-        """Below which random number a datagram is lost, below which else repeated, reordered, delayed."""
+        """All hosts use the same port."""
+        self._rejects_until_ms = 0.0
+        self._thresholds = (0, 0, 0, 0)
+        """The cumulative random thresholds for loss, duplication, reordering and delay."""
         self.in_flight: list[tuple[float, int, SimNode, SimNode, Message]] = []
-        """When which datagram arrives, from where and at whom: a heap."""
+        """A heap of (arrival time, sequence number, source, target, message)."""
         self.delays_ms = DELAYS_MS
         self.messages = 0
         self._fitting: tuple[Rumor, ...] = ()
-        """Those that were last found to fit into a datagram."""
-        self.suffered: dict[str, int] = {}
-        """Datagrams by the fault that befell them."""
+        """The last rumors that were found to fit into a datagram."""
+        self.fault_counts: dict[str, int] = {}
+        """The number of datagrams hit by each fault."""
 
     def connect(self, host: SimNode) -> None:
         self._by_ip[host.ip] = host
@@ -73,12 +73,12 @@ class Network:
             share += getattr(faults, name)
             fates.append(int(share * (1 << WORD_BITS)))
         lost, repeated, reordered, delayed = fates
-        self._fates = (lost, repeated, reordered, delayed)
+        self._thresholds = (lost, repeated, reordered, delayed)
 
     # Partitions
 
     def reachable(self, source: SimNode, target: SimNode) -> bool:
-        """reachable(source, target) -> whether anything gets from `source` to `target` now."""
+        """Return whether traffic from `source` reaches `target`."""
         now_ms = self._simulation.now_ms
         return now_ms >= self._cut_until_ms or source.cut_off_from.get(target, 0.0) <= now_ms
 
@@ -89,27 +89,27 @@ class Network:
             for target in targets:
                 source.cut_off_from[target] = until_ms
 
-    def lie(self, observers: Iterable[SimNode], node: SimNode, until_ms: float) -> None:
-        """lie(observers, node, until_ms): what they send to `node` is refused, although it lives."""
-        self._lies_until_ms = max(self._lies_until_ms, until_ms)
+    def reject(self, observers: Iterable[SimNode], node: SimNode, until_ms: float) -> None:
+        """Make a firewall refuse the datagrams from `observers` to `node`."""
+        self._rejects_until_ms = max(self._rejects_until_ms, until_ms)
         for observer in observers:
             observer.refused_by[node] = until_ms
 
     def refused(self, source: SimNode, target: SimNode) -> bool:
-        """refused(source, target) -> whether somebody in between refuses what `source` sends."""
+        """Return whether a firewall refuses the datagrams from `source` to `target`."""
         now_ms = self._simulation.now_ms
-        return now_ms < self._lies_until_ms and source.refused_by.get(target, 0.0) > now_ms
+        return now_ms < self._rejects_until_ms and source.refused_by.get(target, 0.0) > now_ms
 
     def heal(self) -> None:
         for host in self._by_ip.values():
             host.cut_off_from.clear()
             host.refused_by.clear()
-        self._cut_until_ms = self._lies_until_ms = 0.0
+        self._cut_until_ms = self._rejects_until_ms = 0.0
 
     # Datagrams
 
     def transmit(self, source: SimNode, send: Send) -> None:
-        """transmit(source, send): the datagram's whole fate, but for what `target` is when it arrives."""
+        """Check a datagram and send it."""
         self.messages = count = self.messages + 1
         message = send.message
         kind = message.kind
@@ -120,40 +120,40 @@ class Network:
         elif kind in (_AUTH_REQUEST, _EPOCH_REQUEST):
             source.check_candidacy(message.body[0])
         elif kind == _REPORT:
-            self._simulation.audits.reported(source, message.body)
+            self._simulation.audits.on_report(source, message.body)
         target = self._by_ip.get(send.address[0])
         if target is not None and self.reachable(source, target):
             self._carry(source, target, message)
 
     def _carry(self, source: SimNode, target: SimNode, message: Message, *, copy: bool = False) -> None:
-        """The way of a datagram through the network and its faults, or of a copy of it, which is not copied again."""
+        """Apply the faults to a datagram and schedule its arrival. A `copy` is not duplicated again."""
         simulation = self._simulation
         rng = self._rng
         low, high = self.delays_ms
         arrival_ms = simulation.now_ms + low + (high - low) * rng.random()
-        fate = rng.draw()
-        if fate < self._fates[3] and not (copy and fate < self._fates[1]):
-            arrival_ms = self._suffer(source, target, message, fate, arrival_ms)
+        roll = rng.draw()
+        if roll < self._thresholds[3] and not (copy and roll < self._thresholds[1]):
+            arrival_ms = self._apply_fault(source, target, message, roll, arrival_ms)
             if arrival_ms == inf:
                 return
-        if simulation.now_ms < self._lies_until_ms and self.refused(source, target):
+        if simulation.now_ms < self._rejects_until_ms and self.refused(source, target):
             self._count("false refusal", source, target)
             simulation.at(arrival_ms, self._refuse, source, target.address)
             return
         simulation.sequence += 1
         heappush(self.in_flight, (arrival_ms, simulation.sequence, source, target, message))
 
-    def _suffer(self, source: SimNode, target: SimNode, message: Message, fate: int, arrival_ms: float) -> float:
-        """_suffer(source, target, message, fate, arrival_ms) -> when it arrives instead; infinite where it is lost."""
-        lost, repeated, reordered, _ = self._fates
-        if fate < lost:
+    def _apply_fault(self, source: SimNode, target: SimNode, message: Message, roll: int, arrival_ms: float) -> float:
+        """Apply one fault, and return the new arrival time, or infinity if the datagram is lost."""
+        lost, repeated, reordered, _ = self._thresholds
+        if roll < lost:
             self._count("loss", source, target)
             return inf
-        if fate < repeated:
+        if roll < repeated:
             self._count("duplication", source, target)
             self._carry(source, target, message, copy=True)
             return arrival_ms
-        if fate < reordered:
+        if roll < reordered:
             self._count("reordering", source, target)
             return arrival_ms + self._rng.uniform(*REORDERED_MS)
         self._count("delay", source, target)
@@ -164,8 +164,8 @@ class Network:
         return self._rng.uniform(*self.delays_ms)
 
     def _count(self, fault: str, source: SimNode, target: SimNode) -> None:
-        self.suffered[fault] = self.suffered.get(fault, 0) + 1
-        self._simulation.mention(source, fault, target)
+        self.fault_counts[fault] = self.fault_counts.get(fault, 0) + 1
+        self._simulation.trace_fault(source, fault, target)
 
     def _check_encoding(self, message: Message, count: int) -> None:
         if not count % SAMPLE_EVERY or not self._surely_fit(message.rumors):
@@ -174,7 +174,7 @@ class Network:
 
     def _surely_fit(self, rumors: tuple[Rumor, ...]) -> bool:
         if rumors is self._fitting:
-            return True  # news goes out to one after the other
+            return True  # The same rumors are sent to several members in a row.
         doubtful = len(rumors) > RUMORS_SURE_MAX or any(len(rumor) == 2 for rumor in rumors)
         if doubtful and sum(rumor_size(rumor) for rumor in rumors) > RUMORS_MAX_BYTES:
             return False
@@ -193,12 +193,12 @@ class Network:
             self.deliver(target, source.address, message)
 
     def deliver(self, target: SimNode, source: Address, message: Message) -> None:
-        """deliver(target, source, message): the process reads it."""
+        """Pass a datagram to the target's core."""
         core = target.core
         assert core is not None
-        self._simulation.saw_message(target, message)
+        self._simulation.trace_message(target, message)
         if message.kind == _AUTH_ACK:
-            self._simulation.audits.voted_for(target, message.sender, message.body[0])
+            self._simulation.audits.on_vote(target, message.sender, message.body[0])
         try:
             core.receive(message, source, target.clock())
         except Dropped as dropped:
@@ -211,23 +211,23 @@ class Network:
             source.core.on_refused(address, source.clock())
             source.apply()
 
-    # Streams
+    # Syncs
 
     def synchronise(self, source: SimNode, sync: Sync) -> None:
         target = self._by_ip.get(sync.address[0])
         if target is None or source.core is None:
             return
-        near = SyncExchange(source.core, self._keyring, initiator=True)
-        data = near.start()
-        self._simulation.at(self._simulation.now_ms + self._delay_ms(), self._accept, source, target, near, data)
+        initiator_side = SyncExchange(source.core, self._keyring, initiator=True)
+        data = initiator_side.start()
+        self._simulation.at(self._simulation.now_ms + self._delay_ms(), self._accept, source, target, initiator_side, data)
 
-    def _accept(self, source: SimNode, target: SimNode, near: SyncExchange, data: bytes) -> None:
+    def _accept(self, source: SimNode, target: SimNode, initiator_side: SyncExchange, data: bytes) -> None:
         if target.running and target.core is not None and self.reachable(source, target):
-            far = SyncExchange(target.core, self._keyring, initiator=False)
-            self._pass_on(source, target, near, far, data)
+            responder_side = SyncExchange(target.core, self._keyring, initiator=False)
+            self._deliver_frame(source, target, initiator_side, responder_side, data)
 
-    def _pass_on(self, source: SimNode, target: SimNode, mine: SyncExchange, theirs: SyncExchange, data: bytes) -> None:
-        """`target` reads what `source` wrote on a stream, and its answer goes back the same way."""
+    def _deliver_frame(self, source: SimNode, target: SimNode, mine: SyncExchange, theirs: SyncExchange, data: bytes) -> None:
+        """Deliver a sync frame to `target`, and schedule the delivery of its reply."""
         alive = target.running and theirs.core is target.core and self.reachable(source, target)
         if not alive or not data:
             return
@@ -238,4 +238,4 @@ class Network:
         self._simulation.note(target, "syncs", str(source.index))
         target.apply()
         due_ms = self._simulation.now_ms + self._delay_ms()
-        self._simulation.at(due_ms, self._pass_on, target, source, theirs, mine, answer)
+        self._simulation.at(due_ms, self._deliver_frame, target, source, theirs, mine, answer)

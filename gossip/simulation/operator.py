@@ -1,7 +1,6 @@
-"""The operator of a simulated cluster: replaces, adds, removes and fails over nodes, and sees it through.
+"""A simulated operator who adds, removes, replaces and fails over nodes.
 
-As a person with redis-cli would, it asks nodes that answer, bears refusals, and asks again until what it wants is so:
-members that are gone are forgotten everywhere, new ones are met and follow a primary.
+Like a person with redis-cli, it talks only to nodes that respond, and retries until each task is complete.
 """
 
 from __future__ import annotations
@@ -19,19 +18,19 @@ if TYPE_CHECKING:
 
 ROUND_MS = 250.0
 TAKEOVER_AFTER_MS = 8000.0
-"""A shard whose primary is gone for good and that no election has helped for so long is helped by TAKEOVER."""
+"""How long after the permanent loss of a primary the operator resorts to TAKEOVER."""
 LOSSES_MAX = 1
-"""Nodes that may be on their way out at once: an operator takes one after the other."""
+"""How many nodes may be replaced at a time."""
 
 
 class Operator:
-    """Operator(simulation): what it is asked for is done in rounds; `done()` says whether all of it is."""
+    """Works on its pending tasks every ROUND_MS."""
 
     def __init__(self, simulation: Simulation) -> None:
         self._simulation = simulation
         self.added = 0
         self._gone: dict[str, float] = {}
-        """Ids that are to be forgotten, and since when."""
+        """The IDs to be forgotten, and since when."""
         self._resets: list[SimNode] = []
         self._joining: list[SimNode] = []
 
@@ -39,30 +38,30 @@ class Operator:
         self._simulation.at(self._simulation.now_ms + ROUND_MS, self._round)
 
     def done(self) -> bool:
-        """done() -> whether everything that was begun has come to its end."""
-        return not self._resets and not self._joining and not self._known_gone()
+        """Return whether no task is pending."""
+        return not self._resets and not self._joining and not self._is_removal_pending()
 
-    # What it can be asked for
+    # Tasks
 
     def may_lose(self, node: SimNode) -> bool:
-        """may_lose(node) -> whether its shard and the majority can do without it."""
+        """Return whether no other replacement is pending and the node's shard has another member."""
         nodes = self._simulation.nodes
-        pending = len(self._resets) + len(self._joining) + bool(self._known_gone())
+        pending = len(self._resets) + len(self._joining) + bool(self._is_removal_pending())
         if pending >= LOSSES_MAX or node in self._joining or len(nodes) < 2:
             return False
         shard = node.shard()
         return any(other is not node and other.shard() == shard and other.has_disk() for other in nodes)
 
     def replace(self, node: SimNode, *, machine: bool) -> None:
-        """replace(node, machine): it is gone for good, and with it the `machine`; a new one takes its part."""
+        """Replace a node that is gone for good, possibly with its `machine`."""
         self._gone[node.id] = self._simulation.now_ms
         self._simulation.retire(node, machine=machine)
         self._join(self._simulation.add_node())
 
     def rejoin_empty(self, node: SimNode, down_ms: float) -> None:
-        """rejoin_empty(node, down_ms): its disk is lost; the same machine comes back as another node."""
+        """Erase a node's disk, and add it as a new member after `down_ms`."""
         self._gone[node.id] = self._simulation.now_ms
-        node.be_new()
+        node.reinstall()
         self._simulation.at(self._simulation.now_ms + down_ms, self._join, node)
 
     def add(self) -> SimNode:
@@ -72,12 +71,12 @@ class Operator:
         return node
 
     def remove_and_reset(self, node: SimNode) -> None:
-        """remove_and_reset(node): CLUSTER FORGET everywhere, CLUSTER RESET HARD there, and join again."""
+        """Forget a node everywhere, reset it and add it again."""
         self._gone[node.id] = self._simulation.now_ms
         self._resets.append(node)
 
     def fail_over(self, node: SimNode, mode: str) -> bool:
-        """fail_over(node, mode) -> whether the node accepted CLUSTER FAILOVER."""
+        """Run CLUSTER FAILOVER, and return whether the node accepted it."""
         if not node.running or node.core is None:
             return False
         if mode == "takeover":
@@ -92,11 +91,11 @@ class Operator:
 
     def _join(self, node: SimNode) -> None:
         if node not in self._simulation.nodes:
-            return  # it has been replaced in the meantime
+            return  # It has been replaced meanwhile.
         self._joining.append(node)
         self._simulation.restart(node)
 
-    # Rounds
+    # Periodic work
 
     def _round(self) -> None:
         self._forget_gone()
@@ -104,13 +103,13 @@ class Operator:
             self._reset(node)
         self._joining = [node for node in self._joining if node in self._simulation.nodes]
         for node in list(self._joining):
-            self._see_in(node)
+            self._advance_join(node)
         self._simulation.at(self._simulation.now_ms + ROUND_MS, self._round)
 
-    def _answering(self) -> list[tuple[SimNode, ClusterCore]]:
+    def _responsive(self) -> list[tuple[SimNode, ClusterCore]]:
         return [(node, node.core) for node in self._simulation.nodes if node.running and node.core is not None]
 
-    def _known_gone(self) -> bool:
+    def _is_removal_pending(self) -> bool:
         if not self._gone:
             return False
         return any(node_id in core.nodes for _, core in self._cores() for node_id in self._gone)
@@ -122,8 +121,8 @@ class Operator:
 
     def _forget_gone(self) -> None:
         now_ms = self._simulation.now_ms
-        complete = self._introduced()
-        answering = self._answering()
+        complete = self._introduce_all()
+        answering = self._responsive()
         for node_id, since_ms in self._gone.items():
             knowing = [(node, core) for node, core in answering if node_id in core.nodes]
             if any(core.nodes[node_id].owned for _, core in knowing):
@@ -131,22 +130,22 @@ class Operator:
                     self._take_over(node_id, knowing)
                 continue
             if not complete:
-                continue  # who forgets one member after the other while it knows no others is a majority alone
+                continue  # A node that forgets members before it knows the others could become a majority alone.
             for node, core in knowing:
                 if node.id == node_id:
                     continue
                 try:
                     admin.forget(core, node_id, node.clock())
                 except ClusterError:
-                    continue  # its replica follows the successor first
+                    continue  # A replica cannot forget its primary until it follows the successor.
                 node.apply()
 
-    def _introduced(self) -> bool:
-        """Whether all members run and know each other; who does not know one is told to meet it."""
+    def _introduce_all(self) -> bool:
+        """Return whether all members run and know each other. Those that do not are told to MEET."""
         members = [node for node in self._simulation.nodes if node.id not in self._gone and node not in self._joining]
         ids = {node.id for node in members}
         complete_digests = set()
-        """Of those that know all: the others with such a one know the same."""
+        """The digests of nodes that know all members."""
         complete = True
         for node in members:
             core = node.core
@@ -164,13 +163,13 @@ class Operator:
         return complete
 
     def _take_over(self, node_id: str, knowing: list[tuple[SimNode, ClusterCore]]) -> None:
-        """No majority has come together for its successor: a replica is told to do without.
+        """Promote a replica with TAKEOVER, because no election has succeeded.
 
-        One that had missed its primary's last claims has not taken these over: it is told so, too (`--cluster fix`).
+        If the successor had missed some of the old primary's slots, assign those too, as `--cluster fix` does.
         """
-        heirs = [node for node, core in knowing if core.myself.primary_id == node_id]
-        if heirs:
-            best = max(heirs, key=lambda node: (node.written, -node.index))
+        replicas = [node for node, core in knowing if core.myself.primary_id == node_id]
+        if replicas:
+            best = max(replicas, key=lambda node: (node.written, -node.index))
             self.fail_over(best, "takeover")
             self._gone[node_id] = self._simulation.now_ms
             return
@@ -187,25 +186,25 @@ class Operator:
         if not node.running or core is None:
             return
         if core.myself.serves_slots:
-            # It has been promoted in the meantime, so it stays.
+            # It has been promoted meanwhile, so it stays.
             self._gone.pop(node.id, None)
             self._resets.remove(node)
             return
         admin.reset(core, hard=True, has_keys=False, now_ms=node.clock())
-        node.renamed()
+        node.on_hard_reset()
         node.apply()
         self._resets.remove(node)
         self._joining.append(node)
 
-    def _see_in(self, node: SimNode) -> None:
-        """One step on the way in: be started, meet, know the members, follow a primary."""
+    def _advance_join(self, node: SimNode) -> None:
+        """Take the next step in adding a node: start it, MEET or REPLICATE."""
         core = node.core
         if core is None:
             self._simulation.restart(node)
             return
         if not node.running:
             return
-        members = [(other, theirs) for other, theirs in self._answering() if other not in self._joining]
+        members = [(other, theirs) for other, theirs in self._responsive() if other not in self._joining]
         if not members:
             return
         if not any(node.id in theirs.nodes for _, theirs in members):
@@ -214,10 +213,10 @@ class Operator:
         elif core.my_primary() is not None or core.myself.owned:
             self._joining.remove(node)
         elif core.myself.is_primary:
-            self._follow_somebody(node, core)
+            self._assign_primary(node, core)
 
-    def _follow_somebody(self, node: SimNode, core: ClusterCore) -> None:
-        """A new node becomes a replica of the primary that has the fewest."""
+    def _assign_primary(self, node: SimNode, core: ClusterCore) -> None:
+        """Make a new node a replica of the primary with the fewest replicas."""
         primaries = [other for other in core.nodes.values() if other.serves_slots and not other.failed]
         if not primaries:
             return

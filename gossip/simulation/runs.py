@@ -1,4 +1,4 @@
-"""One run of the simulator as data: what it is made of, the command that replays it, and what came of it."""
+"""The parameters of a randomized run, and how to play, replay and shrink it."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from ..model.config import ClusterConfig
 from ..model.prng import Prng
 from .cluster import Report, Simulation
-from .faults import Mishap, draw_schedule, parse
+from .faults import ScheduledFault, draw_schedule, parse
 from .shrinking import shrink
 
 MINUTE_MS = 60_000.0
@@ -19,7 +19,7 @@ REPLICAS_MAX = 2
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """A cluster, and what it has to endure. The same Run gives the same trace."""
+    """A cluster shape, a seed and the faults to inject. Equal runs produce equal traces."""
 
     seed: int
     nodes: int = 6
@@ -30,7 +30,7 @@ class Run:
     voters: str = "all"
 
     def command(self) -> str:
-        """command() -> what replays it."""
+        """Return the command line that replays this run."""
         return (
             f"{COMMAND} --seed {self.seed} --nodes {self.nodes} --replicas {self.replicas} "
             f"--minutes {self.minutes:g} --faults {self.faults} --node-timeout {self.node_timeout_ms} "
@@ -41,21 +41,21 @@ class Run:
         config = ClusterConfig(self.node_timeout_ms, voters_primaries_only=self.voters == "primaries")
         return Simulation(self.seed, self.nodes, self.replicas, config, parse(self.faults), trace)
 
-    def schedule(self) -> list[Mishap]:
+    def schedule(self) -> list[ScheduledFault]:
         return draw_schedule(self.seed, parse(self.faults), self.minutes * MINUTE_MS)
 
-    def play(self, trace: Callable[[str], None] | None = None, schedule: Sequence[Mishap] | None = None) -> Report:
-        """play([trace, schedule]) -> Report. AssertionError where an invariant is broken, or liveness."""
+    def play(self, trace: Callable[[str], None] | None = None, schedule: Sequence[ScheduledFault] | None = None) -> Report:
+        """Play the run and return its report. Raises AssertionError if safety or liveness is violated."""
         simulation = self.simulation(trace)
         simulation.create()
-        simulation.endure(self.minutes * MINUTE_MS, schedule)
+        simulation.run_with_faults(self.minutes * MINUTE_MS, schedule)
         return simulation.report
 
-    def shrunk(self, attempts_max: int) -> list[Mishap]:
-        """shrunk(attempts_max) -> the mishaps of this failing run that it takes to fail; it is played so often."""
+    def minimize(self, attempts_max: int) -> list[ScheduledFault]:
+        """Return a minimal failing subset of this run's faults, using at most `attempts_max` replays."""
         return shrink(self.schedule(), self._fails, attempts_max)
 
-    def _fails(self, schedule: Sequence[Mishap]) -> bool:
+    def _fails(self, schedule: Sequence[ScheduledFault]) -> bool:
         try:
             self.play(schedule=schedule)
         except AssertionError:
@@ -63,8 +63,8 @@ class Run:
         return False
 
 
-def varied(seed: int, minutes: float, faults: str) -> Run:
-    """varied(seed, minutes, faults) -> a Run whose cluster's shape depends on the seed."""
+def random_run(seed: int, minutes: float, faults: str) -> Run:
+    """Return a run whose cluster shape depends on the seed."""
     rng = Prng(seed)
     low, high = NODES
     nodes = low + rng.randrange(high - low + 1)

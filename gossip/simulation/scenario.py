@@ -1,7 +1,7 @@
-"""python -m pyredis_cluster.gossip.simulation.scenario: plays text scripts of what may happen to a cluster.
+"""Play scripted scenarios: `python -m pyredis_cluster.gossip.simulation.scenario`.
 
-A script is a title and comments, then blocks: commands, `----`, and what they led to. Played from a fixed seed and
-with regular delays, it gives the same output each time; `--rewrite` puts what came out where the output was.
+A script has a title and comments, followed by blocks of commands, `----` and the expected output. The seed and the
+delays are fixed, so the output is always the same. `--rewrite` updates it in the file.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ SEPARATOR = "----"
 
 
 class ScenarioError(Exception):
-    """A script that can't be read, or that did not come to what it expects: `line N: why`."""
+    """A script is invalid, or one of its expectations failed."""
 
 
 @dataclass(slots=True)
 class Block:
-    """Commands (with their line numbers) and the lines that they are to bring out."""
+    """Commands with their line numbers, and their expected output."""
 
     commands: list[tuple[int, str]] = field(default_factory=list)
     source: list[str] = field(default_factory=list)
@@ -33,7 +33,7 @@ class Block:
 
 
 def parse(text: str) -> list[Block]:
-    """parse(text) -> blocks. ScenarioError for commands without an output part."""
+    """Split a script into blocks, or raise ScenarioError."""
     blocks = [Block()]
     in_output = False
     for number, line in enumerate(text.splitlines(), 1):
@@ -53,14 +53,14 @@ def parse(text: str) -> list[Block]:
                 block.commands.append((number, line.strip()))
     last = blocks[-1]
     if last.commands and not in_output:
-        raise ScenarioError(f"line {last.commands[0][0]}: commands without a {SEPARATOR} behind them")
+        raise ScenarioError(f"line {last.commands[0][0]}: commands without a {SEPARATOR} after them")
     return blocks
 
 
 def play(text: str, *, exact: bool = False, messages: bool = False) -> str:
-    """play(text) -> the script with the output that it has now. ScenarioError for a broken expectation.
+    """Run a script and return it with its actual output, or raise ScenarioError.
 
-    `exact` gives times in milliseconds instead of bounds, `messages` each datagram; both are for reading along.
+    For debugging, `exact` shows times in milliseconds and `messages` shows every datagram.
     """
     stage = Stage()
     lines: list[str] = []
@@ -95,11 +95,11 @@ def _perform(stage: Stage, command: str) -> None:
 def main(arguments: list[str] | None = None) -> int:
     parser = ArgumentParser(
         prog="python -m pyredis_cluster.gossip.simulation.scenario",
-        description="Play scenarios and compare what comes out with what they say.",
+        description="Play scenarios and compare their output with the expected one.",
     )
     parser.add_argument("files", nargs="+", type=Path, metavar="FILE")
     how = parser.add_mutually_exclusive_group()
-    how.add_argument("--rewrite", action="store_true", help="put what comes out into the files")
+    how.add_argument("--rewrite", action="store_true", help="update the expected output in the files")
     how.add_argument("--exact", action="store_true", help="print the scenario with times in milliseconds")
     parser.add_argument("--messages", action="store_true", help="with --exact: print each datagram, too")
     options = parser.parse_args(arguments)

@@ -1,4 +1,4 @@
-"""Which of a failed run's mishaps it takes to fail: delta debugging over the schedule (Zeller's ddmin)."""
+"""Minimize a failing fault schedule by delta debugging (Zeller's ddmin)."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from typing import TypeVar
 
 T = TypeVar("T")
 ATTEMPTS_MAX = 200
-"""Runs that shrinking may cost, unless it is told otherwise."""
+"""The default limit on replays."""
 
 
 def shrink(items: Sequence[T], fails: Callable[[Sequence[T]], bool], attempts_max: int = ATTEMPTS_MAX) -> list[T]:
-    """shrink(items, fails) -> a part of `items` that still fails, and of which no single one can be left out.
+    """Return a subset of the failing `items` that still fails, and from which no single item can be removed.
 
-    `fails(items)` must hold. After `attempts_max` calls of it the smallest part so far is given.
+    After `attempts_max` calls of `fails`, return the smallest subset found so far.
     """
     left = list(items)
     chunk = max(1, len(left) // 2)

@@ -1,6 +1,6 @@
-"""python -m pyredis_cluster.gossip.simulation.soak: thousands of seeds on all cores, with a line for each chunk.
+"""Run many seeds in parallel: `python -m pyredis_cluster.gossip.simulation.soak`.
 
-Shapes of clusters vary with the seed. A failure is listed with the command that replays it, and ends nothing.
+The cluster's shape varies with the seed. Each failure is printed with the command that replays it, and the run goes on.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from .faults import parse
-from .runs import varied
+from .runs import random_run
 
 CHUNK_SEEDS = 10
 
 
 @dataclass(slots=True)
 class Tally:
-    """What some seeds came to."""
+    """The combined results of several seeds."""
 
     seeds: int = 0
     minutes: float = 0.0
@@ -48,23 +48,23 @@ class Tally:
         rate = self.messages / self.cpu_seconds if self.cpu_seconds else 0.0
         return (
             f"{self.seeds} seeds, {self.minutes / 60:.1f} virtual hours, {self.messages} messages, {rate:.0f} a second "
-            f"of CPU time, {self.promotions} failovers, {self.overlaps} of living primaries, well after at most "
+            f"of CPU time, {self.promotions} failovers, {self.overlaps} of live primaries, recovered within "
             f"{self.settled_max_ms:.0f} ms, {len(self.failures)} broken invariants"
         )
 
 
 def play(seeds: range, minutes: float, faults: str) -> Tally:
-    """play(seeds, minutes, faults) -> Tally, in this process."""
+    """Run the seeds in this process."""
     gc.disable()
-    gc.freeze()  # what has been imported stays, and need not be looked through after each seed
+    gc.freeze()  # Exclude the imported modules from the collection after each seed.
     tally = Tally()
     for seed in seeds:
-        run = varied(seed, minutes, faults)
+        run = random_run(seed, minutes, faults)
         simulation = run.simulation()
         began_ns = time.process_time_ns()
         try:
             simulation.create()
-            simulation.endure(minutes * 60_000.0)
+            simulation.run_with_faults(minutes * 60_000.0)
         except Exception as error:
             tally.failures.append(f"{type(error).__name__}: {error}\n  {run.command()}")
         report = simulation.report
@@ -76,13 +76,13 @@ def play(seeds: range, minutes: float, faults: str) -> Tally:
         tally.overlaps += report.overlaps
         tally.lost_bytes += report.lost_bytes
         tally.settled_max_ms = max(tally.settled_max_ms, report.settled_ms)
-        tally.faults += report.mishaps + Counter(report.datagrams)
+        tally.faults += report.injected + Counter(report.datagrams)
         gc.collect()
     return tally
 
 
 def soak(chunks: Iterable[range], minutes: float, faults: str, jobs: int, report: Path) -> Tally:
-    """soak(chunks, minutes, faults, jobs, report) -> Tally of all; `report` grows by a line for each chunk."""
+    """Run the chunks in `jobs` processes, appending a line for each to `report`."""
     total = Tally()
     with ProcessPoolExecutor(jobs) as pool, report.open("a") as out:
         pending = {pool.submit(play, seeds, minutes, faults): seeds for seeds in chunks}
@@ -102,7 +102,7 @@ def soak(chunks: Iterable[range], minutes: float, faults: str, jobs: int, report
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """main(arguments) -> 0, or 1 where an invariant was broken."""
+    """Run the soak test, and return 1 if any seed failed."""
     parser = ArgumentParser(
         prog="python -m pyredis_cluster.gossip.simulation.soak", description="Simulate many clusters."
     )

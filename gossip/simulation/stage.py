@@ -1,4 +1,4 @@
-"""What a scenario plays on: a simulated cluster with its nodes by letter, and what tampers with their datagrams."""
+"""The state of a running scenario."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ LAG_MS = 10.0
 FULL_SYNC_MS = 50.0
 NAMES = "abcdefghijklmnopqrstuvwxyz"
 GONE = "?"
-"""The name of who was reset and is another node now."""
+"""The name of a node ID that no longer exists after a reset."""
 KEPT_MAX = 1000
-"""Datagrams that `keep` copies."""
+"""The most datagrams that `keep` records."""
 DISKS_MAX = 8
-"""Versions of a nodes.conf that a restart can go back to."""
+"""How many versions of nodes.conf are kept for `restart`."""
 
 
 @dataclass(slots=True)
 class Rule:
-    """What befalls datagrams of one kind (None: any) from some nodes to some, `left` times (None: always)."""
+    """An action on matching datagrams. `kind` None matches all kinds, and `left` None applies it without limit."""
 
     action: Callable[[SimNode, Send], list[Send]]
     kind: Kind | None
@@ -46,16 +46,16 @@ class Rule:
 
 
 class Stage:
-    """The cluster that a scenario plays on, with its nodes by letter and what tampers with their datagrams."""
+    """A simulated cluster whose nodes are named by letters, and the rules that alter its datagrams."""
 
     def __init__(self) -> None:
         self.rules: list[Rule] = []
         self.kept: list[tuple[SimNode, Send]] = []
         self.disks: dict[str, list[str]] = {}
-        self.raise_curtain(ClusterConfig(), 0, 0)
+        self.create_cluster(ClusterConfig(), 0, 0)
 
-    def raise_curtain(self, config: ClusterConfig, nodes: int, replicas: int) -> None:
-        """Make a cluster of its own for this scenario; what is seen counts from when it is well."""
+    def create_cluster(self, config: ClusterConfig, nodes: int, replicas: int) -> None:
+        """Create the cluster, and start observing once it is healthy."""
         self.simulation = Simulation(SEED, nodes, replicas, config)
         self.simulation.delays_ms = (DELAY_MS, DELAY_MS)
         self.simulation.lags_ms = (LAG_MS, LAG_MS)
@@ -63,20 +63,20 @@ class Stage:
         self.simulation.move_step_ms = (DELAY_MS, DELAY_MS)
         self.observer = Observer(self._name_of, lambda: self.simulation.now_ms)
         for node in self.simulation.nodes:
-            self._christen(node)
+            self._assign_id(node)
         if nodes:
             self.simulation.create()
         self.observer.begin(self.simulation.nodes)
         self.simulation.tap = self._tap
 
-    def _christen(self, node: SimNode) -> None:
-        """Ids sort as letters do, so that a reader sees which id is the smaller one."""
+    def _assign_id(self, node: SimNode) -> None:
+        """Make the node IDs sort like their letters."""
         node.id = f"{node.index + 1:02x}{node.id[2:]}"
 
     def add_node(self, *, witness: bool = False) -> SimNode:
-        """A new process that knows nobody."""
+        """Start a node that is not a member yet."""
         node = self.simulation.add_node()
-        self._christen(node)
+        self._assign_id(node)
         node.start()
         assert node.core is not None
         if witness:
@@ -85,7 +85,7 @@ class Stage:
         return node
 
     def layout(self) -> list[str]:
-        """layout() -> a line for each node: what it is."""
+        """Return a line with the role of each node."""
         lines = []
         for node in self.simulation.nodes:
             if node.core is not None:
@@ -105,7 +105,7 @@ class Stage:
         return self.simulation.nodes[NAMES.index(name)]
 
     def nodes(self, names: str) -> list[SimNode]:
-        """nodes("a,b") -> those; "all" means all."""
+        """Return the nodes in a list such as "a,b", or all of them for "all"."""
         return list(self.simulation.nodes) if names == "all" else [self.node(name) for name in names.split(",")]
 
     def name(self, node: SimNode) -> str:
@@ -119,7 +119,7 @@ class Stage:
         if node.disk and (not disks or disks[-1] != node.disk):
             disks.append(node.disk)
             del disks[:-DISKS_MAX]
-        self.observer.look(node, effects)
+        self.observer.observe(node, effects)
         if not self.rules:
             return effects
         done: list[Effect] = []

@@ -12,9 +12,9 @@ from pyredis_cluster.gossip.simulation.faults import Faults
 def test_an_assembled_cluster_is_healthy_at_once_and_stays_so() -> None:
     simulation = Simulation(1, nodes=40, replicas=1)
     simulation.assemble()
-    assert simulation.healthy()
+    assert simulation.is_healthy()
     simulation.run(5000)
-    assert simulation.healthy()
+    assert simulation.is_healthy()
     assert all(node.core is not None and node.core.stats.syncs == 0 for node in simulation.nodes)
 
 
@@ -31,7 +31,7 @@ def test_all_slots_are_served_whatever_the_number_of_primaries() -> None:
 def test_an_assembled_cluster_survives_a_minute_of_all_faults() -> None:
     simulation = Simulation(4, nodes=6, replicas=1, faults=Faults.all())
     simulation.assemble()
-    simulation.endure(60_000)
+    simulation.run_with_faults(60_000)
 
 
 def test_a_replica_that_went_elsewhere_and_back_is_in_step_only_after_its_next_sync() -> None:

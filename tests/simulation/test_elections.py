@@ -50,7 +50,7 @@ def test_a_whole_cluster_restarted_without_some_primaries_waits_for_them(nodes: 
     simulation.run(15_000)
     for node in lost:
         simulation.restart(node)
-    simulation.run_until(simulation.healthy, 5_000, "healthy")
+    simulation.run_until(simulation.is_healthy, 5_000, "healthy")
     assert simulation.report.promotions == 0
 
 
@@ -66,7 +66,7 @@ def test_a_spare_replica_moves_to_the_primary_that_lost_its_only_one() -> None:
 
     simulation.run_until(has_replica, 10_000, "moved")
     simulation.restart(lost)
-    simulation.run_until(simulation.healthy, 5000, "well again")
+    simulation.run_until(simulation.is_healthy, 5000, "recovered")
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -77,7 +77,7 @@ def test_two_shards_with_a_replica_each_fail_over_and_again_when_the_lost_one_is
         simulation.crash(lost)
         expect_promotions(simulation, count, 1500)
         simulation.restart(lost)
-        simulation.run_until(simulation.healthy, 10_000, "well again")
+        simulation.run_until(simulation.is_healthy, 10_000, "recovered")
 
 
 @pytest.mark.parametrize(("factor", "promotions"), [(1, 0), (0, 1)])
@@ -105,6 +105,6 @@ def test_a_minority_stops_writing_within_the_node_timeout_and_rejoins_by_itself(
     assert simulation.report.overlaps == 0
     expect_promotions(simulation, 2, 4000)
     simulation.run(8000)
-    simulation.run_until(simulation.healthy, 5000, "well again")
+    simulation.run_until(simulation.is_healthy, 5000, "recovered")
     assert len(primaries(simulation)) == 3
     assert third.serves_writes()

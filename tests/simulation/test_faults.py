@@ -11,7 +11,7 @@ from pyredis_cluster.gossip.simulation import __main__ as simulate
 from pyredis_cluster.gossip.simulation import soak
 from pyredis_cluster.gossip.simulation.cluster import Report, Simulation
 from pyredis_cluster.gossip.simulation.faults import CONTINUOUS, DATAGRAM_FAULTS, Faults, draw_schedule, parse
-from pyredis_cluster.gossip.simulation.runs import Run, varied
+from pyredis_cluster.gossip.simulation.runs import Run, random_run
 from pyredis_cluster.gossip.simulation.shrinking import shrink
 
 CHUNK = 25
@@ -25,7 +25,7 @@ NAMES = [field.name for field in fields(Faults)]
 )
 def test_clusters_of_all_shapes_endure_half_a_minute_of_all_faults(first: int) -> None:
     for seed in range(first, first + CHUNK):
-        varied(seed, 0.5, "all").play()
+        random_run(seed, 0.5, "all").play()
 
 
 @pytest.mark.parametrize("name", NAMES)
@@ -36,7 +36,7 @@ def test_each_fault_strikes_when_it_alone_is_asked_for(name: str) -> None:
     happened: set[str] = set()
     for seed in range(20):
         report = Run(seed, 6, 1, 0.5, f"{name}=0.1" if name in DATAGRAM_FAULTS else f"{name}=6").play()
-        happened = {*report.mishaps, *report.datagrams}
+        happened = {*report.injected, *report.datagrams}
         if name in happened:
             break
     assert happened - {"false refusal"} == {name}
@@ -48,7 +48,7 @@ def test_faults_are_parsed_from_names_and_rates() -> None:
     assert parse("loss, crashes=6") == Faults(loss=Faults.all().loss, crashes=6)
     assert parse("all,takeovers=2").takeovers == 2
     assert parse(Faults.all().text()) == Faults.all()
-    assert parse(Faults(loss=0.5, lies=3).text()) == Faults(loss=0.5, lies=3)
+    assert parse(Faults(loss=0.5, rejections=3).text()) == Faults(loss=0.5, rejections=3)
     with pytest.raises(ValueError, match="no such fault: cosmic_rays"):
         parse("cosmic_rays")
 
@@ -58,15 +58,15 @@ def test_a_schedule_depends_on_the_seed_alone_and_on_no_other_fault() -> None:
     assert everything == draw_schedule(7, Faults.all(), 600_000)
     assert everything != draw_schedule(8, Faults.all(), 600_000)
     crashes = draw_schedule(7, Faults(crashes=Faults.all().crashes), 600_000)
-    assert [(mishap.at_ms, mishap.seed) for mishap in everything if mishap.kind == "crashes"] == [
-        (mishap.at_ms, mishap.seed) for mishap in crashes
+    assert [(fault.at_ms, fault.seed) for fault in everything if fault.kind == "crashes"] == [
+        (fault.at_ms, fault.seed) for fault in crashes
     ]
-    assert {mishap.kind for mishap in everything} == set(NAMES) - set(CONTINUOUS) - {"forgotten_writes", "takeovers"}
+    assert {fault.kind for fault in everything} == set(NAMES) - set(CONTINUOUS) - {"forgotten_writes", "takeovers"}
 
 
 def test_clocks_that_lie_about_an_fsync_and_operators_in_a_hurry_are_endured() -> None:
     for seed in range(20):
-        varied(seed, 0.5, "all,forgotten_writes=4,takeovers=2").play()
+        random_run(seed, 0.5, "all,forgotten_writes=4,takeovers=2").play()
 
 
 def test_shrinking_finds_the_few_that_it_takes() -> None:
@@ -99,7 +99,7 @@ def test_a_soak_reports_each_chunk_and_survives_failures(
     def broken(self: Simulation, duration_ms: float) -> Report:
         raise AssertionError("broken")
 
-    monkeypatch.setattr(Simulation, "endure", broken)
+    monkeypatch.setattr(Simulation, "run_with_faults", broken)
     tally = soak.play(range(2), 0.1, "all")
     assert tally.seeds == 2
     assert len(tally.failures) == 2

@@ -9,7 +9,7 @@ from xml.etree import ElementTree
 from pyredis_cluster.gossip.simulation import reference
 from pyredis_cluster.gossip.simulation.experiments import Samples
 from pyredis_cluster.gossip.simulation.figures import plot
-from pyredis_cluster.gossip.simulation.measure import filled, main
+from pyredis_cluster.gossip.simulation.measure import fill_page, main
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 
@@ -36,7 +36,7 @@ def test_one_more_mass_failure_is_added_to_the_data_that_are_there(tmp_path: Pat
 def test_the_page_and_the_plot_in_docs_are_those_of_the_data() -> None:
     results = json.loads((DOCS / "failure-detection.json").read_text())
     page = (DOCS / "failure-detection.md").read_text()
-    assert page == filled(page, results)
+    assert page == fill_page(page, results)
     assert (DOCS / "failure-detection.svg").read_text() == plot(results)
 
 

@@ -107,7 +107,7 @@ def settle(simulation: Simulation) -> None:
     simulation.heal()
     for node in simulation.nodes:
         simulation.restart(node)
-    simulation.run_until(simulation.healthy, 20_000, "well again")
+    simulation.run_until(simulation.is_healthy, 20_000, "recovered")
 
 
 def whispers(seed: int) -> None:
@@ -357,7 +357,7 @@ CASES = [
     Case(ignore_epochs_in_claims, return_late, "took its slots back"),
     Case(serve_what_was_not_ceded, claim_unheard, "without what 1 acknowledged"),
     Case(take_back_without_asking, claim_missed, "without what 1 acknowledged"),
-    Case(never_rest, claim_missed, "is due at once, again and again"),
+    Case(never_rest, claim_missed, "is in a busy loop"),
 ]
 DRIVES = list(dict.fromkeys(case.drive for case in CASES))
 

@@ -43,7 +43,7 @@ def test_a_cluster_survives_a_minute_of_all_faults(seed: int, nodes: int, replic
     config = ClusterConfig(voters_primaries_only=primaries_only)
     simulation = Simulation(seed, nodes, replicas, config, Faults.all())
     simulation.create()
-    simulation.endure(MINUTE_MS)
+    simulation.run_with_faults(MINUTE_MS)
 
 
 def test_the_same_seed_gives_the_same_trace_in_another_process_with_another_hash_seed() -> None:
@@ -84,7 +84,7 @@ def test_a_primary_busy_for_a_second_and_a_half_is_left_alone(seed: int) -> None
         simulation.pause(primary(simulation), 1500)
         simulation.run(2500)
     assert not simulation.report.promotions
-    simulation.run_until(simulation.healthy, 3000, "well again")
+    simulation.run_until(simulation.is_healthy, 3000, "recovered")
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -110,7 +110,7 @@ def test_a_lone_replica_is_not_promoted_and_a_lone_primary_goes_on() -> None:
     simulation.run(10_000)
     assert first.serves_writes()
     simulation.restart(second)
-    simulation.run_until(simulation.healthy, 10_000, "well again")
+    simulation.run_until(simulation.is_healthy, 10_000, "recovered")
     simulation.crash(first)
     simulation.run(10_000)
     assert not simulation.report.promotions
@@ -140,7 +140,7 @@ def test_a_manual_failover_loses_no_write(seed: int) -> None:
     new.apply()
     outage_ms(simulation, 500)
     assert new.written >= old.written
-    simulation.run_until(simulation.healthy, 3000, "well again")
+    simulation.run_until(simulation.is_healthy, 3000, "recovered")
     assert old.core is not None
     assert old.core.myself.primary_id == new.id
 
@@ -153,7 +153,7 @@ def test_a_whole_cluster_restarted_node_by_node_does_not_fail_over() -> None:
     for node in simulation.nodes:
         simulation.run(400)
         simulation.restart(node)
-    simulation.run_until(simulation.healthy, 10_000, "well again")
+    simulation.run_until(simulation.is_healthy, 10_000, "recovered")
     assert not simulation.report.promotions
 
 
@@ -175,7 +175,7 @@ def test_fifty_nodes_agree_on_a_failure_and_its_outcome() -> None:
     simulation.crash(victim)
     outage_ms(simulation, 3000)
     simulation.restart(victim)
-    simulation.run_until(simulation.healthy, 10_000, "well again")
+    simulation.run_until(simulation.is_healthy, 10_000, "recovered")
 
 
 def test_a_primary_that_returns_to_an_earlier_primary_counts_as_never_in_step_with_it() -> None:
@@ -188,7 +188,7 @@ def test_a_primary_that_returns_to_an_earlier_primary_counts_as_never_in_step_wi
         admin.failover(new.core, "", new.clock())
         new.apply()
         simulation.run_until(lambda known=before: simulation.report.promotions > known, 1000, "failed over")
-        simulation.run_until(lambda: simulation.fed() and simulation.healthy(), 5000, "well again")
+        simulation.run_until(lambda: simulation.is_replicating() and simulation.is_healthy(), 5000, "recovered")
     assert first.core is not None and second.core is not None
     assert first.core.roles.history() is None
     assert second.core.roles.history() == (first.id, first.core.myself.config_epoch)
