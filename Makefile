@@ -96,9 +96,9 @@ COMPILE = cd $(COMPILED) && MYPYC_OPT_LEVEL=3 MYPYC_DEBUG_LEVEL=0 \
 	CFLAGS="$(1) -fno-semantic-interposition -fvisibility=hidden -fno-plt -fno-stack-protector" \
 	../../$(BIN)/mypyc --strict-bytes --ignore-missing-imports \
 	$$(find pyredis_cluster/gossip -name '*.py' | \
-	grep -v -e soak.py -e __main__.py -e measure.py) > mypyc.log
+	grep -v -e soak.py -e __main__.py) > mypyc.log
 
-$(COMPILED)/.built: $(wildcard gossip/*.py gossip/*/*.py)
+$(COMPILED)/.built: $(wildcard gossip/*.py gossip/*/*.py gossip/*/*/*.py)
 	rm -rf $(COMPILED)
 	mkdir -p $(COMPILED)/pyredis_cluster
 	touch $(COMPILED)/.begun $(COMPILED)/pyredis_cluster/__init__.py

@@ -24,8 +24,8 @@ from .assembly import assemble
 from .audits import Audits
 from .faults import Faults, ScheduledFault, draw_schedule
 from .hosts import FULL_SYNC_MS, LAGS_MS, SimNode
-from .ledger import Ledger
 from .injection import inject
+from .ledger import Ledger
 from .moves import STEP_MS, SlotMove
 from .network import Network
 from .operator import Operator

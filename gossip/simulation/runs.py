@@ -44,7 +44,9 @@ class Run:
     def schedule(self) -> list[ScheduledFault]:
         return draw_schedule(self.seed, parse(self.faults), self.minutes * MINUTE_MS)
 
-    def play(self, trace: Callable[[str], None] | None = None, schedule: Sequence[ScheduledFault] | None = None) -> Report:
+    def play(
+        self, trace: Callable[[str], None] | None = None, schedule: Sequence[ScheduledFault] | None = None
+    ) -> Report:
         """Play the run and return its report. Raises AssertionError if safety or liveness is violated."""
         simulation = self.simulation(trace)
         simulation.create()

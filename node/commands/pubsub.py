@@ -92,11 +92,11 @@ def sunsubscribe(client: Client, args: list[bytes]) -> bytes:
     return _unsubscribe(client, args, client.server.pubsub.shard_channels)
 
 
-def _pass_on(client: Client, args: list[bytes], *, is_in_shard: bool) -> None:
+def _pass_on(client: Client, args: list[bytes], *, in_shard: bool) -> None:
     """To who is subscribed elsewhere: other nodes, or outside of a cluster replicas, which read it in the stream."""
     peers = client.server.pubsub.peers
     if peers is not None:
-        peers.publish(args[1], args[2], in_shard=is_in_shard)
+        peers.publish(args[1], args[2], in_shard=in_shard)
     elif not client.flags & CLIENT_PRIMARY:  # that stream goes on by itself
         client.server.journal.append(client.db.index, args)
 

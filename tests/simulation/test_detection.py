@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 from pyredis_cluster.gossip.simulation.cluster import Simulation
-from pyredis_cluster.gossip.simulation.experiments import (
+from pyredis_cluster.gossip.simulation.hosts import SimNode
+from pyredis_cluster.gossip.simulation.measure.experiments import (
     FREEZE_PRIMARY,
     KILL_PRIMARY,
     KILL_REPLICA,
@@ -15,7 +16,6 @@ from pyredis_cluster.gossip.simulation.experiments import (
     half_deaf,
     mass_failure,
 )
-from pyredis_cluster.gossip.simulation.hosts import SimNode
 
 
 def assembled(nodes: int) -> Simulation:

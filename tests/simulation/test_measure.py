@@ -6,10 +6,10 @@ import json
 from pathlib import Path
 from xml.etree import ElementTree
 
-from pyredis_cluster.gossip.simulation import reference
-from pyredis_cluster.gossip.simulation.experiments import Samples
-from pyredis_cluster.gossip.simulation.figures import plot
-from pyredis_cluster.gossip.simulation.measure import fill_page, main
+from pyredis_cluster.gossip.simulation.measure import reference
+from pyredis_cluster.gossip.simulation.measure.__main__ import fill_page, main
+from pyredis_cluster.gossip.simulation.measure.experiments import Samples
+from pyredis_cluster.gossip.simulation.measure.figures import plot
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 

@@ -9,7 +9,7 @@ import re
 from pathlib import Path
 
 import pytest
-from pyredis_cluster.gossip.simulation.scenario import ScenarioError, main, play
+from pyredis_cluster.gossip.simulation.scenario.__main__ import ScenarioError, main, play
 
 SCENARIO_DIR = Path(__file__).resolve().parents[1] / "scenarios"
 SCENARIOS = sorted(SCENARIO_DIR.glob("*.txt"))

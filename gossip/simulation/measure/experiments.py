@@ -9,16 +9,16 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from .. import admin
-from ..core import ClusterCore
-from ..model import slot_set
-from ..model.config import ClusterConfig
-from ..model.effects import Effect, Send
-from ..model.messages import Keyring, Kind, encode
-from .cluster import Simulation
-from .faults import Faults
-from .hosts import SimNode
-from .moves import VOTES_MS
+from ... import admin
+from ...core import ClusterCore
+from ...model import slot_set
+from ...model.config import ClusterConfig
+from ...model.effects import Effect, Send
+from ...model.messages import Keyring, Kind, encode
+from ..cluster import Simulation
+from ..faults import Faults
+from ..hosts import SimNode
+from ..moves import VOTES_MS
 
 RESOLUTION_MS = 1.0
 WARM_UP_MS = 2000.0
@@ -317,7 +317,9 @@ def dissemination(nodes: int, samples: int, change: str, *, seed: int = 1) -> Sa
 
         def known(subject: SimNode = subject, version: int = version, unaware: list[ClusterCore] = unaware) -> bool:
             unaware[:] = [
-                core for core in unaware if subject.id not in core.nodes or core.nodes[subject.id].record.version < version
+                core
+                for core in unaware
+                if subject.id not in core.nodes or core.nodes[subject.id].record.version < version
             ]
             return not unaware
 

@@ -173,7 +173,9 @@ def main(arguments: list[str] | None = None) -> int:
     )
     parser.add_argument("folder", type=Path, help=f"where {NAME}.json, .md and .svg are written")
     parser.add_argument("--small", action="store_true", help="take only a few samples")
-    parser.add_argument("--sizes", type=int, nargs="+", help="measure only these cluster sizes and keep the other results")
+    parser.add_argument(
+        "--sizes", type=int, nargs="+", help="measure only these cluster sizes and keep the other results"
+    )
     parser.add_argument(
         "--storm",
         type=int,

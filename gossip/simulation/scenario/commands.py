@@ -10,20 +10,20 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from .. import admin
-from ..core import ClusterCore
-from ..model.config import ClusterConfig
-from ..model.effects import Send
-from ..model.errors import ClusterError
-from ..model.member import NOFAILOVER
-from ..model.messages import Kind, RumorKind
+from ... import admin
+from ...core import ClusterCore
+from ...model.config import ClusterConfig
+from ...model.effects import Send
+from ...model.errors import ClusterError
+from ...model.member import NOFAILOVER
+from ...model.messages import Kind, RumorKind
+from ..moves import SlotMove
 from .conditions import condition, slots_of
 from .events import DETAILS, MESSAGES
-from .moves import SlotMove
 from .stage import KEPT_MAX, Rule, Stage
 
 if TYPE_CHECKING:
-    from .hosts import SimNode
+    from ..hosts import SimNode
 
 STEP_MS = 10.0
 """How often `expect` checks its condition."""

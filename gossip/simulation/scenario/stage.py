@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from ..model.config import ClusterConfig
-from ..model.effects import Effect, Send
-from ..model.member import WITNESS
-from ..model.messages import Kind
-from .cluster import Simulation
+from ...model.config import ClusterConfig
+from ...model.effects import Effect, Send
+from ...model.member import WITNESS
+from ...model.messages import Kind
+from ..cluster import Simulation
+from ..hosts import SimNode
 from .events import Observer, slots_text
-from .hosts import SimNode
 
 SEED = 1
 DELAY_MS = 0.5

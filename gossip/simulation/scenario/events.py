@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from ..core import ClusterCore
-from ..model import slot_set
-from ..model.effects import (
+from ...core import ClusterCore
+from ...model import slot_set
+from ...model.effects import (
     BecomePrimary,
     BecomeReplica,
     Effect,
@@ -22,11 +22,11 @@ from ..model.effects import (
     UnshardedDatabasesChanged,
     UnshardedDatabasesDecided,
 )
-from ..model.member import NEVER
-from ..model.messages import KIND_NAMES, Evidence, Kind
+from ...model.member import NEVER
+from ...model.messages import KIND_NAMES, Evidence, Kind
 
 if TYPE_CHECKING:
-    from .hosts import SimNode
+    from ..hosts import SimNode
 
 STATE_HOLD_MS = 500.0
 """A `cluster_state` is shown only if it lasts this long, because it flickers during every failover."""

@@ -6,11 +6,11 @@ import re
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from ..model import slot_set
+from ...model import slot_set
 
 if TYPE_CHECKING:
-    from ..core import ClusterCore
-    from .hosts import SimNode
+    from ...core import ClusterCore
+    from ..hosts import SimNode
     from .stage import Stage
 
 Condition = Callable[[], bool]

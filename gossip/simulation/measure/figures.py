@@ -46,7 +46,7 @@ def tables(results: Results) -> str:
         "### Half of the primaries killed at once\n\n" + _storms(storms) if storms else "",
         "### False positives\n\n" + _false_positives(sizes),
         "### Cost\n\nDatagrams and bytes that each node sends in a second.\n\n" + _costs(sizes),
-        "### Dissemination\n\np50 / p99 in milliseconds until all members know. Failures count from the first FAIL mark."
+        "### Dissemination\n\np50 / p99 in milliseconds until all members know. A failure counts from its first FAIL."
         "\n\n" + _spread(sizes),
     ]
     return "\n\n".join(part for part in parts if part) + "\n"

@@ -1,0 +1,1 @@
+"""Measurements of failure detection, traffic and dissemination in simulation."""

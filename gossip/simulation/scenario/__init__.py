@@ -1,0 +1,1 @@
+"""Scripted, deterministic scenarios that document and test the bus protocol."""
