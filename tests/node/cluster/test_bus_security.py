@@ -99,7 +99,7 @@ def test_a_flood_of_forged_datagrams_is_counted_and_disturbs_nobody(processes: P
             key = f"cluster_stats_{name}"
             assert after[key] == before[node.port][key]
     assert victim.log().count("datagram") == 0
-    assert victim.log().count("of the cluster bus, this node version") == 1
+    assert victim.log().count("uses cluster bus version") == 1
 
 
 def test_idle_streams_are_ended_and_keep_no_place_from_peers(processes: Processes) -> None:

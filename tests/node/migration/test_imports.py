@@ -182,7 +182,7 @@ def test_a_write_is_answered_when_the_replicas_have_it(node: Node, source: Scrip
 def test_the_source_may_write_to_its_slots_only(node: Node, source: ScriptedSource, stray: list[bytes]) -> None:
     source.send([b"SET", b"{a}k", b"1"], stray)
     assert source.connection.closed
-    assert "does not belong here" in last_message(node)
+    assert "unexpected command" in last_message(node)
     assert node.ask("EXISTS", "{b}k") == 0
 
 
