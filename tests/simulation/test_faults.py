@@ -83,7 +83,7 @@ def test_a_broken_run_tells_how_to_replay_it_and_which_mishaps_it_takes(
     out = capsys.readouterr().out
     assert "votes won epoch" in out
     assert "--seed 3 --nodes 6 --replicas 1 --minutes 0.5 --faults crashes=20,pauses=4" in out
-    assert "It takes 1 of" in out
+    assert "Reproduced with 1 of" in out
     assert "ms: crashes" in out
 
 

@@ -91,7 +91,7 @@ def test_one_slot_of_a_fragmented_map_reaches_all_of_forty_with_hardly_a_sync() 
     admin.del_slots(owner.core, range(0, 819, 2), owner.clock())
     owner.core.change_self(hostname="h" * 200)
     owner.apply()
-    simulation.run_until(simulation.agreed, 10_000, "agreed")
+    simulation.run_until(simulation.is_converged, 10_000, "agreed")
     assert len(owner.core.myself.record.packed) > RUMOR_RECORD_MAX_BYTES
 
     def syncs() -> int:
@@ -100,5 +100,5 @@ def test_one_slot_of_a_fragmented_map_reaches_all_of_forty_with_hardly_a_sync() 
     before = syncs()
     admin.add_slots(owner.core, [0], owner.clock())
     owner.apply()
-    simulation.run_until(simulation.agreed, 2000, "agreed")
+    simulation.run_until(simulation.is_converged, 2000, "agreed")
     assert syncs() - before < 5
