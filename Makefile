@@ -1,6 +1,7 @@
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
+C_SOURCES := $(shell find node/native/src -name '*.[ch]')
 PACKAGE_LINKS := build/typing/pyredis_cluster
 
 # setuptools leaves out what doesn't compile. With a compiler and Python's headers, that is an error here.
@@ -12,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: cluster stop redis-8 test test-long check sanitize bench profile soak simulate measure pythons release clean
 
-$(BIN)/.installed: pyproject.toml node/version.py $(wildcard node/native/*.[ch])
+$(BIN)/.installed: pyproject.toml node/version.py $(C_SOURCES)
 	$(PYTHON) -m venv $(VENV)
 	$(BIN)/pip install --quiet --disable-pip-version-check -e '.[dev]'
 	@! command -v cc >/dev/null || ! test -e "$$($(BIN)/python -c "$(PYTHON_HEADER)")" || \
@@ -41,6 +42,7 @@ stop: $(BIN)/.installed
 
 check: $(BIN)/.installed $(PACKAGE_LINKS)
 	$(BIN)/ruff check .
+	@$(BIN)/clang-format --dry-run -Werror $(C_SOURCES)
 	$(BIN)/mypy
 	$(BIN)/mypy tests/client/typed_program.py
 	$(BIN)/pytest tests/style
@@ -94,9 +96,9 @@ COMPILE = cd $(COMPILED) && MYPYC_OPT_LEVEL=3 MYPYC_DEBUG_LEVEL=0 \
 	CFLAGS="$(1) -fno-semantic-interposition -fvisibility=hidden -fno-plt -fno-stack-protector" \
 	../../$(BIN)/mypyc --strict-bytes --ignore-missing-imports \
 	$$(find pyredis_cluster/gossip -name '*.py' | \
-	grep -v -e soak.py -e __main__.py -e measure.py) > mypyc.log
+	grep -v -e soak.py -e __main__.py) > mypyc.log
 
-$(COMPILED)/.built: $(wildcard gossip/*.py gossip/*/*.py)
+$(COMPILED)/.built: $(wildcard gossip/*.py gossip/*/*.py gossip/*/*/*.py)
 	rm -rf $(COMPILED)
 	mkdir -p $(COMPILED)/pyredis_cluster
 	touch $(COMPILED)/.begun $(COMPILED)/pyredis_cluster/__init__.py
@@ -113,17 +115,20 @@ SANITIZED := build/sanitized
 SANITIZERS := -fsanitize=address,undefined -fno-sanitize-recover=undefined -fno-omit-frame-pointer -g
 REQUESTS ?= 200000
 
-# The C data plane with AddressSanitizer and UndefinedBehaviorSanitizer, under its own tests and so many random requests.
-# Python's allocator would hide from them what is freed. TESTS=tests runs the whole suite so, in about two hours.
+# Test the C extension under AddressSanitizer and UndefinedBehaviorSanitizer. TESTS=tests takes about two hours.
+# Half of the random requests use the node's own allocator, which poisons unused memory. The other half and the tests use
+# malloc, whose quarantine catches more use-after-free bugs.
 TESTS ?= tests/node/native
+RUN_SANITIZED = PYTHONPATH=$(CURDIR)/$(SANITIZED) ASAN_OPTIONS=detect_leaks=0 \
+	LD_PRELOAD="$$(gcc -print-file-name=libasan.so) $$(gcc -print-file-name=libubsan.so)" $(BIN)/python -m
 sanitize: $(BIN)/.installed $(SANITIZED)/.built
-	set -e; export PYTHONPATH=$(CURDIR)/$(SANITIZED) PYTHONMALLOC=malloc ASAN_OPTIONS=detect_leaks=0 \
-		LD_PRELOAD="$$(gcc -print-file-name=libasan.so) $$(gcc -print-file-name=libubsan.so)"; \
-	$(BIN)/python -m tests.chaos.fuzz --requests $(REQUESTS); \
-	$(BIN)/pytest --numprocesses 2 --dist loadfile --timeout 600 --ignore tests/node/native/test_binding.py \
-		-k "not copies_next_to_nothing" $(TESTS)
+	$(RUN_SANITIZED) tests.chaos.fuzz --requests $$(($(REQUESTS) / 2))
+	PYTHONMALLOC=malloc $(RUN_SANITIZED) tests.chaos.fuzz --requests $$(($(REQUESTS) / 2))
+	PYTHONMALLOC=malloc $(RUN_SANITIZED) pytest --numprocesses 2 --dist loadfile --timeout 600 \
+		--ignore tests/node/native/test_binding.py -k "not copies_next_to_nothing" \
+		$(TESTS) tests/node/native/test_allocator.py
 
-$(SANITIZED)/.built: $(wildcard node/native/*.[ch])
+$(SANITIZED)/.built: $(C_SOURCES)
 	rm -rf $(SANITIZED)
 	mkdir -p $(SANITIZED)/source
 	cp -r pyproject.toml MANIFEST.in README.md LICENSE cluster node gossip client $(SANITIZED)/source/

@@ -1,4 +1,4 @@
-"""Who in a core deals with which kind of datagram; PING, PONG, GOSSIP and MEET are the core's own."""
+"""The dispatch table for bus messages. The core handles PING, PONG, GOSSIP and MEET itself."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def message_handlers(core: ClusterCore) -> dict[int, Callable[[Node, Message], None]]:
-    """message_handlers(core) -> {kind: handler(sender, message)}"""
+    """Return the handler for each message kind."""
     return {
         Kind.PING_REQ: core.detector.on_ping_req,
         Kind.RELAY: core.detector.on_relay,
@@ -27,7 +27,7 @@ def message_handlers(core: ClusterCore) -> dict[int, Callable[[Node, Message], N
         Kind.MF_START: core.election.pause.on_start,
         Kind.MF_OFFSET: core.election.on_manual_offset,
         Kind.MF_CANCEL: core.election.pause.on_cancel,
-        Kind.CHALLENGE: core.proofs.on_challenge,
+        Kind.CHALLENGE: core.replay_protection.on_challenge,
         Kind.PROOF: lambda sender, message: None,
         Kind.UNSHARDED_REQUEST: core.unsharded_databases.on_request,
         Kind.UNSHARDED_ANSWER: core.unsharded_databases.on_answer,

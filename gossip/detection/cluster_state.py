@@ -1,17 +1,15 @@
-"""cluster_state: whether this node may serve, and whether a primary may still take writes.
+"""Compute `cluster_state`, which decides whether this node serves clients.
 
-Fail means: a slot without a living owner (cluster-require-full-coverage), or too few voters within reach.
-With more than half of them unreachable, a majority may elect a successor; with half or fewer it cannot, so a
-primary goes on exactly as long as no majority can exist without it. After a start, a pause or an isolation it
-first has to hear a majority again, in agreement about the state, or to have been back for the rejoin delay.
-A primary that was started anew may have lost data that its replicas have. It asks them before it serves.
+The state is `fail` if a slot has no live owner (`cluster-require-full-coverage`), or if so many voters are unreachable
+that they could form a majority and elect a successor. After a start, a stall or an isolation, a primary must first be
+confirmed by a majority. A restarted primary also checks that no replica has more data than it has loaded.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ..membership.convergence import Agreement
+from ..membership.convergence import ConvergenceCheck
 from ..model.effects import StateChanged
 from ..model.member import BEHIND, LEARNER, NEVER
 
@@ -21,51 +19,51 @@ if TYPE_CHECKING:
 
 
 class Health:
-    """`ok` is the verdict that clients see; `confirmed` whether this node knows to be part of the cluster."""
+    """The cluster state as this node sees it. If `ok` is False, `reason` says why."""
 
     def __init__(self, core: ClusterCore, *, confirmed: bool) -> None:
         self._core = core
         self.ok = False
         self.reason = "starting"
-        self.cut_off = False
-        """Whether so many voters are out of reach that it is rather this node that is."""
-        self._agreement = None if confirmed else Agreement(core)
-        """What is missing for `confirmed`."""
-        self.led = confirmed
-        """Whether this node has served as a primary since it was started: then no replica has more of its data."""
+        self.is_isolated = False
+        """Whether the unreachable voters could form a majority."""
+        self._convergence = None if confirmed else ConvergenceCheck(core)
+        """The pending confirmation, if any."""
+        self.has_served = confirmed
+        """Whether this process has served as a primary, in which case no replica has more data."""
         self._compare_until_ms = core.now_ms + core.config.rejoin_delay_ms
 
     @property
     def confirmed(self) -> bool:
-        return self._agreement is None
+        return self._convergence is None
 
-    def doubt(self) -> None:
-        """This node may have missed something (start, pause, isolation): it has to be confirmed again."""
-        self._agreement = Agreement(self._core)
+    def require_confirmation(self) -> None:
+        """Stop trusting the local view until a majority confirms it, because updates may have been missed."""
+        self._convergence = ConvergenceCheck(self._core)
 
     def confirm(self) -> None:
-        """This node knows to be part of the cluster; if it has been a learner, it votes from now on."""
+        """Mark this node as confirmed. A learner becomes a voter."""
         core = self._core
-        core.stir()
-        self._agreement = None
-        core.voter.confirmed()
+        core.mark_dirty()
+        self._convergence = None
+        core.voter.on_confirmed()
         if core.myself.is_learner:
             core.change_self(flags=core.myself.record.flags & ~LEARNER)
 
     def deadline_ms(self) -> float:
         core = self._core
         due_ms = core.detector.first_deadline_ms(core.config.quorum_timeout_ms)
-        if not self.led and core.now_ms < self._compare_until_ms:
+        if not self.has_served and core.now_ms < self._compare_until_ms:
             due_ms = min(due_ms, self._compare_until_ms)
-        return due_ms if self._agreement is None else min(due_ms, self._agreement.deadline_ms())
+        return due_ms if self._convergence is None else min(due_ms, self._convergence.deadline_ms())
 
     def update(self) -> None:
-        """Form the verdict anew; O(suspects), for it runs after every input."""
+        """Recompute the state. This runs after most inputs, so it is O(suspects)."""
         reason = self._failure()
         ok = not reason
         self.reason = reason
         core = self._core
-        self.led |= ok and core.myself.is_primary
+        self.has_served |= ok and core.myself.is_primary
         if ok != self.ok:
             self.ok = ok
             core.log("notice" if ok else "warning", f"Cluster state changed: {'ok' if ok else 'fail'}")
@@ -74,16 +72,16 @@ class Health:
     def _failure(self) -> str:
         core = self._core
         voters, learners = self._unreachable()
-        self.cut_off = voters > 0 and len(core.voter_ids()) - voters < core.blocking_quorum(learners)
-        if self.cut_off:
-            self.doubt()
+        self.is_isolated = voters > 0 and len(core.voter_ids()) - voters < core.blocking_quorum(learners)
+        if self.is_isolated:
+            self.require_confirmation()
             return "no quorum"
-        if self._agreement is not None and self._agreement.reached() and core.voter.outbids_heir():
+        if self._convergence is not None and self._convergence.is_reached() and core.voter.override_granted_epoch():
             self.confirm()
         if core.myself.is_primary and not self.confirmed:
             return "not confirmed by a majority yet"
-        if not self.led and core.myself.serves_slots and (lack := self._lack()):
-            return lack
+        if not self.has_served and core.myself.serves_slots and (reason := self._missing_data_reason()):
+            return reason
         if core.config.require_full_coverage:
             if core.slot_map.unassigned:
                 return "slots not covered"
@@ -91,8 +89,8 @@ class Health:
                 return "slots of failed nodes"
         return ""
 
-    def _lack(self) -> str:
-        """What speaks against serving what this process has loaded: a replica with more, or one that hasn't said."""
+    def _missing_data_reason(self) -> str:
+        """Return why a restarted primary may not serve its data yet, or "" if it may."""
         core = self._core
         if core.replication.loading():
             self._compare_until_ms = core.now_ms + core.config.rejoin_delay_ms
@@ -100,17 +98,17 @@ class Health:
         replicas = [node for node in core.nodes.values() if node.primary_id == core.myself.id]
         flags, offset = core.myself.record.flags, core.replication.offset()
         if any(node.offset > offset and not node.failed for node in replicas):
-            # A replica may be elected for as long after this as votes count.
+            # A replica's election can still succeed for a while after this.
             self._compare_until_ms = core.now_ms + core.config.rejoin_delay_ms
             if not flags & BEHIND:
-                core.log("warning", "A replica has more of my data than I have: it has to take my place.")
+                core.log("warning", "A replica has more data than this node. Waiting for it to take over.")
                 core.change_self(flags=flags | BEHIND)
-            return "a replica has more of this node's data"
+            return "a replica has more data"
         if self._wait_for_offsets(replicas):
-            return "its replicas have not said how much data they have"
+            return "waiting for the offsets of the replicas"
         if flags & BEHIND:
             if core.now_ms < self._compare_until_ms:
-                return "a replica had more of this node's data"
+                return "waiting for a replica that had more data"
             core.change_self(flags=flags & ~BEHIND)
         return ""
 
@@ -128,7 +126,7 @@ class Health:
         return any(in_time or not node.failed for node in pending)
 
     def _unreachable(self) -> tuple[int, int]:
-        """How many voters are out of reach, and how many learners."""
+        """Return the numbers of unreachable voters and learners."""
         core = self._core
         detector = core.detector
         if not core.failed and not detector.unanswered:

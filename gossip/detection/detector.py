@@ -1,19 +1,19 @@
-"""Failure detection: probes, suspicion, graded reports, and FAIL by a majority of the voters.
+"""SWIM-style failure detection: probes, suspicion, failure reports, and FAIL by a majority of the voters.
 
-One peer is probed each period; a late answer is asked for through others. A refused datagram (the process is gone) is
-reported at once, silence only after the node timeout, and both only while this node has that evidence itself: however
-often one path lies, it is one voter's word. A node that was itself late moves its clocks on and blames nobody.
+A node probes one peer per period, and retries a late probe through other members. It reports a refused datagram at
+once, because the process is gone, and silence only after the node timeout. It reports only its own observations, so
+one faulty path is worth one vote.
 
-What Lifeguard (arXiv 1707.00788) adds to SWIM is here so. Local health: a node whose probes fail or that hears that
-it is suspected (`self_doubt`) gives answers more time, and with much of that, or without a majority in reach, reports
-nobody for silence; what it can measure, by how much it was late itself, it takes off exactly (`shift_clocks`). The
-probe period stays, for its probes are what tells a primary that it has to stop. Suspicion: Lifeguard's timeout shrinks
-with independent confirmations; here a suspicion only makes others look for themselves, and FAIL takes a majority of
-them, each with evidence of its own: more confirmations, but no waiting beyond the node timeout. Buddy system: each
-probe to a suspect says so, besides asking it directly, and one answer each takes the suspicions back.
+The extensions of Lifeguard (arXiv 1707.00788) appear as follows:
 
-Nothing that a datagram or a period causes takes time or traffic in proportion to the number of members; one failure
-costs each member about two dozen datagrams, whatever that number is.
+- Local health: a node whose probes fail, or that is itself suspected, waits longer for replies (`health_penalty`).
+  With a high penalty it reports no silence, and without a quorum nothing. Its own stalls are subtracted exactly. The
+  probe period does not grow, because probes are what tells an isolated primary to stop.
+- Suspicion: a rumor only makes others probe the suspect. FAIL needs a majority of independent reports.
+- Buddy system: each probe of a suspect carries the suspicion, so that it can refute it.
+
+The work per datagram and per period does not depend on the cluster size. A failure costs each member about two dozen
+datagrams.
 """
 
 from __future__ import annotations
@@ -34,23 +34,20 @@ if TYPE_CHECKING:
 
 INDIRECT_PROBES = 3
 SUSPECT_PROBES_MAX = 8
-"""Peers under suspicion that are probed again in each period, besides the regular one."""
+"""How many suspects are probed in each period, in addition to the regular probe."""
 SUSPECT_SHARE_MIN = 0.5
-"""In a large cluster each suspect is probed again in this share of the periods. All members do that, and a host
-that was stopped finds their probes in a socket buffer of a few hundred datagrams when it goes on.
+"""The share of periods in which a suspect is probed in a large cluster.
+
+All members do that, and a stopped process has a socket buffer of only a few hundred datagrams.
 """
-HEARSAY_SHARE = 0.25
-"""Who was told of a suspicion passes it on if the suspect leaves it without answer for this share of the time that
-an answer may take otherwise: others have tried already, and each step of the way to all members costs so long.
-"""
-SELF_DOUBT_MAX: Final = 4
-"""A node whose own probes keep failing waits up to so many times longer, and once, before it asks others about a
-member and then suspects it. Its evidence of silence is counted from the first probe all the same.
-"""
-SELF_DOUBT_MUTE: Final = 3
-"""Whose probes have failed so often lately, on balance, reports nobody for silence."""
+RUMOR_TIMEOUT_SHARE = 0.25
+"""The share of the probe timeout after which a rumored suspicion is passed on. Others have already waited longer."""
+HEALTH_PENALTY_MAX: Final = 4
+"""Each point of penalty adds one probe timeout to the wait for a reply. Silence still counts from the first probe."""
+HEALTH_PENALTY_MUTE: Final = 3
+"""The penalty from which this node stops reporting silent members."""
 CATCH_UP_PROBES_MAX = 32
-"""Voters that an unconfirmed node probes in each period."""
+"""How many voters an unconfirmed node probes in each period."""
 REPORT_REPEAT_MS = 250
 PENDING_MAX: Final = 4096
 _PING: Final = int(Kind.PING)
@@ -66,30 +63,31 @@ class _Probe:
 
 
 class Detector:
-    """The detecting half of a ClusterCore.
+    """Probes the members and decides when they have failed.
 
-    `unanswered` holds the members that owe an answer, the longest silent first; `refused` those of them whose host
-    says that they are gone. Members marked FAIL are in neither.
+    Attributes:
+        unanswered: The members with an outstanding probe, longest silent first. Failed members are excluded.
+        refused: Those of them whose host has refused a datagram.
     """
 
     def __init__(self, core: ClusterCore, now_ms: float) -> None:
         self._core = core
         self.last_probe = core.rng.getrandbits(31)
-        """The number of the last one sent; they rise, and are not to be guessed."""
+        """The sequence number of the last probe. It starts at a random value, so that it cannot be guessed."""
         self._pending: dict[int, _Probe] = {}
         self._escalations: list[tuple[float, int, bool]] = []
-        """When, which probe, and whether it has been asked for again."""
+        """A heap of (due time, probe sequence number, whether indirect probes have been tried)."""
         self._round: list[str] = []
-        self._own_turn = False
+        self._is_primarys_turn = False
         self._next_stray_probe_ms = now_ms
         self._relays: dict[str, list[int]] = {}
-        self._hearsay: set[str] = set()
-        self.self_doubt = 0
-        """Lifeguard's local health: one more for a probe that failed, one less for one that was answered in time."""
+        self._rumored: set[str] = set()
+        self.health_penalty = 0
+        """Lifeguard's local health multiplier: raised by a failed probe, lowered by a timely reply."""
         self.unanswered: dict[str, Node] = {}
         self.refused: dict[str, Node] = {}
         self._silence_due_ms = inf
-        """No member in `unanswered` will have been silent for the node timeout before, but for those that are."""
+        """The earliest time at which another member can reach the node timeout."""
         self.next_probe_at_ms = now_ms + core.rng.random() * core.config.probe_period_ms
 
     def deadline_ms(self) -> float:
@@ -101,7 +99,7 @@ class Detector:
         return min(due, self._silence_due_ms) if self.unanswered else due
 
     def first_deadline_ms(self, silence_ms: float) -> float:
-        """first_deadline_ms(silence_ms) -> when the next member will have been silent for so long."""
+        """Return when the next member will have been silent for `silence_ms`."""
         for node in self.unanswered.values():
             due_ms = node.unanswered_since_ms + silence_ms
             if due_ms > self._core.now_ms:
@@ -109,11 +107,11 @@ class Detector:
         return inf
 
     def silent_for(self, silence_ms: float) -> list[Node]:
-        """silent_for(silence_ms) -> the members that have owed an answer for so long. O(what it returns)."""
+        """Return the members that have not answered for `silence_ms`. O(result)."""
         now_ms = self._core.now_ms
         found = []
         for node in self.unanswered.values():
-            if node.unanswered_since_ms + silence_ms > now_ms:  # the same sum as above: each is either silent or due
+            if node.unanswered_since_ms + silence_ms > now_ms:  # Must round exactly as in `first_deadline_ms`.
                 break
             found.append(node)
         return found
@@ -129,12 +127,12 @@ class Detector:
         if self.unanswered:
             silent = self.silent_for(self._core.config.node_timeout_ms)
             for node in [*self.refused.values(), *silent] if self.refused else silent:
-                self._weigh(node)
+                self._report_if_due(node)
             if now_ms >= self._silence_due_ms:
                 self._silence_due_ms = self.first_deadline_ms(self._core.config.node_timeout_ms)
 
     def shift_clocks(self, lag_ms: float) -> None:
-        """This node was late by `lag_ms`: nobody else's silence in that time counts."""
+        """Discount a stall of this node from every member's silence."""
         for node in self.unanswered.values():
             node.unanswered_since_ms += lag_ms
         self._silence_due_ms += lag_ms
@@ -145,7 +143,7 @@ class Detector:
     # Probing
 
     def probe(self, node: Node, relay: tuple[Node, int] | None = None) -> None:
-        """Ask `node` for an answer; with `relay`, on behalf of (requester, its sequence)."""
+        """Send a PING to `node`. For an indirect probe, `relay` is the requester and its sequence number."""
         address = node.address
         if address is None:
             return
@@ -161,31 +159,30 @@ class Detector:
             if not self.unanswered:
                 self._silence_due_ms = now_ms + self._core.config.node_timeout_ms
             self.unanswered[node.id] = node
-            self._core.think_by(now_ms + self._core.config.quorum_timeout_ms)
-            self._look_at(now_ms + self.patience_ms(), sequence, again=False)
+            self._core.schedule_update(now_ms + self._core.config.quorum_timeout_ms)
+            self._schedule_escalation(now_ms + self.ack_timeout_ms(), sequence, again=False)
         if node.ping_sent_ms == NEVER:
             node.ping_sent_ms = now_ms
-        told = (self._accusation(node),) if node.suspected else None
-        self._core.send(address, _PING, (sequence, PING_PADDING), told)
+        rumors = (self._suspect_rumor(node),) if node.suspected else None
+        self._core.send(address, _PING, (sequence, PING_PADDING), rumors)
 
-    def _look_at(self, due_ms: float, sequence: int, *, again: bool) -> None:
-        """See then whether that probe has been answered."""
+    def _schedule_escalation(self, due_ms: float, sequence: int, *, again: bool) -> None:
         heappush(self._escalations, (due_ms, sequence, again))
-        self._core.tick_by(due_ms)
+        self._core.schedule_tick(due_ms)
 
-    def patience_ms(self) -> float:
-        """patience_ms() -> how long an answer may take before others are asked, and then they."""
-        return self._core.config.probe_timeout_ms * (1 + self.self_doubt)
+    def ack_timeout_ms(self) -> float:
+        """Return how long to wait for a reply to a direct or an indirect probe."""
+        return self._core.config.probe_timeout_ms * (1 + self.health_penalty)
 
-    def doubt_self(self) -> None:
-        """It may be this node that is slow, or that datagrams don't reach."""
-        self.self_doubt = min(SELF_DOUBT_MAX, self.self_doubt + 1)
+    def raise_health_penalty(self) -> None:
+        """Note a sign that this node itself is slow or losing datagrams."""
+        self.health_penalty = min(HEALTH_PENALTY_MAX, self.health_penalty + 1)
 
     def forget(self, node: Node) -> None:
-        """Whatever was held against `node` is settled: it answered, was marked FAIL, came back, or is gone."""
+        """Clear all suspicion of `node`, because it has answered, failed, recovered or left."""
         self.unanswered.pop(node.id, None)
         self.refused.pop(node.id, None)
-        self._hearsay.discard(node.id)
+        self._rumored.discard(node.id)
         node.unanswered_since_ms = NEVER
         node.refused_at_ms = NEVER
         node.suspected = False
@@ -210,8 +207,8 @@ class Detector:
         core = self._core
         suspects = self._overdue()
         self._probe_again(suspects)
-        in_doubt = bool(suspects) and len(core.nodes) <= REPORT_ALL_MAX
-        if in_doubt or not core.health.confirmed:
+        has_suspects = bool(suspects) and len(core.nodes) <= REPORT_ALL_MAX
+        if has_suspects or not core.health.confirmed:
             self.probe_voters()
         else:
             regular = self._next_in_round()
@@ -219,20 +216,24 @@ class Detector:
                 self.probe(regular)
 
     def probe_voters(self) -> None:
-        """probe_voters(): ask all of a small cluster, and some of a large one, but for who owes an answer already. A
-        voter asks learners, too: one that can't be heard may have become a voter.
+        """Probe up to CATCH_UP_PROBES_MAX voters that have no outstanding probe.
+
+        A voter also probes learners, because an unreachable one may have become a voter.
         """
         core = self._core
-        asked = core.voters() if core.config.voters_primaries_only or core.myself.is_learner else core.roster.members()
+        asked = (
+            core.voters()
+            if core.config.voters_primaries_only or core.myself.is_learner
+            else core.member_index.members()
+        )
         others = [node for node in asked if node.id not in self.unanswered and node is not core.myself]
         for node in sample(core.rng, others, CATCH_UP_PROBES_MAX):
             self.probe(node)
 
     def _probe_again(self, suspects: list[Node]) -> None:
-        """Ask suspects and failed members once more: all the time in a small cluster, in turns in a large one.
+        """Probe suspects and failed members again.
 
-        What a member under suspicion receives from all the others then stays bounded, and so does, for each of
-        them, the cost of members that are gone for good.
+        Large clusters sample them, which bounds both a suspect's incoming traffic and the cost of dead members.
         """
         core = self._core
         share = REPORT_ALL_MAX / len(core.nodes)
@@ -247,20 +248,19 @@ class Detector:
             self.probe(node)
 
     def _overdue(self) -> list[Node]:
-        """The members whose answer is late enough for direct and indirect probes to have failed."""
+        """Return the members for which both direct and indirect probes have timed out."""
         late = self.silent_for(2 * self._core.config.probe_timeout_ms)
         return late + [node for node in islice(self.unanswered.values(), len(late), None) if node.suspected]
 
     def _next_in_round(self) -> Node | None:
-        """Whom to ask next: all members in turn, and a replica its own primary every other time.
+        """Return the next member in a shuffled round.
 
-        The outage is the shard's own, so its replicas look closely, and a silent primary is noticed in even time
-        however many others there are.
+        A replica probes its primary in every second period, so that failover time does not grow with the cluster.
         """
         core = self._core
         primary = core.my_primary()
-        self._own_turn = not self._own_turn
-        if self._own_turn and primary is not None and not primary.failed:
+        self._is_primarys_turn = not self._is_primarys_turn
+        if self._is_primarys_turn and primary is not None and not primary.failed:
             return primary
         for _ in range(2):
             while self._round:
@@ -280,18 +280,18 @@ class Detector:
         if subject.unanswered_since_ms == NEVER or subject.suspected or subject.failed:
             return
         if probe.sent_at_ms < subject.unanswered_since_ms:
-            return  # others have answered for it meanwhile, and it has been probed anew
-        if not again and subject.id not in self._hearsay:
-            self.doubt_self()
-            for helper in core.roster.pick(core.rng, INDIRECT_PROBES, self._may_help):
+            return  # An indirect probe was answered, and the current silence began later.
+        if not again and subject.id not in self._rumored:
+            self.raise_health_penalty()
+            for helper in core.member_index.pick(core.rng, INDIRECT_PROBES, self._can_relay):
                 if helper.address is not None:
                     core.send(helper.address, Kind.PING_REQ, (sequence, bytes.fromhex(subject.id)))
             self.probe(subject)
-            self._look_at(core.now_ms + self.patience_ms(), sequence, again=True)
+            self._schedule_escalation(core.now_ms + self.ack_timeout_ms(), sequence, again=True)
         else:
             self._suspect(subject, Evidence.SILENT)
 
-    def _may_help(self, node: Node) -> bool:
+    def _can_relay(self, node: Node) -> bool:
         return node is not self._core.myself and node.id not in self.unanswered and not node.failed
 
     def _suspect(self, subject: Node, evidence: int) -> None:
@@ -300,24 +300,24 @@ class Detector:
         subject.suspected = True
         subject.suspected_at_ms = self._core.now_ms
         self._core.stats.suspicions += 1
-        origin = subject.id not in self._hearsay or len(self._core.nodes) > EAGER_ALL_MAX
-        self._core.tell(self._accusation(subject, evidence), bytes.fromhex(subject.id), origin=origin)
+        origin = subject.id not in self._rumored or len(self._core.nodes) > EAGER_ALL_MAX
+        self._core.broadcast(self._suspect_rumor(subject, evidence), bytes.fromhex(subject.id), origin=origin)
 
     @staticmethod
-    def _accusation(subject: Node, evidence: int = Evidence.SILENT) -> Rumor:
+    def _suspect_rumor(subject: Node, evidence: int = Evidence.SILENT) -> Rumor:
         return int(RumorKind.SUSPECT), bytes.fromhex(subject.id), subject.record.version, int(evidence)
 
-    # What peers and the network say
+    # Incoming messages
 
-    def awaits(self, node: Node, sequence: int) -> bool:
-        """awaits(node, sequence) -> whether a probe of that number to `node` has not been answered yet."""
+    def is_awaiting(self, node: Node, sequence: int) -> bool:
+        """Return whether the given probe of `node` is still outstanding."""
         probe = self._pending.get(sequence)
         return probe is not None and probe.subject is node
 
     def on_pong(self, sender: Node, message: Message) -> bool:
-        """on_pong(sender, message) -> whether nothing but the next probe follows from this direct answer.
+        """Handle a PONG, and return whether it was routine, so that no full update is needed.
 
-        One that matches no probe of ours proves nothing (it may be a replay).
+        A PONG that matches no outstanding probe is ignored, because it may be a replay.
         """
         sequence = message.body[0]
         probe = self._pending.get(sequence)
@@ -326,18 +326,18 @@ class Detector:
         del self._pending[sequence]
         now_ms = self._core.now_ms
         trip_ms = now_ms - probe.sent_at_ms
-        self._core.stats.answered(sender, trip_ms)
+        self._core.stats.record_round_trip(sender, trip_ms)
         sender.contact_at_ms = now_ms
         sender.answered = sequence
         if message.digest == self._core.digest:
             sender.agreed = sequence
         sender.ping_sent_ms = NEVER
-        doubted = sender.suspected or sender.failed or sender.refused_at_ms != NEVER
+        was_suspected = sender.suspected or sender.failed or sender.refused_at_ms != NEVER
         late = trip_ms >= self._core.config.probe_timeout_ms
-        if self.self_doubt and not late:
-            self.self_doubt -= 1
-        as_usual = not (doubted or late or probe.relay is not None or sender.reported_at_ms != NEVER)
-        self._answered(sender)
+        if self.health_penalty and not late:
+            self.health_penalty -= 1
+        is_routine = not (was_suspected or late or probe.relay is not None or sender.reported_at_ms != NEVER)
+        self._clear_suspicion(sender)
         if probe.relay is not None:
             requester, relayed = probe.relay
             self._relay(requester, relayed, sender, answered=True)
@@ -345,7 +345,7 @@ class Detector:
             raw = bytes.fromhex(sender.id)
             fail = (int(RumorKind.FAIL), raw, sender.record.version)
             self._core.send_to(sender, Kind.GOSSIP, (), (fail,))
-        return as_usual
+        return is_routine
 
     def on_ping_req(self, sender: Node, message: Message) -> None:
         sequence, raw = message.body
@@ -354,7 +354,7 @@ class Detector:
             self.probe(subject, relay=(sender, sequence))
 
     def on_ping(self, sender: Node) -> None:
-        """One held to be gone pings: ask it at once, and thereby tell it what is said of it."""
+        """Probe a suspected or failed member that has sent a PING, which lets it refute the suspicion."""
         if not sender.suspected and not sender.failed:
             return
         if sender.source != sender.address:
@@ -365,64 +365,63 @@ class Detector:
         self.probe(sender)
 
     def on_busy(self, sender: Node, message: Message) -> None:
-        """Excuse the silence of a node that is alive but busy. It limits for how long it says so."""
+        """Treat a BUSY notice as a reply. The sender enforces `cluster-busy-timeout`."""
         sender.busy_at_ms = self._core.now_ms
         if not sender.failed and sender.refused_at_ms == NEVER:
-            self._answered(sender)
+            self._clear_suspicion(sender)
 
     def on_relay(self, sender: Node, message: Message) -> None:
         sequence, raw, answered = message.body
         probe = self._pending.get(sequence)
         if answered and probe is not None and probe.subject.id == raw.hex():
-            self._answered(probe.subject)
+            self._clear_suspicion(probe.subject)
 
     def on_suspicion(self, subject: Node, evidence: int) -> None:
-        """Somebody suspects `subject`: look for ourselves, unless we do already or just did.
+        """Probe a member that a peer suspects, unless it has just answered.
 
-        Only who finds the same passes it on, so a wrong suspicion dies with the few who were told first. Silence
-        is old news by the time it is told; a refusal is not.
+        The rumor is passed on only if that probe fails too, so a false suspicion dies out. Reported silence is older
+        than a reported refusal, so an older reply is enough to dismiss it.
         """
-        if subject.failed or subject.id in self._hearsay:
+        if subject.failed or subject.id in self._rumored:
             return
         if subject.unanswered_since_ms == NEVER and subject.contact_at_ms != NEVER:
             config = self._core.config
             fresh_ms = config.probe_period_ms if evidence == Evidence.SILENT else config.probe_timeout_ms / 4
             if self._core.now_ms - subject.contact_at_ms < fresh_ms:
                 return
-        self._hearsay.add(subject.id)
+        self._rumored.add(subject.id)
         self.probe(subject)
-        due_ms = self._core.now_ms + self._core.config.probe_timeout_ms * HEARSAY_SHARE
-        self._look_at(due_ms, self.last_probe, again=False)
+        due_ms = self._core.now_ms + self._core.config.probe_timeout_ms * RUMOR_TIMEOUT_SHARE
+        self._schedule_escalation(due_ms, self.last_probe, again=False)
 
-    def on_accusation(self) -> None:
-        """Somebody suspects this node, by its present version: in a large cluster a new one says that it lives.
+    def on_self_suspected(self) -> None:
+        """Refute a suspicion of this node.
 
-        Its answers take long to reach all who ask then; in a small one each suspect is asked by all, all the time.
+        In a large cluster a new record version spreads faster than replies to individual probes would.
         """
-        self._core.stir()
-        self.doubt_self()
+        self._core.mark_dirty()
+        self.raise_health_penalty()
         if len(self._core.nodes) > REPORT_ALL_MAX:
             self._core.change_self()
 
     def on_new_version(self, node: Node) -> None:
-        """A member has changed its record: if it was suspected, that is its answer."""
+        """Treat a suspect's new record version as a reply."""
         if node.suspected and node.refused_at_ms == NEVER and len(self._core.nodes) > REPORT_ALL_MAX:
-            self._answered(node)
+            self._clear_suspicion(node)
 
     def on_refused(self, address: Address) -> None:
-        """The host at `address` answers that nobody listens there.
+        """Handle an ICMP refusal from a bus address.
 
-        That means death for a member this node has heard since it started; one that it has not
-        may simply not have been started yet, and only its silence counts.
+        It counts only for members that this process has heard from. Others may not have been started yet.
         """
-        subject = self._core.roster.at(address)
+        subject = self._core.member_index.at(address)
         if subject is None or subject is self._core.myself or subject.failed or subject.heard_at_ms == NEVER:
             return
         if subject.unanswered_since_ms == NEVER:
             self.probe(subject)
             return
-        is_news = subject.refused_at_ms == NEVER
-        if is_news and self._core.myself.serves_slots and len(self._core.nodes) <= REPORT_ALL_MAX:
+        is_first_refusal = subject.refused_at_ms == NEVER
+        if is_first_refusal and self._core.myself.serves_slots and len(self._core.nodes) <= REPORT_ALL_MAX:
             self.probe_voters()  # If they refuse too, this primary is behind a firewall and must stop at once.
         subject.refused_at_ms = self._core.now_ms
         self.refused[subject.id] = subject
@@ -431,7 +430,7 @@ class Detector:
             if probe is not None and probe.relay is not None:
                 self._relay(probe.relay[0], probe.relay[1], subject, answered=False)
         self._suspect(subject, Evidence.REFUSED)
-        self._weigh(subject)
+        self._report_if_due(subject)
 
     def on_report(self, sender: Node, message: Message) -> None:
         raw, version, evidence = message.body
@@ -447,12 +446,12 @@ class Detector:
         if sender.id not in subject.reports:
             self._core.log("verbose", f"Node {sender.label} reported node {subject.label} as not reachable.")
         subject.reports[sender.id] = (self._core.now_ms, version)
-        self._judge(subject)
+        self._fail_on_majority(subject)
 
-    # Judgement
+    # Verdicts
 
     def evidence(self, node: Node) -> Evidence:
-        """evidence(node) -> what this node itself has against `node`."""
+        """Return this node's own evidence that `node` has failed."""
         if node.unanswered_since_ms == NEVER:
             return Evidence.CLEAR
         if node.refused_at_ms != NEVER:
@@ -462,7 +461,7 @@ class Detector:
         return Evidence.CLEAR
 
     def report_count(self, subject: Node) -> int:
-        """report_count(subject) -> valid failure reports of other voters on `subject`."""
+        """Return the number of valid failure reports about `subject` from other voters."""
         oldest_ms = self._core.now_ms - self._core.config.report_window_ms
         voters = self._core.voter_ids()
         return sum(
@@ -470,20 +469,20 @@ class Detector:
             for reporter, (at_ms, version) in subject.reports.items()
         )
 
-    def _weigh(self, subject: Node) -> None:
-        """Report `subject` if there is evidence and the last report has worn off; count what is there."""
+    def _report_if_due(self, subject: Node) -> None:
+        """Report `subject` if there is evidence and no recent report, then check for a majority."""
         evidence = self.evidence(subject)
-        if evidence is Evidence.CLEAR or subject.failed or self._core.health.cut_off:
+        if evidence is Evidence.CLEAR or subject.failed or self._core.health.is_isolated:
             return
-        if evidence is Evidence.SILENT and self.self_doubt >= SELF_DOUBT_MUTE:
+        if evidence is Evidence.SILENT and self.health_penalty >= HEALTH_PENALTY_MUTE:
             return
         now_ms = self._core.now_ms
         if now_ms - subject.reported_at_ms >= REPORT_REPEAT_MS:
             subject.reported_at_ms = now_ms
             self._report(subject, evidence)
-            self._judge(subject)
+            self._fail_on_majority(subject)
 
-    def _judge(self, subject: Node) -> None:
+    def _fail_on_majority(self, subject: Node) -> None:
         if subject.failed:
             return
         core = self._core
@@ -495,7 +494,7 @@ class Detector:
         if count >= core.majority():
             core.mark_failed(subject, origin=True)
 
-    def _answered(self, node: Node) -> None:
+    def _clear_suspicion(self, node: Node) -> None:
         self._core.stats.suspicions_refuted += node.suspected
         node.suspected_at_ms = NEVER
         self.forget(node)

@@ -1,9 +1,8 @@
-"""Proof that a datagram is new: which process of a member speaks, and which of its datagrams were seen.
+"""Reject replayed datagrams without clocks or persistent counters.
 
-Every process numbers its datagrams under a random boot id, which its record carries to all. What comes under another
-boot id has no effect but a question that only the living process can answer, so neither clocks nor counters on disk
-are needed: what was recorded of an earlier process, or of this one, can be played again without any effect. An
-answer to an unproved address is never larger than what it answers.
+Each process numbers its datagrams under a random boot ID, which is part of its record. A datagram with any other boot
+ID only triggers a challenge, which a recording cannot answer. A reply to an unverified address is never larger than
+the request.
 """
 
 from __future__ import annotations
@@ -20,17 +19,19 @@ if TYPE_CHECKING:
     from ..model.interfaces import Rng
 
 WINDOW: Final = 62
-"""Datagrams of a process may overtake each other by so many; older ones are dropped. One each bit of a machine word."""
+"""How far datagrams may be reordered before they are dropped. The window's bitmap fits into a machine word."""
 WINDOW_MASK: Final = (1 << WINDOW) - 1
 FIRST_SEQUENCE = 1 << 32
 BOOT_BIT = 1 << 60
-"""Boot ids and sequence numbers have one size on the wire: an answer is then never the larger for them."""
+"""Gives all boot IDs the same encoded size, as FIRST_SEQUENCE does for sequence numbers, so replies are no larger."""
 CHALLENGE_TTL_MS = 2000
 CHALLENGE_REPEAT_MS = 20
 CHALLENGES_MAX = 4096
 INTRODUCTION_MS = 60_000
-"""Who joined within this time introduces itself to members that have not heard of it. As long as the blacklist, so
-that a forgotten node does not talk itself back in."""
+"""How long a new node introduces itself to members that do not know it.
+
+It equals the blacklist's duration, so that a forgotten node cannot rejoin by itself.
+"""
 
 
 @dataclass(slots=True)
@@ -39,18 +40,18 @@ class _Challenge:
     asked_at_ms: float
     expires_at_ms: float
     met_at: str = ""
-    """The address that a MEET was sent to: this challenge is the answer to an invitation."""
-    owed: int = 0
-    """The nonce of a challenge by that node, to be answered when it has proved itself."""
+    """The address that the MEET was sent to, if this challenge answers one."""
+    peer_nonce: int = 0
+    """The nonce of the peer's own challenge, which is answered once the peer is verified."""
 
 
 def new_boot(rng: Rng) -> int:
-    """new_boot(rng) -> a boot id for a process that starts."""
+    """Return a random boot ID."""
     return rng.getrandbits(60) | BOOT_BIT
 
 
-class Proofs:
-    """The part of a ClusterCore that tells living processes from recorded datagrams."""
+class ReplayProtection:
+    """Verifies that datagrams come from a live process and have not been seen before."""
 
     def __init__(self, core: ClusterCore) -> None:
         self._core = core
@@ -58,15 +59,15 @@ class Proofs:
         self._joined_at_ms: float | None = None
 
     @staticmethod
-    def heard_of(node: Node) -> None:
-        """heard_of(node): its record is new, and may be that of a new process."""
+    def on_new_record(node: Node) -> None:
+        """Reset the sequence window if the new record of `node` comes from a new process."""
         if node.record.boot not in (0, node.boot):
             node.boot = node.record.boot
             node.sequence = node.window = 0
 
     @staticmethod
     def check_fresh(sender: Node, sequence: int) -> None:
-        """check_fresh(sender, sequence): raises Dropped("replayed") for a datagram that was or may have been here."""
+        """Record a sequence number, or raise Dropped if it is a duplicate or too old."""
         ahead = sequence - sender.sequence
         if ahead > 0:
             sender.window = (sender.window & WINDOW_MASK >> ahead) << ahead | 1 if ahead < WINDOW else 1
@@ -77,7 +78,7 @@ class Proofs:
             sender.window |= 1 << -ahead
 
     def prove(self, node: Node, message: Message, source: Address) -> None:
-        """prove(node, message, source): `message` answers a question of ours: its process is `node`'s present one."""
+        """Accept the sender of `message`, which answers a probe or a challenge, as the current process of `node`."""
         node.boot = message.boot
         node.sequence = message.sequence
         node.window = WINDOW_MASK
@@ -85,21 +86,22 @@ class Proofs:
         node.heard_at_ms = self._core.now_ms
 
     def reset(self) -> None:
-        """reset(): who still answers a question of this node's is a member of the cluster that it has left."""
+        """Drop all open challenges, which belong to the cluster that this node is leaving."""
         self._challenges.clear()
         self._joined_at_ms = None
 
-    def joined(self) -> None:
-        """A handshake was completed: for a while this node introduces itself to who does not know it."""
+    def on_join(self) -> None:
+        """Start the period in which this node introduces itself to other members."""
         self._joined_at_ms = self._core.now_ms
 
     def admit(self, sender: Node | None, message: Message, source: Address) -> bool:
-        """admit(sender, message, source) -> whether `message`, of an unproved process, is to be acted upon.
+        """Challenge an unverified process, and return whether to handle its message, which is so for a probe's reply.
 
-        It is where it answers a probe. Raises Dropped for strangers that can't prove anything.
+        Raises:
+            Dropped: If the sender is not a member and may not introduce itself.
         """
         core = self._core
-        core.stir()
+        core.mark_dirty()
         if message.kind == Kind.CHALLENGE:
             self._on_unproved_challenge(sender, message, source)
             return False
@@ -109,7 +111,7 @@ class Proofs:
         pending = self._challenges.get(message.sender)
         if sender is None:
             may_prove_itself = pending is not None and core.now_ms < pending.expires_at_ms
-            # Who is alone has a cluster without newcomers.
+            # A node without peers accepts new members only through MEET.
             only_by_meet = len(core.nodes) == 1 or not core.config.tags_prove_membership
             if core.membership.is_blacklisted(message.sender) or (only_by_meet and not may_prove_itself):
                 raise Dropped("unknown_sender")
@@ -117,7 +119,7 @@ class Proofs:
                 return False
             if pending is not None and not may_prove_itself:
                 core.stats.dropped["unknown_sender"] += 1
-        elif message.kind == Kind.PONG and core.detector.awaits(sender, message.body[0]):
+        elif message.kind == Kind.PONG and core.detector.is_awaiting(sender, message.body[0]):
             self.prove(sender, message, source)
             return True
         else:
@@ -132,7 +134,7 @@ class Proofs:
         return False
 
     def challenge(self, node_id: str, met_at: str = "") -> _Challenge:
-        """challenge(id) -> the one that is open for that node, or a new one."""
+        """Return the open challenge for a node, creating it if necessary."""
         now_ms = self._core.now_ms
         found = self._challenges.get(node_id)
         if found is None or now_ms >= found.expires_at_ms:
@@ -150,7 +152,7 @@ class Proofs:
             self._core.send_bare(source, Kind.PROOF, (nonce,))
         elif sender is not None and sender.address is not None and self._is_newcomer():
             challenge = self.challenge(sender.id)
-            challenge.owed = nonce
+            challenge.peer_nonce = nonce
             self._core.send_bare(sender.address, Kind.CHALLENGE, (challenge.nonce, False))
 
     def _is_newcomer(self) -> bool:
@@ -158,13 +160,13 @@ class Proofs:
         return joined_at_ms is not None and self._core.now_ms - joined_at_ms < INTRODUCTION_MS
 
     def on_challenge(self, sender: Node, message: Message) -> None:
-        """A proved member asks, for it has not seen this process before, or not even this node."""
+        """Answer a verified member that does not know this process or this node yet."""
         nonce, stranger = message.body
         if not stranger or self._is_newcomer():
             self.answer(nonce, sender.source)
 
     def answer(self, nonce: int, address: Address) -> None:
-        """answer(nonce, address): tell a proved member that this process lives, and what it says of itself."""
+        """Answer a challenge with a PROOF that carries this node's record."""
         introduction = (int(RumorKind.RECORD), self._core.membership.introduction())
         self._core.send(address, Kind.PROOF, (nonce,), (introduction,))
 
@@ -185,8 +187,8 @@ class Proofs:
         if node is None:
             return
         self.prove(node, message, source)
-        if challenge.owed:
-            self.answer(challenge.owed, source)
+        if challenge.peer_nonce:
+            self.answer(challenge.peer_nonce, source)
         if message.epoch > core.current_epoch:
             core.current_epoch = message.epoch
             core.persist_lazily()

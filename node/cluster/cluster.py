@@ -1,7 +1,6 @@
-"""The cluster as the rest of the node sees it: who owns which slots, and the few changes a slot handover makes.
+"""The interface between the cluster core and the rest of the node.
 
-Law: everything here reads or changes the core's state at once, and the bus has told the others (and the disk)
-when a method returns.
+A method that changes the core has also saved and announced the change when it returns.
 """
 
 from __future__ import annotations
@@ -10,7 +9,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, TypeVar
 
 from pyredis_cluster.gossip import admin
-from pyredis_cluster.gossip.membership.convergence import Agreement
+from pyredis_cluster.gossip.membership.convergence import ConvergenceCheck
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.errors import ClusterError, Dropped, StaleEpoch
 from pyredis_cluster.gossip.model.member import unpack_record
@@ -24,11 +23,11 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 STALE_EPOCH = "STALEEPOCH"
-"""The error code where slots are to be claimed under an epoch that has been left behind: a later one will do."""
+"""The error code for a claim under an epoch that has been overtaken. The source can retry with a later one."""
 
 
 class Cluster:
-    """Cluster(server): `bus` drives the node's part in the cluster; `core` is its state, `router` its redirects."""
+    """Slot ownership queries and the cluster operations that migration, replication and shutdown need."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
@@ -39,11 +38,11 @@ class Cluster:
 
     @property
     def my_id(self) -> str:
-        """This node's id."""
+        """This node's ID."""
         return self.core.myself.id
 
     def primary_address(self, node_id: str) -> tuple[str, int]:
-        """primary_address(id) -> (host, port) for other nodes. CommandError unless it is a known primary."""
+        """Return the host and port at which other nodes reach a primary, or raise CommandError if it is not one."""
         node = self.core.nodes.get(node_id)
         if node is None:
             raise CommandError(f"Unknown node {node_id}")
@@ -53,59 +52,54 @@ class Cluster:
             raise CommandError(f"Node {node_id} is a witness: it holds no slots and no data")
         return self.router.ip(node), node.record.client_port(self._server.config.tls_cluster)
 
-    def serves_all(self, slots: Iterable[int]) -> bool:
-        """serves_all(slots) -> whether this node is the owner of each."""
+    def owns_all(self, slots: Iterable[int]) -> bool:
+        """Return whether this node owns all of `slots`."""
         owned = self.core.slot_map.owned
         return all(owned[slot] for slot in slots)
 
-    def owner_id(self, slot: int) -> str | None:
-        """owner_id(slot) -> the id of its owner, or None."""
-        owner = self.core.slot_map.owners[slot]
-        return owner.id if owner is not None else None
-
-    def owned_by(self, slots: Iterable[int], node_id: str) -> bool:
-        """owned_by(slots, id) -> whether that node is the owner of each."""
+    def is_owned_by(self, slots: Iterable[int], node_id: str) -> bool:
+        """Return whether the given node owns all of `slots`."""
         owners = self.core.slot_map.owners
         node = self.core.nodes.get(node_id)
         return node is not None and all(owners[slot] is node for slot in slots)
 
-    def moved_by_hand(self, slots: Iterable[int]) -> bool:
-        """moved_by_hand(slots) -> whether any of them is migrating or importing by CLUSTER SETSLOT."""
+    def has_open_slots(self, slots: Iterable[int]) -> bool:
+        """Return whether CLUSTER SETSLOT has marked any of `slots` as migrating or importing."""
         slot_map = self.core.slot_map
         return any(slot in slot_map.migrating or slot in slot_map.importing for slot in slots)
 
     def is_ours(self, slot: int) -> bool:
-        """is_ours(slot) -> whether its keys belong here: it is served here, or being moved here."""
+        """Return whether this node owns or is importing `slot`."""
         owner = self.core.slot_map.owners[slot]
         wanted = slot in self.core.slot_map.importing or slot in self._server.keyspace.importing_slots
         return owner is self.core.myself or wanted
 
     def is_foreign(self, slot: int) -> bool:
-        """is_foreign(slot) -> whether its keys have no place here: by its own word a living primary owns it."""
+        """Return whether another live primary owns `slot` and has announced that, so its local keys can go."""
         owner = self.core.slot_map.owners[slot]
         if owner is None or self.is_ours(slot):
             return False
         return not owner.failed and bool(owner.record.slots >> slot & 1)
 
-    def agreement(self) -> Agreement:
-        """agreement() -> what is `reached()` when a majority has this node's picture of the cluster, from now on."""
+    def start_convergence_check(self) -> ConvergenceCheck:
+        """Start checking that a majority shares this node's view of the cluster."""
         self.core.advance(self.bus.now_ms())
-        return Agreement(self.core)
+        return ConvergenceCheck(self.core)
 
-    def handover_under_way(self) -> bool:
-        """handover_under_way() -> whether slots are between this node and another one: it can't claim more now."""
-        return self.core.handover.under_way()
+    def is_handoff_in_progress(self) -> bool:
+        """Return whether slots are being handed to or from this node, so that it cannot claim others."""
+        return self.core.handoff.is_in_progress()
 
-    def awaits_cession(self) -> bool:
-        """awaits_cession() -> whether slots that this node has claimed are still to be ceded."""
-        return self.core.slot_map.unceded != 0
+    def is_awaiting_release(self) -> bool:
+        """Return whether this node has claimed slots that their source has not released yet."""
+        return self.core.slot_map.unreleased != 0
 
-    def may_feed(self) -> bool:
-        """may_feed() -> whether replicas may replace their data by this node's: none of them has more of it."""
-        return self.core.health.led
+    def can_serve_full_sync(self) -> bool:
+        """Return whether it is safe to overwrite a replica, because none has more data than this primary."""
+        return self.core.health.has_served
 
-    def may_hand_over(self) -> bool:
-        """may_hand_over() -> whether slots may change hands: the cluster is up and no manual failover is under way."""
+    def can_hand_off(self) -> bool:
+        """Return whether slots may change owner: the cluster is up and no manual failover is in progress."""
         pauses = self._server.blocking.pauses
         return self.core.health.ok and not pauses.holds(PausePurpose.FAILOVER)
 
@@ -117,76 +111,74 @@ class Cluster:
         core = self.core
         replicas = [
             node
-            for node in core.roster.replicas_of(self.my_id)
+            for node in core.member_index.replicas_of(self.my_id)
             if node.electable and not node.failed and not core.detector.evidence(node)
         ]
-        if not replicas or not core.myself.serves_slots or core.health.cut_off:
+        if not replicas or not core.myself.serves_slots or core.health.is_isolated:
             return False
-        if not core.election.pause.active:
+        if not core.election.pause.is_active:
             replicas.sort(key=lambda node: (node.record.priority, node.id))
             core.advance(self.bus.now_ms())
             core.election.request_manual(replicas[self._requests % len(replicas)], self.my_id, core.myself.config_epoch)
             self._requests += 1
-            self.bus.perform()
+            self.bus.apply_effects()
         return True
 
     def set_stopped(self, *, is_stopped: bool) -> None:
         """Announce that a complete copy of this primary's data remains, so that no replica with less is elected."""
         self.core.advance(self.bus.now_ms())
         self.core.roles.set_stopped(is_stopped=is_stopped and self.core.myself.serves_slots)
-        self.bus.perform()
+        self.bus.apply_effects()
 
     def reserve_epoch(self, node_id: str) -> int:
-        """reserve_epoch(id) -> an epoch for that node to claim slots of ours under; 0 while there is none.
+        """Return an epoch under which the given node may claim slots of this one, or 0 if there is none yet.
 
-        Then ask again; `Migrations.epoch_reserved` is told when it is worth while. CommandError for an unknown node.
+        `Migrations.on_epoch_reserved` signals when to try again. Raises CommandError for an unknown node.
         """
-        if not self.may_hand_over():
+        if not self.can_hand_off():
             return 0
         return self.run(lambda: admin.reserve_epoch(self.core, node_id, self.bus.now_ms()))
 
     def claim_slots(self, slots: Iterable[int], epoch: int) -> None:
-        """claim_slots(slots, epoch): this node owns them, under that epoch. CommandError on a replica, and with the
-        code STALE_EPOCH.
-        """
+        """Claim `slots` under `epoch`, or raise CommandError. The code STALE_EPOCH asks for a later epoch."""
         self.run(lambda: admin.claim_slots(self.core, slot_set.mask_of(slots), epoch, self.bus.now_ms()))
 
-    def hear_epoch(self, config_epoch: int) -> None:
-        """hear_epoch(config_epoch): our primary has taken that one, it says in the replication stream."""
-        self.core.roles.told_epoch(config_epoch)
+    def on_stream_epoch(self, config_epoch: int) -> None:
+        """Pass on a config epoch that the primary has announced in the replication stream."""
+        self.core.roles.on_stream_epoch(config_epoch)
 
     def my_record(self) -> bytes:
-        """my_record() -> what this node tells of itself on the bus."""
+        """Return this node's packed bus record."""
         return self.core.myself.record.packed
 
-    def hear_claim(self, data: bytes, slots: Iterable[int], node_id: str) -> bool:
-        """hear_claim(data, slots, id) -> whether that node's record, from its `my_record`, takes `slots` over."""
+    def apply_claim(self, data: bytes, slots: Iterable[int], node_id: str) -> bool:
+        """Merge a migration target's packed record, and return whether that node now owns `slots`."""
         try:
             record = unpack_record(data)
         except Dropped:
             return False
         if record.id != node_id:
             return False
-        self.run(lambda: admin.hear_claim(self.core, record, self.bus.now_ms()))
-        return self.owned_by(slots, node_id)
+        self.run(lambda: admin.apply_claim(self.core, record, self.bus.now_ms()))
+        return self.is_owned_by(slots, node_id)
 
-    def hear_cession(self, data: bytes) -> None:
-        """hear_cession(data): a source's `my_record`, without the slots that were claimed here. CommandError."""
+    def apply_release(self, data: bytes) -> None:
+        """Merge the packed record with which a migration source releases slots. Raises CommandError if invalid."""
         try:
             record = unpack_record(data)
         except Dropped:
             raise CommandError("Invalid node record") from None
-        self.run(lambda: admin.hear_cession(self.core, record, self.bus.now_ms()))
+        self.run(lambda: admin.apply_release(self.core, record, self.bus.now_ms()))
 
     def take_back_slots(self) -> bool:
-        """take_back_slots() -> whether those that a target may have claimed unheard are ours again; ask until then."""
+        """Try to override any unannounced claim on this node's slots. Repeat the call until it returns True."""
         return self.run(lambda: admin.take_back_slots(self.core, self.bus.now_ms()))
 
     def run(self, operation: Callable[[], T]) -> T:
-        """run(operation) -> its result; an operator's request, its effects carried out. Raises CommandError."""
+        """Run an operation on the core and apply its effects. ClusterError is converted to CommandError."""
         try:
             return operation()
         except ClusterError as error:
             raise CommandError(str(error), STALE_EPOCH if isinstance(error, StaleEpoch) else None) from None
         finally:
-            self.bus.perform()
+            self.bus.apply_effects()

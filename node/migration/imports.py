@@ -1,7 +1,7 @@
 """The target's side of a slot migration: apply the source's commands to slots that this node does not own yet.
 
 Only the import changes the keys of those slots: they are neither expired nor evicted. It ends with FINISH, which
-claims all slots at once, or its keys are purged. After the claim, writes wait until the source has ceded the slots.
+claims all slots at once, or its keys are purged. After the claim, writes wait until the source has released the slots.
 
 A command is answered only once this node's replicas have it. That paces the source to the slowest replica, and the
 source sends FINISH only when every command has been answered.
@@ -28,26 +28,26 @@ if TYPE_CHECKING:
 log = logging.getLogger("pyredis")
 
 READ_BYTES = 32 * 1024
-"""What one event reads, and so what other clients wait for."""
+"""The most data applied per event, which bounds the delay for other clients."""
 
 BULK_MAX_BYTES = 1 << 40
-"""The source's values are as large as they are: its own limit applied to them."""
+"""Effectively unlimited, because the source has already applied its own limit."""
 
 REPLICA_SILENCE_MS = 2_500
 """A replica that has not acknowledged anything for this long is not waited for. A healthy one does so every second."""
 
 CLAIM_TIMEOUT_MS = 1_000
-"""How long FINISH waits for another handover to end. The source waits longer (HANDOVER_TIMEOUT_MS)."""
+"""How long FINISH waits for another handoff to end. The source waits longer (HANDOFF_TIMEOUT_MS)."""
 
-TALK = frozenset({b"CLUSTER", b"SELECT", b"FUNCTION"})
-"""What the source says beside the writes: its part of the protocol, which database they are for, its functions."""
+CONTROL_COMMANDS = frozenset({b"CLUSTER", b"SELECT", b"FUNCTION"})
+"""The commands that the source may send besides writes."""
 
-CESSION_WAIT_MS = 500
-"""How long writes wait for the source to cede the slots: as a rule a round trip. After it those to the slots fail."""
+RELEASE_WAIT_MS = 500
+"""How long writes wait for the source to release the slots. After that, writes to those slots are rejected."""
 
 
 class SlotImport:
-    """One incoming job: reads the source's connection in place of its `Connection`; `on_end(self)` once."""
+    """An incoming job, which takes over reading from the source's `Connection`. `on_end` is called once."""
 
     def __init__(self, server: Server, connection: Connection, job: Job, on_end: Callable[[SlotImport], None]) -> None:
         self.job = job
@@ -57,7 +57,7 @@ class SlotImport:
         self._on_end = on_end
         self._parser = RequestParser(BULK_MAX_BYTES)
         self._database = connection.client.db
-        """The one that what came last has selected; it may not have run yet."""
+        """The database selected by the last validated command, which may not have run yet."""
         self._replies: deque[tuple[int, bytearray]] = deque()
         """Withheld replies, each with the journal offset that the replicas must reach first."""
         server.keyspace.importing_slots |= self.slots
@@ -65,11 +65,11 @@ class SlotImport:
         connection.client.user = server.users.superuser
         self._listen(self)
         server.journal.subscribe(self)
-        job.turn(JobState.SNAPSHOT, server.clock.now_ms)
+        job.transition(JobState.SNAPSHOT, server.clock.now_ms)
 
     @property
     def client(self) -> Client:
-        """Whom the source's commands run as."""
+        """The client that runs the source's commands."""
         return self._connection.client
 
     def _listen(self, handler: SlotImport | Connection) -> None:
@@ -77,7 +77,7 @@ class SlotImport:
         reactor.remove(fd)
         reactor.add(fd, handler, self._connection.watching)
 
-    # -- the connection
+    # Connection
 
     def on_readable(self) -> None:
         connection = self._connection
@@ -91,7 +91,7 @@ class SlotImport:
         if not data:
             connection.close("closed by peer")
             return
-        if self.job.state.ended:
+        if self.job.state.is_final:
             return  # Rejected: the source disconnects when it reads the error.
         server = self._server
         connection.client.last_interaction_ms = server.clock.now_ms
@@ -114,16 +114,16 @@ class SlotImport:
     def _apply(self, commands: list[list[bytes]]) -> None:
         stray = next((args for args in commands if not self._may_run(args)), None)
         if stray is not None or self.client.flags & CLIENT_BLOCKED:
-            self.abort(f"the source sent what does not belong here: {stray[0]!r}" if stray else "sent after FINISH")
+            self.abort(f"the source sent an unexpected command: {stray[0]!r}" if stray else "data after FINISH")
             return
         server, out = self._server, self.client.out
         offset, start = server.journal.offset, len(out)
         with server.expiry_rule.applying():
             self.job.keys_moved += server.dispatcher.run(self.client, commands)
-        if not self.job.state.ended and (self._replies or server.journal.offset != offset):
+        if not self.job.state.is_final and (self._replies or server.journal.offset != offset):
             self._replies.append((server.journal.offset, out[start:]))
             del out[start:]
-            server.replication.primary.ask_for_acks()
+            server.replication.primary.request_acks()
             self.release_replies()
 
     def release_replies(self) -> None:
@@ -141,36 +141,37 @@ class SlotImport:
             server.reactor.schedule(self._connection)
 
     def _may_run(self, args: list[bytes]) -> bool:
-        """Whether it is a write to our slots alone, or part of the migration's own talk."""
+        """Return whether `args` is a control command or a write to the imported slots only."""
         name, databases = args[0].upper(), self._server.keyspace.databases
         if name == b"SELECT" and len(args) == 2 and args[1].isdigit() and int(args[1]) < len(databases):
             self._database = databases[int(args[1])]
-        if name in TALK:
+        if name in CONTROL_COMMANDS:
             return True
         command = self._server.dispatcher.table.find_for_replay(args)
         if command is None:
             return False
         positions = command.key_positions(args)
         slots = self.slots
-        writes = command.is_write or (command.may_write and command.reads_keys)  # PFCOUNT keeps its count in the value
+        # PFCOUNT caches its result in the value.
+        writes = command.is_write or (command.may_write and command.reads_keys)
         return writes and bool(positions) and all(self._database.slot_of(args[at]) in slots for at in positions)
 
-    # -- the journal
+    # Journal subscriber
 
     def journal_entry(self, data: bytes, offset: int, database: int, args: list[bytes]) -> None:
-        """The journal's subscriber: a flush takes what came in, and the source would not know."""
+        """Abort on a flush, which deletes imported keys without the source knowing."""
         if args and args[0].upper() in FLUSHES:
             self.abort("the database was flushed")
 
-    # -- the end
+    # Ending the job
 
     def finish(self, args: list[bytes], epoch: int) -> bytes:
-        """Claim the slots and return the reply to FINISH, or block the client while another handover runs."""
+        """Claim the slots and return the reply to FINISH, or block the client while another handoff runs."""
         self._require_claimable()
         server = self._server
 
         def claim_when_possible() -> bytes | None:
-            return None if server.cluster.handover_under_way() else self._claim(epoch)
+            return None if server.cluster.is_handoff_in_progress() else self._claim(epoch)
 
         reply = claim_when_possible()
         if reply is None:
@@ -181,28 +182,28 @@ class SlotImport:
         return reply
 
     def _require_claimable(self) -> None:
-        # A node that was stopped meanwhile learns of that here, before it claims what it may not any more.
+        # If the process was stalled, the core must notice that before the claim.
         self._server.reactor.update_clock()
         cluster = self._server.cluster
-        if self.job.state.ended:
+        if self.job.state.is_final:
             raise CommandError("The slot migration has ended")
-        if self._server.is_replica or not cluster.may_hand_over():
+        if self._server.is_replica or not cluster.can_hand_off():
             raise CommandError("I can't take over slots now")
-        if not cluster.owned_by(self.job.slots, self.job.source_id):
+        if not cluster.is_owned_by(self.job.slots, self.job.source_id):
             raise CommandError("The source does not own the slots")
-        if cluster.moved_by_hand(self.job.slots):
+        if cluster.has_open_slots(self.job.slots):
             raise CommandError("Slots are being moved with CLUSTER SETSLOT")
 
     def _claim(self, epoch: int) -> bytes:
         migrations = self._server.migrations
         try:
             self._require_claimable()
-            migrations.hold_writes(self.job, CESSION_WAIT_MS)
+            migrations.pause_writes(self.job, RELEASE_WAIT_MS)
             self._server.cluster.claim_slots(self.job.slots, epoch)
         except CommandError as error:
-            migrations.release_writes(self.job)
+            migrations.resume_writes(self.job)
             return error.encode()
-        self.job.turn(JobState.SUCCESS, self._server.clock.now_ms)
+        self.job.transition(JobState.SUCCESS, self._server.clock.now_ms)
         self._leave()
         if not self._connection.closed:
             self._listen(self._connection)
@@ -221,8 +222,8 @@ class SlotImport:
         self._server.reactor.schedule(self._connection)
 
     def _fail(self, reason: str) -> None:
-        if not self.job.state.ended:
-            self.job.turn(JobState.FAILED, self._server.clock.now_ms, reason)
+        if not self.job.state.is_final:
+            self.job.transition(JobState.FAILED, self._server.clock.now_ms, reason)
             log.warning("Slot migration %s from %s failed: %s", self.job.name, self.job.source_id, reason)
             self._leave()
 

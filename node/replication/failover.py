@@ -1,8 +1,8 @@
-"""FAILOVER of a node without a cluster: its primary hands over to one of its replicas (Redis: replication.c, 6.2).
+"""The FAILOVER command of a standalone node, which swaps roles with one of its replicas.
 
-Laws: from the order on no write runs until the replica has taken over or the failover was given up, so none is lost
-but with FORCE; this node is a replica before the other is asked to be the primary. As in Redis, it takes its place
-again when the other refuses, or when the connection ends before the answer to PSYNC came.
+Writes are paused until the replica has taken over or the failover is aborted, so none is lost without FORCE. This node
+becomes a replica before the target becomes a primary. As in Redis, it takes its role back if the target rejects its
+PSYNC or disconnects before replying.
 """
 
 from __future__ import annotations
@@ -21,21 +21,21 @@ if TYPE_CHECKING:
 log = logging.getLogger("pyredis")
 
 PAUSE_ENDS_MS = 1 << 53
-"""Writes wait for the end of the failover, however long that takes: an operator can end it with ABORT."""
+"""Writes are paused indefinitely. FAILOVER ABORT ends the pause."""
 
 
 class FailoverState(enum.Enum):
-    """How far it is; the values are INFO's master_failover_state."""
+    """The values of `master_failover_state` in INFO."""
 
     NONE = "no-failover"
     WAITING = "waiting-for-sync"
-    """The replica has yet to acknowledge all that was written."""
-    UNDER_WAY = "failover-in-progress"
-    """This node follows the replica, which is to become the primary with our PSYNC."""
+    """The replica has not acknowledged all writes yet."""
+    IN_PROGRESS = "failover-in-progress"
+    """This node follows the replica, which its PSYNC FAILOVER is about to promote."""
 
 
 class Failover:
-    """begin(...); `check` after acknowledgements and from cron; `answered` when the replica has answered our PSYNC."""
+    """The state machine of one FAILOVER command at a time."""
 
     def __init__(self, server: Server) -> None:
         self.state = FailoverState.NONE
@@ -45,15 +45,17 @@ class Failover:
         self._timeout_ends_ms: int | None = None
 
     @property
-    def under_way(self) -> bool:
-        """Whether the replica is asked to become the primary."""
-        return self.state is FailoverState.UNDER_WAY
+    def is_in_progress(self) -> bool:
+        """Whether the replica is being asked to become the primary."""
+        return self.state is FailoverState.IN_PROGRESS
 
     def begin(self, target: tuple[str, int] | None, timeout_ms: int, *, force: bool) -> None:
-        """begin(target, timeout_ms, force): hold writes back until the target, or any replica, has them all.
+        """Pause writes until `target`, or any replica if it is None, has caught up.
 
-        `timeout_ms` 0: wait for ever. After the time-out the target takes over as it is with `force`, and the
-        failover is given up without. Raises CommandError where there is nobody to hand over to.
+        After `timeout_ms`, unless that is 0, the failover proceeds with `force` and is aborted without it.
+
+        Raises:
+            CommandError: If the failover is not possible.
         """
         server = self._server
         if self.state is not FailoverState.NONE:
@@ -76,24 +78,24 @@ class Failover:
         self._force = force
         self._timeout_ends_ms = server.clock.now_ms + timeout_ms if timeout_ms else None
         server.blocking.pause(PausePurpose.FAILOVER, PAUSE_ENDS_MS, writes_only=True)
-        server.replication.primary.ask_for_acks()
+        server.replication.primary.request_acks()
 
     def _find(self, target: tuple[str, int]) -> ReplicaLink | None:
         host, port = target
         for link in self._server.replication.primary.links.values():
-            its_host, its_port = link.address
-            if (its_host.lower(), its_port) == (host.lower(), port):
+            link_host, link_port = link.address
+            if (link_host.lower(), link_port) == (host.lower(), port):
                 return link
         return None
 
     def check(self) -> None:
-        """check(): the replica may have all by now, or the time may be over. O(replicas) while one is waited for."""
+        """Proceed if the target has caught up or the timeout has passed. Call it after each ACK and from cron."""
         if self.state is not FailoverState.WAITING:
             return
         if self._timeout_ends_ms is not None and self._server.clock.now_ms >= self._timeout_ends_ms:
             if self._force and self._target is not None:
                 log.info("FAILOVER to %s time out exceeded, failing over.", _name(self._target))
-                self._hand_over(self._target)
+                self._hand_off(self._target)
             else:
                 self.abort("Replica never caught up before timeout")
             return
@@ -103,17 +105,17 @@ class Failover:
             if link is not None and link.in_sync and link.listening_port and link.ack_offset == replication.offset:
                 target = self._target or link.address
                 log.info("Failover target %s is synced, failing over.", _name(target))
-                self._hand_over(target)
+                self._hand_off(target)
                 return
 
-    def _hand_over(self, target: tuple[str, int]) -> None:
-        self.state = FailoverState.UNDER_WAY
+    def _hand_off(self, target: tuple[str, int]) -> None:
+        self.state = FailoverState.IN_PROGRESS
         self._target = target
         self._server.replication.follow(*target)
 
-    def answered(self, *, accepted: bool) -> bool:
-        """answered(accepted) -> False if a failover was given up with that, and the link to the target too."""
-        if not self.under_way:
+    def on_psync_reply(self, *, accepted: bool) -> bool:
+        """Handle the reply to PSYNC. Return False if that aborted a failover and closed the link."""
+        if not self.is_in_progress:
             return True
         if accepted:
             self._end()
@@ -122,9 +124,9 @@ class Failover:
         return accepted
 
     def abort(self, reason: str) -> None:
-        """abort(reason): this node stays the primary, or is it again."""
+        """End the failover with this node as the primary."""
         log.info("FAILOVER to %s aborted: %s", _name(self._target), reason)
-        if self.under_way:
+        if self.is_in_progress:
             self._server.replication.promote()
         self._end()
 

@@ -1,8 +1,7 @@
-"""The replica's side: the link to the primary, from connect to the stream (Redis: syncWithMaster, readSyncBulkPayload).
+"""A replica's connection to its primary (Redis: syncWithMaster and readSyncBulkPayload).
 
-Laws: the link is a state machine fed by the reactor, one function for each state; a snapshot is loaded into
-databases of its own and takes the place of the old ones only when it is complete and its checksum is right;
-what is applied of the stream moves the journal's offset by exactly its bytes.
+A snapshot is loaded into separate databases, which replace the old ones only after its checksum has been verified.
+Applying the stream advances the journal's offset by exactly the applied bytes.
 """
 
 from __future__ import annotations
@@ -32,38 +31,37 @@ log = logging.getLogger("pyredis")
 LINE_MAX_BYTES = 1024
 OFFSET_DIGITS_MAX = 19
 RETRY_INTERVAL_MS = 250
-SOON_READY_MS = 1_000
-"""A primary that isn't ready has most likely just been started: for so long it's asked again at each cron."""
-"""How soon a lost link is tried again."""
+FAST_RETRY_MS = 1_000
+"""For this long after the link went down, a primary that is not ready yet is retried on every cron tick."""
 
 VALKEY_VERSION = b"9.0.0"
-"""A primary of Valkey sends a snapshot that such a replica can read: older ones can't have fields that expire."""
+"""The version announced to Valkey, which sends hash field TTLs only to replicas from 9.0."""
 
 ACK_INTERVAL_MS = 1000
 OUTPUT_MAX_BYTES = 64 * 1024
-"""A primary that leaves more of our acknowledgements unread is given up."""
+"""The link is closed if the primary leaves more acknowledgements than this unread."""
 
 STREAM_BULK_MAX_BYTES = 1 << 40
-"""The primary's commands are as large as they are: its own limit applied to them."""
+"""Effectively unlimited, because the primary has already applied its own limit."""
 
 
 _MULTI_HEADER = b"*1\r\n$5\r\n"
-"""How an open transaction begins in the stream."""
+"""The first bytes of an encoded MULTI."""
 
 
 class LinkState(enum.Enum):
-    """The states of the link; the values are ROLE's words."""
+    """The states of the link. The values are those of ROLE."""
 
     DOWN = "connect"
     CONNECTING = "connecting"
     HANDSHAKE = "handshake"
-    """Up to the answer to PSYNC, which comes when the primary begins a snapshot."""
+    """Lasts until the reply to PSYNC, which can wait for the start of a snapshot."""
     TRANSFER = "sync"
     CONNECTED = "connected"
 
 
 _NOT_ALLOWED = (b"-NOAUTH", b"-NOPERM", b"-ERR operation not permitted")
-_ENDS = {
+_LOSS_MESSAGES = {
     Lost.UNREACHABLE: "Unable to connect to MASTER",
     Lost.REFUSED: "Unable to AUTH to MASTER",
     Lost.CLOSED: "Connection with master lost",
@@ -77,14 +75,14 @@ _TIMEOUTS = {
 
 
 class PrimaryLink:
-    """The connection to one primary, which it owns. `cron` (re)connects, times out and acknowledges."""
+    """The state machine of the link. `cron` connects, reconnects and sends acknowledgements."""
 
     def __init__(self, server: Server, host: str, port: int, node_id: str = "") -> None:
         self.server = server
         self.host = host
         self.port = port
         self.node_id = node_id
-        """Which cluster member is expected there; "" where that is not known."""
+        """The ID of the cluster node that is expected at the address, or ""."""
         self.state = LinkState.DOWN
         self.down_since_ms = server.clock.now_ms
         self.client = Client(server, next(server.client_ids))
@@ -100,16 +98,16 @@ class PrimaryLink:
         self._next_try_ms = 0
         self._last_ack_ms = 0
         self._unapplied = bytearray()
-        """Bytes of the stream from the journal's offset on: an incomplete command, or an open transaction."""
+        """Received bytes beyond the journal's offset: an incomplete command or an open transaction."""
         self._postponed = bytearray()
-        """What of the stream came while CLIENT PAUSE holds writes back."""
+        """The part of the stream that arrived during CLIENT PAUSE."""
         self._resume_ms = 0
-        """While not 0 nothing is read, until then (key-load-delay)."""
+        """If not 0, the time until which reading is suspended for `key-load-delay`."""
 
-    # -- connecting
+    # Connecting
 
     def connect(self) -> None:
-        """connect(): begin; the reactor goes on when the socket is ready."""
+        """Start connecting to the primary."""
         self._reset()
         self._next_try_ms = self.server.clock.now_ms + RETRY_INTERVAL_MS
         self.state = LinkState.CONNECTING
@@ -131,46 +129,46 @@ class PrimaryLink:
         return None
 
     def on_lost(self, why: Lost, detail: str) -> None:
-        if why is Lost.CLOSED and self._expected == [self._psync]:
+        if why is Lost.CLOSED and self._expected == [self._on_psync_reply]:
             log.warning("Master did not reply to PSYNC, will try later")
-            if not self.server.replication.failover.answered(accepted=False):
+            if not self.server.replication.failover.on_psync_reply(accepted=False):
                 return
         if why is Lost.SILENT:
             self.lost(_TIMEOUTS.get(self.state, "Timeout connecting to the MASTER..."))
         else:
-            self.lost(f"{_ENDS[why]}: {detail}" if detail else _ENDS[why])
+            self.lost(f"{_LOSS_MESSAGES[why]}: {detail}" if detail else _LOSS_MESSAGES[why])
 
     @property
     def last_io_ms(self) -> int:
-        """When the primary was heard last."""
+        """When data last arrived from the primary."""
         return self.client.last_interaction_ms
 
     @property
     def read_offset(self) -> int:
-        """The offset up to which the stream was read: beyond the applied one, there may be half a command."""
+        """The offset up to which the stream has been received, including bytes that are not applied yet."""
         return self.server.journal.offset + len(self._unapplied) + len(self._postponed)
 
     @property
     def streaming(self) -> bool:
-        """Whether what comes in is the primary's stream."""
+        """Whether the sync is complete and the command stream is being received."""
         return self.state is LinkState.CONNECTED
 
     def _received(self, data: bytes) -> None:
         if self.streaming:
-            self._stream_came(data)
+            self._on_stream_data(data)
         elif self.transfer is not None:
-            self._transferred(data)
+            self._on_snapshot_data(data)
         else:
             self._in += data
             self._read_lines()
 
     def _read_lines(self) -> None:
-        """The handshake's answers; what follows the answer to PSYNC is payload or stream."""
+        """Handle handshake replies, and pass on the snapshot or stream data that follows them."""
         while not self.streaming and self.transfer is None:
             line, newline, rest = bytes(self._in).partition(b"\n")
             if not newline:
                 if len(line) > LINE_MAX_BYTES:
-                    self.lost("the primary's answer is no line")
+                    self.lost("the primary's reply is too long")
                 return
             self._in = bytearray(rest)
             if line.strip() and not self._line(line.rstrip(b"\r")):
@@ -179,21 +177,21 @@ class PrimaryLink:
         if rest:
             self._received(rest)
 
-    # -- the handshake: a list of what the next lines are answers to
+    # Handshake. `_expected` holds a handler for each outstanding reply.
 
     def _handshake(self) -> None:
         config = self.server.config
         self.state = LinkState.HANDSHAKE
-        self._request([b"PING"], self._pong)
+        self._request([b"PING"], self._on_pong)
         if self.node_id:
-            self._request([b"REPLCONF", b"cluster-node-id", self.node_id.encode()], self._recognised)
+            self._request([b"REPLCONF", b"cluster-node-id", self.node_id.encode()], self._on_node_id_reply)
         own_port = config.tls_port if config.tls_replication and config.tls_port else config.port
         port = config.replica_announce_port or own_port
-        self._request([b"REPLCONF", b"listening-port", b"%d" % port], self._tolerated)
+        self._request([b"REPLCONF", b"listening-port", b"%d" % port], self._on_optional_reply)
         if config.replica_announce_ip:
-            self._request([b"REPLCONF", b"ip-address", config.replica_announce_ip.encode()], self._tolerated)
-        self._request([b"REPLCONF", b"version", VALKEY_VERSION], lambda line: True)  # Redis doesn't know it
-        self._request([b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"], self._introduced)
+            self._request([b"REPLCONF", b"ip-address", config.replica_announce_ip.encode()], self._on_optional_reply)
+        self._request([b"REPLCONF", b"version", VALKEY_VERSION], lambda line: True)  # Redis rejects this.
+        self._request([b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"], self._on_capa_reply)
 
     def _request(self, args: list[bytes], answer: Callable[[bytes], bool]) -> None:
         self._expected.append(answer)
@@ -207,42 +205,42 @@ class PrimaryLink:
 
     def _line(self, line: bytes) -> bool:
         if not self._expected:
-            return self._psync(line)
+            return self._on_psync_reply(line)
         return self._expected.pop(0)(line)
 
-    def _pong(self, line: bytes) -> bool:
+    def _on_pong(self, line: bytes) -> bool:
         # A user who may not PING may still be allowed to PSYNC.
         refused = line.startswith(b"-") and not line.startswith(_NOT_ALLOWED)
         if refused:
             self.lost(f"Error reply to PING from master: '{line.decode(errors='replace')}'")
         return not refused
 
-    def _recognised(self, line: bytes) -> bool:
-        # Another node may have come to this address, an empty one even: its data must not replace ours.
+    def _on_node_id_reply(self, line: bytes) -> bool:
+        # Another node, possibly an empty one, may have taken this address. It must not overwrite the data.
         if line.startswith(b"-"):
             self.lost(f"The node at {self.host}:{self.port} is not our master: {line.decode(errors='replace')}")
             return False
         return True
 
     @staticmethod
-    def _tolerated(line: bytes) -> bool:
+    def _on_optional_reply(line: bytes) -> bool:
         if line.startswith(b"-"):
             log.info("(Non critical) Master does not understand REPLCONF: %s", line.decode(errors="replace"))
         return True
 
-    def _introduced(self, line: bytes) -> bool:
-        # Redis refuses a PSYNC that comes while earlier answers are still in its output buffer.
-        self._tolerated(line)
+    def _on_capa_reply(self, line: bytes) -> bool:
+        # Redis rejects a PSYNC that arrives while earlier replies are still in its output buffer.
+        self._on_optional_reply(line)
         replication = self.server.replication
         replid, offset = replication.position()
-        demand = [b"FAILOVER"] if replication.failover.under_way else []
-        self._request([b"PSYNC", replid.encode(), b"%d" % offset, *demand], self._psync)
+        failover_option = [b"FAILOVER"] if replication.failover.is_in_progress else []
+        self._request([b"PSYNC", replid.encode(), b"%d" % offset, *failover_option], self._on_psync_reply)
         return True
 
-    def _psync(self, line: bytes) -> bool:
+    def _on_psync_reply(self, line: bytes) -> bool:
         words = [word.decode(errors="replace") for word in line.split()]
         replication = self.server.replication
-        if not replication.failover.answered(accepted=words[0] in ("+FULLRESYNC", "+CONTINUE")):
+        if not replication.failover.on_psync_reply(accepted=words[0] in ("+FULLRESYNC", "+CONTINUE")):
             return False
         if words[0] == "+FULLRESYNC" and len(words) == 3 and len(words[1]) == ID_LENGTH and words[2].isdigit():
             log.info("Full resync from master: %s:%s", words[1], words[2])
@@ -250,13 +248,13 @@ class PrimaryLink:
             return True
         if words[0] == "+CONTINUE":
             log.info("Successful partial resynchronization with master.")
-            replication.continues(words[1] if len(words) > 1 and len(words[1]) == ID_LENGTH else None)
-            self._online()
+            replication.on_partial_sync(words[1] if len(words) > 1 and len(words[1]) == ID_LENGTH else None)
+            self._go_online()
             return True
         if line.startswith((b"-NOMASTERLINK", b"-LOADING")):
             log.info("MASTER is unable to PSYNC now: %s", line.decode("utf-8", "replace"))
             self.lost("")
-            if self.server.clock.now_ms - self.down_since_ms < SOON_READY_MS:
+            if self.server.clock.now_ms - self.down_since_ms < FAST_RETRY_MS:
                 self._next_try_ms = 0
             return False
         if line.startswith(b"-") and not self._expected:
@@ -266,13 +264,13 @@ class PrimaryLink:
         self.lost(f"Unexpected reply to PSYNC from master: {line.decode(errors='replace')}")
         return False
 
-    # -- the snapshot
+    # Snapshot
 
     def _begin_transfer(self, replid: str, offset: int) -> None:
         self.state = LinkState.TRANSFER
         self.transfer = Transfer(self.server, replid, offset)
 
-    def _transferred(self, data: bytes) -> None:
+    def _on_snapshot_data(self, data: bytes) -> None:
         transfer = self.transfer
         assert transfer is not None
         started, keys = transfer.started, transfer.keys_loaded
@@ -288,43 +286,43 @@ class PrimaryLink:
             self._slow_down(transfer.keys_loaded - keys)
             return
         self.transfer = None
-        self.server.replication.loaded(transfer)
+        self.server.replication.on_snapshot_loaded(transfer)
         log.info("MASTER <-> REPLICA sync: Finished with success")
-        self._online()
+        self._go_online()
         self.acknowledge()
         if rest:
-            self._stream_came(rest)
+            self._on_stream_data(rest)
 
     def _slow_down(self, keys: int) -> None:
-        """key-load-delay: the socket isn't read until the delay of these keys is over."""
+        """Stop reading for the `key-load-delay` of this many keys."""
         delay_ms = keys * self.server.config.key_load_delay // 1000
         if delay_ms > 0:
             self._resume_ms = self.server.clock.now_ms + delay_ms
-            self._read_on(False)
+            self._set_reading(False)
 
-    def _read_on(self, reading: bool) -> None:
+    def _set_reading(self, reading: bool) -> None:
         if self._connection is not None:
             self._connection.reading = reading
             self._connection.watch()
 
-    def _online(self) -> None:
+    def _go_online(self) -> None:
         self.state = LinkState.CONNECTED
         self.client.created_ns = perf_counter_ns()
         self.server.clients[self.client.id] = self.client
         self.server.replication.link_changed()
         self.acknowledge()
 
-    # -- the stream
+    # Stream
 
     def _paused(self) -> bool:
         return self.server.blocking.pauses.holds(PausePurpose.CLIENT)
 
-    def _stream_came(self, data: bytes) -> None:
-        """More of the stream: it is applied now, or when CLIENT PAUSE is over."""
+    def _on_stream_data(self, data: bytes) -> None:
+        """Apply stream data, or buffer it during CLIENT PAUSE."""
         if self._postponed or self._paused():
             self._postponed += data
             if len(self._postponed) > self.server.config.client_query_buffer_limit:
-                self.lost("too much of the stream came during CLIENT PAUSE")
+                self.lost("too much replication data arrived during CLIENT PAUSE")
         else:
             self._apply(data)
 
@@ -338,7 +336,7 @@ class PrimaryLink:
             log.warning("Protocol error (Master using the inline protocol?) in the stream: %s", parser.error)
             self.lost("protocol error in the stream")
             return
-        # What was read as a whole is passed on as it is.
+        # Complete commands go into the journal byte for byte.
         read = unapplied if held else data
         complete = len(read) - parser.tail_bytes
         applied = 0
@@ -363,21 +361,21 @@ class PrimaryLink:
             self.acknowledge()
 
     def acknowledge(self) -> None:
-        """acknowledge(): REPLCONF ACK with the offset applied so far."""
+        """Send REPLCONF ACK with the applied offset."""
         self._last_ack_ms = self.server.clock.now_ms
         synced = self.server.append_only.synced_offset
-        told = [b"FACK", b"%d" % synced] if synced >= 0 else []
-        self._send([b"REPLCONF", b"ACK", b"%d" % self.server.journal.offset, *told])
+        fack = [b"FACK", b"%d" % synced] if synced >= 0 else []
+        self._send([b"REPLCONF", b"ACK", b"%d" % self.server.journal.offset, *fack])
 
-    # -- the end, and time
+    # Disconnection and timers
 
     def on_fault(self) -> None:
-        # The stream may have been applied in part: only a full sync makes this data the primary's again.
+        # A command may have been applied in part, so force a full sync.
         self.server.replication.identity.renew()
         self.lost("internal error")
 
     def lost(self, reason: str) -> None:
-        """lost(reason): the link is down; `cron` tries again. What was applied stays."""
+        """Close the connection and keep the data. `cron` reconnects."""
         was_up = self.state is LinkState.CONNECTED
         self._reset()
         if reason:
@@ -402,14 +400,14 @@ class PrimaryLink:
         self._unapplied.clear()
         self._postponed.clear()
         self._parser = RequestParser(STREAM_BULK_MAX_BYTES)
-        self._stream.forget_open_transaction()
+        self._stream.discard_open_transaction()
 
     def close(self) -> None:
-        """close(): for good; the node is a primary now or follows another one."""
+        """Close the link for good."""
         self._reset()
 
     def cron(self) -> None:
-        """cron(): connect, time out, acknowledge, go on after CLIENT PAUSE."""
+        """Connect, time out, acknowledge, and resume after CLIENT PAUSE."""
         now_ms = self.server.clock.now_ms
         if self._postponed and not self._paused():
             data = bytes(self._postponed)
@@ -423,7 +421,7 @@ class PrimaryLink:
             connection.last_heard_ms = now_ms
             if now_ms >= self._resume_ms:
                 self._resume_ms = 0
-                self._read_on(True)
+                self._set_reading(True)
         else:
             connection.expire(self.server.config.repl_timeout * 1000)
             if self.streaming and now_ms - self._last_ack_ms >= ACK_INTERVAL_MS:

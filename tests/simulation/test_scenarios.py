@@ -9,7 +9,7 @@ import re
 from pathlib import Path
 
 import pytest
-from pyredis_cluster.gossip.simulation.scenario import ScenarioError, main, play
+from pyredis_cluster.gossip.simulation.scenario.__main__ import ScenarioError, main, play
 
 SCENARIO_DIR = Path(__file__).resolve().parents[1] / "scenarios"
 SCENARIOS = sorted(SCENARIO_DIR.glob("*.txt"))
@@ -53,11 +53,11 @@ def test_exact_times_and_datagrams_are_printed_on_demand(tmp_path: Path, capsys:
         ("tick soon", "a time is"),
         ("drop AUTH_ACK", "usage"),
         ("start z", "the next node is c"),
-        ("restart a", "it runs"),
+        ("restart a", "is running"),
         ("expect a is happy", "no such condition"),
-        ("expect b is primary", "it is not so"),
-        ("expect within 100ms: b is primary", "it is not so"),
-        ("expect for 100ms: not a is primary", "it is not so"),
+        ("expect b is primary", "expectation failed"),
+        ("expect within 100ms: b is primary", "expectation failed"),
+        ("expect for 100ms: not a is primary", "expectation failed"),
         ("failover a", "You should send CLUSTER FAILOVER to a replica"),
         ("replay", "after keep"),
         ("config a favourite-colour=blue", "no such setting"),

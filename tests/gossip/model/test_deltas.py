@@ -27,7 +27,7 @@ def test_every_version_that_a_delta_goes_back_to_leads_to_the_present_one(change
     for change in changes:
         before = versions[-1]
         after = replace(before, version=before.version + 1, slots=before.slots ^ slot_set.mask_of(change))
-        history.changed(before, after)
+        history.record_change(before, after)
         versions.append(after)
     delta = history.delta(versions[-1])
     assert delta is not None
@@ -41,7 +41,7 @@ def test_every_version_that_a_delta_goes_back_to_leads_to_the_present_one(change
 
 def follow(known: NodeRecord, now: NodeRecord) -> NodeRecord | None:
     history = History(replace(now, version=now.version - 1, slots=now.slots ^ 4))
-    history.changed(replace(now, version=now.version - 1, slots=now.slots ^ 4), now)
+    history.record_change(replace(now, version=now.version - 1, slots=now.slots ^ 4), now)
     delta = history.delta(now)
     assert delta is not None
     return apply_delta(known, delta[1])
@@ -91,7 +91,7 @@ def test_one_slot_of_a_fragmented_map_reaches_all_of_forty_with_hardly_a_sync() 
     admin.del_slots(owner.core, range(0, 819, 2), owner.clock())
     owner.core.change_self(hostname="h" * 200)
     owner.apply()
-    simulation.run_until(simulation.agreed, 10_000, "agreed")
+    simulation.run_until(simulation.is_converged, 10_000, "agreed")
     assert len(owner.core.myself.record.packed) > RUMOR_RECORD_MAX_BYTES
 
     def syncs() -> int:
@@ -100,5 +100,5 @@ def test_one_slot_of_a_fragmented_map_reaches_all_of_forty_with_hardly_a_sync() 
     before = syncs()
     admin.add_slots(owner.core, [0], owner.clock())
     owner.apply()
-    simulation.run_until(simulation.agreed, 2000, "agreed")
+    simulation.run_until(simulation.is_converged, 2000, "agreed")
     assert syncs() - before < 5

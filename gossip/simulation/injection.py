@@ -1,0 +1,200 @@
+"""Inject scheduled faults into a simulated cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from ..model.prng import Prng
+from .faults import ScheduledFault
+from .moves import SlotMove
+
+if TYPE_CHECKING:
+    from .cluster import Simulation
+    from .hosts import SimNode
+
+GROWTH_MAX = 3
+"""The most nodes that the operator adds in a run."""
+MOVES_MAX = 4
+"""The most concurrent slot migrations."""
+SLOTS_MAX = 2000
+"""The most slots in a partial migration."""
+
+
+def inject(simulation: Simulation, fault: ScheduledFault) -> None:
+    """Inject a fault, or skip it if the cluster's state does not allow it."""
+    rng = Prng(fault.seed)
+    detail = _INJECTORS[fault.kind](simulation, rng)
+    if detail is not None:
+        simulation.report.injected[fault.kind] += 1
+        simulation.note(None, fault.kind, f"#{fault.number} {detail}")
+
+
+def _random_node(simulation: Simulation, rng: Prng) -> SimNode:
+    return simulation.nodes[rng.randrange(len(simulation.nodes))]
+
+
+def _duration_ms(rng: Prng, low: float, high: float) -> float:
+    """Return a log-uniform duration between 10**low and 10**high."""
+    return float(10 ** rng.uniform(low, high))
+
+
+def _partition(simulation: Simulation, rng: Prng) -> str:
+    near = [node for node in simulation.nodes if rng.random() < 0.5]
+    far = [node for node in simulation.nodes if node not in near]
+    duration_ms = _duration_ms(rng, 2.5, 4)
+    simulation.cut(near, far, duration_ms)
+    simulation.cut(far, near, duration_ms)
+    return f"{[node.index for node in near]} for {duration_ms:.0f} ms"
+
+
+def _one_way(simulation: Simulation, rng: Prng) -> str:
+    node, duration_ms = _random_node(simulation, rng), _duration_ms(rng, 2.5, 4)
+    others = [other for other in simulation.nodes if other is not node and rng.random() < 0.8]
+    if rng.random() < 0.5:
+        simulation.cut([node], others, duration_ms)
+    else:
+        simulation.cut(others, [node], duration_ms)
+    return f"{node.index} for {duration_ms:.0f} ms"
+
+
+def _isolation(simulation: Simulation, rng: Prng) -> str:
+    node, duration_ms = _random_node(simulation, rng), _duration_ms(rng, 2.5, 4)
+    simulation.cut([node], simulation.nodes, duration_ms)
+    simulation.cut(simulation.nodes, [node], duration_ms)
+    return f"{node.index} for {duration_ms:.0f} ms"
+
+
+def _pause(simulation: Simulation, rng: Prng) -> str | None:
+    node, duration_ms = _random_node(simulation, rng), _duration_ms(rng, 2, 4)
+    if not node.running:
+        return None
+    simulation.pause(node, duration_ms)
+    return f"{node.index} for {duration_ms:.0f} ms"
+
+
+def _crash_then(
+    change: Callable[[SimNode, Prng], None],
+) -> Callable[[Simulation, Prng], str | None]:
+    """Return a fault that kills a process, applies `change` to its host and restarts it later."""
+
+    def fault(simulation: Simulation, rng: Prng) -> str | None:
+        node, down_ms = _random_node(simulation, rng), _duration_ms(rng, 2, 4.3)
+        if node.core is None:
+            return None
+        simulation.crash(node)
+        change(node, rng)
+        simulation.at(simulation.now_ms + down_ms, simulation.restart, node)
+        return f"{node.index} for {down_ms:.0f} ms"
+
+    return fault
+
+
+def _torn_disk(simulation: Simulation, rng: Prng) -> str | None:
+    node = _random_node(simulation, rng)
+    if node.core is None or not simulation.operator.may_lose(node):
+        return None
+    simulation.crash(node)
+    node.tear_disk(rng)
+    assert node.refuses_to_start(), f"{node.id} would start with a torn nodes.conf"
+    simulation.operator.replace(node, machine=False)
+    return str(node.index)
+
+
+def _lost_disk(simulation: Simulation, rng: Prng) -> str | None:
+    node = _random_node(simulation, rng)
+    if node.core is None or not simulation.operator.may_lose(node):
+        return None
+    simulation.crash(node)
+    simulation.operator.rejoin_empty(node, _duration_ms(rng, 2, 4))
+    return str(node.index)
+
+
+def _replacement(simulation: Simulation, rng: Prng) -> str | None:
+    node = _random_node(simulation, rng)
+    if not simulation.operator.may_lose(node):
+        return None
+    simulation.crash(node)
+    simulation.operator.replace(node, machine=True)
+    return str(node.index)
+
+
+def _meet(simulation: Simulation, rng: Prng) -> str | None:
+    if simulation.operator.added >= GROWTH_MAX:
+        return None
+    return str(simulation.operator.add().index)
+
+
+def _forget(simulation: Simulation, rng: Prng) -> str | None:
+    node = _random_node(simulation, rng)
+    if node.core is None or node.core.myself.is_primary or not simulation.operator.may_lose(node):
+        return None
+    simulation.operator.remove_and_reset(node)
+    return str(node.index)
+
+
+def _fail_over(mode: str) -> Callable[[Simulation, Prng], str | None]:
+    def fault(simulation: Simulation, rng: Prng) -> str | None:
+        replicas = [node for node in simulation.nodes if node.core is not None and not node.core.myself.is_primary]
+        if not replicas:
+            return None
+        node = replicas[rng.randrange(len(replicas))]
+        return str(node.index) if simulation.operator.fail_over(node, mode) else None
+
+    return fault
+
+
+def _reshard(simulation: Simulation, rng: Prng) -> str | None:
+    owners = [node for node in simulation.nodes if node.core is not None and node.core.myself.owned]
+    if len(owners) < 2 or len(simulation.moves) >= MOVES_MAX:
+        return None
+    source = owners.pop(rng.randrange(len(owners)))
+    target = owners[rng.randrange(len(owners))]
+    assert source.core is not None
+    slots = _random_slots(source.core.myself.owned, rng)
+    move = SlotMove(simulation, source, target, slots)
+    if not move.start(rng.uniform(20, 2000)):
+        return None
+    return f"{slots.bit_count()} slots from {source.index} to {target.index}"
+
+
+def _random_slots(owned: int, rng: Prng) -> int:
+    """Return a random range of the owned slots, or occasionally all of them."""
+    if rng.random() < 0.1:
+        return owned
+    first = rng.randrange(owned.bit_length())
+    stretch = owned >> first << first & (1 << first + 1 + rng.randrange(SLOTS_MAX)) - 1
+    return stretch or owned & -owned
+
+
+def _reject(simulation: Simulation, rng: Prng) -> str:
+    node, duration_ms = _random_node(simulation, rng), _duration_ms(rng, 2, 4)
+    share = 1.0 if rng.random() < 0.3 else 0.5
+    observers = [other for other in simulation.nodes if other is not node and rng.random() < share]
+    simulation.network.reject(observers, node, simulation.now_ms + duration_ms)
+    return f"{node.index} to {[other.index for other in observers]} for {duration_ms:.0f} ms"
+
+
+def _nothing(node: SimNode, rng: Prng) -> None:
+    pass
+
+
+_INJECTORS: dict[str, Callable[[Simulation, Prng], str | None]] = {
+    "partitions": _partition,
+    "one_way": _one_way,
+    "isolations": _isolation,
+    "pauses": _pause,
+    "crashes": _crash_then(_nothing),
+    "old_disks": _crash_then(lambda node, rng: node.lose_unsynced()),
+    "forgotten_writes": _crash_then(lambda node, rng: node.forget_last_write()),
+    "torn_disks": _torn_disk,
+    "lost_disks": _lost_disk,
+    "replacements": _replacement,
+    "meets": _meet,
+    "forgets": _forget,
+    "failovers": _fail_over(""),
+    "forced_failovers": _fail_over("force"),
+    "takeovers": _fail_over("takeover"),
+    "reshards": _reshard,
+    "rejections": _reject,
+}

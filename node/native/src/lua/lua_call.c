@@ -1,0 +1,130 @@
+/* redis.call and redis.pcall (node/scripting/lua/sandbox.lua): copy the arguments from the Lua stack, run the command,
+   and push its reply. */
+
+#include "lua.h"
+#include <math.h>
+
+enum { CALL = 1, READ, IS_CAUGHT, MEMORY_MAX_KB }; /* upvalues, see `pyredis_lua_open` */
+
+#define ARGUMENTS_MAX 1000
+#define INTEGER_MAX 0x1p62 /* INTEGRAL_DOUBLE_MAX in node/resp/reply.py */
+
+/* Whether the arguments and Lua's heap are small enough to skip the memory check (`check_call` in sandbox.lua). */
+static bool is_within_limits(lua_State *L, int count) {
+    size_t size = 0, length;
+    for (int i = 1; i <= count; i++) {
+        if (lua.type(L, i) == TYPE_STRING) {
+            lua.tolstring(L, i, &length);
+            size += length;
+        }
+    }
+    return size <= (size_t)constants.UNCHECKED_STRING_BYTES
+        && lua.gc(L, COUNT_KB, 0) <= lua.tonumber(L, UPVALUE(MEMORY_MAX_KB));
+}
+
+/* A cache of short arguments by address. Lua interns strings, so command names and loop constants hit it. Addresses can
+   be reused, so the contents are compared too. */
+#define CACHE_SIZE 256
+#define CACHED_MAX_BYTES 40
+
+static PyObject *cached_bytes(const char *text, size_t size) {
+    static PyObject *texts[CACHE_SIZE];
+    PyObject **found = &texts[((uintptr_t)text >> 4) % CACHE_SIZE];
+    if (*found == NULL || (size_t)PyBytes_GET_SIZE(*found) != size
+        || memcmp(PyBytes_AS_STRING(*found), text, size) != 0) {
+        PyObject *created = PyBytes_FromStringAndSize(text, (Py_ssize_t)size);
+        if (created == NULL) {
+            return NULL;
+        }
+        store(found, created);
+    }
+    return Py_NewRef(*found);
+}
+
+/* Return the arguments as a list of bytes, or NULL unless all are strings or integers. Never raises a Lua error. */
+static PyObject *arguments_of(lua_State *L, int count) {
+    PyObject *args = PyList_New(count);
+    for (int i = 0; args != NULL && i < count; i++) {
+        char digits[NUMBER_MAX_BYTES];
+        const char *text = NULL;
+        size_t size = 0;
+        int type = lua.type(L, i + 1);
+        if (type == TYPE_STRING) {
+            text = lua.tolstring(L, i + 1, &size);
+        } else if (type == TYPE_NUMBER) {
+            double number = lua.tonumber(L, i + 1);
+            if (fabs(number) <= INTEGER_MAX && floor(number) == number) {
+                size = (size_t)PyOS_snprintf(digits, sizeof digits, "%lld", (long long)number);
+                text = digits;
+            }
+        }
+        PyObject *argument = text == NULL                     ? NULL
+            : type == TYPE_STRING && size <= CACHED_MAX_BYTES ? cached_bytes(text, size)
+                                                              : PyBytes_FromStringAndSize(text, (Py_ssize_t)size);
+        if (argument == NULL) {
+            Py_CLEAR(args);
+        } else {
+            PyList_SET_ITEM(args, i, argument);
+        }
+    }
+    PyErr_Clear();
+    return args;
+}
+
+/* Push an `CallResult` (engine.py): a value, or a string and its kind. Returns the number of values pushed. */
+static int push_answer(lua_State *L, PyObject *answer) {
+    if (answer == NULL) {
+        PyErr_Clear();
+        lua.pushlstring(L, "ERR not enough memory", 21);
+        lua.pushnumber(L, (double)constants.FAILED);
+        return 2;
+    }
+    PyObject *value = PyTuple_CheckExact(answer) ? PyTuple_GET_ITEM(answer, 0) : answer;
+    if (PyBytes_CheckExact(value)) {
+        lua.pushlstring(L, PyBytes_AS_STRING(value), (size_t)PyBytes_GET_SIZE(value));
+    } else if (PyLong_CheckExact(value)) {
+        lua.pushnumber(L, (double)PyLong_AsLongLong(value));
+    } else {
+        lua.pushboolean(L, value == Py_True);
+    }
+    if (value == answer) {
+        return 1;
+    }
+    lua.pushnumber(L, (double)PyLong_AsLong(PyTuple_GET_ITEM(answer, 1)));
+    return 2;
+}
+
+int native_lua_call(lua_State *L) {
+    Script *script = native_script;
+    int count = lua.gettop(L);
+    PyObject *args = NULL;
+    if (script != NULL && !script->is_stopped && count > 0 && count <= ARGUMENTS_MAX && is_within_limits(L, count)) {
+        args = arguments_of(L, count);
+    }
+    if (args == NULL) {
+        return native_lua_fallback(L, CALL);
+    }
+    lua.settop(L, 0);
+    bool is_encoded = false;
+    store(&script->answer, native_script_call(script->runner, args, &is_encoded));
+    Py_DECREF(args);
+    if (is_encoded && native_lua_push(L, script->answer)) {
+        Py_CLEAR(script->answer);
+        return 1;
+    }
+    lua.settop(L, 0);
+    if (is_encoded) {
+        PyObject *reply = script->answer;
+        script->answer = native_decode_reply(script->runner, reply);
+        Py_DECREF(reply);
+    }
+    int pushed = push_answer(L, script->answer);
+    Py_CLEAR(script->answer);
+    if (pushed == 2) {
+        lua.pushvalue(L, UPVALUE(READ));
+        lua.insert(L, 1);
+        lua.pushvalue(L, UPVALUE(IS_CAUGHT));
+        lua.call(L, 3, 1);
+    }
+    return 1;
+}

@@ -1,0 +1,505 @@
+/* Declarations shared by all C files of the extension.
+
+   Most functions here override a Python method and implement only its common case, the fast path. In any other case
+   they call the Python method, before changing anything. A `bool *fast_path` parameter reports which of the two
+   applies.
+
+   Commands and policies belong in Python. The exceptions are inner loops that C repeats for speed: writes to packed
+   collections, GEOSEARCH, SORT, BITOP and HyperLogLog. Tests compare both versions.
+
+   Unless stated otherwise, a function that returns an int returns -1 with an exception set on failure, and one that
+   returns an object returns a new reference, or NULL with an exception set. The caller holds the GIL. */
+
+#ifndef PYREDIS_NATIVE_H
+#define PYREDIS_NATIVE_H
+
+#define PY_SSIZE_T_CLEAN
+#include <Python.h>
+#include <stdbool.h>
+#include <stdint.h>
+#include <string.h>
+
+#include "registry.h"
+
+#define DECLARE_OFFSET(name) Py_ssize_t name;
+#define DECLARE_LAYOUT(module, class_name, name, slots) \
+    struct name##_layout { PyTypeObject *type; slots(DECLARE_OFFSET) }; \
+    extern struct name##_layout name##_layout;
+EACH_CLASS(DECLARE_LAYOUT)
+
+/* FIELD(object, client, db) is the `db` slot of a Client as an lvalue. It is NULL if the slot was never assigned. */
+#define FIELD(object, name, slot) (*(PyObject **)((char *)(object) + name##_layout.slot))
+#define IS(object, name) ((object) != NULL && Py_TYPE(object) == name##_layout.type)
+
+/* Constants read from Python by `bind`. */
+#define DECLARE_CONSTANT(module, name) Py_ssize_t name;
+extern struct constants {
+    EACH_CONSTANT(DECLARE_CONSTANT)
+} constants;
+#define DECLARE_TUPLE(module, name) extern PyObject *name;
+EACH_TUPLE(DECLARE_TUPLE)
+
+/* The functions that override Python methods. */
+#define SIGNATURE_NOARGS PyObject *self, PyObject *ignored
+#define SIGNATURE_O PyObject *self, PyObject *argument
+#define SIGNATURE_FASTCALL PyObject *self, PyObject *const *args, Py_ssize_t count
+#define DECLARE_OVERRIDE(class, function, kind) PyObject *function(SIGNATURE_##kind);
+EACH_OVERRIDE(DECLARE_OVERRIDE)
+
+/* ORIGINAL(hash_set) is the Python method that hash_set overrides. */
+#define ENUMERATE_ORIGINAL(class, function, kind) ORIGINAL_##function,
+enum { EACH_OVERRIDE(ENUMERATE_ORIGINAL) ORIGINALS };
+extern PyObject *native_originals[ORIGINALS];
+#define ORIGINAL(function) native_originals[ORIGINAL_##function]
+
+/* Call an overridden Python method. In the first form a NULL argument ends the argument list. */
+#define FALLBACK_ARGS_MAX 7
+PyObject *native_fallback(PyObject *function, PyObject *self, PyObject *first, PyObject *second);
+PyObject *native_fallback_args(PyObject *function, PyObject *self, PyObject *const *args, Py_ssize_t count);
+
+/* The int 0, which CPython keeps as a singleton. */
+extern PyObject *native_zero;
+
+static inline bool is_zero(PyObject *number) {
+    return number == native_zero;
+}
+
+/* Whether the client flags allow the fast path. Only the tracking flag may be set. */
+static inline bool has_no_special_flags(PyObject *flags) {
+    return is_zero(flags)
+        || (flags != NULL && PyLong_CheckExact(flags) && PyLong_AsLong(flags) == constants.CLIENT_TRACKING);
+}
+
+static inline bool has_encoding(PyObject *encoding, const char *name) {
+    return encoding != NULL && PyBytes_CheckExact(encoding) && strcmp(PyBytes_AS_STRING(encoding), name) == 0;
+}
+
+/* Assign to a slot. Steals the reference to `value`. */
+static inline void store(PyObject **slot, PyObject *value) {
+    PyObject *before = *slot;
+    *slot = value;
+    Py_XDECREF(before);
+}
+
+/* Verify the assumptions about CPython's internals. Returns false with an exception set if one does not hold. */
+bool native_check_internals(void);
+
+/* Same clock as time.perf_counter_ns(). */
+long long native_now_ns(void);
+
+/* Add one call to a command's latency histogram. */
+int native_record_latency(PyObject *command, long long took_ns);
+
+/* Add `change` to the int in a slot. */
+int native_add(PyObject **slot, long long change);
+
+int native_store_number(PyObject **slot, Py_ssize_t value);
+
+/* Interned names of the methods that C calls: `name_flush` is "flush". */
+#define DECLARE_CALLED(class, method) extern PyObject *name_##method;
+#define DECLARE_NAME(method) extern PyObject *name_##method;
+EACH_CALLED(DECLARE_CALLED)
+EACH_NAME(DECLARE_NAME)
+
+/* Call self.name(first, second). A NULL argument ends the argument list. */
+PyObject *native_call(PyObject *self, PyObject *name, PyObject *first, PyObject *second);
+
+/* Return the hash slot of a bytes key. */
+unsigned native_key_slot(PyObject *key);
+
+/* Update a key's LRU/LFU metadata. This can move its entry. */
+void native_record_access(PyObject *database, PyObject *key, bool written);
+
+static inline void native_touch(PyObject *database, PyObject *key, bool written) {
+    if (FIELD(database, database, accesses) != Py_None) {
+        native_record_access(database, key, written);
+    }
+}
+
+/* -- CompactDict (compact_dict.c) */
+
+typedef struct {
+    const char *data;
+    Py_ssize_t size;
+} Slice;
+
+static inline Slice slice_of(PyObject *bytes) {
+    return (Slice){PyBytes_AS_STRING(bytes), PyBytes_GET_SIZE(bytes)};
+}
+
+typedef struct {
+    PyObject_HEAD
+    uint64_t *cells;
+    uint32_t size, capacity;
+} CompactDict;
+
+extern PyTypeObject native_compact_type, native_compact_iterator_type;
+
+static inline bool is_compact(PyObject *object) {
+    return object != NULL && Py_TYPE(object) == &native_compact_type;
+}
+
+/* How a value is stored. Every kind except KIND_OBJECT is copied into the entry's block. */
+typedef enum { KIND_NONE, KIND_STRING, KIND_PACKED, KIND_SCORE, KIND_INTEGER, KIND_OBJECT } ValueKind;
+
+/* A borrowed view of an entry in a dict or CompactDict. It is valid until the mapping changes. */
+typedef struct {
+    Slice key;
+    PyObject *key_object; /* NULL if the key is stored inline */
+    ValueKind kind;
+    uint32_t lru; /* LRU/LFU metadata (lru_lfu.c); 0 means none and takes no space */
+    Slice text;   /* for KIND_STRING and KIND_PACKED */
+    union {
+        double score;
+        long long number;
+        PyObject *object;
+    };
+} Entry;
+
+static inline bool native_is_string(const Entry *entry) {
+    return entry->kind == KIND_STRING || (entry->kind == KIND_OBJECT && PyBytes_CheckExact(entry->object));
+}
+
+/* Fill in the value fields of `entry`. */
+void native_describe(PyObject *value, Entry *entry);
+
+PyObject *native_key_of(const Entry *entry);
+PyObject *native_value_of(const Entry *entry);
+
+/* Return the same hash as PyObject_Hash does for a bytes object. */
+Py_hash_t native_hash(Slice text);
+
+CompactDict *native_compact_new(size_t capacity);
+
+/* Fill `entry` and return true if the key exists. */
+bool native_compact_find(const CompactDict *dict, Slice key, Py_hash_t hash, Entry *entry);
+
+/* Return the entry at an index below `size`. */
+Entry native_compact_at(const CompactDict *dict, size_t at);
+
+/* Describe a key and a value as an entry, without taking references. */
+Entry native_entry_of(PyObject *key, PyObject *value);
+
+/* Insert or replace an entry. With `strings_only`, an existing value that is not a string is kept, and the result is
+   PUT_SKIPPED. If `before` is not NULL, it receives a new reference to the replaced value. */
+enum { PUT_FAILED = -1, PUT_REPLACED, PUT_ADDED, PUT_SKIPPED };
+int native_compact_store(CompactDict *dict, Py_hash_t hash, const Entry *entry, bool strings_only, PyObject **before);
+
+/* Get a key's index and LRU/LFU metadata. Returns false if the key does not exist. */
+bool native_compact_get_lru(const CompactDict *dict, PyObject *key, size_t *at, uint32_t *lru);
+
+/* Set an entry's LRU/LFU metadata, which must not be 0. Does nothing if memory runs out. */
+void native_compact_set_lru(CompactDict *dict, size_t at, uint32_t lru);
+
+/* Returns whether the key existed. */
+bool native_compact_remove(CompactDict *dict, PyObject *key);
+
+/* Move all entries into the half that `bit` of their hash selects, or into `joined`. The targets must have the
+   capacity. */
+void native_compact_split(CompactDict *dict, Py_hash_t bit, CompactDict *const half[2]);
+void native_compact_join(CompactDict *one, CompactDict *other, CompactDict *joined);
+
+/* Addresses to prefetch for a hash: its approximate cell, and its likely entry block (or NULL). */
+const void *native_compact_cell(const CompactDict *dict, Py_hash_t hash);
+const void *native_compact_block(const CompactDict *dict, Py_hash_t hash);
+
+/* -- Keys of a database */
+
+/* Return the CompactDict or Table of the key's hash slot (borrowed), or NULL if it is of another type. */
+PyObject *native_slot_mapping(PyObject *database, PyObject *key);
+
+/* The same without the type check, which could cause a cache miss. */
+PyObject *native_slot_item(PyObject *database, PyObject *key);
+
+/* Fill `entry` and return true if the key exists. `*fast_path` is false if the key may have expired. */
+bool native_lookup(PyObject *database, PyObject *key, Entry *entry, bool *fast_path);
+
+/* Store a packed value under a new key or over a packed value, and add `changes` to the dirty counter. Returns 1, or 0
+   if the fast path does not apply. */
+int native_put_packed(PyObject *database, PyObject *key, Slice packed, long long changes);
+
+/* Return the shard of an ExpiryIndex for a key's hash (borrowed), or NULL if it is not a CompactDict. */
+CompactDict *native_expiry_shard(PyObject *expires, Py_hash_t hash);
+
+/* Get a key's expiry time. TTL_UNKNOWN means that Python must be asked. Never raises. */
+typedef enum { TTL_NONE, TTL_SET, TTL_UNKNOWN } TtlStatus;
+TtlStatus native_get_expiry(PyObject *expires, Slice key, Py_hash_t hash, long long *when_ms);
+
+/* ExpiryIndex.discard. Returns 1 if the key had a TTL, else 0. */
+int native_remove_expiry(PyObject *expires, PyObject *key);
+
+/* Prefetch the keys of up to PREFETCHED_KEYS commands, starting at index `first`. */
+#define PREFETCHED_KEYS 16
+void native_prefetch(PyObject *database, PyObject *commands, Py_ssize_t first);
+
+/* Prefetch up to PREFETCHED_KEYS keys. */
+void native_prefetch_keys(PyObject *database, PyObject *const *keys, Py_ssize_t count);
+
+/* Prefetch state of the running multi-key command. When it looks up argument `next`, the following keys are prefetched.
+   `args` is NULL when no such command is running. */
+extern struct ahead {
+    PyObject *args; /* borrowed */
+    Py_ssize_t next;
+} native_ahead;
+void native_prefetch_ahead(PyObject *database);
+
+static inline void native_before_lookup(PyObject *database, PyObject *key) {
+    if (native_ahead.args != NULL && native_ahead.next < PyList_GET_SIZE(native_ahead.args)
+        && PyList_GET_ITEM(native_ahead.args, native_ahead.next) == key) {
+        native_prefetch_ahead(database);
+    }
+}
+
+/* -- Mappings: a dict, CompactDict or Table with bytes keys (table.c) */
+
+/* Return the CompactDict responsible for a key (borrowed): a Table's partition or the mapping itself. NULL for a
+   dict. */
+CompactDict *native_compact_for_key(PyObject *mapping, PyObject *key);
+
+/* Return the value, or NULL without an exception if the key does not exist. */
+PyObject *native_mapping_get(PyObject *mapping, PyObject *key, bool *fast_path);
+
+/* mapping[key] = value. Arguments and result are those of native_compact_store. */
+int native_mapping_put(PyObject *mapping, PyObject *key, PyObject *value, bool strings_only, PyObject **before,
+                       bool *fast_path);
+
+/* The same with a prepared entry, for a CompactDict or Table only. */
+int native_mapping_store(PyObject *mapping, PyObject *key, const Entry *entry, bool strings_only, PyObject **before,
+                         bool *fast_path);
+
+/* Whether one more entry fits without converting a dict to a Table. */
+static inline bool native_mapping_has_capacity(PyObject *mapping) {
+    return !PyDict_CheckExact(mapping) || PyDict_GET_SIZE(mapping) < constants.DICT_MAX_ENTRIES;
+}
+
+/* Return the number of entries, or -1 (without an exception) for an unknown type. */
+Py_ssize_t native_mapping_size(PyObject *mapping);
+
+/* del mapping[key]. The caller must own a reference to the key. */
+int native_delete(PyObject *mapping, PyObject *key);
+
+/* An iterator in Python's iteration order. The mapping must not change while it is in use. */
+typedef struct {
+    PyObject *mapping, *partition; /* borrowed */
+    Py_ssize_t next, at;           /* index of the next partition; position in the current one */
+} EntryIter;
+
+/* Start iterating. Returns false for an unknown type. */
+bool native_iter_entries(PyObject *mapping, EntryIter *entries);
+
+/* Get the next entry without taking references. Returns false at the end. `key.data` is NULL if the key is not
+   bytes. */
+bool native_next_entry(EntryIter *entries, Entry *entry);
+
+/* Return the mapping inside a Hash, Set or SortedSet (borrowed), or NULL for any other object. */
+PyObject *native_collection_mapping(PyObject *collection);
+
+/* Return a uniformly random key. Also returns NULL if the fast path does not apply. */
+PyObject *native_random_key(PyObject *mapping, PyObject *rng, bool *fast_path);
+
+/* Parse complete commands and append them to `commands` as lists of bytes. Returns the number of bytes consumed. */
+Py_ssize_t native_parse(const char *data, Py_ssize_t size, Py_ssize_t bulk_max, bool allows_inline, PyObject *commands);
+
+#define COUNT_DIGITS_MAX 9
+#define LENGTH_DIGITS_MAX 10
+#define CRLF_BYTES 2
+
+/* Parse a canonical decimal followed by CRLF, and advance `*at` past it. Returns -1 if there is none. */
+static inline Py_ssize_t native_parse_length(const char **at, const char *end, int digits_max) {
+    const char *p = *at;
+    Py_ssize_t number = 0;
+    int digits = 0;
+    while (p < end && *p >= '0' && *p <= '9') {
+        if (++digits > digits_max) {
+            return -1;
+        }
+        number = number * 10 + (*p++ - '0');
+    }
+    if (digits == 0 || (digits > 1 && **at == '0') || end - p < CRLF_BYTES || p[0] != '\r' || p[1] != '\n') {
+        return -1;
+    }
+    *at = p + CRLF_BYTES;
+    return number;
+}
+
+/* Parse an argument as a canonical non-negative number of up to 9 digits. Returns -1 if it is not one. */
+static inline Py_ssize_t native_parse_count(PyObject *argument) {
+    Py_ssize_t digits = PyBytes_CheckExact(argument) ? PyBytes_GET_SIZE(argument) : 0, number = 0;
+    const char *text = digits > 0 ? PyBytes_AS_STRING(argument) : "";
+    if (digits == 0 || digits > COUNT_DIGITS_MAX || (digits > 1 && text[0] == '0')) {
+        return -1;
+    }
+    for (Py_ssize_t i = 0; i < digits; i++) {
+        if (text[i] < '0' || text[i] > '9') {
+            return -1;
+        }
+        number = number * 10 + (text[i] - '0');
+    }
+    return number;
+}
+
+/* Parse a canonical 64-bit integer: no plus sign, no leading zeros, no "-0" (Redis: string2ll). */
+bool native_int64(const char *text, Py_ssize_t size, long long *number);
+
+/* RequestParser.feed: append the complete commands and buffer the start of the next one. Returns the offset at which
+   the strict parser must continue, or `size`. Pass `receives` if the caller supports native_receive_large. */
+Py_ssize_t native_feed(PyObject *parser, const char *data, Py_ssize_t size, PyObject *commands, bool receives);
+
+/* Pass the remaining input to the strict parser, and return its list of commands. */
+PyObject *native_feed_strict(PyObject *parser, const char *rest, Py_ssize_t size);
+
+/* -- Incomplete large arguments, which are received directly into their final bytes object (big_arg.c) */
+
+bool native_is_large(Py_ssize_t size);
+
+/* Allocate the argument that the parser is reading, and copy its first bytes in. */
+int native_begin_large(PyObject *parser, const char *data, Py_ssize_t size);
+
+/* Whether the next bytes from the socket belong to a large argument. */
+bool native_has_large(PyObject *parser);
+
+typedef struct {
+    Py_ssize_t size;        /* result of readv */
+    Py_ssize_t extra_bytes; /* number of bytes after the argument, stored in `chunk` */
+    PyObject *command;      /* the completed command, or NULL */
+} LargeRead;
+
+int native_receive_large(PyObject *parser, int fd, char *chunk, Py_ssize_t chunk_bytes, LargeRead *received);
+
+/* Clear the current exception and return it, with its traceback attached. */
+PyObject *native_take_error(void);
+
+/* The state of one event-loop iteration. */
+#define EVENTS_MAX 256
+typedef struct {
+    PyObject *reactor;
+    PyObject *stats; /* receives the counters below; NULL until the first connection is counted */
+    long long input_bytes, output_bytes, reads;
+    PyObject *ready[EVENTS_MAX]; /* connections with pending output */
+    size_t count;
+    long long started_ns;
+    bool is_flushing; /* `ready` is being sent, so new output is scheduled with the reactor instead */
+} Iteration;
+
+/* The current iteration of this thread, or NULL. */
+extern _Thread_local Iteration *native_iteration;
+
+/* Whether a command has no subcommands and accepts `count` arguments. Never raises. */
+bool native_accepts_arity(PyObject *command, Py_ssize_t count);
+
+/* Report a slow command or a large reply to the command logs. */
+int native_log_slow_command(PyObject *dispatcher, PyObject *client, PyObject *command, PyObject *args,
+                            long long took_ns, PyObject *reply);
+
+/* Whether an observer such as MONITOR must see every command. Only Python notifies observers. */
+bool native_is_observed(PyObject *dispatcher);
+
+/* Convert the exception that a command raised to an error reply. Returns NULL if it is not an Exception subclass. */
+PyObject *native_error_reply(PyObject *dispatcher, PyObject *client, PyObject *command, PyObject *args);
+
+/* Return the connection's file descriptor, or -1. Never raises. */
+int native_file_descriptor(PyObject *connection);
+
+/* Connection.on_readable for a plaintext connection. */
+PyObject *native_on_readable(PyObject *connection);
+
+/* The result of one recv() on a connection. */
+typedef struct {
+    PyObject *connection; /* borrowed */
+    int fd;
+    char *data;
+    Py_ssize_t done; /* bytes received, 0 at end of input, or -errno */
+} ReadResult;
+
+/* Connection.on_readable in three steps, so that the reactor can read ahead. Step 1: receive into `input->data`.
+   Returns false, without reading, if the fast path does not apply. */
+#define CHUNK_MAX_BYTES (16 * 1024) /* upper bound of READ_CHUNK_BYTES */
+#define CHUNK_LARGE_MAX_BYTES (256 * 1024) /* upper bound of READ_CHUNK_LARGE_BYTES */
+bool native_receive(PyObject *connection, ReadResult *input);
+
+/* Step 2: return the complete commands, and set `*end` to the bytes consumed. Also returns NULL if nothing was
+   received. */
+PyObject *native_parse_input(const ReadResult *input, Py_ssize_t *end);
+
+/* Step 3: run the commands and return None. Steals `commands`, which is NULL if step 2 was skipped. */
+PyObject *native_run_input(const ReadResult *input, PyObject *commands, Py_ssize_t end);
+
+/* Append to, or empty, a client's output bytearray. A small buffer keeps its memory for the next reply. */
+int native_append(PyObject *out, const char *data, Py_ssize_t size);
+int native_clear(PyObject *out);
+
+/* Encode bytes objects as a RESP array of bulk strings. */
+PyObject *native_encode_array(PyObject *const *words, Py_ssize_t count);
+
+/* Append a RESP-encoded command to a bytearray and return its size. Returns 0, and appends nothing, if the bytearray
+   would reach `limit` bytes. */
+Py_ssize_t native_append_command(PyObject *to, PyObject *args, Py_ssize_t limit);
+
+/* Compare two values of a counter such as Keyspace.dirty. Identity is not enough: `dirty += 0` creates a new object. */
+static inline bool native_is_changed(PyObject *dirty, PyObject *before) {
+    return dirty != before && (dirty == NULL || before == NULL || PyObject_RichCompareBool(dirty, before, Py_NE) != 0);
+}
+
+/* Propagate a write command to the journal and to blocked clients. */
+PyObject *native_propagate(PyObject *dispatcher, PyObject *client, PyObject *args);
+
+/* Run a batch of commands, and return how many were run. */
+Py_ssize_t native_run(PyObject *dispatcher, PyObject *client, PyObject *commands);
+
+/* Run a command for a script. Returns an `CallResult` (node/scripting/engine.py), or sets `*is_encoded` and returns the
+   RESP reply. Errors become answers; NULL means out of memory. */
+PyObject *native_script_call(PyObject *runner, PyObject *args, bool *is_encoded);
+
+/* Run a Lua function with the keys and arguments in `args`, from index `first`. Returns the RESP reply, or a tuple that
+   describes an error. */
+PyObject *native_start_script(PyObject *engine, PyObject *function, bool is_eval, long resp, Py_ssize_t keys,
+                              PyObject *args, Py_ssize_t first);
+
+/* Whether native_start_script can be used, and the arguments fit within Lua's memory limit. */
+bool native_can_start_script(PyObject *engine, PyObject *args, Py_ssize_t first);
+
+/* Convert a RESP reply to an `CallResult` in Python. */
+PyObject *native_decode_reply(PyObject *runner, PyObject *reply);
+
+/* Write a RESP line such as `:-12\r\n` or `$5\r\n`, and return its length. */
+#define NUMBER_MAX_BYTES 24 /* type byte, signed 64-bit integer, CRLF */
+Py_ssize_t native_put_number(char *at, char mark, long long number);
+
+/* Write a msgpack header and return its end. The last three arguments select the type: array (0x90, 15, 0xdc), map
+   (0x80, 15, 0xde) or raw string (0xa0, 31, 0xda). */
+unsigned char *native_put_packed_header(unsigned char *at, size_t count, unsigned char small, size_t small_max,
+                                        unsigned char large);
+
+/* Write a double as an integer and return the length. Returns 0 if it has a fraction or is too large. */
+Py_ssize_t native_put_integral(char *at, double value);
+
+/* Encode a RESP bulk string or integer. */
+PyObject *native_bulk(const char *data, Py_ssize_t size);
+
+PyObject *native_integer(long long value);
+
+extern PyMethodDef native_bits_functions[];
+extern PyMethodDef native_compact_functions[];
+extern PyMethodDef native_crash_functions[];
+extern PyMethodDef native_defrag_functions[];
+extern PyMethodDef native_reply_functions[];
+extern PyMethodDef native_geo_functions[];
+extern PyMethodDef native_hyperloglog_functions[];
+
+/* Compress with LZF into a buffer of `size` bytes. Returns the compressed size, or 0 if fewer than LZF_GAIN_MIN bytes
+   would be saved. */
+#define LZF_INPUT_MIN 20
+#define LZF_GAIN_MIN 4
+size_t native_compress(const char *text, size_t size, char *into);
+extern PyMethodDef native_lzf_functions[];
+extern PyMethodDef native_rdb_read_functions[];
+extern PyMethodDef native_keyspace_functions[];
+extern PyMethodDef native_lua_functions[];
+extern PyMethodDef native_slab_functions[];
+extern PyMethodDef native_packed_functions[];
+extern PyMethodDef native_parse_functions[];
+extern PyMethodDef native_slot_functions[];
+extern PyMethodDef native_sort_functions[];
+extern PyMethodDef native_stream_functions[];
+
+#endif

@@ -1,0 +1,126 @@
+/* Iteration over a collection's elements in any representation: a dict or Table, a packed value
+   (node/values/packed.py), or a list's deque with its packed blocks (node/values/list_blocks.py). */
+
+#include "rdb.h"
+
+/* -- Packed values (msgpack) */
+
+static uint64_t take_big_endian(const unsigned char **at, int width) {
+    uint64_t number = 0;
+    for (int i = 0; i < width; i++) {
+        number = number << 8 | *(*at)++;
+    }
+    return number;
+}
+
+/* Read a msgpack header of the given type and return its count, or -1 for another type. */
+static int64_t take_header(PackedIter *packed, unsigned small, unsigned small_bits, unsigned large) {
+    if (packed->at >= packed->end) {
+        return -1;
+    }
+    unsigned first = *packed->at++;
+    if (first >> small_bits == small >> small_bits) {
+        return first & ((1u << small_bits) - 1);
+    }
+    int width = first == large ? 2 : first == large + 1 ? 4 : 0;
+    return width == 0 || packed->end - packed->at < width ? -1 : (int64_t)take_big_endian(&packed->at, width);
+}
+
+static bool open_packed(PackedIter *packed, Slice text) {
+    if (text.size <= 0) {
+        return false;
+    }
+    const unsigned char *data = (const unsigned char *)text.data;
+    *packed = (PackedIter){data, data + text.size, 0};
+    bool is_map = data[0] >> 4 == 8 || data[0] >= 0xDE;
+    int64_t count = is_map ? take_header(packed, 0x80, 4, 0xDE) : take_header(packed, 0x90, 4, 0xDC);
+    packed->left = count < 0 ? 0 : is_map ? 2 * (size_t)count : (size_t)count;
+    return count >= 0;
+}
+
+bool native_next_packed(PackedIter *packed, Slice *text) {
+    if (packed->left == 0) {
+        return false;
+    }
+    packed->left--;
+    int64_t size = take_header(packed, 0xA0, 5, 0xDA);
+    if (size < 0 || size > packed->end - packed->at) {
+        return false;
+    }
+    *text = (Slice){(const char *)packed->at, size};
+    packed->at += size;
+    return true;
+}
+
+bool native_next_score(PackedIter *packed, double *score) {
+    if (packed->left == 0 || packed->end - packed->at < 9 || *packed->at++ != 0xCB) {
+        return false;
+    }
+    packed->left--;
+    uint64_t bits = take_big_endian(&packed->at, 8);
+    memcpy(score, &bits, sizeof bits);
+    return true;
+}
+
+static bool next_of_packed(ElementIter *elements, Slice *text) {
+    return native_next_packed(&elements->packed, text);
+}
+
+bool native_iter_packed(ElementIter *elements, Slice packed) {
+    *elements = (ElementIter){.next = next_of_packed};
+    return open_packed(&elements->packed, (Slice){packed.data + 1, packed.size - 1});
+}
+
+/* -- Mappings and deques */
+
+/* Return the entry's value. `data` is NULL if it is not a string. */
+static Slice string_of(const Entry *entry) {
+    return !native_is_string(entry)  ? (Slice){NULL, 0}
+        : entry->kind == KIND_STRING ? entry->text
+                                     : slice_of(entry->object);
+}
+
+static bool next_of_mapping(ElementIter *elements, Slice *text) {
+    Entry entry;
+    if (elements->has_value) {
+        elements->has_value = false;
+        *text = elements->value;
+        return true;
+    }
+    if (!native_next_entry(&elements->entries, &entry)) {
+        return false;
+    }
+    *text = entry.key;
+    elements->has_value = elements->has_values;
+    elements->value = elements->has_values ? string_of(&entry) : entry.key;
+    elements->failed = elements->failed || text->data == NULL || elements->value.data == NULL;
+    return !elements->failed;
+}
+
+bool native_iter_mapping(ElementIter *elements, PyObject *mapping, bool has_values) {
+    *elements = (ElementIter){.next = next_of_mapping, .has_values = has_values};
+    return native_iter_entries(mapping, &elements->entries);
+}
+
+static bool next_of_items(ElementIter *elements, Slice *text) {
+    if (native_next_packed(&elements->packed, text)) {
+        return true;
+    }
+    Entry entry = {0};
+    PyObject *item = native_next_item(&elements->items);
+    if (item == NULL) {
+        return false;
+    }
+    native_describe(item, &entry);
+    if (entry.kind == KIND_PACKED) {
+        return open_packed(&elements->packed, entry.text) && native_next_packed(&elements->packed, text);
+    }
+    *text = string_of(&entry);
+    elements->failed = elements->failed || text->data == NULL;
+    return !elements->failed;
+}
+
+bool native_iter_list(ElementIter *elements, PyObject *items) {
+    *elements = (ElementIter){.next = next_of_items};
+    return native_iter_deque(items, &elements->items);
+}

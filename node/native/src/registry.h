@@ -1,0 +1,290 @@
+/* The Python names that C depends on: classes and their slots, overridden methods, called methods and constants. `bind`
+   resolves all of them at start-up and reports each one that is missing. Module names are relative to node/. */
+
+#ifndef PYREDIS_REGISTRY_H
+#define PYREDIS_REGISTRY_H
+
+/* X(module, class, alias in C, slots used). Slot offsets are resolved once, so FIELD is as fast as a struct access. */
+#define EACH_CLASS(X) \
+    X("keyspace.accesses", Accesses, accesses, ACCESSES_SLOTS) \
+    X("journal.backlog", Backlog, backlog, BACKLOG_SLOTS) \
+    X("networking.client", Client, client, CLIENT_SLOTS) \
+    X("clock", Clock, clock, CLOCK_SLOTS) \
+    X("dispatch.command", Command, command, COMMAND_SLOTS) \
+    X("networking.connection", Connection, connection, CONNECTION_SLOTS) \
+    X("keyspace.database", Database, database, DATABASE_SLOTS) \
+    X("dispatch.dispatcher", Dispatcher, dispatcher, DISPATCHER_SLOTS) \
+    X("scripting.engine", Engine, engine, ENGINE_SLOTS) \
+    X("persistence.rdb.writer", EntryWriter, entry_writer, ENTRY_WRITER_SLOTS) \
+    X("values.expiry_index", ExpiryIndex, expiry, EXPIRY_SLOTS) \
+    X("values.hash", Hash, hash, HASH_SLOTS) \
+    X("journal.journal", Journal, journal, JOURNAL_SLOTS) \
+    X("keyspace.keyspace", Keyspace, keyspace, KEYSPACE_SLOTS) \
+    X("values.list.list", List, list, LIST_SLOTS) \
+    X("pubsub.events", KeyspaceEvents, keyspace_events, KEYSPACE_EVENTS_SLOTS) \
+    X("replication.primary", PrimarySide, primary_side, PRIMARY_SIDE_SLOTS) \
+    X("pubsub.channels", PubSub, pubsub, PUBSUB_SLOTS) \
+    X("resp.parser", RequestParser, parser, PARSER_SLOTS) \
+    X("persistence.rdb.writer", Progress, progress, PROGRESS_SLOTS) \
+    X("networking.reactor", Reactor, reactor, REACTOR_SLOTS) \
+    X("replication.replica_link", ReplicaLink, replica_link, REPLICA_LINK_SLOTS) \
+    X("resp.reply", Resp3, resp3, NO_SLOTS) \
+    X("keyspace.packed_values", PackedValues, packed_values, NO_SLOTS) \
+    X("scripting.running", ScriptRunner, runner, RUNNER_SLOTS) \
+    X("values.score_index", ScoreIndex, score_index, SCORE_INDEX_SLOTS) \
+    X("values.stream.block", OpenBlock, open_block, OPEN_BLOCK_SLOTS) \
+    X("values.stream.stream", Stream, stream_value, STREAM_VALUE_SLOTS) \
+    X("values.set", Set, set, SET_SLOTS) \
+    X("values.sorted_set", SortedSet, sorted_set, SORTED_SET_SLOTS) \
+    X("persistence.rdb.reader", SnapshotReader, snapshot_reader, SNAPSHOT_READER_SLOTS) \
+    X("server", Stats, stats, STATS_SLOTS) \
+    X("journal.stream", Stream, stream, STREAM_SLOTS) \
+    X("values.table", Table, table, TABLE_SLOTS) \
+    X("security.user", User, user, USER_SLOTS) \
+    X("pubsub.channels", Topic, topic, TOPIC_SLOTS) \
+    X("pubsub.tracking", Tracking, tracking, NO_SLOTS)
+
+#define ACCESSES_SLOTS(X) X(clock) X(decay_minutes) X(kind) X(log_factor) X(tracks_reads)
+#define BACKLOG_SLOTS(X) X(_block_bytes) X(_on_data) X(_starts) X(_tail) X(quiet)
+#define CLIENT_SLOTS(X) \
+    X(command) X(connection) X(db) X(flags) X(last_command) X(last_interaction_ms) X(out) X(blocked) X(propagated) \
+    X(pushed) X(backend) X(replica) X(resp) X(running) X(silent) X(tracking) X(user) X(waiting_offset)
+#define CLOCK_SLOTS(X) X(now_ms)
+#define COMMAND_SLOTS(X) \
+    X(args_max) X(args_min) X(calls) X(check_mask) X(event) X(function) X(is_write) X(key_count) X(key_first) \
+    X(key_last) X(key_step) X(latencies) X(nanoseconds) X(scriptable) X(single_key) X(subcommands)
+#define CONNECTION_SLOTS(X) \
+    X(client) X(clock) X(close_after_reply) X(closed) X(dispatcher) X(fd) X(messages) X(parser) X(queued) X(reactor) \
+    X(batch_commands) X(sock) X(stats) X(writing)
+#define DATABASE_SLOTS(X) \
+    X(accesses) X(blocked) X(expires) X(pinned_slot) X(index) X(keyspace) X(listener) X(served) X(size) X(slots) \
+    X(watched)
+#define DISPATCHER_SLOTS(X) \
+    X(by_name) X(caller) X(check_mask) X(journal) X(keyspace) X(observers) X(reply_max_bytes) X(slow_ns) X(tracking)
+#define ENGINE_SLOTS(X) X(_host) X(_interpreter) X(_memory_max_bytes)
+#define ENTRY_WRITER_SLOTS(X) X(expires) X(mappings) X(progress)
+#define EXPIRY_SLOTS(X) X(_buckets) X(_when) X(count)
+#define JOURNAL_SLOTS(X) X(_depth) X(active) X(database) X(held) X(offset) X(subscribers)
+#define KEYSPACE_SLOTS(X) X(clock) X(dirty) X(hits) X(misses) X(observers) X(on_miss) X(ready)
+#define KEYSPACE_EVENTS_SLOTS(X) X(_by_event) X(_by_key) X(_dispatcher) X(_pubsub) X(_wanted)
+#define LIST_SLOTS(X) X(_check_at_bytes) X(encoding) X(hidden) X(items) X(size_bytes)
+#define NO_SLOTS(X)
+#define PARSER_SLOTS(X) \
+    X(_args) X(_args_bytes) X(_buffer) X(_bulk_bytes) X(_large) X(_large_bytes) X(_remaining) X(authenticated) \
+    X(bulk_max_bytes) X(error) X(pending_bytes) X(tail_bytes) X(takes_lines)
+#define PROGRESS_SLOTS(X) X(after_key) X(keys_done)
+#define PRIMARY_SIDE_SLOTS(X) X(_acks_wanted) X(backlog) X(links)
+#define PUBSUB_SLOTS(X) X(_matchers) X(_of_channels) X(patterns)
+#define REACTOR_SLOTS(X) \
+    X(_epoll_fd) X(_events_max) X(_handlers) X(_pending) X(_working) X(before_send) X(busy_ns) \
+    X(clock) X(commit_barrier) X(cycles) X(linger_ms) X(update_clock)
+#define REPLICA_LINK_SLOTS(X) X(client) X(next_offset) X(streaming)
+#define OPEN_BLOCK_SLOTS(X) X(bytes_max) X(deleted) X(entries) X(id) X(ids)
+#define STREAM_VALUE_SLOTS(X) X(_blocks) X(entries_added) X(last_id) X(length)
+#define STREAM_SLOTS(X) X(_client) X(_dispatcher) X(_open) X(_unusual)
+#define RUNNER_SLOTS(X) \
+    X(_busy) X(_client) X(_dispatcher) X(_engine) X(_is_single_slot) X(_killed) X(_may_write) X(_no_flags) \
+    X(_read_only) X(_slot) X(_started_ns) X(_started_us) X(_wrote) X(args) X(caller) X(name)
+#define HASH_SLOTS(X) X(encoding) X(fields)
+#define SCORE_INDEX_SLOTS(X) X(_max_members) X(_max_scores) X(_members) X(_scores) X(_size) X(_tree)
+#define SET_SLOTS(X) X(encoding) X(entries)
+#define SORTED_SET_SLOTS(X) X(_index) X(encoding) X(scores)
+#define TABLE_SLOTS(X) X(_depths) X(_mask) X(_partitions) X(_size)
+#define USER_SLOTS(X) X(commands) X(databases) X(reads) X(writes)
+#define TOPIC_SLOTS(X) X(subscribers)
+#define SNAPSHOT_READER_SLOTS(X) X(_buffer) X(_database) X(_expiry_ms) X(_position) X(_thresholds)
+#define STATS_SLOTS(X) X(net_input_bytes) X(net_output_bytes) X(reads_processed)
+
+/* X(class alias, C function, calling convention): the C functions that override methods. Which method each one
+   overrides is declared in Python, with `@overridden_in_c("database_lookup_read")`. */
+#define EACH_OVERRIDE(X) \
+    X(accesses, accesses__get, FASTCALL) \
+    X(accesses, accesses__put, FASTCALL) \
+    X(accesses, accesses_rank, FASTCALL) \
+    X(connection, connection_flush, NOARGS) \
+    X(connection, connection_on_readable, NOARGS) \
+    X(database, database__notify_listeners, FASTCALL) \
+    X(database, database_delete, FASTCALL) \
+    X(database, database_lookup_write, O) \
+    X(database, database_lookup_notouch, O) \
+    X(database, database_mark_modified, FASTCALL) \
+    X(database, database_put, FASTCALL) \
+    X(database, database_lookup_read, O) \
+    X(database, database_set, FASTCALL) \
+    X(database, database_mark_shrunk, FASTCALL) \
+    X(dispatcher, dispatcher__changed, FASTCALL) \
+    X(dispatcher, dispatcher_call, FASTCALL) \
+    X(dispatcher, dispatcher_run, FASTCALL) \
+    X(engine, engine__start, FASTCALL) \
+    X(entry_writer, entry_writer_chunks, NOARGS) \
+    X(expiry, expiry_discard, O) \
+    X(expiry, expiry_get, O) \
+    X(expiry, expiry_set, FASTCALL) \
+    X(hash, hash_set, FASTCALL) \
+    X(keyspace_events, keyspace_events_changed, FASTCALL) \
+    X(list, list_append, FASTCALL) \
+    X(list, list_appendleft, FASTCALL) \
+    X(packed_values, packed_values_add_members, FASTCALL) \
+    X(packed_values, packed_values_push, FASTCALL) \
+    X(packed_values, packed_values_put_fields, FASTCALL) \
+    X(packed_values, packed_values_put_scores, FASTCALL) \
+    X(parser, parser_feed, O) \
+    X(primary_side, primary_side_flush, NOARGS) \
+    X(pubsub, pubsub__deliver, FASTCALL) \
+    X(pubsub, pubsub_publish, FASTCALL) \
+    X(reactor, reactor__drain, O) \
+    X(reactor, reactor__flush, NOARGS) \
+    X(reactor, reactor__rounds, O) \
+    X(replica_link, replica_link_push, O) \
+    X(runner, runner_run, FASTCALL) \
+    X(score_index, score_index_insert, FASTCALL) \
+    X(score_index, score_index_pop_first, NOARGS) \
+    X(score_index, score_index_remove, FASTCALL) \
+    X(set, set_add, FASTCALL) \
+    X(set, set_pop, O) \
+    X(snapshot_reader, snapshot_reader__read_entries, O) \
+    X(sorted_set, sorted_set_pop_lowest, NOARGS) \
+    X(sorted_set, sorted_set_put, FASTCALL) \
+    X(sorted_set, sorted_set_remove, O) \
+    X(stream, stream__run_ordinary, FASTCALL) \
+    X(stream_value, stream_value_add, FASTCALL) \
+    X(table, table___contains__, O) \
+    X(table, table___delitem__, O) \
+    X(table, table___len__, NOARGS) \
+    X(table, table___setitem__, FASTCALL) \
+    X(table, table__fill, O) \
+    X(table, table_get, FASTCALL) \
+    X(table, table_pop, FASTCALL) \
+    X(table, table_random_key, O) \
+    X(table, table_swap, FASTCALL)
+
+/* X(class alias, method): methods that C calls by name. */
+#define EACH_CALLED(X) \
+    X(client, answer) \
+    X(client, push) \
+    X(command, full_name) \
+    X(command, track) \
+    X(connection, _on_large_request) \
+    X(connection, _left) \
+    X(connection, _read_end) \
+    X(connection, _read_failed) \
+    X(connection, _received) \
+    X(connection, _run) \
+    X(connection, _sent) \
+    X(connection, _write_failed) \
+    X(connection, flush) \
+    X(connection, on_readable) \
+    X(connection, on_writable) \
+    X(dispatcher, _admit) \
+    X(dispatcher, _raised) \
+    X(dispatcher, run) \
+    X(dispatcher, log_slow_command) \
+    X(entry_writer, written) \
+    X(expiry, _leave) \
+    X(journal, commit) \
+    X(keyspace_events, changed) \
+    X(parser, _feed_strict) \
+    X(reactor, _before_send) \
+    X(reactor, fault) \
+    X(reactor, schedule) \
+    X(runner, _run_command) \
+    X(runner, _internal_error) \
+    X(runner, _decode_reply) \
+    X(runner, _error_reply) \
+    X(runner, _leave_busy_state) \
+    X(runner, _after_slow_command) \
+    X(score_index, _adjust) \
+    X(stream, _failing) \
+    X(tracking, remember)
+
+/* X(name): attributes of built-in types, which `bind` does not check. */
+#define EACH_NAME(X) X(append) X(appendleft) X(errno) X(getrandbits) X(insert) \
+    X(recv) X(send)
+
+/* X(module, name): integers, available as `constants.NAME`. */
+#define EACH_CONSTANT(X) \
+    X("dispatch.command", CHECK_KEYS) \
+    X("keyspace.accesses", AHEAD_SHARE) \
+    X("keyspace.accesses", FREQUENCY_BITS) \
+    X("keyspace.accesses", FREQUENCY_INITIAL) \
+    X("keyspace.accesses", FREQUENCY_MAX) \
+    X("keyspace.accesses", MINUTE_MAX) \
+    X("keyspace.accesses", MINUTE_MS) \
+    X("keyspace.accesses", METADATA_BITS) \
+    X("keyspace.accesses", METADATA_MAX) \
+    X("keyspace.accesses", TICK_SHIFT) \
+    X("memory.eviction", LARGE_BYTES) \
+    X("keyspace.database", SLOT_COUNT) \
+    X("keyspace.database", SLOT_DICT_MAX_ENTRIES) \
+    X("values.expiry_index", BUCKET_SHIFT) \
+    X("values.expiry_index", LAG_BITS) \
+    X("values.expiry_index", SHARDS) \
+    X("networking.client", CLIENT_CLOSING) \
+    X("networking.client", CLIENT_BLOCKED) \
+    X("networking.client", CLIENT_RECEIVES_PUSHES) \
+    X("networking.client", CLIENT_SCRIPT) \
+    X("networking.client", CLIENT_TRACKING) \
+    X("networking.connection", MESSAGE_COPIED_MAX_BYTES) \
+    X("networking.connection", READ_CHUNK_BYTES) \
+    X("networking.connection", READ_CHUNK_LARGE_BYTES) \
+    X("networking.connection", BATCH_COMMANDS_MAX) \
+    X("networking.connection", BATCH_NS) \
+    X("networking.reactor", DRAIN_TARGET_NS) \
+    X("networking.reactor", STALL_NS) \
+    X("networking.reactor", EVENTS_PER_POLL) \
+    X("networking.reactor", EVENTS_PER_POLL_MIN) \
+    X("dispatch.histogram", BUCKETS) \
+    X("dispatch.histogram", STEP_BITS) \
+    X("dispatch.histogram", TIME_MAX_NS) \
+    X("datatypes.list", NODE_MAX_BYTES) \
+    X("encodings.rdb", OPCODE_EXPIRETIME_MS) \
+    X("encodings.rdb", OPCODE_RESIZEDB) \
+    X("encodings.rdb", OPCODE_SLOT_INFO) \
+    X("encodings.rdb", QUICKLIST_NODE_PACKED) \
+    X("encodings.rdb", TYPE_HASH) \
+    X("encodings.rdb", TYPE_HASH_LISTPACK) \
+    X("encodings.rdb", TYPE_LIST_QUICKLIST_2) \
+    X("encodings.rdb", TYPE_SET) \
+    X("encodings.rdb", TYPE_SET_INTSET) \
+    X("encodings.rdb", TYPE_SET_LISTPACK) \
+    X("encodings.rdb", TYPE_STRING) \
+    X("encodings.rdb", TYPE_ZSET_2) \
+    X("encodings.rdb", TYPE_ZSET_LISTPACK) \
+    X("persistence.rdb.writer", CHUNK_BYTES) \
+    X("replication.replica_link", STREAM_OUTPUT_HIGH_BYTES) \
+    X("resp.parser", INLINE_MAX_BYTES) \
+    X("resp.reply", FRACTION_DIGITS_PLAIN) \
+    X("scripting.engine", FAILED) \
+    X("scripting.engine", UNCHECKED_STRING_BYTES) \
+    X("scripting.running", LONG_CALL_NS) \
+    X("values.list.limits", ANY_FITS_BYTES) \
+    X("values.list.limits", HEADER_BYTES) \
+    X("values.list.limits", LONG_MIN_BYTES) \
+    X("values.packed", PACKED_HASH) \
+    X("values.packed", PACKED_INTSET) \
+    X("values.packed", PACKED_LIST) \
+    X("values.packed", PACKED_MAX_ELEMENTS) \
+    X("values.packed", PACKED_MAX_LIST_BYTES) \
+    X("values.packed", PACKED_QUICKLIST) \
+    X("values.packed", PACKED_SET) \
+    X("values.packed", PACKED_SORTED_SET) \
+    X("values.score_index", BLOCK_MAX_ENTRIES) \
+    X("values.score_index", BLOCK_MIN_ENTRIES) \
+    X("values.score_index", JOINED_MAX_ENTRIES) \
+    X("values.sorted_set", UNORDERED_MAX_ENTRIES) \
+    X("values.stream.block", ENTRY_MAX_BYTES) \
+    X("values.stream.block", LONG_OVERHEAD) \
+    X("values.stream.block", SHORT_MAX_BYTES) \
+    X("values.stream.block", SHORT_OVERHEAD) \
+    X("values.stream.block", TEXT_MAX_BYTES) \
+    X("values.table", DEPTH_MAX) \
+    X("values.table", DICT_MAX_ENTRIES) \
+    X("values.table", MERGED_MAX_ENTRIES) \
+    X("values.table", MERGE_BELOW_ENTRIES) \
+    X("values.table", PARTITION_MAX_ENTRIES) \
+    X("values.table", SAMPLE_BOUND_FACTOR)
+
+/* X(module, name): tuples, available as global variables. */
+#define EACH_TUPLE(X) X("datatypes.string", SHARED_INTEGERS)
+
+#endif
