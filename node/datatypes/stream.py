@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from ..encodings import rdb
 from ..encodings.errors import RdbFormatError
-from ..journal.optional import configuration_entry, if_known
+from ..journal.optional import configuration_entry, wrap_optional
 from ..native.binding import native
 from ..values.stream.block import SEQUENCE_BITS, UINT64_MAX, validate_block
 from ..values.stream.groups import DELIVERIES_MAX, NEVER, READ_UNKNOWN, Consumer, Group
@@ -339,7 +339,7 @@ def _rewrite_large(key: bytes, stream: Stream) -> Commands:
         yield configuration_entry(key, stream.producers)
         for producer, entries in stream.producers.items():
             for idempotent_id, entry_id in entries:
-                yield if_known(key, b"XIDMPRECORD", key, producer, idempotent_id, format_id(entry_id))
+                yield wrap_optional(key, b"XIDMPRECORD", key, producer, idempotent_id, format_id(entry_id))
 
 
 def _without_entries(stream: Stream) -> Stream:
@@ -366,4 +366,4 @@ def _pending_entries(key: bytes, name: bytes, group: Group) -> Commands:
             yield claim_command(key, name, group, entry_id, group.last_id)
     for entry_id in group.released_ids():
         options = [b"IDS", b"1", format_id(entry_id), b"RETRYCOUNT", b"%d" % group.pending[entry_id][2], b"FORCE"]
-        yield if_known(key, b"XNACK", key, name, b"FAIL", *options)
+        yield wrap_optional(key, b"XNACK", key, name, b"FAIL", *options)

@@ -1,5 +1,5 @@
 /* Iteration over a collection's elements in any representation: a dict or Table, a packed value
-   (node/values/packed.py), or a list's deque with its packed blocks (node/values/list_blocks.py). */
+   (node/values/packed.py), or a list's deque with its packed blocks (node/values/list/blocks.py). */
 
 #include "rdb.h"
 

@@ -1,4 +1,4 @@
-/* RDB encoding of values without taking references. It mirrors node/persistence/rdb/encode_values.py.
+/* RDB encoding of values without taking references. It mirrors the `save` methods in node/datatypes.
 
    Strings, hashes, sets, sorted sets and lists are supported. Python writes streams and hashes with field TTLs. */
 
