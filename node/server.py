@@ -180,6 +180,8 @@ class Server:
         self.garbage = Garbage()
         self.migrate_links = MigrateLinks(self)
         self.metrics_server = MetricsServer(self)
+        self.before_serving.append(self.metrics_server.listen)
+        self.tasks.append(self.metrics_server.run)
         self._join(config)
 
     def _join(self, config: Config) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import fcntl
 import logging
 import os
@@ -10,6 +9,8 @@ from pathlib import Path
 
 from pyredis_cluster.gossip.model.errors import CorruptedConfig
 from pyredis_cluster.gossip.model.nodes_conf import SavedState, load
+
+from ..files import write_atomically
 
 log = logging.getLogger("pyredis")
 
@@ -57,25 +58,7 @@ class NodesFile:
 
     def save(self, text: str, *, durable: bool = True) -> None:
         """Replace the file atomically, with fsync if `durable`. Raises OSError."""
-        temporary = self._path.with_name(f"{self._path.name}.tmp-{os.getpid()}")
-        try:
-            with open(temporary, "w") as file:
-                file.write(text)
-                file.flush()
-                if durable:
-                    os.fsync(file.fileno())
-            os.replace(temporary, self._path)
-        except OSError:
-            with contextlib.suppress(OSError):
-                os.unlink(temporary)
-            raise
-        if not durable:
-            return
-        directory = os.open(self._path.parent, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            os.fsync(directory)
-        finally:
-            os.close(directory)
+        write_atomically(self._path, [text.encode()], durable=durable)
 
     def close(self) -> None:
         """Release the lock."""

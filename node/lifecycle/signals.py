@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from ..persistence.files import temporary_path
+from ..files import temporary_rdb_path
 
 if TYPE_CHECKING:
     from ..server import Server
@@ -70,5 +70,5 @@ def _exit_now() -> None:
     """Without the last save and without waiting for replicas; an error, for it is not a clean end."""
     log.warning("You insist... exiting now.")
     with contextlib.suppress(OSError):
-        os.unlink(temporary_path(os.getpid()))
+        os.unlink(temporary_rdb_path(os.getpid()))
     os._exit(1)

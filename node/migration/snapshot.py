@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING
 from pyredis_cluster.client.protocol.resp import encode_command
 
 from ..datatypes.rewrite import rewrite_key
+from ..files import write_all
 from ..journal.optional import unwrap_optional
 from ..keyspace.database import Database
-from ..persistence.files import write_pipe
 from ..persistence.fork import Child, Report
 
 if TYPE_CHECKING:
@@ -136,7 +136,7 @@ class ForkedSnapshot:
         self._fd, write_fd = os.pipe()
 
         def write(report: Report) -> None:
-            write_pipe(write_fd, _frames(_steps(databases, slots)))
+            write_all(write_fd, _frames(_steps(databases, slots)))
 
         try:
             self._child: Child | None = persistence.fork_concurrently(

@@ -18,12 +18,12 @@ from typing import TYPE_CHECKING, Final
 from ..dispatch.command import CHECK_ANY, Command
 from ..encodings import lzf
 from ..errors import CommandError
+from ..files import temporary_rdb_path, write_all, write_snapshot_file
 from ..networking.client import CLIENT_PRIMARY, Client
 from ..process import oom_score
 from ..process.affinity import run_on
 from ..process.logging import CHILD, set_role
 from ..process.memory import used_bytes
-from .files import temporary_path, write_file, write_pipe
 from .fork import Child, Report, fork
 from .rdb.writer import Progress, aux_fields, write_snapshot
 
@@ -148,7 +148,7 @@ class Persistence:
         self.saves += 1
         try:
             fsync = self.server.config.rdb_save_incremental_fsync
-            write_file(self.rdb_path, self.snapshot(), incremental_fsync=fsync)
+            write_snapshot_file(self.rdb_path, self.snapshot(), incremental_fsync=fsync)
         except OSError as error:
             log.warning("Failed saving the DB: %s", error)
             return False
@@ -167,7 +167,7 @@ class Persistence:
         path, fsync = self.rdb_path, self.server.config.rdb_save_incremental_fsync
 
         def work(report: Report) -> None:
-            write_file(path, self.reported(self.snapshot, report), incremental_fsync=fsync)
+            write_snapshot_file(path, self.reported(self.snapshot, report), incremental_fsync=fsync)
 
         def ended(child: Child) -> None:
             self._save_ended(child)
@@ -194,7 +194,7 @@ class Persistence:
         """
 
         def work(report: Report) -> None:
-            write_pipe(write_fd, self.reported(self.snapshot, report))
+            write_all(write_fd, self.reported(self.snapshot, report))
 
         def ended(child: Child) -> None:
             if child.error is None:
@@ -270,7 +270,7 @@ class Persistence:
             self._saved(self._dirty_at_fork)
             return
         with contextlib.suppress(OSError):
-            os.unlink(temporary_path(child.pid))
+            os.unlink(temporary_rdb_path(child.pid))
         log.warning("Background saving error: %s", child.error)
         if not child.killed:
             self._failed()

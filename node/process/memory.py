@@ -12,6 +12,8 @@ import logging
 import os
 from pathlib import Path
 
+import psutil
+
 log = logging.getLogger("pyredis")
 
 OVERCOMMIT = Path("/proc/sys/vm/overcommit_memory")
@@ -23,36 +25,27 @@ MAXMEMORY_SHARE = 0.6
 """The rest is for the program, fragmentation, and what a saving child copies."""
 
 PR_SET_THP_DISABLE = 41
-PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
-_STATM_MAX_BYTES = 256
 
 
-def _statm() -> tuple[int, int]:
-    """(resident, shared) pages of this process."""
-    # Sampled ten times a second: without a file object around it that costs a third.
-    fd = os.open("/proc/self/statm", os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        fields = os.read(fd, _STATM_MAX_BYTES).split()
-    finally:
-        os.close(fd)
-    return int(fields[1]), int(fields[2])
+@functools.cache
+def _process(pid: int) -> psutil.Process:
+    return psutil.Process(pid)
 
 
 def resident_bytes() -> int:
-    """resident_bytes() -> the physical memory that this process occupies, shared pages included."""
-    return _statm()[0] * PAGE_BYTES
+    """Return the physical memory that this process occupies, including shared pages."""
+    return int(_process(os.getpid()).memory_info().rss)
 
 
 def used_bytes() -> int:
-    """used_bytes() -> used_memory: the resident memory without file-backed and shared pages."""
-    resident, shared = _statm()
-    return (resident - shared) * PAGE_BYTES
+    """Return the resident memory without file-backed and shared pages."""
+    info = _process(os.getpid()).memory_info()
+    return int(info.rss - info.shared)
 
 
 @functools.cache
 def system_memory_bytes() -> int:
-    """system_memory_bytes() -> the host's physical memory."""
-    return os.sysconf("SC_PHYS_PAGES") * PAGE_BYTES
+    return int(psutil.virtual_memory().total)
 
 
 def warn_of_overcommit() -> None:

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ..config.config import ConfigFileError
-from ..config.rewrite import replace_file
 from ..dispatch.command import Command
 from ..errors import CommandError, as_text
+from ..files import write_atomically
 from ..networking.client import CLIENT_AUTH, CLIENT_CLOSING, Client
 from .acl_log import AclLog
 from .failed_logins import FailedLogins
@@ -245,7 +245,7 @@ class Users:
         """save(): the ACL file holds the present users, whole or not at all. CommandError."""
         path = Path(self._server.config.aclfile)
         try:
-            replace_file(path, b"".join(line + b"\n" for line in self.lines()))
+            write_atomically(path, (line + b"\n" for line in self.lines()))
         except OSError as error:
             log.warning("Writing ACL file for ACL SAVE: %s", os.strerror(error.errno or 0))
             text = "There was an error trying to save the ACLs. Please check the server logs for more information"

@@ -13,9 +13,9 @@ from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.node.clock import Clock
 from pyredis_cluster.node.datatypes.base import DefaultLimits
 from pyredis_cluster.node.datatypes.payload import dump_value, load_value
+from pyredis_cluster.node.files import write_snapshot_file
 from pyredis_cluster.node.keyspace.digest import hexadecimal, value_digest
 from pyredis_cluster.node.keyspace.keyspace import Keyspace
-from pyredis_cluster.node.persistence.files import write_file
 from pyredis_cluster.node.persistence.rdb.load import FileLoad
 from pyredis_cluster.node.persistence.rdb.writer import aux_fields, write_snapshot
 from pyredis_cluster.node.values.hash import Hash
@@ -148,7 +148,7 @@ def ask(server: ServerProcess, key: bytes) -> Any:
 
 def write(path: Path, keyspace: Keyspace) -> None:
     aux = aux_fields(now_ms=keyspace.clock.now_ms, used_memory_bytes=1 << 20)
-    write_file(path, write_snapshot(keyspace, aux=aux), incremental_fsync=True)
+    write_snapshot_file(path, write_snapshot(keyspace, aux=aux), incremental_fsync=True)
 
 
 def with_our_file(redis: ServerProcess, keyspace: Keyspace) -> None:

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ...encodings.errors import LoadError
-from ..files import sync_directory
+from ...files import sync_directory, write_atomically
 from .manifest import BASE, FileEntry, Manifest, ManifestError
 
 if TYPE_CHECKING:
@@ -85,20 +84,11 @@ class AofFiles:
     def make_directory(self) -> None:
         """make_directory() unless it is there; what is in it survives only with its name. Raises OSError."""
         self.directory.mkdir(0o755, exist_ok=True)
-        sync_directory(self.directory)
+        sync_directory(self.directory.parent)
 
     def put(self, manifest: Manifest) -> None:
         """put(manifest): from now on it counts, after a crash too. Raises OSError; then the former one does."""
-        path = self.directory / f"{self.name}.manifest"
-        temporary = self.directory / f"temp-{self.name}.manifest"
-        fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o644)
-        try:
-            os.write(fd, manifest.text())
-            os.fsync(fd)
-        finally:
-            os.close(fd)
-        temporary.rename(path)
-        sync_directory(path)
+        write_atomically(self.directory / f"{self.name}.manifest", [manifest.text()])
         self.manifest = manifest
 
     def delete_history(self) -> None:

@@ -18,8 +18,8 @@ from ...config.kinds import ConfigError
 from ...dispatch.command import CHECK_ANY, CHECK_WRITE, Command
 from ...encodings.errors import LoadError
 from ...errors import CommandError
+from ...files import write_snapshot_file
 from ...networking.client import CLIENT_PRIMARY, Client
-from ..files import write_file
 from ..fsync_thread import Disk
 from .directory import AofFiles
 from .rewrite import Rewriting
@@ -88,7 +88,7 @@ class AppendOnlyFile:
             if not manifest.files:
                 manifest = manifest.with_base(files.name, is_rdb=self._server.config.aof_use_rdb_preamble, kept=0)
                 assert manifest.base is not None
-                write_file(files.path(manifest.base), self.rewriting.base(), incremental_fsync=False)
+                write_snapshot_file(files.path(manifest.base), self.rewriting.base(), incremental_fsync=False)
                 log.info("Creating AOF base file %s on server start", manifest.base.name)
             if not manifest.increments:
                 manifest = manifest.with_increment(files.name)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from pyredis_cluster.client.protocol.resp import encode_command
 
 from ...datatypes.rewrite import rewrite_key
-from ..files import temporary_path, write_file
+from ...files import temporary_rdb_path, write_snapshot_file
 from ..fork import Child, Report
 from ..rdb.writer import Progress
 
@@ -100,7 +100,7 @@ class Rewriting:
 
             def work(report: Report) -> None:
                 chunks = server.persistence.reported(self.base, report)
-                write_file(_child_file(os.getpid()), chunks, incremental_fsync=fsync)
+                write_snapshot_file(_child_file(os.getpid()), chunks, incremental_fsync=fsync)
 
             child = server.persistence.fork("pyredis-aof-rewrite", work, self._ended)
         except OSError as error:
@@ -159,7 +159,7 @@ class Rewriting:
             log.warning("The rewritten AOF can't take its place: %s", error)
             self._ok = False
             self._failures += 1
-        for path in (written, temporary_path(child.pid)):
+        for path in (written, temporary_rdb_path(child.pid)):
             with contextlib.suppress(OSError):
                 path.unlink()
         if self._file.is_waiting:

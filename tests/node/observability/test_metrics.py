@@ -86,8 +86,8 @@ def test_large_families_come_in_parts(connected: Any) -> None:
 @pytest.mark.parametrize(
     ("request_", "status"),
     [
-        (b"GET /nothing HTTP/1.1\r\n\r\n", b"404 Not Found"),
-        (b"POST /metrics HTTP/1.1\r\n\r\n", b"405 Method Not Allowed"),
+        (b"GET /nothing HTTP/1.1\r\nHost: node\r\n\r\n", b"404 Not Found"),
+        (b"POST /metrics HTTP/1.1\r\nHost: node\r\n\r\n", b"405 Method Not Allowed"),
         (b"PING\r\n\r\n", b"400 Bad Request"),
         (b"GET /metrics HTTP/1.1\r\nX: " + b"x" * REQUEST_MAX_BYTES, b"431 Request Header Fields Too Large"),
         (b"GET /metrics?x=1 HTTP/1.0\r\n\r\n", b"200 OK"),

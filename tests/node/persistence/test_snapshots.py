@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 import trio
 import trio.testing
+from pyredis_cluster.node import files
 from pyredis_cluster.node.encodings.errors import LoadError, RdbFormatError
-from pyredis_cluster.node.persistence import files
 from pyredis_cluster.node.persistence.rdb.load import load_entries
 from pyredis_cluster.node.persistence.rdb.reader import SnapshotReader
 from pyredis_cluster.node.persistence.snapshots import BGSAVE_RETRY_DELAY_MS, ChildActiveError
