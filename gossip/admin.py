@@ -324,7 +324,7 @@ def take_back_slots(core: ClusterCore, now_ms: float) -> bool:
 
 def _on_moves_changed(core: ClusterCore) -> None:
     core.emit(SlotMapChanged())
-    core.persist_lazily()
+    core.persist()  # A node that forgot an IMPORTING slot in a crash would delete its keys.
 
 
 def _require_settled(core: ClusterCore) -> None:

@@ -74,7 +74,9 @@ class Roles:
         claimant = self._successor(old_primary) or claimant
         if claimant is None or claimant is core.myself or not claimant.is_primary or not claimant.owned:
             return False
-        if not core.config.allow_replica_migration and claimant.record.shard_id != old_primary.record.shard_id:
+        # A primary that is importing a slot holds the only copy of some keys, which a full sync would erase.
+        may_change_shard = core.config.allow_replica_migration and not core.slot_map.importing
+        if not may_change_shard and claimant.record.shard_id != old_primary.record.shard_id:
             return False
         core.log("notice", f"Configuration change detected. Reconfiguring myself as a replica of {claimant.label}")
         self.set_primary(claimant)

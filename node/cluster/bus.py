@@ -36,6 +36,7 @@ from .fence import Fence
 from .heartbeat import BusyHeartbeat
 from .loaded_slots import adopt_loaded_slots
 from .nodes_file import NodesFile, NodesFileError
+from .open_slots import inherit_open_slots, replicate_open_slots
 from .resolver import Resolver
 from .routing import ClusterRouter
 from .secret_file import read_secrets
@@ -383,6 +384,9 @@ class Bus(LocalReplication):
 
     def _become_primary(self, effect: effects.BecomePrimary) -> None:
         self.server.replication.promote()
+        inherit_open_slots(self.core, self.server.journal)
+        self.apply_effects()
+        self._replicate_open_slots()
         self.server.migrations.on_promotion()
         self.router.refresh()
         self._record_promotion()
@@ -409,7 +413,12 @@ class Bus(LocalReplication):
 
     def _slot_map_changed(self) -> None:
         self.router.refresh()
+        self._replicate_open_slots()
         self.server.migrations.on_slot_map_changed()
+
+    def _replicate_open_slots(self) -> None:
+        if self._has_loaded and self.core.myself.is_primary and not self.server.is_replica:
+            replicate_open_slots(self.core, self.server.journal)
 
     def _delete_slots(self, effect: effects.SlotsLost) -> None:
         """Delete the keys of lost slots here and on the replicas (Redis: delKeysInSlot)."""
@@ -494,6 +503,7 @@ class Bus(LocalReplication):
         if not self.core.myself.is_primary:
             self._restore_history()
             return
+        self._replicate_open_slots()
         self.server.migrations.purge.add(adopt_loaded_slots(self.core, self.server.keyspace))
         self.core.advance(self.now_ms())
         self.apply_effects()

@@ -11,6 +11,8 @@ from typing import Protocol
 
 from pyredis_cluster.client.protocol.resp import encode_command
 
+from .open_slots import OpenSlots
+
 _MULTI = encode_command([b"MULTI"])
 _EXEC = encode_command([b"EXEC"])
 
@@ -25,7 +27,7 @@ class Subscriber(Protocol):
 class Journal:
     """Encodes writes and passes them to the subscribers. `offset` counts the encoded bytes."""
 
-    __slots__ = ("_depth", "_frozen", "active", "database", "held", "offset", "subscribers")
+    __slots__ = ("_depth", "_frozen", "active", "database", "held", "offset", "open_slots", "subscribers")
 
     def __init__(self) -> None:
         self.offset = 0
@@ -37,6 +39,7 @@ class Journal:
         self.held: list[tuple[int, list[bytes]]] | None = None
         """The entries of the open transaction, or None outside of one."""
         self._depth = 0
+        self.open_slots = OpenSlots()
 
     @property
     def frozen(self) -> bool:

@@ -16,6 +16,7 @@ from pyredis_cluster.client.protocol.resp import encode_command
 from ..arguments.numbers import integer_or_none
 from ..errors import CommandError
 from ..native.binding import overridden_in_c
+from .open_slots import is_setslot
 from .optional import unwrap_optional
 
 if TYPE_CHECKING:
@@ -134,6 +135,9 @@ class Stream:
                 if epoch is not None and server.config.cluster_enabled:
                     server.cluster.on_stream_epoch(epoch)
             return
+        if is_setslot(args):
+            server.journal.open_slots.apply(args)
+            return
         table, unwrapped = server.dispatcher.table, unwrap_optional(args)
         if unwrapped is not args and table.find_for_replay(unwrapped) is None:
             return  # An optional command of a later version.
@@ -161,6 +165,8 @@ class Stream:
             self._failing(reply, command.full_name)
 
     def _failing(self, reply: bytes, name: str) -> None:
+        if name == "select":  # The commands after it would overwrite another database's keys.
+            raise StreamError("a replicated command selects a database that this node lacks: configure more databases")
         if self._on_error is not None:
             self._on_error(reply, name)
         else:

@@ -178,6 +178,9 @@ class Migrations:
         """Start an import, blocking the client until the slots are empty. Raises CommandError if it is not allowed."""
         self._require_importable(client, job)
         count = self._server.keyspace.count_in_slot
+        stray = [slot for slot in job.slots if count(slot) and not self.purge.has_pending([slot])]
+        if stray and self._promotion_check is None:
+            raise CommandError(f"The target holds stray keys of slot {stray[0]}. Run `pyredis-cluster fix` first")
 
         def start_when_empty() -> bytes | None:
             if any(map(count, job.slots)):

@@ -115,6 +115,7 @@ class Loader:
     def _loaded(self, load: FileLoad, *, may_replace: bool = False) -> None:
         self.keys_loaded = load.keys_loaded
         self.keys_expired = len(load.expired)
+        self._server.journal.open_slots.load_aux(load.aux)
         self.load_functions(load.reader.functions, replace=may_replace)
         log_metadata(load.reader, self._server.clock.now_ms)
         skipped = load.reader.empty_keys_skipped

@@ -344,6 +344,9 @@ class PrimaryLink:
             try:
                 stream.apply(commands)
             except StreamError as error:
+                # Some commands were applied without advancing the offset, so a partial resync would repeat them.
+                self.server.replication.primary.disconnect_all("the replication stream failed")
+                self.server.replication.primary.close_backlog()
                 self.lost(str(error))
                 return
             applied = complete - stream.held_bytes

@@ -210,6 +210,7 @@ class Replication:
             functions.load_all(transfer.functions)
         except CommandError as error:
             log.warning("Failed loading the functions of the primary: %s", error)
+        self.server.journal.open_slots.load_aux(transfer.aux)
         self.identity.replid = transfer.replid
         self.identity.clear_secondary()
         self.server.journal.offset = transfer.offset

@@ -51,6 +51,10 @@ class Transfer:
         self._trailer = b""
 
     @property
+    def aux(self) -> dict[bytes, bytes]:
+        return self._reader.aux
+
+    @property
     def functions(self) -> list[bytes]:
         """The code of the function libraries in the snapshot."""
         return self._reader.functions

@@ -14,6 +14,7 @@ EVERY = -1
 """Stands for all databases: who may use some only has no right to it."""
 
 _OF_ALL = frozenset({"flushall", "cluster|cancelslotmigrations", "cluster|flushslots", "cluster|migrateslots"})
+_OF_SELECTED = frozenset({"cluster|countkeysinslot", "cluster|getkeysinslot"})
 _NUMBERED = {"select": (1,), "swapdb": (1, 2), "move": (2,)}
 _NEEDS_NO_PRESENT = frozenset({"select", "swapdb"})
 
@@ -38,7 +39,7 @@ def databases_used(command: Command, args: Sequence[bytes], present: int) -> Ite
 
     Arguments that are no number are left to the command.
     """
-    uses_keys = command.is_write or "readonly" in command.flags or command.has_keys
+    uses_keys = command.is_write or "readonly" in command.flags or command.has_keys or command.full_name in _OF_SELECTED
     if not uses_keys and not names_databases(command):
         return
     if command.full_name in _OF_ALL:

@@ -349,3 +349,13 @@ def test_a_promoted_replica_removes_foreign_keys_once_the_others_agree(node: Nod
     purge(node)
     assert node.ask("DBSIZE") == 1
     assert node.ask("EXISTS", "{b}k") == 1
+
+
+def test_keys_are_hidden_until_the_slots_are_claimed(node: Node, source: ScriptedSource) -> None:
+    def visible() -> list[object]:
+        return [node.ask("DBSIZE"), node.ask("KEYS", "*"), node.ask("SCAN", 0)[1], node.ask("RANDOMKEY")]
+
+    source.send([b"SET", b"{a}k", b"1"])
+    assert visible() == [0, [], [], None]
+    source.finish(11)
+    assert visible() == [1, [b"{a}k"], [b"{a}k"], b"{a}k"]

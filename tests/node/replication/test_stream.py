@@ -196,3 +196,11 @@ def test_a_stream_that_outgrows_the_query_buffer_during_a_pause_loses_the_link(m
     assert link.streaming
     link._received(b"x")
     assert not link.streaming
+
+
+def test_select_of_a_missing_database_ends_the_link(make_node: Any) -> None:
+    node, link = replica(make_node)
+    link._received(encode_commands([[b"SET", b"k", b"right"], [b"SELECT", b"99"], [b"SET", b"k", b"wrong"]]))
+    assert node.server.keyspace.databases[0].get_raw(b"k") == b"right"
+    assert link.state is LinkState.DOWN
+    assert node.server.replication.primary.backlog is None

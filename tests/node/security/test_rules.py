@@ -101,6 +101,8 @@ def test_what_cannot_be_followed_is_refused(table: CommandTable, rules: str, tex
         ("+get ~a (+set ~b)", "set a 1", Reason.KEY),
         ("+@all ~* db=1", "get a", Reason.DATABASE),
         ("+@all ~* db=1", "select 1", None),
+        ("+@all ~* db=1", "cluster getkeysinslot 0 1", Reason.DATABASE),
+        ("+@all ~* db=1", "cluster countkeysinslot 0", Reason.DATABASE),
         ("+@all ~* db=0", "copy a b db 1", Reason.DATABASE),
         ("+@all ~* db=0", "flushall", Reason.DATABASE),
         ("+@all ~* db=1", "ping", None),

@@ -1,0 +1,152 @@
+"""A migration with CLUSTER SETSLOT and MIGRATE loses no key when either side fails over halfway."""
+
+from __future__ import annotations
+
+import signal
+
+import pytest
+from pyredis_cluster.client.protocol.errors import ResponseError
+from pyredis_cluster.client.transport.connection import Connection
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
+
+from tests.node.cluster.test_cluster_processes import in_sync, info
+from tests.support.processes import Processes, ServerProcess, wait_until
+
+SLOT = key_slot(b"{tag}")
+TARGET_SLOT = SLOT_COUNT - 1
+KEYS = [b"{tag}%d" % number for number in range(4)]
+MOVED_KEYS = KEYS[:2]
+
+
+def node_id(node: ServerProcess) -> bytes:
+    return bytes(node.call("CLUSTER", "MYID"))
+
+
+def is_primary(node: ServerProcess) -> bool:
+    return node.info("replication")["role"] == "master"
+
+
+def open_slots(node: ServerProcess) -> list[bytes]:
+    return [word for word in node.call("CLUSTER", "NODES").split() if word.startswith(b"[")]
+
+
+class Migration:
+    """Two primaries, and a spare node that can become the replica of either."""
+
+    def __init__(self, processes: Processes, **options: str) -> None:
+        self.nodes = [processes.node(cluster_enabled="yes", repl_diskless_sync_delay="0", **options) for _ in range(3)]
+        self.source, self.target, self.spare = self.nodes
+        self.source.call("CLUSTER", "ADDSLOTSRANGE", 0, TARGET_SLOT - 1)
+        self.target.call("CLUSTER", "ADDSLOTS", TARGET_SLOT)
+        for node in self.nodes[1:]:
+            node.call("CLUSTER", "MEET", "127.0.0.1", self.source.port)
+        self.wait_until_ok()
+        for key in KEYS:
+            self.source.call("SET", key, key)
+
+    def wait_until_ok(self) -> None:
+        def is_ok(node: ServerProcess) -> bool:
+            members = node.call("CLUSTER", "NODES")
+            is_settled = members.count(b"\n") == 3 and b"learner" not in members and b"fail" not in members
+            return is_settled and info(node)["cluster_state"] == "ok" and in_sync(node)
+
+        wait_until(lambda: all(map(is_ok, self.nodes)), "the cluster is healthy")
+
+    def add_replica(self, primary: ServerProcess) -> None:
+        self.spare.call("CLUSTER", "REPLICATE", node_id(primary))
+        wait_until(lambda: all(b"slave" in node.call("CLUSTER", "NODES") for node in self.nodes), "all see the replica")
+        self.wait_until_ok()
+
+    def move_some_keys(self) -> None:
+        self.target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", node_id(self.source))
+        self.source.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", node_id(self.target))
+        self.source.call("MIGRATE", "127.0.0.1", self.target.port, "", 0, 10_000, "KEYS", *MOVED_KEYS)
+
+    def abort(self) -> None:
+        for node in (self.source, self.target):
+            node.call("CLUSTER", "SETSLOT", SLOT, "STABLE")
+
+    def fail_over_to(self, replica: ServerProcess) -> None:
+        replica.call("CLUSTER", "FAILOVER")
+        wait_until(lambda: sum(map(is_primary, self.nodes)) == 2 and is_primary(replica), "the replica has taken over")
+        self.wait_until_ok()
+
+    def migrate_atomically(self, slot: int, source: ServerProcess, target: ServerProcess) -> dict[bytes, bytes]:
+        source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", node_id(target))
+
+        def ended_job() -> dict[bytes, bytes] | None:
+            fields = source.call("CLUSTER", "GETSLOTMIGRATIONS")[0]
+            job = dict(zip(fields[::2], fields[1::2], strict=True))
+            return job if job[b"state"] in (b"success", b"failed") else None
+
+        return dict(wait_until(ended_job, "the migration has ended"))
+
+
+def assert_all_keys_are_served(source: ServerProcess, target: ServerProcess) -> None:
+    wait_until(lambda: open_slots(source) == [b"[%d->-%b]" % (SLOT, node_id(target))], "the source knows its target")
+    assert [source.call("GET", key) for key in KEYS[2:]] == KEYS[2:]
+    for key in MOVED_KEYS:
+        with pytest.raises(ResponseError, match=f"ASK {SLOT} 127.0.0.1:{target.port}"):
+            source.call("GET", key)
+        with Connection("127.0.0.1", target.port) as link:
+            assert link.pipeline([("ASKING",), ("GET", key)])[1] == key
+
+
+@pytest.mark.parametrize("side", ["source", "target"])
+@pytest.mark.parametrize("learned_from", ["stream", "full sync", "rdb", "aof"])
+def test_promoted_replica_continues_the_migration(processes: Processes, side: str, learned_from: str) -> None:
+    persistence = {"rdb": {"save": "3600 1"}, "aof": {"appendonly": "yes", "aof_use_rdb_preamble": "no"}}
+    migration = Migration(processes, **persistence.get(learned_from, {}))
+    primary, replica = getattr(migration, side), migration.spare
+    if learned_from == "stream":
+        migration.add_replica(primary)
+        migration.move_some_keys()
+    else:
+        migration.move_some_keys()
+        migration.add_replica(primary)
+    if learned_from in persistence:
+        wait_until(lambda: replica.info("persistence").get("aof_initial_rewrite_pending") != "1", "the AOF exists")
+        replica.kill(signal.SIGTERM)
+        replica.start()
+        migration.wait_until_ok()
+    migration.fail_over_to(replica)
+    assert_all_keys_are_served(**{"source": migration.source, "target": migration.target, side: replica})
+    migration.fail_over_to(primary)
+    assert_all_keys_are_served(migration.source, migration.target)
+
+
+def test_promoted_replica_does_not_reopen_a_closed_slot(processes: Processes) -> None:
+    migration = Migration(processes)
+    migration.add_replica(migration.source)
+    migration.move_some_keys()
+    migration.abort()
+    migration.fail_over_to(migration.spare)
+    assert open_slots(migration.spare) == []
+
+
+def test_importing_state_survives_a_crash(processes: Processes) -> None:
+    migration = Migration(processes, appendonly="yes")
+    migration.move_some_keys()
+    migration.target.kill()
+    migration.target.start()
+    migration.wait_until_ok()
+    assert_all_keys_are_served(migration.source, migration.target)
+
+
+def test_importing_node_stays_a_primary_without_slots(processes: Processes) -> None:
+    migration = Migration(processes)
+    migration.move_some_keys()
+    assert migration.migrate_atomically(TARGET_SLOT, migration.target, migration.source)[b"state"] == b"success"
+    migration.wait_until_ok()
+    assert is_primary(migration.target)
+    assert_all_keys_are_served(migration.source, migration.target)
+
+
+def test_atomic_migration_does_not_delete_the_keys_of_an_aborted_one(processes: Processes) -> None:
+    migration = Migration(processes)
+    migration.move_some_keys()
+    migration.abort()
+    job = migration.migrate_atomically(SLOT, migration.source, migration.target)
+    assert job[b"state"] == b"failed"
+    assert b"pyredis-cluster fix" in job[b"message"]
+    assert migration.target.call("CLUSTER", "COUNTKEYSINSLOT", SLOT) == len(MOVED_KEYS)
