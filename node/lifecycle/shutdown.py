@@ -83,7 +83,8 @@ class Shutdown:
 
     def _ask_replica_to_take_over(self) -> bool:
         server = self._server
-        has_replica = any(link.in_sync for link in server.replication.primary.links.values())
+        # Any link counts, because a replica can be in sync slightly before its primary has seen the transfer end.
+        has_replica = bool(server.replication.primary.links)
         return server.config.cluster_enabled and has_replica and server.cluster.request_failover()
 
     def _catch_up(self, options: ShutdownOptions) -> bool:
