@@ -60,7 +60,7 @@ static __attribute__((noinline)) bool add_slab(Span **bin, size_t size) {
 /* Mark the first `size` bytes of a block as accessible and the rest as poisoned. */
 static inline void *expose(const Span *span, void *block, size_t size) {
     POISON(block, span->block_bytes);
-    UNPOISON(block, size);
+    UNPOISON(block, size < sizeof(void *) ? sizeof(void *) : size); /* free_block writes a pointer */
     return block;
 }
 
@@ -191,7 +191,7 @@ static void *slab_realloc(void *context, void *block, size_t size) {
         return block == NULL ? slab_malloc(domain, size) : domain->previous.realloc(domain->previous.ctx, block, size);
     }
     if (resize(span, size)) {
-        return expose(span, block, size + (size == 0));
+        return expose(span, block, size);
     }
     void *moved = slab_malloc(domain, size);
     if (moved != NULL) {

@@ -100,7 +100,7 @@ PyObject *accesses__get(PyObject *self, PyObject *const *args, Py_ssize_t count)
 PyObject *accesses__put(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     KeyInfo info;
     if (count != 3 || !PyLong_CheckExact(args[2])) {
-        return PyErr_Format(PyExc_TypeError, "expected _put(database, key, note)");
+        return PyErr_Format(PyExc_TypeError, "expected _put(database, key, metadata)");
     }
     if (locate(self, args[0], args[1], &info)) {
         put(&info, (uint32_t)PyLong_AsUnsignedLongMask(args[2]));
