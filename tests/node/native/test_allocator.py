@@ -38,7 +38,7 @@ def random_blocks_keep_their_content_and_are_counted() -> None:
     calloc, realloc, free = _function("PyMem_Calloc", 2), _function("PyMem_Realloc", 2), _function("PyMem_Free", 1)
     rng, before = Random(1), native.allocated()
     blocks = [(calloc(0, 0), 0) for _ in range(255)]
-    for step in range(20_000):
+    for step in range(6000 if IS_SANITIZED else 20_000):
         mark = rng.randrange(len(blocks))
         (address, size), wanted = blocks[mark], int(MB ** rng.random()) - 1 if step % 5000 else 33 * MB
         if rng.random() < 0.5:
@@ -149,8 +149,9 @@ def large_collections_can_change_and_be_freed_during_a_pass() -> None:
 
 
 def write_after_free() -> None:
-    address = _function("PyMem_Malloc", 1)(3000)
-    _function("PyMem_Free", 1)(address)
+    malloc, free = _function("PyMem_Malloc", 1), _function("PyMem_Free", 1)
+    _, address, _ = (malloc(3000) for _ in range(3))  # The neighbors keep the slab from being reused.
+    free(address)
     ctypes.memset(address + 16, 0, 1)
 
 
