@@ -1,6 +1,6 @@
 """Builds and checks what a release consists of, a source distribution and wheels:  make release
 
-Law: each wheel has the compiled data plane inside, for an old glibc, and is used where there is no compiler.
+Law: each wheel has the C extension inside, for an old glibc, and is used where there is no compiler.
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ def build_wheel(python: str, version: str, machine: str, source: Path, output: P
     (built,) = (home / "built").glob("*.whl")
     # setuptools leaves it out where it can't be compiled, since a user's machine may have no compiler.
     if not any(name.endswith(f"_native.{tag}.so") for name in zipfile.ZipFile(built).namelist()):
-        raise ReleaseError(f"{built.name} has no compiled data plane: see {log}")
+        raise ReleaseError(f"{built.name} has no C extension: see {log}")
     # Names the wheel after the oldest glibc that has all it needs.
     programs = f"{Path(sys.executable).parent}:{os.environ['PATH']}"  # patchelf is one
     command = (sys.executable, "-m", "auditwheel", "repair", "--wheel-dir", home / "repaired", built)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 VERSION = "0.2.0.dev0"
-"""This package's own. pyproject.toml, INFO and the compiled data plane take it from here."""
+"""This package's own. pyproject.toml, INFO and the C extension take it from here."""
 
 REDIS_VERSION = "7.4.0"
 """Clients and tools decide by it what they may use (HELLO, INFO redis_version, RDB's redis-ver): redis-py's cache, for

@@ -1,7 +1,7 @@
 """The registry of redis.conf directives: name, kind, default, range and flags, in one place, by subject.
 
 Laws: names and defaults are Redis 7.2's, apart from OURS, cluster-node-timeout (2 s, not 15), activedefrag (on
-with the compiled data plane) and active-defrag-ignore-bytes (4 MB, not 100).
+with the C extension) and active-defrag-ignore-bytes (4 MB, not 100).
 Each directive is carried out, or says here that it isn't: IGNORED or REFUSED (see `Flags`). Who teaches the node
 what a directive asks for deletes the word. `tests/style/test_directives.py` looks for the code that reads each.
 """

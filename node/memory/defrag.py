@@ -1,7 +1,7 @@
 """Active defragmentation: data move out of sparse slabs, so that these become free (Redis: defrag.c).
 
 Laws: a pass changes no value and no order. It waits while a forked child shares the memory. Fragmentation that a pass
-could not mend starts no other one. The compiled data plane does the moving (native/defrag.c); plain Python can't.
+could not mend starts no other one. The C extension does the moving (defrag.c); pure Python can't.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("pyredis")
 
-IMPOSSIBLE = "Active defragmentation cannot be enabled: it requires the compiled data plane and its allocator"
+IMPOSSIBLE = "Active defragmentation cannot be enabled: it requires the C extension and its allocator"
 
 ELEMENTS_PER_CHECK = 64
 """So many elements are moved between two looks at the clock: 4 MB at most."""
@@ -52,7 +52,7 @@ class Defragmenter:
 
     @property
     def is_possible(self) -> bool:
-        """Whether the process has the compiled data plane, and its allocator."""
+        """Whether the process has the C extension, and its allocator."""
         return self._server.allocated.is_current
 
     def _configure(self) -> None:

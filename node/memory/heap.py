@@ -2,8 +2,8 @@
 
 Law: no step takes longer than a block does, 0.1 ms.
 
-The compiled data plane's allocator knows its free pages. The C library's heap, which has Lua's and TLS's memory and in
-plain Python the data, doesn't tell. Its `free` would give back all that is free at the heap's end at once, and
+The C extension's allocator knows its free pages. The C library's heap, which has Lua's and TLS's memory and in
+pure Python the data, doesn't tell. Its `free` would give back all that is free at the heap's end at once, and
 malloc_trim what is free anywhere, and every thread that needs memory would wait: 20 to 50 ms for 250 MB. So the first
 is switched off, and the second is for MEMORY PURGE.
 

@@ -1,7 +1,7 @@
 """How much memory the data takes: what Python's allocators have given out since the node is ready.
 
-Law: counted, not estimated. The compiled data plane brings an allocator that counts each block as it comes and goes
-(native/memory.c). The interpreter and the program, some 40 MB, don't count, nor does what the allocator keeps for
+Law: counted, not estimated. The C extension brings an allocator that counts each block as it comes and goes
+(native/src/alloc). The interpreter and the program, some 40 MB, don't count, nor does what the allocator keeps for
 later: `used_memory_rss` has all that.
 
 Without that allocator the C library's and Python's own statistics are read, all at each look. Where there are none
@@ -72,7 +72,7 @@ def _given_out() -> int:
 
 
 class AllocatorStats(NamedTuple):
-    """What the compiled data plane's allocator holds beside the blocks in use, and what defragmentation did."""
+    """What the C extension's allocator holds beside the blocks in use, and what defragmentation did."""
 
     fragmented_bytes: int = 0
     """Free room in slabs."""
@@ -106,7 +106,7 @@ class Allocated:
     def __init__(self) -> None:
         self._read: Callable[[], int] = used_bytes
         self.is_current = False
-        """Whether the compiled data plane's allocator serves, so that `latest` is as of now."""
+        """Whether the C extension's allocator serves, so that `latest` is as of now."""
         self._before_bytes = 0
         """What was in use when the node was ready."""
         self._last_bytes = 0

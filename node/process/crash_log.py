@@ -1,7 +1,7 @@
 """What a node that dies of a signal, or stands still, leaves in its log: each thread's Python stack (Redis: debug.c).
 
 Law: the stacks are written by the faulthandler, which needs neither the interpreter nor memory. The line
-before them, in Redis's words, takes the compiled module.
+before them, in Redis's words, takes the C extension.
 """
 
 from __future__ import annotations

@@ -86,7 +86,7 @@ class RequestParser:
         self._remaining = 0
         self._bulk_bytes = -1
         self._large: bytes | None = None
-        """The argument that the compiled data plane receives (native/large.c), the rest of it not yet written."""
+        """The argument that the C extension receives (big_arg.c), the rest of it not yet written."""
         self._large_bytes = 0
         """How much of it there is."""
         self.pending_bytes = 0

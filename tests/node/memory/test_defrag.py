@@ -53,9 +53,9 @@ def test_a_pass_does_not_keep_what_was_flushed(sparse: ServerProcess) -> None:
     wait_until(lambda: figure(sparse, "used_memory") < 1 << 20, "the data are gone")
 
 
-def test_plain_python_refuses_it(processes: Processes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pure_python_rejects_activedefrag(processes: Processes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(DISABLED_BY, "1")
     node = processes.node()
     assert node.call("CONFIG", "GET", "activedefrag") == [b"activedefrag", b"no"]
-    with pytest.raises(ResponseError, match="requires the compiled data plane"):
+    with pytest.raises(ResponseError, match="requires the C extension"):
         node.call("CONFIG", "SET", "activedefrag", "yes")

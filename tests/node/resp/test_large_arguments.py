@@ -1,4 +1,4 @@
-"""Arguments that do not arrive as a whole: wherever the stream is cut, both data planes take them alike."""
+"""Arguments that do not arrive as a whole: wherever the stream is cut, C and Python parse them alike."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a user may not do is refused on every way, by both data planes; what changes a user takes effect at once."""
+"""What a user may not do is refused on every way, in C and in Python; what changes a user takes effect at once."""
 
 from __future__ import annotations
 
