@@ -206,10 +206,10 @@ def test_a_handshake_that_never_ends_does(make_node: Any, certificates: Any, cap
     with theirs:
         server.handshakes.begin(ours, b"10.1.1.1:5")
         server.clock.now_ms += handshakes.HANDSHAKE_MAX_MS - 1
-        server.handshakes._drop_late()
+        server.handshakes._drop_timed_out()
         assert len(server.handshakes) == 1
         server.clock.now_ms += 1
-        server.handshakes._drop_late()
+        server.handshakes._drop_timed_out()
         assert len(server.handshakes) == 0
         assert theirs.recv(1) == b""
     assert "the TLS handshake took too long (addr=10.1.1.1:5)" in caplog.text
@@ -228,7 +228,7 @@ def test_handshakes_leave_most_of_the_time_to_clients_that_wait(
         now_ns += 2 * handshakes.TIME_SLICE_NS
 
     monkeypatch.setattr(handshakes, "perf_counter_ns", lambda: now_ns)
-    monkeypatch.setattr(server.handshakes, "_go_on", work)
+    monkeypatch.setattr(server.handshakes, "_advance", work)
     server.handshakes._waiting.extend(range(9))
     server.handshakes.on_time_slice()
     assert len(begun) == 1
