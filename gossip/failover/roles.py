@@ -96,10 +96,18 @@ class Roles:
         """Point migrating and importing slots at the new primary after their peer's shard has failed over."""
         core = self._core
         for moves in (core.slot_map.migrating, core.slot_map.importing):
-            for slot, partner in list(moves.items()):
-                successor = core.nodes.get(partner.primary_id)
-                if successor is not None and successor.is_primary and successor is not core.myself:
-                    moves[slot] = successor
+            partners = {partner.id: partner for partner in moves.values()}
+            successors = {node_id: self.current_primary(partner) for node_id, partner in partners.items()}
+            for slot, partner in moves.items():
+                if successors[partner.id] is not core.myself:
+                    moves[slot] = successors[partner.id]
+
+    def current_primary(self, node: Node) -> Node:
+        """Return the primary that has replaced `node` in its shard, or else `node` itself."""
+        if node.serves_slots:
+            return node
+        primary = self._successor(node) or self._core.nodes.get(node.primary_id)
+        return primary if primary is not None and primary.is_primary else node
 
     def check_epoch_collision(self, node: Node) -> None:
         """Note whether the new record of `node` collides with this node's config epoch."""

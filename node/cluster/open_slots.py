@@ -29,12 +29,11 @@ def inherit_open_slots(core: ClusterCore, journal: Journal) -> None:
     for slot, (state, node_id) in journal.open_slots.by_slot.items():
         owner = slot_map.owners[slot]
         partner = core.nodes.get(node_id.decode(errors="replace"))
-        if partner is not None and not partner.is_primary:
-            partner = core.nodes.get(partner.primary_id)
+        if partner is not None:
+            partner = core.roles.current_primary(partner)
         if state == IMPORTING and owner is not core.myself and (source := partner or owner) is not None:
             slot_map.importing[slot] = source
-        elif state == MIGRATING and owner is core.myself and partner not in (None, core.myself):
-            assert partner is not None
+        elif state == MIGRATING and owner is core.myself and partner is not None and partner is not owner:
             slot_map.migrating[slot] = partner
         else:
             continue

@@ -236,6 +236,7 @@ def test_an_import_begins_when_the_slots_are_empty(
     node: Node, cluster: FakeCluster, connect: Callable[[], ScriptedSource]
 ) -> None:
     node.run(b"SET", b"{a}old", b"1")
+    node.server.migrations.purge.add([SLOT])
     source = connect()
     assert source.establish([SLOT]) == []
     assert not node.server.keyspace.importing_slots
@@ -259,6 +260,7 @@ def test_an_import_does_not_wait_for_ever_for_empty_slots(
 ) -> None:
     cluster.unconfirmed = {SLOT}
     node.run(b"SET", b"{a}old", b"1")
+    node.server.migrations.purge.add([SLOT])
     source = connect()
     source.establish([SLOT])
     purge(node)
