@@ -1,7 +1,7 @@
-"""One node: what it is made of, and the order in which its parts start and stop.
+"""The composition root of a node: its components, and the order in which they start, run and stop.
 
-Law: parts are reached through the `Server`, and know each other only through it. The data plane runs in the
-reactor's task; whatever is periodic hangs on `cron`.
+Commands run in the reactor's task. Components do not register lifecycle hooks themselves: `_connect_hooks` and
+`_enable_cluster` list them all.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import os
 import secrets
+import ssl
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, fields
 from itertools import count
@@ -67,6 +68,7 @@ from .pubsub.tracking import Tracking
 from .replication.replication import Replication
 from .scripting.scripting import Scripting
 from .security.auth import begin_as_default
+from .security.certificate_login import certificate_names, log_in_by_certificate
 from .security.tls import Tls
 from .security.users import Users
 
@@ -81,7 +83,7 @@ _NEVER_IDLE = CLIENT_BLOCKED | CLIENT_FORWARDING | CLIENT_REPLICA | CLIENT_PUBSU
 
 @dataclass(slots=True)
 class Stats:
-    """Counters of INFO's stats section that no other part keeps."""
+    """The counters in INFO's stats section that belong to no component."""
 
     connections_received: int = 0
     connections_rejected: int = 0
@@ -94,7 +96,7 @@ class Stats:
     query_limit_disconnections: int = 0
 
     def reset(self) -> None:
-        """reset(): CONFIG RESETSTAT; all count from 0 again."""
+        """Set all counters to 0."""
         for counter in fields(self):
             setattr(self, counter.name, 0)
 
@@ -103,22 +105,27 @@ bind()
 
 
 class Server:
-    """A node's parts. Build it from a `Config`, then `await run()`."""
+    """A node. Build it from a `Config`, then await `run`."""
 
     cron_paused = False
-    """DEBUG PAUSE-CRON."""
+    """Set by DEBUG PAUSE-CRON."""
     exit_status = 0
     _cluster: Cluster | None = None
     gateway: Gateway | Relay | None = None
     sentinel: Sentinel | None = None
 
     def __init__(self, config: Config) -> None:
+        """Create the components. Each may use those above it while it is being constructed."""
         self.config = config
         self.clock = Clock()
-        self.started_ms = self.clock.now_ms
+        self.started_ms = self._clients_checked_ms = self.clock.now_ms
         self.run_id = secrets.token_hex(RUN_ID_BYTES)
         self.rng = Random(secrets.randbits(128))
         self.stats = Stats()
+        self._stop, self._timer_moved = trio.Event(), trio.Event()
+        self._load_failure: LoadError | None = None
+
+        # Data and command execution
         databases = config.cluster_databases if config.cluster_enabled else config.databases
         unsharded = config.cluster_unsharded_databases if config.cluster_enabled else ()
         self.keyspace = Keyspace(databases, self.clock, self.rng, unsharded)
@@ -127,44 +134,39 @@ class Server:
         self.reactor = Reactor(self.clock)
         self.dispatcher = Dispatcher(self, _command_table(config))
         self.blocking = Blocking(self)
+        self.blocking.on_deadline = self._move_timer
         self.faults = Faults(self)
         self.expiry_rule = ExpiryRule(self)
+
+        # Connections
         self.clients: dict[int, Client] = {}
-        """Connected clients by id, oldest first."""
+        """The connected clients by ID, oldest first."""
         self.client_ids = count(1)
-        self.cron: list[Callable[[], None]] = []
-        """Called every CRON_INTERVAL_SECONDS, in order; each bounds its own work."""
-        self.tasks: list[Callable[[], Awaitable[None]]] = []
-        """Trio tasks that run beside the reactor until the server stops."""
-        self.before_serving: list[Callable[[], None]] = []
-        """Called once, before the first client is accepted."""
-        self.after_loading: list[Callable[[], None]] = []
-        """Called once, when the data set is loaded."""
-        self.at_exit: list[Callable[[], None]] = []
-        """Called when the server stops, after the last command."""
-        self._stop, self._timer_moved = trio.Event(), trio.Event()
-        self._load_failure: LoadError | None = None
-        self._clients_checked_ms = self.started_ms
-        self.blocking.on_deadline = self._move_timer
-        self.cron.append(self._check_clients)
-        self.tls = Tls(self)
-        self.handshakes = Handshakes(self)
+        self.tls = Tls(config, self.clock)
+        self.handshakes = Handshakes(self, self._log_in_by_certificate)
         self.listeners = Listeners(self)
         self.allocated = Allocated()
         self.output_limits = OutputLimits(self)
+        self.http_requests = HttpRequests(self.clock)
+        self.migrate_links = MigrateLinks(self)
+        config.on_change("proto-max-bulk-len", self._limit_requests)
+
+        # Services. Their order is also that of their fields in INFO.
         self.info = Info(self)
         self.observation = Observation(self)
+        self.metrics_server = MetricsServer(self)
         self.users = Users(self)
-        self.http_requests = HttpRequests(self)
         self.oom_score = OomScore(config)
         self.oom_score.become(PRIMARY)
         self.title = ProcessTitle(config)
-        self.heap = Heap(self)
+        self.heap = Heap(config, self.clock, self.keyspace, self.dispatcher)
         self.scripting = Scripting(self)
-        self.pubsub = PubSub(self)
+        self.pubsub = PubSub()
         self.info.contribute("stats", self.pubsub.info_fields)
         self.tracking = self.dispatcher.tracking = Tracking(self)
-        self.keyspace_events = KeyspaceEvents(self)
+        self.keyspace_events = KeyspaceEvents(config, self.keyspace, self.dispatcher, self.pubsub)
+
+        # Replication, persistence and memory
         self.replication = Replication(self)
         if config.replicaof is not None:
             self.replication.follow(*config.replicaof, connect=False)
@@ -172,33 +174,81 @@ class Server:
         self.persistence = Persistence(self)
         self.loader = Loader(self)
         self.shutdown = Shutdown(self)
-        config.on_change("proto-max-bulk-len", self._limit_requests)
         self.migrations = Migrations(self)
         self.reclaimer = Reclaimer(self)
         self.eviction = Eviction(self)
         self.client_eviction = ClientEviction(self)
         self.garbage = Garbage()
-        self.migrate_links = MigrateLinks(self)
-        self.metrics_server = MetricsServer(self)
-        self.before_serving.append(self.metrics_server.listen)
-        self.tasks.append(self.metrics_server.run)
-        self._join(config)
 
-    def _join(self, config: Config) -> None:
-        """What a node of a cluster has besides, or a gateway that is none."""
-        if not config.cluster_enabled:
-            if config.gateway_nodes:
-                self.gateway = Relay(self)
-            return
+        self._connect_hooks()
+        if config.cluster_enabled:
+            self._enable_cluster()
+        elif config.gateway_nodes:
+            self.gateway = Relay(self)
+            self.tasks.append(self.gateway.run)
+
+    def _connect_hooks(self) -> None:
+        self.before_serving: list[Callable[[], None]] = [
+            self.loader.prepare,
+            self.reclaimer.defragmenter.warn_if_unsupported,
+            self.metrics_server.listen,
+        ]
+        """Called in order before the ports are opened."""
+        self.after_loading: list[Callable[[], None]] = [self.replication.on_data_loaded, self.eviction.review]
+        """Called in order once the dataset is loaded."""
+        self.tasks: list[Callable[[], Awaitable[None]]] = [
+            self.migrations.purge.run,
+            self.reclaimer.run,
+            self.reclaimer.run_defragmenter,
+            self.metrics_server.run,
+        ]
+        """Trio tasks that run beside the reactor until the server stops."""
+        self.cron: list[Callable[[], None]] = [
+            self._check_clients,
+            self.tls.cron,
+            self.handshakes.cron,
+            self.listeners.cron,
+            self.info.cron,
+            self.observation.cron,
+            self.tracking.cron,
+            self.replication.cron,
+            self.append_only.cron,
+            self.persistence.cron,
+            self.shutdown.cron,
+            self.migrations.cron,
+            self.eviction.cron,
+            self.client_eviction.measure,
+            self.migrate_links.drop_idle,
+        ]
+        """Called in order every `CRON_INTERVAL_SECONDS`. Each does bounded work."""
+        self.at_exit: list[Callable[[], None]] = [
+            self.handshakes.close,
+            self.append_only.close,
+            self.persistence.close,
+            self.migrate_links.close,
+        ]
+        """Called in order after the last command."""
+
+    def _enable_cluster(self) -> None:
         self._cluster = Cluster(self)
         self.gateway = Gateway(self)
         self.sentinel = Sentinel(self)
         self.pubsub.peers = Peers(self, self.pubsub)
+        bus = self._cluster.bus
+        self.after_loading.append(bus.on_data_loaded)
+        self.tasks += [bus.run, self.gateway.run]
+        self.cron += [
+            bus.unsharded_databases.expire_write_block,
+            self.gateway.cron,
+            self.sentinel.cron,
+            self.pubsub.peers.cron,
+        ]
+        self.at_exit.append(bus.close)
 
-    # -- clients
+    # Clients
 
     def accept(self, connection: Connection, peer: bytes) -> None:
-        """accept(connection, peer): a socket becomes a client; the reactor reads it from now on."""
+        """Register a new connection as a client and start reading from it."""
         client = connection.client
         client.peer = peer
         client.created_ns = perf_counter_ns()
@@ -206,8 +256,11 @@ class Server:
         self.clients[client.id] = client
         self.reactor.add(connection.fd, connection)
 
+    def _log_in_by_certificate(self, client: Client, session: ssl.SSLObject) -> None:
+        log_in_by_certificate(client, certificate_names(self.config.tls_auth_clients_user, session))
+
     def forget(self, client: Client) -> None:
-        """forget(client): its connection is closed."""
+        """Release all state of a client whose connection has closed."""
         self.clients.pop(client.id, None)
         self.blocking.release(client)
         client.drop_watches()
@@ -220,7 +273,7 @@ class Server:
             self.gateway.forget(client)
 
     def resume(self, client: Client, first: list[list[bytes]] | None = None) -> None:
-        """resume(client, [args]): it isn't parked any more; what it sent meanwhile runs after `first`."""
+        """Continue an unblocked client: run `first`, then the commands that it has sent meanwhile."""
         if client.connection is not None:
             client.connection.resume(first)
 
@@ -231,7 +284,7 @@ class Server:
                 self.output_limits.check(connection)
         timeout_ms = self.config.timeout * 1000
         checked_ms, self._clients_checked_ms = self._clients_checked_ms, self.clock.now_ms
-        # After a long stop what clients have sent meanwhile is read before they are judged.
+        # After a stall, read the clients' pending input before deciding that they are idle.
         if not timeout_ms or self.clock.now_ms - checked_ms > CRON_LATE_MS:
             return
         oldest_ms = self.clock.now_ms - timeout_ms
@@ -241,7 +294,7 @@ class Server:
                 client.connection.close("idle timeout")
 
     def pauses_changed(self, pauses: Pauses) -> None:
-        """pauses_changed(pauses): while any holds, commands come past `Blocking.postpone` and no key expires."""
+        """During a pause, send all commands through `Blocking.postpone` and stop expiring keys."""
         if pauses.active:
             self.dispatcher.add_admission_check("pause", CHECK_ANY, _PAUSE_RANK, lambda client, command, args: None)
         else:
@@ -250,11 +303,11 @@ class Server:
 
     @property
     def loading(self) -> bool:
-        """Whether a data set is being loaded."""
+        """Whether a dataset is being loaded."""
         return self.loader.loading is not None
 
     def reset_stats(self) -> None:
-        """reset_stats(): CONFIG RESETSTAT; the counters of `stats` start anew."""
+        """Reset the server's own counters (CONFIG RESETSTAT)."""
         self.stats.reset()
         self.reclaimer.lazy_free.freed = 0
         self.scripting.scripts.evicted = 0
@@ -264,25 +317,25 @@ class Server:
             if client.connection is not None:
                 client.connection.parser.bulk_max_bytes = self.config.proto_max_bulk_len
 
-    # -- the journal
+    # Journal
 
     def _propagate_expiry(self, database: Database, key: bytes, fields: list[bytes]) -> None:
         self.journal.append(database.index, [b"HDEL", key, *fields] if fields else [b"DEL", key])
 
-    # -- running
+    # Running
 
     def stop(self, status: int = 0) -> None:
-        """stop(status): `run` returns after the replies that are due were sent; SHUTDOWN and SIGTERM."""
+        """Make `run` send the pending replies and return `status`."""
         self.exit_status = status
         self._stop.set()
 
     @property
     def stopping(self) -> bool:
-        """stopping -> whether `stop` was called."""
+        """Whether `stop` has been called."""
         return self._stop.is_set()
 
     def shutdown_on_signal(self, actions: tuple[str, ...] = ()) -> bool:
-        """shutdown_on_signal(actions) -> whether the node ends; `actions` as shutdown-on-sigterm has them."""
+        """Start a shutdown with the options of shutdown-on-sigterm. Return False if it has already failed."""
         return self.shutdown.request(ShutdownOptions.parse([action.encode() for action in actions], 0))
 
     def _move_timer(self) -> None:
@@ -323,9 +376,13 @@ class Server:
         on_ready()
 
     async def run(self, on_ready: Callable[[], None] = lambda: None) -> int:
-        """run() -> the exit status, once `stop` was called. `on_ready` is called when the data set is loaded.
+        """Serve until `stop` is called, and return the exit status.
 
-        Clients are accepted before that, and told LOADING. Raises ListenError, LoadError.
+        `on_ready` is called once the dataset is loaded. Until then, clients get LOADING errors.
+
+        Raises:
+            ListenError: If a port cannot be opened.
+            LoadError: If the dataset cannot be loaded.
         """
         for prepare in self.before_serving:
             prepare()
@@ -358,7 +415,7 @@ class Server:
 
     @property
     def cluster(self) -> Cluster:
-        """This node's cluster. CommandError where cluster-enabled is no."""
+        """This node's view of the cluster. Raises `CommandError` unless cluster-enabled is set."""
         if self._cluster is None:
             raise CommandError("This instance has cluster support disabled")
         return self._cluster
@@ -370,7 +427,7 @@ class Server:
 
 
 def _command_table(config: Config) -> CommandTable:
-    """The commands, renamed as rename-command says; ConfigFileError where it can't be."""
+    """Return the commands with rename-command applied. Raise `ConfigFileError` if a rename is invalid."""
     table = discover()
     for name, new_name in config.renames:
         try:

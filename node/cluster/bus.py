@@ -132,7 +132,7 @@ class Bus(LocalReplication):
         self.router = ClusterRouter(server, self.core)
         server.dispatcher.route(self.router)
         self.unsharded_databases = UnshardedDatabases(server, self)
-        self._fence = Fence(server, self.core, self._serve_once)
+        self._fence = Fence(server.reactor, server.clients, self.core, self._serve_once)
         self._heartbeat = BusyHeartbeat(self.core, config, self.now_ms, self._send)
         server.reactor.update_clock = self._update_clock
         server.reactor.urgent = self._poll_urgent
@@ -142,12 +142,9 @@ class Bus(LocalReplication):
         config.on_change("cluster-secret-file", self._secrets_changed)
         server.replication.on_link_change.append(self._link_changed)
         server.replication.on_replica_lost.append(self._replica_lost)
-        server.after_loading.append(self._data_loaded)
         server.persistence.more_aux = self._history_aux
         server.info.contribute("cluster", lambda: health_fields(self) | peer_fields(self))
         server.info.on_reset.append(self.core.stats.reset_round_trips)
-        server.tasks.append(self.run)
-        server.at_exit.append(self.close)
         self.apply_effects()
 
     # LocalReplication
@@ -498,7 +495,7 @@ class Bus(LocalReplication):
         if any(getattr(record, name) != value for name, value in wanted.items()):
             self.core.change_self(**wanted)
 
-    def _data_loaded(self) -> None:
+    def on_data_loaded(self) -> None:
         self._has_loaded = True
         if not self.core.myself.is_primary:
             self._restore_history()

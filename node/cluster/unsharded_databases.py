@@ -42,7 +42,6 @@ class UnshardedDatabases:
         self._failure: str | None = None
         """The outcome of this node's last change: an error, "" on success, or None while it is pending."""
         self._kept_empty = KeepEmpty(0, 0.0)
-        server.cron.append(self._open_gate)
         self.apply()
 
     def apply(self) -> None:
@@ -56,7 +55,7 @@ class UnshardedDatabases:
             if database.size:
                 log.warning("Database %d had keys when its sharding changed. They may be inaccessible.", database.index)
         self._kept_empty = KeepEmpty(0, 0.0)
-        self._open_gate()
+        self.expire_write_block()
         if changed:
             self._bus.router.refresh()
             self._invalidate_observers(set_of(database.index for database in changed))
@@ -73,9 +72,9 @@ class UnshardedDatabases:
         self._kept_empty = effect
         if effect.databases:
             self._server.dispatcher.add_admission_check(_GATE, CHECK_WRITE, _RANK, self._refuse)
-        self._open_gate()
+        self.expire_write_block()
 
-    def _open_gate(self) -> None:
+    def expire_write_block(self) -> None:
         if self._kept_empty.databases and self._bus.now_ms() >= self._kept_empty.until_ms:
             self._kept_empty = KeepEmpty(0, 0.0)
         if not self._kept_empty.databases:

@@ -80,10 +80,12 @@ class Gateway:
         self._closed: list[Frontend] = []
         self._retrying: list[Frontend] = []
         self._has_retries = trio.Event()
-        server.tasks.append(self._run_retry_timer)
-        server.cron += [self._schedule_check, self._reroute_blocked]
         server.cluster.router.on_refresh.append(self._schedule_check)
         server.cluster.router.on_slots_lost.append(self._on_slots_lost)
+
+    def cron(self) -> None:
+        self._schedule_check()
+        self._reroute_blocked()
 
     @cached_property
     def routes(self) -> Routes:
@@ -109,7 +111,7 @@ class Gateway:
         self._retrying.append(frontend)
         self._has_retries.set()
 
-    async def _run_retry_timer(self) -> None:
+    async def run(self) -> None:
         while True:
             await self._has_retries.wait()
             await trio.sleep(RETRY_INTERVAL_SECONDS)

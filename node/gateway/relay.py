@@ -52,7 +52,6 @@ class Relay:
         self.nodes: list[Address] = [*config.gateway_nodes]
         """The known nodes. The first is the one in use."""
         self._tunnels: dict[Client, _Tunnel] = {}
-        server.tasks.append(self._monitor)
 
     @property
     def node_login(self) -> tuple[bytes, bytes] | None:
@@ -83,7 +82,7 @@ class Relay:
             for tunnel in [*self._tunnels.values()]:
                 tunnel.leave(address)
 
-    async def _monitor(self) -> None:
+    async def run(self) -> None:
         previous = None
         while True:
             address = self.nodes[0]

@@ -86,7 +86,7 @@ class Sentinel:
         self._server = server
         self._bus = server.cluster.bus
         self._core = server.cluster.core
-        self.pubsub = PubSub(server)
+        self.pubsub = PubSub()
         self._commands = _sentinel_commands(server.dispatcher.table)
         self._last_record = self._core.myself.record
         self._failovers: dict[str, _Failover] = {}
@@ -95,10 +95,14 @@ class Sentinel:
         self._last_down: dict[Node, str] = {}
         self._last_replicas: set[tuple[Node, Node]] = set()
         self._announce(SENTINEL_PORT_MASK, server.config.sentinel_port << SENTINEL_PORT_SHIFT)
-        server.cron.append(self._claim_shard_number)
         if server.config.sentinel_port:
             self._bus.router.on_refresh.append(self._observe_topology)
-            server.cron += [self._observe_topology, self._send_failover_requests]
+
+    def cron(self) -> None:
+        self._claim_shard_number()
+        if self._server.config.sentinel_port:
+            self._observe_topology()
+            self._send_failover_requests()
 
     # Dispatch
 

@@ -58,7 +58,6 @@ class Shutdown:
         self.deadline_ms = 0
         """When the current phase ends at the latest."""
         self._waiting: list[Client] = []
-        server.cron.append(self._check)
 
     @property
     def in_progress(self) -> bool:
@@ -126,7 +125,7 @@ class Shutdown:
         offset = self._server.journal.offset
         return all(link.ack_offset >= offset for link in self._server.replication.primary.links.values())
 
-    def _check(self) -> None:
+    def cron(self) -> None:
         options = self._options
         if options is None:
             return

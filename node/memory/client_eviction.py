@@ -52,7 +52,6 @@ class ClientEviction:
         self.evicted = 0
         for name in ("maxmemory-clients", "maxmemory"):
             server.config.on_change(name, self._configure)
-        server.cron.append(self.measure)
         server.info.contribute("stats", lambda: {"evicted_clients": self.evicted})
         server.info.on_reset.append(self._reset)
         self._configure()

@@ -44,7 +44,6 @@ class Defragmenter:
         self._at_start = self._at_reset = allocator_stats()
         self._started_ms = self._took_ms = 0
         server.config.on_change("activedefrag", self._configure)
-        server.before_serving.append(self._warn)
         server.keyspace.on_flush.append(self.release)
         server.info.contribute("memory", lambda: {"active_defrag_running": self.cpu_percent})
         server.info.contribute("stats", self._info)
@@ -59,7 +58,7 @@ class Defragmenter:
         if self._server.config.activedefrag and not self.is_possible:
             raise ConfigError(IMPOSSIBLE)
 
-    def _warn(self) -> None:
+    def warn_if_unsupported(self) -> None:
         if self._server.config.activedefrag and not self.is_possible:
             log.warning(IMPOSSIBLE)
 

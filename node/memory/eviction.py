@@ -79,8 +79,6 @@ class Eviction:
         self._exceeded_ms = 0
         for name in ("maxmemory", "maxmemory-policy", "maxmemory-samples", "lfu-log-factor", "lfu-decay-time"):
             server.config.on_change(name, self.configure)
-        server.after_loading.append(self.review)
-        server.cron.append(self._update_read_tracking)
         server.info.contribute("stats", self._info)
         server.info.on_reset.append(self._reset)
         self.configure()
@@ -139,7 +137,7 @@ class Eviction:
         """Whether OBJECT REFCOUNT may report shared integers, which Redis avoids under LRU and LFU policies."""
         return not self._server.config.maxmemory or self._policy.metric is None
 
-    def _update_read_tracking(self) -> None:
+    def cron(self) -> None:
         if self.accesses is not None:
             self.accesses.tracks_reads = not self._server.persistence.shares_memory
 

@@ -23,7 +23,10 @@ from ..native.binding import native
 from ..process.allocated import allocator_stats
 
 if TYPE_CHECKING:
-    from ..server import Server
+    from ..clock import Clock
+    from ..config.config import Config
+    from ..dispatch.dispatcher import Dispatcher
+    from ..keyspace.keyspace import Keyspace
 
 BLOCKS_BYTES = (1 << 20, 1 << 16, 1 << 14)
 """Large blocks are taken first, then smaller ones from what lies between data."""
@@ -53,8 +56,18 @@ which smaller ones that come later fill only in part."""
 class Heap:
     """`switch_on()` once at the start; then `step()`, again and again."""
 
-    def __init__(self, server: Server, counter_ns: Callable[[], int] = perf_counter_ns) -> None:
-        self._server = server
+    def __init__(
+        self,
+        config: Config,
+        clock: Clock,
+        keyspace: Keyspace,
+        dispatcher: Dispatcher,
+        counter_ns: Callable[[], int] = perf_counter_ns,
+    ) -> None:
+        self._config = config
+        self._clock = clock
+        self._keyspace = keyspace
+        self._dispatcher = dispatcher
         self._counter_ns = counter_ns
         self._library: ctypes.PyDLL | None = None
         self._look: Iterator[None] | None = None
@@ -79,22 +92,22 @@ class Heap:
             library.mallopt(M_TRIM_THRESHOLD, NEVER)
             self._library = library
             self._set_threshold()
-            self._server.config.on_change("maxmemory", self._set_threshold)
+            self._config.on_change("maxmemory", self._set_threshold)
 
     def _set_threshold(self) -> None:
         assert self._library is not None
-        threshold = LIMITED_MMAP_THRESHOLD_BYTES if self._server.config.maxmemory else MMAP_THRESHOLD_BYTES
+        threshold = LIMITED_MMAP_THRESHOLD_BYTES if self._config.maxmemory else MMAP_THRESHOLD_BYTES
         self._library.mallopt(M_MMAP_THRESHOLD, threshold)
 
     def step(self, has_time: Callable[[], bool]) -> bool:
         """step(has_time) -> whether there is more to do now. Stops soon after `has_time()` says no."""
-        if not self._server.config.jemalloc_bg_thread:
+        if not self._config.jemalloc_bg_thread:
             return False
         return self._purge_dirty(has_time) or self._trim(has_time)
 
     def _purge_dirty(self, has_time: Callable[[], bool]) -> bool:
         """A step for the allocator's pages."""
-        now_ms, dirty_bytes = self._server.clock.now_ms, allocator_stats().dirty_bytes
+        now_ms, dirty_bytes = self._clock.now_ms, allocator_stats().dirty_bytes
         self._idle_bytes = min(self._idle_bytes, dirty_bytes)
         if now_ms >= self._next_purge_ms:
             self._due_bytes, self._idle_bytes, self._next_purge_ms = self._idle_bytes, dirty_bytes, now_ms + INTERVAL_MS
@@ -116,7 +129,7 @@ class Heap:
                 self._took_ns += self._counter_ns() - began_ns
                 return True
         self._took_ns += self._counter_ns() - began_ns
-        self._next_look_ms = self._server.clock.now_ms + max(INTERVAL_MS, self._took_ns * REST_FACTOR // 1_000_000)
+        self._next_look_ms = self._clock.now_ms + max(INTERVAL_MS, self._took_ns * REST_FACTOR // 1_000_000)
         self._look, self._took_ns = None, 0
         return False
 
@@ -130,12 +143,11 @@ class Heap:
 
     def _begin(self) -> bool:
         """Begin a look if it's time for one, and the node has done anything since the last."""
-        server = self._server
-        if self._library is None or server.clock.now_ms < self._next_look_ms:
+        if self._library is None or self._clock.now_ms < self._next_look_ms:
             return False
-        done = (server.dispatcher.commands_processed, server.keyspace.dirty)
+        done = (self._dispatcher.commands_processed, self._keyspace.dirty)
         if done == self._seen:
-            self._next_look_ms = server.clock.now_ms + INTERVAL_MS
+            self._next_look_ms = self._clock.now_ms + INTERVAL_MS
             return False
         self._look = self._give_back(self._library, done)
         return True
@@ -154,7 +166,7 @@ class Heap:
             return
         self._seen = done
         if is_free:
-            for database in self._server.keyspace.databases:
+            for database in self._keyspace.databases:
                 yield from database.drop_empty_slots()
             for _ in _free_blocks(library, drop_pages=True):
                 yield

@@ -71,7 +71,6 @@ class Reclaimer:
         self.lazy_free = LazyFree()
         server.keyspace.free_later = self.lazy_free.add
         self.defragmenter = Defragmenter(server)
-        server.tasks += [self.run, self._defragment]
 
     def slice(self) -> bool:
         """Work for about `SLICE_NS`. Return whether work remains."""
@@ -146,7 +145,7 @@ class Reclaimer:
                 while took_ns := self._timed("expire-cycle", self.slice):
                     await _throttle(took_ns, self._percent())
 
-    async def _defragment(self) -> None:
+    async def run_defragmenter(self) -> None:
         """Defragment in a separate task, so that its long sleeps do not delay expiry."""
         while True:
             await trio.sleep(seconds_to_tick(DEFRAG_INTERVAL_SECONDS))

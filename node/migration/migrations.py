@@ -53,8 +53,6 @@ class Migrations:
         self._promotion_check: ConvergenceCheck | None = None
         """After a promotion, leftover keys are purged once this check has confirmed the slot map."""
         self.purge = SlotPurge(server)
-        server.tasks.append(self.purge.run)
-        server.cron.append(self.cron)
 
     # Admin commands
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from .client import CLIENT_CLOSING, Client
 
 if TYPE_CHECKING:
-    from ..server import Server
+    from ..clock import Clock
 
 log = logging.getLogger("pyredis")
 
@@ -23,13 +23,13 @@ LOG_INTERVAL_MS = 60_000
 class HttpRequests:
     """Disconnects clients that send HTTP requests."""
 
-    def __init__(self, server: Server) -> None:
-        self._server = server
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
         self._logged_ms = -LOG_INTERVAL_MS
 
     def abort(self, client: Client) -> None:
         """Close the connection without further replies, and log its origin."""
-        now_ms = self._server.clock.now_ms
+        now_ms = self._clock.now_ms
         if now_ms - self._logged_ms >= LOG_INTERVAL_MS:
             self._logged_ms = now_ms
             log.warning(

@@ -14,14 +14,16 @@ from typing import TYPE_CHECKING
 from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
 from ..process.internal_errors import report
-from ..security.certificate_login import certificate_names, log_in_by_certificate
 from .connection import Connection, Service
 from .reactor import READABLE, WRITABLE
 
 if TYPE_CHECKING:
     import socket
+    import ssl
+    from collections.abc import Callable
 
     from ..server import Server
+    from .client import Client
 
 log = logging.getLogger("pyredis")
 
@@ -79,8 +81,10 @@ class _Handshake:
 class Handshakes:
     """The pending handshakes. Each becomes a client or is closed within `HANDSHAKE_MAX_MS`."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, log_in: Callable[[Client, ssl.SSLObject], None]) -> None:
         self._server = server
+        self._log_in = log_in
+        """Authenticates a new client by its certificate."""
         self._all: dict[_Handshake, None] = {}
         """All of them, oldest first."""
         self._waiting: deque[_Handshake] = deque()
@@ -90,8 +94,6 @@ class Handshakes:
         self._lines = self._suppressed = 0
         self._second = 0
         self.failures = 0
-        server.cron.append(self._drop_timed_out)
-        server.at_exit.append(self._close)
 
     def __len__(self) -> int:
         return len(self._all)
@@ -154,7 +156,7 @@ class Handshakes:
         except OSError as error:  # the epoll set is full
             connection.close(f"can't be watched: {error.strerror}")
             return
-        log_in_by_certificate(connection.client, certificate_names(server.config.tls_auth_clients_user, tls.session))
+        self._log_in(connection.client, tls.session)
         if handshake.service is not None:
             handshake.service.attach(connection)
         if tls.has_unread:
@@ -187,7 +189,7 @@ class Handshakes:
         del self._all[handshake]
         self._server.reactor.remove(handshake.fd)
 
-    def _drop_timed_out(self) -> None:
+    def cron(self) -> None:
         now_ms = self._server.clock.now_ms
         while self._all:
             oldest = next(iter(self._all))
@@ -195,7 +197,7 @@ class Handshakes:
                 return  # while handshakes are waiting for us, the delay is not the peer's fault
             self.abort(oldest, "the TLS handshake took too long")
 
-    def _close(self) -> None:
+    def close(self) -> None:
         for handshake in [*self._all]:
             self._forget(handshake)
             handshake.raw.close()

@@ -128,7 +128,6 @@ class Listeners:
         self._server = server
         self._listeners: list[_Listener] = []
         self._failures = 0
-        server.cron.append(self._cron)
         for name in ("port", "tls-port"):
             server.config.on_change(name, lambda: self._rebind("Unable to listen on this port. Check server logs."))
         server.config.on_change("bind", lambda: self._rebind("Failed to bind to specified addresses."))
@@ -143,7 +142,7 @@ class Listeners:
         if self._failures & (self._failures - 1) == 0:
             log.warning("Accepting client connection: accept: %s (failure %d)", reason, self._failures)
 
-    def _cron(self) -> None:
+    def cron(self) -> None:
         for listener in self._listeners:
             if listener.is_suspended:
                 listener.is_suspended = False

@@ -94,8 +94,6 @@ class MigrateLinks:
     def __init__(self, server: Server) -> None:
         self._server = server
         self._links: dict[Address, Link] = {}
-        server.cron.append(self.drop_idle)
-        server.at_exit.append(self.close)
 
     def __len__(self) -> int:
         return len(self._links)

@@ -79,7 +79,6 @@ class Observation:
         config.on_change("cluster-slot-stats-enabled", self._watch_slots)
         config.on_change("latency-tracking", self.forget_latencies)
         server.info.on_reset += [self.forget_latencies, self.slot_stats.reset]
-        server.cron.append(self._end_hot_keys)
         server.info.contribute("stats", lambda: {"slowlog_len": len(self.slow)})
         server.info.contribute("cluster", self._hot_slots)
         self._set_limits()
@@ -171,7 +170,7 @@ class Observation:
         self.unwatch(self.hot_keys)
         return True
 
-    def _end_hot_keys(self) -> None:
+    def cron(self) -> None:
         if self.hot_keys is not None and self.hot_keys.is_due:
             self.stop_following_keys()
 

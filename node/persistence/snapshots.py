@@ -76,8 +76,6 @@ class Persistence:
         self._child_keys = 0
         self._child_started_ms = 0
         self._last_try_ms = 0
-        server.cron.append(self.cron)
-        server.at_exit.append(self.close)
         for name in ("save", "stop-writes-on-bgsave-error"):
             server.config.on_change(name, self.update_gate)
         server.config.on_change("rdbcompression", self._choose_compression)

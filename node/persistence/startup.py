@@ -39,7 +39,6 @@ class Loader:
         """DEBUG SET-SKIP-CHECKSUM-VALIDATION clears it, for files and RESTORE alike."""
         self._server = server
         self._persistence = server.persistence
-        server.before_serving.append(self.prepare)
 
     def prepare(self) -> None:
         """prepare(): if there is a file, commands that need the data are refused until `load`. LoadError."""

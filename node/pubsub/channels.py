@@ -15,7 +15,6 @@ from ..networking.client import CLIENT_PUBSUB, Client
 from ..resp.reply import RESP2, bulk, bulk_array, integer
 
 if TYPE_CHECKING:
-    from ..server import Server
     from .peers import Peers
 
 Subscribers = dict[Client, None]
@@ -74,10 +73,9 @@ class Topic:
 class PubSub:
     """PubSub(server): `publish` reaches the subscribers on this node."""
 
-    __slots__ = ("_matchers", "_of_channels", "_server", "channels", "on_change", "patterns", "peers", "shard_channels")
+    __slots__ = ("_matchers", "_of_channels", "channels", "on_change", "patterns", "peers", "shard_channels")
 
-    def __init__(self, server: Server) -> None:
-        self._server = server
+    def __init__(self) -> None:
         self.channels = Topic(b"")
         self._of_channels = self.channels.subscribers
         self.patterns = Topic(b"p")

@@ -16,7 +16,10 @@ from ..keyspace.observer import Event
 from ..native.binding import overridden_in_c
 
 if TYPE_CHECKING:
-    from ..server import Server
+    from ..config.config import Config
+    from ..dispatch.dispatcher import Dispatcher
+    from ..keyspace.keyspace import Keyspace
+    from .channels import PubSub
 
 CLASS_OF_GROUP = {"bitmap": "$", "hyperloglog": "$", "geo": "z"}
 """The event classes of command groups that use another group's value type. Groups without a type are GENERIC."""
@@ -37,21 +40,22 @@ CLASS_OF_EVENT = {
 class KeyspaceEvents:
     """Observes the keyspace while notify-keyspace-events is set, and publishes the events on this node."""
 
-    __slots__ = ("_by_event", "_by_key", "_dispatcher", "_pubsub", "_server", "_wanted")
+    __slots__ = ("_by_event", "_by_key", "_config", "_dispatcher", "_keyspace", "_pubsub", "_wanted")
 
-    def __init__(self, server: Server) -> None:
-        self._server = server
-        self._dispatcher = server.dispatcher
-        self._pubsub = server.pubsub
+    def __init__(self, config: Config, keyspace: Keyspace, dispatcher: Dispatcher, pubsub: PubSub) -> None:
+        self._config = config
+        self._keyspace = keyspace
+        self._dispatcher = dispatcher
+        self._pubsub = pubsub
         self._wanted: frozenset[bytes] = frozenset()
         """The events in the enabled classes."""
         self._by_key = self._by_event = False
         """Whether to publish on `__keyspace@0__:key` and on `__keyevent@0__:event`."""
-        server.config.on_change("notify-keyspace-events", self._configure)
+        self._config.on_change("notify-keyspace-events", self._configure)
         self._configure()
 
     def _configure(self) -> None:
-        letters = self._server.config.notify_keyspace_events
+        letters = self._config.notify_keyspace_events
         letters += NOTIFY_ALL if "A" in letters else ""
         commands = self._dispatcher.table.each() if letters else ()
         by_group = CLASS_OF_GROUP | {each.group: each.event_class for each in VALUE_TYPES}
@@ -59,7 +63,7 @@ class KeyspaceEvents:
         self._wanted = frozenset(event for event, letter in classes.items() if letter in letters and event)
         self._by_key, self._by_event = "K" in letters, "E" in letters
         is_enabled = self._by_key or self._by_event
-        keyspace = self._server.keyspace
+        keyspace = self._keyspace
         keyspace.observe(self, wanted=is_enabled and not self._wanted <= {b"keymiss"})
         keyspace.on_miss = self._missed if is_enabled and b"keymiss" in self._wanted else None
 

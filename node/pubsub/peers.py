@@ -170,7 +170,6 @@ class Peers:
         self.is_delivering = False
         """True while a message that was published on another node is passed to local subscribers."""
         pubsub.on_change = self._changed
-        server.cron.append(self._cron)
         server.info.contribute("stats", lambda: {"pubsub_messages_lost": self.lost_messages})
 
     # -- what is wanted here
@@ -243,7 +242,7 @@ class Peers:
             del self._feeds[feed.node_id]
             self.server.blocking.check_conditions()
 
-    def _cron(self) -> None:
+    def cron(self) -> None:
         pubsub, now_ms = self._pubsub, self.server.clock.now_ms
         if pubsub.channels or pubsub.patterns or pubsub.shard_channels:
             self._idle_since_ms = now_ms

@@ -101,13 +101,12 @@ class Tracking:
         """Whether the databases were emptied in this round."""
         self._limit()
         server.config.on_change("tracking-table-max-keys", self._limit)
-        server.cron.append(self._shrink)
         server.info.contribute("clients", lambda: {"tracking_clients": len(self._clients)})
         server.info.contribute("stats", self._facts)
 
     def _limit(self) -> None:
         self._keys_max = self._server.config.tracking_table_max_keys or sys.maxsize
-        self._shrink()
+        self.cron()
 
     def _facts(self) -> dict[str, object]:
         return {
@@ -168,7 +167,7 @@ class Tracking:
             return
         for position in command.key_positions(args):
             self._add(tracked, args[position])
-        self._shrink()
+        self.cron()
 
     def _add(self, tracked: Tracked, key: bytes) -> None:
         slot = key_slot(key)
@@ -185,7 +184,7 @@ class Tracking:
             keys[key] = (*known, tracked)
         self._items += 1
 
-    def _shrink(self) -> None:
+    def cron(self) -> None:
         """Keys that aren't remembered any more count as changed: nobody would hear of the next change."""
         for _ in range(min(self._keys - self._keys_max, FORGOTTEN_AT_ONCE_MAX)):
             while not self._slots[self._shrinking]:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from pyredis_cluster.client.protocol.resp import encode_command
 
 from ..dispatch.pausing import PausePurpose
-from ..journal.stream import Stream, StreamError
+from ..journal.replay import Replayer, ReplayError
 from ..networking.client import CLIENT_PRIMARY, Client
 from ..networking.outgoing import Lost, Outgoing
 from ..networking.tls_outgoing import outgoing
@@ -90,7 +90,7 @@ class PrimaryLink:
         self.client.user = server.users.superuser
         self.client.peer = f"{host}:{port}".encode()
         self.transfer: Transfer | None = None
-        self._stream = Stream(server, self.client)
+        self._stream = Replayer(server, self.client)
         self._parser = RequestParser(STREAM_BULK_MAX_BYTES)
         self._connection: Outgoing | None = None
         self._in = bytearray()
@@ -268,7 +268,7 @@ class PrimaryLink:
 
     def _begin_transfer(self, replid: str, offset: int) -> None:
         self.state = LinkState.TRANSFER
-        self.transfer = Transfer(self.server, replid, offset)
+        self.transfer = Transfer(self.server.keyspace, self.server.config, replid, offset)
 
     def _on_snapshot_data(self, data: bytes) -> None:
         transfer = self.transfer
@@ -343,7 +343,7 @@ class PrimaryLink:
         if complete:
             try:
                 stream.apply(commands)
-            except StreamError as error:
+            except ReplayError as error:
                 # Some commands were applied without advancing the offset, so a partial resync would repeat them.
                 self.server.replication.primary.disconnect_all("the replication stream failed")
                 self.server.replication.primary.close_backlog()

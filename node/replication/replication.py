@@ -53,8 +53,6 @@ class Replication:
         """Called in the next event-loop iteration after a replica's connection has closed."""
         self.failover = Failover(server)
         self._data_loaded = False
-        server.after_loading.append(self._loading_ended)
-        server.cron.append(self.cron)
         config = server.config
         config.on_change("repl-backlog-size", self._resize_backlog)
         for name in ("min-replicas-to-write", "min-replicas-max-lag"):
@@ -165,7 +163,7 @@ class Replication:
                  self.identity.replid2, self.identity.second_offset, self.identity.replid)  # fmt: skip
         log.info("MASTER MODE enabled")
 
-    def _loading_ended(self) -> None:
+    def on_data_loaded(self) -> None:
         self._data_loaded = True
         if self.link is not None:
             self.link.connect()

@@ -17,8 +17,8 @@ from ..config.kinds import ConfigError
 from .certificates import expires_ms
 
 if TYPE_CHECKING:
+    from ..clock import Clock
     from ..config.config import Config
-    from ..server import Server
 
 log = logging.getLogger("pyredis")
 
@@ -135,8 +135,9 @@ def _check(config: Config) -> None:
 class Tls:
     """Tls(server): `accepting` and `connecting` are None where no directive asks for TLS. ConfigFileError."""
 
-    def __init__(self, server: Server) -> None:
-        self._server = server
+    def __init__(self, config: Config, clock: Clock) -> None:
+        self._config = config
+        self._clock = clock
         self.accepting: ssl.SSLContext | None = None
         self.connecting: ssl.SSLContext | None = None
         self._expiries: list[tuple[int, str]] = []
@@ -146,11 +147,10 @@ class Tls:
         except ConfigError as error:
             raise ConfigFileError(f"Failed to configure TLS: {error}") from None
         for name in DIRECTIVES:
-            server.config.on_change(name, self._configure)
-        server.cron.append(self._tell_expiries)
+            self._config.on_change(name, self._configure)
 
     def _configure(self) -> None:
-        config = self._server.config
+        config = self._config
         if not (config.tls_port or config.tls_replication or config.tls_cluster):
             return
         try:
@@ -163,14 +163,14 @@ class Tls:
         self.accepting, self.connecting, self._expiries = accepting, connecting, expiries
 
     def _read_expiries(self) -> list[tuple[int, str]]:
-        config, found = self._server.config, []
+        config, found = self._config, []
         for path in {config.tls_cert_file, config.tls_client_cert_file} - {""}:
             ends_ms = expires_ms(path)
-            if ends_ms > self._server.clock.now_ms:
+            if ends_ms > self._clock.now_ms:
                 found.append((ends_ms - EXPIRY_TOLD_MS, f"The certificate {path} expires within 14 days"))
             found.append((ends_ms, f"The certificate {path} has expired: new TLS connections will fail"))
         return sorted(found, reverse=True)
 
-    def _tell_expiries(self) -> None:
-        while self._expiries and self._expiries[-1][0] <= self._server.clock.now_ms:
+    def cron(self) -> None:
+        while self._expiries and self._expiries[-1][0] <= self._clock.now_ms:
             log.warning("%s. CONFIG SET tls-cert-file takes a new one without a restart.", self._expiries.pop()[1])

@@ -71,7 +71,6 @@ class Info:
         self.contribute("latencystats", self._latencystats)
         self.contribute("cluster", lambda: {"cluster_enabled": int(server.config.cluster_enabled)})
         self.contribute("keyspace", self._keyspace)
-        server.cron.append(self._sample)
 
     def contribute(self, section: str, provider: Provider) -> None:
         """contribute("stats", lambda: {"sync_full": 3}): these fields replace those of the same name, or follow."""
@@ -114,7 +113,7 @@ class Info:
         for hook in self.on_reset:
             hook()
 
-    def _sample(self) -> None:
+    def cron(self) -> None:
         server = self._server
         now_ms = server.clock.now_ms
         self.commands_rate.sample(now_ms, server.dispatcher.commands_processed)

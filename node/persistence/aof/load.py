@@ -15,7 +15,7 @@ from time import perf_counter
 from typing import TYPE_CHECKING, BinaryIO, Final
 
 from ...encodings.errors import LoadError, RdbFormatError
-from ...journal.stream import UNKNOWN, Stream, StreamError
+from ...journal.replay import UNKNOWN, Replayer, ReplayError
 from ...networking.client import CLIENT_PRIMARY, Client
 from ...resp.parser import RequestParser
 from ..rdb.load import READ_BYTES, FileLoad, log_metadata
@@ -169,7 +169,7 @@ class _Commands:
         self._client = Client(server, next(server.client_ids))
         self._client.flags |= CLIENT_PRIMARY
         self._client.user = server.users.superuser
-        self._stream = Stream(server, self._client, self._failed)
+        self._stream = Replayer(server, self._client, self._failed)
         self._read_to = start
         self.applied = start
         """Everything before this offset was applied; a transaction that is open begins behind it."""
@@ -187,7 +187,7 @@ class _Commands:
             self._annotated()
         try:
             self._stream.apply(commands)
-        except StreamError as error:
+        except ReplayError as error:
             raise LoadError(str(error)) from None
         if self._parser.error is not None:
             raise LoadError(
@@ -241,7 +241,7 @@ class _Commands:
         """As in Redis, a command that fails changes nothing; one that doesn't exist ends the start."""
         if name == UNKNOWN and b"unknown command" in reply:
             command = reply.partition(b"'")[2].partition(b"'")[0].decode("utf-8", "backslashreplace")
-            raise StreamError(f"Unknown command '{command}' reading the append only file {self._name}")
+            raise ReplayError(f"Unknown command '{command}' reading the append only file {self._name}")
         if not self._warned:
             self._warned = True
             log.warning("A command of the AOF file %s failed, as it must have when it was written: %s: %s",

@@ -70,8 +70,6 @@ class AppendOnlyFile:
         self._synced_ms = self._postponed_since_ms = self._logged_ms = 0
         server.config.on_change("appendonly", self._switched)
         server.config.on_change("aof-disable-auto-gc", self.rewriting.clean)
-        server.cron.append(self.cron)
-        server.at_exit.append(self.close)
 
     # -- at the start
 

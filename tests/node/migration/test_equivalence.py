@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
 from pyredis_cluster.node.datatypes import rewrite
-from pyredis_cluster.node.journal.stream import Stream as Replay
+from pyredis_cluster.node.journal.replay import Stream as Replay
 from pyredis_cluster.node.keyspace.digest import value_digest
 from pyredis_cluster.node.migration import export, snapshot
 from pyredis_cluster.node.migration.job import JobState
@@ -24,7 +24,6 @@ from pyredis_cluster.node.networking.client import CLIENT_PRIMARY
 from pyredis_cluster.node.networking.connection import Connection
 from pyredis_cluster.node.values.expiring_hash import ExpiringHash
 from pyredis_cluster.node.values.packed import unpacked
-from pyredis_cluster.node.values.stream.stream import Stream
 
 from tests.support.node import Node
 

@@ -195,7 +195,7 @@ def test_the_log_tells_of_a_certificate_before_it_ends_and_when_it_does(
     for days in (0, 5, 7, 19, 21, 22):
         server.clock.now_ms = now_ms + days * 86_400_000
         caplog.clear()
-        server.tls._tell_expiries()
+        server.tls.cron()
         told.append("within 14 days" in caplog.text or ("has expired" in caplog.text and "expired"))
     assert told == [False, False, True, False, "expired", False]
 
@@ -206,10 +206,10 @@ def test_a_handshake_that_never_ends_does(make_node: Any, certificates: Any, cap
     with theirs:
         server.handshakes.begin(ours, b"10.1.1.1:5")
         server.clock.now_ms += handshakes.HANDSHAKE_MAX_MS - 1
-        server.handshakes._drop_timed_out()
+        server.handshakes.cron()
         assert len(server.handshakes) == 1
         server.clock.now_ms += 1
-        server.handshakes._drop_timed_out()
+        server.handshakes.cron()
         assert len(server.handshakes) == 0
         assert theirs.recv(1) == b""
     assert "the TLS handshake took too long (addr=10.1.1.1:5)" in caplog.text

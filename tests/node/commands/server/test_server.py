@@ -93,7 +93,7 @@ def test_rates_follow_the_counters(node: Any) -> None:
     for _ in range(32):
         server.dispatcher.table.by_name[b"ping"].calls += 50
         node.advance(100)
-        server.info._sample()
+        server.info.cron()
     assert 400 <= int(info(node, "stats")["instantaneous_ops_per_sec"]) <= 600
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from itertools import takewhile
 
-from ..main import main as run_node
+from .main import main as run_node
 
 USAGE = """Usage: pyredis-gateway HOST:PORT [HOST:PORT ...] [--port 6379] [--name value ...]
 

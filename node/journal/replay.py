@@ -36,11 +36,11 @@ _UNUSUAL = (b"MULTI", b"PING", b"REPLCONF", b"EVAL")
 _PANICS = ("panic", "panic-on-replicas")
 
 
-class StreamError(Exception):
+class ReplayError(Exception):
     """The stream cannot be replayed any further."""
 
 
-class Stream:
+class Replayer:
     """Replays commands. `ack_wanted` is set when the primary asks for an acknowledgement.
 
     Args:
@@ -124,7 +124,7 @@ class Stream:
         transaction.append(args)
         self.held_bytes += len(encode_command(args))
         if self.held_bytes > TRANSACTION_MAX_BYTES:
-            raise StreamError("the primary's transaction is too large")
+            raise ReplayError("the primary's transaction is too large")
 
     def _apply_one(self, args: list[bytes]) -> None:
         server = self._server
@@ -166,7 +166,7 @@ class Stream:
 
     def _failing(self, reply: bytes, name: str) -> None:
         if name == "select":  # The commands after it would overwrite another database's keys.
-            raise StreamError("a replicated command selects a database that this node lacks: configure more databases")
+            raise ReplayError("a replicated command selects a database that this node lacks: configure more databases")
         if self._on_error is not None:
             self._on_error(reply, name)
         else:
