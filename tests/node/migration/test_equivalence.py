@@ -24,6 +24,7 @@ from pyredis_cluster.node.networking.client import CLIENT_PRIMARY
 from pyredis_cluster.node.networking.connection import Connection
 from pyredis_cluster.node.values.expiring_hash import ExpiringHash
 from pyredis_cluster.node.values.packed import unpacked
+from pyredis_cluster.node.values.stream.stream import Stream
 
 from tests.support.node import Node
 
