@@ -1,4 +1,4 @@
-"""Operators' requests: Redis's rules and Redis's texts."""
+"""The CLUSTER admin commands follow Redis's rules and error messages."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ NOW = 1000.0
 
 
 def three() -> Bench:
-    """Node 1 (this one, slots 0-99), node 2 (slots 100-199), node 3, a replica of 2."""
+    """Return node 1 (slots 0-99) of a cluster with node 2 (slots 100-199) and its replica, node 3."""
     return Bench(
         record(1, slots=slot_set.range_mask(0, 99), config_epoch=1),
         record(2, slots=slot_set.range_mask(100, 199), config_epoch=2),
@@ -92,7 +92,7 @@ Operation = Callable[[ClusterCore], object]
         ),
     ],
 )
-def test_a_primary_refuses_with_redis_texts_and_changes_nothing(operation: Operation, text: str) -> None:
+def test_invalid_command_on_a_primary_gives_the_redis_error_and_changes_nothing(operation: Operation, text: str) -> None:
     bench = three()
     before = (bench.core.digest, bench.core.current_epoch)
     with pytest.raises(ClusterError) as caught:
@@ -109,7 +109,7 @@ def test_a_primary_refuses_with_redis_texts_and_changes_nothing(operation: Opera
         (lambda core: admin.forget(core, B, NOW), "Can't forget my master!"),
     ],
 )
-def test_a_replica_refuses_with_redis_texts(operation: Operation, text: str) -> None:
+def test_invalid_command_on_a_replica_gives_the_redis_error(operation: Operation, text: str) -> None:
     with pytest.raises(ClusterError) as caught:
         operation(replica().core)
     assert str(caught.value) == text
@@ -129,7 +129,7 @@ ANOTHER = f"Node {B} is a witness: it holds no slots and no data"
         lambda core: admin.claim_slots(core, 1, 99, NOW),
     ],
 )
-def test_a_witness_takes_no_slots_and_follows_nobody(operation: Operation) -> None:
+def test_witness_cannot_own_slots_or_replicate(operation: Operation) -> None:
     with pytest.raises(ClusterError, match=OURSELVES):
         operation(Bench(record(1, flags=WITNESS), record(2)).core)
 
@@ -142,7 +142,7 @@ def test_a_witness_takes_no_slots_and_follows_nobody(operation: Operation) -> No
         (2, lambda core: admin.set_slot_node(core, 1, B, keys=0, now_ms=NOW)),
     ],
 )
-def test_nobody_gives_slots_to_a_witness_or_follows_it(slots: int, operation: Operation) -> None:
+def test_witness_cannot_be_given_slots_or_replicas(slots: int, operation: Operation) -> None:
     core = Bench(record(1, slots=slots), record(2, flags=WITNESS)).core
     with pytest.raises(ClusterError, match=ANOTHER):
         operation(core)
@@ -156,7 +156,7 @@ def test_a_witness_votes_unless_only_primaries_do() -> None:
         assert bench.core.voter.can_vote() is not primaries_only
 
 
-def test_meet_invites_until_somebody_answers() -> None:
+def test_meet_is_repeated_until_it_is_answered() -> None:
     bench = Bench(record(1))
     admin.meet(bench.core, "10.0.0.2", 7000, None, NOW)
     (invitation,) = bench.sent(Kind.MEET)
@@ -167,7 +167,7 @@ def test_meet_invites_until_somebody_answers() -> None:
     assert bench.core.stats.sent[Kind.MEET] == 1
 
 
-def test_meet_goes_on_until_the_invited_node_speaks_to_us_as_a_member() -> None:
+def test_meet_is_repeated_until_the_invitee_accepts_the_membership() -> None:
     bench = Bench(record(1))
     admin.meet(bench.core, "10.0.0.2", 7000, None, NOW)
     (invitation,) = bench.sent(Kind.MEET)
@@ -181,7 +181,7 @@ def test_meet_goes_on_until_the_invited_node_speaks_to_us_as_a_member() -> None:
     assert bench.core.stats.sent[Kind.MEET] == 2
 
 
-def test_who_is_forgotten_right_after_it_joined_is_not_invited_again() -> None:
+def test_forget_cancels_a_pending_meet() -> None:
     bench = Bench(record(1))
     admin.meet(bench.core, "10.0.0.2", 7000, None, bench.now_ms)
     (invitation,) = bench.sent(Kind.MEET)
@@ -192,15 +192,15 @@ def test_who_is_forgotten_right_after_it_joined_is_not_invited_again() -> None:
 
 
 def invite(bench: Bench, dialled: str = "10.0.0.1") -> None:
-    """Node 2 invites this node, and proves that it lives."""
+    """Complete a MEET from node 2."""
     packed = record(2).packed
     bench.receive(2, Kind.MEET, 5, dialled, packed, bytes(MEET_PADDED_BYTES - len(packed)))
     (answer,) = bench.sent(Kind.MEET_PONG)
     bench.receive(2, Kind.PROOF, answer.message.body[3], rumors=((int(RumorKind.RECORD), packed),))
 
 
-def test_a_newcomer_votes_when_a_majority_of_the_voters_has_got_to_know_it() -> None:
-    """Else it would make a majority with whoever took it in, while the others may be one already."""
+def test_learner_votes_once_a_majority_knows_it() -> None:
+    """Otherwise it could form a second majority with the node that invited it."""
     bench = Bench(record(1))
     invite(bench)
     assert bench.core.myself.is_learner
@@ -217,7 +217,7 @@ def test_a_newcomer_votes_when_a_majority_of_the_voters_has_got_to_know_it() -> 
     assert bench.core.voter.can_vote()
 
 
-def test_who_has_slots_votes_wherever_it_is_introduced() -> None:
+def test_node_with_slots_joins_as_a_voter() -> None:
     bench = Bench(record(1, slots=1, config_epoch=1))
     invite(bench)
     assert not bench.core.myself.is_learner
@@ -229,7 +229,7 @@ def test_a_node_learns_its_address_from_the_invitation() -> None:
     assert bench.core.myself.record.ip == "10.9.9.9"
 
 
-def test_an_invitation_ends_the_time_of_a_forgotten_node() -> None:
+def test_meet_lifts_the_ban_of_a_forgotten_node() -> None:
     bench = three()
     admin.forget(bench.core, C, NOW)
     admin.forget(bench.core, B, NOW)
@@ -238,7 +238,7 @@ def test_an_invitation_ends_the_time_of_a_forgotten_node() -> None:
     assert C not in bench.core.nodes
 
 
-def test_a_ban_that_is_heard_of_late_ends_when_the_others_do() -> None:
+def test_late_forget_rumor_keeps_the_original_ban_deadline() -> None:
     bench = three()
     bench.receive(2, Kind.GOSSIP, rumors=((int(RumorKind.FORGET), bytes.fromhex(C), 10_000),))
     assert C not in bench.core.nodes
@@ -250,7 +250,7 @@ def test_a_ban_that_is_heard_of_late_ends_when_the_others_do() -> None:
     assert C in bench.core.nodes
 
 
-def test_forget_is_told_to_all_and_lasts_a_minute() -> None:
+def test_forget_is_broadcast_and_lasts_a_minute() -> None:
     bench = three()
     admin.forget(bench.core, C, NOW)
     (news, *_) = bench.sent(Kind.GOSSIP)
@@ -263,7 +263,7 @@ def test_forget_is_told_to_all_and_lasts_a_minute() -> None:
     assert C in bench.core.nodes
 
 
-def test_replicate_gives_up_the_primary_role_and_follows() -> None:
+def test_replicate_turns_a_primary_into_a_replica() -> None:
     bench = Bench(record(1), record(2, slots=1))
     admin.replicate(bench.core, B, has_keys=False, now_ms=NOW)
     effects = bench.effects()
@@ -290,7 +290,7 @@ def test_the_importing_node_claims_a_slot_under_a_new_epoch() -> None:
     assert not bench.core.slot_map.importing
 
 
-def test_the_source_serves_the_slot_no_more_and_drops_its_claim_when_the_target_has_spoken() -> None:
+def test_source_stops_serving_a_slot_and_drops_it_after_the_targets_claim() -> None:
     bench = three()
     core = bench.core
     admin.set_slot_migrating(core, 5, B)
@@ -334,13 +334,13 @@ def test_a_soft_reset_keeps_the_id_and_a_hard_one_does_not() -> None:
 
 
 def reserved(source: Bench, target: int) -> int:
-    """An epoch that `source` has for the claim of that node, by its own vote and the other's."""
+    """Reserve an epoch on `source` for a claim by the given node."""
     assert not admin.reserve_epoch(source.core, record(target).id, NOW)
     source.receive(target, Kind.AUTH_ACK, source.core.current_epoch)
     return admin.reserve_epoch(source.core, record(target).id, NOW)
 
 
-def test_a_handover_moves_all_its_slots_at_once() -> None:
+def test_handoff_moves_all_slots_at_once() -> None:
     source, target = (
         three(),
         Bench(
@@ -355,7 +355,7 @@ def test_a_handover_moves_all_its_slots_at_once() -> None:
     assert source.core.myself.record.slots == slot_set.range_mask(0, 99) & ~slots
 
 
-def test_a_claim_that_comes_after_the_owner_gave_it_up_is_outbid() -> None:
+def test_claim_loses_after_the_source_has_taken_the_slots_back() -> None:
     source, target = (
         three(),
         Bench(
@@ -374,8 +374,8 @@ def test_a_claim_that_comes_after_the_owner_gave_it_up_is_outbid() -> None:
         assert all(bench.core.slot_map.owners[slot].id == source.core.myself.id for slot in range(10, 20))
 
 
-def test_while_slots_are_handed_over_no_epoch_is_raised() -> None:
-    """It would take back what the other primary may have claimed."""
+def test_no_epoch_is_taken_during_a_handoff() -> None:
+    """It would override the target's claim."""
     bench = three()
     bench.replication.hands_over = True
     admin.set_slot_importing(bench.core, 150, B)
@@ -390,7 +390,7 @@ def test_while_slots_are_handed_over_no_epoch_is_raised() -> None:
     assert bench.core.slot_map.importing
 
 
-def test_what_an_operator_gave_away_is_not_taken_back_by_a_new_record_of_either_side() -> None:
+def test_setslot_hint_survives_new_records_of_either_side() -> None:
     bench = three()
     admin.set_slot_node(bench.core, 5, B, keys=0, now_ms=NOW)
     bench.core.change_self(hostname="changed")
@@ -402,7 +402,7 @@ def test_what_an_operator_gave_away_is_not_taken_back_by_a_new_record_of_either_
 
 
 @pytest.mark.parametrize("epochs", [(9, 2), (1, 9)])
-def test_a_claim_under_an_epoch_that_owner_or_claimant_have_left_behind_is_refused(epochs: tuple[int, int]) -> None:
+def test_claim_under_an_overtaken_epoch_is_rejected(epochs: tuple[int, int]) -> None:
     mine, theirs = epochs
     target = Bench(record(1, slots=1, config_epoch=mine), record(2, slots=2, config_epoch=theirs))
     with pytest.raises(StaleEpoch):
@@ -410,7 +410,7 @@ def test_a_claim_under_an_epoch_that_owner_or_claimant_have_left_behind_is_refus
     admin.claim_slots(target.core, 2, 10, NOW)
 
 
-def test_slots_that_another_has_taken_are_given_up_durably() -> None:
+def test_loss_of_slots_is_saved_durably() -> None:
     bench = three()
     moved = slot_set.range_mask(0, 9)
     bench.core.merge(record(2, version=2, slots=moved | slot_set.range_mask(100, 199), config_epoch=3))

@@ -1,4 +1,4 @@
-"""Clusters that are there from the first moment behave like those that were joined."""
+"""An assembled cluster behaves like one that was formed with MEET."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pyredis_cluster.gossip.simulation.cluster import Simulation
 from pyredis_cluster.gossip.simulation.faults import Faults
 
 
-def test_an_assembled_cluster_is_healthy_at_once_and_stays_so() -> None:
+def test_assembled_cluster_starts_and_stays_healthy() -> None:
     simulation = Simulation(1, nodes=40, replicas=1)
     simulation.assemble()
     assert simulation.is_healthy()
@@ -18,7 +18,7 @@ def test_an_assembled_cluster_is_healthy_at_once_and_stays_so() -> None:
     assert all(node.core is not None and node.core.stats.syncs == 0 for node in simulation.nodes)
 
 
-def test_all_slots_are_served_whatever_the_number_of_primaries() -> None:
+def test_all_slots_are_served_for_any_number_of_primaries() -> None:
     for nodes, replicas in ((1, 0), (3, 2), (7, 1), (60, 0)):
         simulation = Simulation(1, nodes, replicas)
         simulation.assemble()
@@ -34,7 +34,7 @@ def test_an_assembled_cluster_survives_a_minute_of_all_faults() -> None:
     simulation.run_with_faults(60_000)
 
 
-def test_a_replica_that_went_elsewhere_and_back_is_in_step_only_after_its_next_sync() -> None:
+def test_replica_that_switches_primaries_and_back_is_in_sync_only_after_a_new_sync() -> None:
     simulation = Simulation(1, nodes=6, replicas=1)
     simulation.assemble()
     simulation.run(3000)

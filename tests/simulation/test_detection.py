@@ -1,4 +1,4 @@
-"""Failure detection in whole clusters: who is held to be dead, what that costs, and that one liar can't do it."""
+"""The accuracy, speed and cost of failure detection in simulated clusters."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ def assembled(nodes: int) -> Simulation:
     return simulation
 
 
-def lie(simulation: Simulation, liars: list[SimNode], victim: SimNode, duration_ms: float) -> None:
-    """The paths from `liars` refuse datagrams to `victim`, which answers all the same."""
+def reject(simulation: Simulation, observers: list[SimNode], victim: SimNode, duration_ms: float) -> None:
+    """Make a firewall refuse the datagrams from `observers` to the live `victim`."""
     end_ms = simulation.now_ms + duration_ms
     while simulation.now_ms < end_ms:
-        for node in liars:
+        for node in observers:
             assert node.core is not None
             node.core.on_refused(victim.address, node.clock())
             node.apply()
@@ -37,34 +37,34 @@ def lie(simulation: Simulation, liars: list[SimNode], victim: SimNode, duration_
 
 
 @pytest.mark.parametrize("nodes", [3, 6, 30])
-def test_one_path_that_refuses_for_a_living_node_fails_nobody(nodes: int) -> None:
+def test_one_falsely_refusing_path_causes_no_fail(nodes: int) -> None:
     simulation = assembled(nodes)
-    lie(simulation, simulation.nodes[-1:], simulation.nodes[0], 10_000)
+    reject(simulation, simulation.nodes[-1:], simulation.nodes[0], 10_000)
     assert not simulation.report.promotions
     assert all(node.core is not None and not node.core.stats.failures for node in simulation.nodes)
 
 
-def test_half_of_the_paths_refusing_is_no_majority() -> None:
+def test_false_refusals_on_half_of_the_paths_cause_no_fail() -> None:
     simulation = assembled(6)
-    lie(simulation, simulation.nodes[3:], simulation.nodes[0], 5000)
+    reject(simulation, simulation.nodes[3:], simulation.nodes[0], 5000)
     assert not simulation.report.promotions
 
 
 @pytest.mark.parametrize("trouble", ["loss", "slow"])
-def test_loss_and_slow_nodes_are_not_taken_for_death(trouble: str) -> None:
+def test_packet_loss_and_slow_nodes_cause_no_fail(trouble: str) -> None:
     for nodes, minutes in ((6, 1.0), (30, 0.1)):
         found = false_positives(nodes, minutes, trouble)
         assert found["fail_per_hour"] == 0
         assert trouble == "slow" or found["suspected_per_hour"] == 0
 
 
-def test_an_idle_node_sends_the_same_in_a_cluster_of_any_size() -> None:
+def test_idle_traffic_per_node_is_independent_of_cluster_size() -> None:
     small, large = cost(6, 2.0, moving=False), cost(60, 2.0, moving=False)
     assert large["datagrams_per_s"] == pytest.approx(small["datagrams_per_s"], rel=0.05)
     assert large["bytes_per_s"] < 1.1 * small["bytes_per_s"]
 
 
-def test_news_reaches_all_of_a_large_cluster_within_three_seconds() -> None:
+def test_update_reaches_a_large_cluster_within_three_seconds() -> None:
     for news in ("join", "slots"):
         assert dissemination(60, 3, news).quantile(1.0) < 3000
 
@@ -73,7 +73,7 @@ def test_news_reaches_all_of_a_large_cluster_within_three_seconds() -> None:
     ("kind", "first_max_ms", "all_max_ms"),
     [(KILL_PRIMARY, 100, 200), (KILL_REPLICA, 3000, 4000), (FREEZE_PRIMARY, 3500, 3500)],
 )
-def test_a_failure_is_known_to_all_of_a_large_cluster_in_time(
+def test_failure_reaches_a_large_cluster_in_time(
     kind: str, first_max_ms: float, all_max_ms: float
 ) -> None:
     found = failures(60, 3, kind)
@@ -82,7 +82,7 @@ def test_a_failure_is_known_to_all_of_a_large_cluster_in_time(
     assert kind != FREEZE_PRIMARY or min(found.first.values) >= 2000
 
 
-def test_a_dead_node_costs_its_peers_next_to_nothing_in_a_large_cluster() -> None:
+def test_dead_node_causes_little_traffic_in_a_large_cluster() -> None:
     simulation = assembled(60)
     simulation.crash(simulation.nodes[0])
     simulation.run(10_000)
@@ -92,18 +92,18 @@ def test_a_dead_node_costs_its_peers_next_to_nothing_in_a_large_cluster() -> Non
 
 
 @pytest.mark.parametrize("nodes", [6, 30])
-def test_a_node_that_hears_next_to_nothing_doubts_itself_and_reports_nobody(nodes: int) -> None:
+def test_node_with_almost_total_inbound_loss_sends_no_reports(nodes: int) -> None:
     found = half_deaf(nodes, 0.2, 1.0)
     assert found["reports_per_hour"] == 0
     assert found["healthy_failed"] == 0
 
 
-def test_a_node_that_loses_most_of_what_it_is_sent_harms_nobody() -> None:
+def test_node_with_heavy_inbound_loss_causes_no_false_fail() -> None:
     found = half_deaf(6, 0.2, 0.7)
     assert found["healthy_failed"] == 0
 
 
-def test_half_of_all_primaries_killed_at_once_are_back_before_long_and_cost_each_node_little() -> None:
+def test_mass_failure_recovers_quickly_with_little_traffic() -> None:
     found = mass_failure(120, 30)
     assert found["max"] < 1000
     assert found["all_ok_ms"] < 10_000

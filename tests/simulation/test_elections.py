@@ -1,4 +1,4 @@
-"""Elections in whole clusters: many at once, after restarts, with old disks, and with the fewest of nodes."""
+"""Elections in simulated clusters: concurrent, after restarts, and in very small clusters."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def expect_promotions(simulation: Simulation, count: int, limit_ms: float) -> No
     simulation.run_until(lambda: simulation.report.promotions >= count, limit_ms, "failed over")
 
 
-def test_half_of_all_primaries_killed_at_once_are_replaced_and_hardly_contend_for_epochs() -> None:
+def test_mass_failure_is_handled_with_few_epoch_conflicts() -> None:
     simulation = Simulation(1, 48, 1)
     simulation.assemble()
     simulation.run(500)
@@ -38,7 +38,7 @@ def test_half_of_all_primaries_killed_at_once_are_replaced_and_hardly_contend_fo
 
 
 @pytest.mark.parametrize(("nodes", "replicas", "dead"), [(3, 2, 1), (4, 1, 1), (6, 1, 2)])
-def test_a_whole_cluster_restarted_without_some_primaries_waits_for_them(nodes: int, replicas: int, dead: int) -> None:
+def test_restarted_cluster_waits_for_missing_primaries(nodes: int, replicas: int, dead: int) -> None:
     simulation = created(4, nodes, replicas)
     lost = primaries(simulation)[:dead]
     for node in simulation.nodes:
@@ -70,7 +70,7 @@ def test_a_spare_replica_moves_to_the_primary_that_lost_its_only_one() -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_two_shards_with_a_replica_each_fail_over_and_again_when_the_lost_one_is_back(seed: int) -> None:
+def test_two_shards_fail_over_repeatedly(seed: int) -> None:
     simulation = created(seed, nodes=4, replicas=1)
     for count in (1, 2):
         lost = primaries(simulation)[0]
@@ -81,8 +81,8 @@ def test_two_shards_with_a_replica_each_fail_over_and_again_when_the_lost_one_is
 
 
 @pytest.mark.parametrize(("factor", "promotions"), [(1, 0), (0, 1)])
-def test_a_replica_with_data_from_long_ago_runs_only_without_a_validity_factor(factor: int, promotions: int) -> None:
-    """Its link has been down for 40 s, while the bus worked: more than the ping period, 10 s, and the factor allow."""
+def test_stale_replica_stands_only_without_a_validity_factor(factor: int, promotions: int) -> None:
+    """Its link has been down for 40 s, which is more than the ping period and the validity factor allow."""
     simulation = created(2, nodes=6, replicas=1, replica_validity_factor=factor)
     lost = primaries(simulation)[0]
     (replica,) = [node for node in simulation.nodes if node.core and node.core.myself.primary_id == lost.id]

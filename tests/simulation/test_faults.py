@@ -1,4 +1,4 @@
-"""Faults, their schedule, and what is made of a run that fails."""
+"""Fault injection, fault schedules and the reporting of failed runs."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ NAMES = [field.name for field in fields(Faults)]
     "first",
     [pytest.param(chunk * CHUNK, marks=[pytest.mark.long] if chunk >= CHUNKS else []) for chunk in range(2 * CHUNKS)],
 )
-def test_clusters_of_all_shapes_endure_half_a_minute_of_all_faults(first: int) -> None:
+def test_clusters_of_all_shapes_survive_all_faults(first: int) -> None:
     for seed in range(first, first + CHUNK):
         random_run(seed, 0.5, "all").play()
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_each_fault_strikes_when_it_alone_is_asked_for(name: str) -> None:
+def test_each_fault_can_be_injected_alone(name: str) -> None:
     if name == "drift":
         assert any(node.clock_rate != 1.0 for node in Simulation(1, faults=parse("drift")).nodes)
         return
@@ -53,7 +53,7 @@ def test_faults_are_parsed_from_names_and_rates() -> None:
         parse("cosmic_rays")
 
 
-def test_a_schedule_depends_on_the_seed_alone_and_on_no_other_fault() -> None:
+def test_schedule_of_a_fault_depends_only_on_the_seed() -> None:
     everything = draw_schedule(7, Faults.all(), 600_000)
     assert everything == draw_schedule(7, Faults.all(), 600_000)
     assert everything != draw_schedule(8, Faults.all(), 600_000)
@@ -64,17 +64,17 @@ def test_a_schedule_depends_on_the_seed_alone_and_on_no_other_fault() -> None:
     assert {fault.kind for fault in everything} == set(NAMES) - set(CONTINUOUS) - {"forgotten_writes", "takeovers"}
 
 
-def test_clocks_that_lie_about_an_fsync_and_operators_in_a_hurry_are_endured() -> None:
+def test_cluster_survives_lost_fsyncs_and_takeovers() -> None:
     for seed in range(20):
         random_run(seed, 0.5, "all,forgotten_writes=4,takeovers=2").play()
 
 
-def test_shrinking_finds_the_few_that_it_takes() -> None:
+def test_shrinking_finds_the_minimal_subset() -> None:
     assert shrink(range(100), lambda items: {17, 56} <= set(items)) == [17, 56]
     assert len(shrink(range(100), lambda items: {17, 56} <= set(items), attempts_max=5)) < 100
 
 
-def test_a_broken_run_tells_how_to_replay_it_and_which_mishaps_it_takes(
+def test_failed_run_prints_the_replay_command_and_the_minimal_faults(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(ClusterCore, "majority", lambda self: 1)

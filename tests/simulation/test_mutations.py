@@ -1,7 +1,6 @@
-"""The simulator's checks can fail: each rule of the core, broken on purpose, is noticed within a few seeds.
+"""The simulator's checks detect each deliberately broken rule of the core within a few seeds.
 
-A mutation comes with a drive, a short run of a cluster that gives it the opportunity. The core as it is passes the
-same seeds.
+Each mutation has a *drive*: a short run that exposes it. The unmodified core passes the same runs.
 """
 
 from __future__ import annotations
@@ -33,9 +32,9 @@ from pyredis_cluster.gossip.simulation.moves import SlotMove
 
 SEEDS = range(1, 9)
 SLOW_MS = 300.0
-"""Slower than a failover; faster than a candidate gives up."""
+"""Slower than a failover, but within the election timeout."""
 LATE_MS = 800.0
-"""Slower than that."""
+"""Beyond the election timeout."""
 MOVED = (1 << 100) - 1
 Patch = pytest.MonkeyPatch
 
@@ -44,30 +43,30 @@ Patch = pytest.MonkeyPatch
 
 
 def duel(seed: int) -> None:
-    """Two replicas of a dead primary that don't hear of each other stand for election over a slow network."""
+    """Let two replicas that cannot reach each other compete over a slow network."""
     simulation = rivals(seed, SLOW_MS)
     simulation.run(3000)
     settle(simulation)
 
 
 def duel_with_late_answers(seed: int) -> None:
-    """The same, and votes come when the candidate has given up and asks for others."""
+    """Run a duel in which votes arrive after the election has timed out."""
     simulation = rivals(seed, LATE_MS)
     simulation.run(5000)
     settle(simulation)
 
 
 def duel_among_restarts(seed: int) -> None:
-    """The same, and each voter is killed and started again as soon as it has voted."""
+    """Run a duel in which each voter restarts right after voting."""
     simulation = rivals(seed, SLOW_MS)
 
-    def strike(node: SimNode) -> None:
+    def restart(node: SimNode) -> None:
         simulation.crash(node)
         simulation.restart(node)
 
     def tap(node: SimNode, effects: list[Effect]) -> list[Effect]:
         if any(isinstance(effect, Send) and effect.message.kind == Kind.AUTH_ACK for effect in effects):
-            simulation.at(simulation.now_ms + 1, strike, node)
+            simulation.at(simulation.now_ms + 1, restart, node)
         return effects
 
     simulation.tap = tap
@@ -89,7 +88,7 @@ def rivals(seed: int, delay_max_ms: float) -> Simulation:
 
 
 def lone_voter(seed: int) -> None:
-    """Only primaries vote, and one of three is left."""
+    """Force failovers while only primaries vote and one of three is left."""
     simulation = Simulation(seed, 6, 1, ClusterConfig(voters_primaries_only=True))
     simulation.create()
     for node in simulation.nodes[:2]:
@@ -110,20 +109,20 @@ def settle(simulation: Simulation) -> None:
     simulation.run_until(simulation.is_healthy, 20_000, "recovered")
 
 
-def whispers(seed: int) -> None:
-    """Over half a minute each observer in turn is lied to about one node, and can't tell that it was a lie."""
+def staggered_false_refusals(seed: int) -> None:
+    """Give each observer in turn a false refusal, and lose its withdrawal of the report."""
     simulation = Simulation(seed, 6, 1)
     simulation.create()
     victim, *observers = simulation.nodes
     for observer in observers:
-        lie(observer, victim)
+        refuse_falsely(observer, victim)
         simulation.cut([observer], [other for other in observers if other is not observer], 100)
         simulation.run(5000)
     assert not simulation.report.promotions
 
 
-def eavesdrop(seed: int) -> None:
-    """The same lies, taken back each time; then somebody plays the reports again, all at once."""
+def replayed_reports(seed: int) -> None:
+    """Give each observer a false refusal, and then replay all the withdrawn reports at once."""
     simulation = Simulation(seed, 6, 1)
     simulation.create()
     victim, *observers = simulation.nodes
@@ -136,7 +135,7 @@ def eavesdrop(seed: int) -> None:
 
     simulation.tap = tap
     for observer in observers:
-        lie(observer, victim)
+        refuse_falsely(observer, victim)
         simulation.run(5000)
     assert heard
     for source, send in heard:
@@ -144,8 +143,8 @@ def eavesdrop(seed: int) -> None:
     simulation.run(1000)
 
 
-def lie(observer: SimNode, victim: SimNode) -> None:
-    """Tell `observer` twice that nobody listens at `victim`."""
+def refuse_falsely(observer: SimNode, victim: SimNode) -> None:
+    """Deliver two false refusals from `victim` to `observer`."""
     assert observer.core is not None
     for _ in range(2):
         observer.core.on_refused(victim.address, observer.clock())
@@ -153,7 +152,7 @@ def lie(observer: SimNode, victim: SimNode) -> None:
 
 
 def kill_primary(seed: int) -> None:
-    """A primary dies; its replicas have got different parts of its last writes."""
+    """Kill a primary whose replicas are at different offsets."""
     simulation = Simulation(seed, 4, 3)
     simulation.create()
     simulation.run(500 + 100 * seed)
@@ -162,8 +161,8 @@ def kill_primary(seed: int) -> None:
     assert not simulation.report.worse_winners, "a better one was in reach"
 
 
-def hand_over(seed: int) -> None:
-    """A manual failover under writes."""
+def manual_failover(seed: int) -> None:
+    """Run a manual failover under writes."""
     simulation = Simulation(seed, 6, 1)
     simulation.create()
     simulation.run(1000)
@@ -176,15 +175,15 @@ def hand_over(seed: int) -> None:
 
 
 def forget_one(seed: int) -> None:
-    """A member is forgotten at one node while datagrams get lost."""
+    """Forget a member on one node, with packet loss."""
     simulation = Simulation(seed, 6, 1)
     simulation.create()
     simulation.network.set_faults(Faults(loss=0.05))
-    teller, *others, gone = simulation.nodes
-    assert teller.core is not None
-    admin.forget(teller.core, gone.id, teller.clock())
-    teller.apply()
-    members = [teller, *others]
+    first, *others, gone = simulation.nodes
+    assert first.core is not None
+    admin.forget(first.core, gone.id, first.clock())
+    first.apply()
+    members = [first, *others]
     simulation.run_until(lambda: not any(knows(node, gone) for node in members), 5000, "forgotten")
     simulation.run(2000)
     assert not any(knows(node, gone) for node in members), "the forgotten one is back"
@@ -195,7 +194,7 @@ def knows(node: SimNode, other: SimNode) -> bool:
 
 
 def return_late(seed: int) -> None:
-    """Primaries are replaced, and come back with what they claimed before."""
+    """Restart replaced primaries with their old claims."""
     simulation = Simulation(seed, 6, 1)
     simulation.create()
     for replaced, old in enumerate(simulation.nodes[:3], 1):
@@ -208,8 +207,8 @@ def return_late(seed: int) -> None:
 
 
 def claim_unheard(seed: int) -> None:
-    """Nobody hears that slots were claimed, and their old owner takes them back."""
-    simulation, source, target = reshard_begun(seed)
+    """Lose a target's claim, so that the source takes the slots back."""
+    simulation, source, target = start_handoff(seed)
     simulation.cut([target], simulation.nodes, 6000)
     simulation.run(6000)
     settle(simulation)
@@ -217,8 +216,8 @@ def claim_unheard(seed: int) -> None:
 
 
 def claim_missed(seed: int) -> None:
-    """All but the old owner hear that slots were claimed: it is cut off at that moment, and for long."""
-    simulation, source, target = reshard_begun(seed)
+    """Isolate the source just as all others learn of the claim."""
+    simulation, source, target = start_handoff(seed)
     simulation.cut(simulation.nodes, [source], 6000)
     simulation.run(0.4)
     simulation.cut([source], simulation.nodes, 6000)
@@ -227,8 +226,8 @@ def claim_missed(seed: int) -> None:
     assert target.served & MOVED == MOVED
 
 
-def reshard_begun(seed: int) -> tuple[Simulation, SimNode, SimNode]:
-    """A cluster without replicas in the middle of a slot migration, and its source and target."""
+def start_handoff(seed: int) -> tuple[Simulation, SimNode, SimNode]:
+    """Return a cluster without replicas in the middle of a handoff, with the source and the target."""
     simulation = Simulation(seed, 5, 0, ClusterConfig(require_full_coverage=False))
     simulation.delays_ms = simulation.move_step_ms = (0.5, 0.5)
     simulation.create()
@@ -245,7 +244,7 @@ def reshard_begun(seed: int) -> tuple[Simulation, SimNode, SimNode]:
 # Mutations
 
 
-def serve_what_was_not_ceded(patch: Patch) -> None:
+def serve_unreleased_slots(patch: Patch) -> None:
     patch.setattr(SlotHandoff, "_still_unreleased", lambda self, node_id, slots, agreed: 0)
 
 
@@ -307,7 +306,7 @@ def count_stale_reports(patch: Patch) -> None:
     patch.setattr(Detector, "report_count", lambda self, subject: len(subject.reports))
 
 
-def accept_what_is_played_again(patch: Patch) -> None:
+def accept_replays(patch: Patch) -> None:
     patch.setattr(ReplayProtection, "check_fresh", staticmethod(lambda sender, sequence: None))
 
 
@@ -315,7 +314,7 @@ def forget_the_offset_rank(patch: Patch) -> None:
     patch.setattr(Election, "_rank", lambda self: 0)
 
 
-def hand_over_without_a_pause(patch: Patch) -> None:
+def fail_over_without_a_pause(patch: Patch) -> None:
     emit = ClusterCore.emit
     patch.setattr(
         ClusterCore, "emit", lambda self, effect: None if isinstance(effect, PauseWrites) else emit(self, effect)
@@ -330,7 +329,7 @@ def ignore_epochs_in_claims(patch: Patch) -> None:
     patch.setattr(slotmap, "beats", lambda claimant, owner: claimant.id < owner.id)
 
 
-def never_rest(patch: Patch) -> None:
+def tick_in_a_busy_loop(patch: Patch) -> None:
     patch.setattr(ConvergenceCheck, "deadline_ms", lambda self: self._core.now_ms)
 
 
@@ -349,27 +348,27 @@ CASES = [
     Case(promote_without_majority, duel, "votes won epoch|promoted with"),
     Case(count_votes_of_other_epochs, duel_with_late_answers, "votes won epoch|promoted with"),
     Case(count_the_vote_of_a_non_voter, lone_voter, "1 votes won epoch|promoted with"),
-    Case(count_stale_reports, whispers, "as FAIL on . fresh reports"),
-    Case(accept_what_is_played_again, eavesdrop, "as FAIL on . fresh reports"),
+    Case(count_stale_reports, staggered_false_refusals, "as FAIL on . fresh reports"),
+    Case(accept_replays, replayed_reports, "as FAIL on . fresh reports"),
     Case(forget_the_offset_rank, kill_primary, "a better one was in reach"),
-    Case(hand_over_without_a_pause, hand_over, "manual failover"),
+    Case(fail_over_without_a_pause, manual_failover, "manual failover"),
     Case(forget_without_a_blacklist, forget_one, "forgotten"),
     Case(ignore_epochs_in_claims, return_late, "took its slots back"),
-    Case(serve_what_was_not_ceded, claim_unheard, "without what 1 acknowledged"),
+    Case(serve_unreleased_slots, claim_unheard, "without what 1 acknowledged"),
     Case(take_back_without_asking, claim_missed, "without what 1 acknowledged"),
-    Case(never_rest, claim_missed, "is in a busy loop"),
+    Case(tick_in_a_busy_loop, claim_missed, "is in a busy loop"),
 ]
 DRIVES = list(dict.fromkeys(case.drive for case in CASES))
 
 
 @pytest.mark.parametrize("drive", DRIVES, ids=lambda drive: drive.__name__)
-def test_the_core_as_it_is_passes(drive: Callable[[int], None]) -> None:
+def test_unmodified_core_passes(drive: Callable[[int], None]) -> None:
     for seed in SEEDS:
         drive(seed)
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.mutation.__name__)
-def test_a_broken_core_is_caught(case: Case, monkeypatch: Patch) -> None:
+def test_mutation_is_detected(case: Case, monkeypatch: Patch) -> None:
     def run_seeds() -> None:
         for seed in SEEDS:
             case.drive(seed)

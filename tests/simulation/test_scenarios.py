@@ -1,6 +1,6 @@
-"""Each scenario under tests/scenarios comes out as it says, and the language says what is wrong with a script.
+"""Every scenario in tests/scenarios produces its expected output, and invalid scripts get clear errors.
 
-Where a change of the protocol changes what comes out, look at the difference and then run REWRITE.
+If a protocol change alters the output, review the difference and then run the REWRITE command.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ def test_scenario(path: Path) -> None:
     assert play(text).splitlines() == text.splitlines(), f"if that is right: {REWRITE}"
 
 
-def test_the_page_on_the_protocol_shows_each_scenario_and_none_that_is_missing() -> None:
+def test_protocol_page_links_exactly_the_existing_scenarios() -> None:
     page = (SCENARIO_DIR.parents[1] / "docs" / "protocol.md").read_text()
     assert set(re.findall(r"\(\.\./tests/scenarios/([a-z-]+\.txt)\)", page)) == {path.name for path in SCENARIOS}
 
 
-def test_what_came_out_is_put_where_the_output_was(tmp_path: Path) -> None:
+def test_rewrite_updates_the_expected_output(tmp_path: Path) -> None:
     path = tmp_path / "stale.txt"
     path.write_text("# A title\n\ncluster primaries=1 replicas=1\n----\nstale\n\ntick 1s\n----\n")
     assert main([str(path)]) == 1
@@ -63,11 +63,11 @@ def test_exact_times_and_datagrams_are_printed_on_demand(tmp_path: Path, capsys:
         ("config a favourite-colour=blue", "no such setting"),
     ],
 )
-def test_a_script_that_goes_wrong_is_told_the_line_and_the_reason(command: str, why: str) -> None:
+def test_error_names_the_line_and_the_reason(command: str, why: str) -> None:
     with pytest.raises(ScenarioError, match=rf"line 6: {command}: .*{why}"):
         play(f"{SMALL}\n{command}\n----\n")
 
 
-def test_commands_without_an_output_part_are_refused() -> None:
+def test_commands_without_an_output_section_are_rejected() -> None:
     with pytest.raises(ScenarioError, match="line 6: commands without a ----"):
         play(f"{SMALL}\ntick 1s\n")

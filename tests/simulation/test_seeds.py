@@ -1,4 +1,4 @@
-"""Whole clusters under faults: the invariants hold on every seed (test_mutations shows that they can fail).
+"""The invariants hold in simulated clusters under random faults.
 
 Replay a failure with `python -m pyredis_cluster.gossip.simulation --seed N --nodes ... --trace`.
 """
@@ -32,7 +32,7 @@ def primary(simulation: Simulation) -> SimNode:
 
 
 def outage_ms(simulation: Simulation, limit_ms: float) -> float:
-    """How long it takes until a successor is promoted."""
+    """Return the time until a successor is promoted."""
     before = simulation.report.promotions
     return simulation.run_until(lambda: simulation.report.promotions > before, limit_ms, "failed over")
 
@@ -46,7 +46,7 @@ def test_a_cluster_survives_a_minute_of_all_faults(seed: int, nodes: int, replic
     simulation.run_with_faults(MINUTE_MS)
 
 
-def test_the_same_seed_gives_the_same_trace_in_another_process_with_another_hash_seed() -> None:
+def test_trace_is_independent_of_the_process_and_its_hash_seed() -> None:
     command = [sys.executable, "-m", "pyredis_cluster.gossip.simulation", "--seed", "11", "--minutes", "0.5"]
     runs = [
         subprocess.run(command, env={**os.environ, "PYTHONHASHSEED": seed}, capture_output=True, check=True).stdout
@@ -77,7 +77,7 @@ def test_a_stopped_primary_is_replaced_within_three_and_a_half_seconds_and_not_b
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_primary_busy_for_a_second_and_a_half_is_left_alone(seed: int) -> None:
+def test_briefly_busy_primary_keeps_its_role(seed: int) -> None:
     simulation = created(seed)
     for _ in range(5):
         simulation.run(1000)
@@ -103,7 +103,7 @@ def test_one_shard_with_two_replicas_fails_over() -> None:
     assert outage_ms(simulation, 1500) < 1500
 
 
-def test_a_lone_replica_is_not_promoted_and_a_lone_primary_goes_on() -> None:
+def test_lone_replica_is_not_promoted_and_lone_primary_continues() -> None:
     simulation = created(3, nodes=2, replicas=1)
     first, second = simulation.nodes
     simulation.crash(second)
@@ -117,7 +117,7 @@ def test_a_lone_replica_is_not_promoted_and_a_lone_primary_goes_on() -> None:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_a_cut_off_primary_has_stopped_before_its_successor_begins(seed: int) -> None:
+def test_isolated_primary_stops_before_its_successor_starts(seed: int) -> None:
     simulation = created(seed)
     simulation.run(simulation.rng.uniform(500, 2000))
     alone = primary(simulation)
@@ -145,7 +145,7 @@ def test_a_manual_failover_loses_no_write(seed: int) -> None:
     assert old.core.myself.primary_id == new.id
 
 
-def test_a_whole_cluster_restarted_node_by_node_does_not_fail_over() -> None:
+def test_rolling_restart_causes_no_failover() -> None:
     simulation = created(5)
     simulation.run(1000)
     for node in simulation.nodes:
@@ -178,7 +178,7 @@ def test_fifty_nodes_agree_on_a_failure_and_its_outcome() -> None:
     simulation.run_until(simulation.is_healthy, 10_000, "recovered")
 
 
-def test_a_primary_that_returns_to_an_earlier_primary_counts_as_never_in_step_with_it() -> None:
+def test_return_to_an_earlier_primary_discards_the_replication_history() -> None:
     simulation = created(4)
     first = primary(simulation)
     (second,) = [node for node in simulation.nodes if node.core and node.core.myself.primary_id == first.id]

@@ -1,4 +1,4 @@
-"""Cores for tests: one with a still clock, and its effects by type."""
+"""A test bench for a single cluster core with a manual clock."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from pyredis_cluster.gossip.model.prng import Prng
 T = TypeVar("T")
 
 
-class Still(LocalReplication):
-    """A data plane that neither writes nor lags."""
+class FakeReplication(LocalReplication):
+    """A data plane whose state changes only when a test sets it."""
 
     def __init__(self) -> None:
         self.position = 100
@@ -47,7 +47,7 @@ class Still(LocalReplication):
 
 
 def record(number: int, **fields: object) -> NodeRecord:
-    """record(3, slots=...) -> the record of node 3: its id is 3 forty times, its address 10.0.0.3."""
+    """Return the record of a numbered node. Node 3 has the ID "333...3" and the IP 10.0.0.3."""
     digit = f"{number:x}"
     given = {"ip": f"10.0.0.{number}", "port": 7000, "bus_port": 17000, "shard_id": digit * 40, **fields}
     return NodeRecord(digit * 40, **given)  # type: ignore[arg-type]
@@ -58,14 +58,14 @@ def address(number: int) -> Address:
 
 
 def boot_of(number: int) -> int:
-    """boot_of(3) -> the boot id of node 3's process."""
+    """Return the boot ID of a numbered node."""
     return BOOT_BIT | number
 
 
 class Bench:
-    """Bench(myself, *others): a core that knows the others, and shortcuts to feed it and to see what it does.
+    """A core that knows the given members, with helpers to feed it inputs and inspect its effects.
 
-    The others' processes are taken as proved when they first speak.
+    The other members' processes count as verified.
     """
 
     def __init__(
@@ -75,7 +75,7 @@ class Bench:
         config: ClusterConfig | None = None,
         saved: SavedState | None = None,
     ) -> None:
-        self.replication = Still()
+        self.replication = FakeReplication()
         self.sequence = FIRST_SEQUENCE
         self.now_ms = 1000.0
         self.core = ClusterCore(config or ClusterConfig(), myself, Prng(1), self.now_ms, self.replication, saved)
@@ -105,11 +105,11 @@ class Bench:
         return self.core.take_effects()
 
     def sent(self, kind: Kind) -> list[Send]:
-        """sent(kind) -> the datagrams of that kind that the inputs since the last look ask for."""
+        """Take the pending effects and return the datagrams of one kind."""
         return of_type(self.effects(), Send, kind)
 
     def pass_time(self, milliseconds: float) -> None:
-        """Let time pass with a tick whenever one is due."""
+        """Advance the clock, running every tick that is due."""
         end_ms = self.now_ms + milliseconds
         while self.core.next_deadline_ms() <= end_ms:
             self.now_ms = max(self.now_ms + 0.01, self.core.next_deadline_ms())
@@ -118,7 +118,7 @@ class Bench:
         self.now_ms = end_ms
 
     def hear_from(self, number: int) -> None:
-        """Probe node `number` and get its answer."""
+        """Probe a node and deliver its reply."""
         node = self.core.nodes[f"{number:x}" * 40]
         self.core.take_effects()
         self.core.detector.probe(node)
@@ -128,7 +128,7 @@ class Bench:
 
 
 def of_type(effects: list[Effect], kind: type[T], message_kind: Kind | None = None) -> list[T]:
-    """of_type(effects, Send, Kind.PING) -> those of the type, and of the message kind if one is given."""
+    """Filter effects by type, and optionally by message kind."""
     found = [effect for effect in effects if isinstance(effect, kind)]
     if message_kind is None:
         return found

@@ -1,4 +1,4 @@
-"""Failure detection: grades of evidence, the voters' majority, and doubting oneself first."""
+"""Failure detection: kinds of evidence, majorities and stalls of the local node."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ A, B, C, D = ("1" * 40, "2" * 40, "3" * 40, "4" * 40)
 
 
 def four(config: ClusterConfig | None = None) -> Bench:
-    """Four primaries with slots; this node, number 1, has heard all of them."""
+    """Return node 1 of four primaries, after it has heard from all the others."""
     share = [slot_set.range_mask(number * 4096, number * 4096 + 4095) for number in range(4)]
     bench = Bench(
         *(record(number + 1, slots=share[number], config_epoch=number + 1) for number in range(4)),
@@ -34,12 +34,12 @@ def report(bench: Bench, sender: int, evidence: Evidence = Evidence.REFUSED, ver
 
 
 def refuse(bench: Bench) -> None:
-    """Node 2's host refuses a probe of ours."""
+    """Make node 2's host refuse a probe."""
     bench.core.detector.probe(bench.core.nodes[B])
     bench.core.on_refused(address(2), bench.now_ms)
 
 
-def test_a_refusal_is_reported_at_once_but_is_no_failure_yet() -> None:
+def test_one_refusal_is_reported_at_once_but_does_not_mark_fail() -> None:
     bench = four()
     refuse(bench)
     reports = bench.sent(Kind.REPORT)
@@ -47,7 +47,7 @@ def test_a_refusal_is_reported_at_once_but_is_no_failure_yet() -> None:
     assert not bench.core.nodes[B].failed
 
 
-def test_refusals_seen_by_a_majority_of_the_voters_are_a_failure_at_once() -> None:
+def test_refusals_reported_by_a_majority_mark_fail_at_once() -> None:
     bench = four()
     refuse(bench)
     report(bench, 3)
@@ -58,7 +58,7 @@ def test_refusals_seen_by_a_majority_of_the_voters_are_a_failure_at_once() -> No
     assert (RumorKind.FAIL, bytes.fromhex(B), 1) in news
 
 
-def test_a_refusal_by_a_node_never_heard_counts_only_as_silence() -> None:
+def test_refusal_from_a_node_never_heard_from_counts_only_as_silence() -> None:
     bench = Bench(record(1), record(2), record(3))
     refuse(bench)
     assert not bench.sent(Kind.REPORT)
@@ -76,7 +76,7 @@ def test_silence_is_evidence_only_after_the_node_timeout() -> None:
     assert bench.core.detector.evidence(node) is Evidence.SILENT
 
 
-def test_a_late_answer_clears_the_suspicion_and_takes_the_report_back() -> None:
+def test_late_reply_clears_the_suspicion_and_withdraws_the_report() -> None:
     bench = four()
     refuse(bench)
     bench.effects()
@@ -86,7 +86,7 @@ def test_a_late_answer_clears_the_suspicion_and_takes_the_report_back() -> None:
 
 
 def suspect(bench: Bench) -> None:
-    """Node 2 leaves a probe of ours without answer, and others say the same."""
+    """Leave a probe of node 2 unanswered until the node is suspected."""
     bench.receive(3, Kind.GOSSIP, rumors=((int(RumorKind.SUSPECT), bytes.fromhex(B), 1, int(Evidence.SILENT)),))
     bench.core.detector.probe(bench.core.nodes[B])
     bench.pass_time(1000)
@@ -94,8 +94,8 @@ def suspect(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("is_large", [False, True])
-def test_in_a_large_cluster_a_new_version_answers_a_suspicion(is_large: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """There it would take long until each observer has its own answer."""
+def test_new_version_refutes_a_suspicion_in_a_large_cluster(is_large: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A reply to each observer would take too long there."""
     monkeypatch.setattr(detector, "REPORT_ALL_MAX", 3 if is_large else 4)
     bench = four()
     suspect(bench)
@@ -116,7 +116,7 @@ def test_a_new_version_does_not_undo_a_refusal(monkeypatch: pytest.MonkeyPatch) 
     assert bench.core.nodes[B].suspected
 
 
-def test_a_report_withdrawn_or_too_old_or_about_an_earlier_version_does_not_count() -> None:
+def test_withdrawn_expired_and_outdated_reports_do_not_count() -> None:
     bench = four()
     node = bench.core.nodes[B]
     report(bench, 3)
@@ -141,7 +141,7 @@ def test_with_primaries_as_voters_a_replicas_report_does_not_count() -> None:
     assert bench.core.detector.report_count(bench.core.nodes[B]) == 0
 
 
-def test_an_answer_that_matches_no_probe_proves_nothing() -> None:
+def test_pong_without_a_matching_probe_is_ignored() -> None:
     bench = four()
     node = bench.core.nodes[B]
     bench.core.detector.probe(node)
@@ -151,7 +151,7 @@ def test_an_answer_that_matches_no_probe_proves_nothing() -> None:
     assert node.unanswered_since_ms != NEVER
 
 
-def test_a_late_answer_is_asked_for_through_others() -> None:
+def test_unanswered_probe_is_retried_through_other_members() -> None:
     bench = four()
     node = bench.core.nodes[B]
     bench.core.detector.probe(node)
@@ -166,7 +166,7 @@ def test_a_late_answer_is_asked_for_through_others() -> None:
     assert node.unanswered_since_ms == NEVER
 
 
-def test_a_failed_node_comes_back_with_a_new_version_only() -> None:
+def test_only_a_new_version_clears_fail() -> None:
     bench = four()
     node = bench.core.nodes[B]
     bench.core.mark_failed(node, origin=False)
@@ -177,14 +177,14 @@ def test_a_failed_node_comes_back_with_a_new_version_only() -> None:
     assert not bench.core.failed
 
 
-def test_a_node_that_hears_of_its_own_failure_outbids_it() -> None:
+def test_node_refutes_its_own_fail_mark() -> None:
     bench = four()
     version = bench.core.myself.record.version
     bench.receive(2, Kind.GOSSIP, rumors=((int(RumorKind.FAIL), bytes.fromhex(A), version),))
     assert bench.core.myself.record.version == version + 1
 
 
-def test_a_node_that_was_paused_does_not_blame_others() -> None:
+def test_stalled_node_does_not_suspect_others() -> None:
     bench = four()
     node = bench.core.nodes[B]
     bench.core.detector.probe(node)
@@ -195,7 +195,7 @@ def test_a_node_that_was_paused_does_not_blame_others() -> None:
     assert not bench.core.health.confirmed, "it may have been replaced meanwhile"
 
 
-def test_a_cut_off_primary_stops_within_the_node_timeout_and_before_its_peers_may_fail_it() -> None:
+def test_isolated_primary_stops_before_its_peers_can_mark_it_fail() -> None:
     bench = four()
     assert bench.core.health.ok
     start_ms = bench.now_ms
@@ -206,7 +206,7 @@ def test_a_cut_off_primary_stops_within_the_node_timeout_and_before_its_peers_ma
 
 
 @pytest.mark.parametrize(("silent", "goes_on"), [((2, 3), True), ((2, 3, 4), False)])
-def test_half_of_the_voters_suffice_to_go_on_for_no_majority_is_left(silent: tuple[int, ...], goes_on: bool) -> None:
+def test_half_of_the_voters_are_a_quorum(silent: tuple[int, ...], goes_on: bool) -> None:
     bench = four(ClusterConfig(require_full_coverage=False))
     for number in silent:
         bench.core.mark_failed(bench.core.nodes[f"{number}" * 40], origin=False)
@@ -214,7 +214,7 @@ def test_half_of_the_voters_suffice_to_go_on_for_no_majority_is_left(silent: tup
     assert bench.core.health.ok is goes_on
 
 
-def test_a_slot_whose_owner_failed_makes_the_state_fail_if_coverage_is_required() -> None:
+def test_failed_slot_owner_fails_the_cluster_if_full_coverage_is_required() -> None:
     bench = four()
     bench.core.mark_failed(bench.core.nodes[B], origin=False)
     assert of_type(bench.effects(), StateChanged) == [StateChanged(False)]
@@ -223,7 +223,7 @@ def test_a_slot_whose_owner_failed_makes_the_state_fail_if_coverage_is_required(
     assert of_type(bench.effects(), StateChanged) == [StateChanged(True)]
 
 
-def test_a_pause_is_made_up_for_once_however_many_datagrams_have_waited() -> None:
+def test_stall_is_compensated_once_for_all_queued_datagrams() -> None:
     bench = four()
     bench.core.detector.probe(bench.core.nodes[B])
     bench.core.take_effects()

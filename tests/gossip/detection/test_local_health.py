@@ -1,4 +1,4 @@
-"""Lifeguard's three ideas at one node: patience by its own health, many observers, and telling the suspect first."""
+"""The Lifeguard extensions: local health, independent observers and the buddy system."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ B, C = "2" * 40, "3" * 40
 
 
 def six() -> Bench:
-    """Six primaries; this node, number 1, has heard all of them."""
+    """Return node 1 of six primaries, after it has heard from all the others."""
     slots = [slot_set.range_mask(number * 2048, number * 2048 + 2047) for number in range(6)]
     bench = Bench(*(record(number + 1, slots=slots[number], config_epoch=number + 1) for number in range(6)))
     for number in range(2, 7):
@@ -25,7 +25,7 @@ def accusation(node_id: str, evidence: Evidence = Evidence.SILENT) -> tuple[obje
     return int(RumorKind.SUSPECT), bytes.fromhex(node_id), 1, int(evidence)
 
 
-def test_a_node_whose_probes_fail_grows_patient_and_answers_in_time_restore_its_trust() -> None:
+def test_failed_probes_raise_the_health_penalty_and_timely_replies_lower_it() -> None:
     bench = six()
     detector, usual_ms = bench.core.detector, bench.core.config.probe_timeout_ms
     assert detector.ack_timeout_ms() == usual_ms
@@ -37,12 +37,12 @@ def test_a_node_whose_probes_fail_grows_patient_and_answers_in_time_restore_its_
     assert detector.ack_timeout_ms() == usual_ms
 
 
-def test_the_most_patient_node_still_suspects_before_silence_counts() -> None:
+def test_suspicion_precedes_the_node_timeout_at_the_highest_penalty() -> None:
     config = six().core.config
     assert 2 * (1 + HEALTH_PENALTY_MAX) * config.probe_timeout_ms <= config.node_timeout_ms / 2
 
 
-def test_patience_does_not_change_when_silence_is_evidence() -> None:
+def test_health_penalty_does_not_delay_evidence_of_silence() -> None:
     bench = six()
     detector, node = bench.core.detector, bench.core.nodes[B]
     for _ in range(HEALTH_PENALTY_MAX):
@@ -53,7 +53,7 @@ def test_patience_does_not_change_when_silence_is_evidence() -> None:
     assert detector.evidence(node) is Evidence.SILENT
 
 
-def test_a_suspect_is_told_with_the_first_probe_that_follows() -> None:
+def test_probe_of_a_suspect_carries_the_suspicion() -> None:
     bench = six()
     node = bench.core.nodes[B]
     bench.core.detector.probe(node)
@@ -65,13 +65,13 @@ def test_a_suspect_is_told_with_the_first_probe_that_follows() -> None:
     assert ping.message.rumors == (accusation(B),)
 
 
-def test_who_is_told_that_it_is_suspected_doubts_itself() -> None:
+def test_being_suspected_raises_the_health_penalty() -> None:
     bench = six()
     bench.receive(2, Kind.GOSSIP, rumors=(accusation("1" * 40),))
     assert bench.core.detector.health_penalty == 1
 
 
-def test_answers_by_others_end_a_silence_and_the_next_one_has_its_full_time() -> None:
+def test_relayed_reply_resets_the_silence_timer() -> None:
     bench = six()
     node = bench.core.nodes[B]
     bench.core.detector.probe(node)
@@ -86,7 +86,7 @@ def test_answers_by_others_end_a_silence_and_the_next_one_has_its_full_time() ->
     assert not node.suspected
 
 
-def test_a_node_that_reaches_no_majority_keeps_what_it_holds_against_others_to_itself() -> None:
+def test_node_without_a_quorum_sends_no_reports() -> None:
     bench = six()
     core = bench.core
     reports = 0
@@ -100,7 +100,7 @@ def test_a_node_that_reaches_no_majority_keeps_what_it_holds_against_others_to_i
     assert reports == 0
 
 
-def test_a_node_in_reach_of_a_majority_reports_the_silent_ones() -> None:
+def test_node_with_a_quorum_reports_silent_members() -> None:
     bench = six()
     core = bench.core
     reported = set()

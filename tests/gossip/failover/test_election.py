@@ -1,4 +1,4 @@
-"""Elections and manual failover: who may vote for whom, and what must be on the disk first."""
+"""Elections and manual failovers: eligibility, votes and their persistence."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from pyredis_cluster.gossip.model.member import LEARNER
 from pyredis_cluster.gossip.model.messages import Kind, RumorKind
 from pyredis_cluster.gossip.model.nodes_conf import dump, load
 
-from tests.support.cores import Bench, Still, address, of_type, record
+from tests.support.cores import Bench, FakeReplication, address, of_type, record
 
 P, R, S, V = ("1" * 40, "2" * 40, "3" * 40, "4" * 40)
 SLOTS = slot_set.range_mask(0, 99)
@@ -20,7 +20,7 @@ CLAIM = slots_digest(SLOTS)
 
 
 def members(me: int) -> Bench:
-    """Node 1 is a primary with replicas 2 and 3; nodes 4 and 5 are primaries. This node is number `me`."""
+    """Return node `me` of a cluster with primaries 1, 4 and 5, in which 2 and 3 are replicas of 1."""
     records = {
         1: record(1, slots=SLOTS, config_epoch=1),
         2: record(2, primary_id=P, shard_id="1" * 40),
@@ -39,7 +39,7 @@ def fail_primary(bench: Bench) -> None:
 def ask(
     voter: Bench, candidate: int, epoch: int, *, slots_epoch: int = 1, claim: int | None = None, manual: bool = False
 ) -> list[Send]:
-    """A candidate asks `voter` -> the voter's answer."""
+    """Send a vote request to `voter` and return its reply."""
     claim = CLAIM if claim is None else claim
     voted = voter.core.last_vote_epoch
     voter.receive(candidate, Kind.AUTH_REQUEST, epoch, bytes.fromhex(P), slots_epoch, claim, manual, epoch=epoch)
@@ -63,7 +63,7 @@ def test_the_vote_is_saved_before_it_is_sent() -> None:
     assert len(of_type(effects, Send, Kind.AUTH_ACK)) == 1
 
 
-def test_a_voter_votes_once_an_epoch_but_repeats_a_lost_answer() -> None:
+def test_voter_votes_once_per_epoch_and_repeats_a_lost_reply() -> None:
     voter = members(4)
     fail_primary(voter)
     assert ask(voter, 2, 7)
@@ -72,20 +72,20 @@ def test_a_voter_votes_once_an_epoch_but_repeats_a_lost_answer() -> None:
     assert voter.sent(Kind.AUTH_ACK)
 
 
-def test_no_vote_while_the_primary_is_well_unless_the_operator_asks() -> None:
+def test_healthy_primary_is_replaced_only_by_a_manual_request() -> None:
     voter = members(4)
     assert not ask(voter, 2, 7)
     assert ask(voter, 2, 8, manual=True)
 
 
-def test_no_vote_for_who_is_not_its_replica_or_knows_old_slots_only() -> None:
+def test_no_vote_for_a_foreign_replica_or_an_outdated_claim() -> None:
     voter = members(4)
     fail_primary(voter)
     assert not ask(voter, 5, 7)
     assert not ask(voter, 2, 8, slots_epoch=0)
 
 
-def test_a_voter_that_chose_one_replica_waits_before_it_chooses_another() -> None:
+def test_voter_waits_before_voting_for_a_sibling() -> None:
     voter = members(4)
     fail_primary(voter)
     assert ask(voter, 2, 7)
@@ -94,7 +94,7 @@ def test_a_voter_that_chose_one_replica_waits_before_it_chooses_another() -> Non
     assert ask(voter, 3, 9)
 
 
-def test_votes_need_not_come_in_the_order_of_their_epochs_and_the_highest_is_on_the_disk() -> None:
+def test_votes_may_be_out_of_epoch_order_and_the_highest_is_saved() -> None:
     voter = members(4)
     fail_primary(voter)
     assert ask(voter, 2, 9)
@@ -104,7 +104,7 @@ def test_votes_need_not_come_in_the_order_of_their_epochs_and_the_highest_is_on_
     assert "lastVoteEpoch 9" in persist.render()
 
 
-def test_a_candidate_that_claims_other_slots_is_refused_and_told_what_is_newer() -> None:
+def test_candidate_with_different_slots_is_rejected_with_the_newer_records() -> None:
     voter = members(4)
     taker = record(5, version=2, slots=1, config_epoch=7)
     voter.core.merge(taker)
@@ -116,7 +116,7 @@ def test_a_candidate_that_claims_other_slots_is_refused_and_told_what_is_newer()
     assert ask(voter, 2, 10, claim=slots_digest(SLOTS & ~1))
 
 
-def test_a_refused_candidate_learns_the_slots_and_runs_again_for_them() -> None:
+def test_rejected_candidate_retries_with_the_updated_slots() -> None:
     bench = members(2)
     bench.core.remove_node(bench.core.nodes[S])
     fail_primary(bench)
@@ -132,7 +132,7 @@ def test_a_refused_candidate_learns_the_slots_and_runs_again_for_them() -> None:
     assert bench.core.myself.config_epoch == 7 + EPOCH_STEP
 
 
-def test_a_candidate_that_knows_more_tells_the_voter_and_asks_again() -> None:
+def test_candidate_with_newer_records_updates_the_voter_and_asks_again() -> None:
     bench = members(2)
     bench.core.remove_node(bench.core.nodes[S])
     fail_primary(bench)
@@ -144,7 +144,7 @@ def test_a_candidate_that_knows_more_tells_the_voter_and_asks_again() -> None:
 
 
 def restarted(me: int, current_epoch: int) -> Bench:
-    """Node `me` of `members`, started anew from its disk; it has not heard anybody yet."""
+    """Return node `me` of `members`, just restarted from its disk."""
     before = members(me)
     before.core.current_epoch = current_epoch
     saved = load(dump(before.core))
@@ -152,7 +152,7 @@ def restarted(me: int, current_epoch: int) -> Bench:
     return Bench(mine, saved=saved)
 
 
-def test_a_restarted_voter_votes_only_when_a_majority_has_confirmed_it_and_above_what_they_know() -> None:
+def test_restarted_voter_votes_only_after_confirmation_and_above_known_epochs() -> None:
     voter = restarted(4, current_epoch=7)
     fail_primary(voter)
     voter.effects()
@@ -166,8 +166,8 @@ def test_a_restarted_voter_votes_only_when_a_majority_has_confirmed_it_and_above
     assert ask(voter, 2, 11 + 2 * EPOCH_STEP * len(voter.core.nodes))
 
 
-def test_who_becomes_a_voter_keeps_off_the_epochs_in_which_others_have_voted_until_then() -> None:
-    """Else an epoch is won again, by votes of primaries that were replicas when it was won first."""
+def test_new_voter_skips_the_epochs_of_earlier_voters() -> None:
+    """Otherwise former replicas could elect a second winner for an epoch."""
     mine = record(4)
     others = [record(1, slots=SLOTS, config_epoch=1), record(2, primary_id=P, shard_id="1" * 40)]
     voter = Bench(mine, *others, config=ClusterConfig(voters_primaries_only=True))
@@ -180,7 +180,7 @@ def test_who_becomes_a_voter_keeps_off_the_epochs_in_which_others_have_voted_unt
     assert ask(voter, 2, closed + 1)
 
 
-def test_a_candidate_refused_for_its_epoch_takes_one_that_the_voters_accept() -> None:
+def test_candidate_retries_above_the_voters_epoch_floor() -> None:
     bench = members(2)
     bench.core.remove_node(bench.core.nodes[S])
     fail_primary(bench)
@@ -211,7 +211,7 @@ def test_candidates_of_primaries_that_failed_together_take_different_epochs() ->
     assert epochs == [6, 7]
 
 
-def test_between_equal_offsets_the_priority_decides_and_zero_never_runs() -> None:
+def test_priority_breaks_offset_ties_and_zero_never_stands() -> None:
     for priority, runs_at_once in ((100, True), (200, False), (0, False)):
         bench = members(2)
         bench.core.change_self(priority=priority)
@@ -229,7 +229,7 @@ def elect(bench: Bench, *voters: int) -> None:
         bench.receive(number, Kind.AUTH_ACK, bench.core.current_epoch)
 
 
-def test_an_only_replica_that_knows_it_is_best_starts_at_once_and_wins_with_a_majority() -> None:
+def test_only_replica_starts_at_once_and_wins_with_a_majority() -> None:
     bench = members(2)
     bench.core.remove_node(bench.core.nodes[S])
     fail_primary(bench)
@@ -247,7 +247,7 @@ def test_an_only_replica_that_knows_it_is_best_starts_at_once_and_wins_with_a_ma
     assert bench.core.myself.owned == SLOTS
 
 
-def test_a_learner_does_not_stand_and_votes_for_itself_from_the_moment_it_is_a_voter() -> None:
+def test_learner_stands_only_after_becoming_a_voter() -> None:
     bench = members(2)
     bench.core.remove_node(bench.core.nodes[S])
     bench.core.change_self(flags=LEARNER)
@@ -258,7 +258,7 @@ def test_a_learner_does_not_stand_and_votes_for_itself_from_the_moment_it_is_a_v
     assert bench.core.voter.voted_for(bench.core.current_epoch) == R
 
 
-def test_votes_of_another_epoch_or_of_strangers_do_not_count() -> None:
+def test_votes_for_other_epochs_or_from_non_voters_do_not_count() -> None:
     bench = members(2)
     bench.core.remove_node(bench.core.nodes[S])
     fail_primary(bench)
@@ -280,7 +280,7 @@ def test_the_replica_with_less_data_waits_for_the_other() -> None:
     assert bench.core.stats.elections
 
 
-def test_the_replica_with_more_data_starts_when_it_has_heard_the_other() -> None:
+def test_replica_with_more_data_starts_once_it_knows_its_siblings_offset() -> None:
     bench = members(2)
     fail_primary(bench)
     assert not bench.sent(Kind.AUTH_REQUEST)
@@ -288,7 +288,7 @@ def test_the_replica_with_more_data_starts_when_it_has_heard_the_other() -> None
     assert bench.sent(Kind.AUTH_REQUEST)
 
 
-def test_a_refused_candidate_tries_again_soon_under_a_new_epoch() -> None:
+def test_rejected_candidate_retries_soon_in_a_new_epoch() -> None:
     bench = members(2)
     bench.core.remove_node(bench.core.nodes[S])
     fail_primary(bench)
@@ -302,7 +302,7 @@ def test_a_refused_candidate_tries_again_soon_under_a_new_epoch() -> None:
     assert bench.core.current_epoch == epoch + EPOCH_STEP
 
 
-def test_a_replica_with_old_data_or_told_not_to_does_not_run() -> None:
+def test_stale_or_disabled_replica_does_not_stand() -> None:
     for prepare in ("old", "nofailover"):
         bench = members(2)
         bench.core.remove_node(bench.core.nodes[S])
@@ -338,7 +338,7 @@ def test_a_manual_failover_pauses_the_primary_and_waits_for_its_offset() -> None
     assert of_type(effects, ResumeWrites)
 
 
-def test_a_manual_failover_interrupts_writes_while_the_replica_is_far_behind() -> None:
+def test_manual_failover_throttles_writes_while_the_replica_lags() -> None:
     primary = members(1)
     primary.replication.position = 10_000_000
     ends_ms = []
@@ -355,7 +355,7 @@ def test_a_manual_failover_interrupts_writes_while_the_replica_is_far_behind() -
     assert of_type(effects, Send, Kind.MF_OFFSET)
 
 
-def test_a_replica_that_stays_far_behind_is_waited_for_all_the_same_after_a_while() -> None:
+def test_manual_failover_pauses_writes_after_the_catch_up_timeout() -> None:
     primary = members(1)
     primary.replication.position = 10_000_000
     primary.receive(2, Kind.MF_START, 77)
@@ -365,7 +365,7 @@ def test_a_replica_that_stays_far_behind_is_waited_for_all_the_same_after_a_whil
     assert primary.sent(Kind.MF_OFFSET)
 
 
-def test_a_manual_failover_waits_until_the_replica_is_in_sync_whatever_its_offset() -> None:
+def test_manual_failover_requires_the_replica_to_be_in_sync() -> None:
     replica = members(2)
     replica.replication.synced = False
     admin.failover(replica.core, "", replica.now_ms)
@@ -378,7 +378,7 @@ def test_a_manual_failover_waits_until_the_replica_is_in_sync_whatever_its_offse
     assert replica.core.stats.elections == 1
 
 
-def test_an_offset_counts_nothing_until_the_replica_has_been_in_step_with_its_primary() -> None:
+def test_offset_is_zero_until_the_replica_has_synced() -> None:
     replica = members(2)
     assert replica.core.roles.offset() == replica.replication.position
     for primary in ("4" * 40, P):
@@ -388,8 +388,8 @@ def test_an_offset_counts_nothing_until_the_replica_has_been_in_step_with_its_pr
     assert replica.core.roles.offset() == replica.replication.position
 
 
-def test_a_second_replicas_manual_failover_waits_until_the_first_ones_pause_has_ended() -> None:
-    """It would shorten the pause, and the first one would take over without what is written then."""
+def test_second_manual_failover_waits_for_the_first_pause_to_end() -> None:
+    """Otherwise it could end the pause early, and the first replica would miss writes."""
     primary = members(1)
     primary.receive(2, Kind.MF_START, 77)
     assert of_type(primary.effects(), PauseWrites)
@@ -401,7 +401,7 @@ def test_a_second_replicas_manual_failover_waits_until_the_first_ones_pause_has_
     assert of_type(primary.effects(), PauseWrites)
 
 
-def test_a_manual_failover_that_does_not_succeed_lets_the_primary_go_on() -> None:
+def test_failed_manual_failover_resumes_writes() -> None:
     primary, replica = members(1), members(2)
     admin.failover(replica.core, "", replica.now_ms)
     (start,) = replica.sent(Kind.MF_START)
@@ -426,7 +426,7 @@ def test_the_other_replica_follows_the_elected_one() -> None:
     assert bench.core.myself.primary_id == R
 
 
-def test_equal_epochs_of_two_primaries_are_taken_apart_by_the_smaller_id() -> None:
+def test_smaller_id_resolves_an_epoch_collision() -> None:
     small, great = Bench(record(1, config_epoch=5)), Bench(record(2, config_epoch=5))
     small.core.merge(record(2, config_epoch=5))
     great.core.merge(record(1, config_epoch=5))
@@ -443,7 +443,7 @@ def test_equal_epochs_of_two_primaries_are_taken_apart_by_the_smaller_id() -> No
 def test_restarted_replica_reports_data_that_is_newer_than_its_nodes_conf() -> None:
     bench = Bench(record(2, primary_id=P), record(1, slots=SLOTS), record(3))
     core = bench.core
-    assert isinstance(core.replication, Still)
+    assert isinstance(core.replication, FakeReplication)
     core.replication.synced = False
     core.roles.restore_history(P, 2)
     core.merge(record(3, version=2))

@@ -1,4 +1,4 @@
-"""Epochs by votes: no successor is elected under an earlier one, and whoever may be elected already comes first."""
+"""Reserved epochs and elections exclude each other."""
 
 from __future__ import annotations
 
@@ -11,35 +11,35 @@ from tests.support.cores import Bench, address, of_type, record
 
 SLOTS = [slot_set.range_mask(100 * number, 100 * number + 99) for number in range(5)]
 PRIMARIES = [record(number, slots=SLOTS[number], config_epoch=number) for number in (1, 2, 3, 4)]
-HEIR = PRIMARIES[1].id
+TARGET = PRIMARIES[1].id
 
 
 def primary() -> Bench:
-    """Node 1 of four primaries and a replica of it."""
+    """Return node 1 of four primaries. Node 5 is its replica."""
     return Bench(PRIMARIES[0], *PRIMARIES[1:], record(5, primary_id=PRIMARIES[0].id))
 
 
 def voter() -> Bench:
-    """Node 4 of them."""
+    """Return node 4 of the same cluster."""
     return Bench(PRIMARIES[3], *PRIMARIES[:3], record(5, primary_id=PRIMARIES[0].id))
 
 
-def ask_for_epoch(bench: Bench, epoch: int, *, target: str = HEIR, slots: int = SLOTS[1]) -> list[Send]:
-    """Node 1 asks -> the answer, if that is a vote."""
+def ask_for_epoch(bench: Bench, epoch: int, *, target: str = TARGET, slots: int = SLOTS[1]) -> list[Send]:
+    """Request an epoch as node 1, and return the vote if it is granted."""
     bench.receive(1, Kind.EPOCH_REQUEST, epoch, bytes.fromhex(target), slots_digest(slots), epoch=epoch)
     return bench.sent(Kind.AUTH_ACK)
 
 
 def ask_to_succeed(bench: Bench, epoch: int) -> list[Send]:
-    """Node 5 wants the place of node 1 -> the answer, if that is a vote."""
+    """Request a vote for node 5 to replace node 1, and return it if it is granted."""
     body = (epoch, bytes.fromhex(PRIMARIES[0].id), 1, slots_digest(SLOTS[1]), True)
     bench.receive(5, Kind.AUTH_REQUEST, *body, epoch=epoch)
     return bench.sent(Kind.AUTH_ACK)
 
 
-def test_an_epoch_takes_the_votes_of_a_majority_and_is_given_once() -> None:
+def test_reservation_needs_a_majority_and_is_returned_once() -> None:
     bench = primary()
-    target = bench.core.nodes[HEIR]
+    target = bench.core.nodes[TARGET]
     assert not bench.core.reservation.request_epoch(target)
     effects = bench.effects()
     assert isinstance(effects[0], Persist) and effects[0].durable, "its own vote"
@@ -55,8 +55,8 @@ def test_an_epoch_takes_the_votes_of_a_majority_and_is_given_once() -> None:
     assert not bench.core.reservation.request_epoch(target)
 
 
-def test_half_of_the_votes_are_too_few() -> None:
-    """Without one of that half, the other one is a majority, and may elect a successor in an earlier epoch."""
+def test_half_of_the_votes_are_not_enough() -> None:
+    """If one of them was forgotten, the other half could elect a successor in an earlier epoch."""
     bench = Bench(PRIMARIES[0], record(5, primary_id=PRIMARIES[0].id))
     reservation, mine = bench.core.reservation, bench.core.myself
     assert not reservation.request_epoch(mine)
@@ -64,9 +64,9 @@ def test_half_of_the_votes_are_too_few() -> None:
     assert reservation.request_epoch(mine)
 
 
-def test_who_does_not_answer_is_asked_again() -> None:
+def test_silent_voters_are_asked_again() -> None:
     bench = primary()
-    target = bench.core.nodes[HEIR]
+    target = bench.core.nodes[TARGET]
     bench.core.reservation.request_epoch(target)
     bench.receive(2, Kind.AUTH_ACK, bench.core.current_epoch)
     bench.effects()
@@ -75,9 +75,9 @@ def test_who_does_not_answer_is_asked_again() -> None:
     assert {send.address for send in bench.sent(Kind.EPOCH_REQUEST)} == {*map(address, (3, 4, 5))}
 
 
-def test_an_epoch_that_too_many_refuse_is_given_up_for_a_later_one() -> None:
+def test_rejected_epoch_is_replaced_by_a_later_one() -> None:
     bench = primary()
-    target = bench.core.nodes[HEIR]
+    target = bench.core.nodes[TARGET]
     bench.core.reservation.request_epoch(target)
     epoch = bench.core.current_epoch
     for number in (2, 3, 4):
@@ -90,7 +90,7 @@ def test_an_epoch_that_too_many_refuse_is_given_up_for_a_later_one() -> None:
     assert {send.message.body[0] for send in bench.sent(Kind.EPOCH_REQUEST)} == {21}
 
 
-def test_who_votes_for_an_epoch_votes_for_no_successor_in_an_earlier_one() -> None:
+def test_reservation_blocks_elections_in_earlier_epochs() -> None:
     bench = voter()
     assert ask_for_epoch(bench, 9)
     assert ask_for_epoch(bench, 9), "the answer may have been lost"
@@ -98,8 +98,8 @@ def test_who_votes_for_an_epoch_votes_for_no_successor_in_an_earlier_one() -> No
     assert ask_to_succeed(bench, 10)
 
 
-def test_who_has_voted_for_a_successor_gives_no_epoch_until_that_one_has_been_heard_of_or_has_lost() -> None:
-    for target, slots in ((HEIR, SLOTS[1]), (PRIMARIES[0].id, SLOTS[1])):
+def test_recent_vote_for_a_successor_blocks_reservations() -> None:
+    for target, slots in ((TARGET, SLOTS[1]), (PRIMARIES[0].id, SLOTS[1])):
         bench = voter()
         assert ask_to_succeed(bench, 8)
         assert not ask_for_epoch(bench, 9, target=target, slots=slots)
@@ -107,17 +107,17 @@ def test_who_has_voted_for_a_successor_gives_no_epoch_until_that_one_has_been_he
         assert ask_for_epoch(bench, 10, target=target, slots=slots)
 
 
-def test_no_epoch_is_given_for_slots_that_another_one_has_claimed() -> None:
+def test_competing_claim_blocks_reservations() -> None:
     bench = voter()
     taker = record(3, version=2, slots=SLOTS[3] | 1 << 100, config_epoch=7)
     bench.core.merge(taker)
     bench.effects()
-    bench.receive(1, Kind.EPOCH_REQUEST, 9, bytes.fromhex(HEIR), slots_digest(SLOTS[1]), epoch=9)
+    bench.receive(1, Kind.EPOCH_REQUEST, 9, bytes.fromhex(TARGET), slots_digest(SLOTS[1]), epoch=9)
     (refusal,) = bench.sent(Kind.AUTH_NACK)
     assert (int(RumorKind.RECORD), taker.packed) in refusal.message.rumors
 
 
-def test_primaries_whose_epochs_collide_ask_for_different_ones() -> None:
+def test_colliding_primaries_request_different_epochs() -> None:
     epochs = []
     for mine in range(3):
         records = [record(number, slots=SLOTS[number]) for number in (1, 2, 3)]

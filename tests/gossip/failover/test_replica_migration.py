@@ -1,4 +1,4 @@
-"""Who moves to a primary without replicas, when, and who does not."""
+"""Replica migration to orphaned primaries."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ P, Q = ("1" * 40, "2" * 40)
 
 
 def members(me: int) -> Bench:
-    """Primary 1 has the replicas 3 and 4, primary 2 only 5; this node is number `me`."""
+    """Return node `me` of a cluster in which primary 1 has replicas 3 and 4, and primary 2 has replica 5."""
     half = slot_set.range_mask(0, 8191)
     records: dict[int, NodeRecord] = {
         1: record(1, slots=half, config_epoch=1),
@@ -68,7 +68,7 @@ def never_had_one(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("reason", [forbid, raise_barrier, lose_the_sibling, replica_comes_back, never_had_one])
-def test_nobody_moves_where_the_rules_forbid_it(reason: Callable[[Bench], None]) -> None:
+def test_no_replica_moves_if_the_rules_forbid_it(reason: Callable[[Bench], None]) -> None:
     bench = members(3)
     lose_replica(bench)
     bench.pass_time(1000)

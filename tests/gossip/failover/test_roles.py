@@ -1,4 +1,4 @@
-"""Whom a node follows when others have taken its slots."""
+"""Role changes after slots have changed owner, and the validity of a replica's data."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from tests.support.cores import Bench, of_type, record
 KEPT, MOVED = slot_set.mask_of(range(100)), slot_set.mask_of(range(100, 120))
 
 
-def test_a_returning_primary_stays_in_its_shard_although_another_shard_took_slots_too() -> None:
-    """It was killed in the middle of a reshard: its replica has its place, the reshard's target some slots."""
+def test_returning_primary_follows_its_own_shard_despite_a_concurrent_reshard() -> None:
+    """It died during a reshard, so its replica has some of its slots and the target has the rest."""
     successor = record(2, version=9, slots=KEPT, config_epoch=8, shard_id="1" * 40)
     target = record(3, version=9, slots=MOVED, config_epoch=9)
     for first, last in ((successor, target), (target, successor)):
@@ -26,7 +26,7 @@ def test_a_returning_primary_stays_in_its_shard_although_another_shard_took_slot
         assert of_type(bench.effects(), BecomeReplica) == [BecomeReplica("2" * 40, "10.0.0.2", 7000)]
 
 
-def test_a_primary_that_gave_its_last_slots_to_another_shard_follows_that_one() -> None:
+def test_primary_follows_the_new_owner_of_its_last_slots() -> None:
     bench = Bench(record(1, slots=MOVED, config_epoch=4), record(3))
     bench.core.merge(record(3, version=9, slots=MOVED, config_epoch=9))
     assert of_type(bench.effects(), BecomeReplica) == [BecomeReplica("3" * 40, "10.0.0.3", 7000)]
@@ -36,30 +36,30 @@ def replica() -> Bench:
     return Bench(record(2, primary_id="1" * 40, shard_id="1" * 40), record(1, slots=KEPT, config_epoch=4))
 
 
-def test_a_replica_goes_where_its_primarys_last_slots_went() -> None:
+def test_replica_follows_the_new_owner_of_its_primarys_last_slots() -> None:
     bench = replica()
     bench.core.merge(record(3, slots=KEPT | MOVED, config_epoch=9))
     assert of_type(bench.effects(), BecomeReplica)[-1:] == [BecomeReplica("3" * 40, "10.0.0.3", 7000)]
 
 
-def test_a_replica_stays_with_a_primary_that_has_no_slots_yet_when_others_claim_theirs() -> None:
-    """A cluster is being made: a replica was told whom to follow before it has heard which slots that one got."""
+def test_replica_stays_with_a_primary_that_has_no_slots_yet() -> None:
+    """During cluster creation, a replica can be attached before it knows its primary's slots."""
     bench = Bench(record(2, primary_id="1" * 40, shard_id="1" * 40), record(1))
     bench.effects()
     bench.core.merge(record(3, slots=MOVED, config_epoch=3))
     assert not of_type(bench.effects(), BecomeReplica)
 
 
-def test_a_restarted_replica_of_a_primary_that_is_gone_follows_who_has_its_slots() -> None:
-    """Whose they are was on its disk already, so that nothing changes any more."""
+def test_restarted_replica_follows_the_successor_of_its_dead_primary() -> None:
+    """Its nodes.conf already has the new owner, so no slot map change triggers the move."""
     gone = record(1, slots=KEPT, config_epoch=4)
     bench = Bench(record(2, primary_id="1" * 40, shard_id="1" * 40), gone, record(3, slots=KEPT, config_epoch=9))
     bench.core.merge(record(4))
     assert bench.core.myself.primary_id == "3" * 40
 
 
-def test_a_replica_that_is_told_to_follow_an_emptied_primary_stays_with_it() -> None:
-    """It followed that one before, and left when its last slots went."""
+def test_replica_can_be_attached_to_a_primary_that_lost_its_slots() -> None:
+    """It had followed that primary before, and left when the slots moved."""
     bench = replica()
     bench.core.merge(record(3, slots=KEPT, config_epoch=9))
     bench.core.merge(record(1, version=2, config_epoch=4))
@@ -69,7 +69,7 @@ def test_a_replica_that_is_told_to_follow_an_emptied_primary_stays_with_it() -> 
 
 
 def test_data_from_before_the_primarys_new_epoch_is_stale_but_keeps_its_offset() -> None:
-    """It may have been another's replica in between, or been given slots."""
+    """The primary may have imported slots meanwhile."""
     bench = replica()
     assert bench.core.roles.history() == ("1" * 40, 4)
     bench.replication.synced = False
@@ -80,8 +80,8 @@ def test_data_from_before_the_primarys_new_epoch_is_stale_but_keeps_its_offset()
     assert bench.core.roles.history() == ("1" * 40, 9)
 
 
-def test_an_epoch_that_the_replication_stream_told_of_goes_with_the_data_before_it() -> None:
-    """The primary died then, and the bus told of the epoch when the link was down."""
+def test_epoch_from_the_replication_stream_keeps_the_data_fresh() -> None:
+    """The record with that epoch arrives only after the link has gone down."""
     bench = replica()
     bench.core.roles.on_stream_epoch(9)
     assert bench.core.roles.history() == ("1" * 40, 4)
@@ -92,20 +92,20 @@ def test_an_epoch_that_the_replication_stream_told_of_goes_with_the_data_before_
     assert bench.core.roles.data_age_ms() == inf
 
 
-def test_data_of_a_primary_that_takes_an_epoch_while_it_feeds_the_replica_go_on_counting() -> None:
+def test_new_epoch_while_linked_keeps_the_data_fresh() -> None:
     bench = replica()
     bench.core.merge(record(1, version=2, slots=KEPT, config_epoch=9))
     assert bench.core.roles.history() == ("1" * 40, 9)
 
 
-def test_loaded_data_count_for_the_primary_and_the_epoch_that_they_were_saved_under() -> None:
+def test_loaded_data_is_fresh_only_for_the_epoch_it_was_saved_under() -> None:
     bench = replica()
     for epoch, counts in ((3, False), (4, True)):
         bench.core.roles.restore_history("1" * 40, epoch)
         assert (bench.core.roles.data_age_ms() == 0) is counts
 
 
-def test_a_colliding_epoch_waits_until_slots_have_been_handed_over() -> None:
+def test_epoch_collision_waits_for_the_handoff_to_end() -> None:
     bench = Bench(record(1, slots=KEPT, config_epoch=4), record(3))
     bench.replication.hands_over = True
     bench.core.merge(record(3, version=9, slots=MOVED, config_epoch=4))

@@ -1,4 +1,4 @@
-"""Slots between two owners: who may serve them, whatever was lost of what they said."""
+"""At most one side of a handoff serves the slots, whichever messages are lost."""
 
 from __future__ import annotations
 
@@ -16,35 +16,35 @@ from pyredis_cluster.gossip.model.nodes_conf import SavedState
 from tests.support.cores import Bench, of_type, record
 
 THEIRS, MOVED, LEFT = slot_set.range_mask(100, 199), slot_set.range_mask(100, 109), slot_set.range_mask(110, 199)
-SOURCE, CEDED = record(2, slots=THEIRS, config_epoch=2), record(2, version=2, slots=LEFT, config_epoch=2)
+SOURCE, RELEASED = record(2, slots=THEIRS, config_epoch=2), record(2, version=2, slots=LEFT, config_epoch=2)
 THIRD = record(3, slots=slot_set.range_mask(200, 299), config_epoch=3)
 
 
 @pytest.fixture
 def target() -> Bench:
-    """Node 1 has just claimed 100-109 of node 2."""
+    """Return node 1, which has just claimed slots 100-109 from node 2."""
     bench = Bench(record(1, slots=slot_set.range_mask(0, 99), config_epoch=1), SOURCE, THIRD)
     admin.claim_slots(bench.core, MOVED, 9, bench.now_ms)
     bench.effects()
     return bench
 
 
-def test_claimed_slots_are_not_served_until_the_source_has_ceded_them(target: Bench) -> None:
+def test_claimed_slots_are_not_served_until_released(target: Bench) -> None:
     assert target.core.myself.owned & MOVED == MOVED
     assert target.core.slot_map.unreleased == MOVED
-    target.core.merge(CEDED)
+    target.core.merge(RELEASED)
     assert target.core.slot_map.unreleased == 0
     assert of_type(target.effects(), SlotMapChanged)
 
 
-def test_the_source_may_say_so_itself_and_nobody_else(target: Bench) -> None:
+def test_only_the_source_can_release_the_slots(target: Bench) -> None:
     admin.apply_release(target.core, record(3, version=2), target.now_ms)
     assert target.core.nodes[THIRD.id].record.slots == THIRD.slots
-    admin.apply_release(target.core, CEDED, target.now_ms)
+    admin.apply_release(target.core, RELEASED, target.now_ms)
     assert target.core.slot_map.unreleased == 0
 
 
-def test_a_dead_source_is_waited_for_until_a_majority_knows_of_the_claim(target: Bench) -> None:
+def test_failed_source_is_awaited_until_a_majority_knows_the_claim(target: Bench) -> None:
     target.core.mark_failed(target.core.nodes[SOURCE.id], origin=True)
     target.core.roles.tick()
     assert target.core.slot_map.unreleased == MOVED
@@ -54,25 +54,25 @@ def test_a_dead_source_is_waited_for_until_a_majority_knows_of_the_claim(target:
     assert target.core.slot_map.unreleased == 0
 
 
-def test_a_source_that_was_forgotten_is_not_waited_for(target: Bench) -> None:
+def test_forgotten_source_is_not_awaited(target: Bench) -> None:
     admin.forget(target.core, SOURCE.id, target.now_ms)
     target.core.roles.tick()
     assert target.core.slot_map.unreleased == 0
 
 
-def test_a_source_that_takes_the_slots_back_has_them(target: Bench) -> None:
+def test_source_can_take_the_slots_back_with_a_later_epoch(target: Bench) -> None:
     target.core.merge(record(2, version=2, slots=THEIRS, config_epoch=11))
     assert target.core.slot_map.unreleased == 0
     assert not target.core.myself.owned & MOVED
 
 
-def test_no_epoch_is_raised_while_slots_are_to_be_ceded(target: Bench) -> None:
+def test_bumpepoch_is_rejected_while_slots_are_unreleased(target: Bench) -> None:
     with pytest.raises(ClusterError, match="try again later"):
         admin.bump_epoch(target.core, target.now_ms)
 
 
 @pytest.mark.parametrize("whose", [1, 2])
-def test_no_slots_are_claimed_by_or_from_a_primary_whose_place_a_replica_asks_for(whose: int) -> None:
+def test_claim_is_rejected_while_either_primary_is_being_replaced(whose: int) -> None:
     bench = Bench(record(1, slots=slot_set.range_mask(0, 99), config_epoch=1), SOURCE, THIRD)
     ask_to_replace(bench, whose)
     with pytest.raises(ClusterError, match="asks for votes"):
@@ -80,8 +80,8 @@ def test_no_slots_are_claimed_by_or_from_a_primary_whose_place_a_replica_asks_fo
     admin.claim_slots(bench.core, MOVED, 9, bench.now_ms + VOTE_HOLD_MS)
 
 
-def test_an_operator_gives_no_epoch_to_a_primary_whose_place_a_replica_asks_for() -> None:
-    """Under a later one than its successor's it would undo what that one acknowledges."""
+def test_bumpepoch_is_rejected_while_the_primary_is_being_replaced() -> None:
+    """A higher epoch than the successor's would undo the successor's writes."""
     bench = Bench(record(1, slots=slot_set.range_mask(0, 99), config_epoch=1), SOURCE, THIRD)
     ask_to_replace(bench, 1)
     with pytest.raises(ClusterError, match="asks for votes"):
@@ -90,18 +90,18 @@ def test_an_operator_gives_no_epoch_to_a_primary_whose_place_a_replica_asks_for(
 
 
 def ask_to_replace(bench: Bench, number: int) -> None:
-    """A replica of that primary, which node 3 speaks for, wants a vote."""
+    """Deliver a request for a vote to replace the given primary."""
     bench.receive(3, Kind.AUTH_REQUEST, 5, bytes.fromhex(record(number).id), 3, 0, False, epoch=3)
 
 
-def test_a_restart_does_not_make_unceded_slots_served(target: Bench) -> None:
+def test_unreleased_slots_stay_unserved_after_a_restart(target: Bench) -> None:
     records = {node.id: node.record for node in target.core.nodes.values()}
     saved = SavedState(target.core.myself.id, records, current_epoch=9)
     again = Bench(target.core.myself.record, saved=saved)
     assert again.core.slot_map.unreleased == MOVED
 
 
-def test_a_majority_agrees_when_it_has_told_so_since() -> None:
+def test_convergence_needs_a_matching_reply_to_a_new_probe() -> None:
     bench = Bench(record(1, slots=slot_set.range_mask(0, 99), config_epoch=1), SOURCE, THIRD)
     bench.hear_from(2)
     bench.now_ms += 1
@@ -112,8 +112,8 @@ def test_a_majority_agrees_when_it_has_told_so_since() -> None:
     assert agreement.is_reached()
 
 
-def test_what_a_majority_was_asked_before_says_nothing_about_now() -> None:
-    """A stopped process finds such answers in its socket, from before its successor was elected."""
+def test_replies_to_earlier_probes_do_not_confirm_a_node() -> None:
+    """A stopped process finds such replies in its socket, from before its successor was elected."""
     bench = Bench(record(1, slots=slot_set.range_mask(0, 99), config_epoch=1), SOURCE, THIRD)
     bench.core.detector.probe(bench.core.nodes[SOURCE.id])
     (ping,) = bench.sent(Kind.PING)
@@ -125,7 +125,7 @@ def test_what_a_majority_was_asked_before_says_nothing_about_now() -> None:
     assert bench.core.health.confirmed
 
 
-def test_a_lone_voter_agrees_with_itself_only_when_another_member_does() -> None:
+def test_sole_voter_needs_another_member_to_agree() -> None:
     replica = record(2, primary_id=record(1).id)
     config = ClusterConfig(voters_primaries_only=True)
     bench = Bench(record(1, slots=THEIRS, config_epoch=1), replica, config=config)
@@ -136,8 +136,8 @@ def test_a_lone_voter_agrees_with_itself_only_when_another_member_does() -> None
     assert ConvergenceCheck(Bench(record(1, slots=THEIRS), config=config).core).is_reached(), "there is nobody to ask"
 
 
-def test_being_in_reach_for_the_rejoin_delay_will_do() -> None:
-    """In a large cluster it takes long until a majority has told what it knows."""
+def test_quorum_for_the_rejoin_delay_counts_as_convergence() -> None:
+    """Hearing from a majority would take long in a large cluster."""
     others = [record(number, slots=1 << number, config_epoch=number) for number in range(2, 6)]
     bench = Bench(record(1, slots=1, config_epoch=1), *others)
     agreement = ConvergenceCheck(bench.core)

@@ -1,4 +1,4 @@
-"""Anti-entropy: after one exchange both sides know the same, and strangers get nothing."""
+"""One exchange makes two members agree, and non-members learn nothing."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ RING = Keyring([b"secret"])
 
 
 def exchange(one: Bench, other: Bench, chunk: int = 1 << 20) -> None:
-    """Run an exchange to its end, handing over `chunk` bytes at a time."""
+    """Run a complete exchange, delivering `chunk` bytes at a time."""
     sides = [SyncExchange(one.core, RING, initiator=True), SyncExchange(other.core, RING, initiator=False)]
     data, reader = sides[0].start(), 1
     while data:
@@ -31,7 +31,7 @@ def exchange(one: Bench, other: Bench, chunk: int = 1 << 20) -> None:
 
 
 @pytest.mark.parametrize("chunk", [1, 7, 1 << 20])
-def test_both_sides_know_the_same_afterwards(chunk: int) -> None:
+def test_exchange_makes_both_sides_agree(chunk: int) -> None:
     one = Bench(record(1), record(2), record(3, version=5, slots=1), record(5))
     other = Bench(record(2), record(1), record(3, version=4), record(4, slots=2))
     other.core.current_epoch = 9
@@ -43,14 +43,14 @@ def test_both_sides_know_the_same_afterwards(chunk: int) -> None:
     assert one.core.current_epoch >= 9
 
 
-def test_two_contents_of_one_version_become_one() -> None:
+def test_conflicting_records_of_one_version_converge() -> None:
     one = Bench(record(1), record(2), record(3, hostname="a"))
     other = Bench(record(2), record(1), record(3, hostname="b"))
     exchange(one, other)
     assert one.core.digest == other.core.digest
 
 
-def test_a_recorded_exchange_teaches_nobody_anything() -> None:
+def test_replayed_exchange_has_no_effect() -> None:
     def talk(one: Bench, other: Bench) -> list[bytes]:
         near, far = SyncExchange(one.core, RING, initiator=True), SyncExchange(other.core, RING, initiator=False)
         frames = [near.start()]
@@ -75,7 +75,7 @@ def test_a_recorded_exchange_teaches_nobody_anything() -> None:
     assert len(one.core.nodes) == len(other.core.nodes) == 2
 
 
-def test_a_stranger_and_a_wrong_secret_are_refused() -> None:
+def test_non_member_and_wrong_secret_are_rejected() -> None:
     one, stranger = Bench(record(1), record(2)), Bench(record(7), record(1))
     with pytest.raises(Dropped, match="unknown_sender"):
         SyncExchange(one.core, RING, initiator=False).feed(SyncExchange(stranger.core, RING, initiator=True).start(), 0)
@@ -84,13 +84,13 @@ def test_a_stranger_and_a_wrong_secret_are_refused() -> None:
         SyncExchange(stranger.core, RING, initiator=False).feed(foreign, 0)
 
 
-def test_a_frame_that_promises_too_much_is_refused_by_its_header() -> None:
+def test_oversized_frame_is_rejected_by_its_header() -> None:
     side = SyncExchange(Bench(record(1)).core, RING, initiator=False)
     with pytest.raises(Dropped, match="oversized"):
         side.feed(b"\xff\xff\xff\xff", 0)
 
 
-def test_differing_digests_lead_to_a_sync_and_equal_ones_to_none() -> None:
+def test_only_differing_digests_start_a_sync() -> None:
     bench = Bench(record(1), record(2))
     bench.hear_from(2)
     assert not bench.core.stats.syncs
@@ -99,7 +99,7 @@ def test_differing_digests_lead_to_a_sync_and_equal_ones_to_none() -> None:
     assert bench.core.stats.syncs == 1
 
 
-def test_a_datagram_of_a_stranger_is_dropped() -> None:
+def test_datagram_from_a_non_member_is_dropped() -> None:
     bench = Bench(record(1), record(2))
     bench.receive(9, Kind.PING, 1, b"")
     assert not bench.sent(Kind.PONG)
@@ -112,7 +112,7 @@ def test_a_datagram_of_a_stranger_is_dropped() -> None:
 
 
 @given(st.binary(max_size=120), st.booleans(), st.integers(1, 40))
-def test_a_signed_frame_of_rubbish_is_dropped(payload: bytes, initiator: bool, chunk: int) -> None:
+def test_signed_garbage_frame_is_dropped(payload: bytes, initiator: bool, chunk: int) -> None:
     side = SyncExchange(Bench(record(1), record(2)).core, RING, initiator=initiator)
     frame = (len(payload) + TAG_BYTES).to_bytes(4, "big") + RING.tag(payload, b"sync") + payload
     try:
@@ -123,7 +123,7 @@ def test_a_signed_frame_of_rubbish_is_dropped(payload: bytes, initiator: bool, c
 
 
 @given(st.lists(st.one_of(st.integers(), st.binary(max_size=20), st.lists(st.booleans(), max_size=3)), max_size=3))
-def test_a_frame_of_a_member_with_the_wrong_fields_is_dropped(body: list[object]) -> None:
+def test_frame_with_invalid_fields_is_dropped(body: list[object]) -> None:
     try:
         payload = msgpack.packb([b"\x22" * 20, 1, 5, 6, body])
     except OverflowError:
@@ -134,7 +134,7 @@ def test_a_frame_of_a_member_with_the_wrong_fields_is_dropped(body: list[object]
             side.feed((len(payload) + TAG_BYTES).to_bytes(4, "big") + RING.tag(payload, b"sync") + payload, 1000.0)
 
 
-def test_who_has_proved_nothing_may_not_announce_a_large_frame() -> None:
+def test_unauthenticated_peer_cannot_announce_a_large_frame() -> None:
     side = SyncExchange(Bench(record(1), record(2)).core, RING, initiator=False)
     with pytest.raises(Dropped) as caught:
         side.feed((SUMMARY_MAX_BYTES + 1).to_bytes(4, "big"), 1000.0)

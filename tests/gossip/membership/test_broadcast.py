@@ -1,4 +1,4 @@
-"""What is told, how often and how fast: eager datagrams have a limit, and beyond it they carry more."""
+"""Rate limiting, batching and retransmission of rumors."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from pyredis_cluster.gossip.membership.broadcast import (
 from pyredis_cluster.gossip.model.messages import RUMORS_MAX_BYTES, Evidence, Rumor, RumorKind, rumor_size
 
 MEMBERS = 1000
-RETELLINGS = 16
-"""Four for each digit of their number, and of one more."""
+RETRANSMISSIONS = 16
+"""Four per decimal digit of the cluster size plus one."""
 
 
 def subject(number: int) -> bytes:
@@ -30,7 +30,7 @@ def relay(mill: BroadcastQueue, number: int) -> None:
     mill.enqueue(fail(number), subject(number), MEMBERS, origin=False)
 
 
-def test_a_burst_of_news_is_passed_on_at_once_and_what_follows_in_fewer_datagrams() -> None:
+def test_burst_is_sent_at_once_and_later_rumors_are_batched() -> None:
     mill = BroadcastQueue(0.0)
     for number in range(EAGER_BURST_MAX):
         relay(mill, number)
@@ -45,7 +45,7 @@ def test_a_burst_of_news_is_passed_on_at_once_and_what_follows_in_fewer_datagram
     assert RUMORS_MAX_BYTES - rumor_size(fail(0)) < sum(map(rumor_size, rumors)) <= RUMORS_MAX_BYTES
 
 
-def test_all_that_waited_is_told_in_the_end_and_then_nothing_is_due() -> None:
+def test_all_delayed_rumors_are_eventually_sent() -> None:
     mill = BroadcastQueue(0.0)
     for number in range(2000):
         relay(mill, number)
@@ -60,14 +60,14 @@ def test_all_that_waited_is_told_in_the_end_and_then_nothing_is_due() -> None:
     assert now_ms < 2000 / 30 * EAGER_ROUND_MS
 
 
-def test_of_news_that_waits_only_the_newest_about_a_subject_is_told() -> None:
+def test_newer_rumor_replaces_a_queued_one_on_the_same_subject() -> None:
     mill = BroadcastQueue(0.0)
     for version in (1, 2):
         mill.enqueue(fail(7, version), subject(7), MEMBERS, origin=False)
     assert mill.take_eager(0.0) == [(EAGER_RELAY_FANOUT, (fail(7, 2),))]
 
 
-def test_a_suspicion_is_not_passed_on_any_more_once_its_subject_is_known_to_have_failed() -> None:
+def test_fail_rumor_cancels_the_suspect_rumor() -> None:
     mill = BroadcastQueue(0.0)
     suspect = (int(RumorKind.SUSPECT), subject(7), 1, int(Evidence.REFUSED))
     mill.enqueue(suspect, subject(7), MEMBERS, origin=False)
@@ -76,19 +76,19 @@ def test_a_suspicion_is_not_passed_on_any_more_once_its_subject_is_known_to_have
     assert mill.piggyback() == (fail(7),)
 
 
-def test_each_rumor_is_told_as_often_as_the_cluster_is_large_whatever_goes_with_it() -> None:
+def test_retransmissions_depend_only_on_the_cluster_size() -> None:
     mill = BroadcastQueue(0.0)
     relay(mill, 1)
     alone = [mill.piggyback() for _ in range(5)]
     relay(mill, 2)
-    both = [mill.piggyback() for _ in range(RETELLINGS - 5)]
+    both = [mill.piggyback() for _ in range(RETRANSMISSIONS - 5)]
     rest = [mill.piggyback() for _ in range(6)]
     assert set(alone) == {(fail(1),)}
     assert set(both) == {(fail(1), fail(2))}
     assert rest == [(fail(2),)] * 5 + [()]
 
 
-def test_what_one_datagram_has_no_room_for_goes_by_turns() -> None:
+def test_rumors_take_turns_when_a_datagram_is_full() -> None:
     mill = BroadcastQueue(0.0)
     told = Counter[Rumor]()
     for number in range(60):
@@ -96,4 +96,4 @@ def test_what_one_datagram_has_no_room_for_goes_by_turns() -> None:
     while rumors := mill.piggyback():
         assert sum(map(rumor_size, rumors)) <= RUMORS_MAX_BYTES
         told.update(rumors)
-    assert told == {fail(number): RETELLINGS for number in range(60)}
+    assert told == {fail(number): RETRANSMISSIONS for number in range(60)}

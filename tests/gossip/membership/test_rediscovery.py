@@ -18,7 +18,7 @@ from pyredis_cluster.gossip.model.messages import Keyring, Kind, RumorKind, deco
 from pyredis_cluster.gossip.model.nodes_conf import dump, initial_text, load
 from pyredis_cluster.gossip.model.prng import Prng
 
-from tests.support.cores import Bench, Still, record
+from tests.support.cores import Bench, FakeReplication, record
 
 STEP_MS = 20
 KEYRING = Keyring([b"secret"])
@@ -46,7 +46,7 @@ class Network:
         mine = saved.records[saved.my_id]
         config = ClusterConfig(announce_ip=ip if knows_its_ip else "")
         mine = replace(mine, ip=config.announce_ip or mine.ip)
-        self.cores[ip] = ClusterCore(config, mine, Prng(self._rng.draw()), self.now_ms, Still(), saved)
+        self.cores[ip] = ClusterCore(config, mine, Prng(self._rng.draw()), self.now_ms, FakeReplication(), saved)
         self.dns[mine.hostname] = [ip]
 
     def start_all(self, ips: list[str], *, knows_its_ip: bool = True) -> None:

@@ -1,4 +1,4 @@
-"""Replays have no effect, a restarted or new member is believed after one question, and answers are never larger."""
+"""Replays have no effect, one challenge verifies a process, and replies do not amplify traffic."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ RING = Keyring([b"secret"])
 
 
 def pair() -> tuple[Bench, Bench]:
-    """Two members that know each other by name, but whose processes have not met."""
+    """Return two members that have not verified each other's processes yet."""
     first = record(1, slots=slot_set.range_mask(0, 99), config_epoch=1)
     return Bench(first, record(2)), Bench(record(2), first)
 
@@ -36,7 +36,7 @@ def sends(bench: Bench) -> list[Send]:
 
 
 def converse(*benches: Bench) -> list[Message]:
-    """Deliver what the cores have to say to each other, until they are silent -> what was said."""
+    """Deliver the cores' messages to each other until there are none left, and return them."""
     at: dict[Address, Bench] = {address(int(bench.core.myself.id[0], 16)): bench for bench in benches}
     said: list[Message] = []
     for _ in range(10):
@@ -50,7 +50,7 @@ def converse(*benches: Bench) -> list[Message]:
     return said
 
 
-def test_a_probe_after_a_start_proves_both_processes_in_one_round_trip_and_a_half() -> None:
+def test_first_probe_verifies_both_processes_in_three_datagrams() -> None:
     first, second = pair()
     first.core.detector.probe(first.core.nodes[B])
     said = converse(first, second)
@@ -60,7 +60,7 @@ def test_a_probe_after_a_start_proves_both_processes_in_one_round_trip_and_a_hal
 
 
 @pytest.mark.parametrize("kind", [Kind.GOSSIP, Kind.REPORT, Kind.AUTH_REQUEST])
-def test_what_an_unproved_process_says_has_no_effect_but_a_challenge(kind: Kind) -> None:
+def test_unverified_process_only_gets_a_challenge(kind: Kind) -> None:
     first, second = pair()
     rumor = (int(RumorKind.FAIL), bytes.fromhex(B), 1)
     body = {
@@ -78,7 +78,7 @@ def test_what_an_unproved_process_says_has_no_effect_but_a_challenge(kind: Kind)
     assert second.core.stats.dropped["unproved"] == 1
 
 
-def test_a_datagram_counts_once() -> None:
+def test_duplicate_datagram_is_dropped() -> None:
     first, second = pair()
     first.core.detector.probe(first.core.nodes[B])
     said = converse(first, second)
@@ -90,7 +90,7 @@ def test_a_datagram_counts_once() -> None:
                 second.core.receive(message, address(1), second.now_ms)
 
 
-def test_the_datagrams_of_an_earlier_process_stay_without_effect_even_with_its_answers() -> None:
+def test_replay_of_an_earlier_process_has_no_effect() -> None:
     first, second = pair()
     first.core.detector.probe(first.core.nodes[B])
     recorded = converse(first, second)
@@ -110,7 +110,7 @@ def test_the_datagrams_of_an_earlier_process_stay_without_effect_even_with_its_a
     assert second.core.nodes[A].source == address(1)
 
 
-def test_the_window_takes_what_was_overtaken_once_and_nothing_that_is_too_old() -> None:
+def test_window_accepts_reordered_datagrams_once_and_drops_old_ones() -> None:
     node = Node(record(1))
     start = FIRST_SEQUENCE + 10 * WINDOW
     for number in (0, 5, 3, 50, 4, 2):
@@ -124,7 +124,7 @@ def test_the_window_takes_what_was_overtaken_once_and_nothing_that_is_too_old() 
         ReplayProtection.check_fresh(node, start + 51)
 
 
-def test_no_answer_to_an_unproved_address_is_larger_than_what_it_answers() -> None:
+def test_reply_to_an_unverified_address_is_no_larger_than_the_request() -> None:
     for number in range(20):
         first, second = pair()
         second.core.current_epoch = 2**40
@@ -145,11 +145,11 @@ def test_no_answer_to_an_unproved_address_is_larger_than_what_it_answers() -> No
 
 
 def stranger(config: ClusterConfig | None = None) -> tuple[Bench, Bench]:
-    """Node 3 has just joined and knows node 2; node 2 has not heard of it."""
+    """Return node 2 and the new node 3, which node 2 does not know yet."""
     return Bench(record(3), record(2)), Bench(record(2), record(1), config=config)
 
 
-def test_a_newcomer_introduces_itself_to_a_member_that_has_not_heard_of_it() -> None:
+def test_new_node_introduces_itself_to_an_unaware_member() -> None:
     newcomer, member = stranger()
     newcomer.core.replay_protection.on_join()
     for _ in range(3):
@@ -169,7 +169,7 @@ def test_without_a_secret_only_meet_admits() -> None:
 
 
 @pytest.mark.parametrize("when", ["while it is banned", "long after it joined"])
-def test_a_forgotten_node_does_not_talk_itself_back_in(when: str) -> None:
+def test_forgotten_node_cannot_rejoin_by_itself(when: str) -> None:
     newcomer, member = stranger()
     newcomer.core.replay_protection.on_join()
     member.core.merge(record(3))
@@ -191,7 +191,7 @@ def test_a_forgotten_node_does_not_talk_itself_back_in(when: str) -> None:
     assert C not in member.core.nodes
 
 
-def test_a_record_in_somebody_elses_name_does_not_get_a_stranger_in() -> None:
+def test_another_nodes_record_does_not_admit_a_non_member() -> None:
     newcomer, member = stranger()
     newcomer.core.replay_protection.on_join()
     newcomer.core.send(address(2), Kind.GOSSIP, (), ())

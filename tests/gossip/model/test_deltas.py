@@ -1,4 +1,4 @@
-"""Deltas of long records: whoever has one of the last versions follows, everybody else asks for the whole."""
+"""A delta applies to any recent version of a large record. Other nodes fall back to a sync."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ FRAGMENTED = slot_set.mask_of(range(0, 4096, 2))
 
 
 @given(st.lists(st.sets(st.integers(0, 4095), max_size=12), min_size=1, max_size=2 * STEPS_MAX))
-def test_every_version_that_a_delta_goes_back_to_leads_to_the_present_one(changes: list[set[int]]) -> None:
+def test_delta_applies_to_each_of_its_base_versions(changes: list[set[int]]) -> None:
     versions = [record(1, version=5, slots=FRAGMENTED)]
     history = History(versions[0])
     for change in changes:
@@ -47,14 +47,14 @@ def follow(known: NodeRecord, now: NodeRecord) -> NodeRecord | None:
     return apply_delta(known, delta[1])
 
 
-def test_another_version_or_another_content_of_it_is_not_built_upon() -> None:
+def test_delta_does_not_apply_to_another_version_or_content() -> None:
     now = record(1, version=9, slots=FRAGMENTED)
     assert follow(replace(now, version=8, slots=now.slots ^ 4), now) == now
     assert follow(replace(now, version=3, slots=now.slots ^ 4), now) is None
     assert follow(replace(now, version=8, slots=now.slots ^ 8), now) is None
 
 
-def test_a_change_of_a_long_record_is_told_and_passed_on_as_a_delta() -> None:
+def test_change_of_a_large_record_is_sent_and_relayed_as_a_delta() -> None:
     owner = Bench(record(1, slots=FRAGMENTED, config_epoch=1), record(2), record(3))
     first = Bench(record(2), owner.core.myself.record, record(3))
     second = Bench(record(3), owner.core.myself.record, record(2))
@@ -66,7 +66,7 @@ def test_a_change_of_a_long_record_is_told_and_passed_on_as_a_delta() -> None:
         assert not hearer.core.stats.syncs
 
 
-def test_who_has_an_unknown_version_asks_for_a_sync() -> None:
+def test_unknown_base_version_triggers_a_sync() -> None:
     owner = Bench(record(1, version=7, slots=FRAGMENTED), record(2))
     other = Bench(record(2), record(1, version=2, slots=FRAGMENTED))
     admin.add_slots(owner.core, [5001], owner.now_ms)
@@ -76,14 +76,14 @@ def test_who_has_an_unknown_version_asks_for_a_sync() -> None:
 
 
 @pytest.mark.parametrize("steps", [b"", b"\x05", b"\x91\x91\x01", b"\x91\x92\x01\x02"])
-def test_steps_that_are_none_are_malformed(steps: bytes) -> None:
+def test_invalid_steps_are_malformed(steps: bytes) -> None:
     known = record(1, slots=FRAGMENTED)
     rumor = (int(RumorKind.DELTA), bytes.fromhex(known.id), replace(known, slots=0).packed, 1, steps)
     with pytest.raises(Dropped, match="malformed"):
         apply_delta(known, rumor)
 
 
-def test_one_slot_of_a_fragmented_map_reaches_all_of_forty_with_hardly_a_sync() -> None:
+def test_change_of_a_fragmented_map_reaches_forty_nodes_with_few_syncs() -> None:
     simulation = Simulation(3, 40, 1)
     simulation.assemble()
     owner = simulation.nodes[0]

@@ -1,4 +1,4 @@
-"""Views of the members: picked at random, in the order of ids, by address."""
+"""The cached views of the members."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def made(count: int) -> tuple[dict[str, Node], MemberIndex]:
     return nodes, MemberIndex(nodes)
 
 
-def test_members_are_picked_once_each_and_only_if_wanted() -> None:
+def test_pick_returns_distinct_matching_members() -> None:
     nodes, roster = made(15)
     wanted = set(list(nodes)[:5])
     for seed in range(50):
@@ -26,13 +26,13 @@ def test_members_are_picked_once_each_and_only_if_wanted() -> None:
         assert wanted.issuperset(picked)
 
 
-def test_all_that_are_wanted_are_picked_where_there_are_not_more() -> None:
+def test_pick_returns_all_matches_if_there_are_too_few() -> None:
     nodes, roster = made(15)
     assert {node.id for node in roster.pick(Prng(1), 20, lambda node: True)} == set(nodes)
     assert roster.pick(Prng(1), 3, lambda node: False) == []
 
 
-def test_successors_go_round_in_the_order_of_ids() -> None:
+def test_successors_wrap_around_in_id_order() -> None:
     _, roster = made(4)
     assert [node.id[0] for node in roster.successors("3" * 40)] == ["4", "1", "2"]
 
@@ -42,7 +42,7 @@ def change(roster: MemberIndex, node: Node, **fields: Any) -> None:
     roster.on_record_changed(node, before)
 
 
-def test_learners_do_not_vote_unless_there_is_nobody_else() -> None:
+def test_learners_vote_only_if_there_are_no_other_members() -> None:
     nodes, roster = made(2)
     first, second = nodes.values()
     assert roster.voter_ids() is nodes
@@ -53,7 +53,7 @@ def test_learners_do_not_vote_unless_there_is_nobody_else() -> None:
     assert roster.voters() == [first, second]
 
 
-def test_replicas_are_found_by_their_primary_wherever_they_go() -> None:
+def test_replica_lists_follow_role_changes() -> None:
     nodes, roster = made(4)
     moving, leaving = nodes["3" * 40], nodes["4" * 40]
     for node, primary in ((moving, 1), (leaving, 1)):
@@ -67,7 +67,7 @@ def test_replicas_are_found_by_their_primary_wherever_they_go() -> None:
     assert roster.replicas_of("2" * 40) == [moving]
 
 
-def test_a_member_that_went_is_not_seen_any_more() -> None:
+def test_removed_member_disappears_from_the_views() -> None:
     nodes, roster = made(3)
     assert len(roster.members()) == 3
     roster.on_leave(nodes.pop("2" * 40))
@@ -75,7 +75,7 @@ def test_a_member_that_went_is_not_seen_any_more() -> None:
     assert [node.id[0] for node in roster.successors("1" * 40)] == ["3"]
 
 
-def test_a_member_is_found_by_its_address_even_after_that_changed() -> None:
+def test_address_lookup_follows_address_changes() -> None:
     nodes, roster = made(3)
     assert roster.at(address(2)) is nodes["2" * 40]
     nodes["2" * 40].record = record(2, ip="10.9.9.9")

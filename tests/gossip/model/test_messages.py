@@ -1,4 +1,4 @@
-"""Datagrams: what is encoded is decoded, and everything else is dropped for a reason that is counted."""
+"""Datagrams round-trip, and invalid ones are dropped with a reason."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def reason(data: bytes, ring: Keyring = RING) -> str:
     return caught.value.reason
 
 
-def test_a_message_survives_the_wire() -> None:
+def test_message_round_trips() -> None:
     assert decode(encode(PING, RING), RING) == PING
 
 
@@ -87,7 +87,7 @@ def test_another_version_is_dropped_by_its_first_byte() -> None:
 
 
 @given(st.binary(max_size=200))
-def test_signed_rubbish_is_malformed_or_a_message(payload: bytes) -> None:
+def test_signed_garbage_is_malformed_or_decodes(payload: bytes) -> None:
     data = bytes([PROTOCOL_VERSION]) + RING.tag(payload, b"datagram") + payload
     try:
         message = decode(data, RING)
@@ -113,7 +113,7 @@ def test_signed_rubbish_is_malformed_or_a_message(payload: bytes) -> None:
         flags=st.integers(0, 3),
     )
 )
-def test_a_record_survives_the_wire(given_record: NodeRecord) -> None:
+def test_record_round_trips(given_record: NodeRecord) -> None:
     assert unpack_record(given_record.packed) == given_record
 
 
@@ -152,7 +152,7 @@ HOSTILE = st.recursive(
     st.lists(st.lists(HOSTILE, max_size=4), max_size=3),
     HOSTILE,
 )
-def test_a_signed_datagram_with_hostile_fields_is_dropped_or_can_be_worked_with(
+def test_signed_datagram_with_hostile_fields_is_dropped_or_handled(
     kind: Kind, body: list[object], rumors: list[list[object]], epoch: object
 ) -> None:
     payload = msgpack.packb([int(kind), b"\x22" * 20, 5, 6, epoch, 7, 7, body, rumors])
@@ -170,23 +170,23 @@ def test_a_signed_datagram_with_hostile_fields_is_dropped_or_can_be_worked_with(
 @pytest.mark.parametrize(
     "payload", [b"\x91" * 1300, b"\xdd\xff\xff\xff\xff", b"\xc6\xff\xff\xff\xff", b"\x81\x91\x01\x02"]
 )
-def test_nesting_and_sizes_that_lie_are_malformed(payload: bytes) -> None:
+def test_deep_nesting_and_false_sizes_are_malformed(payload: bytes) -> None:
     assert reason(bytes([PROTOCOL_VERSION]) + RING.tag(payload, b"datagram") + payload) == "malformed"
 
 
 @pytest.mark.parametrize("rumor", [({},), (None,), (1.0,), (True,), ((),)])
-def test_a_rumor_is_known_by_an_int(rumor: tuple[object, ...]) -> None:
+def test_rumor_kind_must_be_an_integer(rumor: tuple[object, ...]) -> None:
     payload = msgpack.packb([int(Kind.GOSSIP), b"\x22" * 20, 5, 6, 1, 7, 7, [], [rumor]])
     assert reason(bytes([PROTOCOL_VERSION]) + RING.tag(payload, b"datagram") + payload) == "malformed"
 
 
-def test_epochs_and_versions_that_leave_no_room_for_the_next_are_malformed() -> None:
+def test_counters_above_the_limit_are_malformed() -> None:
     payload = msgpack.packb([int(Kind.GOSSIP), b"\x22" * 20, 5, 6, 2**64 - 1, 7, 7, [], []])
     assert reason(bytes([PROTOCOL_VERSION]) + RING.tag(payload, b"datagram") + payload) == "malformed"
     with pytest.raises(Dropped):
         unpack_record(record(2, config_epoch=2**63).packed)
 
 
-def test_what_a_later_version_tells_besides_is_left_out() -> None:
+def test_unknown_rumor_kinds_are_skipped() -> None:
     later = replace(PING, rumors=((99, "whatever"), *PING.rumors))
     assert decode(encode(later, RING), RING) == PING

@@ -1,4 +1,4 @@
-"""nodes.conf and CLUSTER NODES: Redis's format, and what was dumped is loaded."""
+"""nodes.conf and CLUSTER NODES use Redis's format, and nodes.conf round-trips."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from pyredis_cluster.gossip.model.member import LEARNER, WITNESS
 from pyredis_cluster.gossip.model.nodes_conf import dump, load, nodes_text, snapshot
 from pyredis_cluster.gossip.model.prng import Prng
 
-from tests.support.cores import Bench, Still, record
+from tests.support.cores import Bench, FakeReplication, record
 
 REDIS_FILE = """\
 07c37dfeb235213a872192d90877d0cd55635b91 127.0.0.1:30004@31004,,tls-port=0,shard-id=11c37dfeb235213a872192d90877d0cd55635b91 slave e7d1eecce10fd6bb5eb35b9f99a514335d9ba9ca 0 1426238317239 4 connected
@@ -26,7 +26,7 @@ vars currentEpoch 5 lastVoteEpoch 3
 """  # noqa: E501 - as redis-server writes it
 
 
-def test_a_file_of_redis_is_understood() -> None:
+def test_redis_file_loads() -> None:
     state = load(REDIS_FILE)
     mine = state.records["e7d1eecce10fd6bb5eb35b9f99a514335d9ba9ca"]
     assert state.my_id == mine.id
@@ -38,7 +38,7 @@ def test_a_file_of_redis_is_understood() -> None:
     assert (state.importing, state.migrating) == ({93: replica.id}, {77: replica.id})
 
 
-def test_witnesses_and_learners_are_shown_to_clients_and_kept_where_redis_does_not_look() -> None:
+def test_witness_and_learner_flags_are_shown_and_saved_in_vars() -> None:
     bench = Bench(record(1, flags=WITNESS), record(2, flags=WITNESS | LEARNER), record(3))
     shown = nodes_text(bench.core, int).splitlines()
     assert " myself,master,witness - " in shown[0]
@@ -54,7 +54,7 @@ ITSELF = "e7d1eecce10fd6bb5eb35b9f99a514335d9ba9ca 127.0.0.1:1@2 myself,master -
 VARS = "vars currentEpoch 1 lastVoteEpoch 0"
 
 
-def test_the_least_text_is_a_node_and_the_variables() -> None:
+def test_minimal_file_loads() -> None:
     assert load(f"{ITSELF}\n{VARS}\n").current_epoch == 1
 
 
@@ -72,13 +72,13 @@ def test_the_least_text_is_a_node_and_the_variables() -> None:
         f"{ITSELF}\n{VARS} more\n",
     ],
 )
-def test_a_text_that_makes_no_sense_is_refused(text: str) -> None:
+def test_invalid_file_is_rejected(text: str) -> None:
     with pytest.raises(CorruptedConfig):
         load(text)
 
 
 @given(st.text(alphabet="0af -,:@\n[]<>vars", max_size=120))
-def test_any_text_is_loaded_or_refused(text: str) -> None:
+def test_arbitrary_text_loads_or_is_rejected(text: str) -> None:
     try:
         state = load(text)
     except CorruptedConfig:
@@ -86,7 +86,7 @@ def test_any_text_is_loaded_or_refused(text: str) -> None:
     assert state.my_id in state.records
 
 
-def test_what_was_dumped_is_loaded() -> None:
+def test_dump_round_trips() -> None:
     bench = Bench(
         record(1, slots=slot_set.range_mask(0, 99), config_epoch=4, hostname="a.b", human_nodename="one"),
         record(2, slots=slot_set.range_mask(100, 16383), config_epoch=5),
@@ -98,7 +98,7 @@ def test_what_was_dumped_is_loaded() -> None:
     core.mark_failed(core.nodes["3" * 40], origin=True)
     core.last_vote_epoch = 4
     state = load(dump(core))
-    again = ClusterCore(ClusterConfig(), state.records[state.my_id], Prng(2), 0.0, Still(), state)
+    again = ClusterCore(ClusterConfig(), state.records[state.my_id], Prng(2), 0.0, FakeReplication(), state)
     assert again.current_epoch == core.current_epoch
     assert again.last_vote_epoch == 4
     assert again.myself.record.version == core.myself.record.version + 1
@@ -110,8 +110,8 @@ def test_what_was_dumped_is_loaded() -> None:
     assert again.slot_map.importing[200].id == "2" * 40
 
 
-def test_what_has_changed_since_the_last_time_is_written_and_a_snapshot_keeps_what_was() -> None:
-    """Each change is one that a member's line could miss, which is kept from one time to the next."""
+def test_dump_shows_changes_and_a_snapshot_does_not() -> None:
+    """Each change is one that the cached line of a member could miss."""
     bench = Bench(record(1, config_epoch=4), record(2, slots=1 | 2, config_epoch=5), record(3, primary_id="2" * 40))
     core = bench.core
     before, text = snapshot(core), dump(core)
@@ -137,7 +137,7 @@ def test_cluster_nodes_has_redis_columns() -> None:
     assert re.fullmatch(f"{'3' * 40} 10.0.0.3:7000@17000,replica.example slave {'1' * 40} 0 1000 4 connected", replica)
 
 
-def test_a_file_that_ends_in_the_middle_is_refused_wherever_it_ends() -> None:
+def test_file_truncated_anywhere_is_rejected() -> None:
     text = dump(Bench(record(1, slots=1), record(2)).core)
     for end in range(1, len(text)):
         with pytest.raises(CorruptedConfig):

@@ -1,4 +1,4 @@
-"""The slot map: a function of the members' records, whatever the order in which they come."""
+"""The slot map depends on the members' records, but not on their order of arrival."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_each_slot_belongs_to_its_strongest_claimant(claims: list[tuple[int, int
         assert owners == [strongest(records, slot) for slot in range(31)]
 
 
-def test_owned_is_kept_in_place_for_the_data_plane() -> None:
+def test_owned_table_is_updated_in_place() -> None:
     myself = Node(record(1, slots=0b11))
     slot_map = SlotMap(myself)
     owned = slot_map.owned
@@ -50,7 +50,7 @@ def test_owned_is_kept_in_place_for_the_data_plane() -> None:
     assert owned[:3] == b"\x01\x01\x00"
 
 
-def test_a_hint_holds_until_the_records_say_so_or_its_time_is_over() -> None:
+def test_hint_lasts_until_it_is_confirmed_or_expires() -> None:
     myself, other = Node(record(1)), Node(record(2, slots=1, config_epoch=3))
     nodes = [myself, other]
     slot_map = SlotMap(myself)
@@ -62,7 +62,7 @@ def test_a_hint_holds_until_the_records_say_so_or_its_time_is_over() -> None:
     assert slot_map.owners[0] is other
 
 
-def test_a_forgotten_node_owns_nothing_and_is_no_partner() -> None:
+def test_forgotten_node_loses_its_slots_and_migrations() -> None:
     myself, other = Node(record(1)), Node(record(2, slots=1))
     slot_map = SlotMap(myself)
     slot_map.update(other, [myself, other])

@@ -1,4 +1,4 @@
-"""Sets of slots as integers: ranges, encodings, and that nothing malformed gets in."""
+"""The ranges and the wire encoding of slot sets."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ SLOTS = st.sets(st.integers(0, SLOT_COUNT - 1), max_size=200)
 
 
 @given(SLOTS)
-def test_ranges_are_those_of_the_slots(slots: set[int]) -> None:
+def test_ranges_cover_exactly_the_slots(slots: set[int]) -> None:
     assert [*slot_set.ranges(slot_set.mask_of(slots))] == [*slot_ranges(slots)]
 
 
@@ -37,7 +37,7 @@ def test_a_fragmented_map_is_sent_as_a_bitmap() -> None:
 
 
 @given(st.binary(max_size=64))
-def test_any_bytes_are_decoded_or_refused(data: bytes) -> None:
+def test_arbitrary_bytes_decode_or_are_rejected(data: bytes) -> None:
     try:
         mask = slot_set.decode(data)
     except Dropped:

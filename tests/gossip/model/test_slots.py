@@ -1,4 +1,4 @@
-"""The slot kernel: CRC16, hash tags and ranges, against the specification and the C implementation."""
+"""CRC16, hash tags and slot ranges match the specification."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def test_crc16_gives_the_check_value_of_the_specification() -> None:
 
 
 @given(st.binary(max_size=300))
-def test_crc16_is_the_c_function(data: bytes) -> None:
+def test_crc16_matches_binascii(data: bytes) -> None:
     assert crc16(data) == crc_hqx(data, 0)
 
 
@@ -42,12 +42,12 @@ def test_hash_tags_as_in_the_specification(key: bytes, tag: bytes) -> None:
 
 
 @pytest.mark.parametrize(("key", "slot"), [(b"foo", 12182), (b"bar", 5061), (b"hello", 866), (b"", 0)])
-def test_slots_as_redis_gives_them(key: bytes, slot: int) -> None:
+def test_slots_match_redis(key: bytes, slot: int) -> None:
     assert key_slot(key) == slot
 
 
 @given(st.sets(st.integers(0, SLOT_COUNT - 1), max_size=200))
-def test_ranges_hold_the_same_slots_and_never_touch(slots: set[int]) -> None:
+def test_ranges_cover_the_slots_and_are_not_adjacent(slots: set[int]) -> None:
     ranges = list(slot_ranges(slots))
     assert {slot for first, last in ranges for slot in range(first, last + 1)} == slots
     assert all(last + 1 < first for (_, last), (first, _) in pairwise(ranges))

@@ -1,4 +1,4 @@
-"""The bus's counters: round trips within their error, elections with their outcome, a failover's time line."""
+"""Bus statistics: round-trip times, election outcomes and failover timelines."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def test_a_quantile_is_exact_within_an_eighth() -> None:
     assert trips.quantile_ms(1.0) == 100.0
 
 
-def test_no_round_trip_and_one_of_zero() -> None:
+def test_empty_histogram_and_zero_sample() -> None:
     trips = RoundTrips()
     assert (trips.mean_ms, trips.quantile_ms(0.99)) == (0.0, 0.0)
     trips.add(0.0)
@@ -61,7 +61,7 @@ def replica_of_a_failed_primary() -> Bench:
     return bench
 
 
-def test_a_failover_leaves_its_time_line() -> None:
+def test_failover_records_its_timeline() -> None:
     bench = replica_of_a_failed_primary()
     election = bench.core.stats.last_election
     assert election is not None
@@ -78,7 +78,7 @@ def test_a_failover_leaves_its_time_line() -> None:
     assert bench.core.stats.election_outcomes == {"won": 1}
 
 
-def test_refused_and_expired_elections_are_told_apart() -> None:
+def test_rejected_and_expired_elections_are_counted_separately() -> None:
     bench = replica_of_a_failed_primary()
     stats = bench.core.stats
     assert stats.last_election is not None
@@ -90,7 +90,7 @@ def test_refused_and_expired_elections_are_told_apart() -> None:
     assert stats.election_outcomes["expired"]
 
 
-def test_a_suspicion_that_an_answer_refutes_is_counted() -> None:
+def test_refuted_suspicion_is_counted() -> None:
     bench = Bench(record(1), record(2), record(3))
     node = bench.core.nodes["2" * 40]
     bench.hear_from(2)
@@ -105,13 +105,13 @@ def test_a_suspicion_that_an_answer_refutes_is_counted() -> None:
     assert (node.suspected_at_ms, node.rtt_max_ms, stats.round_trips.count) == (NEVER, 3.0, 2)
 
 
-def test_a_probe_that_nothing_answers_is_counted() -> None:
+def test_unanswered_probe_is_counted() -> None:
     bench = Bench(record(1), record(2), record(3))
     bench.pass_time(bench.core.config.node_timeout_ms + 1000)
     assert bench.core.stats.probes_unanswered
 
 
-def test_a_manual_failover_whose_primary_died_before_the_last_writes_came_is_an_automatic_one() -> None:
+def test_manual_failover_counts_as_automatic_if_the_primary_dies_first() -> None:
     bench = Bench(
         record(1, primary_id="2" * 40), record(2, slots=1, config_epoch=1), record(3, slots=2, config_epoch=2)
     )

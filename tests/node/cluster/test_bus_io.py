@@ -31,7 +31,7 @@ def test_a_datagram_arrives_with_its_source(sockets: BusSockets) -> None:
     assert [*sockets.receive(sock)] == [(b"hello", sock.getsockname())]
 
 
-def test_a_dead_peer_is_told_by_its_host(sockets: BusSockets) -> None:
+def test_datagram_to_a_closed_port_is_refused(sockets: BusSockets) -> None:
     (sock,) = sockets.sockets
     dead = ("127.0.0.1", free_port())
     sockets.send(dead, b"anybody there?")
@@ -39,7 +39,7 @@ def test_a_dead_peer_is_told_by_its_host(sockets: BusSockets) -> None:
     assert [*sockets.receive(sock)] == []
 
 
-def test_sending_goes_on_after_a_refusal(sockets: BusSockets) -> None:
+def test_sending_continues_after_a_refusal(sockets: BusSockets) -> None:
     (sock,) = sockets.sockets
     sockets.send(("127.0.0.1", free_port()), b"x")
     sockets.send(sock.getsockname(), b"y")
@@ -56,7 +56,7 @@ def test_a_port_in_use_is_an_error_and_a_missing_optional_address_is_not(sockets
     two.close()
 
 
-def test_nodes_conf_is_replaced_as_a_whole(tmp_path: Path) -> None:
+def test_nodes_conf_is_replaced_atomically(tmp_path: Path) -> None:
     file = NodesFile(str(tmp_path / "nodes.conf"))
     assert file.load() is None
     for durable in (True, False):
@@ -68,7 +68,7 @@ def test_nodes_conf_is_replaced_as_a_whole(tmp_path: Path) -> None:
     file.close()
 
 
-def test_a_corrupted_nodes_conf_is_refused_with_its_line(tmp_path: Path) -> None:
+def test_corrupt_nodes_conf_is_rejected_with_its_line(tmp_path: Path) -> None:
     path = tmp_path / "nodes.conf"
     path.write_text(NODES + "rubbish\n" + VARS)
     file = NodesFile(str(path))
@@ -77,7 +77,7 @@ def test_a_corrupted_nodes_conf_is_refused_with_its_line(tmp_path: Path) -> None
     file.close()
 
 
-def test_two_nodes_cannot_share_a_file_and_the_next_one_can(tmp_path: Path) -> None:
+def test_nodes_conf_is_locked_until_it_is_closed(tmp_path: Path) -> None:
     path = str(tmp_path / "nodes.conf")
     first = NodesFile(path)
     with pytest.raises(NodesFileError, match="already used by a different Redis Cluster node"):

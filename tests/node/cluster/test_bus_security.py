@@ -1,4 +1,4 @@
-"""The bus against those who don't belong: floods, idle and hostile streams, amplification, and a change of secrets."""
+"""The bus withstands floods, hostile connections and amplification, and its secret can be rotated."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from pyredis_cluster.node.cluster.streams import INBOUND_MAX
 
 from tests.support.processes import BUS_PORT_OFFSET, Processes, ServerProcess, wait_until
 
-from .test_cluster_processes import Processed, info
+from .test_cluster_processes import ProcessCluster, info
 
 FLOOD_PER_S = 50_000
 FLOOD_SECONDS = 2.0
@@ -60,21 +60,21 @@ def dropped(node: ServerProcess) -> int:
 
 
 def overflowed(port: int) -> int:
-    """overflowed(port) -> the datagrams that its socket's buffer had no room for: the machine did not let us run."""
+    """Return how many datagrams the kernel dropped because the socket's buffer was full."""
     rows = [line.split() for line in Path("/proc/net/udp").read_text().splitlines()[1:]]
     return sum(int(row[-1]) for row in rows if int(row[1].partition(":")[2], 16) == port)
 
 
 def forgeries() -> list[bytes]:
-    """Forged, foreign, truncated, oversized, of another version, and noise."""
+    """Return invalid datagrams of every kind."""
     ping = Message(Kind.PING, "ab" * 20, 2**60, 2**32, 5, 2**63, 1000, (77, PING_PADDING))
     foreign, unsigned = encode(ping, Keyring([b"another cluster"])), encode(ping, Keyring())
     noise = BIG.randbytes(80)
     return [foreign, unsigned, foreign[:12], foreign + bytes(1400), b"\xff" + foreign[1:], noise]
 
 
-def test_a_flood_of_forged_datagrams_is_counted_and_disturbs_nobody(processes: Processes) -> None:
-    cluster = Processed(processes, 3, cluster_secret="secret")
+def test_flood_of_forged_datagrams_is_counted_and_harmless(processes: Processes) -> None:
+    cluster = ProcessCluster(processes, 3, cluster_secret="secret")
     victim = cluster.primaries[0]
     before = {node.port: info(node) for node in cluster.nodes}
     bus_port = victim.port + BUS_PORT_OFFSET
@@ -102,7 +102,7 @@ def test_a_flood_of_forged_datagrams_is_counted_and_disturbs_nobody(processes: P
     assert victim.log().count("uses cluster bus version") == 1
 
 
-def test_idle_streams_are_ended_and_keep_no_place_from_peers(processes: Processes) -> None:
+def test_idle_connections_are_closed_and_do_not_lock_out_peers(processes: Processes) -> None:
     one, other = (processes.node(cluster_enabled="yes", cluster_secret="secret") for _ in range(2))
     bus = ("127.0.0.1", one.port + BUS_PORT_OFFSET)
     wait_until(lambda: info(one)["cluster_bus_tcp_port"] == "listening", "listening")
@@ -121,7 +121,7 @@ def test_idle_streams_are_ended_and_keep_no_place_from_peers(processes: Processe
     assert int(counted["cluster_stats_messages_dropped_sync_evicted"]) > INBOUND_MAX
 
 
-def test_a_stream_of_rubbish_is_closed_at_once(processes: Processes) -> None:
+def test_connection_that_sends_garbage_is_closed_at_once(processes: Processes) -> None:
     node = processes.node(cluster_enabled="yes", cluster_secret="secret")
     wait_until(lambda: info(node)["cluster_bus_tcp_port"] == "listening", "listening")
     streams = (b"\xff" * 64, b"\x00\x00\x00\x20" + b"x" * 32, b"GET / HTTP/1.0\r\n\r\n", b"\x00" * 4)
@@ -132,7 +132,7 @@ def test_a_stream_of_rubbish_is_closed_at_once(processes: Processes) -> None:
         assert dropped(node) == count
 
 
-def test_no_reply_to_an_unproved_address_is_longer_than_its_request(processes: Processes) -> None:
+def test_reply_to_an_unverified_address_is_no_larger_than_the_request(processes: Processes) -> None:
     node = processes.node(cluster_enabled="yes", cluster_announce_hostname="h" * 200)
     ranges = [str(slot) for first in range(0, 12000, 3) for slot in (first, first)]
     node.call("CLUSTER", "ADDSLOTSRANGE", *ranges)
@@ -151,11 +151,11 @@ def test_no_reply_to_an_unproved_address_is_longer_than_its_request(processes: P
     wait_until(lambda: dropped(node) == 2, "the shorter ones are not answered")
 
 
-def test_the_secret_changes_while_the_cluster_works(processes: Processes, tmp_path: Path) -> None:
-    """Accept the new one, sign with it, drop the old one: each step on every node, by CONFIG SET."""
+def test_secret_rotates_without_downtime(processes: Processes, tmp_path: Path) -> None:
+    """On every node: accept the new secret, then sign with it, then drop the old one."""
     path = tmp_path / "secret"
     path.write_text("old\n")
-    cluster = Processed(processes, 2, cluster_secret_file=str(path))
+    cluster = ProcessCluster(processes, 2, cluster_secret_file=str(path))
     before = {node.port: info(node) for node in cluster.nodes}
     stop, failures, written = threading.Event(), list[Exception](), 0
 
@@ -196,7 +196,7 @@ def test_the_secret_changes_while_the_cluster_works(processes: Processes, tmp_pa
         wait_until(lambda: info(cluster.primaries[0]).get("cluster_stats_messages_dropped_tag"), "the old one is gone")
 
 
-def test_a_secret_file_of_no_use_is_refused_and_the_old_secrets_stay(processes: Processes, tmp_path: Path) -> None:
+def test_invalid_secret_file_is_rejected_and_the_old_secrets_stay(processes: Processes, tmp_path: Path) -> None:
     path = tmp_path / "secret"
     path.write_text("old\n")
     node = processes.node(cluster_enabled="yes", cluster_secret_file=str(path))

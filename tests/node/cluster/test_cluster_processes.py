@@ -19,7 +19,7 @@ KEY = "{x}key"
 LONG_SCRIPT = "local start = os.clock() while (os.clock() - start) * 1000 < tonumber(ARGV[1]) do end"
 
 
-class Processed:
+class ProcessCluster:
     """`primaries` share all slots; `replicas[i]` follows `primaries[i]`."""
 
     def __init__(self, processes: Processes, primaries: int, **options: str) -> None:
@@ -75,10 +75,10 @@ def processes(tmp_path: Path) -> Iterator[Processes]:
     found.stop()
 
 
-def test_a_killed_primary_is_replaced_within_a_second_and_comes_back_as_a_replica(
+def test_killed_primary_is_replaced_within_a_second_and_returns_as_a_replica(
     processes: Processes,
 ) -> None:
-    cluster = Processed(processes, 3)
+    cluster = ProcessCluster(processes, 3)
     old, new = cluster.primaries[0], cluster.replicas[0]
     key = next(key for key in map(str, range(100)) if writable(old, key))
     wait_until(
@@ -107,10 +107,10 @@ def test_a_killed_primary_is_replaced_within_a_second_and_comes_back_as_a_replic
     assert all(line.count(":") == 1 for line in new.call("CLUSTER", "INFO").decode().splitlines() if line)
 
 
-def test_a_replica_that_hears_at_once_of_a_new_epoch_and_of_its_primarys_death_replaces_it(
+def test_replica_is_elected_if_its_primary_dies_right_after_a_new_epoch(
     processes: Processes,
 ) -> None:
-    cluster = Processed(processes, 3)
+    cluster = ProcessCluster(processes, 3)
     pairs = zip(cluster.primaries, cluster.replicas, strict=True)
     primary, replica = min(pairs, key=lambda pair: int(info(pair[0])["cluster_my_epoch"]))
     replica.kill(signal.SIGSTOP)
@@ -120,8 +120,8 @@ def test_a_replica_that_hears_at_once_of_a_new_epoch_and_of_its_primarys_death_r
     wait_until(lambda: replica.info("replication")["role"] == "master", "it was elected")
 
 
-def test_a_replica_keeps_its_data_from_an_empty_node_that_comes_up_in_its_primarys_place(processes: Processes) -> None:
-    cluster = Processed(processes, 1)
+def test_replica_does_not_sync_from_a_new_node_at_its_primarys_address(processes: Processes) -> None:
+    cluster = ProcessCluster(processes, 1)
     (primary,), (replica,) = cluster.primaries, cluster.replicas
     primary.call("SET", KEY, "v")
     wait_until(lambda: replica.call("DBSIZE") == 1, "the key is replicated")
@@ -134,8 +134,8 @@ def test_a_replica_keeps_its_data_from_an_empty_node_that_comes_up_in_its_primar
     assert replica.info("replication")["master_link_status"] == "down"
 
 
-def test_after_the_death_of_all_a_primary_without_its_data_gets_them_from_its_replica(processes: Processes) -> None:
-    cluster = Processed(processes, 3, appendonly="yes", appendfsync="always")
+def test_empty_primary_recovers_its_data_from_its_replica_after_a_full_restart(processes: Processes) -> None:
+    cluster = ProcessCluster(processes, 3, appendonly="yes", appendfsync="always")
     emptied, heir = cluster.primaries[0], cluster.replicas[0]
     key = next(key for key in map(str, range(100)) if writable(emptied, key))
     with Connection("127.0.0.1", emptied.port) as link:
@@ -154,7 +154,7 @@ def test_after_the_death_of_all_a_primary_without_its_data_gets_them_from_its_re
 
 
 def test_one_shard_with_two_replicas_survives_a_frozen_primary(processes: Processes) -> None:
-    cluster = Processed(processes, 1, cluster_node_timeout="500")
+    cluster = ProcessCluster(processes, 1, cluster_node_timeout="500")
     third = processes.node(cluster_enabled="yes", repl_diskless_sync_delay="0", cluster_node_timeout="500")
     third.call("CLUSTER", "MEET", "127.0.0.1", cluster.primaries[0].port)
     wait_until(lambda: info(third)["cluster_known_nodes"] == "3", "joined")
@@ -174,7 +174,7 @@ def test_one_shard_with_two_replicas_survives_a_frozen_primary(processes: Proces
 
 
 def test_a_manual_failover_moves_the_role_and_keeps_the_data(processes: Processes) -> None:
-    cluster = Processed(processes, 1)
+    cluster = ProcessCluster(processes, 1)
     old, new = cluster.primaries[0], cluster.replicas[0]
     for number in range(100):
         old.call("SET", f"{KEY}{number}", number)
@@ -190,7 +190,7 @@ def test_a_manual_failover_moves_the_role_and_keeps_the_data(processes: Processe
 
 
 def test_a_spare_replica_moves_to_a_primary_that_lost_its_only_one(processes: Processes) -> None:
-    cluster = Processed(processes, 2)
+    cluster = ProcessCluster(processes, 2)
     rich, poor = cluster.primaries
     spare = processes.node(cluster_enabled="yes", repl_diskless_sync_delay="0")
     spare.call("CLUSTER", "MEET", "127.0.0.1", rich.port)
@@ -209,7 +209,7 @@ def test_a_spare_replica_moves_to_a_primary_that_lost_its_only_one(processes: Pr
     assert poor.call("SET", next(key for key in map(str, range(100)) if writable(poor, key)), 1) == b"OK"
 
 
-def test_a_node_with_another_secret_does_not_get_in(processes: Processes) -> None:
+def test_node_with_another_secret_cannot_join(processes: Processes) -> None:
     member = processes.node(cluster_enabled="yes", cluster_secret="one")
     stranger = processes.node(cluster_enabled="yes", cluster_secret="two")
     stranger.call("CLUSTER", "MEET", "127.0.0.1", member.port)
@@ -217,7 +217,7 @@ def test_a_node_with_another_secret_does_not_get_in(processes: Processes) -> Non
     assert info(member)["cluster_known_nodes"] == info(stranger)["cluster_known_nodes"] == "1"
 
 
-def test_debug_keeps_a_type_of_packet_from_a_node(processes: Processes) -> None:
+def test_debug_drops_one_kind_of_datagram(processes: Processes) -> None:
     one, other = (processes.node(cluster_enabled="yes", enable_debug_command="yes") for _ in range(2))
     other.call("DEBUG", "DROP-CLUSTER-PACKET-FILTER", "2")
     one.call("CLUSTER", "MEET", "127.0.0.1", other.port)
@@ -227,8 +227,8 @@ def test_debug_keeps_a_type_of_packet_from_a_node(processes: Processes) -> None:
     wait_until(lambda: info(one)["cluster_known_nodes"] == "2", "the next one accepted")
 
 
-def test_a_whole_cluster_restarts_as_it_was(processes: Processes) -> None:
-    cluster = Processed(processes, 1)
+def test_full_restart_restores_the_cluster(processes: Processes) -> None:
+    cluster = ProcessCluster(processes, 1)
     before = {node.port: node.call("CLUSTER", "MYID") for node in cluster.nodes}
     epoch = info(cluster.primaries[0])["cluster_current_epoch"]
     for node in cluster.nodes:
@@ -243,7 +243,7 @@ def test_a_whole_cluster_restarts_as_it_was(processes: Processes) -> None:
 
 @pytest.mark.parametrize("saved", [True, False])
 def test_replicas_that_restart_without_their_primary_wait_for_it(processes: Processes, saved: bool) -> None:
-    cluster = Processed(processes, 1, save="", cluster_node_timeout="500")
+    cluster = ProcessCluster(processes, 1, save="", cluster_node_timeout="500")
     old, second = cluster.primaries[0], cluster.replicas[0]
     third = processes.node(cluster_enabled="yes", repl_diskless_sync_delay="0", save="", cluster_node_timeout="500")
     third.call("CLUSTER", "MEET", "127.0.0.1", old.port)
@@ -273,19 +273,19 @@ def test_replicas_that_restart_without_their_primary_wait_for_it(processes: Proc
         assert info(old)["cluster_current_epoch"] == epoch, "replicas without data have called an election"
 
 
-def test_forgotten_on_one_node_is_forgotten_on_all(processes: Processes) -> None:
-    cluster = Processed(processes, 2)
+def test_forget_on_one_node_reaches_all(processes: Processes) -> None:
+    cluster = ProcessCluster(processes, 2)
     gone = cluster.replicas[1]
     cluster.primaries[0].call("CLUSTER", "FORGET", gone.call("CLUSTER", "MYID"))
     rest = [node for node in cluster.nodes if node is not gone]
     wait_until(lambda: all(info(node)["cluster_known_nodes"] == "3" for node in rest), "forgotten everywhere")
 
 
-def test_a_primary_that_is_busy_for_a_second_and_a_half_stays_one_and_a_frozen_one_does_not(
+def test_busy_primary_keeps_its_role_and_a_frozen_one_loses_it(
     processes: Processes,
 ) -> None:
-    """With default settings: a long command is no death, but silence for longer than the node timeout is."""
-    cluster = Processed(processes, 3, enable_debug_command="yes")
+    """With default settings, only silence for longer than the node timeout causes a failover."""
+    cluster = ProcessCluster(processes, 3, enable_debug_command="yes")
     busy, standby = cluster.primaries[0], cluster.replicas[0]
     before = {node.port: info(node) for node in cluster.nodes}
     assert busy.call("DEBUG", "SLEEP", "1.5") == b"OK"
@@ -300,8 +300,8 @@ def test_a_primary_that_is_busy_for_a_second_and_a_half_stays_one_and_a_frozen_o
     wait_until(lambda: busy.info("replication")["role"] == "slave", "it follows its successor")
 
 
-def test_a_script_longer_than_the_node_timeout_fails_nobody_over(processes: Processes) -> None:
-    cluster = Processed(processes, 2, cluster_node_timeout="1000")
+def test_script_longer_than_the_node_timeout_causes_no_failover(processes: Processes) -> None:
+    cluster = ProcessCluster(processes, 2, cluster_node_timeout="1000")
     elections = [info(node)["cluster_stats_elections"] for node in cluster.nodes]
     owner = next(node for node in cluster.primaries if writable(node))
     started = time.monotonic()

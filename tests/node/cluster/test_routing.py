@@ -1,4 +1,4 @@
-"""Redirects and CLUSTER replies of one node that knows others, without processes: Redis's texts and shapes."""
+"""The redirects and CLUSTER replies of an in-process node match Redis's."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def node(tmp_path: Path) -> Iterator[ClusterNode]:
 
 
 def key_in(mask: int, tail: str = "") -> str:
-    """key_in(mask) -> a key of one of the slots in `mask`, with a hash tag."""
+    """Return a key whose hash tag maps to one of the slots in `mask`."""
     number = next(number for number in range(100_000) if mask >> key_slot(b"%d" % number) & 1)
     return f"{{{number}}}{tail}"
 
@@ -78,7 +78,7 @@ def test_own_slots_are_served_and_others_are_redirected(node: ClusterNode) -> No
     assert node.error("MSET", THERE, 1, THERE + "x", 2) == f"MOVED {THERE_SLOT} 127.0.0.2:7001"
 
 
-def test_keys_of_several_slots_are_refused(node: ClusterNode) -> None:
+def test_keys_in_several_slots_are_rejected(node: ClusterNode) -> None:
     assert node.error("MGET", HERE, THERE) == "CROSSSLOT Keys in request don't hash to the same slot"
 
 
@@ -92,7 +92,7 @@ def test_redirects_name_the_preferred_endpoint(node: ClusterNode, kind: str, end
     assert owner[0] == (None if kind == "unknown-endpoint" else endpoint.encode())
 
 
-def test_a_migrating_slot_asks_for_what_is_gone_and_tries_again_for_what_is_split(node: ClusterNode) -> None:
+def test_migrating_slot_gives_ask_for_missing_keys_and_tryagain_for_mixed_ones(node: ClusterNode) -> None:
     node.ask("SET", HERE, "v")
     assert node.ask("CLUSTER", "SETSLOT", HERE_SLOT, "MIGRATING", OTHER) == b"OK"
     assert node.ask("GET", HERE) == b"v"
@@ -112,7 +112,7 @@ def test_loaded_keys_of_a_foreign_slot_are_purged_unless_it_is_importing(node: C
     assert node.ask("DBSIZE") == is_open
 
 
-def test_an_importing_slot_is_served_once_to_who_asks(node: ClusterNode) -> None:
+def test_importing_slot_is_served_for_one_command_after_asking(node: ClusterNode) -> None:
     assert node.ask("CLUSTER", "SETSLOT", THERE_SLOT, "IMPORTING", OTHER) == b"OK"
     assert node.error("SET", THERE, "v").startswith("MOVED")
     assert node.ask("ASKING") == b"OK"
@@ -122,13 +122,13 @@ def test_an_importing_slot_is_served_once_to_who_asks(node: ClusterNode) -> None
     assert node.error("MGET", THERE, THERE + "other").startswith("TRYAGAIN")
 
 
-def test_a_transaction_is_refused_as_soon_as_a_command_goes_elsewhere(node: ClusterNode) -> None:
+def test_redirect_of_a_queued_command_aborts_the_transaction(node: ClusterNode) -> None:
     assert node.ask("MULTI") == b"OK"
     assert node.error("SET", THERE, "v").startswith("MOVED")
     assert node.error("EXEC").startswith("EXECABORT")
 
 
-def test_exec_looks_again_at_all_its_keys(node: ClusterNode) -> None:
+def test_exec_checks_all_keys_again(node: ClusterNode) -> None:
     node.ask("MULTI")
     assert node.ask("SET", HERE, "v") == b"QUEUED"
     other_slot = key_in(MINE & ~(1 << HERE_SLOT))
@@ -158,7 +158,7 @@ def test_a_transaction_of_a_demoted_primary_is_redirected_not_aborted(node: Clus
     assert node.error("EXEC") == f"MOVED {HERE_SLOT} 127.0.0.2:7001"
 
 
-def test_a_script_without_keys_goes_to_who_has_an_unsharded_database(tmp_path: Path) -> None:
+def test_keyless_script_is_redirected_to_the_owner_of_an_unsharded_database(tmp_path: Path) -> None:
     node = ClusterNode(tmp_path, cluster_databases="16", cluster_unsharded_databases="1-15")
     homes = {pinned_slot_of(database): database for database in range(1, 16)}
     there, here = max(homes), min(homes)
@@ -170,7 +170,7 @@ def test_a_script_without_keys_goes_to_who_has_an_unsharded_database(tmp_path: P
     node.cluster.bus.close()
 
 
-def test_asking_holds_for_a_whole_transaction(node: ClusterNode) -> None:
+def test_asking_lasts_for_a_whole_transaction(node: ClusterNode) -> None:
     assert node.ask("CLUSTER", "SETSLOT", THERE_SLOT, "IMPORTING", OTHER) == b"OK"
     for command in (("ASKING",), ("MULTI",), ("SET", THERE, "v"), ("GET", THERE)):
         node.ask(*command)
@@ -178,7 +178,7 @@ def test_asking_holds_for_a_whole_transaction(node: ClusterNode) -> None:
     assert node.error("GET", THERE).startswith("MOVED")
 
 
-def test_asking_holds_for_one_command_of_any_kind(node: ClusterNode) -> None:
+def test_any_command_consumes_asking(node: ClusterNode) -> None:
     assert node.ask("CLUSTER", "SETSLOT", THERE_SLOT, "IMPORTING", OTHER) == b"OK"
     for between in (("PING",), ("NOSUCH",), ("GET", HERE)):
         node.ask("ASKING")
@@ -186,7 +186,7 @@ def test_asking_holds_for_one_command_of_any_kind(node: ClusterNode) -> None:
         assert node.error("GET", THERE).startswith("MOVED")
 
 
-def test_a_parked_client_that_asked_is_served(node: ClusterNode) -> None:
+def test_blocked_client_that_sent_asking_is_served(node: ClusterNode) -> None:
     assert node.ask("CLUSTER", "SETSLOT", THERE_SLOT, "IMPORTING", OTHER) == b"OK"
     waiting = Client(node.server, 2)
     node.ask("ASKING", client=waiting)
@@ -203,7 +203,7 @@ def test_an_unassigned_slot_is_down(node: ClusterNode) -> None:
     assert node.error("GET", HERE) == "CLUSTERDOWN Hash slot not served"
 
 
-def test_a_claimed_slot_is_read_and_not_written_until_it_was_ceded(node: ClusterNode) -> None:
+def test_unreleased_slot_allows_reads_but_not_writes(node: ClusterNode) -> None:
     slot = key_slot(THERE.encode())
     admin.claim_slots(node.core, 1 << slot, 9, node.cluster.bus.now_ms())
     node.cluster.bus.apply_effects()
@@ -214,7 +214,7 @@ def test_a_claimed_slot_is_read_and_not_written_until_it_was_ceded(node: Cluster
     assert node.ask("SET", THERE, "x") == b"OK"
 
 
-def test_a_cluster_that_is_down_says_so_and_reads_only_if_allowed(node: ClusterNode) -> None:
+def test_down_cluster_serves_reads_only_if_configured(node: ClusterNode) -> None:
     node.core.mark_failed(node.core.nodes[OTHER], origin=False)
     node.cluster.bus.apply_effects()
     assert node.error("GET", HERE) == "CLUSTERDOWN The cluster is down"
@@ -225,7 +225,7 @@ def test_a_cluster_that_is_down_says_so_and_reads_only_if_allowed(node: ClusterN
     assert node.ask("SET", HERE, 1) == b"OK"
 
 
-def test_a_replica_reads_for_who_said_readonly(node: ClusterNode) -> None:
+def test_replica_serves_reads_after_readonly(node: ClusterNode) -> None:
     assert node.ask("CLUSTER", "FLUSHSLOTS") == b"OK"
     node.core.merge(
         NodeRecord(OTHER, 2, "127.0.0.2", 7001, 17001, "b.example", "", "b" * 40, "", 2, slot_set.ALL_SLOTS, 0)
@@ -239,7 +239,7 @@ def test_a_replica_reads_for_who_said_readonly(node: ClusterNode) -> None:
     assert node.error("GET", HERE).startswith("MOVED")
 
 
-def test_a_parked_client_is_redirected_when_its_slot_goes(node: ClusterNode) -> None:
+def test_blocked_client_is_redirected_when_its_slot_moves(node: ClusterNode) -> None:
     assert node.ask("BLPOP", HERE, 0) is False
     node.core.merge(NodeRecord(OTHER, 2, "127.0.0.2", 7001, 17001, "", "", "b" * 40, "", 9, THEIRS | 1 << HERE_SLOT, 0))
     node.cluster.bus.apply_effects()
@@ -300,11 +300,11 @@ def test_keys_in_slots_are_counted_and_listed(node: ClusterNode) -> None:
         (("SET-CONFIG-EPOCH", "x"), "ERR value is not an integer or out of range"),
     ],
 )
-def test_arguments_are_refused_with_redis_texts(node: ClusterNode, args: tuple[str, ...], text: str) -> None:
+def test_invalid_arguments_give_redis_errors(node: ClusterNode, args: tuple[str, ...], text: str) -> None:
     assert node.error("CLUSTER", *args) == text
 
 
-def test_a_node_without_a_cluster_refuses() -> None:
+def test_cluster_commands_fail_without_cluster_mode() -> None:
     server = Server(Config())
     client = Client(server, 1)
     for command in ([b"CLUSTER", b"INFO"], [b"ASKING"], [b"READONLY"]):
@@ -318,7 +318,7 @@ def test_a_second_node_on_the_same_file_is_refused(node: ClusterNode, tmp_path: 
         ClusterNode(tmp_path)
 
 
-def test_a_restarted_node_is_the_same(tmp_path: Path) -> None:
+def test_restarted_node_keeps_its_identity(tmp_path: Path) -> None:
     first = ClusterNode(tmp_path)
     name = first.cluster.my_id
     first.cluster.bus.close()
@@ -329,7 +329,7 @@ def test_a_restarted_node_is_the_same(tmp_path: Path) -> None:
     second.cluster.bus.close()
 
 
-def test_a_reset_is_queued_in_a_transaction_as_other_commands_are(node: ClusterNode) -> None:
+def test_cluster_reset_is_queued_in_a_transaction(node: ClusterNode) -> None:
     for command in ("MULTI", "CLUSTER RESET HARD", "CLUSTER SET-CONFIG-EPOCH 7"):
         node.ask(*command.split())
     assert len(node.core.nodes) == 3

@@ -1,4 +1,4 @@
-"""A six-node cluster for the tests of slot migration, with a load on the slots that move and a tap on their way."""
+"""A six-node cluster for the slot migration tests."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNodes]:
 
 @pytest.fixture
 def lab(nodes: RunningNodes) -> Iterator[Lab]:
-    """A healthy cluster with keys in the slots that are to move; healed again after the test."""
+    """Provide a healthy cluster with keys in the slots to migrate, and heal it after the test."""
     made = Lab(nodes)
     yield made
     made.close()

@@ -1,4 +1,4 @@
-"""A cluster of a few words, for a migration's two sides without sockets of a bus, and the other side as a script."""
+"""A fake cluster and scripted peers, for testing one side of a migration without a bus."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from pyredis_cluster.node.server import Server
 
 ME, OTHER, THIRD = "a" * 40, "b" * 40, "c" * 40
 CLAIM = b"$40\r\n" + OTHER.encode()
-"""What the target answers to FINISH when it has claimed the slots: its record, which is its id here."""
+"""The target's reply to FINISH. In these tests a record is just the node's ID."""
 
 
 class FakeBus:
@@ -28,27 +28,27 @@ class FakeBus:
 
 
 class FakeCluster:
-    """What the migration asks of `Cluster`: owners by slot, epochs as numbers, and a record of what was done."""
+    """The part of `Cluster` that migrations use, with state that the tests can set and inspect."""
 
     my_id = ME
 
     def __init__(self) -> None:
         self.owners: dict[int, str] = {}
         self.unconfirmed: set[int] = set()
-        """Slots whose new owner has not spoken for itself yet."""
+        """The slots whose new owner has not announced its claim yet."""
         self.importing: set[int] = set()
         """Slots that are importing by CLUSTER SETSLOT."""
         self.up = True
         self.agreed = False
-        """Whether no voter knows of a claim of our slots."""
-        self.ceding = False
-        """Whether claimed slots are still to be given up by their former owner."""
-        self.ceding_begins_with_a_claim = False
+        """Whether the voters know of no claim on this node's slots."""
+        self.is_releasing = False
+        """Whether claimed slots are still waiting to be released."""
+        self.claim_awaits_release = False
         self.votes = True
-        """Whether the voters give epochs."""
+        """Whether the voters grant epochs."""
         self.epoch = 10
         self.stale_epoch = 0
-        """Up to which this node can't claim slots."""
+        """The highest epoch that is too old for a claim."""
         self.done: list[str] = []
         self.bus = FakeBus()
 
@@ -74,14 +74,14 @@ class FakeCluster:
         return self
 
     def is_reached(self) -> bool:
-        """Whether the others agree: the fake is its own `Agreement`."""
+        """Act as the `ConvergenceCheck`."""
         return self.agreed
 
     def is_handoff_in_progress(self) -> bool:
-        return self.ceding
+        return self.is_releasing
 
     def is_awaiting_release(self) -> bool:
-        return self.ceding
+        return self.is_releasing
 
     def can_hand_off(self) -> bool:
         return self.up
@@ -90,7 +90,7 @@ class FakeCluster:
         return "127.0.0.1", 1
 
     def reserve_epoch(self, node_id: str) -> int:
-        if not self.up or self.ceding or not self.votes:
+        if not self.up or self.is_releasing or not self.votes:
             return 0
         self.epoch += 1
         return self.epoch
@@ -100,7 +100,7 @@ class FakeCluster:
             raise CommandError(f"a configEpoch above {epoch}", STALE_EPOCH)
         self.give(slots, ME)
         self.done.append(f"claim under {epoch}")
-        self.ceding = self.ceding_begins_with_a_claim
+        self.is_releasing = self.claim_awaits_release
 
     def my_record(self) -> bytes:
         return ME.encode()
@@ -113,7 +113,7 @@ class FakeCluster:
         return True
 
     def apply_release(self, data: bytes) -> None:
-        self.ceding = False
+        self.is_releasing = False
 
     def take_back_slots(self) -> bool:
         if self.agreed:
@@ -122,14 +122,14 @@ class FakeCluster:
 
 
 def with_cluster(node: Any) -> FakeCluster:
-    """with_cluster(node) -> the fake cluster that the in-process node believes to be in."""
+    """Attach a fake cluster to an in-process node and return it."""
     cluster = FakeCluster()
     node.server._cluster = cluster
     return cluster
 
 
 class ScriptedTarget:
-    """The target of a `SlotExport`: a listening socket, what came in, and the answers that the test gives."""
+    """The peer of a `SlotExport`, whose replies the test controls."""
 
     def __init__(self, server: Server, slots: Sequence[int]) -> None:
         self._server: Any = server
@@ -143,7 +143,7 @@ class ScriptedTarget:
         self._parser = RequestParser(1 << 30)
 
     def received(self) -> list[list[bytes]]:
-        """received() -> the commands that came since the last call."""
+        """Return the commands received since the last call."""
         self.export.connection.on_writable()
         self.sock.setblocking(False)
         found: list[list[bytes]] = []
@@ -156,19 +156,19 @@ class ScriptedTarget:
         return found
 
     def answer(self, *replies: bytes) -> None:
-        """answer(b"+OK") -> the export has read that."""
+        """Send replies, and let the export read them."""
         self.sock.sendall(b"".join(reply + b"\r\n" for reply in replies))
         self.export.connection.on_readable()
 
     def answer_all(self) -> list[list[bytes]]:
-        """answer_all() -> what came, answered with OK."""
+        """Reply OK to all received commands, and return them."""
         commands = self.received()
         if commands:
             self.answer(*[b"+OK"] * len(commands))
         return commands
 
     def until_finish(self) -> list[bytes]:
-        """until_finish() -> the FINISH that is not answered yet; everything before it is."""
+        """Reply to everything before FINISH, and return that command."""
         while True:
             commands = self.received()
             if commands and commands[-1][:3] == [b"CLUSTER", b"SYNCSLOTS", b"FINISH"]:
@@ -188,7 +188,7 @@ class ScriptedTarget:
 
 
 class ScriptedSource:
-    """The source of a `SlotImport`: one end of a connection whose other end is a node's client."""
+    """The peer of a `SlotImport`, connected to a node as a client."""
 
     def __init__(self, server: Server) -> None:
         from pyredis_cluster.node.networking.connection import Connection
@@ -201,7 +201,7 @@ class ScriptedSource:
         self._reader = hiredis.Reader()
 
     def send(self, *commands: Sequence[bytes]) -> list[Any]:
-        """send([b"SET", ...]) -> the replies that came at once."""
+        """Send commands, and return the replies that arrive at once."""
         self.sock.sendall(b"".join(encode_command(list(command)) for command in commands))
         handler = self.server.reactor._handlers.get(self.connection.fd)
         if handler is not None:
@@ -209,7 +209,7 @@ class ScriptedSource:
         return self.replies()
 
     def replies(self) -> list[Any]:
-        """replies() -> those that came since."""
+        """Return the replies received since the last call."""
         self.sock.setblocking(False)
         found = []
         try:

@@ -1,4 +1,4 @@
-"""What the process tests of slot migration share: keys, a recorded load, a tap between source and target, verdicts."""
+"""Support for migration tests on real processes: test data, a recorded write load, a proxy and checks."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ WRITERS = 3
 COUNTERS_EACH = 20
 HEAL_TIMEOUT_S = 30.0
 SOCKET_TIMEOUT_S = HANDOFF_TIMEOUT_MS / 1000 + 2
-"""Longer than writes are held back at most."""
+"""Longer than the longest write pause."""
 
 TAG_OF_SLOT: dict[int, str] = {}
 for _number in itertools.count():
@@ -38,10 +38,10 @@ for _number in itertools.count():
 
 
 class Tap:
-    """A transparent way to a node for the source of a migration, which `on` can do something to.
+    """A TCP proxy between the source and the target that can interfere with a migration.
 
-    on(marker, act): `act(self)` runs once, before what contains `marker` goes to the node; with `answer=True`,
-    before the node's answer to it goes back. If it returns False, both sides are cut off.
+    `on(marker, act)` calls `act` once, before forwarding a request that contains `marker` or, with `answer`, the reply
+    to it. If `act` returns False, the connection is closed.
     """
 
     def __init__(self, port: int) -> None:
@@ -108,7 +108,7 @@ class Tap:
 
 @dataclass
 class Count:
-    """One counter key: how often INCR was acknowledged, and how often it was tried."""
+    """The numbers of acknowledged and attempted increments of one key."""
 
     key: str
     acknowledged: int = 0
@@ -117,7 +117,7 @@ class Count:
 
 @dataclass
 class Writer:
-    """One thread that increments its counters, and notes what was acknowledged."""
+    """A thread that increments its counters and records the acknowledgements."""
 
     client: ClusterClient
     counts: list[Count]
@@ -137,7 +137,7 @@ class Writer:
 
 
 class Lab:
-    """The cluster of a test: `source` is to give `slots` to `target`."""
+    """A test cluster in which `slots` are to migrate from `source` to `target`."""
 
     def __init__(self, nodes: RunningNodes) -> None:
         self.nodes = nodes
@@ -155,7 +155,7 @@ class Lab:
         self._fill()
         self.digests = self._digests()
 
-    # -- keys
+    # Keys
 
     def key(self, number: int, name: str) -> str:
         return f"{{{TAG_OF_SLOT[self.slots[number % len(self.slots)]]}}}{name}:{number}"
@@ -181,7 +181,7 @@ class Lab:
         ]
 
     def _digests(self) -> list[tuple[bytes, int]]:
-        """The digest of each static key and when it expires, read where the cluster says it is."""
+        """Return the digest and the expiry time of each static key, read from its owner."""
         owner = self.owner()
         keys = self._static_keys()
         owners = self.nodes.owners(owner)
@@ -190,10 +190,10 @@ class Lab:
         times = self.nodes.pipeline(owner, [("PEXPIRETIME", key) for key in keys])
         return list(zip(digests, times, strict=True))
 
-    # -- doing
+    # Actions
 
     def migrate(self, source: int | None = None, target: int | None = None, slots: Sequence[int] | None = None) -> None:
-        """Begin to move the slots, source to target."""
+        """Start the migration."""
         ranges = [bound for slot in slots or self.slots for bound in (slot, slot)]
         target_id = self.nodes.node_id(target or self.target)
         source = source or self.source
@@ -204,14 +204,14 @@ class Lab:
         return [dict(zip([name.decode() for name in job[::2]], job[1::2], strict=True)) for job in found]
 
     def state(self, port: int | None = None) -> str:
-        """state(port) -> the state of that node's newest job."""
+        """Return the state of a node's newest job."""
         return str(self.jobs(port or self.source)[0]["state"].decode())
 
     def wait_until_state(self, *states: str, port: int | None = None) -> str:
         return str(wait_until(lambda: (found := self.state(port)) in states and found, f"{states}", HEAL_TIMEOUT_S))
 
     def tap(self, port: int) -> Tap:
-        """tap(port) -> a tap that the others believe to be that node."""
+        """Put a proxy in front of a node, and have the node announce the proxy's port."""
         made = Tap(port)
         self._taps.append((port, made))
         self._announce(port, made.port)
@@ -236,7 +236,7 @@ class Lab:
             send_signal(process, number)
 
     def replaced(self, port: int) -> bool:
-        """replaced(port) -> whether the others have a new primary for that node's slots."""
+        """Return whether another primary has taken over the node's slots."""
         other = next(other for other in self.nodes.ports if other != port and self.nodes.local.node_at(other).alive)
         return port not in self.nodes.owners(other).values()
 
@@ -246,7 +246,7 @@ class Lab:
         wait_until(lambda: replica in self.nodes.primaries(), "the replica was promoted")
 
     def load(self, socket_timeout_s: float = SOCKET_TIMEOUT_S) -> None:
-        """Begin to increment counters in the slots that move, from several threads, until `stop_load`."""
+        """Increment counters in the migrating slots from several threads, until `stop_load`."""
         for writer in range(WRITERS):
             counts = [Count(self.key(number, f"n{writer}")) for number in range(COUNTERS_EACH)]
             seeds = [("127.0.0.1", port) for port in self.nodes.ports]
@@ -263,10 +263,10 @@ class Lab:
             thread.join()
         self._threads = []
 
-    # -- verdicts
+    # Checks
 
     def owner(self) -> int:
-        """owner() -> the port of the primary of the moving slots, which all nodes agree on."""
+        """Return the port of the slots' owner, once all nodes agree on it."""
         self.nodes.wait_until_agreed()
         maps = [self.nodes.owners(port) for port in self.nodes.ports]
         owners = {owners[slot] for owners in maps for slot in self.slots}
@@ -275,10 +275,10 @@ class Lab:
         return next((port for port, tap in self._taps if tap.port == shown), shown)
 
     def assert_sound(self, *, lost_max: int = 0) -> None:
-        """No key is lost, changed, or on two primaries; replicas have the same; every acknowledged write is there."""
+        """Assert that no key or acknowledged write is lost or duplicated, and that the replicas match."""
         self.stop_load()
         owner = self.owner()
-        wait_until(self._every_key_at_home, "each key is on its slot's primary only")
+        wait_until(self._is_every_key_on_its_owner, "each key is on its slot's primary only")
         assert self._digests() == self.digests
         counts = [count for writer in self.writers for count in writer.counts]
         values = [int(value or 0) for value in self.nodes.pipeline(owner, [("GET", count.key) for count in counts])]
@@ -290,7 +290,7 @@ class Lab:
             digest = self.nodes.call(primary, "DEBUG", "DIGEST")
             wait_until(lambda at=replica, d=digest: self.nodes.call(at, "DEBUG", "DIGEST") == d, "the replica follows")
 
-    def _every_key_at_home(self) -> bool:
+    def _is_every_key_on_its_owner(self) -> bool:
         for primary in self.nodes.primaries():
             owners = self.nodes.owners(primary)
             if any(owners[key_slot(key)] != primary for key in self.nodes.call(primary, "KEYS", "*")):
@@ -300,10 +300,10 @@ class Lab:
     def assert_no_failed_request(self) -> None:
         assert not [error for writer in self.writers for error in writer.errors]
 
-    # -- the end
+    # Cleanup
 
     def heal(self) -> None:
-        """Every node runs, and the cluster is whole."""
+        """Resume or restart every node, and wait for the cluster to agree."""
         for node in self.nodes.local.nodes:
             if node.alive:
                 self.signal(node.port, signal.SIGCONT)

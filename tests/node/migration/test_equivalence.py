@@ -120,11 +120,11 @@ def poll(node: Node) -> None:
     now_ms = node.server.clock.now_ms
     reactor.update_clock = lambda: now_ms
     reactor._drain(reactor._epoll.poll(0))
-    node.server.clock.now_ms = now_ms  # The end of a handover reads the real time.
+    node.server.clock.now_ms = now_ms  # The end of a handoff reads the real time.
 
 
 def migrate(source: Node, target: Node, extra_rounds: int) -> Iterator[None]:
-    """Run a migration, yielding whenever the source takes writes. The handover waits for `extra_rounds` of those."""
+    """Run a migration, yielding whenever the source accepts writes. The handoff waits for `extra_rounds` yields."""
     source_cluster, target_cluster = with_cluster(source), with_cluster(target)
     source_cluster.give(SLOTS, ME)
     target_cluster.give(SLOTS, ME)

@@ -1,4 +1,4 @@
-"""The source's side of a slot migration against a scripted target: the order of the handover, and every way it ends."""
+"""The source's side of a slot migration, against a scripted target."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def cluster(node: Node) -> FakeCluster:
 
 @pytest.fixture
 def begin(node: Node, cluster: FakeCluster) -> Iterator[Callable[..., ScriptedTarget]]:
-    """begin(slots) -> a scripted target that the export has connected to."""
+    """Provide a function that starts an export of some slots and returns its target."""
     made: list[ScriptedTarget] = []
 
     def start(slots: tuple[int, ...] = (SLOT,)) -> ScriptedTarget:
@@ -47,7 +47,7 @@ def writes_are_held(node: Node) -> bool:
     return node.server.blocking.pauses.holds(PausePurpose.SLOT_MIGRATION)
 
 
-def test_keys_go_first_and_the_claim_is_asked_for_when_all_was_answered(node: Node, begin: Any) -> None:
+def test_finish_is_sent_after_all_keys_are_acknowledged(node: Node, begin: Any) -> None:
     node.run(b"SET", b"{a}k", b"1")
     target = begin()
     introduction = target.answer_all()
@@ -60,7 +60,7 @@ def test_keys_go_first_and_the_claim_is_asked_for_when_all_was_answered(node: No
     assert target.received() == [[b"CLUSTER", b"SYNCSLOTS", b"FINISH", target.job.name.encode(), b"11"]]
 
 
-def test_the_slots_are_given_up_when_the_target_has_claimed_them(node: Node, cluster: FakeCluster, begin: Any) -> None:
+def test_slots_are_released_after_the_targets_claim(node: Node, cluster: FakeCluster, begin: Any) -> None:
     target = begin()
     target.until_finish()
     assert writes_are_held(node)
@@ -73,7 +73,7 @@ def test_the_slots_are_given_up_when_the_target_has_claimed_them(node: Node, clu
     assert target.received() == [[b"CLUSTER", b"SYNCSLOTS", b"CEDED", cluster.my_record()]]
 
 
-def test_a_write_that_waits_is_run_when_the_handover_fails(node: Node, begin: Any) -> None:
+def test_paused_write_runs_when_the_handoff_fails(node: Node, begin: Any) -> None:
     target = begin()
     target.until_finish()
     client = node.connect()
@@ -84,8 +84,8 @@ def test_a_write_that_waits_is_run_when_the_handover_fails(node: Node, begin: An
     assert client.blocked is None
 
 
-def test_removing_the_keys_is_not_told_to_the_target(node: Node, cluster: FakeCluster, begin: Any) -> None:
-    """The bus may tell of the claim before the answer comes; our own DELs then must not reach the new owner."""
+def test_purge_is_not_forwarded_to_the_target(node: Node, cluster: FakeCluster, begin: Any) -> None:
+    """The claim can arrive over the bus before the reply to FINISH."""
     node.run(b"SET", b"{a}k", b"1")
     target = begin()
     target.until_finish()
@@ -96,7 +96,7 @@ def test_removing_the_keys_is_not_told_to_the_target(node: Node, cluster: FakeCl
     assert target.received() == []
 
 
-def test_the_bus_may_tell_of_the_claim_first(node: Node, cluster: FakeCluster, begin: Any) -> None:
+def test_claim_may_arrive_over_the_bus_first(node: Node, cluster: FakeCluster, begin: Any) -> None:
     target = begin()
     target.until_finish()
     cluster.give([SLOT], OTHER)
@@ -105,7 +105,7 @@ def test_the_bus_may_tell_of_the_claim_first(node: Node, cluster: FakeCluster, b
     assert not writes_are_held(node)
 
 
-def test_a_target_that_has_left_the_epoch_behind_is_asked_again_with_another_one(
+def test_stale_epoch_is_retried_with_a_new_one(
     cluster: FakeCluster, begin: Any
 ) -> None:
     target = begin()
@@ -116,7 +116,7 @@ def test_a_target_that_has_left_the_epoch_behind_is_asked_again_with_another_one
     assert cluster.done == ["cede"]
 
 
-def test_a_refused_claim_ends_the_job_without_a_new_epoch(node: Node, cluster: FakeCluster, begin: Any) -> None:
+def test_rejected_claim_ends_the_job_without_a_new_epoch(node: Node, cluster: FakeCluster, begin: Any) -> None:
     target = begin()
     target.until_finish()
     target.answer(b"-ERR I can't take over slots now")
@@ -126,7 +126,7 @@ def test_a_refused_claim_ends_the_job_without_a_new_epoch(node: Node, cluster: F
     assert not writes_are_held(node)
 
 
-def test_writes_wait_for_another_epoch_as_long_as_for_an_answer(node: Node, cluster: FakeCluster, begin: Any) -> None:
+def test_wait_for_a_new_epoch_has_the_handoff_timeout(node: Node, cluster: FakeCluster, begin: Any) -> None:
     target = begin()
     target.until_finish()
     cluster.votes = False
@@ -142,7 +142,7 @@ def test_writes_wait_for_another_epoch_as_long_as_for_an_answer(node: Node, clus
 
 
 def begin_and_wait(node: Node, begin: Any) -> ScriptedTarget:
-    """A job that has sent everything, and that something keeps from the handover."""
+    """Return the target of a job that has sent everything but cannot start its handoff."""
     target: ScriptedTarget = begin()
     target.answer_all()
     target.answer_all()
@@ -151,7 +151,7 @@ def begin_and_wait(node: Node, begin: Any) -> ScriptedTarget:
     return target
 
 
-def test_no_write_is_held_back_before_there_is_an_epoch_for_the_claim(
+def test_writes_are_not_paused_before_an_epoch_is_reserved(
     node: Node, cluster: FakeCluster, begin: Any
 ) -> None:
     cluster.votes = False
@@ -162,7 +162,7 @@ def test_no_write_is_held_back_before_there_is_an_epoch_for_the_claim(
     assert target.received()[0][2] == b"FINISH"
 
 
-def test_a_job_that_gets_no_epoch_for_the_claim_fails_in_time(node: Node, cluster: FakeCluster, begin: Any) -> None:
+def test_job_times_out_without_an_epoch(node: Node, cluster: FakeCluster, begin: Any) -> None:
     cluster.votes = False
     target = begin_and_wait(node, begin)
     node.advance(VOTES_TIMEOUT_MS - 1)
@@ -174,7 +174,7 @@ def test_a_job_that_gets_no_epoch_for_the_claim_fails_in_time(node: Node, cluste
     assert "no majority" in target.job.message
 
 
-def test_a_lost_connection_in_the_handover_is_waited_out(node: Node, cluster: FakeCluster, begin: Any) -> None:
+def test_writes_stay_paused_when_the_connection_is_lost_in_the_handoff(node: Node, cluster: FakeCluster, begin: Any) -> None:
     target = begin()
     target.until_finish()
     target.sock.close()
@@ -199,7 +199,7 @@ def test_source_takes_slots_back_as_soon_as_the_target_is_lost(node: Node, clust
     assert not writes_are_held(node)
 
 
-def test_writes_are_held_until_the_others_agree_and_a_higher_epoch_is_taken(
+def test_writes_stay_paused_until_the_slots_are_taken_back(
     node: Node, cluster: FakeCluster, begin: Any
 ) -> None:
     target = begin()
@@ -220,7 +220,7 @@ def test_writes_are_held_until_the_others_agree_and_a_higher_epoch_is_taken(
     assert not writes_are_held(node)
 
 
-def test_a_claim_that_is_heard_of_in_time_is_not_outbid(node: Node, cluster: FakeCluster, begin: Any) -> None:
+def test_claim_that_arrives_in_time_is_not_overridden(node: Node, cluster: FakeCluster, begin: Any) -> None:
     target = begin()
     target.until_finish()
     node.advance(HANDOFF_TIMEOUT_MS)
@@ -232,13 +232,13 @@ def test_a_claim_that_is_heard_of_in_time_is_not_outbid(node: Node, cluster: Fak
     assert cluster.done == []
 
 
-def test_slots_that_are_still_to_be_ceded_are_not_handed_on(node: Node, cluster: FakeCluster, begin: Any) -> None:
-    cluster.ceding = True
+def test_unreleased_slots_are_not_handed_off(node: Node, cluster: FakeCluster, begin: Any) -> None:
+    cluster.is_releasing = True
     target = begin()
     target.answer_all()
     target.answer_all()
     assert target.job.state is JobState.STREAMING
-    cluster.ceding = False
+    cluster.is_releasing = False
     target.export.cron()
     assert target.received()[0][2] == b"FINISH"
 
@@ -252,14 +252,14 @@ def test_a_node_that_became_a_replica_takes_no_epoch(node: Node, cluster: FakeCl
     assert cluster.done == []
 
 
-def test_a_handover_is_not_cancelled(begin: Any) -> None:
+def test_handoff_cannot_be_cancelled(begin: Any) -> None:
     target = begin()
     target.until_finish()
     target.export.cancel()
     assert target.job.state is JobState.HANDOFF
 
 
-def test_a_lost_connection_before_the_handover_ends_the_job(node: Node, cluster: FakeCluster, begin: Any) -> None:
+def test_lost_connection_before_the_handoff_ends_the_job(node: Node, cluster: FakeCluster, begin: Any) -> None:
     cluster.up = False
     target = begin()
     target.answer_all()
@@ -300,7 +300,7 @@ def test_a_tail_that_grows_too_long_ends_the_job(node: Node, begin: Any, monkeyp
     assert node.ask("STRLEN", "{a}k") == 30 * (1 << 20) + 1
 
 
-def test_no_handover_begins_before_a_transaction_commits(node: Node, cluster: FakeCluster, begin: Any) -> None:
+def test_handoff_waits_for_an_open_transaction(node: Node, cluster: FakeCluster, begin: Any) -> None:
     cluster.votes = False
     target = begin_and_wait(node, begin)
     cluster.votes = True
@@ -322,7 +322,7 @@ def test_a_snapshot_child_that_dies_fails_the_job(node: Node, begin: Any) -> Non
     assert not node.server.persistence.shares_memory
 
 
-def test_no_handover_begins_while_a_failover_is_under_way(node: Node, cluster: FakeCluster, begin: Any) -> None:
+def test_handoff_waits_for_a_failover(node: Node, cluster: FakeCluster, begin: Any) -> None:
     cluster.up = False
     target = begin_and_wait(node, begin)
     cluster.up = True
@@ -330,7 +330,7 @@ def test_no_handover_begins_while_a_failover_is_under_way(node: Node, cluster: F
     assert target.received()[0][2] == b"FINISH"
 
 
-def test_a_flush_is_told_to_every_subscriber_although_it_ends_the_job(
+def test_flush_that_ends_the_job_still_reaches_later_subscribers(
     node: Node, cluster: FakeCluster, begin: Any
 ) -> None:
     cluster.up = False
@@ -339,14 +339,14 @@ def test_a_flush_is_told_to_every_subscriber_although_it_ends_the_job(
     target.answer_all()
     journal = node.server.journal
     journal.unsubscribe(node.recorder)
-    journal.subscribe(node.recorder)  # it stands behind the export now
+    journal.subscribe(node.recorder)  # Subscribed after the export.
     node.propagated()
     node.run(b"FLUSHALL")
     assert target.job.message == "the database was flushed"
     assert node.propagated() == [[b"FLUSHALL"]]
 
 
-def test_writes_stay_held_until_the_last_of_two_jobs_is_done(node: Node, cluster: FakeCluster) -> None:
+def test_writes_stay_paused_until_the_last_of_two_jobs_ends(node: Node, cluster: FakeCluster) -> None:
     migrations = node.server.migrations
     first, second = (Job(name, True, (SLOT,), ME, OTHER, 0, 0) for name in "xy")
     migrations.pause_writes(first, PAUSE_MS)
@@ -357,7 +357,7 @@ def test_writes_stay_held_until_the_last_of_two_jobs_is_done(node: Node, cluster
     assert not writes_are_held(node)
 
 
-def test_an_answer_to_finish_that_is_no_claim_leaves_the_slots_here(cluster: FakeCluster, begin: Any) -> None:
+def test_invalid_reply_to_finish_keeps_the_slots(cluster: FakeCluster, begin: Any) -> None:
     target = begin()
     target.until_finish()
     target.answer(b"+OK")
@@ -367,7 +367,7 @@ def test_an_answer_to_finish_that_is_no_claim_leaves_the_slots_here(cluster: Fak
     assert cluster.done == ["take back"]
 
 
-def test_a_handover_outbids_others_that_are_under_way(node: Node, cluster: FakeCluster, begin: Any) -> None:
+def test_taking_slots_back_fails_the_other_handoffs(node: Node, cluster: FakeCluster, begin: Any) -> None:
     target = begin()
     target.until_finish()
     node.server.migrations._exports["other"] = target.export
@@ -376,7 +376,7 @@ def test_a_handover_outbids_others_that_are_under_way(node: Node, cluster: FakeC
     assert not writes_are_held(node)
 
 
-def test_a_claim_may_be_under_way_only_in_the_handover(node: Node, begin: Any) -> None:
+def test_claim_is_possible_only_during_the_handoff(node: Node, begin: Any) -> None:
     target = begin()
     assert not node.server.migrations.is_handing_off
     target.until_finish()

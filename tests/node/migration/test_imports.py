@@ -1,4 +1,4 @@
-"""The target's side of a slot migration against a scripted source, and the removal of keys without a home."""
+"""The target's side of a slot migration against a scripted source, and the purge of foreign keys."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def cluster(node: Node) -> FakeCluster:
 
 @pytest.fixture
 def connect(node: Node, cluster: FakeCluster) -> Iterator[Callable[[], ScriptedSource]]:
-    """connect() -> a source that has not introduced itself."""
+    """Provide a function that returns a source that has not sent ESTABLISH yet."""
     made: list[ScriptedSource] = []
 
     def start() -> ScriptedSource:
@@ -45,7 +45,7 @@ def connect(node: Node, cluster: FakeCluster) -> Iterator[Callable[[], ScriptedS
 
 @pytest.fixture
 def source(connect: Callable[[], ScriptedSource]) -> ScriptedSource:
-    """A source whose import has begun."""
+    """Provide a source whose import has begun."""
     made = connect()
     assert made.establish([SLOT]) == [b"OK"]
     return made
@@ -61,14 +61,14 @@ def purge(node: Node) -> None:
     node.server.migrations.on_purge_progress()
 
 
-def test_what_the_source_sends_is_run_and_propagated(node: Node, source: ScriptedSource) -> None:
+def test_imported_commands_are_run_and_propagated(node: Node, source: ScriptedSource) -> None:
     node.propagated()
     source.send([b"MSET", b"{a}k", b"1"], [b"HSET", b"{a}h", b"f", b"v"])
     assert node.ask("GET", "{a}k") == b"1"
     assert node.propagated() == [[b"MSET", b"{a}k", b"1"], [b"HSET", b"{a}h", b"f", b"v"]]
 
 
-def test_a_count_that_pfcount_keeps_belongs_to_the_writes(node: Node, source: ScriptedSource) -> None:
+def test_pfcount_is_accepted_as_a_write(node: Node, source: ScriptedSource) -> None:
     sent = [[b"PFADD", b"{a}k", b"x"], [b"PFCOUNT", b"{a}k"]]
     node.propagated()
     source.send(*sent)
@@ -76,7 +76,7 @@ def test_a_count_that_pfcount_keeps_belongs_to_the_writes(node: Node, source: Sc
     assert node.propagated() == sent
 
 
-def test_finish_claims_the_slots_under_the_epoch_that_was_reserved(
+def test_finish_claims_the_slots_under_the_reserved_epoch(
     cluster: FakeCluster, source: ScriptedSource
 ) -> None:
     source.send([b"SET", b"{a}k", b"1"])
@@ -92,10 +92,10 @@ def test_the_connection_is_an_ordinary_one_after_the_claim(node: Node, source: S
     assert not source.connection.closed
 
 
-def test_writes_wait_until_the_source_has_ceded_the_slots(
+def test_writes_wait_until_the_source_releases_the_slots(
     node: Node, cluster: FakeCluster, source: ScriptedSource
 ) -> None:
-    cluster.ceding_begins_with_a_claim = True
+    cluster.claim_awaits_release = True
     source.finish(11)
     client = node.connect()
     assert node.run(b"SET", b"{a}k", b"1", client=client) == b""
@@ -104,10 +104,10 @@ def test_writes_wait_until_the_source_has_ceded_the_slots(
     assert client.blocked is None
 
 
-def test_writes_do_not_wait_for_long_for_a_silent_source(
+def test_write_pause_times_out_for_a_silent_source(
     node: Node, cluster: FakeCluster, source: ScriptedSource
 ) -> None:
-    cluster.ceding_begins_with_a_claim = True
+    cluster.claim_awaits_release = True
     source.finish(11)
     client = node.connect()
     assert node.run(b"SET", b"{b}k", b"1", client=client) == b""
@@ -116,14 +116,14 @@ def test_writes_do_not_wait_for_long_for_a_silent_source(
     assert client.blocked is None
 
 
-def test_a_claim_that_is_refused_at_last_is_answered_and_holds_no_write_back(
+def test_late_rejection_of_a_claim_is_answered_and_resumes_writes(
     node: Node, cluster: FakeCluster, source: ScriptedSource, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(slots: object, epoch: int) -> None:
         raise CommandError("Slots are being handed off, try again later")
 
     monkeypatch.setattr(cluster, "claim_slots", refuse)
-    cluster.ceding = True
+    cluster.is_releasing = True
     source.finish(11)
     node.advance(CLAIM_TIMEOUT_MS)
     node.server.blocking.expire(node.server.clock.now_ms)
@@ -132,11 +132,11 @@ def test_a_claim_that_is_refused_at_last_is_answered_and_holds_no_write_back(
     assert not node.server.blocking.pauses.active
 
 
-def test_a_claim_waits_for_slots_that_are_being_ceded(node: Node, cluster: FakeCluster, source: ScriptedSource) -> None:
-    cluster.ceding = True
+def test_claim_waits_for_another_handoff(node: Node, cluster: FakeCluster, source: ScriptedSource) -> None:
+    cluster.is_releasing = True
     source.finish(11)
     assert cluster.done == []
-    cluster.ceding = False
+    cluster.is_releasing = False
     node.server.blocking.check_conditions()
     assert cluster.done == ["claim under 11"]
 
@@ -149,7 +149,7 @@ def test_a_claim_waits_for_slots_that_are_being_ceded(node: Node, cluster: FakeC
         ("I can't take over slots now", lambda cluster: setattr(cluster, "up", False)),
     ],
 )
-def test_a_claim_is_refused(
+def test_claim_is_rejected_when_not_possible(
     cluster: FakeCluster, source: ScriptedSource, reason: str, hinder: Callable[[FakeCluster], None]
 ) -> None:
     hinder(cluster)
@@ -179,21 +179,21 @@ def test_a_write_is_answered_when_the_replicas_have_it(node: Node, source: Scrip
     "stray",
     [[b"SET", b"{b}k", b"1"], [b"MSET", b"{a}k", b"1", b"{b}k", b"2"], [b"GET", b"{a}k"], [b"FLUSHALL"], [b"X"]],
 )
-def test_the_source_may_write_to_its_slots_only(node: Node, source: ScriptedSource, stray: list[bytes]) -> None:
+def test_source_may_write_only_to_the_imported_slots(node: Node, source: ScriptedSource, stray: list[bytes]) -> None:
     source.send([b"SET", b"{a}k", b"1"], stray)
     assert source.connection.closed
     assert "unexpected command" in last_message(node)
     assert node.ask("EXISTS", "{b}k") == 0
 
 
-def test_bytes_that_are_no_commands_end_the_import(node: Node, source: ScriptedSource) -> None:
+def test_protocol_error_ends_the_import(node: Node, source: ScriptedSource) -> None:
     source.sock.sendall(b"*1\r\n$-5\r\n")
     node.server.reactor._handlers[source.connection.fd].on_readable()
     assert source.connection.closed
     assert not node.server.keyspace.importing_slots
 
 
-def test_a_lost_connection_removes_what_came(node: Node, source: ScriptedSource) -> None:
+def test_lost_connection_purges_the_imported_keys(node: Node, source: ScriptedSource) -> None:
     source.send([b"SET", b"{a}k", b"1"])
     source.connection.close("lost")
     purge(node)
@@ -223,7 +223,7 @@ def test_jobs_end_when_the_role_changes(node: Node, source: ScriptedSource, reas
     assert last_message(node) == reason
 
 
-def test_keys_that_come_do_not_expire_before_they_are_ours(node: Node, source: ScriptedSource) -> None:
+def test_imported_keys_do_not_expire_before_the_claim(node: Node, source: ScriptedSource) -> None:
     when = b"%d" % (node.server.clock.now_ms + 10)
     source.send([b"SET", b"{a}k", b"1", b"PXAT", when])
     node.advance(1000)
@@ -255,7 +255,7 @@ def test_an_import_leaves_the_keys_of_an_open_setslot_migration_alone(
     assert node.ask("EXISTS", "{a}moved") == 1
 
 
-def test_an_import_does_not_wait_for_ever_for_empty_slots(
+def test_wait_for_empty_slots_times_out(
     node: Node, cluster: FakeCluster, connect: Callable[[], ScriptedSource]
 ) -> None:
     cluster.unconfirmed = {SLOT}
@@ -279,7 +279,7 @@ def test_an_import_does_not_wait_for_ever_for_empty_slots(
         ("Only a master can import", [SLOT], lambda node, cluster: node.server.replication.follow("127.0.0.1", 1)),
     ],
 )
-def test_an_import_is_refused(
+def test_import_is_rejected_when_not_possible(
     node: Node,
     cluster: FakeCluster,
     connect: Callable[[], ScriptedSource],
@@ -294,7 +294,7 @@ def test_an_import_is_refused(
     assert reason in str((replies or source.replies())[0])
 
 
-def test_a_slot_is_imported_once_at_a_time(
+def test_slot_cannot_be_imported_twice_at_once(
     node: Node, source: ScriptedSource, connect: Callable[[], ScriptedSource]
 ) -> None:
     second = connect()
@@ -302,7 +302,7 @@ def test_a_slot_is_imported_once_at_a_time(
     assert "already an active migration" in str((replies or second.replies())[0])
 
 
-# -- removing keys
+# Purging keys
 
 
 def test_keys_of_foreign_slots_are_removed_and_propagated(node: Node, cluster: FakeCluster) -> None:
@@ -316,7 +316,7 @@ def test_keys_of_foreign_slots_are_removed_and_propagated(node: Node, cluster: F
     assert [args[0] for args in node.propagated()] == [b"DEL", b"DEL"]
 
 
-def test_keys_stay_until_the_new_owner_has_spoken(node: Node, cluster: FakeCluster) -> None:
+def test_keys_stay_until_the_new_owner_announces_its_claim(node: Node, cluster: FakeCluster) -> None:
     node.run(b"SET", b"{a}k", b"1")
     cluster.unconfirmed = {SLOT}
     node.server.migrations.purge.add([SLOT])
@@ -329,7 +329,7 @@ def test_keys_stay_until_the_new_owner_has_spoken(node: Node, cluster: FakeClust
     assert not node.server.migrations.purge.has_pending([SLOT])
 
 
-def test_a_slot_that_came_back_keeps_its_keys(node: Node, cluster: FakeCluster) -> None:
+def test_regained_slot_keeps_its_keys(node: Node, cluster: FakeCluster) -> None:
     node.run(b"SET", b"{a}k", b"1")
     node.server.migrations.purge.add([SLOT])
     cluster.give([SLOT], ME)

@@ -1,4 +1,4 @@
-"""Large keys migrate whole, or not at all, and do not stall either node."""
+"""Large keys migrate completely or not at all, and do not stall either node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The backlog: a contiguous end of the stream, bounded by its size and by what replicas still need."""
+"""The backlog holds the end of the stream, bounded by its size and by what replicas need."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def stretch(number: int, size: int) -> bytes:
 
 @settings(max_examples=150)
 @given(steps=st.lists(STEP, max_size=40), first=st.integers(1, 1 << 40))
-def test_it_is_the_end_of_the_stream_and_keeps_what_a_replica_needs(steps: list[tuple[str, int]], first: int) -> None:
+def test_backlog_holds_the_end_of_the_stream_and_what_a_replica_needs(steps: list[tuple[str, int]], first: int) -> None:
     pinned: list[int] = []
     backlog = Backlog(16384, first, lambda: min(pinned, default=None))
     stream = bytearray()
@@ -48,21 +48,21 @@ def test_it_is_the_end_of_the_stream_and_keeps_what_a_replica_needs(steps: list[
             assert backlog.holds(pinned[0])
 
 
-def test_it_stays_within_its_size_and_two_blocks() -> None:
+def test_backlog_exceeds_its_size_by_at_most_two_blocks() -> None:
     backlog = Backlog(1 << 20, 1, lambda: None)
     for _ in range(3000):
         backlog.append(b"x" * 1000)
         assert len(backlog) <= (1 << 20) + 2 * BLOCK_MAX_BYTES
 
 
-def test_an_entry_larger_than_the_backlog_is_cut_from_too() -> None:
+def test_entry_larger_than_the_backlog_is_trimmed() -> None:
     backlog = Backlog(SIZE_MIN_BYTES, 1, lambda: None)
     backlog.append(b"y" * 1_000_000)
     assert SIZE_MIN_BYTES <= len(backlog) <= 3 * SIZE_MIN_BYTES
     assert not backlog.holds(1)
 
 
-def test_what_the_slowest_replica_needs_goes_when_the_replica_does() -> None:
+def test_data_kept_for_a_slow_replica_is_freed_when_it_leaves() -> None:
     needed = [1]
     backlog = Backlog(SIZE_MIN_BYTES, 1, lambda: min(needed, default=None))
     for _ in range(100):

@@ -1,4 +1,4 @@
-"""FAILOVER against a scripted replica: when it hands over, what it asks for, and every way back."""
+"""The FAILOVER command, against a scripted replica."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class Caller:
         self.connection.on_readable()
 
     def reply(self) -> bytes:
-        """caller.reply() -> what came by now; b"" while the command waits."""
+        """Return what has been received so far, which is b"" while the command is blocked."""
         self.connection.on_time_slice()
         try:
             return self.sock.recv(1000, socket.MSG_DONTWAIT)
@@ -43,8 +43,8 @@ class Caller:
         self.sock.close()
 
 
-class Heir(Caller):
-    """A replica that is in sync, and the socket where it listens."""
+class Target(Caller):
+    """An online replica with a listening socket."""
 
     def __init__(self, node: Node) -> None:
         super().__init__(node)
@@ -56,11 +56,11 @@ class Heir(Caller):
         self.tell(b"PSYNC", replication.identity.replid.encode(), b"%d" % (replication.offset + 1))
 
     def acknowledge(self) -> None:
-        """Everything that was written so far has come."""
+        """Acknowledge all writes so far."""
         self.tell(b"REPLCONF", b"ACK", b"%d" % self.server.replication.offset)
 
     def until_asked(self) -> list[bytes]:
-        """until_asked() -> the PSYNC with which the node comes; all before it is answered."""
+        """Answer the node's handshake, and return its PSYNC."""
         connection = self.server.replication.link._connection
         assert connection.wait_for(lambda: connection.connected, WAIT_MS)
         self.link, _ = self.listener.accept()
@@ -90,11 +90,11 @@ def caller(node: Node) -> Iterator[Caller]:
 
 
 @pytest.fixture
-def heir(node: Node) -> Iterator[Heir]:
+def target_replica(node: Node) -> Iterator[Target]:
     node.server.replication.primary.open_backlog()
     node.server.replication._data_loaded = True
     node.ask("SET", "k", "before")
-    made = Heir(node)
+    made = Target(node)
     yield made
     if node.server.replication.link is not None:
         node.server.replication.link.close()
@@ -106,49 +106,49 @@ def state(node: Node) -> str:
     return next(line.split(":")[1] for line in lines if line.startswith("master_failover_state:"))
 
 
-def test_the_replica_takes_over_when_it_has_every_write(node: Node, heir: Heir, caller: Caller) -> None:
+def test_the_replica_takes_over_when_it_has_every_write(node: Node, target_replica: Target, caller: Caller) -> None:
     replid = node.server.replication.identity.replid
     assert node.ask("FAILOVER") == b"OK"
     caller.tell(b"SET", b"k", b"after")
     assert node.ask("GET", "k") == b"before", "reads go on"
     node.server.replication.cron()
     assert (state(node), node.ask("ROLE")[0]) == ("waiting-for-sync", b"master")
-    heir.acknowledge()
-    assert (state(node), node.ask("ROLE")[:3]) == ("failover-in-progress", [b"slave", b"127.0.0.1", heir.port])
+    target_replica.acknowledge()
+    assert (state(node), node.ask("ROLE")[:3]) == ("failover-in-progress", [b"slave", b"127.0.0.1", target_replica.port])
     offset = node.server.replication.offset
-    assert heir.until_asked() == [b"PSYNC", replid.encode(), b"%d" % (offset + 1), b"FAILOVER"]
+    assert target_replica.until_asked() == [b"PSYNC", replid.encode(), b"%d" % (offset + 1), b"FAILOVER"]
     assert caller.reply() == b""
-    heir.answer(b"+CONTINUE " + NEW_ID.encode())
+    target_replica.answer(b"+CONTINUE " + NEW_ID.encode())
     assert state(node) == "no-failover"
     assert caller.reply().startswith(b"-READONLY")
     assert node.server.replication.identity.replid == NEW_ID
 
 
 @pytest.mark.parametrize("answer", [b"-ERR PSYNC FAILOVER replid must match my replid.", b"-LOADING", b"-NOPERM", None])
-def test_a_replica_that_refuses_leaves_this_node_the_primary(
-    node: Node, heir: Heir, caller: Caller, answer: bytes | None
+def test_node_stays_primary_if_the_replica_rejects_the_psync(
+    node: Node, target_replica: Target, caller: Caller, answer: bytes | None
 ) -> None:
-    node.ask("FAILOVER", "TO", "127.0.0.1", heir.port)
+    node.ask("FAILOVER", "TO", "127.0.0.1", target_replica.port)
     caller.tell(b"SET", b"k", b"after")
-    heir.acknowledge()
-    heir.until_asked()
+    target_replica.acknowledge()
+    target_replica.until_asked()
     if answer is not None:
-        heir.answer(answer)
+        target_replica.answer(answer)
     else:
-        assert heir.link is not None
-        heir.link.close()
+        assert target_replica.link is not None
+        target_replica.link.close()
         node.server.replication.link._connection.on_readable()
     assert (state(node), node.ask("ROLE")[0]) == ("no-failover", b"master")
     assert caller.reply() == b"+OK\r\n"
 
 
-def test_a_replica_that_cannot_be_reached_yet_is_tried_until_the_operator_ends_it(
-    node: Node, heir: Heir, caller: Caller
+def test_unreachable_replica_is_retried_until_abort(
+    node: Node, target_replica: Target, caller: Caller
 ) -> None:
-    heir.listener.close()
+    target_replica.listener.close()
     node.ask("FAILOVER")
     caller.tell(b"SET", b"k", b"after")
-    heir.acknowledge()
+    target_replica.acknowledge()
     link = node.server.replication.link
     assert link._connection.wait_for(lambda: link._connection is None, WAIT_MS)
     assert (state(node), caller.reply()) == ("failover-in-progress", b"")
@@ -156,10 +156,10 @@ def test_a_replica_that_cannot_be_reached_yet_is_tried_until_the_operator_ends_i
     assert (state(node), node.ask("ROLE")[0], caller.reply()) == ("no-failover", b"master", b"+OK\r\n")
 
 
-def test_a_replica_that_never_has_every_write_is_waited_for_until_the_timeout(
-    node: Node, heir: Heir, caller: Caller
+def test_lagging_replica_is_awaited_until_the_timeout(
+    node: Node, target_replica: Target, caller: Caller
 ) -> None:
-    node.ask("FAILOVER", "TO", "127.0.0.1", heir.port, "TIMEOUT", 500)
+    node.ask("FAILOVER", "TO", "127.0.0.1", target_replica.port, "TIMEOUT", 500)
     caller.tell(b"SET", b"k", b"after")
     node.advance(499)
     node.server.replication.cron()
@@ -170,27 +170,27 @@ def test_a_replica_that_never_has_every_write_is_waited_for_until_the_timeout(
     assert len(node.server.replication.primary.links) == 1, "it stays a replica"
 
 
-def test_with_force_it_takes_over_as_it_is_after_the_timeout(node: Node, heir: Heir) -> None:
-    node.ask("FAILOVER", "TO", "127.0.0.1", heir.port, "FORCE", "TIMEOUT", 500)
+def test_force_promotes_a_lagging_replica_after_the_timeout(node: Node, target_replica: Target) -> None:
+    node.ask("FAILOVER", "TO", "127.0.0.1", target_replica.port, "FORCE", "TIMEOUT", 500)
     node.advance(500)
     node.server.replication.cron()
-    assert (state(node), node.ask("ROLE")[2]) == ("failover-in-progress", heir.port)
-    assert heir.until_asked()[-1] == b"FAILOVER"
+    assert (state(node), node.ask("ROLE")[2]) == ("failover-in-progress", target_replica.port)
+    assert target_replica.until_asked()[-1] == b"FAILOVER"
 
 
-def test_only_the_one_that_was_named_takes_over(node: Node, heir: Heir) -> None:
-    other = Heir(node)
+def test_only_the_named_replica_takes_over(node: Node, target_replica: Target) -> None:
+    other = Target(node)
     try:
-        node.ask("FAILOVER", "TO", "127.0.0.1", heir.port)
+        node.ask("FAILOVER", "TO", "127.0.0.1", target_replica.port)
         other.acknowledge()
         assert state(node) == "waiting-for-sync"
-        heir.acknowledge()
-        assert node.ask("ROLE")[2] == heir.port
+        target_replica.acknowledge()
+        assert node.ask("ROLE")[2] == target_replica.port
     finally:
         other.close()
 
 
-def test_nothing_else_changes_roles_meanwhile(node: Node, heir: Heir, caller: Caller) -> None:
+def test_other_role_changes_are_rejected_during_a_failover(node: Node, target_replica: Target, caller: Caller) -> None:
     node.ask("FAILOVER")
     assert node.error("FAILOVER") == "ERR FAILOVER already in progress."
     assert node.error("REPLICAOF", "NO", "ONE") == "ERR REPLICAOF not allowed while failing over."
@@ -211,34 +211,34 @@ def test_nothing_else_changes_roles_meanwhile(node: Node, heir: Heir, caller: Ca
         (["FORCE", "TIMEOUT", 1], "ERR FAILOVER with force option requires both a timeout and target HOST and IP."),
     ],
 )
-def test_orders_that_are_refused(node: Node, heir: Heir, arguments: Sequence[str | int], error: str) -> None:
+def test_invalid_arguments_are_rejected(node: Node, target_replica: Target, arguments: Sequence[str | int], error: str) -> None:
     assert node.error("FAILOVER", *arguments) == error
     assert state(node) == "no-failover"
 
 
-def test_a_replica_in_the_middle_of_its_full_sync_is_no_target(node: Node, heir: Heir) -> None:
+def test_replica_in_a_full_sync_cannot_be_the_target(node: Node, target_replica: Target) -> None:
     link = next(iter(node.server.replication.primary.links.values()))
     link.begin(0)
-    assert node.error("FAILOVER", "TO", "127.0.0.1", heir.port) == "ERR FAILOVER target replica is not online."
+    assert node.error("FAILOVER", "TO", "127.0.0.1", target_replica.port) == "ERR FAILOVER target replica is not online."
 
 
-def test_without_replicas_or_as_a_replica_there_is_nobody_to_hand_over_to(node: Node) -> None:
+def test_failover_needs_a_primary_with_replicas(node: Node) -> None:
     assert node.error("FAILOVER") == "ERR FAILOVER requires connected replicas."
     node.server.replication.follow("127.0.0.1", 1, connect=False)
     assert node.error("FAILOVER") == "ERR FAILOVER is not valid when server is a replica."
 
 
-def test_in_a_cluster_another_command_does_it(node: Node) -> None:
+def test_failover_is_rejected_in_cluster_mode(node: Node) -> None:
     node.server.config.cluster_enabled = True
     refusal = "ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead."
     assert (node.error("FAILOVER"), node.error("FAILOVER", "ABORT")) == (refusal, refusal)
 
 
-# -- the other side
+# The target's side
 
 
 def failover_option(node: Node, replid: str) -> bytes:
-    """The answer to PSYNC ... FAILOVER, as from our primary."""
+    """Return the node's reply to PSYNC with the FAILOVER option."""
     caller = Caller(node)
     caller.tell(b"PSYNC", replid.encode(), b"%d" % (node.server.replication.offset + 1), b"failover")
     answer = caller.reply()
@@ -246,7 +246,7 @@ def failover_option(node: Node, replid: str) -> bytes:
     return answer
 
 
-def test_a_replica_becomes_the_primary_of_the_one_that_asks(node: Node) -> None:
+def test_psync_failover_promotes_a_replica(node: Node) -> None:
     replication = node.server.replication
     assert failover_option(node, NEW_ID) == b"-ERR PSYNC FAILOVER can't be sent to a master.\r\n"
     replication.primary.open_backlog()

@@ -1,11 +1,11 @@
-"""The replication identity: which requests to go on belong to this node's history."""
+"""Which PSYNC requests match a node's replication IDs."""
 
 from __future__ import annotations
 
 from pyredis_cluster.node.replication.identity import ID_LENGTH, NO_ID, Identity
 
 
-def test_a_new_identity_continues_only_itself() -> None:
+def test_new_identity_matches_only_its_own_id() -> None:
     identity = Identity()
     assert len(identity.replid) == ID_LENGTH
     assert identity.shares_history(identity.replid, 1 << 60)
@@ -13,7 +13,7 @@ def test_a_new_identity_continues_only_itself() -> None:
     assert (identity.replid2, identity.second_offset) == (NO_ID, -1)
 
 
-def test_a_promoted_replica_continues_the_old_history_up_to_where_they_part() -> None:
+def test_promoted_replica_matches_the_old_id_up_to_the_promotion() -> None:
     identity = Identity()
     old = identity.replid
     identity.shift(1000)
@@ -31,7 +31,7 @@ def test_a_second_promotion_forgets_the_first_history() -> None:
     assert not identity.shares_history(first, 1)
 
 
-def test_adopting_the_primarys_new_name_keeps_the_old_one() -> None:
+def test_adopting_a_new_id_keeps_the_old_one() -> None:
     identity = Identity()
     old = identity.replid
     assert not identity.adopt(old, 5)
@@ -40,7 +40,7 @@ def test_adopting_the_primarys_new_name_keeps_the_old_one() -> None:
     assert not identity.shares_history(old, 9)
 
 
-def test_nobody_asks_for_the_empty_id() -> None:
+def test_empty_id_never_matches() -> None:
     identity = Identity()
     assert not identity.shares_history(NO_ID, 0)
     identity.shift(3)

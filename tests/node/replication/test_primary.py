@@ -1,4 +1,4 @@
-"""The primary's side, without sockets: who may go on from the backlog, what a slow replica gets, who is dropped."""
+"""The primary's side of replication, without sockets: partial syncs, slow replicas and timeouts."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ SELECT = encode_command([b"SELECT", b"0"])
 
 
 class Wire:
-    """A connection whose socket takes nothing until the test says so."""
+    """A connection that sends nothing until the test drains it."""
 
     def __init__(self, server: Any) -> None:
         self.server = server
@@ -53,7 +53,7 @@ class Wire:
         self.close(reason)
 
     def take(self) -> bytes:
-        """take() -> what was sent: the socket drains the output, again and again."""
+        """Drain the output completely and return it."""
         taken = bytearray()
         while self.client.out:
             taken += self.client.out
@@ -64,7 +64,7 @@ class Wire:
 
 @pytest.fixture
 def primary(node: Any) -> Any:
-    """A node whose backlog holds some writes."""
+    """Provide a node whose backlog holds some writes."""
     node.server.journal.unsubscribe(node.recorder)
     node.server.journal.database = -1
     node.server.replication.cron()
@@ -75,7 +75,7 @@ def primary(node: Any) -> Any:
 
 
 def follow(node: Any, offset: int, replid: str | None = None) -> tuple[Wire, ReplicaLink]:
-    """A replica asks to go on from `offset`."""
+    """Send PSYNC from `offset` as a new replica."""
     wire = Wire(node.server)
     side = node.server.replication.primary
     side.link_of(wire.client).accepts_psync2 = side.link_of(wire.client).accepts_eof = True
@@ -83,7 +83,7 @@ def follow(node: Any, offset: int, replid: str | None = None) -> tuple[Wire, Rep
     return wire, side.links[wire.client]
 
 
-def test_the_stream_goes_on_from_the_offset_asked_for(primary: Any) -> None:
+def test_partial_sync_continues_from_the_requested_offset(primary: Any) -> None:
     wire, link = follow(primary, len(SELECT) + len(SET) + 1)
     primary.ask("SET", "k", "v")
     answer = b"+CONTINUE %b\r\n" % primary.server.replication.identity.replid.encode()
@@ -93,7 +93,7 @@ def test_the_stream_goes_on_from_the_offset_asked_for(primary: Any) -> None:
 
 
 @pytest.mark.parametrize("distance", [-1000, 1, 1000])
-def test_an_offset_that_the_backlog_does_not_hold_is_a_full_sync(primary: Any, distance: int) -> None:
+def test_offset_outside_the_backlog_causes_a_full_sync(primary: Any, distance: int) -> None:
     end = primary.server.journal.offset + 1
     offset = end + distance if distance > 0 else 0
     wire, link = follow(primary, offset)
@@ -103,7 +103,7 @@ def test_an_offset_that_the_backlog_does_not_hold_is_a_full_sync(primary: Any, d
     assert not wire.client.out
 
 
-def test_a_promoted_node_goes_on_for_the_old_history_only_up_to_where_they_part(primary: Any) -> None:
+def test_promoted_node_continues_the_old_history_only_up_to_the_promotion(primary: Any) -> None:
     replication = primary.server.replication
     old, offset = replication.identity.replid, primary.server.journal.offset
     replication.follow("127.0.0.1", 1, connect=False)
@@ -131,7 +131,7 @@ def test_a_slow_replica_gets_the_stream_without_a_gap_and_without_copies(primary
     assert len(backlog) < 2_000_000
 
 
-def test_a_replica_over_its_output_limit_is_dropped_and_its_part_of_the_backlog_goes(primary: Any) -> None:
+def test_replica_over_its_output_limit_is_dropped_and_its_backlog_freed(primary: Any) -> None:
     primary.ask("CONFIG", "SET", "client-output-buffer-limit", "replica 2mb 0 0")
     wire, _ = follow(primary, 1)
     for _ in range(100):
@@ -159,7 +159,7 @@ def test_a_silent_replica_is_dropped(primary: Any) -> None:
     assert wire.closed == "replica timed out"
 
 
-def test_a_snapshot_that_just_began_to_go_out_is_not_stalled(primary: Any) -> None:
+def test_new_snapshot_does_not_count_as_stalled(primary: Any) -> None:
     link = ReplicaLink(Wire(primary.server).client)
     link.send_snapshot(b"snapshot")
     now_ms = primary.server.clock.now_ms
@@ -180,14 +180,14 @@ def test_pings_and_acknowledgement_requests_select_no_database(primary: Any) -> 
     assert wire.take() == encode_command([b"SELECT", b"3"]) + SET + ping + getack + SET
 
 
-def test_a_new_epoch_is_sent_at_once_as_what_redis_takes_for_an_acknowledgement_request(primary: Any) -> None:
+def test_new_epoch_is_sent_at_once_as_getack(primary: Any) -> None:
     wire, _ = follow(primary, primary.server.journal.offset + 1)
     wire.take()
     primary.server.replication.primary.propagate_epoch(7)
     assert wire.take() == encode_command([b"REPLCONF", b"GETACK", b"7"])
 
 
-def test_a_transaction_selects_its_database_inside(primary: Any) -> None:
+def test_select_is_emitted_inside_a_transaction(primary: Any) -> None:
     wire, _ = follow(primary, primary.server.journal.offset + 1)
     wire.take()
     primary.ask("SELECT", 3)
@@ -197,7 +197,7 @@ def test_a_transaction_selects_its_database_inside(primary: Any) -> None:
     assert wire.take() == multi + encode_command([b"SELECT", b"3"]) + SET + SET + execute
 
 
-def test_a_replica_that_asks_for_something_is_disconnected(primary: Any) -> None:
+def test_replica_whose_command_has_a_reply_is_disconnected(primary: Any) -> None:
     wire, _ = follow(primary, 1)
     wire.take()
     primary.server.dispatcher.run(wire.client, [[b"GET", b"k"]])
@@ -205,7 +205,7 @@ def test_a_replica_that_asks_for_something_is_disconnected(primary: Any) -> None
     assert not wire.client.out
 
 
-def test_the_backlog_is_freed_after_its_time_to_live_and_takes_its_history_with_it(primary: Any) -> None:
+def test_idle_backlog_expires_and_changes_the_replication_id(primary: Any) -> None:
     primary.ask("CONFIG", "SET", "repl-backlog-ttl", 5)
     replid = primary.server.replication.identity.replid
     wire, _ = follow(primary, 1)
@@ -219,7 +219,7 @@ def test_the_backlog_is_freed_after_its_time_to_live_and_takes_its_history_with_
     assert primary.server.replication.identity.replid != replid
 
 
-def test_writes_are_refused_without_enough_good_replicas(primary: Any) -> None:
+def test_writes_are_rejected_without_enough_good_replicas(primary: Any) -> None:
     primary.ask("CONFIG", "SET", "min-replicas-to-write", 1)
     assert primary.error("SET", "k", "v") == "NOREPLICAS Not enough good replicas to write."
     assert primary.ask("GET", "k") == b"v"

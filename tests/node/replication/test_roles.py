@@ -1,4 +1,4 @@
-"""Roles and positions: what a node asks its primary for, and what it remembers across restarts and promotions."""
+"""Replication roles, and the PSYNC position across restarts and promotions."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def test_a_node_without_a_history_asks_for_a_full_sync(node: Any) -> None:
     assert node.server.replication.position() == ("?", -1)
 
 
-def test_a_restored_replica_asks_for_what_follows_its_file(node: Any) -> None:
+def test_restored_replica_asks_for_the_offset_after_its_file(node: Any) -> None:
     replication = node.server.replication
     replication.follow("127.0.0.1", 1, connect=False)
     replication.restore(REPLID, 500, 3)
@@ -33,7 +33,7 @@ def test_a_restored_primary_serves_replicas_of_its_old_history(node: Any) -> Non
     assert replication.primary.backlog.start == 501
 
 
-def test_another_primary_of_the_same_history_goes_on_in_the_selected_database(node: Any) -> None:
+def test_partial_sync_with_a_new_primary_keeps_the_selected_database(node: Any) -> None:
     replication = node.server.replication
     replication.follow("127.0.0.1", 1, connect=False)
     replication.link.client.select(7)
@@ -54,7 +54,7 @@ def test_following_keeps_the_history_and_a_promotion_starts_one(node: Any) -> No
     assert replication.offset == offset
 
 
-def test_a_replica_refuses_writes_and_journals_nothing(node: Any) -> None:
+def test_replica_rejects_writes_and_journals_nothing(node: Any) -> None:
     replication = node.server.replication
     replication.primary.open_backlog()
     replication.follow("127.0.0.1", 1, connect=False)
@@ -65,7 +65,7 @@ def test_a_replica_refuses_writes_and_journals_nothing(node: Any) -> None:
     assert replication.offset == offset
 
 
-def test_a_replica_without_its_primary_may_refuse_stale_reads(node: Any) -> None:
+def test_replica_without_a_link_can_reject_stale_reads(node: Any) -> None:
     node.server.replication.follow("127.0.0.1", 1, connect=False)
     assert node.ask("GET", "k") is None
     node.ask("CONFIG", "SET", "replica-serve-stale-data", "no")
@@ -76,7 +76,7 @@ def test_a_replica_without_its_primary_may_refuse_stale_reads(node: Any) -> None
     assert node.ask("GET", "k") is None
 
 
-def test_a_writable_replicas_own_keys_expire_and_no_others(node: Any) -> None:
+def test_writable_replica_expires_only_its_own_keys(node: Any) -> None:
     database = node.server.keyspace.databases[0]
     node.server.replication.follow("127.0.0.1", 1, connect=False)
     node.ask("CONFIG", "SET", "replica-read-only", "no")
@@ -96,9 +96,9 @@ def test_a_writable_replicas_own_keys_expire_and_no_others(node: Any) -> None:
     assert node.ask("TTL", "primarys") == -1
 
 
-def test_clients_that_wait_are_told_of_a_demotion_and_it_counts_as_a_failed_call(node: Any) -> None:
+def test_demotion_unblocks_clients_and_counts_as_a_failed_call(node: Any) -> None:
     blpop = node.server.dispatcher.table.get(b"blpop")
-    calls, failed = blpop.calls, blpop.failed  # of all servers of this process
+    calls, failed = blpop.calls, blpop.failed  # The counters are shared by all servers in this process.
     assert node.run(b"BLPOP", b"l", b"0") == b""
     node.server.replication.follow("127.0.0.1", 1, connect=False)
     assert bytes(node.client.out).startswith(b"-UNBLOCKED force unblock from blocking operation")
@@ -112,7 +112,7 @@ def test_the_role_is_written_to_the_configuration(node: Any) -> None:
     assert node.ask("CONFIG", "GET", "replicaof") == [b"replicaof", b""]
 
 
-def test_a_link_to_the_wrong_node_is_given_up_before_any_data_come(node: Any) -> None:
+def test_link_to_the_wrong_node_is_closed_before_any_data_arrives(node: Any) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         replication = node.server.replication
         replication.follow("127.0.0.1", server.getsockname()[1], "b" * 40, connect=False)
@@ -130,7 +130,7 @@ def test_a_link_to_the_wrong_node_is_given_up_before_any_data_come(node: Any) ->
             assert peer.recv(4096) == b""
 
 
-def test_a_node_starts_as_the_replica_that_its_configuration_makes_it(make_node: Any) -> None:
+def test_node_starts_as_a_replica_if_configured(make_node: Any) -> None:
     server = make_node(replicaof="127.0.0.1 1").server
     assert server.is_replica
     assert server.keyspace.expiry_policy is ExpiryPolicy.HIDE

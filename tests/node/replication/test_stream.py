@@ -1,4 +1,4 @@
-"""The replica's stream: transactions whole or not at all, wherever the bytes are cut and the link is lost."""
+"""A replica applies transactions atomically, wherever the stream is split or the link is lost."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ COMMANDS = [
 ]
 DATA = encode_commands(COMMANDS)
 CALLS_FOR_A_READ = 25
-"""Of Python functions, for what is read of the stream at once."""
+"""The most Python function calls per read of the stream."""
 
 
 def replica(make_node: Any) -> tuple[Any, PrimaryLink]:
-    """A replica whose link is up, on a connection that leads nowhere."""
+    """Provide a replica whose link is up on a dummy connection."""
     node = make_node()
     node.server.journal.unsubscribe(node.recorder)
     node.server.replication.follow("127.0.0.1", 1, connect=False)
@@ -65,7 +65,7 @@ def expected(make_node: Any) -> str:
     return str(dataset_digest(node.server.keyspace))
 
 
-def test_bytes_one_by_one_are_the_same_stream(make_node: Any, expected: str) -> None:
+def test_stream_can_arrive_byte_by_byte(make_node: Any, expected: str) -> None:
     node, link = replica(make_node)
     for index in range(len(DATA)):
         link._received(DATA[index : index + 1])
@@ -75,7 +75,7 @@ def test_bytes_one_by_one_are_the_same_stream(make_node: Any, expected: str) -> 
     assert node.server.journal.offset == len(DATA)
 
 
-def test_a_link_lost_anywhere_goes_on_from_its_offset(make_node: Any, expected: str) -> None:
+def test_link_lost_anywhere_resumes_from_its_offset(make_node: Any, expected: str) -> None:
     for cut in range(1, len(DATA)):
         node, link = replica(make_node)
         link._received(DATA[:cut])
@@ -91,7 +91,7 @@ def test_a_link_lost_anywhere_goes_on_from_its_offset(make_node: Any, expected: 
 
 @settings(max_examples=60)
 @given(cuts=st.lists(st.integers(1, len(DATA) - 1), max_size=6), lose=st.booleans())
-def test_what_replicas_of_a_replica_get_is_the_same_stream(make_node: Any, cuts: list[int], lose: bool) -> None:
+def test_sub_replicas_get_the_same_stream(make_node: Any, cuts: list[int], lose: bool) -> None:
     node, link = replica(make_node)
     for cut in sorted(cuts):
         position = link.read_offset
@@ -113,7 +113,7 @@ def test_an_open_transaction_is_neither_applied_nor_counted(make_node: Any) -> N
     assert counters(node) == (None, None)
 
 
-def test_a_command_that_fails_here_is_logged_and_the_stream_goes_on(make_node: Any, caplog: Any) -> None:
+def test_failing_command_is_logged_and_the_stream_continues(make_node: Any, caplog: Any) -> None:
     node, link = replica(make_node)
     with caplog.at_level("CRITICAL", "pyredis"):
         link._received(
@@ -136,7 +136,7 @@ def test_getack_is_answered_with_the_offset_that_was_applied(make_node: Any, arg
     assert sent == [[b"REPLCONF", b"ACK", b"%d" % len(data)]]
 
 
-def test_keys_of_the_primary_live_until_its_del(make_node: Any) -> None:
+def test_replicated_keys_expire_only_by_the_primarys_del(make_node: Any) -> None:
     node, link = replica(make_node)
     when_ms = b"%d" % (node.server.clock.now_ms + 10)
     link._received(encode_commands([[b"SET", b"k", b"5"], [b"PEXPIREAT", b"k", when_ms]]))
@@ -149,7 +149,7 @@ def test_keys_of_the_primary_live_until_its_del(make_node: Any) -> None:
     assert node.server.keyspace.databases[0].get_raw(b"k") is None
 
 
-def test_a_broken_stream_loses_the_link(make_node: Any) -> None:
+def test_protocol_error_closes_the_link(make_node: Any) -> None:
     node, link = replica(make_node)
     link._received(b"*1\r\n$4\r\nPING\r\n*1\r\n:5\r\n")
     assert link.state is LinkState.DOWN
@@ -157,13 +157,13 @@ def test_a_broken_stream_loses_the_link(make_node: Any) -> None:
 
 
 @pytest.mark.requires("c-extension")
-def test_ordinary_commands_are_applied_by_calls_of_their_functions_alone(make_node: Any) -> None:
+def test_ordinary_commands_need_few_python_calls(make_node: Any) -> None:
     node, link = replica(make_node)
-    node.ask("CONFIG", "SET", "slowlog-log-slower-than", "-1")  # on a busy machine any command may take long
+    node.ask("CONFIG", "SET", "slowlog-log-slower-than", "-1")  # On a busy machine any command can be slow.
     data = encode_commands([b"SET", b"k%d" % number, b"v"] for number in range(30))
     link._received(data)
     called: Counter[str] = Counter()
-    gc.disable()  # a collection runs the finalizers of other tests
+    gc.disable()  # A collection would run the finalizers of other tests.
     sys.setprofile(lambda frame, event, argument: called.update([frame.f_code.co_qualname] * (event == "call")))
     try:
         link._received(data)
@@ -175,7 +175,7 @@ def test_ordinary_commands_are_applied_by_calls_of_their_functions_alone(make_no
     assert called.total() < CALLS_FOR_A_READ, sorted(called)
 
 
-def test_client_pause_holds_the_stream_back(make_node: Any, expected: str) -> None:
+def test_client_pause_postpones_the_stream(make_node: Any, expected: str) -> None:
     node, link = replica(make_node)
     node.ask("CLIENT", "PAUSE", 1000, "WRITE")
     link._received(DATA[:50])
@@ -188,7 +188,7 @@ def test_client_pause_holds_the_stream_back(make_node: Any, expected: str) -> No
     assert str(dataset_digest(node.server.keyspace)) == expected
 
 
-def test_a_stream_that_outgrows_the_query_buffer_during_a_pause_loses_the_link(make_node: Any) -> None:
+def test_stream_over_the_query_buffer_limit_during_a_pause_closes_the_link(make_node: Any) -> None:
     node, link = replica(make_node)
     node.server.config.set({"client-query-buffer-limit": "1mb"})
     node.ask("CLIENT", "PAUSE", 1000)

@@ -1,4 +1,4 @@
-"""Receiving a full sync: whole and right, or an error; the data that is served doesn't change meanwhile."""
+"""A full sync loads completely or fails, and the served data does not change meanwhile."""
 
 from __future__ import annotations
 
@@ -61,11 +61,11 @@ def check(digest: int, transfer: Transfer) -> None:
     assert dataset_digest(transfer.staging) == digest
     assert transfer.staging.databases[0].expiry_ms(b"s1") is not None
     assert transfer.stream_database == 5
-    transfer.staging.databases.clear()  # they refer to their keyspace, which takes 4 MB
+    transfer.staging.databases.clear()  # Break the reference cycle with the 4 MB keyspace.
 
 
 @pytest.mark.parametrize("framing", [0, 1])
-def test_a_transfer_cut_anywhere_is_whole_and_leaves_the_stream(
+def test_transfer_split_anywhere_loads_and_returns_the_following_stream(
     digest: int, target: Any, payload: bytes, framing: int
 ) -> None:
     data = b"\n\n" + framings(payload)[framing] + STREAM
@@ -82,7 +82,7 @@ def test_a_transfer_cut_anywhere_is_whole_and_leaves_the_stream(
 
 
 @pytest.mark.parametrize("framing", [0, 1])
-def test_a_transfer_byte_by_byte_is_whole(digest: int, target: Any, payload: bytes, framing: int) -> None:
+def test_transfer_can_arrive_byte_by_byte(digest: int, target: Any, payload: bytes, framing: int) -> None:
     transfer = begin(target)
     data = framings(payload)[framing]
     for index in range(len(data)):
@@ -93,12 +93,12 @@ def test_a_transfer_byte_by_byte_is_whole(digest: int, target: Any, payload: byt
 
 @settings(max_examples=200)
 @given(data=st.data())
-def test_a_garbled_snapshot_is_never_taken_for_whole(make_node: Any, data: st.DataObject) -> None:
+def test_corrupt_snapshot_is_never_accepted(make_node: Any, data: st.DataObject) -> None:
     node = make_node()
     node.ask("MSET", "a", "1", "b", "2" * 100)
     node.ask("ZADD", "z", 1, "m", 2, "n")
     snapshot = b"".join(write_snapshot(node.server.keyspace))
-    # What stands after the signature and version is covered by the checksum, which is not all zeroes here.
+    # The checksum covers everything after the signature and version.
     position = data.draw(st.integers(9, len(snapshot) - 1))
     garbled = bytearray(snapshot)
     garbled[position] ^= data.draw(st.integers(1, 255))
@@ -110,12 +110,12 @@ def test_a_garbled_snapshot_is_never_taken_for_whole(make_node: Any, data: st.Da
             continue
         finally:
             transfer.staging.databases.clear()
-        # The garbled length of an element lets it wait for more; an end mark is no such thing in a file.
+        # A corrupt length can make the loader wait for more data.
         assert framed.startswith(b"$EOF")
 
 
 @pytest.mark.parametrize("framing", [0, 1])
-def test_a_torn_transfer_leaves_the_old_data(target: Any, payload: bytes, framing: int) -> None:
+def test_interrupted_transfer_keeps_the_old_data(target: Any, payload: bytes, framing: int) -> None:
     before = dataset_digest(target.server.keyspace)
     data = framings(payload)[framing]
     for cut in (1, 60, len(data) // 2, len(data) - 1):
@@ -138,23 +138,23 @@ def test_a_torn_transfer_leaves_the_old_data(target: Any, payload: bytes, framin
         b"x" * (HEADER_MAX_BYTES + 1),
     ],
 )
-def test_a_wrong_header_is_refused(target: Any, header: bytes) -> None:
+def test_invalid_header_is_rejected(target: Any, header: bytes) -> None:
     with pytest.raises(TransferError):
         begin(target).feed(header)
 
 
-def test_a_wrong_end_mark_is_refused(target: Any, payload: bytes) -> None:
+def test_wrong_eof_marker_is_rejected(target: Any, payload: bytes) -> None:
     with pytest.raises(TransferError):
         begin(target).feed(b"$EOF:%b\r\n%b%b" % (MARK, payload, b"c" * 40))
 
 
-def test_a_snapshot_shorter_than_announced_is_refused(target: Any, payload: bytes) -> None:
+def test_snapshot_shorter_than_announced_is_rejected(target: Any, payload: bytes) -> None:
     with pytest.raises(TransferError):
         begin(target).feed(b"$%d\r\n%b" % (len(payload) - 3, payload))
 
 
 @pytest.mark.parametrize("database", [b"99", b"-1", b"x", b"9" * 5000])
-def test_a_stream_database_that_is_none_counts_as_the_first(source: Any, target: Any, database: bytes) -> None:
+def test_invalid_stream_database_defaults_to_zero(source: Any, target: Any, database: bytes) -> None:
     snapshot = b"".join(write_snapshot(source.server.keyspace, aux={b"repl-stream-db": database}))
     transfer = begin(target)
     transfer.feed(framings(snapshot)[0])

@@ -1,4 +1,4 @@
-"""Slot migration between real nodes under a load, disturbed at each of its stages: nothing is lost or doubled."""
+"""Slot migration between real nodes under load loses and duplicates nothing, whichever stage is disrupted."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from tests.support.processes import wait_until
 from .lab import SOCKET_TIMEOUT_S, TAG_OF_SLOT, Lab
 
 ENDED = ("success", "failed", "cancelled")
-# What three writers, one write under way each, can have had acknowledged by a node that was killed then.
+# The most acknowledged writes of the three writers that a killed node may not have replicated.
 LOST_AT_A_KILL_MAX = 30
 
 STAGES = [(b"ESTABLISH", False), (b"HSET", False), (b"FINISH", False), (b"FINISH", True)]
 STAGE_NAMES = ["at the introduction", "in the snapshot", "before the claim", "after the claim"]
 EARLY_STAGES = 2
-"""Before the handover itself a fault is an ordinary failure."""
+"""The number of stages before the handoff."""
 
 at_each_stage = pytest.mark.parametrize(
     "stage",
@@ -37,7 +37,7 @@ at_each_stage = pytest.mark.parametrize(
 def disturb(
     lab: Lab, stage: tuple[bytes, bool], act: Callable[[], bool | None], socket_timeout_s: float = SOCKET_TIMEOUT_S
 ) -> None:
-    """Migrate under load, and `act` when the stage is reached."""
+    """Migrate under load, and call `act` when the stage is reached."""
     acted = threading.Event()
 
     def run() -> bool | None:
@@ -62,7 +62,7 @@ def test_slots_move_with_all_keys_while_clients_write(lab: Lab) -> None:
     assert lab.owner() == lab.target
 
 
-def test_slots_move_there_and_back_at_once(lab: Lab) -> None:
+def test_slots_move_back_and_forth_without_a_pause(lab: Lab) -> None:
     lab.load()
     ways = [(lab.source, lab.target), (lab.target, lab.third), (lab.third, lab.source)]
     for source, target in ways * 3:
@@ -90,7 +90,7 @@ def test_two_jobs_run_at_the_same_time(lab: Lab) -> None:
     lab.assert_no_failed_request()
 
 
-def test_a_job_is_cancelled(lab: Lab) -> None:
+def test_cancelled_job_leaves_the_slots_on_the_source(lab: Lab) -> None:
     disturb(lab, (b"HSET", False), lambda: lab.nodes.call(lab.source, "CLUSTER", "CANCELSLOTMIGRATIONS") and None)
     assert lab.wait_until_state(*ENDED) == "cancelled"
     lab.assert_sound()
@@ -112,7 +112,7 @@ def test_a_flush_ends_the_job(lab: Lab, flushed: str) -> None:
 
 
 @at_each_stage
-def test_the_connection_is_cut(lab: Lab, stage: tuple[bytes, bool]) -> None:
+def test_lost_connection_loses_no_write(lab: Lab, stage: tuple[bytes, bool]) -> None:
     disturb(lab, stage, lambda: False)
     state = lab.wait_until_state(*ENDED)
     lab.assert_sound()
@@ -122,7 +122,7 @@ def test_the_connection_is_cut(lab: Lab, stage: tuple[bytes, bool]) -> None:
 
 
 @at_each_stage
-def test_the_source_is_killed(lab: Lab, stage: tuple[bytes, bool]) -> None:
+def test_killed_source_loses_only_the_tail(lab: Lab, stage: tuple[bytes, bool]) -> None:
     disturb(lab, stage, lambda: lab.signal(lab.source, signal.SIGKILL) or False)
     wait_until(lambda: lab.replaced(lab.source), "the source was replaced")
     lab.heal()
@@ -130,7 +130,7 @@ def test_the_source_is_killed(lab: Lab, stage: tuple[bytes, bool]) -> None:
 
 
 @at_each_stage
-def test_the_target_is_killed(lab: Lab, stage: tuple[bytes, bool]) -> None:
+def test_killed_target_loses_only_the_tail(lab: Lab, stage: tuple[bytes, bool]) -> None:
     disturb(lab, stage, lambda: lab.signal(lab.target, signal.SIGKILL) or False)
     lab.wait_until_state(*ENDED)
     lab.heal()
@@ -138,7 +138,7 @@ def test_the_target_is_killed(lab: Lab, stage: tuple[bytes, bool]) -> None:
 
 
 @pytest.mark.parametrize("stage", [(b"FINISH", False), (b"FINISH", True)], ids=["before the claim", "after the claim"])
-def test_the_target_is_frozen_in_the_handover(lab: Lab, stage: tuple[bytes, bool]) -> None:
+def test_writes_resume_when_the_target_freezes_in_the_handoff(lab: Lab, stage: tuple[bytes, bool]) -> None:
     disturb(lab, stage, lambda: lab.signal(lab.target, signal.SIGSTOP), socket_timeout_s=0.5)
     lab.wait_until_state(*ENDED)
     before = sum(count.acknowledged for writer in lab.writers for count in writer.counts)
@@ -151,8 +151,7 @@ def test_the_target_is_frozen_in_the_handover(lab: Lab, stage: tuple[bytes, bool
     lab.assert_sound(lost_max=LOST_AT_A_KILL_MAX if stage[1] else 0)
 
 
-def test_an_answer_that_comes_too_late_changes_nothing(lab: Lab) -> None:
-    """FINISH reaches the target after the source gave it up: the slots stay with the source."""
+def test_finish_that_arrives_after_the_take_back_has_no_effect(lab: Lab) -> None:
     released = threading.Event()
     lab.tap(lab.target).on(b"FINISH", lambda: released.wait(2 * HANDOFF_TIMEOUT_MS / 1000) and None)
     lab.load()
@@ -167,7 +166,7 @@ def test_an_answer_that_comes_too_late_changes_nothing(lab: Lab) -> None:
 
 @pytest.mark.parametrize("side", ["source", "target"])
 @pytest.mark.parametrize("stage", STAGES[1:3], ids=STAGE_NAMES[1:3])
-def test_a_manual_failover_in_the_middle(lab: Lab, side: str, stage: tuple[bytes, bool]) -> None:
+def test_manual_failover_during_a_migration_loses_no_write(lab: Lab, side: str, stage: tuple[bytes, bool]) -> None:
     done = threading.Thread(target=lab.fail_over, args=(getattr(lab, side),))
     disturb(lab, stage, lambda: done.start())
     done.join()
@@ -175,7 +174,7 @@ def test_a_manual_failover_in_the_middle(lab: Lab, side: str, stage: tuple[bytes
     lab.assert_no_failed_request()
 
 
-def test_busy_and_foreign_slots_are_refused(lab: Lab) -> None:
+def test_busy_and_foreign_slots_are_rejected(lab: Lab) -> None:
     with pytest.raises(ResponseError, match="Slots are not served by this node"):
         lab.migrate(source=lab.third)
     with pytest.raises(ResponseError, match="Slots are already served by the target node"):
