@@ -132,7 +132,7 @@ class Bus(LocalReplication):
         self.router = ClusterRouter(server, self.core)
         server.dispatcher.route(self.router)
         self.unsharded_databases = UnshardedDatabases(server, self)
-        self._fence = Fence(server, self.core, self._serve_once)
+        self._fence = Fence(server.reactor, server.clients, self.core, self._serve_once)
         self._heartbeat = BusyHeartbeat(self.core, config, self.now_ms, self._send)
         server.reactor.update_clock = self._update_clock
         server.reactor.urgent = self._poll_urgent

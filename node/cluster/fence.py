@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
 from pyredis_cluster.gossip.core import ClusterCore
@@ -11,7 +11,8 @@ from pyredis_cluster.gossip.core import ClusterCore
 from ..networking.connection import Connection
 
 if TYPE_CHECKING:
-    from ..server import Server
+    from ..networking.client import Client
+    from ..networking.reactor import Reactor
 
 log = logging.getLogger("pyredis")
 
@@ -26,8 +27,11 @@ class Fence:
         serve_bus: Blocks until the cluster bus has handled one event. Returns False if it cannot run now.
     """
 
-    def __init__(self, server: Server, core: ClusterCore, serve_bus: Callable[[], bool]) -> None:
-        self._server = server
+    def __init__(
+        self, reactor: Reactor, clients: Mapping[int, Client], core: ClusterCore, serve_bus: Callable[[], bool]
+    ) -> None:
+        self._reactor = reactor
+        self._clients = clients
         self._core = core
         self._serve_bus = serve_bus
         self._was_confirmed = core.health.confirmed
@@ -38,14 +42,14 @@ class Fence:
         was_confirmed, self._was_confirmed = self._was_confirmed, self._core.health.confirmed
         if not was_confirmed or self._was_confirmed or self._held or not self._core.myself.serves_slots:
             return
-        connections = [each.connection for each in self._server.clients.values() if each.connection is not None]
+        connections = [each.connection for each in self._clients.values() if each.connection is not None]
         self._held = [each for each in connections if each.has_pending_replies or each.client.running]
         if self._held:
-            self._server.reactor.commit_barrier.append(self._await_confirmation)
+            self._reactor.commit_barrier.append(self._await_confirmation)
 
     def _await_confirmation(self) -> None:
         core, health = self._core, self._core.health
-        self._server.reactor.commit_barrier.remove(self._await_confirmation)
+        self._reactor.commit_barrier.remove(self._await_confirmation)
         held, self._held = self._held, []
         deadline_ms = core.now_ms + core.config.node_timeout_ms + core.config.rejoin_delay_ms
         # Serving other clients meanwhile would only give them CLUSTERDOWN, for what usually takes one round trip.

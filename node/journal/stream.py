@@ -40,7 +40,7 @@ class StreamError(Exception):
     """The stream cannot be replayed any further."""
 
 
-class Stream:
+class StreamReplayer:
     """Replays commands. `ack_wanted` is set when the primary asks for an acknowledgement.
 
     Args:

@@ -11,11 +11,12 @@ import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from ..networking.reactor import READABLE
+from ..networking.reactor import READABLE, Reactor
 from .replica_link import ReplicaLink, SyncState
 
 if TYPE_CHECKING:
-    from ..server import Server
+    from ..config.config import Config
+    from ..persistence.snapshots import Persistence
 
 log = logging.getLogger("pyredis")
 
@@ -33,13 +34,17 @@ class FullSync:
 
     def __init__(
         self,
-        server: Server,
+        reactor: Reactor,
+        persistence: Persistence,
+        config: Config,
         links: list[ReplicaLink],
         marker: bytes | None,
         offset: int,
         on_end: Callable[[bool], None],
     ) -> None:
-        self._server = server
+        self._reactor = reactor
+        self._persistence = persistence
+        self._config = config
         self.links = links
         self.marker = marker
         self.offset = offset
@@ -53,7 +58,7 @@ class FullSync:
 
     def start(self) -> None:
         """Fork the child. If that fails, `on_end` is called with False."""
-        persistence = self._server.persistence
+        persistence = self._persistence
         try:
             if self.marker is None:
                 log.info("Starting BGSAVE for SYNC with target: disk")
@@ -81,7 +86,7 @@ class FullSync:
             self._finish(False)
             return
         try:
-            self._fd = os.open(self._server.persistence.rdb_path, os.O_RDONLY)
+            self._fd = os.open(self._persistence.rdb_path, os.O_RDONLY)
         except OSError as error:
             log.warning("SYNC failed. Can't open the RDB file after saving: %s", error)
             self._finish(False)
@@ -155,9 +160,9 @@ class FullSync:
         if on != self._watched:
             self._watched = on
             if on:
-                self._server.reactor.add(self._fd, self, READABLE)
+                self._reactor.add(self._fd, self, READABLE)
             else:
-                self._server.reactor.remove(self._fd)
+                self._reactor.remove(self._fd)
 
     def _close(self) -> None:
         if self._fd >= 0:
@@ -179,11 +184,11 @@ class FullSync:
             self.drained()
         elif self.marker is not None:
             log.warning("Diskless rdb transfer, last replica dropped, killing fork child.")
-            self._server.persistence.kill_child()
+            self._persistence.kill_child()
         elif self._fd >= 0:
             self._finish(False)
-        elif not self._server.config.save:
-            self._server.persistence.kill_child()
+        elif not self._config.save:
+            self._persistence.kill_child()
 
     def _finish(self, ok: bool) -> None:
         self._close()

@@ -267,7 +267,9 @@ class PrimarySide:
         offset = self.server.journal.offset
         for link in waiting:
             self._begin(link, offset)
-        self.full_sync = FullSync(self.server, waiting, marker, offset, self._full_sync_ended)
+        self.full_sync = FullSync(
+            self.server.reactor, self.server.persistence, config, waiting, marker, offset, self._full_sync_ended
+        )
         self.full_sync.start()
 
     def _send_keyless_snapshots(self) -> None:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from pyredis_cluster.client.protocol.resp import encode_command
 
 from ..dispatch.pausing import PausePurpose
-from ..journal.stream import Stream, StreamError
+from ..journal.stream import StreamError, StreamReplayer
 from ..networking.client import CLIENT_PRIMARY, Client
 from ..networking.outgoing import Lost, Outgoing
 from ..networking.tls_outgoing import outgoing
@@ -90,7 +90,7 @@ class PrimaryLink:
         self.client.user = server.users.superuser
         self.client.peer = f"{host}:{port}".encode()
         self.transfer: Transfer | None = None
-        self._stream = Stream(server, self.client)
+        self._stream = StreamReplayer(server, self.client)
         self._parser = RequestParser(STREAM_BULK_MAX_BYTES)
         self._connection: Outgoing | None = None
         self._in = bytearray()
@@ -268,7 +268,7 @@ class PrimaryLink:
 
     def _begin_transfer(self, replid: str, offset: int) -> None:
         self.state = LinkState.TRANSFER
-        self.transfer = Transfer(self.server, replid, offset)
+        self.transfer = Transfer(self.server.keyspace, self.server.config, replid, offset)
 
     def _on_snapshot_data(self, data: bytes) -> None:
         transfer = self.transfer

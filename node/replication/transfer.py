@@ -17,7 +17,7 @@ from ..values.packed import packed
 from .identity import ID_LENGTH
 
 if TYPE_CHECKING:
-    from ..server import Server
+    from ..config.config import Config
 
 log = logging.getLogger("pyredis")
 
@@ -32,7 +32,7 @@ class TransferError(Exception):
 class Transfer:
     """An incremental loader for the payload that follows +FULLRESYNC."""
 
-    def __init__(self, server: Server, replid: str, offset: int) -> None:
+    def __init__(self, keyspace: Keyspace, config: Config, replid: str, offset: int) -> None:
         self.replid = replid
         self.offset = offset
         self.total_bytes = -1
@@ -40,12 +40,12 @@ class Transfer:
         self.read_bytes = 0
         self.started = False
         """Whether the payload's header has been read."""
-        self.started_ms = server.clock.now_ms
+        self.started_ms = keyspace.clock.now_ms
         self.keys_loaded = 0
-        self._database_count = len(server.keyspace.databases)
-        self.staging = Keyspace(self._database_count, server.clock, server.rng)
-        self.staging.free_later = server.keyspace.free_later
-        self._reader = SnapshotReader(server.config, self._database_count)
+        self._database_count = len(keyspace.databases)
+        self.staging = Keyspace(self._database_count, keyspace.clock, keyspace.rng)
+        self.staging.free_later = keyspace.free_later
+        self._reader = SnapshotReader(config, self._database_count)
         self._header = b""
         self._marker = b""
         self._trailer = b""

@@ -92,7 +92,9 @@ Operation = Callable[[ClusterCore], object]
         ),
     ],
 )
-def test_invalid_command_on_a_primary_gives_the_redis_error_and_changes_nothing(operation: Operation, text: str) -> None:
+def test_invalid_command_on_a_primary_gives_the_redis_error_and_changes_nothing(
+    operation: Operation, text: str
+) -> None:
     bench = three()
     before = (bench.core.digest, bench.core.current_epoch)
     with pytest.raises(ClusterError) as caught:

@@ -73,9 +73,7 @@ def test_update_reaches_a_large_cluster_within_three_seconds() -> None:
     ("kind", "first_max_ms", "all_max_ms"),
     [(KILL_PRIMARY, 100, 200), (KILL_REPLICA, 3000, 4000), (FREEZE_PRIMARY, 3500, 3500)],
 )
-def test_failure_reaches_a_large_cluster_in_time(
-    kind: str, first_max_ms: float, all_max_ms: float
-) -> None:
+def test_failure_reaches_a_large_cluster_in_time(kind: str, first_max_ms: float, all_max_ms: float) -> None:
     found = failures(60, 3, kind)
     assert found.first.quantile(1.0) < first_max_ms
     assert found.all.quantile(1.0) < all_max_ms

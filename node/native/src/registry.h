@@ -38,7 +38,7 @@
     X("values.sorted_set", SortedSet, sorted_set, SORTED_SET_SLOTS) \
     X("persistence.rdb.reader", SnapshotReader, snapshot_reader, SNAPSHOT_READER_SLOTS) \
     X("server", Stats, stats, STATS_SLOTS) \
-    X("journal.stream", Stream, stream, STREAM_SLOTS) \
+    X("journal.stream", StreamReplayer, stream, STREAM_SLOTS) \
     X("values.table", Table, table, TABLE_SLOTS) \
     X("security.user", User, user, USER_SLOTS) \
     X("pubsub.channels", Topic, topic, TOPIC_SLOTS) \

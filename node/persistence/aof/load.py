@@ -15,7 +15,7 @@ from time import perf_counter
 from typing import TYPE_CHECKING, BinaryIO, Final
 
 from ...encodings.errors import LoadError, RdbFormatError
-from ...journal.stream import UNKNOWN, Stream, StreamError
+from ...journal.stream import UNKNOWN, StreamError, StreamReplayer
 from ...networking.client import CLIENT_PRIMARY, Client
 from ...resp.parser import RequestParser
 from ..rdb.load import READ_BYTES, FileLoad, log_metadata
@@ -169,7 +169,7 @@ class _Commands:
         self._client = Client(server, next(server.client_ids))
         self._client.flags |= CLIENT_PRIMARY
         self._client.user = server.users.superuser
-        self._stream = Stream(server, self._client, self._failed)
+        self._stream = StreamReplayer(server, self._client, self._failed)
         self._read_to = start
         self.applied = start
         """Everything before this offset was applied; a transaction that is open begins behind it."""

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
 from pyredis_cluster.node.datatypes import rewrite
-from pyredis_cluster.node.journal.stream import Stream as Replay
+from pyredis_cluster.node.journal.stream import StreamReplayer
 from pyredis_cluster.node.keyspace.digest import value_digest
 from pyredis_cluster.node.migration import export, snapshot
 from pyredis_cluster.node.migration.job import JobState
@@ -178,7 +178,7 @@ def test_target_and_replica_equal_the_source(seed: int, monkeypatch: pytest.Monk
 
     errors: list[tuple[bytes, str]] = []
     replica.client.flags = CLIENT_PRIMARY
-    replay = Replay(replica.server, replica.client, lambda reply, name: errors.append((reply, name)))
+    replay = StreamReplayer(replica.server, replica.client, lambda reply, name: errors.append((reply, name)))
     replay.apply(journal)
     expected = contents(source, SLOTS)
     assert len(expected) > 30

@@ -105,9 +105,7 @@ def test_claim_may_arrive_over_the_bus_first(node: Node, cluster: FakeCluster, b
     assert not writes_are_held(node)
 
 
-def test_stale_epoch_is_retried_with_a_new_one(
-    cluster: FakeCluster, begin: Any
-) -> None:
+def test_stale_epoch_is_retried_with_a_new_one(cluster: FakeCluster, begin: Any) -> None:
     target = begin()
     assert target.until_finish()[-1] == b"11"
     target.answer(b"-STALEEPOCH a configEpoch above 11")
@@ -151,9 +149,7 @@ def begin_and_wait(node: Node, begin: Any) -> ScriptedTarget:
     return target
 
 
-def test_writes_are_not_paused_before_an_epoch_is_reserved(
-    node: Node, cluster: FakeCluster, begin: Any
-) -> None:
+def test_writes_are_not_paused_before_an_epoch_is_reserved(node: Node, cluster: FakeCluster, begin: Any) -> None:
     cluster.votes = False
     target = begin_and_wait(node, begin)
     cluster.votes = True
@@ -174,7 +170,9 @@ def test_job_times_out_without_an_epoch(node: Node, cluster: FakeCluster, begin:
     assert "no majority" in target.job.message
 
 
-def test_writes_stay_paused_when_the_connection_is_lost_in_the_handoff(node: Node, cluster: FakeCluster, begin: Any) -> None:
+def test_writes_stay_paused_when_the_connection_is_lost_in_the_handoff(
+    node: Node, cluster: FakeCluster, begin: Any
+) -> None:
     target = begin()
     target.until_finish()
     target.sock.close()
@@ -199,9 +197,7 @@ def test_source_takes_slots_back_as_soon_as_the_target_is_lost(node: Node, clust
     assert not writes_are_held(node)
 
 
-def test_writes_stay_paused_until_the_slots_are_taken_back(
-    node: Node, cluster: FakeCluster, begin: Any
-) -> None:
+def test_writes_stay_paused_until_the_slots_are_taken_back(node: Node, cluster: FakeCluster, begin: Any) -> None:
     target = begin()
     target.until_finish()
     for _ in range(3 * PAUSE_MS // HANDOFF_TIMEOUT_MS):
@@ -330,9 +326,7 @@ def test_handoff_waits_for_a_failover(node: Node, cluster: FakeCluster, begin: A
     assert target.received()[0][2] == b"FINISH"
 
 
-def test_flush_that_ends_the_job_still_reaches_later_subscribers(
-    node: Node, cluster: FakeCluster, begin: Any
-) -> None:
+def test_flush_that_ends_the_job_still_reaches_later_subscribers(node: Node, cluster: FakeCluster, begin: Any) -> None:
     cluster.up = False
     node.run(b"SET", b"{a}k", b"1")
     target = begin()

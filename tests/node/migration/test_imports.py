@@ -76,9 +76,7 @@ def test_pfcount_is_accepted_as_a_write(node: Node, source: ScriptedSource) -> N
     assert node.propagated() == sent
 
 
-def test_finish_claims_the_slots_under_the_reserved_epoch(
-    cluster: FakeCluster, source: ScriptedSource
-) -> None:
+def test_finish_claims_the_slots_under_the_reserved_epoch(cluster: FakeCluster, source: ScriptedSource) -> None:
     source.send([b"SET", b"{a}k", b"1"])
     source.finish(11)
     assert cluster.done == ["claim under 11"]
@@ -104,9 +102,7 @@ def test_writes_wait_until_the_source_releases_the_slots(
     assert client.blocked is None
 
 
-def test_write_pause_times_out_for_a_silent_source(
-    node: Node, cluster: FakeCluster, source: ScriptedSource
-) -> None:
+def test_write_pause_times_out_for_a_silent_source(node: Node, cluster: FakeCluster, source: ScriptedSource) -> None:
     cluster.claim_awaits_release = True
     source.finish(11)
     client = node.connect()

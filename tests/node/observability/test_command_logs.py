@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from pyredis_cluster.node.journal.stream import Stream
+from pyredis_cluster.node.journal.stream import StreamReplayer
 from pyredis_cluster.node.observability.observation import SEEN_ARRIVING_BYTES
 
 pytestmark = pytest.mark.usefixtures("plane")
@@ -105,7 +105,7 @@ def test_what_the_primary_sends_is_logged_on_its_replica(node: Any) -> None:
     log_all(node)
     link = node.connect()
     link.peer = b"10.1.1.1:6379"
-    Stream(node.server, link).apply([[b"SET", b"k", b"v"], [b"INCR", b"n"]])
+    StreamReplayer(node.server, link).apply([[b"SET", b"k", b"v"], [b"INCR", b"n"]])
     entries = node.ask("SLOWLOG", "GET")[:2]
     assert [(entry[3], entry[4]) for entry in entries] == [
         ([b"INCR", b"n"], b"10.1.1.1:6379"),

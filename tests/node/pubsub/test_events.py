@@ -9,7 +9,7 @@ from typing import Any
 import hiredis
 import pytest
 from pyredis_cluster.gossip.model.slots import key_slot
-from pyredis_cluster.node.journal.stream import Stream
+from pyredis_cluster.node.journal.stream import StreamReplayer
 from pyredis_cluster.node.keyspace.expiry_rule import ExpiryPolicy
 
 from tests.node.migration.fakes import OTHER, with_cluster
@@ -89,13 +89,13 @@ def test_a_key_that_expired_is_told_by_who_meets_it_first(node: Any, heard: Even
 def test_a_replica_tells_what_its_primary_sends(node: Any, heard: Events) -> None:
     link = node.connect()
     with node.server.expiry_rule.applying():
-        Stream(node.server, link).apply([[b"SET", b"k", b"v", b"PXAT", b"1700000000100"], [b"INCR", b"n"]])
+        StreamReplayer(node.server, link).apply([[b"SET", b"k", b"v", b"PXAT", b"1700000000100"], [b"INCR", b"n"]])
     assert heard() == ["new k", "set k", "expire k", "new n", "incrby n"]
     node.advance(1000)
     node.server.keyspace.expiry_policy = ExpiryPolicy.HIDE
     node.ask("GET", "k")
     assert heard() == ["keymiss k"]
-    Stream(node.server, link).apply([[b"DEL", b"k"]])
+    StreamReplayer(node.server, link).apply([[b"DEL", b"k"]])
     assert heard() == ["del k"]
 
 

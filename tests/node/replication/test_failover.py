@@ -114,7 +114,10 @@ def test_the_replica_takes_over_when_it_has_every_write(node: Node, target_repli
     node.server.replication.cron()
     assert (state(node), node.ask("ROLE")[0]) == ("waiting-for-sync", b"master")
     target_replica.acknowledge()
-    assert (state(node), node.ask("ROLE")[:3]) == ("failover-in-progress", [b"slave", b"127.0.0.1", target_replica.port])
+    assert (state(node), node.ask("ROLE")[:3]) == (
+        "failover-in-progress",
+        [b"slave", b"127.0.0.1", target_replica.port],
+    )
     offset = node.server.replication.offset
     assert target_replica.until_asked() == [b"PSYNC", replid.encode(), b"%d" % (offset + 1), b"FAILOVER"]
     assert caller.reply() == b""
@@ -142,9 +145,7 @@ def test_node_stays_primary_if_the_replica_rejects_the_psync(
     assert caller.reply() == b"+OK\r\n"
 
 
-def test_unreachable_replica_is_retried_until_abort(
-    node: Node, target_replica: Target, caller: Caller
-) -> None:
+def test_unreachable_replica_is_retried_until_abort(node: Node, target_replica: Target, caller: Caller) -> None:
     target_replica.listener.close()
     node.ask("FAILOVER")
     caller.tell(b"SET", b"k", b"after")
@@ -156,9 +157,7 @@ def test_unreachable_replica_is_retried_until_abort(
     assert (state(node), node.ask("ROLE")[0], caller.reply()) == ("no-failover", b"master", b"+OK\r\n")
 
 
-def test_lagging_replica_is_awaited_until_the_timeout(
-    node: Node, target_replica: Target, caller: Caller
-) -> None:
+def test_lagging_replica_is_awaited_until_the_timeout(node: Node, target_replica: Target, caller: Caller) -> None:
     node.ask("FAILOVER", "TO", "127.0.0.1", target_replica.port, "TIMEOUT", 500)
     caller.tell(b"SET", b"k", b"after")
     node.advance(499)
@@ -211,7 +210,9 @@ def test_other_role_changes_are_rejected_during_a_failover(node: Node, target_re
         (["FORCE", "TIMEOUT", 1], "ERR FAILOVER with force option requires both a timeout and target HOST and IP."),
     ],
 )
-def test_invalid_arguments_are_rejected(node: Node, target_replica: Target, arguments: Sequence[str | int], error: str) -> None:
+def test_invalid_arguments_are_rejected(
+    node: Node, target_replica: Target, arguments: Sequence[str | int], error: str
+) -> None:
     assert node.error("FAILOVER", *arguments) == error
     assert state(node) == "no-failover"
 
@@ -219,7 +220,9 @@ def test_invalid_arguments_are_rejected(node: Node, target_replica: Target, argu
 def test_replica_in_a_full_sync_cannot_be_the_target(node: Node, target_replica: Target) -> None:
     link = next(iter(node.server.replication.primary.links.values()))
     link.begin(0)
-    assert node.error("FAILOVER", "TO", "127.0.0.1", target_replica.port) == "ERR FAILOVER target replica is not online."
+    assert (
+        node.error("FAILOVER", "TO", "127.0.0.1", target_replica.port) == "ERR FAILOVER target replica is not online."
+    )
 
 
 def test_failover_needs_a_primary_with_replicas(node: Node) -> None:

@@ -54,7 +54,7 @@ def framings(payload: bytes) -> list[bytes]:
 
 
 def begin(target: Any) -> Transfer:
-    return Transfer(target.server, REPLID, 7)
+    return Transfer(target.server.keyspace, target.server.config, REPLID, 7)
 
 
 def check(digest: int, transfer: Transfer) -> None:
