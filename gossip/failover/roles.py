@@ -13,7 +13,17 @@ from ..membership.broadcast import EAGER_ALL_MAX
 from ..model import slot_set
 from ..model.deltas import record_rumor
 from ..model.effects import BecomePrimary, BecomeReplica, EpochTaken, SlotMapChanged, SlotsLost
-from ..model.member import BEHIND, NEVER, SHARD_NUMBER_MASK, STOPPED, Node, NodeRecord
+from ..model.member import (
+    BEHIND,
+    NEVER,
+    PROMOTION_MASK,
+    PROMOTION_MODULUS,
+    PROMOTION_SHIFT,
+    SHARD_NUMBER_MASK,
+    STOPPED,
+    Node,
+    NodeRecord,
+)
 from ..model.messages import Kind
 
 if TYPE_CHECKING:
@@ -190,7 +200,8 @@ class Roles:
         core.stats.last_failover = core.election.build_timeline(primary, epoch, votes)
         core.election.reset()
         self.become_primary(primary.id)
-        core.change_self(primary_id="", slots=primary.owned, config_epoch=epoch)
+        flags = core.myself.record.flags & ~PROMOTION_MASK | epoch % PROMOTION_MODULUS << PROMOTION_SHIFT
+        core.change_self(primary_id="", slots=primary.owned, config_epoch=epoch, flags=flags)
         core.handoff.await_release(core.myself.owned, succeeded=primary)
         if len(core.nodes) > EAGER_ALL_MAX:
             # Gossip takes a while in a large cluster, and the old primary's paused clients are waiting.
@@ -215,6 +226,7 @@ class Roles:
             shard_id=record.shard_id,
             slots=record.slots,
             config_epoch=record.config_epoch,
+            flags=core.myself.record.flags & ~PROMOTION_MASK | record.flags & PROMOTION_MASK,
         )
         core.handoff.await_release(core.myself.owned)
         return True
@@ -257,11 +269,13 @@ class Roles:
         return self._history if self._has_history() else None
 
     def _has_history(self) -> bool:
-        """Return whether the local data was replicated from the current primary, under any of its epochs."""
+        """Return whether the local data was replicated from the current primary since its last promotion."""
         primary = self._core.my_primary()
         if primary is None:
             return not self._core.myself.record.primary_id
-        return self._history is not None and primary.is_primary and self._history[0] == primary.id
+        if self._history is None or not primary.is_primary:
+            return False
+        return self._history[0] == primary.id and self._history[1] >= primary.promotion_epoch
 
     def offset(self) -> int:
         """Return the replication offset, or 0 if this replica's data did not come from its current primary.

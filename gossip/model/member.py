@@ -38,11 +38,14 @@ knows it. A primary that is BEHIND has restarted with less data than one of its 
 STOPPED: Final = 16
 """The primary has shut down, and its disk or a replica has all its writes. No replica with fewer may replace it."""
 
-# Two 16-bit fields live in a record's flags: older nodes relay unknown flags, but reject a record with extra fields.
+# Three fields live in a record's flags: older nodes relay unknown flags, but reject a record with extra fields.
 SENTINEL_PORT_SHIFT: Final = 16
 SENTINEL_PORT_MASK: Final = 0xFFFF << SENTINEL_PORT_SHIFT
 SHARD_NUMBER_SHIFT: Final = 32
 SHARD_NUMBER_MASK: Final = 0xFFFF << SHARD_NUMBER_SHIFT
+PROMOTION_SHIFT: Final = 48
+PROMOTION_MODULUS: Final = 1 << 14
+PROMOTION_MASK: Final = PROMOTION_MODULUS - 1 << PROMOTION_SHIFT
 
 ZONE_SEPARATOR: Final = "@"
 """For the same reason the zone travels in the node name field, as `name@zone`. A name cannot contain this character."""
@@ -302,6 +305,15 @@ class Node:
     def shard_number(self) -> int:
         """The number in the Sentinel master name of the node's shard, or 0 if it has claimed none."""
         return (self.record.flags & SHARD_NUMBER_MASK) >> SHARD_NUMBER_SHIFT
+
+    @property
+    def promotion_epoch(self) -> int:
+        """The epoch of this primary's last promotion, or 0.
+
+        The record has room only for its low bits, so a promotion more than PROMOTION_MODULUS epochs ago seems later.
+        """
+        low_bits = (self.record.flags & PROMOTION_MASK) >> PROMOTION_SHIFT
+        return self.config_epoch - (self.config_epoch - low_bits) % PROMOTION_MODULUS
 
     @property
     def electable(self) -> bool:

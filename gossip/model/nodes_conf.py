@@ -1,8 +1,8 @@
 """Render CLUSTER NODES, and render and parse nodes.conf, in Redis's format.
 
 State that Redis's format has no field for goes into the `vars` line, where Redis skips unknown variables: `versions`,
-`witnesses`, `learners`, `sentinelFlags`, `zones`, `cededEpoch` (`Voter.granted_epoch`) and `wholeDatabases` (the epoch
-and hexadecimal bitmap of the unsharded databases). The last two keep the names that version 0.1.0 reads.
+`witnesses`, `learners`, `sentinelFlags`, `promotionFlags`, `zones`, `cededEpoch` (`Voter.granted_epoch`) and
+`wholeDatabases` (the epoch and bitmap of the unsharded databases). The last two keep the names of version 0.1.0.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from .member import (
     LEARNER,
     NEVER,
     NOFAILOVER,
+    PROMOTION_MASK,
     SENTINEL_PORT_MASK,
     SHARD_NUMBER_MASK,
     WITNESS,
@@ -33,7 +34,8 @@ if TYPE_CHECKING:
 
 BUS_PORT_OFFSET = 10_000
 _FLAGS_IN_VARS = {"witnesses": WITNESS, "learners": LEARNER}
-_SENTINEL_FLAGS = SENTINEL_PORT_MASK | SHARD_NUMBER_MASK
+_FIELDS_IN_VARS = {"sentinelFlags": SENTINEL_PORT_MASK | SHARD_NUMBER_MASK, "promotionFlags": PROMOTION_MASK}
+_FIELD_MASKS = {name.lower(): mask for name, mask in _FIELDS_IN_VARS.items()}
 RANGES_CACHED_MAX = 64
 """How many rendered slot sets are cached. They change far less often than the rest of a line."""
 
@@ -139,9 +141,10 @@ def _render(
         ids = ",".join(line.record.id for line in lines if line.record.flags & flag)
         if ids:
             text += f" {name} {ids}"
-    sentinel_flags = [(line.record.id, line.record.flags & _SENTINEL_FLAGS) for line in lines]
-    if entries := ",".join(f"{node_id}:{flags:x}" for node_id, flags in sentinel_flags if flags):
-        text += f" sentinelFlags {entries}"
+    for name, mask in _FIELDS_IN_VARS.items():
+        records = [line.record for line in lines if line.record.flags & mask]
+        if records:
+            text += f" {name} " + ",".join(f"{record.id}:{record.flags & mask:x}" for record in records)
     if zones := ",".join(f"{line.record.id}:{line.record.zone}" for line in lines if line.record.zone):
         text += f" zones {zones}"
     if granted_epoch:
@@ -239,10 +242,10 @@ def _read_vars(words: list[str], state: SavedState) -> dict[str, int]:
         elif name.lower() in _FLAGS_IN_VARS:
             for node_id in map(_node_id, value.split(",")):
                 state.flags[node_id] = state.flags.get(node_id, 0) | _FLAGS_IN_VARS[name.lower()]
-        elif name.lower() == "sentinelflags":
+        elif mask := _FIELD_MASKS.get(name.lower()):
             for entry in value.split(","):
                 node_id, flags = entry.split(":")
-                state.flags[_node_id(node_id)] = state.flags.get(node_id, 0) | int(flags, 16) & _SENTINEL_FLAGS
+                state.flags[_node_id(node_id)] = state.flags.get(node_id, 0) | int(flags, 16) & mask
         elif name.lower() == "zones":
             for entry in value.split(","):
                 node_id, _, zone = entry.partition(":")
