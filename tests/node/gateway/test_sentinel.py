@@ -17,7 +17,7 @@ from pyredis_cluster.client.protocol.errors import ConnectionLostError, MovedErr
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.client.transport.options import ClientOptions
 
-from tests.node.cluster.test_cluster_processes import Processed, in_sync, info
+from tests.node.cluster.test_cluster_processes import ProcessCluster, in_sync, info
 from tests.support.processes import Certificates, Processes, ServerProcess, free_port, wait_until
 
 HOST = "127.0.0.1"
@@ -44,7 +44,7 @@ def is_primary(node: ServerProcess) -> bool:
         return bool(link.call("ROLE")[0] == "master")
 
 
-class Deployment(Processed):
+class Deployment(ProcessCluster):
     """Shards of two nodes each, plus an empty node that alone has a Sentinel port."""
 
     def __init__(self, processes: Processes, shards: int = 1) -> None:
@@ -276,7 +276,7 @@ def test_bundled_client_and_shell_are_redirected(shared: Deployment, rights: str
 
 
 def test_cluster_without_sentinel_port_redirects_and_keeps_connections(processes: Processes) -> None:
-    cluster = Processed(processes, 1)
+    cluster = ProcessCluster(processes, 1)
     wait_until(lambda: all(has_members(node, 2) for node in cluster.nodes), "both nodes vote")
     with connect(cluster.primaries[0].port) as link:
         cluster.replicas[0].call("CLUSTER", "FAILOVER")
