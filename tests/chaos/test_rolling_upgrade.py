@@ -54,6 +54,8 @@ def started(directory: Path, command: NodeCommand, shards: int, replicas: int) -
     local = prepare(directory, ports, "127.0.0.1", [("appendonly", "yes"), ("enable-debug-command", "local")], command)
     try:
         local.lay_out(plan_layout(local.addresses, replicas))
+        for path in directory.rglob("redis.conf"):  # Version 0.1.0 knows only the old name.
+            path.write_text(path.read_text().replace("cluster-unsharded-databases", "cluster-whole-databases"))
         local.start(local.nodes, Access())
         local.wait_until_whole(Access())
         yield local
