@@ -34,7 +34,7 @@ test-long: $(BIN)/.installed ## Run the tests that `test` leaves out
 	$(BIN)/pytest --numprocesses 2 --dist loadfile -m long
 
 coverage: ## Report the line coverage of the unit tests, in pure Python
-	PYREDIS_PURE_PYTHON=1 $(MAKE) test-fast ARGS="--cov --cov-report=term --cov-report=html"
+	PYREDIS_NO_SPEEDUPS=1 $(MAKE) test-fast ARGS="--cov --cov-report=term --cov-report=html"
 
 check: $(BIN)/.installed $(PACKAGE_LINKS) ## Check formatting, lint, types and import layers
 	$(BIN)/ruff format --check .
