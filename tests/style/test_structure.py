@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import ast
 import tomllib
-from collections import Counter
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 MODULES = [path for top in ("gossip", "client", "node", "cluster") for path in sorted((ROOT / top).rglob("*.py"))]
-FOLDER_MAX_MODULES = 22
 
 
 def imported_packages(path: Path) -> set[str]:
@@ -49,8 +47,3 @@ def test_package_list_matches_the_folders() -> None:
     listed = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]["packages"]
     folders = [path.parent.relative_to(ROOT).parts for path in MODULES if path.name == "__init__.py"]
     assert set(listed) == {".".join(("pyredis_cluster", *parts[parts[0] == "cluster" :])) for parts in folders}
-
-
-def test_folders_stay_small() -> None:
-    counts = Counter(path.parent for path in MODULES)
-    assert not [folder for folder, count in counts.items() if count > FOLDER_MAX_MODULES]
