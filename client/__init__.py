@@ -1,1 +1,1 @@
-"""The cluster-aware clients: a sans-IO routing core, and over it drivers for threads, asyncio and Trio."""
+"""Cluster clients: a sans-IO routing core with drivers for threads, asyncio and Trio."""

@@ -1,6 +1,6 @@
-"""What the clients raise: redis-py's exceptions, and of a request without a reply whether it may have been applied.
+"""The exceptions that the clients raise, which are redis-py's or subclasses of them.
 
-The routing core has errors of its own (`errors`), since nodes use it, which do without redis-py. `visible` translates.
+The routing core uses its own hierarchy (`protocol.errors`) so that nodes can use it without importing redis-py.
 """
 
 from __future__ import annotations
@@ -21,37 +21,43 @@ from .protocol.errors import (
 
 
 class UnansweredError(redis_exceptions.RedisError):
-    """No node has answered a request in time. Also a ConnectionError or a TimeoutError of redis-py.
+    """A request got no reply.
 
-    `maybe_applied` is True where the request had been sent, so that a node may have carried it out.
+    Every instance is also a `redis.ConnectionError` or a `redis.TimeoutError`.
+
+    Attributes:
+        maybe_applied: Whether the request was sent and may have run. If false, it is safe to send it again.
     """
 
     maybe_applied: bool = False
 
 
 class UnansweredConnectionError(UnansweredError, redis_exceptions.ConnectionError):
-    """The connection could not be opened, or was lost."""
+    """The connection could not be opened or was lost, or no node could be reached."""
 
 
 class UnansweredTimeoutError(UnansweredError, redis_exceptions.TimeoutError):
-    """No whole reply came within `socket_timeout`."""
+    """No complete reply arrived within `socket_timeout`, or no connection within `socket_connect_timeout`."""
 
 
 def visible(error: ClientError) -> Exception:
-    """visible(error) -> the exception that the caller of a client sees."""
+    """Convert an error of the routing core to the redis-py exception that callers see."""
     if isinstance(error, ResponseError):
         reply: Exception = DefaultParser.parse_error(error.message)  # type: ignore[no-untyped-call]
         return reply
     if isinstance(error, TransportError | ClusterUnreachableError):
-        late = isinstance(error, RequestTimeoutError)
-        unanswered = (UnansweredTimeoutError if late else UnansweredConnectionError)(str(error))
+        is_timeout = isinstance(error, RequestTimeoutError)
+        unanswered = (UnansweredTimeoutError if is_timeout else UnansweredConnectionError)(str(error))
         unanswered.maybe_applied = isinstance(error, TransportError) and error.maybe_applied
         return unanswered
-    shown = next((shown for kind, shown in _SHOWN.items() if isinstance(error, kind)), redis_exceptions.RedisError)
-    return shown(str(error))
+    public_type = next(
+        (public_type for kind, public_type in _PUBLIC_TYPES.items() if isinstance(error, kind)),
+        redis_exceptions.RedisError,
+    )
+    return public_type(str(error))
 
 
-_SHOWN: dict[type[ClientError], type[Exception]] = {
+_PUBLIC_TYPES: dict[type[ClientError], type[Exception]] = {
     PoolExhaustedError: redis_exceptions.MaxConnectionsError,
     NotRoutableError: redis_exceptions.RedisClusterException,
     WatchError: redis_exceptions.WatchError,

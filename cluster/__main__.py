@@ -1,4 +1,4 @@
-"""The program `pyredis-cluster`, also as `python -m pyredis_cluster`."""
+"""The entry point of `pyredis-cluster` and `python -m pyredis_cluster`."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from ._util import interrupts
 
 
 def main() -> None:
-    """main(): the console script."""
-    # Before the modules that take a moment to be read.
+    """Run the command line."""
+    # Handle Ctrl-C before the slow imports.
     interrupts.install()
     from .cli.main import run
 

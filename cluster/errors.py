@@ -1,14 +1,14 @@
-"""What the operator's side raises: every text is a whole message, fit to be printed as it is."""
+"""Errors of the command line and the testing package. Each message is complete and can be printed as it is."""
 
 from __future__ import annotations
 
 
 class OperatorError(Exception):
-    """Something the operator asked for could not be done."""
+    """An administrative operation failed. The base class of the other errors in this module."""
 
 
 class PlanError(OperatorError):
-    """What was asked for can't be planned."""
+    """The requested layout or slot move is impossible."""
 
 
 class LaunchError(OperatorError):
@@ -16,11 +16,15 @@ class LaunchError(OperatorError):
 
 
 class NodeUnreachable(OperatorError):
-    """A node did not answer: refused, silent for the time-out, or gone in the middle of a reply."""
+    """A node refused the connection, timed out or disconnected during a reply."""
 
 
 class NodeRefused(OperatorError):
-    """A node answered with an error. `message` is its text as the node sent it."""
+    """A node replied with an error.
+
+    Attributes:
+        message: The error reply as the node sent it.
+    """
 
     def __init__(self, address: object, command: str, message: str) -> None:
         super().__init__(f"{address} refused {command}: {message}")
@@ -28,8 +32,8 @@ class NodeRefused(OperatorError):
 
 
 class ClusterUnready(OperatorError):
-    """The cluster did not get into the state that was waited for within the bound."""
+    """The cluster did not reach the expected state in time."""
 
 
 class MigrationFailed(OperatorError):
-    """Slots could not be moved within the bounded number of attempts."""
+    """Slots could not be migrated."""

@@ -1,9 +1,7 @@
-"""Waiting with asyncio: each wire has its callbacks in the loop once and for all, so that a request costs one future.
+"""The asyncio backend and client.
 
-With anyio, one runtime would do for asyncio and Trio, but each request would register its socket anew, and in a cancel
-scope.
-
-`AsyncioClusterClient`: the cluster's client for asyncio.
+Each connection stays registered with the event loop, so a request costs one future. An anyio backend could serve
+both asyncio and Trio, but would register the socket and enter a cancel scope for every request.
 """
 
 from __future__ import annotations
@@ -25,7 +23,7 @@ from .client import AwaitableClusterClient
 
 
 class AsyncioWire(Wire):
-    """A wire that is read as soon as its socket is ready, if somebody waits for it."""
+    """A wire that reads from an event-loop callback while a request is waiting."""
 
     __slots__ = ("_fd", "_is_read", "_loop", "_waiter")
 
@@ -33,26 +31,26 @@ class AsyncioWire(Wire):
         super().__init__(sock, address, decode_responses=decode_responses)
         self._loop = asyncio.get_running_loop()
         self._fd = sock.fileno()
-        self._is_read = False
+        self._is_reading = False
         self._waiter: asyncio.Future[None] | None = None
 
     def begin(self, payload: bytes, expected: int) -> None:
-        """begin(payload, expected): as a wire's; the loop receives what is expected, and sends the rest."""
+        """Start an exchange. The event loop sends the rest of the payload and reads the replies."""
         super().begin(payload, expected)
         if not expected:
             return
         self._waiter = self._loop.create_future()
-        if not self._is_read:
-            self._is_read = True
-            self._loop.add_reader(self._fd, self._on_ready)
+        if not self._is_reading:
+            self._is_reading = True
+            self._loop.add_reader(self._fd, self._on_read_ready)
         if self.wants_write:
-            self._loop.add_writer(self._fd, self._on_space)
+            self._loop.add_writer(self._fd, self._on_write_ready)
 
-    def _on_ready(self) -> None:
+    def _on_read_ready(self) -> None:
         waiter = self._waiter
-        if waiter is None or waiter.done():  # nobody asked: `is_stale` finds it
+        if waiter is None or waiter.done():  # unsolicited data or EOF, which `is_stale` will detect
             self._loop.remove_reader(self._fd)
-            self._is_read = False
+            self._is_reading = False
             return
         try:
             if self.on_readable():
@@ -60,7 +58,7 @@ class AsyncioWire(Wire):
         except ClientError as error:
             _fail(waiter, error)
 
-    def _on_space(self) -> None:
+    def _on_write_ready(self) -> None:
         try:
             self.on_writable()
         except ClientError as error:
@@ -68,10 +66,10 @@ class AsyncioWire(Wire):
         if not self.wants_write and not self.closed:
             self._loop.remove_writer(self._fd)
 
-    async def finished(self, timeout_ms: float) -> None:
-        """finished(timeout_ms): all expected replies are there. Raises TransportError."""
+    async def wait_for_replies(self, timeout_ms: float) -> None:
+        """Wait for all expected replies, or raise TransportError."""
         waiter = self._waiter
-        assert waiter is not None, "something was begun"
+        assert waiter is not None, "begin() must be called first"
         timer = None
         if timeout_ms != inf:
             timer = self._loop.call_later(timeout_ms / 1000, self._expire, waiter, timeout_ms)
@@ -87,13 +85,13 @@ class AsyncioWire(Wire):
             _fail(waiter, self.timed_out(timeout_ms))
 
     def close(self) -> None:
-        """close(): take it out of the loop, and close it. May be called again."""
+        """Unregister and close the socket. Idempotent."""
         if not self.closed:
             if not self._loop.is_closed():
                 self._loop.remove_reader(self._fd)
                 self._loop.remove_writer(self._fd)
             if self._waiter is not None and not self._waiter.done():
-                # Whoever closes it for an error tells that first.
+                # Deferred, so that a caller that is closing because of an error can report that error first.
                 host, port = self.address
                 error = ConnectionLostError(f"the connection to {host}:{port} is closed", maybe_applied=self.sent_any)
                 self._loop.call_soon(_fail, self._waiter, error)
@@ -103,18 +101,17 @@ class AsyncioWire(Wire):
 def _fail(waiter: asyncio.Future[None] | None, error: ClientError) -> None:
     if waiter is not None and not waiter.done():
         waiter.set_exception(error)
-        waiter.exception()  # nobody may wait for it any more, which is nothing to complain about
+        waiter.exception()  # mark it as retrieved, because the waiting task may be gone
 
 
-class AsyncioPlaces:
-    """Places in order of arrival."""
+class AsyncioSemaphore:
+    """The asyncio implementation of `Semaphore`."""
 
     def __init__(self, count: int) -> None:
         self._semaphore = asyncio.Semaphore(count)
         self.release = self._semaphore.release
 
     async def take(self, wait_ms: float) -> bool:
-        """take(wait_ms) -> False if none got free in that time."""
         if not self._semaphore.locked():
             return await self._semaphore.acquire()
         try:
@@ -124,26 +121,23 @@ class AsyncioPlaces:
             return False
 
 
-class AsyncioRuntime:
-    """See `Runtime`."""
+class AsyncioBackend:
+    """The asyncio implementation of `Backend`."""
 
-    places = AsyncioPlaces
+    create_semaphore = AsyncioSemaphore
 
     async def checkpoint(self) -> None:
-        """checkpoint(): give others a turn; here a cancelled task ends."""
         await asyncio.sleep(0)
 
     async def sleep(self, duration_ms: float) -> None:
-        """sleep(duration_ms)."""
         await asyncio.sleep(duration_ms / 1000)
 
     async def open_wire(self, address: Address, options: ClientOptions) -> Wire:
-        """open_wire(address, options) -> a connected wire. Raises RequestTimeoutError, ConnectionLostError."""
         host, port = address
         limit_ms = options.connect_timeout_ms
         try:
             async with asyncio.timeout(None if limit_ms == inf else limit_ms / 1000):
-                sock = await _connected(host, port, options)
+                sock = await _connect(host, port, options)
         except TimeoutError as error:
             raise RequestTimeoutError(f"no connection to {host}:{port} within {limit_ms:.0f} ms") from error
         except OSError as error:
@@ -151,16 +145,12 @@ class AsyncioRuntime:
         return AsyncioWire(sock, address, decode_responses=options.decode_responses)
 
     async def finish(self, wire: Wire, timeout_ms: float) -> list[Any]:
-        """finish(wire, timeout_ms) -> the replies to what `wire.begin` has sent in part. Raises TransportError."""
         assert isinstance(wire, AsyncioWire)
-        await wire.finished(timeout_ms)
+        await wire.wait_for_replies(timeout_ms)
         return wire.replies
 
     async def finish_all(self, exchanges: Iterable[tuple[Wire, Batch]]) -> None:
-        """finish_all([(wire, batch)]): the same for several at a time; what came of it goes into the batches.
-
-        The loop moves all of them at once, whichever is waited for.
-        """
+        """Await the exchanges one by one. They still progress concurrently, through their event-loop callbacks."""
         for wire, batch in exchanges:
             try:
                 batch.replies = await self.finish(wire, batch.timeout_ms)
@@ -168,7 +158,6 @@ class AsyncioRuntime:
                 batch.error, batch.replies = error, wire.replies
 
     async def listen(self, links: list[Link], timeout_ms: float) -> None:
-        """listen(links, timeout_ms): what the effect `Listen` asks for. Nothing is lost if it's cancelled."""
         loop = asyncio.get_running_loop()
         for link in links:
             link.send()
@@ -194,8 +183,8 @@ class AsyncioRuntime:
                 link.receive()
 
 
-async def _connected(host: str, port: int, options: ClientOptions) -> socket.socket | TlsSocket:
-    """A connected socket; with TLS, behind its handshake. Raises OSError."""
+async def _connect(host: str, port: int, options: ClientOptions) -> socket.socket | TlsSocket:
+    """Open a socket and complete the TLS handshake, if any."""
     loop = asyncio.get_running_loop()
     failure = OSError(f"no address for {host}")
     for family, kind, protocol, _, where in await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM):
@@ -203,7 +192,7 @@ async def _connected(host: str, port: int, options: ClientOptions) -> socket.soc
         raw.setblocking(False)
         try:
             await loop.sock_connect(raw, where)
-            return raw if options.tls is None else await _secured(raw, host, options)
+            return raw if options.tls is None else await _start_tls(raw, host, options)
         except OSError as error:
             raw.close()
             failure = error
@@ -213,30 +202,31 @@ async def _connected(host: str, port: int, options: ClientOptions) -> socket.soc
     raise failure
 
 
-async def _secured(raw: socket.socket, host: str, options: ClientOptions) -> TlsSocket:
+async def _start_tls(raw: socket.socket, host: str, options: ClientOptions) -> TlsSocket:
     assert options.tls is not None
     loop = asyncio.get_running_loop()
-    secured = TlsSocket(raw, options.tls, server_side=False, hostname=host)
-    while not secured.shake_hands():
+    tls_socket = TlsSocket(raw, options.tls, server_side=False, hostname=host)
+    while not tls_socket.shake_hands():
         ready = asyncio.Event()
         add, remove = (
-            (loop.add_writer, loop.remove_writer) if secured.has_unsent else (loop.add_reader, loop.remove_reader)
+            (loop.add_writer, loop.remove_writer) if tls_socket.has_unsent else (loop.add_reader, loop.remove_reader)
         )
         add(raw.fileno(), ready.set)
         try:
             await ready.wait()
         finally:
             remove(raw.fileno())
-    return secured
+    return tls_socket
 
 
 class AsyncioClusterClient(AwaitableClusterClient):
-    """AsyncioClusterClient(host="127.0.0.1", port=7000, *, startup_nodes=(), **options): `ClusterClient` for asyncio.
+    """A cluster client for asyncio.
 
-    It belongs to the event loop in which it is used first.
+    It takes the same arguments as `ClusterClient`. `AsyncClusterClient` describes its methods. It is bound to the event
+    loop in which it is first used.
     """
 
-    _runtime = AsyncioRuntime()
+    _runtime = AsyncioBackend()
 
     @staticmethod
     def _clock_ms() -> float:

@@ -1,7 +1,4 @@
-"""Waiting with Trio.
-
-`TrioClusterClient`: the cluster's client for Trio.
-"""
+"""The Trio backend and client."""
 
 from __future__ import annotations
 
@@ -23,26 +20,25 @@ from .client import AwaitableClusterClient
 
 
 class TrioWire(Wire):
-    """A wire that tells Trio before its socket is closed."""
+    """A wire that notifies Trio before closing its socket."""
 
     __slots__ = ()
 
     def close(self) -> None:
-        """close(): wake a task that waits for the socket, and close it. May be called again."""
+        """Wake any task that waits on the socket, and close it. Idempotent."""
         if not self.closed:
             trio.lowlevel.notify_closing(self.sock)
         super().close()
 
 
-class TrioPlaces:
-    """Places in order of arrival."""
+class TrioSemaphore:
+    """The Trio implementation of `Semaphore`."""
 
     def __init__(self, count: int) -> None:
         self._semaphore = trio.Semaphore(count)
         self.release = self._semaphore.release
 
     async def take(self, wait_ms: float) -> bool:
-        """take(wait_ms) -> False if none got free in that time."""
         try:
             self._semaphore.acquire_nowait()
             return True
@@ -52,26 +48,23 @@ class TrioPlaces:
             return not scope.cancelled_caught
 
 
-class TrioRuntime:
-    """See `Runtime`."""
+class TrioBackend:
+    """The Trio implementation of `Backend`."""
 
-    places = TrioPlaces
+    create_semaphore = TrioSemaphore
 
     async def checkpoint(self) -> None:
-        """checkpoint(): give others a turn; here a cancelled task ends."""
         await trio.lowlevel.checkpoint()
 
     async def sleep(self, duration_ms: float) -> None:
-        """sleep(duration_ms)."""
         await trio.sleep(duration_ms / 1000)
 
     async def open_wire(self, address: Address, options: ClientOptions) -> Wire:
-        """open_wire(address, options) -> a connected wire. Raises RequestTimeoutError, ConnectionLostError."""
         host, port = address
         try:
             with trio.fail_after(options.connect_timeout_ms / 1000):
                 stream = await trio.open_tcp_stream(host, port)
-                sock = await _socket_of(stream, host, options.tls)
+                sock = await _detach_socket(stream, host, options.tls)
         except trio.TooSlowError as error:
             raise RequestTimeoutError(
                 f"no connection to {host}:{port} within {options.connect_timeout_ms:.0f} ms"
@@ -81,7 +74,6 @@ class TrioRuntime:
         return TrioWire(sock, address, decode_responses=options.decode_responses)
 
     async def finish(self, wire: Wire, timeout_ms: float) -> list[Any]:
-        """finish(wire, timeout_ms) -> the replies to what `wire.begin` has sent in part. Raises TransportError."""
         with trio.move_on_after(timeout_ms / 1000):
             if wire.wants_write:
                 await _send_and_receive(wire)
@@ -91,7 +83,6 @@ class TrioRuntime:
         raise wire.timed_out(timeout_ms)
 
     async def finish_all(self, exchanges: Iterable[tuple[Wire, Batch]]) -> None:
-        """finish_all([(wire, batch)]): the same for several at a time; what came of it goes into the batches."""
 
         async def finish_one(wire: Wire, batch: Batch) -> None:
             try:
@@ -104,7 +95,6 @@ class TrioRuntime:
                 nursery.start_soon(finish_one, wire, batch)
 
     async def listen(self, links: list[Link], timeout_ms: float) -> None:
-        """listen(links, timeout_ms): what the effect `Listen` asks for. Nothing is lost if it's cancelled."""
         for link in links:
             link.send()
         if all(link.error is None for link in links):
@@ -119,20 +109,20 @@ class TrioRuntime:
                 link.receive()
 
 
-async def _socket_of(stream: trio.SocketStream, host: str, tls: ssl.SSLContext | None) -> socket.socket | TlsSocket:
-    """The stream's socket; with a context, behind its handshake. Raises OSError."""
+async def _detach_socket(stream: trio.SocketStream, host: str, tls: ssl.SSLContext | None) -> socket.socket | TlsSocket:
+    """Detach the stream's socket and complete the TLS handshake, if any."""
     raw = socket.socket(fileno=stream.socket.detach())
     if tls is None:
         return raw
     raw.setblocking(False)
-    secured = TlsSocket(raw, tls, server_side=False, hostname=host)
+    tls_socket = TlsSocket(raw, tls, server_side=False, hostname=host)
     try:
-        while not secured.shake_hands():
-            await (trio.lowlevel.wait_writable if secured.has_unsent else trio.lowlevel.wait_readable)(raw)
+        while not tls_socket.shake_hands():
+            await (trio.lowlevel.wait_writable if tls_socket.has_unsent else trio.lowlevel.wait_readable)(raw)
     except BaseException:
-        secured.close()
+        tls_socket.close()
         raise
-    return secured
+    return tls_socket
 
 
 async def _receive(wire: Wire) -> None:
@@ -153,7 +143,7 @@ async def _send_and_receive(wire: Wire) -> None:
         except ClientError as error:
             failures.append(error)
         except trio.ClosedResourceError:
-            return  # the receiving side has met the failure
+            return  # the receiver reports the failure
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(send_rest)
@@ -162,22 +152,25 @@ async def _send_and_receive(wire: Wire) -> None:
         except ClientError as error:
             failures.append(error)
         except trio.ClosedResourceError:
-            pass  # the sending side has met the failure
+            pass  # the sender reports the failure
         nursery.cancel_scope.cancel()
     if failures:
         raise failures[0]
 
 
 async def _wait(until: Callable[[Any], Awaitable[None]], link: Link, others: trio.CancelScope) -> None:
-    with suppress(trio.ClosedResourceError):  # closed by another task: `receive` meets it
+    with suppress(trio.ClosedResourceError):  # closed by another task; `receive` reports it
         await until(link.wire.sock)
     others.cancel()
 
 
 class TrioClusterClient(AwaitableClusterClient):
-    """TrioClusterClient(host="127.0.0.1", port=7000, *, startup_nodes=(), **options): `ClusterClient` for Trio."""
+    """A cluster client for Trio.
 
-    _runtime = TrioRuntime()
+    It takes the same arguments as `ClusterClient`. `AsyncClusterClient` describes its methods.
+    """
+
+    _runtime = TrioBackend()
 
     @staticmethod
     def _clock_ms() -> float:

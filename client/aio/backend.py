@@ -1,4 +1,4 @@
-"""What the clients that are awaited need of asyncio or Trio. Everything else they share."""
+"""The interface between the async client and asyncio or Trio."""
 
 from __future__ import annotations
 
@@ -11,39 +11,39 @@ from ..transport.push_connection import Link
 from ..transport.socket_stream import Address, Wire
 
 
-class Places(Protocol):
-    """A number of places, which tasks take and give back."""
+class Semaphore(Protocol):
+    """A fair semaphore with a timeout."""
 
     async def take(self, wait_ms: float) -> bool:
-        """take(wait_ms) -> False if none got free in that time."""
+        """Acquire a permit. Return False on timeout."""
 
     def release(self) -> None:
-        """release(): give one back."""
+        """Release a permit."""
 
 
 class Runtime(Protocol):
-    """Waiting, in one event loop. Where a task is cancelled, nothing is left behind but an exchange half done."""
+    """The waiting primitives of an async library. Cancellation leaks nothing, but can leave an exchange unfinished."""
 
-    def places(self, count: int) -> Places:
-        """places(64) -> so many Places."""
+    def create_semaphore(self, count: int) -> Semaphore:
+        """Return a semaphore with `count` permits."""
 
     async def checkpoint(self) -> None:
-        """checkpoint(): give others a turn; here a cancelled task ends."""
+        """Yield to other tasks and check for cancellation."""
 
     async def sleep(self, duration_ms: float) -> None:
-        """sleep(duration_ms)."""
+        """Suspend the current task."""
 
     async def open_wire(self, address: Address, options: ClientOptions) -> Wire:
-        """open_wire(address, options) -> a connected wire. Raises RequestTimeoutError, ConnectionLostError."""
+        """Connect to a node, or raise RequestTimeoutError or ConnectionLostError."""
 
     async def finish(self, wire: Wire, timeout_ms: float) -> list[Any]:
-        """finish(wire, timeout_ms) -> the replies to what `wire.begin` has sent in part. Raises TransportError.
+        """Complete the exchange started by `wire.begin` and return its replies, or raise TransportError.
 
-        The rest is sent while replies are received, so that both sides can't block for ever.
+        Sending and receiving are concurrent, so a large pipeline cannot deadlock.
         """
 
     async def finish_all(self, exchanges: Iterable[tuple[Wire, Batch]]) -> None:
-        """finish_all([(wire, batch)]): the same for several at a time; what came of it goes into the batches."""
+        """Complete several exchanges concurrently, and store the replies or error in each batch."""
 
     async def listen(self, links: list[Link], timeout_ms: float) -> None:
-        """listen(links, timeout_ms): what the effect `Listen` asks for. Nothing is lost if it's cancelled."""
+        """Perform the `Listen` effect. Cancellation loses no data."""

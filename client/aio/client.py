@@ -1,4 +1,4 @@
-"""The clients whose methods are awaited: all that asyncio's and Trio's have in common."""
+"""The async client, pipeline, subscriber and lock, shared by asyncio and Trio."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any, ClassVar, Literal, Self, TypeVar
 from redis.asyncio.lock import Lock
 from redis.cluster import ClusterNode
 from redis.commands import AsyncRedisClusterCommands
-from redis.commands.core import PubSubCommands  # older versions leave it out
+from redis.commands.core import PubSubCommands  # older redis-py versions omit it from the cluster mixin
 from redis.exceptions import WatchError
 
 from ..api.base import ClientCore
@@ -32,10 +32,13 @@ T = TypeVar("T")
 
 
 class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):  # type: ignore[misc]
-    """The methods of `ClusterClient`, to be awaited, and its errors. Any number of tasks may share it.
+    """The base class of `AsyncioClusterClient` and `TrioClusterClient`.
 
-    An async context manager, which connects. A cancelled request closes its connection; whether it was applied is not
-    known.
+    It has the methods and exceptions of `ClusterClient`, but commands are awaited. Any number of tasks may share one
+    client. Entering an `async with` block connects it.
+
+    Cancelling a request closes its connection. The command may or may not have run. The node lookup methods, such as
+    `get_nodes`, do not connect: await `connect` or a command first.
     """
 
     _is_async_client: Literal[True] = True
@@ -45,12 +48,12 @@ class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubComman
         self._pools = TaskPools(self.options, self._runtime)
 
     async def connect(self) -> Self:
-        """connect() -> self: learn the slots."""
+        """Fetch the slot map and return the client. See `ClusterClient.connect`."""
         await self.run(self.operations.connect())
         return self
 
     async def execute_command(self, *args: Any, **options: Any) -> Any:
-        """execute_command("SET", "key", "value") -> the result; see `ClientCore.execute_command`."""
+        """Run any command and return its result. See `ClusterClient.execute_command`."""
         command = self.commands.make(args, options)
         begun = self.operations.direct(command)
         if begun is None:
@@ -62,7 +65,7 @@ class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubComman
         return batch.replies[0] if command.shape is None else command.shape(batch.replies[0])
 
     def pipeline(self, transaction: bool | None = None, shard_hint: object = None) -> AwaitablePipeline:
-        """pipeline(transaction=False) -> a queue of commands, sent together by its `execute`."""
+        """Create a pipeline. See `ClusterClient.pipeline`."""
         return AwaitablePipeline(self, transaction=bool(transaction))
 
     async def transaction(
@@ -73,7 +76,7 @@ class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubComman
         value_from_callable: bool = False,
         watch_delay: float | None = None,
     ) -> Any:
-        """transaction(function, "key", ...) -> see `ClusterClient.transaction`; the function may be awaitable."""
+        """Run and retry a watched transaction. See `ClusterClient.transaction`. `func` may be async."""
         async with self.pipeline(transaction=True) as pipe:
             for attempt in range(1, self.options.attempts_max + 1):
                 try:
@@ -101,7 +104,7 @@ class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubComman
         thread_local: bool = True,
         **options: Any,
     ) -> Lock:
-        """lock("name", timeout=10) -> redis-py's Lock on the node that owns the key; times are in seconds."""
+        """Create a redis-py async lock that works under this client's async library. See `ClusterClient.lock`."""
         return (lock_class or AwaitableLock)(
             self,  # type: ignore[arg-type]
             name,
@@ -114,15 +117,11 @@ class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubComman
         )
 
     def register_script(self, script: str | bytes | memoryview) -> AwaitableScript:  # type: ignore[override]
-        """register_script(text) -> a callable: await script(keys=["k"], args=[1]) -> its result. Sends nothing yet."""
+        """Return an async callable for a Lua script. Nothing is sent until it is called."""
         return AwaitableScript(self, script)  # type: ignore[arg-type]
 
     def pubsub(self, node: ClusterNode | None = None, *, ignore_subscribe_messages: bool = False) -> AwaitablePubSub:
-        """pubsub() -> a PubSub: it subscribes to channels, patterns and shard channels.
-
-        What is published is heard on any node. Events of keys (`__keyspace@0__:...`) are told by the key's node only:
-        pubsub(client.get_node_from_key("key")).
-        """
+        """Create a subscriber. See `ClusterClient.pubsub`."""
         return AwaitablePubSub(self, node, ignore_subscribe_messages=ignore_subscribe_messages)
 
     async def scan_iter(  # type: ignore[override]
@@ -132,7 +131,7 @@ class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubComman
         _type: str | None = None,
         target_nodes: Any = None,
     ) -> AsyncIterator[Any]:
-        """scan_iter(match, count, _type) -> the keys of all primaries, as SCAN guarantees them."""
+        """Iterate over the keys of all primaries with SCAN. See `ClusterClient.scan_iter`."""
         nodes = None if target_nodes is None else nodes_of(target_nodes)
         state = ScanState(self.operations, scan_options(match, count, _type), nodes)
         while not state.done:
@@ -144,7 +143,7 @@ class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubComman
         self._pools.close()
 
     async def aclose(self) -> None:
-        """aclose(): close the connections. The client opens new ones if it is used again."""
+        """Close all connections. The client reconnects if it is used again."""
         await self._close()
         await self._runtime.checkpoint()
 
@@ -160,7 +159,7 @@ class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubComman
         await self._close()
 
     async def run(self, operation: Operation[T]) -> T:
-        """run(operation) -> its result: perform its effects in this task. Raises redis-py's exceptions."""
+        """Run an operation of the routing core in this task and return its result. For internal use."""
         try:
             effect = operation.send(None)
             while True:
@@ -230,7 +229,7 @@ class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubComman
     async def _exchange_many(self, batches: list[Batch]) -> None:
         connections: list[tuple[TaskConnection, Batch]] = []
         try:
-            # In the order of addresses: two tasks that take them crosswise would wait for each other.
+            # Acquire in address order, or two tasks could deadlock on exhausted pools.
             for batch in sorted(batches, key=lambda batch: batch.address):
                 try:
                     connections.append((await self._pools.acquire(batch.address), batch))
@@ -254,12 +253,16 @@ class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubComman
 
 
 class AwaitablePipeline(CommandQueue, AsyncRedisClusterCommands, PubSubCommands):  # type: ignore[misc]
-    """What `pipeline` returns. Its methods queue their command; `execute`, `watch` and `reset` are awaited."""
+    """A pipeline or transaction, created by `AsyncClusterClient.pipeline`.
+
+    Command methods queue their command and are not awaited. Await `execute`, `watch`, `unwatch`, `discard` and `reset`,
+    and any command between `watch` and `multi`. Leaving an `async with` block resets it.
+    """
 
     _is_async_client: Literal[True] = True
 
     async def execute(self, raise_on_error: bool = True) -> list[Any]:
-        """execute() -> the results in the order of the commands; see `CommandQueue.execute`."""
+        """Run the queued commands and return their results in order. See `Pipeline.execute`."""
         results: list[Any] = await super().execute(raise_on_error)
         return results
 
@@ -276,9 +279,10 @@ class AwaitablePipeline(CommandQueue, AsyncRedisClusterCommands, PubSubCommands)
 
 
 class AwaitablePubSub(SubscriberCore):
-    """What `pubsub` returns; an async context manager that ends it. For one task at a time, except for `aclose`.
+    """A subscriber, created by `AsyncClusterClient.pubsub`. Leaving an `async with` block closes it.
 
-    A cancelled `get_message` loses no message.
+    Await its subscribe and unsubscribe methods. Only one task may use it at a time, but any task may call `aclose`.
+    Cancelling `get_message` loses no message.
     """
 
     _client: AwaitableClusterClient
@@ -286,10 +290,10 @@ class AwaitablePubSub(SubscriberCore):
 
     async def _run(self, operation: Operation[Any]) -> Any:
         if self._in_use:
-            raise visible(ClientError("another task uses this subscription"))
+            raise visible(ClientError("another task is using this subscription"))
         self._in_use = True
         try:
-            # Before anything is taken, which would be lost if the task were cancelled.
+            # Check for cancellation before taking a message, which would otherwise be lost.
             await self._client._runtime.checkpoint()
             return await self._client.run(operation)
         finally:
@@ -299,7 +303,7 @@ class AwaitablePubSub(SubscriberCore):
     async def get_message(
         self, ignore_subscribe_messages: bool = False, timeout: float | None = 0.0
     ) -> dict[str, Any] | None:
-        """get_message(timeout=0.0) -> a message or None; see `PubSub.get_message`. A handler may be awaitable."""
+        """Wait for the next message. See `PubSub.get_message`. Handlers may be async."""
         message = await self._run(self._next(timeout, ignore_subscribe_messages))
         handler = None if message is None else self._handler_of(message)
         if handler is None:
@@ -312,14 +316,14 @@ class AwaitablePubSub(SubscriberCore):
     get_sharded_message = get_message
 
     async def listen(self) -> AsyncIterator[dict[str, Any]]:
-        """listen() -> the messages as they come, until it is closed or nothing is subscribed to."""
+        """Yield messages until the subscriber is closed or has no subscriptions."""
         while self.subscribed:
             message = await self.get_message(timeout=None)
             if message is not None:
                 yield message
 
     async def aclose(self) -> None:
-        """aclose(): the end. Another task's iteration ends, too; its `get_message` returns None."""
+        """Close the subscriber. In another task, `listen` ends and `get_message` returns None."""
         self._listener.closed = True
         for link in self._listener.links():
             link.wire.close()
@@ -338,7 +342,7 @@ class AwaitablePubSub(SubscriberCore):
 
 
 class AwaitableLock(Lock):
-    """redis-py's Lock, which waits in the client's own event loop."""
+    """redis-py's async lock, changed to sleep through the client's backend so that it also works under Trio."""
 
     async def acquire(
         self,
@@ -348,19 +352,19 @@ class AwaitableLock(Lock):
         *,
         sleep: float | None = None,
     ) -> bool:
-        """acquire(blocking_timeout=5) -> whether the lock is held now. Times are in seconds."""
+        """Try to acquire the lock and return whether that succeeded. Times are in seconds."""
         client: Any = self.redis
         runtime, clock_ms = client._runtime, client._clock_ms
-        mark = uuid.uuid1().hex.encode() if token is None else client.get_encoder().encode(token)
+        encoded_token = uuid.uuid1().hex.encode() if token is None else client.get_encoder().encode(token)
         may_wait = self.blocking if blocking is None else blocking
         limit_s = self.blocking_timeout if blocking_timeout is None else blocking_timeout
         pause_ms = (self.sleep if sleep is None else sleep) * 1000
         started_ms = clock_ms()
-        while not await self.do_acquire(mark):
+        while not await self.do_acquire(encoded_token):
             if not may_wait:
                 return False
             if limit_s is not None and clock_ms() + pause_ms > started_ms + limit_s * 1000:
                 return False
             await runtime.sleep(pause_ms)
-        self.local.token = mark
+        self.local.token = encoded_token
         return True

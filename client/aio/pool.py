@@ -1,4 +1,4 @@
-"""Connections and their pools for tasks: one pool for each node, bounded."""
+"""Bounded per-node connection pools for the async clients."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .backend import Runtime
 
 
 class TaskConnection:
-    """A connection to one node, of one pool."""
+    """A connection with a reference to its pool."""
 
     __slots__ = ("pool", "wire")
 
@@ -24,15 +24,15 @@ class TaskConnection:
 
 
 class TaskPool(IdleConnections[TaskConnection]):
-    """The connections to one node; `places` counts how many more may be in use."""
+    """The connections to one node. `permits` limits how many are in use."""
 
     def __init__(self, address: Address, options: ClientOptions, runtime: Runtime) -> None:
         super().__init__(address)
-        self.places = runtime.places(options.max_connections)
+        self.permits = runtime.create_semaphore(options.max_connections)
 
 
 class TaskPools:
-    """The pools of one client, by address."""
+    """One client's pools, by node address."""
 
     def __init__(self, options: ClientOptions, runtime: Runtime) -> None:
         self._options = options
@@ -41,24 +41,21 @@ class TaskPools:
         self._pools: dict[Address, TaskPool] = {}
 
     async def acquire(self, address: Address) -> TaskConnection:
-        """acquire(address) -> a connection for the caller alone.
-
-        Raises PoolExhaustedError, TransportError, or the ResponseError with which the node refused it.
-        """
+        """Return a connection for the caller's exclusive use. Raises the same errors as `BlockingPools.acquire`."""
         options = self._options
         pool = self._pool(address)
-        if not await pool.places.take(options.pool_wait_ms):
+        if not await pool.permits.take(options.pool_wait_ms):
             raise PoolExhaustedError(
                 f"all {options.max_connections} connections to {address[0]}:{address[1]} are in use"
             )
         try:
             return pool.take() or TaskConnection(await self._open(address), pool)
         except BaseException:
-            pool.places.release()
+            pool.permits.release()
             raise
 
     async def open_link(self, address: Address) -> Link:
-        """open_link(address) -> a connection outside of the pools. Raises what `acquire` raises for a new one."""
+        """Open a push connection outside the pools."""
         return Link(address, await self._open(address))
 
     def _pool(self, address: Address) -> TaskPool:
@@ -74,7 +71,7 @@ class TaskPools:
             replies = await self._runtime.finish(wire, self._options.connect_timeout_ms)
             check_handshake(replies[: self._handshake.required])
         except TransportError as error:
-            error.maybe_applied = False  # it was the handshake that failed
+            error.maybe_applied = False  # only the handshake was sent
             raise
         except BaseException:
             wire.close()
@@ -82,16 +79,16 @@ class TaskPools:
         return wire
 
     def release(self, connection: TaskConnection) -> None:
-        """release(connection): the caller has done with it; a closed one only frees its place."""
+        """Return a connection to its pool. A closed connection only frees its permit."""
         connection.pool.put(connection)
-        connection.pool.places.release()
+        connection.pool.permits.release()
 
     def retain(self, addresses: Iterable[Address]) -> None:
-        """retain(addresses): close the pools of all other nodes."""
+        """Close the pools of all nodes except `addresses`."""
         kept = set(addresses)
         for address in [address for address in self._pools if address not in kept]:
             self._pools.pop(address).close()
 
     def close(self) -> None:
-        """close(): close all idle connections now, those in use when they are released."""
+        """Close idle connections now, and the others when they are released."""
         self.retain(())

@@ -1,4 +1,4 @@
-"""What the clients have in common, whichever way they wait: `run` gives a result, or an awaitable of it."""
+"""The base class of the blocking and async clients."""
 
 from __future__ import annotations
 
@@ -22,7 +22,16 @@ from .scripts import RunsScript
 
 
 class ClientCore(ScatteredCommands, ABC):
-    """Routing, the nodes as redis-py's `RedisCluster` shows them, and scripts."""
+    """The methods that all clients share: construction, node lookup and reply callbacks.
+
+    Attributes:
+        ALL_NODES: A `target_nodes` value that selects every primary and replica.
+        PRIMARIES: A `target_nodes` value that selects every primary.
+        REPLICAS: A `target_nodes` value that selects every replica.
+        RANDOM: Accepted for compatibility with redis-py. The command is routed as usual.
+        DEFAULT_NODE: Accepted for compatibility with redis-py. The command is routed as usual.
+        options: The client's `ClientOptions`.
+    """
 
     ALL_NODES: Final = ALL_NODES
     PRIMARIES: Final = PRIMARIES
@@ -51,7 +60,18 @@ class ClientCore(ScatteredCommands, ABC):
 
     @classmethod
     def from_url(cls, url: str, **options: Unpack[ClientSettings]) -> Self:
-        """from_url("rediss://user:password@host:port?ssl_ca_certs=ca.crt") -> a client; `options` win. ValueError."""
+        """Create a client from a URL such as `rediss://user:password@host:7000?ssl_ca_certs=ca.crt`.
+
+        Args:
+            url: A `redis://` or `rediss://` URL. Its query string may set any scalar field of `ClientOptions`.
+            **options: Fields of `ClientOptions`. They override the URL.
+
+        Returns:
+            A client that has not connected yet.
+
+        Raises:
+            ValueError: If the URL is malformed, names an unknown option or selects a database other than 0.
+        """
         (host, port), found = parse_url(url)
         settings: Any = found | options
         return cls(host, port, **settings)
@@ -59,94 +79,110 @@ class ClientCore(ScatteredCommands, ABC):
     @staticmethod
     @abstractmethod
     def _clock_ms() -> float:
-        """The monotonic clock by which this client waits."""
+        """Return the monotonic time of this client's event loop or thread."""
 
     @abstractmethod
     def _open_pools(self) -> None:
-        """Make what holds this client's connections."""
+        """Create the connection pools."""
 
     @abstractmethod
     def run(self, operation: Operation[Any]) -> Any:
-        """run(operation) -> its result, or an awaitable of it. Raises redis-py's exceptions."""
+        """Run an operation of the routing core and return its result, or an awaitable of it. For internal use."""
 
     @abstractmethod
     def execute_command(self, *args: Any, **options: Any) -> Any:
-        """execute_command("SET", "key", "value") -> the result: any command, sent to the nodes that it is for.
-
-        `target_nodes` sends it to others: a ClusterNode, several, or ALL_NODES, PRIMARIES, REPLICAS. Each is asked
-        once, without redirects and retries. Raises RedisClusterException for what changes its connection's state.
-        """
+        """Run a command. Subclasses return its result or an awaitable of it."""
 
     def run_script(self, script: RunsScript, arguments: list[Argument]) -> Any:
-        """run_script(script, [1, "key", "argument"]) -> its result; nodes that don't know it get it."""
+        """Run a registered script, sending its source only to nodes that lack it. For internal use."""
         return self.run(self.operations.run_script(script.sha.encode(), to_bytes(script.script), to_args(arguments)))
 
     def get_cache(self) -> ReplyCache | None:
-        """get_cache() -> what is kept of replies, with `cache_config`."""
+        """Return the client-side cache, or None if `cache_config` is not set."""
         return self.operations.cache if isinstance(self.operations, CachingOperations) else None
 
     def set_response_callback(self, command: str, callback: Callable[..., Any]) -> None:
-        """set_response_callback("GET", function): it makes the result of the reply from now on."""
+        """Replace the function that converts a command's reply to its result.
+
+        Args:
+            command: The command name, such as `"GET"` or `"CONFIG GET"`.
+            callback: A function that takes the reply and returns the result.
+        """
         self.commands.set_callback(command, callback)
 
-    # -- nodes
+    # Nodes
 
     def _router(self) -> Router:
-        """The router, as far as it knows the nodes."""
         return self.operations.router
 
     def get_nodes(self) -> list[ClusterNode]:
-        """get_nodes() -> all nodes that serve slots, replicas too, as known so far."""
+        """Return the primaries and replicas in the cached slot map."""
         return [self._node(address) for address in self._router().addresses(ALL_NODES)]
 
     def get_primaries(self) -> list[ClusterNode]:
-        """get_primaries() -> the primaries that serve slots, as known so far."""
+        """Return the primaries in the cached slot map."""
         return [self._node(address) for address in self._router().addresses(PRIMARIES)]
 
     def get_replicas(self) -> list[ClusterNode]:
-        """get_replicas() -> their replicas, as known so far."""
+        """Return the replicas in the cached slot map."""
         return [self._node(address) for address in self._router().addresses(REPLICAS)]
 
     def get_random_node(self) -> ClusterNode:
-        """get_random_node() -> any of `get_nodes`."""
+        """Return a random primary or replica."""
         return random.choice(self.get_nodes())
 
     def get_default_node(self) -> ClusterNode:
-        """get_default_node() -> who gets the commands without a key."""
+        """Return the primary that receives commands without a key."""
         return self._node(self._router().default_node(self._clock_ms()))
 
     def set_default_node(self, node: ClusterNode) -> bool:
-        """set_default_node(node) -> whether it is a node that serves slots; then it is the default node."""
+        """Choose the primary that receives commands without a key.
+
+        Returns:
+            False if `node` is not a primary in the cached slot map. The default node is then unchanged.
+        """
         return self._router().set_default(address_of(node))
 
     def get_node(
         self, host: str | None = None, port: int | None = None, node_name: str | None = None
     ) -> ClusterNode | None:
-        """get_node("127.0.0.1", 7000) or get_node(node_name="127.0.0.1:7000") -> the node, if it is known."""
+        """Look up a node by `host` and `port`, or by a `node_name` such as `"127.0.0.1:7000"`.
+
+        Returns:
+            The node, or None if it is not in the cached slot map.
+        """
         wanted = node_name or f"{host}:{port}"
         return next((node for node in self.get_nodes() if node.name == wanted), None)
 
     def get_node_from_key(self, key: Argument, replica: bool = False) -> ClusterNode | None:
-        """get_node_from_key("user:1") -> the primary of its slot, or one of its replicas; None if none is known."""
+        """Look up the node that serves a key.
+
+        Args:
+            key: The key.
+            replica: Whether to return a replica instead of the primary.
+
+        Returns:
+            The node, or None if the cached slot map has none.
+        """
         shard = self._router().slots.shards[self.keyslot(key)]
         if shard is None or (replica and not shard.replicas):
             return None
         return self._node(shard.replicas[0] if replica else shard.primary)
 
     def keyslot(self, key: Argument) -> int:
-        """keyslot("user:1") -> its hash slot."""
+        """Return the hash slot of a key, from 0 to 16383."""
         return key_slot(to_bytes(key))
 
     def _node(self, address: Address) -> ClusterNode:
         is_primary = self._router().slots.is_primary(address)
         return ClusterNode(*address, "primary" if is_primary else "replica")  # type: ignore[no-untyped-call]
 
-    # -- what redis-py's locks and scripts ask for
+    # Required by redis-py's locks and scripts
 
     def get_encoder(self) -> Encoder:
-        """get_encoder() -> redis-py's encoder, with this client's settings."""
+        """Return a redis-py encoder with this client's settings."""
         return self.encoder
 
     def get_connection_kwargs(self) -> dict[str, Any]:
-        """get_connection_kwargs() -> the settings that redis-py's methods ask for."""
+        """Return the connection settings that redis-py's command methods read."""
         return {"decode_responses": self.options.decode_responses, "protocol": self.options.protocol}

@@ -1,7 +1,7 @@
-"""redis-py's command methods on the routing core: their arguments in, the results that they promise out.
+"""Adapt redis-py's command methods to the routing core.
 
-redis-py's mixins only need an `execute_command`. What they give it becomes a `Command` here; redis-py's own response
-callbacks make its result of the reply.
+redis-py's command mixins only need an `execute_command` method. This module turns its arguments into a `Command`,
+and uses redis-py's response callbacks to convert the reply.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from ..core.routing import ALL_NODES, PRIMARIES, REPLICAS, Nodes
 from ..protocol.resp import Argument, to_args
 from ..transport.socket_stream import Address
 
-NAMES_KEPT_MAX: Final = 4096
+NAME_CACHE_MAX: Final = 4096
 _ANY_NODE: Final = ("random", "default-node")
-"""redis-py's names for what is done without `target_nodes` anyway."""
+"""redis-py's `target_nodes` values that mean the same as default routing here."""
 
 
 class CommandMaker:
-    """CommandMaker(protocol): makes Commands for connections that speak RESP2 or RESP3."""
+    """Builds `Command` objects with the response callbacks for RESP2 or RESP3."""
 
     def __init__(self, protocol: int) -> None:
         self._callbacks: dict[str, Shape] = dict(redis.Redis(protocol=protocol).response_callbacks)
@@ -34,23 +34,24 @@ class CommandMaker:
         self._names: dict[Argument, tuple[list[bytes], Shape | None]] = {}
 
     def set_callback(self, name: str, callback: Callable[..., Any]) -> None:
-        """set_callback("GET", function): it makes the result of the reply from now on."""
+        """Replace the response callback of a command."""
         self._callbacks[name.upper()] = callback
         self._names.clear()
 
     def make(self, args: tuple[Any, ...], options: dict[str, Any]) -> Command:
-        """make(("CONFIG GET", "maxmemory"), options) -> Command. Raises DataError for what has no form in Redis.
+        """Build a command from the arguments of redis-py's `execute_command`.
 
-        Options are redis-py's: `target_nodes`, those that its callbacks take, and `keys`, which says what is known.
+        Raises:
+            DataError: If an argument has a type that cannot be encoded.
         """
         name = args[0]
         try:
-            words, shape = self._names.get(name) or self._learn(name)
+            words, shape = self._names.get(name) or self._parse_name(name)
             encoded = words + to_args(args[1:])
         except TypeError as error:
-            raise DataError(f"Invalid input: {error}") from None
+            raise DataError(str(error)) from None
         options.pop("keys", None)
-        if encoded[0] == b"SCAN":  # the other cursors belong to a key
+        if encoded[0] == b"SCAN":  # HSCAN, SSCAN and ZSCAN are routed by their key
             options.setdefault("target_nodes", PRIMARIES)
         if not options:
             return Command(encoded, shape)
@@ -63,25 +64,25 @@ class CommandMaker:
             shape = partial(_from_bytes, shape)
         if targets is None or targets in _ANY_NODE:
             return Command(encoded, shape, if_refused=if_refused)
-        return Command(encoded, shape, nodes_of(targets), partial(_gathered, name), if_refused)
+        return Command(encoded, shape, nodes_of(targets), partial(_merge_results, name), if_refused)
 
-    def _learn(self, name: Argument) -> tuple[list[bytes], Shape | None]:
-        """The words of a name such as "CONFIG GET", and its callback."""
+    def _parse_name(self, name: Argument) -> tuple[list[bytes], Shape | None]:
+        """Return the words of a name such as "CONFIG GET" and its callback, and cache both."""
         words = b"".join(to_args([name])).upper().split() or [b""]
         known = words, self._callbacks.get(b" ".join(words).decode("utf-8", "replace"))
-        if len(self._names) < NAMES_KEPT_MAX:
+        if len(self._names) < NAME_CACHE_MAX:
             self._names[name] = known
         return known
 
 
 def _from_bytes(shape: Shape | None, reply: Any) -> Any:
-    """The decoder has escaped what isn't text, so that nothing is lost."""
+    """Undo `decode_responses`. This is lossless because the decoder escapes invalid UTF-8."""
     raw = reply.encode("utf-8", "surrogateescape") if isinstance(reply, str) else reply
     return raw if shape is None else shape(raw)
 
 
 def nodes_of(targets: Any) -> Nodes:
-    """nodes_of(ClusterNode) -> what the core understands; several nodes, a dict of them, or a group's name will do."""
+    """Convert redis-py's `target_nodes` to addresses or the name of a node group."""
     if targets in (ALL_NODES, PRIMARIES, REPLICAS):
         return str(targets)
     if isinstance(targets, ClusterNode):
@@ -90,16 +91,15 @@ def nodes_of(targets: Any) -> Nodes:
         return [address_of(node) for node in targets.values()]
     if isinstance(targets, list):
         return [address_of(node) for node in targets]
-    raise TypeError(f"target_nodes is a ClusterNode, a list or dict of them, or the name of a group, not {targets!r}")
+    raise TypeError(f"target_nodes must be a ClusterNode, a list or dict of them, or a group name, not {targets!r}")
 
 
 def address_of(node: ClusterNode) -> Address:
-    """address_of(node) -> (host, port)."""
     return node.host, int(node.port)
 
 
-def _gathered(name: str, results: dict[str, Any]) -> Any:
-    """One result of those of several nodes, as redis-py makes it."""
+def _merge_results(name: str, results: dict[str, Any]) -> Any:
+    """Merge the results of several nodes as redis-py does."""
     gather = RedisCluster.RESULT_CALLBACKS.get(name.upper())
     if gather is not None:
         return gather(name, results)
@@ -107,7 +107,7 @@ def _gathered(name: str, results: dict[str, Any]) -> Any:
 
 
 class ScatteredCommands:
-    """Commands on several keys, in place of redis-py's: the routing core splits them by slot itself."""
+    """Disables redis-py's splitting of multi-key commands, because the routing core splits them by slot."""
 
     _event_dispatcher: Any = None
     execute_command: Callable[..., Any]

@@ -1,4 +1,4 @@
-"""Pipelines and transactions as redis-py has them, whichever way their client waits."""
+"""The base class of the blocking and async pipelines."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ SHOWN_MAX: Final = 100
 
 
 class CommandQueue(ScatteredCommands):
-    """Commands that wait for `execute`, which sends them to all their nodes at once.
+    """Queues commands until `execute` sends them to all of their nodes at once.
 
-    As a transaction (MULTI, EXEC), all of them are applied, or none; their keys are in one slot. `watch` begins one,
-    too: until `multi`, commands run at once then, on the connection that watches.
+    In a transaction (MULTI/EXEC) all keys must be in one slot. `watch` also starts a transaction. Between `watch` and
+    `multi`, commands run immediately on the watching connection.
     """
 
     def __init__(self, client: ClientCore, *, transaction: bool) -> None:
@@ -40,7 +40,7 @@ class CommandQueue(ScatteredCommands):
         self._queue: list[Command] = []
         self._state = TransactionState(self._client.operations)
         self._in_transaction = self._is_transaction
-        self._runs_at_once = False
+        self._is_immediate = False
 
     def __len__(self) -> int:
         return len(self._queue)
@@ -49,12 +49,16 @@ class CommandQueue(ScatteredCommands):
         return True
 
     def execute_command(self, *args: Any, **options: Any) -> Any:
-        """execute_command("SET", "key", "value") -> the pipeline, with the command queued.
+        """Queue a command.
 
-        Between `watch` and `multi`, its result.
+        Returns:
+            The pipeline, for chaining. Between `watch` and `multi`, the command's result.
+
+        Raises:
+            redis.exceptions.ClusterCrossSlotError: If a transaction would span slots.
         """
         command = self._client.commands.make(args, options)
-        if self._runs_at_once:
+        if self._is_immediate:
             return self._client.run(self._state.immediate(command))
         self._add(command)
         return self
@@ -68,17 +72,29 @@ class CommandQueue(ScatteredCommands):
         self._queue.append(command)
 
     def run_script(self, script: RunsScript, arguments: list[Argument]) -> Any:
-        """run_script(script, [1, "key", "argument"]) -> the pipeline, with the text queued: nodes may not know it."""
+        """Queue a registered script as EVAL, because the node may not have it cached. For internal use."""
         return self.execute_command("EVAL", to_bytes(script.script), *arguments)
 
     def _execute_pipeline_by_slot(self, command: str, slots_to_args: Mapping[int, Any]) -> Any:
-        raise RedisClusterException(f"{command} takes keys of any slots in a pipeline; there is nothing to split")
+        raise RedisClusterException(
+            f"{command} needs no splitting in a pipeline: call it directly with keys of any slots"
+        )
 
     def watch(self, *names: Argument) -> Any:
-        """watch("key") -> True: `execute` raises WatchError if one of them changes before."""
+        """Watch keys, so that `execute` raises `redis.WatchError` if one of them changes first.
+
+        Args:
+            *names: Keys in one slot.
+
+        Returns:
+            True.
+
+        Raises:
+            redis.RedisError: If commands are already queued.
+        """
         if self._queue:
             raise RedisError("Cannot issue a WATCH after a MULTI")
-        self._in_transaction = self._runs_at_once = True
+        self._in_transaction = self._is_immediate = True
         return self._client.run(self._watch(to_args(names)))
 
     def _watch(self, keys: Sequence[bytes]) -> Operation[bool]:
@@ -86,24 +102,28 @@ class CommandQueue(ScatteredCommands):
         return True
 
     def multi(self) -> None:
-        """multi(): commands wait for `execute` from now on."""
+        """Start a transaction: queue the following commands until `execute`.
+
+        Raises:
+            redis.RedisError: If commands are already queued.
+        """
         if self._queue:
             raise RedisError("Commands without an initial WATCH have already been issued")
         self._in_transaction = True
-        self._runs_at_once = False
+        self._is_immediate = False
 
     def unwatch(self) -> Any:
-        """unwatch() -> True: nothing is watched any more, and commands wait for `execute`."""
-        self._runs_at_once = False
+        """Stop watching all keys and go back to queueing commands. Return True."""
+        self._is_immediate = False
         state, self._state = self._state, TransactionState(self._client.operations)
         return self._client.run(self._release(state))
 
     def discard(self) -> Any:
-        """discard() -> True: as `reset`."""
+        """Do the same as `reset`."""
         return self.reset()
 
     def reset(self) -> Any:
-        """reset() -> True: drop what is queued, and what is watched."""
+        """Drop the queued commands and stop watching all keys. Return True."""
         state = self._state
         self._begin()
         return self._client.run(self._release(state))
@@ -114,11 +134,7 @@ class CommandQueue(ScatteredCommands):
         return True
 
     def execute(self, raise_on_error: bool = True) -> Any:
-        """execute() -> the results in the order of the commands. The queue is empty then, and nothing is watched.
-
-        The first error is raised, or all errors are in the list. Commands on one key never run out of order: one that
-        cannot be retried in order fails instead. Raises WatchError for a transaction whose watched keys have changed.
-        """
+        """Run the queued commands and reset the pipeline. Subclasses return the results or an awaitable of them."""
         queue, state, in_transaction = self._queue, self._state, self._in_transaction
         self._begin()
         return self._client.run(self._execute(queue, state if in_transaction else None, raise_on_error))
@@ -135,12 +151,14 @@ class CommandQueue(ScatteredCommands):
             if isinstance(result, ClientError):
                 error = results[index] = visible(result)
                 if raise_on_error:
-                    error.args = (f"Command # {index + 1} ({_shown(queue[index])}) of pipeline caused error: {error}",)
+                    error.args = (
+                        f"Command # {index + 1} ({_format_command(queue[index])}) of pipeline caused error: {error}",
+                    )
                     raise error
         return results
 
 
-def _shown(command: Command) -> str:
-    """The command, if it isn't long; else its beginning."""
+def _format_command(command: Command) -> str:
+    """Format a command for an error message, truncated to SHOWN_MAX characters."""
     text = " ".join([arg[:SHOWN_MAX].decode("utf-8", "replace") for arg in command.args[:SHOWN_MAX]])
     return shorten(text, SHOWN_MAX, placeholder="...")

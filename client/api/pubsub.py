@@ -1,4 +1,4 @@
-"""Subscriptions with redis-py's methods, whichever way their client waits; `listening` finds the nodes for them."""
+"""The base class of the blocking and async subscribers."""
 
 from __future__ import annotations
 
@@ -23,15 +23,17 @@ _PREFIXES = {"message": CHANNEL, "pmessage": PATTERN, "smessage": SHARD_CHANNEL}
 
 
 class SubscriberCore:
-    """What is published to some channels, on whatever node.
+    """Receives messages from channels, patterns and shard channels anywhere in the cluster.
 
-    When the node that it listens to dies, or a shard channel's slot moves, it subscribes again elsewhere. A node that
-    is silent for `socket_timeout` is sent a PING, and has as long to answer. What is published meanwhile is lost, as
-    ever with Redis: `gaps` counts how often that befell a channel or pattern, and its "subscribe" message comes again.
-    It notices only while messages are asked for. Those that nobody asks for stay with the node, which hangs up when
-    they are too many (client-output-buffer-limit): a gap, too.
+    If a node fails or a shard channel's slot moves, the subscriber resubscribes on another node. A node that is silent
+    for `socket_timeout` gets a PING, and counts as failed after another `socket_timeout`. Messages published in the
+    meantime are lost, as always in Redis pub/sub: `gaps` is incremented and the "subscribe" message is repeated.
 
-    If no node takes the subscription within `retry_timeout_ms`, that is a ConnectionError; the next call tries again.
+    There is no background task, so failures are detected only while you wait for messages. Unread messages stay on
+    the node, which disconnects the subscriber at its `client-output-buffer-limit`. That also counts as a gap.
+
+    If no node accepts a subscription within `retry_timeout_ms`, the call raises `redis.ConnectionError` and the next
+    call tries again.
     """
 
     def __init__(
@@ -44,31 +46,36 @@ class SubscriberCore:
 
     @property
     def gaps(self) -> int:
-        """How often a channel or pattern had to be subscribed to again; messages may be missing."""
+        """How many times a channel or pattern had to be resubscribed. Messages may have been lost each time."""
         return self._listener.state.gaps
 
     @property
     def subscribed(self) -> bool:
-        """Whether there is anything to wait for."""
+        """Whether the subscriber is open and has at least one subscription."""
         return bool(self._listener.state.groups) and not self._listener.closed
 
     def _run(self, operation: Operation[Any]) -> Any:
-        """The operation's result, or an awaitable of it: one at a time."""
+        """Run an operation, allowing only one at a time. Return its result or an awaitable of it."""
         raise NotImplementedError
 
     def subscribe(self, *channels: Argument, **handlers: Handler) -> Any:
-        """subscribe("news", sports=function): what is published after this has returned is heard.
+        """Subscribe to channels and wait for the confirmation.
 
-        A message with a handler goes there, and isn't returned. Raises what a client does; then nothing new is wanted.
+        Args:
+            *channels: Channels whose messages `get_message` returns.
+            **handlers: Channels whose messages `get_message` passes to the given function instead.
+
+        Raises:
+            redis.RedisError: If the subscription fails. None of the new channels is then subscribed.
         """
         return self._subscribe(CHANNEL, channels, handlers)
 
     def psubscribe(self, *patterns: Argument, **handlers: Handler) -> Any:
-        """psubscribe("user:*"): as `subscribe`, for all channels that match."""
+        """Subscribe to glob-style patterns such as `user:*`. Otherwise the same as `subscribe`."""
         return self._subscribe(PATTERN, patterns, handlers)
 
     def ssubscribe(self, *channels: Argument, **handlers: Handler) -> Any:
-        """ssubscribe("orders"): as `subscribe`, for shard channels, which may be in any slots: what SPUBLISH sends."""
+        """Subscribe to shard channels (SPUBLISH), which may be in different slots. Otherwise the same as `subscribe`."""
         return self._subscribe(SHARD_CHANNEL, channels, handlers)
 
     def _subscribe(self, prefix: bytes, names: tuple[Argument, ...], handlers: dict[str, Handler]) -> Any:
@@ -78,19 +85,19 @@ class SubscriberCore:
         return self._run(self._listener.subscribe(to_topics(prefix, [*names, *handlers])))
 
     def unsubscribe(self, *channels: Argument) -> Any:
-        """unsubscribe("news"): no more messages of these; without arguments, of no channel."""
+        """Unsubscribe from the given channels, or from all channels if none is given."""
         return self._run(self._listener.unsubscribe(to_topics(CHANNEL, channels), CHANNEL))
 
     def punsubscribe(self, *patterns: Argument) -> Any:
-        """punsubscribe("user:*"): no more messages of these; without arguments, of no pattern."""
+        """Unsubscribe from the given patterns, or from all patterns if none is given."""
         return self._run(self._listener.unsubscribe(to_topics(PATTERN, patterns), PATTERN))
 
     def sunsubscribe(self, *channels: Argument) -> Any:
-        """sunsubscribe("orders"): no more messages of these shard channels; without arguments, of none."""
+        """Unsubscribe from the given shard channels, or from all shard channels if none is given."""
         return self._run(self._listener.unsubscribe(to_topics(SHARD_CHANNEL, channels), SHARD_CHANNEL))
 
     def _next(self, timeout_s: float | None, ignore_subscribe_messages: bool) -> Operation[Message | None]:
-        """The next message that is wanted, or None in time."""
+        """Return the next message, or None on timeout."""
         clock_ms = self._client.operations.clock_ms
         until_ms = inf if timeout_s is None else clock_ms() + timeout_s * 1000
         while True:
@@ -106,5 +113,5 @@ class SubscriberCore:
 
 
 def as_dict(message: Message) -> dict[str, Any]:
-    """as_dict(message) -> it in redis-py's form."""
+    """Convert a message to redis-py's format."""
     return {"type": message.kind, "pattern": message.pattern, "channel": message.channel, "data": message.data}

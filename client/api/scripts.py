@@ -1,6 +1,6 @@
-"""Lua scripts as callables: sent once to each node that needs them, and by their digest from then on.
+"""Callable Lua scripts that are sent to each node once and then run by their SHA-1 digest.
 
-redis-py's own would load a script on all nodes before it runs again, which fails while one of them is down.
+redis-py's scripts recover from NOSCRIPT by loading the script on every node, which fails while any node is down.
 """
 
 from __future__ import annotations
@@ -14,30 +14,41 @@ from ..protocol.resp import Argument
 
 
 class RunsScript(Protocol):
-    """A script of either kind."""
+    """The attributes of a blocking or async script."""
 
     script: Any
     sha: str
 
 
-class _Routed:
-    """What becomes of a call: the client's own way to run a script, and a pipeline's to queue it."""
+class _RoutedScript:
+    """Sends script calls through the `run_script` method of a client or pipeline."""
 
     registered_client: Any
 
     def __call__(
         self, keys: Sequence[Argument] | None = None, args: Iterable[Argument] | None = None, client: Any = None
     ) -> Any:
-        """script(keys=["k"], args=[1], client=None) -> its result; `client` may be a pipeline, which queues it."""
+        """Run the script.
+
+        Args:
+            keys: The script's KEYS, all in one slot.
+            args: The script's ARGV.
+            client: Another client, or a pipeline that queues the call. By default, the client that registered the
+                script.
+
+        Returns:
+            The script's result. Await it on an async client.
+        """
         runner = self.registered_client if client is None else client
-        if not hasattr(runner, "run_script"):  # redis-py's Lock keeps its scripts for the clients of both packages
+        # redis-py's Lock shares its scripts between all clients, including redis-py's own
+        if not hasattr(runner, "run_script"):
             return super().__call__(keys, args, client)  # type: ignore[misc]
         return runner.run_script(self, [len(keys or ()), *(keys or ()), *(args or ())])
 
 
-class BlockingScript(_Routed, Script):
-    """register_script(text) -> script."""
+class BlockingScript(_RoutedScript, Script):
+    """A Lua script returned by `ClusterClient.register_script`. Call it as `script(keys=["k"], args=[1])`."""
 
 
-class AwaitableScript(_Routed, AsyncScript):
-    """register_script(text) -> script; its result is awaited."""
+class AwaitableScript(_RoutedScript, AsyncScript):
+    """A Lua script returned by an async client's `register_script`. Call it as `await script(keys=["k"], args=[1])`."""

@@ -1,7 +1,7 @@
-"""Client-side caching: replies to reads of one key, until its node says that the key has changed.
+"""Client-side caching of single-key reads.
 
-Each node has a link on which it tells that (CLIENT TRACKING with REDIRECT). The law: a reply is served only after the
-link to its node has been looked at, and kept only if nothing was said about its key since it was asked for.
+Each node sends invalidations on a dedicated link (CLIENT TRACKING with REDIRECT). A cached reply is served only after
+that link has been drained, and is stored only if its key was not invalidated while the read was in flight.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ SILENCE_MAX_MS: Final = 2000.0
 
 
 class Entry:
-    """One reply, or the place of one that is on its way."""
+    """A cached reply, or a placeholder for one that is in flight."""
 
     __slots__ = ("address", "key", "reply", "slot", "wire")
 
@@ -52,7 +52,12 @@ _PENDING: Final = object()
 
 
 class ReplyCache:
-    """ReplyCache(settings): replies by their commands, the least recently used first. Not thread-safe by itself."""
+    """An LRU cache of replies, keyed by command. Not thread-safe.
+
+    Attributes:
+        hits: Reads that were served from the cache.
+        misses: Cacheable reads that were sent to a node.
+    """
 
     def __init__(self, settings: CacheSettings) -> None:
         self.settings = settings
@@ -63,18 +68,18 @@ class ReplyCache:
 
     @property
     def size(self) -> int:
-        """How many replies are kept."""
+        """The number of entries."""
         return len(self._entries)
 
     def get(self, command: tuple[bytes, ...]) -> Entry | None:
-        """get((b"GET", b"key")) -> its entry, which counts as used now."""
+        """Return a command's entry and mark it as recently used."""
         entry = self._entries.get(command)
         if entry is not None:
             self._entries.move_to_end(command)
         return entry
 
     def add(self, command: tuple[bytes, ...], entry: Entry) -> None:
-        """add(command, entry): in place of another one; the least recently used goes if they are too many."""
+        """Add or replace an entry, evicting the least recently used one if the cache is full."""
         self.drop(command)
         self._entries[command] = entry
         self._by_key.setdefault(entry.key, set()).add(command)
@@ -82,7 +87,7 @@ class ReplyCache:
             self.drop(next(iter(self._entries)))
 
     def drop(self, command: tuple[bytes, ...]) -> None:
-        """drop(command): forget its reply."""
+        """Remove a command's entry, if any."""
         entry = self._entries.pop(command, None)
         if entry is not None:
             commands = self._by_key[entry.key]
@@ -91,18 +96,18 @@ class ReplyCache:
                 del self._by_key[entry.key]
 
     def drop_keys(self, keys: Iterable[bytes]) -> None:
-        """drop_keys([b"key"]): forget all replies about these. O(keys)."""
+        """Remove all entries that read one of `keys`."""
         for key in keys:
             for command in [*self._by_key.get(key, ())]:
                 self.drop(command)
 
     def drop_node(self, address: Address) -> None:
-        """drop_node(address): forget what that node has told. O(replies)."""
+        """Remove all entries from one node. O(entries)."""
         for command in [command for command, entry in self._entries.items() if entry.address == address]:
             self.drop(command)
 
     def flush(self) -> int:
-        """flush() -> how many replies were kept until now."""
+        """Remove all entries and return how many there were."""
         count = len(self._entries)
         self._entries.clear()
         self._by_key.clear()
@@ -110,19 +115,19 @@ class ReplyCache:
 
 
 class CachingOperations(Operations):
-    """Operations whose reads of one key are answered from a cache."""
+    """Operations that serve single-key reads from a cache."""
 
     def __init__(self, router: Router, clock_ms: Callable[[], float], settings: CacheSettings) -> None:
         super().__init__(router, clock_ms)
         self.cache = ReplyCache(settings)
         self._links: dict[Address, tuple[Link, bytes]] = {}
-        """For each node the link on which it tells what has changed, and what makes it do so for a connection."""
+        """Each node's invalidation link, and the CLIENT TRACKING command that redirects to it."""
         self._trusted_until_ms: dict[Address, float] = {}
         self._lock = Lock()
         self._pid = getpid()
 
     def execute(self, command: Command) -> Operation[Any]:
-        """execute(command) -> its result, maybe from the cache. Raises ClientError."""
+        """Return a command's result from the cache or from its node."""
         key = self._cacheable_key(command)
         if key is None:
             try:
@@ -131,29 +136,29 @@ class CachingOperations(Operations):
                 self.forget([command])
         name = tuple(command.args)
         if self._pid != getpid():
-            self._abandon()
+            self._reset_after_fork()
         with self._lock:
             entry = self._fresh_entry(name)
             if entry is not None:
                 self.cache.hits += 1
-                return command.result(_copied(entry.reply))
+                return command.result(_copy_reply(entry.reply))
             self.cache.misses += 1
         return (yield from self._fetch(command, name, key))
 
     def direct(self, command: Command) -> tuple[Request, Batch] | None:
-        """direct(command) -> None: everything passes the cache."""
+        """Disable the fast path, which would bypass the cache."""
         return None
 
     def forget(self, commands: Iterable[Command]) -> None:
-        """forget(commands): who writes doesn't find the old value, even if its node's word is still on the way."""
+        """Invalidate immediately, so that a client reads its own writes before the node's invalidation arrives."""
         with self._lock:
             for command in commands:
                 if command.args[0].upper() in FLUSHES:
                     self.cache.flush()
                 self.cache.drop_keys(command.args[1:])
 
-    def _abandon(self) -> None:
-        """The links belong to the parent process, which would miss what the child reads from them."""
+    def _reset_after_fork(self) -> None:
+        """Drop the inherited links. Reading from them would take invalidations away from the parent process."""
         self._pid = getpid()
         self._lock = Lock()
         self._links = {}
@@ -176,17 +181,17 @@ class CachingOperations(Operations):
         shard = self.router.slots.shards[entry.slot]
         if shard is None or shard.primary != entry.address:
             return None
-        self._hear(entry.address)
+        self._apply_invalidations(entry.address)
         if self.clock_ms() >= self._trusted_until_ms[entry.address]:
             return None
         return entry if self.cache.get(name) is entry else None
 
-    def _hear(self, address: Address) -> None:
+    def _apply_invalidations(self, address: Address) -> None:
         link, _ = self._links[address]
         link.receive()
         replies, link.incoming = link.incoming, []
         for reply in replies:
-            keys = _invalidated(reply)
+            keys = _parse_invalidation(reply)
             if keys is None:
                 self.cache.drop_node(address)
             else:
@@ -196,12 +201,12 @@ class CachingOperations(Operations):
             self.cache.drop_node(address)
 
     def _fetch(self, command: Command, name: tuple[bytes, ...], key: bytes) -> Operation[Any]:
-        """Ask the owner of the slot, who notes that we know the key now. One that can't is asked in the plain way."""
+        """Read from the slot's primary with tracking on. If that fails, fall back to an uncached read."""
         if not self.router.known:
             yield from self.connect()
         slot = key_slot(key)
         shard = self.router.slots.shards[slot]
-        tracking = None if shard is None else (yield from self._tracking(shard.primary))
+        tracking = None if shard is None else (yield from self._ensure_tracking(shard.primary))
         if shard is None or tracking is None:
             return (yield from super().execute(command))
         entry = Entry(key, slot, shard.primary)
@@ -218,7 +223,7 @@ class CachingOperations(Operations):
                     if isinstance(request.reply, ClientError) or not request.executed:
                         self.cache.drop(name)
                     else:
-                        entry.reply, entry.wire = _copied(request.reply), request.wire
+                        entry.reply, entry.wire = _copy_reply(request.reply), request.wire
                         self._trusted_until_ms[entry.address] = sent_ms + SILENCE_MAX_MS
         if isinstance(request.reply, ClientError):
             plan = yield from self.plan(command)
@@ -227,8 +232,8 @@ class CachingOperations(Operations):
             return plan.result()
         return command.result(request.reply)
 
-    def _tracking(self, address: Address) -> Operation[bytes | None]:
-        """The command that makes the node tell changes on its link, which is opened first if there is none."""
+    def _ensure_tracking(self, address: Address) -> Operation[bytes | None]:
+        """Return the CLIENT TRACKING command for a node, opening its invalidation link if needed."""
         known = self._links.get(address)
         if known is not None:
             return known[1]
@@ -256,7 +261,7 @@ class CachingOperations(Operations):
         return other[1]
 
     def close_links(self) -> Operation[None]:
-        """close_links(): nothing is known any more."""
+        """Close the invalidation links and empty the cache."""
         with self._lock:
             links, self._links = [link for link, _ in self._links.values()], {}
             self.cache.flush()
@@ -264,12 +269,12 @@ class CachingOperations(Operations):
             yield Close(link)
 
 
-def _copied(reply: Any) -> Any:
-    """The reply for a caller, who may change what he gets."""
+def _copy_reply(reply: Any) -> Any:
+    """Copy a mutable reply, so that the caller cannot modify the cache."""
     return deepcopy(reply) if isinstance(reply, list | dict | set) else reply
 
 
-def _invalidated(reply: Any) -> Sequence[bytes] | None:
-    """The keys of an invalidation; None for all keys. A message with RESP2, or with RESP3 a push of its own."""
+def _parse_invalidation(reply: Any) -> Sequence[bytes] | None:
+    """Return the keys of a RESP2 or RESP3 invalidation message, or None for all keys."""
     keys = reply[-1] if isinstance(reply, list) else ()
     return None if keys is None else to_args(keys)

@@ -1,6 +1,7 @@
-"""What an operation asks of its driver. Operations are generators that yield these and are resumed when done.
+"""The I/O requests that operations yield to their driver.
 
-A driver reports failures in the effect's `error`, never by raising into the operation.
+The driver performs an effect and resumes the generator. It reports a failure in the effect's `error` attribute and
+never raises into the operation.
 """
 
 from __future__ import annotations
@@ -15,10 +16,12 @@ from ..transport.socket_stream import Address, Wire
 
 
 class Batch:
-    """Encoded commands for one node, and what came of them.
+    """Encoded commands for one node, and their replies.
 
-    `lease` is a connection got by `Lease` to use instead of one from the pool. After the exchange `replies`
-    holds what was received, and `error` why that is not `count` replies.
+    Attributes:
+        lease: A connection from `Lease` to use instead of a pooled one.
+        replies: The replies that arrived.
+        error: Why fewer than `count` replies arrived.
     """
 
     __slots__ = ("address", "count", "error", "lease", "payload", "replies", "timeout_ms", "wire")
@@ -36,7 +39,7 @@ class Batch:
 
 
 class Exchange:
-    """Send all batches, then gather all replies. The batches are for different nodes, and run together."""
+    """Send each batch to its node and read the replies, all concurrently."""
 
     __slots__ = ("batches",)
 
@@ -46,14 +49,14 @@ class Exchange:
 
 @dataclass(slots=True)
 class Sleep:
-    """Wait."""
+    """Wait for `duration_ms`."""
 
     duration_ms: float
 
 
 @dataclass(slots=True)
 class Lease:
-    """Take a connection to the node out of the pool, for this operation's user alone, into `connection`."""
+    """Take a connection out of a node's pool for exclusive use, and store it in `connection`."""
 
     address: Address
     connection: Any = None
@@ -62,7 +65,7 @@ class Lease:
 
 @dataclass(slots=True)
 class Release:
-    """Give a leased connection back; `reusable` False closes it, since it may still watch or queue."""
+    """Return a leased connection. If it may still be in WATCH or MULTI, `reusable` is false and it is closed."""
 
     connection: Any
     reusable: bool
@@ -70,14 +73,14 @@ class Release:
 
 @dataclass(slots=True)
 class Retain:
-    """Close pooled connections to all nodes but these: the topology has changed."""
+    """Close the pools of all nodes except these, after a topology change."""
 
     addresses: Iterable[Address]
 
 
 @dataclass(slots=True)
 class Open:
-    """Connect to the node, outside of the pool, into `link`."""
+    """Open a push connection outside the pool, and store it in `link`."""
 
     address: Address
     link: Link | None = None
@@ -86,7 +89,7 @@ class Open:
 
 @dataclass(slots=True)
 class Listen:
-    """Send what the links have to send, and wait until one of them has received something or has ended."""
+    """Flush the links, and wait until one of them receives data or fails."""
 
     links: list[Link]
     timeout_ms: float
@@ -94,7 +97,7 @@ class Listen:
 
 @dataclass(slots=True)
 class Send:
-    """Send what the links have to send, as far as that goes without waiting."""
+    """Flush the links as far as possible without blocking."""
 
     links: list[Link]
 

@@ -1,7 +1,7 @@
-"""Every cluster operation, written once: generators that yield effects, which either driver performs.
+"""The client's operations, written once as generators of effects for all drivers.
 
-An operation encodes, groups requests by node, settles the replies through the routing core, and repeats what
-has to be repeated until all are answered, or its time or its attempts are used up.
+An operation encodes requests, groups them by node and passes the replies to the router. It retries until every
+request has finished or has run out of time or attempts.
 """
 
 from __future__ import annotations
@@ -47,11 +47,11 @@ from .streams import TailReadRequest, is_tail_read
 T = TypeVar("T")
 Operation = Generator[Effect, None, T]
 
-# A pipeline goes out in rounds of at most this many requests, so that one round fits the request time-out.
+# A pipeline is sent in rounds of at most this many requests, so that each round fits in the request timeout.
 ROUND_REQUESTS_MAX: Final = 10_000
-# Only a node that is alive and idle enough to serve is worth waiting for when the slots are asked for.
+# Short, because any other node can supply the slot map.
 REFRESH_TIMEOUT_MS: Final = 1000.0
-# No further node is asked after this: the request that waits for the slots has its own time limit.
+# No further node is tried after this long, because the request that needs the slot map has its own deadline.
 REFRESH_TOTAL_MS: Final = 3000.0
 LEARNED_COMMANDS_MAX: Final = 1024
 
@@ -68,25 +68,25 @@ class Operations:
         self._can_use_multi = False
 
     def forget(self, commands: Iterable[Command]) -> None:
-        """forget(commands): they have run; what is kept of earlier replies about their keys goes."""
+        """Drop cached replies for the keys of commands that have run. Does nothing without a cache."""
 
     def close_links(self) -> Operation[None]:
-        """close_links(): end what was opened to hear of changes."""
+        """Close the cache's invalidation links. Does nothing without a cache."""
         yield from ()
 
-    # -- topology ------------------------------------------------------------------------------------------
+    # Topology
 
     def connect(self) -> Operation[None]:
-        """connect(): learn the slots. Raises ClusterUnreachableError, or the last node's ResponseError."""
+        """Fetch the slot map, or raise ClusterUnreachableError or the last node's ResponseError."""
         error = yield from self._refresh()
         if error is None:
             return
         if isinstance(error, ResponseError):
             raise error
-        raise ClusterUnreachableError(f"no node told its slots; the last one: {error}") from error
+        raise ClusterUnreachableError(f"could not fetch the slot map from any node. Last error: {error}") from error
 
     def refresh_if_due(self) -> Operation[None]:
-        """refresh_if_due(): ask for the slots again if an error has shown that the cache is out of date."""
+        """Fetch the slot map if it is known to be stale."""
         if self.router.refresh_due(self.clock_ms()):
             yield from self._refresh()
 
@@ -95,7 +95,7 @@ class Operations:
         yield from self._refresh() if self.router.known else self.connect()
 
     def _refresh(self) -> Operation[ClientError | None]:
-        """Ask node after node for the slots, until one answers; returns the last failure if none does."""
+        """Try nodes in turn until one returns a slot map. Return the last error if none does."""
         router = self.router
         failure: ClientError | None = None
         started_ms = self.clock_ms()
@@ -116,25 +116,27 @@ class Operations:
             except ProtocolViolationError as error:
                 failure = error
                 continue
-            if ranges or not router.slots.primaries():  # a node that was reset knows less than we do
+            if ranges or not router.slots.primaries():  # ignore the empty map of a node that was reset
                 router.adopt(ranges, self.clock_ms())
                 yield Retain(router.slots.nodes())
                 return None
         return failure
 
-    # -- planning ------------------------------------------------------------------------------------------
+    # Planning
 
     def plan(self, command: Command) -> Operation[Plan]:
-        """plan(command) -> its Plan. Raises NotRoutableError."""
+        """Turn a command into requests, or raise NotRoutableError."""
         args, nodes = command.args, command.nodes
         spec = find_spec(args, COMMAND_TABLE) or find_spec(args, self._learned)
         if spec is None:
-            spec = yield from self._learn(args[0])
+            spec = yield from self._fetch_spec(args[0])
         if spec.target is Target.OWN_CONNECTION and not (nodes is not None and args[0].upper() == b"SCAN"):
             name = args[0].decode("utf-8", "replace").upper()
-            raise NotRoutableError(f"{name} needs a connection of its own: see pubsub() and pipeline(transaction=True)")
+            raise NotRoutableError(
+                f"{name} cannot run on a pooled connection: see pubsub() and pipeline(transaction=True)"
+            )
         if nodes is not None:
-            return (yield from self._on_nodes(command, spec, nodes))
+            return (yield from self._plan_on_nodes(command, spec, nodes))
         if spec.target is Target.SLOT:
             key = first_key(spec, args)
             if key is None and spec.keys is Keys.ASK:
@@ -152,18 +154,18 @@ class Operations:
         yield from self.refresh_nodes()
         return self._broadcast(command, spec)
 
-    def _on_nodes(self, command: Command, spec: CommandSpec, nodes: Nodes) -> Operation[Plan]:
+    def _plan_on_nodes(self, command: Command, spec: CommandSpec, nodes: Nodes) -> Operation[Plan]:
         if isinstance(nodes, str):
             yield from self.refresh_nodes()
         addresses = self.router.addresses(nodes)
 
-        def gathered(replies: list[Any]) -> Any:
+        def merge(replies: list[Any]) -> Any:
             names = [f"{host}:{port}" for host, port in addresses]
             results = dict(zip(names, map(command.result, replies), strict=True))
             return results if command.gather is None else command.gather(results)
 
         requests = [self._request(command.args, spec, fixed=address) for address in addresses]
-        return Plan(command, requests, gathered, is_barrier(command))
+        return Plan(command, requests, merge, is_barrier(command))
 
     def _request(
         self, args: Sequence[bytes], spec: CommandSpec, slot: int | None = None, fixed: Address | None = None
@@ -179,11 +181,11 @@ class Operations:
         )
 
     def _split(self, command: Command, spec: CommandSpec) -> Plan:
-        """One request for each slot of the keys: a node takes several keys at once only within one slot."""
+        """Plan one request per slot, because a node rejects multi-key commands that span slots."""
         args = command.args
         parts, order = split_by_slot(args, spec.step)
         if len(parts) < 2 or (len(args) - 1) % spec.step:
-            # Wrong numbers of arguments are for the node to refuse.
+            # Let the node report a wrong number of arguments.
             return Plan(command, [self._request(args, spec, slot=next(iter(parts), None))])
         requests = [self._request(part, spec, slot=slot) for slot, part in parts.items()]
         return Plan(command, requests, lambda replies: combine_replies(spec.combine, replies, order))
@@ -200,8 +202,8 @@ class Operations:
         requests = requests or [self._request(args, spec)]
         return Plan(command, requests, lambda replies: combine_replies(spec.combine, replies, ()), is_barrier(command))
 
-    def _learn(self, name: bytes) -> Operation[CommandSpec]:
-        """Ask a node about a command that is not in the table. One it doesn't know is its to refuse."""
+    def _fetch_spec(self, name: bytes) -> Operation[CommandSpec]:
+        """Look up an unlisted command with COMMAND INFO. If the node does not know it either, send it as keyless."""
         name = name.upper()
         request = Request(encode_command([b"COMMAND", b"INFO", name]), repeatable=True)
         yield from self.run([request])
@@ -220,12 +222,14 @@ class Operations:
             return key if isinstance(key, bytes) else str(key).encode("utf-8", "surrogateescape")
         return None
 
-    # -- the short way
+    # Fast path
 
     def direct(self, command: Command) -> tuple[Request, Batch] | None:
-        """direct(command) -> its only request, and the batch to exchange; None for all but the most ordinary commands.
+        """Return the request and batch for a simple single-key command, or None if it needs `execute`.
 
-        A reply that is no error is the command's; with anything else `go_on` goes on. What `execute` does, for less.
+        The driver exchanges the batch itself, which avoids the cost of a generator. It calls `resume` unless the reply
+        is
+        a success.
         """
         args, router = command.args, self.router
         spec = PLAIN.get(args[0])
@@ -238,17 +242,17 @@ class Operations:
         return request, Batch(target, request.payload, 1, router.options.request_timeout_ms)
 
     def go_on(self, command: Command, request: Request, batch: Batch) -> Operation[Any]:
-        """go_on(command, request, batch) -> the command's result after an exchange that wasn't enough."""
+        """Continue a fast-path command whose first exchange failed, and return its result."""
         yield from self._run_round([request], ([batch], [[request]]))
         outcome = command.result(request.reply)
         if isinstance(outcome, ClientError):
             raise outcome
         return outcome
 
-    # -- running -------------------------------------------------------------------------------------------
+    # Execution
 
     def execute(self, command: Command) -> Operation[Any]:
-        """execute(command) -> its result. Raises ClientError."""
+        """Run a command and return its result, or raise ClientError."""
         plan = yield from self.plan(command)
         yield from self.run(plan.requests)
         return plan.result()
@@ -288,7 +292,7 @@ class Operations:
         if not self.router.known:
             yield from self.connect()
         else:
-            # An operation that may have been applied ends with the error: what it showed is for the next one.
+            # An earlier operation may have found the slot map stale and ended without refreshing it.
             yield from self.refresh_if_due()
         previous: list[Request] = []
         for stage in stages:
@@ -304,7 +308,7 @@ class Operations:
     def _run_round(
         self, requests: list[Request], begun: tuple[list[Batch], list[list[Request]]] | None = None
     ) -> Operation[None]:
-        """Exchange until all are answered, or time or attempts are used up. `begun`: the first exchange is done."""
+        """Send and retry until all requests finish or time runs out. `begun` is a first exchange that is already done."""
         router, clock_ms = self.router, self.clock_ms
         now_ms = clock_ms()
         allowed_ms = router.options.retry_timeout_ms + sum([request.extra_ms for request in requests])
@@ -320,7 +324,7 @@ class Operations:
             else:
                 (batches, groups), begun = begun, None
             now_ms = clock_ms()
-            pending, later = self._settle(batches, groups, now_ms)
+            pending, later = self._dispatch_replies(batches, groups, now_ms)
             if len(requests) > 1 and (pending or held):
                 pending = select_retries(requests, held.union(pending))
                 delayed = set(later)
@@ -355,7 +359,7 @@ class Operations:
                 request.target = primaries.setdefault(request.slot, target)
 
     def _group(self, requests: list[Request], left_ms: float) -> tuple[list[Batch], list[list[Request]]]:
-        """A batch for each node, and the requests in it, in their order."""
+        """Return one batch per node and the requests in each batch, in order."""
         by_node: dict[Address, list[Request]] = {}
         for request in requests:
             target = request.target
@@ -382,12 +386,12 @@ class Operations:
             batches.append(Batch(target, payload, count, limit_ms + extra_ms))
         return batches, list(by_node.values())
 
-    def _settle(
+    def _dispatch_replies(
         self, batches: list[Batch], groups: list[list[Request]], now_ms: float
     ) -> tuple[list[Request], list[Request]]:
-        """Hand out the replies; returns what goes out again, and which of that not before a pause."""
+        """Pass replies to their requests. Return the requests to retry, and those among them that must back off first."""
         router = self.router
-        again: list[Request] = []
+        retries: list[Request] = []
         later: list[Request] = []
         for batch, group in zip(batches, groups, strict=True):
             replies = batch.replies
@@ -397,22 +401,22 @@ class Operations:
                 start = index + request.asking
                 index = start + request.count
                 if index <= len(replies):
-                    following = request.receive(replies[start:index], router, now_ms)
+                    next_step = request.receive(replies[start:index], router, now_ms)
                 else:
                     assert batch.error is not None, "a driver gives all replies or an error"
-                    following = request.fail(batch.error, router, now_ms)
-                if following is not Next.DONE:
-                    again.append(request)
-                    if following is Next.LATER:
+                    next_step = request.fail(batch.error, router, now_ms)
+                if next_step is not Next.DONE:
+                    retries.append(request)
+                    if next_step is Next.LATER:
                         later.append(request)
-        return again, later
+        return retries, later
 
 
 def explain(request: Request, error: TransportError) -> ClientError:
-    """explain(request, error) -> the error that the caller sees for a request that no node has answered."""
+    """Return the error to report for a request that no node answered."""
     if request.fixed is not None or (error.maybe_applied and not request.repeatable):
         return error
     attempts = request.failures + 1
-    unreachable = ClusterUnreachableError(f"no node answered in {attempts} attempts; the last: {error}")
+    unreachable = ClusterUnreachableError(f"no node responded in {attempts} attempts. Last error: {error}")
     unreachable.__cause__ = error
     return unreachable

@@ -14,10 +14,10 @@ RAISE: Final = object()
 
 
 class Command:
-    """Command(args, shape): one command, and the function that makes the caller's result of its reply.
+    """A command and the function (`convert`) that turns its reply into the caller's result.
 
-    With `nodes` each of those nodes is asked, once, without redirects and retries, and `gather` makes the result of
-    {"host:port": a node's result}. `if_refused` is the result in place of an error reply.
+    If `nodes` is set, each of them gets the command once, without redirects or retries, and `gather` merges their
+    results, which are keyed by "host:port". `error_result` is returned in place of an error reply.
     """
 
     __slots__ = ("args", "gather", "if_refused", "nodes", "shape")
@@ -37,7 +37,7 @@ class Command:
         self.if_refused = if_refused
 
     def result(self, reply: Any) -> Any:
-        """result(reply) -> what the caller gets: a ClientError stays one."""
+        """Convert a reply to the caller's result. A ClientError is returned, not raised."""
         if isinstance(reply, ClientError):
             return self.if_refused if self.if_refused is not RAISE and isinstance(reply, ResponseError) else reply
         return reply if self.shape is None else self.shape(reply)
@@ -56,7 +56,7 @@ class Plan:
     is_barrier: bool = False
 
     def outcome(self) -> Any:
-        """outcome() -> the result, or the ClientError that the command has met."""
+        """Return the command's result or its ClientError."""
         if self.combine is None:
             reply = self.requests[0].reply
         else:

@@ -1,7 +1,7 @@
-"""The operations of a subscriber: find nodes to listen to, hear that they live, and go elsewhere when they don't.
+"""A subscriber's operations: choose nodes, check that they are alive, and resubscribe elsewhere when they are not.
 
-Generators that yield effects, as in `operations`. Shard channels are asked for at the node that serves their slot, all
-else at any primary, on one connection, so that the messages of one publisher stay in order.
+Shard channels are subscribed on a node that serves their slot. All other subscriptions share one connection, which
+keeps the messages of one publisher in order.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from .pubsub_state import Group, Line, Message, Refusal, SubscriptionState, Topi
 from .routing import ERROR_RULES, Next, Request
 
 MESSAGES_WAITING_MAX: Final = 10_000
-"""While so many wait to be fetched, `subscribe` reads no further."""
+"""`subscribe` stops reading while this many messages are unread."""
 
 SLOTS_AGE_MAX_MS: Final = 30_000.0
-"""Who hears nothing looks so often whether his node still belongs to the cluster."""
+"""An idle subscriber checks this often that its node is still part of the cluster."""
 
 
 class Listener:
-    """Listener(operations, tell_confirmations=False): one subscriber.
+    """The operations of one subscriber.
 
-    Its operations run one at a time; `closed` ends them. With `node` it listens there only.
+    They must run one at a time. Setting `closed` ends them. If `node` is given, only that node is used.
     """
 
     def __init__(
@@ -42,14 +42,14 @@ class Listener:
         self._failures: list[ClientError] = []
 
     def links(self) -> list[Link]:
-        """links() -> the open connections."""
+        """Return the open connections."""
         return [line.link for line in [*self.state.lines.values()]]
 
     def subscribe(self, topics: Sequence[Topic]) -> Operation[None]:
-        """subscribe(topics): once a node has confirmed them, so that what is published from then on is heard.
+        """Subscribe and wait for the confirmations, unless MESSAGES_WAITING_MAX messages are unread.
 
-        It does not wait for that while MESSAGES_WAITING_MAX messages are waiting. Raises ClientError; then those of the
-        topics that were new are not subscribed to.
+        Raises:
+            ClientError: If it fails. The topics that were new are then dropped.
         """
         state = self.state
         new = state.want(topics)
@@ -59,17 +59,17 @@ class Listener:
                     yield from self._step(inf)
             if self.closed:
                 raise ClientError("the subscription is closed")
-        except BaseException:  # a task that was cancelled, too
+        except BaseException:  # including cancellation
             state.drop(new)
             raise
 
     def unsubscribe(self, topics: Sequence[Topic], *prefixes: bytes) -> Operation[None]:
-        """unsubscribe(topics, *prefixes): no more messages of these; without topics, of none with such a prefix."""
+        """Unsubscribe from `topics`, or if that is empty, from all topics with one of `prefixes`."""
         self.state.drop(topics or [topic for prefix in prefixes for topic in self.state.topics(prefix)])
         yield Send(self.links())
 
     def next_message(self, timeout_ms: float) -> Operation[Message | None]:
-        """next_message(timeout_ms) -> the next one, or None: none in time, or none to wait for. Raises ClientError."""
+        """Return the next message, or None on timeout or without subscriptions."""
         clock_ms = self._operations.clock_ms
         until_ms = clock_ms() + timeout_ms
         while not self.closed and self.state.groups:
@@ -82,11 +82,11 @@ class Listener:
         return None
 
     def _step(self, until_ms: float) -> Operation[None]:
-        """Look for a place for what has none, then listen once. Raises the first error that is for the caller."""
+        """Assign nodes to unassigned groups, then wait for input once. Raise the first error that is final."""
         state, clock_ms = self.state, self._operations.clock_ms
         for group in [*state.homeless]:
             if group.retry_at_ms <= clock_ms():
-                yield from self._place(group)
+                yield from self._assign_node(group)
         for line in [*state.lines.values()]:
             if not line.groups and not line.asked:
                 state.lose(line)
@@ -103,15 +103,15 @@ class Listener:
         elif pause_ms:
             yield Sleep(pause_ms)
         for line in lines:
-            yield from self._hear(line)
+            yield from self._process_input(line)
         if self._failures and not self.closed:
             failures, self._failures = self._failures, []
             raise failures[0]
 
-    # -- places
+    # Choosing nodes
 
-    def _place(self, group: Group) -> Operation[None]:
-        """Ask for the group at the node it belongs to, on the link that is there, or on a new one."""
+    def _assign_node(self, group: Group) -> Operation[None]:
+        """Subscribe a group on its node, reusing an open link if there is one."""
         state, router, clock_ms = self.state, self._router, self._operations.clock_ms
         if router.known:
             yield from self._operations.refresh_if_due()
@@ -127,7 +127,7 @@ class Listener:
             yield opening
             if opening.link is None:
                 assert opening.error is not None, "a driver gives a link or an error"
-                self._go_on(group, opening.error)
+                self._retry_or_fail(group, opening.error)
                 return
             line = Line(opening.link)
             if self.closed:
@@ -138,7 +138,7 @@ class Listener:
         state.settle(group, line)
 
     def _request(self, group: Group) -> Request:
-        """The group's way through the cluster: a new one if it was at home until now."""
+        """Return the request that tracks a group's redirects and retries, creating it if needed."""
         if group.request is None:
             target: Address | None = None if group.line is None else group.line.link.address
             group.request = Request(b"", slot=group.slot, fixed=self._node, replica=True, repeatable=True)
@@ -146,24 +146,24 @@ class Listener:
             group.since_ms = group.retry_at_ms = self._operations.clock_ms()
         return group.request
 
-    def _go_on(self, group: Group, error: ClientError) -> None:
-        """The group's request has met an error: by the client's rules it goes on, or that is the caller's matter."""
+    def _retry_or_fail(self, group: Group, error: ClientError) -> None:
+        """Schedule a retry by the router's rules, or record the error for the caller."""
         router, now_ms = self._router, self._operations.clock_ms()
         request = self._request(group)
-        following = router.on_failure(request, error, now_ms)
+        next_step = router.on_failure(request, error, now_ms)
         group.retry_at_ms = now_ms
-        if following is Next.LATER:
+        if next_step is Next.LATER:
             request.target = None
             group.retry_at_ms += router.backoff_ms(request.failures)
-        if following is Next.DONE or group.retry_at_ms > group.since_ms + router.options.retry_timeout_ms:
+        if next_step is Next.DONE or group.retry_at_ms > group.since_ms + router.options.retry_timeout_ms:
             self._failures.append(explain(request, error) if isinstance(error, TransportError) else error)
             group.request = None
             group.retry_at_ms = now_ms
 
-    # -- what comes
+    # Receiving
 
-    def _hear(self, line: Line) -> Operation[None]:
-        """Take what the link has received. One that is silent for long is asked if it's there, and then given up."""
+    def _process_input(self, line: Line) -> Operation[None]:
+        """Process a link's input. A silent link gets a PING, and is dropped if it stays silent."""
         link = line.link
         limit_ms = self._router.options.request_timeout_ms
         now_ms = self._operations.clock_ms()
@@ -173,7 +173,7 @@ class Listener:
             for reply in replies:
                 refusal = self.state.on_reply(line, reply)
                 if refusal is not None:
-                    self._on_refusal(line, refusal)
+                    self._on_rejection(line, refusal)
         except ClientError as ended:
             error = ended
         if link.heard:
@@ -184,23 +184,24 @@ class Listener:
             if line.asked:
                 error = RequestTimeoutError(f"no reply from {host}:{port} within {limit_ms:.0f} ms")
             elif not (yield from self._is_member(link.address)):
-                error = ConnectionLostError(f"{host}:{port} serves no slots any more")
+                error = ConnectionLostError(f"{host}:{port} no longer serves any slots")
             else:
                 line.ask(b"PING")
         if error is not None:
-            yield from self._give_up(line, error)
+            yield from self._drop_line(line, error)
 
     def _is_member(self, address: Address) -> Operation[bool]:
-        """Whether the node has slots, or is a replica. One that was removed would answer for ever, and tell nothing."""
+        """Return whether a node is in the slot map. A removed node still answers PING but receives no messages."""
         self._router.doubt(self._operations.clock_ms(), SLOTS_AGE_MAX_MS)
         yield from self._operations.refresh_if_due()
         nodes = self._router.slots.nodes()
         return address in nodes or not nodes
 
-    def _on_refusal(self, line: Line, refusal: Refusal) -> None:
-        """MOVED and its like send the group elsewhere. What a node won't have at all is not wanted any more.
+    def _on_rejection(self, line: Line, refusal: Refusal) -> None:
+        """Reroute a group after a routing error, or drop its topics after any other error.
 
-        Raises the error if the link has to end: the node would go on with the rest of the group.
+        Raises:
+            ResponseError: If the link must be closed, because the node would keep the group's other subscriptions.
         """
         state = self.state
         group = state.group_of(refusal.topics[0]) if refusal.topics else None
@@ -213,13 +214,13 @@ class Listener:
             raise refusal.error
         else:
             state.leave(group)
-            self._go_on(group, refusal.error)
+            self._retry_or_fail(group, refusal.error)
 
-    def _give_up(self, line: Line, error: ClientError) -> Operation[None]:
-        """The link has ended, or has to: its groups go elsewhere."""
+    def _drop_line(self, line: Line, error: ClientError) -> Operation[None]:
+        """Close a failed link and reroute its groups."""
         for group in line.groups:
-            self._request(group)  # it knows where it was
+            self._request(group)  # record the failed node before the group is detached
         groups = self.state.lose(line)
         yield Close(line.link)
         for group in groups:
-            self._go_on(group, error)
+            self._retry_or_fail(group, error)

@@ -1,8 +1,7 @@
-"""What a subscriber wants to hear, on which connection it has asked for that, and what is confirmed.
+"""A subscriber's sans-IO state: its topics, the connection that carries each, and which are confirmed.
 
-Pure: replies in, messages out, commands into the `outgoing` of the links. Which node is asked, and when again, is
-decided in `listening`. Law: a link answers its commands in order, so that what answers none of them is a message, or
-the end of a subscription to a shard channel whose slot has moved.
+`pubsub_operations` chooses the nodes. A connection answers commands in order, so anything else that arrives is either
+a message or the end of a shard-channel subscription whose slot has moved.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from .routing import Request
 from .slot_map import as_text
 
 Topic = tuple[bytes, bytes]
-"""What can be subscribed to: one of the three prefixes below, which its commands begin with, and a name."""
+"""A command prefix (CHANNEL, PATTERN or SHARD_CHANNEL) and a name."""
 
 CHANNEL: Final = b""
 PATTERN: Final = b"p"
@@ -31,15 +30,14 @@ SHARD_CHANNEL: Final = b"s"
 PING: Final = b"PING"
 
 COMMAND_TOPICS_MAX: Final = 1000
-"""So many names are in one command, so that a node serves others in between."""
+"""The most names in one command, so that a large subscription does not stall the node."""
 
 
 class Message(NamedTuple):
-    """What a subscriber hears. Text is bytes, or str with `decode_responses`.
+    """A received message. Strings are bytes, or str with `decode_responses`.
 
-    `kind` is "message", "pmessage" (it matched `pattern`), "smessage" (of a shard channel), or with
-    `tell_confirmations` also "subscribe", "psubscribe" and "ssubscribe". One that comes again says that messages may be
-    missing here.
+    `kind` is "message", "pmessage" (which matched `pattern`) or "smessage". With `report_confirmations` it can also be
+    "subscribe", "psubscribe" or "ssubscribe". A repeated confirmation means that messages may have been lost.
     """
 
     kind: str
@@ -49,18 +47,18 @@ class Message(NamedTuple):
 
 
 class Standing(Enum):
-    """How it stands with something that is wanted."""
+    """The status of a subscription."""
 
     NEW = auto()
     CONFIRMED = auto()
-    LOST = auto()  # it was confirmed, and has to be again
+    LOST = auto()  # was confirmed, and must be resubscribed
 
 
 @dataclass(slots=True, eq=False)
 class Group:
-    """What is subscribed to in one place: the shard channels of one slot, or, without a slot, all else.
+    """Topics that share a node: the shard channels of one slot, or (with no slot) all channels and patterns.
 
-    Without a line it waits for one until `retry_at_ms`; `request` is its way there, with what it met since `since_ms`.
+    A group without a line gets one at `retry_at_ms`. `request` tracks its redirects and failures since `since_ms`.
     """
 
     slot: int | None
@@ -72,9 +70,9 @@ class Group:
 
 
 class Line:
-    """A link with its groups, and the commands that it has not answered yet.
+    """A link with the groups that it carries and its unanswered commands.
 
-    It has to say something until `due_ms`; None stands for a time limit that begins when somebody listens again.
+    The node must send something by `due_ms`. None means that the timeout starts with the next wait.
     """
 
     __slots__ = ("asked", "due_ms", "groups", "link")
@@ -86,7 +84,7 @@ class Line:
         self.asked: deque[tuple[bytes, deque[Topic]]] = deque()
 
     def ask(self, command: bytes, topics: Iterable[Topic] = ()) -> None:
-        """ask(b"SUBSCRIBE", topics): send it; each topic is answered on its own."""
+        """Queue a command. The node sends one reply per topic."""
         if not self.asked:
             self.due_ms = None
         named = deque(topics)
@@ -94,7 +92,7 @@ class Line:
         self.asked.append((command, named))
 
     def answer(self, command: bytes, topic: Topic) -> bool:
-        """answer(b"SUBSCRIBE", topic) -> whether that is what the link has to answer next; then it has."""
+        """Consume a reply if it is the next one expected, and return whether it was."""
         if not self.asked or self.asked[0][0] != command or self.asked[0][1][0] != topic:
             return False
         self.asked[0][1].popleft()
@@ -103,13 +101,13 @@ class Line:
         return True
 
     def awaits(self, command: bytes, topic: Topic) -> bool:
-        """awaits(b"SUBSCRIBE", topic) -> whether an answer to that is still to come. O(what was asked)."""
+        """Return whether a reply to this command and topic is outstanding. O(pending topics)."""
         return any(asked == command and topic in topics for asked, topics in self.asked)
 
 
 @dataclass(slots=True)
 class Refusal:
-    """A node has answered a command for these topics, which are still wanted, with an error."""
+    """An error reply to a command for topics that are still subscribed."""
 
     topics: list[Topic]
     error: ResponseError
@@ -123,11 +121,11 @@ _MESSAGES: Final[dict[Any, tuple[str, bytes]]] = {
 
 
 class SubscriptionState:
-    """SubscriptionState(): one subscriber; `on_reply` takes replies, `next_message` gives messages."""
+    """The state of one subscriber. `on_reply` takes input and `next_message` returns messages."""
 
     def __init__(self, *, tell_confirmations: bool = False) -> None:
         self.gaps = 0
-        """How often a channel or pattern had to be subscribed to again."""
+        """How many times a topic had to be resubscribed."""
         self.groups: dict[int | None, Group] = {}
         self.homeless: dict[Group, None] = {}
         """The groups without a line."""
@@ -135,10 +133,10 @@ class SubscriptionState:
         self._tell_confirmations = tell_confirmations
         self._messages: deque[tuple[Topic, Message]] = deque()
 
-    # -- what is wanted
+    # Topics
 
     def want(self, topics: Iterable[Topic]) -> list[Topic]:
-        """want(topics) -> those that are new. O(topics)."""
+        """Add topics and return those that are new."""
         new = []
         by_line: dict[Line, list[Topic]] = {}
         for topic in topics:
@@ -157,7 +155,7 @@ class SubscriptionState:
         return new
 
     def drop(self, topics: Iterable[Topic]) -> None:
-        """drop(topics): they are not wanted any more, and no message of theirs comes out. O(topics)."""
+        """Remove topics. Their unread messages are discarded."""
         by_line: dict[Line, list[Topic]] = {}
         for topic in topics:
             group = self.group_of(topic)
@@ -174,42 +172,42 @@ class SubscriptionState:
             self._command(line, b"UNSUBSCRIBE", dropped)
 
     def topics(self, prefix: bytes) -> list[Topic]:
-        """topics(CHANNEL) -> all that is wanted of that kind."""
+        """Return all topics of one kind."""
         return [topic for group in self.groups.values() for topic in group.topics if topic[0] == prefix]
 
     def awaits(self, topic: Topic) -> bool:
-        """awaits(topic) -> whether it's wanted, but no messages of it arrive yet."""
-        return self._standing(topic) not in (Standing.CONFIRMED, None)
+        """Return whether a topic is subscribed but not confirmed."""
+        return self._status_of(topic) not in (Standing.CONFIRMED, None)
 
     def group_of(self, topic: Topic) -> Group | None:
-        """group_of(topic) -> the group that it belongs to, if that has any topic."""
+        """Return the group that a topic belongs in, if it exists."""
         return self.groups.get(_slot_of(topic))
 
-    def _standing(self, topic: Topic) -> Standing | None:
+    def _status_of(self, topic: Topic) -> Standing | None:
         group = self.group_of(topic)
         return None if group is None else group.topics.get(topic)
 
-    # -- where
+    # Connections
 
     def settle(self, group: Group, line: Line) -> None:
-        """settle(group, line): ask for the whole group there."""
+        """Subscribe a whole group on a line."""
         self.homeless.pop(group, None)
         group.line = line
         line.groups.add(group)
         self._command(line, b"SUBSCRIBE", group.topics)
 
     def leave(self, group: Group) -> None:
-        """leave(group): its line has no subscriptions of it any more."""
+        """Detach a group from its line and mark its confirmed topics as lost."""
         if group.line is not None:
             group.line.groups.discard(group)
             group.line = None
         self.homeless[group] = None
-        for topic, standing in group.topics.items():
-            if standing is Standing.CONFIRMED:
+        for topic, status in group.topics.items():
+            if status is Standing.CONFIRMED:
                 group.topics[topic] = Standing.LOST
 
     def lose(self, line: Line) -> list[Group]:
-        """lose(line) -> the groups that were there: the link has ended."""
+        """Forget a closed line and return the groups that it carried."""
         self.lines.pop(line.link.address, None)
         groups = [*line.groups]
         for group in groups:
@@ -217,7 +215,7 @@ class SubscriptionState:
         return groups
 
     def _command(self, line: Line, command: bytes, topics: Iterable[Topic]) -> None:
-        """Commands of one kind of topic each, and of one slot for shard channels: a node takes no more at once."""
+        """Send one command per kind of topic and slot, because a node rejects shard channels that span slots."""
         together: dict[tuple[bytes, int | None], list[Topic]] = {}
         for topic in topics:
             together.setdefault((topic[0], _slot_of(topic)), []).append(topic)
@@ -225,20 +223,23 @@ class SubscriptionState:
             for start in range(0, len(named), COMMAND_TOPICS_MAX):
                 line.ask(prefix.upper() + command, named[start : start + COMMAND_TOPICS_MAX])
 
-    # -- what comes
+    # Receiving
 
     def on_reply(self, line: Line, reply: Any) -> Refusal | None:
-        """on_reply(line, reply): one answer or message of that link, or the Refusal that it is.
+        """Process one reply or message. Return a Rejection if it is an error reply.
 
-        Raises ConnectionLostError for an error that answers nothing: the node says it before it hangs up.
+        Raises:
+            ConnectionLostError: For an unsolicited error, which a node sends before it disconnects.
         """
         if isinstance(reply, ResponseError):
             if not line.asked:
-                raise ConnectionLostError(f"{line.link.address[0]}:{line.link.address[1]} hung up: {reply}")
+                raise ConnectionLostError(
+                    f"{line.link.address[0]}:{line.link.address[1]} closed the connection: {reply}"
+                )
             topics = line.asked.popleft()[1]
-            return Refusal([topic for topic in topics if self._standing(topic) is not None], reply)
+            return Refusal([topic for topic in topics if self._status_of(topic) is not None], reply)
         if not isinstance(reply, list):
-            reply = [reply]  # PONG; as an array while something is subscribed to in RESP2
+            reply = [reply]  # PONG, which is already an array on a subscribed RESP2 connection
         message = _MESSAGES.get(reply[0])
         if message is not None:
             kind, prefix = message
@@ -272,28 +273,28 @@ class SubscriptionState:
         group.request = None
 
     def _on_ended(self, line: Line, topic: Topic) -> None:
-        """The node has ended a subscription: the slot has moved, with all its channels."""
+        """Handle an unsolicited unsubscribe, which means that the slot has moved with all of its channels."""
         group = self.group_of(topic)
         if group is not None and group.line is line and topic in group.topics:
             self.leave(group)
 
     def next_message(self) -> Message | None:
-        """next_message() -> the oldest one that is still wanted, or None."""
+        """Return the oldest message whose topic is still subscribed, or None."""
         while self._messages:
             topic, message = self._messages.popleft()
-            if self._standing(topic) is not None:
+            if self._status_of(topic) is not None:
                 return message
         return None
 
     @property
     def waiting(self) -> int:
-        """How many messages `next_message` has in store."""
+        """The number of unread messages."""
         return len(self._messages)
 
 
 def to_topics(prefix: bytes, names: Iterable[Argument]) -> list[Topic]:
-    """to_topics(PATTERN, ["user:*"]) -> topics. A single name will do, too. Raises TypeError."""
-    if isinstance(names, (str, bytes)):  # which would be a name for each letter
+    """Convert one or more names to topics."""
+    if isinstance(names, (str, bytes)):  # do not iterate over its characters
         names = [names]
     return [(prefix, to_bytes(name)) for name in names]
 

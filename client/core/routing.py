@@ -1,7 +1,7 @@
-"""The routing core: which node gets a request, and what a redirect, an error or a lost connection means.
+"""The routing core: choose a node for each request, and decide how to handle redirects, errors and lost connections.
 
-Pure: no sockets, no clock and no randomness of its own. `choose` picks the node, `on_reply` and `on_failure`
-say whether the request is done, goes out again at once, or later; the caller performs it.
+It is sans-IO, and takes time and randomness as arguments. `choose` picks the node. `on_reply` and `on_failure` return
+whether the request is finished, or should be resent now or later.
 """
 
 from __future__ import annotations
@@ -37,17 +37,17 @@ ALL_NODES: Final = "all"
 PRIMARIES: Final = "primaries"
 REPLICAS: Final = "replicas"
 Nodes = str | Sequence[Address]
-"""Who is meant instead of the owners of the keys: addresses, or the name of a group, as above."""
+"""Explicit targets for a command: a list of addresses, or one of the group names above."""
 
 ASKING: Final = encode_command([b"ASKING"])
-REDIRECTS_AT_ONCE_MAX: Final = 5
+IMMEDIATE_REDIRECTS_MAX: Final = 5
 REFRESH_CANDIDATES_MAX: Final = 16
-# How long a node that did not answer comes last among several that could serve a request.
+# How long an unresponsive node is avoided when others can serve a request.
 SUSPECT_MS: Final = 1000.0
 
 
 class Next(Enum):
-    """What becomes of a request."""
+    """What to do with a request: finish it, resend it now, or resend it after a backoff."""
 
     DONE = auto()
     NOW = auto()
@@ -55,14 +55,13 @@ class Next(Enum):
 
 
 class Request:
-    """One command (or one whole transaction) on its way through the cluster.
-
-    Without a slot any primary will do; `fixed` names the one node that is meant, asked once. `extra_ms`
-    is what a blocking command may wait on the node. Of `count` replies, the one that counts is the last,
-    except that an error among the earlier ones (a command refused while it was queued) says more than the
-    EXECABORT after it.
+    """A command or transaction and its routing state.
 
     Attributes:
+        slot: The slot to route by. If None, any primary can serve it.
+        fixed: The only node to send it to, without redirects or retries.
+        extra_ms: How long a blocking command may wait on the node.
+        count: The number of replies to `payload`. `last_reply` picks the one that matters.
         args: The command, for ordering it within a pipeline.
         executed: Whether `reply` is the command's result, rather than a routing or transport error.
         losses: How often it was sent without being answered.
@@ -150,8 +149,8 @@ def last_reply(replies: list[Any]) -> Any:
     return next((reply for reply in replies if isinstance(reply, ResponseError)), replies[-1])
 
 
-# What each error reply means: when to go on, and whether the slot cache is out of date. LATER gives the node
-# time to load, to finish a migration or to be replaced. Errors that are not here are the caller's to see.
+# For each retryable error: when to retry, and whether the slot map is stale. LATER gives the node time to load,
+# finish a migration or be replaced. All other errors go to the caller.
 ERROR_RULES: Final[dict[type[ResponseError], tuple[Next, bool]]] = {
     MovedError: (Next.NOW, True),
     AskError: (Next.NOW, False),
@@ -166,7 +165,7 @@ _NODE_CANT_SERVE: Final = (LoadingError, MasterDownError)
 
 
 class Router:
-    """The slot cache and what is known of the nodes' health; shared by all operations of one client."""
+    """The slot map and node health, shared by all operations of one client."""
 
     def __init__(self, seeds: Iterable[Address], options: ClientOptions, rng: Random) -> None:
         self.options = options
@@ -179,11 +178,11 @@ class Router:
         self._hint: Address | None = None
         self._default: Address | None = None
         self._refreshed_at_ms = float("-inf")
-        self._refreshes_in_vain = 0
-        """How many refreshes in a row have named a primary that doesn't answer."""
+        self._futile_refreshes = 0
+        """Consecutive refreshes that returned an unresponsive primary."""
 
     def choose(self, request: Request, now_ms: float) -> Address:
-        """choose(request, now_ms) -> the node to send it to, which is also put into `request.target`."""
+        """Choose a request's node, store it in `request.target` and return it."""
         target = request.fixed
         if target is None:
             slot = request.slot
@@ -201,7 +200,7 @@ class Router:
         return target
 
     def _any_primary(self, tried: set[Address], now_ms: float) -> Address:
-        """The same one while it serves: what a command without a key has set there, the next one finds."""
+        """Return the default node. It is kept while it is healthy, so that keyless commands see each other's effects."""
         node = self._default
         if node in tried or not self.slots.is_primary(node) or self._suspects.get(node, now_ms) > now_ms:  # type: ignore[arg-type]
             node = self._default = self._pick(self.slots.primaries() or self._seeds, tried, now_ms)
@@ -209,17 +208,17 @@ class Router:
         return node
 
     def set_default(self, node: Address) -> bool:
-        """set_default(node) -> whether it serves slots; then it gets the commands without a key."""
+        """Make a primary the default node, and return whether `node` now is the default."""
         if self.slots.is_primary(node):
             self._default = node
         return node == self._default
 
     def default_node(self, now_ms: float) -> Address:
-        """default_node(now_ms) -> who gets the commands without a key."""
+        """Return the node that receives keyless commands."""
         return self._any_primary(set(), now_ms)
 
     def addresses(self, group: Nodes) -> list[Address]:
-        """addresses(ALL_NODES) -> the nodes of that group, as known so far. Raises ValueError."""
+        """Resolve a group name to addresses, or raise ValueError."""
         if not isinstance(group, str):
             return list(group)
         if group == ALL_NODES:
@@ -229,7 +228,7 @@ class Router:
             return primaries
         if group == REPLICAS:
             return [node for node in self.slots.nodes() if node not in primaries]
-        raise ValueError(f"no such group of nodes: {group!r}")
+        raise ValueError(f"unknown node group: {group!r}")
 
     def _pick(
         self,
@@ -238,7 +237,7 @@ class Router:
         now_ms: float,
         last_resort: Address | None = None,
     ) -> Address:
-        """One of `nodes` at random, not yet tried and not suspect where that can be had."""
+        """Pick a random node, preferring those that are neither tried nor suspect."""
         candidates = list(nodes)
         untried = [node for node in candidates if node not in tried]
         healthy = [node for node in untried if self._suspects.get(node, now_ms) <= now_ms]
@@ -256,7 +255,7 @@ class Router:
         return Next.DONE
 
     def on_reply(self, request: Request, reply: Any, now_ms: float) -> Next:
-        """on_reply(request, reply, now_ms) -> what is next; NOW and LATER have set `request.target` anew.
+        """Handle a reply. For NOW and LATER, `request.target` is the node to try next.
 
         A routing error counts as proof that the request did not run. Script output must go to `on_result` instead.
         """
@@ -274,7 +273,7 @@ class Router:
         if isinstance(reply, RedirectError):
             self._redirect(request, reply, answered_by)
             request.redirects += 1
-            return when if request.redirects <= REDIRECTS_AT_ONCE_MAX else self._later(request)
+            return when if request.redirects <= IMMEDIATE_REDIRECTS_MAX else self._later(request)
         request.asking = False
         if isinstance(reply, _NODE_CANT_SERVE):
             self._suspects[answered_by] = now_ms + SUSPECT_MS
@@ -297,12 +296,12 @@ class Router:
             self._hint = target
 
     def on_failure(self, request: Request, error: ClientError, now_ms: float) -> Next:
-        """on_failure(request, error, now_ms) -> what is next for a request that got no reply.
+        """Handle a request that got no reply.
 
         Unless `retry_writes` is set, a write that may have run is never resent, and a read only after its first loss.
         """
         request.reply = error
-        if isinstance(error, ResponseError):  # of the handshake of a new connection
+        if isinstance(error, ResponseError):  # the node rejected the connection handshake
             return self.on_reply(request, error, now_ms)
         if not isinstance(error, (ConnectionLostError, RequestTimeoutError)):
             return Next.DONE
@@ -327,65 +326,59 @@ class Router:
         return Next.LATER if request.failures < self.options.attempts_max else Next.DONE
 
     def backoff_ms(self, failures: int) -> float:
-        """backoff_ms(failures) -> how long to wait: exponential, bounded, and jittered by up to a half."""
-        return self._doubled_ms(failures, self.options.backoff_max_ms) * self._rng.uniform(0.5, 1.0)
+        """Return a capped exponential backoff, reduced by a random jitter of up to 50%."""
+        return self._exponential_ms(failures, self.options.backoff_max_ms) * self._rng.uniform(0.5, 1.0)
 
-    def _doubled_ms(self, times: int, longest_ms: float) -> float:
-        """The base time, doubled with each time after the first. The exponent is bounded: 2.0 ** 1024 overflows."""
+    def _exponential_ms(self, times: int, longest_ms: float) -> float:
+        """Double the base delay for each attempt after the first. The exponent is capped to avoid overflow."""
         return min(longest_ms, self.options.backoff_base_ms * 2.0 ** min(times - 1, 32))
 
     def doubt(self, now_ms: float, age_max_ms: float) -> None:
-        """doubt(now_ms, age_max_ms): a slot map that is older than that counts as out of date."""
+        """Mark the slot map as stale if it is older than `age_max_ms`."""
         self._stale = self._stale or now_ms - self._refreshed_at_ms > age_max_ms
 
     @property
     def in_doubt(self) -> bool:
-        """Whether the slots are unknown, or known to be out of date."""
+        """Whether the slot map is missing or known to be stale."""
         return self._stale or not self.known
 
     def refresh_due(self, now_ms: float) -> bool:
-        """refresh_due(now_ms) -> True, once for each interval, if the slot cache is known to be out of date.
-
-        The caller that got True is the one to refresh.
-        """
+        """Return whether the caller should refresh a stale slot map. Returns True at most once per interval."""
         if not self._stale or now_ms - self._refreshed_at_ms < self._refresh_interval_ms():
             return False
         self._refreshed_at_ms = now_ms
         return True
 
     def _refresh_interval_ms(self) -> float:
-        """Short at first while a dead primary has no successor yet: a failover may take only milliseconds."""
+        """Return the minimum time between refreshes. It starts short during a failover, which may take milliseconds."""
         longest_ms = self.options.refresh_interval_ms
-        return self._doubled_ms(self._refreshes_in_vain, longest_ms) if self._refreshes_in_vain else longest_ms
+        return self._exponential_ms(self._futile_refreshes, longest_ms) if self._futile_refreshes else longest_ms
 
     def refresh_candidates(self, now_ms: float) -> list[Address]:
-        """refresh_candidates(now_ms) -> up to REFRESH_CANDIDATES_MAX nodes to ask for the slots, best first.
-
-        The node that the last MOVED named knows of the change; suspects come last.
-        """
+        """Return the nodes to ask for the slot map: the target of the last MOVED first, and suspects last."""
         nodes = self.slots.nodes()
         self._rng.shuffle(nodes)
         nodes.sort(key=lambda node: (self._suspects.get(node, now_ms) > now_ms, node != self._hint))
         half = REFRESH_CANDIDATES_MAX // 2
-        # The seeds may be names that resolve anew when all addresses have changed.
+        # Include the seeds. They may be DNS names that still work after every address has changed.
         candidates = dict.fromkeys((*nodes[:half], *self._seeds, *nodes[half:]))
         return list(candidates)[:REFRESH_CANDIDATES_MAX]
 
     def adopt(self, ranges: list[SlotRange], now_ms: float) -> None:
-        """adopt(ranges, now_ms): take a fresh slot map."""
+        """Replace the slot map."""
         self.slots.adopt(ranges)
         self.known = True
         self._stale = False
         self._hint = None
         self._refreshed_at_ms = now_ms
         self._suspects = {node: until for node, until in self._suspects.items() if until > now_ms}
-        in_vain = any(primary in self._suspects for primary in self.slots.primaries())
-        self._refreshes_in_vain = self._refreshes_in_vain + 1 if in_vain else 0
+        is_futile = any(primary in self._suspects for primary in self.slots.primaries())
+        self._futile_refreshes = self._futile_refreshes + 1 if is_futile else 0
 
     def shuffle(self, requests: list[Request]) -> None:
-        """shuffle(requests): put them into a random order, in place."""
+        """Shuffle requests in place."""
         self._rng.shuffle(requests)
 
     def suspect(self, address: Address, now_ms: float) -> None:
-        """suspect(address, now_ms): it did not answer a refresh."""
+        """Avoid a node for SUSPECT_MS."""
         self._suspects[address] = now_ms + SUSPECT_MS

@@ -1,8 +1,7 @@
-"""SCAN over all primaries: one page at a time, shard after shard.
+"""SCAN over all primaries, one shard after another.
 
-Redis's guarantee holds while no slot changes hands: a key that is there from start to end is returned at
-least once. A shard whose primary changes is scanned again from its start, since a cursor is worth nothing
-elsewhere. A slot that migrates during the scan may be missed or seen twice.
+A key that exists throughout the scan is returned at least once, unless its slot migrates during the scan. A cursor is
+valid on one node only, so a shard whose primary changes is scanned again from the start.
 """
 
 from __future__ import annotations
@@ -18,37 +17,37 @@ from .routing import Nodes, Request
 
 
 def scan_options(match: Argument | None, count: int | None, type_name: str | None) -> list[bytes]:
-    """scan_options(match, count, type_name) -> the arguments of SCAN after the cursor."""
+    """Return the arguments of SCAN that follow the cursor."""
     named = ((b"MATCH", match), (b"COUNT", count), (b"TYPE", type_name))
     return [word for name, value in named if value is not None for word in (name, to_bytes(value))]
 
 
 class ScanState:
-    """Where a scan stands. `done` after the last page."""
+    """The position of a scan. `done` is true after the last page."""
 
     def __init__(self, operations: Operations, options: Sequence[bytes], nodes: Nodes | None = None) -> None:
         self.done = False
         self._nodes = nodes
         self._operations = operations
         self._options = options
-        self._places: list[int | Address] | None = None
-        """A slot of each shard that is still to be scanned, or the nodes that were named."""
+        self._remaining: list[int | Address] | None = None
+        """One slot of each remaining shard, or the remaining explicit targets."""
         self._cursor: Any = b"0"
         self._address: Address | None = None
 
     def next_page(self) -> Operation[list[Any]]:
-        """next_page() -> some keys, maybe none. Raises ClientError."""
+        """Return the next page of keys, which may be empty."""
         operations = self._operations
-        if self._places is None:
+        if self._remaining is None:
             yield from operations.refresh_nodes()
             router, nodes = operations.router, self._nodes
             found = router.slots.one_slot_of_each_shard() if nodes is None else router.addresses(nodes)
-            self._places = list(reversed(found))
-        if not self._places:
+            self._remaining = list(reversed(found))
+        if not self._remaining:
             self.done = True
             return []
-        place = self._places[-1]
-        slot, fixed = (place, None) if isinstance(place, int) else (None, place)
+        target = self._remaining[-1]
+        slot, fixed = (target, None) if isinstance(target, int) else (None, target)
         payload = encode_command([b"SCAN", self._cursor, *self._options])
         request = Request(payload, slot=slot, fixed=fixed, repeatable=True)
         yield from operations.run([request])
@@ -62,6 +61,6 @@ class ScanState:
         self._cursor = cursor.encode() if isinstance(cursor, str) else cursor
         if self._cursor == b"0":
             self._address = None
-            self._places.pop()
-            self.done = not self._places
+            self._remaining.pop()
+            self.done = not self._remaining
         return list(keys)

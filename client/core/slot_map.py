@@ -1,4 +1,4 @@
-"""The slot cache: which shard serves which slot, as CLUSTER SLOTS told it and MOVED corrected it."""
+"""The client's cached slot map, loaded from CLUSTER SLOTS and updated by MOVED redirects."""
 
 from __future__ import annotations
 
@@ -26,15 +26,18 @@ SlotRange = tuple[int, int, Shard]
 
 
 def as_text(value: Any) -> str:
-    """as_text(value) -> str, whether the connection decodes replies or not."""
+    """Convert a reply value to str, with or without `decode_responses`."""
     return value.decode("utf-8", "replace") if isinstance(value, bytes) else str(value)
 
 
 def parse_slots(reply: Any, answered_by: Address, remap: Callable[[Address], Address] | None = None) -> list[SlotRange]:
-    """parse_slots(reply of CLUSTER SLOTS, address that gave it) -> [(first slot, last slot, shard)].
+    """Parse a CLUSTER SLOTS reply into (first slot, last slot, shard) ranges.
 
-    A null or empty host stands for the host that answered; `?` (no hostname announced) for the `ip` in the
-    node's metadata. Raises ProtocolViolationError.
+    A null or empty host means the host that answered. `?` (no hostname announced) means the `ip` in the node's
+    metadata.
+
+    Raises:
+        ProtocolViolationError: If the reply is malformed.
     """
     try:
         ranges = []
@@ -47,7 +50,7 @@ def parse_slots(reply: Any, answered_by: Address, remap: Callable[[Address], Add
             ranges.append((first, last, Shard(nodes[0], tuple(nodes[1:]))))
         return ranges
     except (TypeError, ValueError, IndexError) as error:
-        raise ProtocolViolationError(f"CLUSTER SLOTS reply not understood: {error}") from error
+        raise ProtocolViolationError(f"malformed CLUSTER SLOTS reply: {error}") from error
 
 
 def _node_address(node: Any, answered_by: Address) -> Address:
@@ -64,10 +67,9 @@ def _metadata(fields: Any) -> dict[str, str]:
 
 
 class SlotMap:
-    """For each of the 16,384 slots its shard, or None where nobody is known to serve it.
+    """The shard of each slot, or None where it is unknown.
 
-    Replaced whole by `adopt`, corrected slot by slot by `move`. Both leave a reader on another thread with
-    either the old or the new shard of a slot.
+    A thread that reads during `adopt` or `move` sees either the old or the new shard of a slot.
     """
 
     def __init__(self) -> None:
@@ -76,11 +78,11 @@ class SlotMap:
         self._representatives: list[int] | None = None
 
     def adopt(self, ranges: Iterable[SlotRange]) -> None:
-        """adopt(ranges): forget what was known and take these."""
+        """Replace the whole map."""
         shards: list[Shard | None] = [None] * SLOT_COUNT
         by_primary: dict[Address, Shard] = {}
         for first, last, shard in ranges:
-            # One shard may come in many ranges: share the object, since shards are told apart by identity.
+            # All ranges of a shard share one object, because shards are compared by identity.
             shard = by_primary.setdefault(shard.primary, shard)
             shards[first : last + 1] = [shard] * (last + 1 - first)
         self.shards = shards
@@ -88,25 +90,25 @@ class SlotMap:
         self._representatives = None
 
     def move(self, slot: int, primary: Address) -> None:
-        """move(slot, primary): a node said MOVED."""
+        """Apply a MOVED redirect."""
         shard = self._by_primary.get(primary)
         if shard is None:
-            # A replica that was promoted keeps no list of its siblings: the next refresh brings them.
+            # The replicas of a new primary are unknown until the next refresh.
             shard = Shard(primary)
             self._by_primary = {**self._by_primary, primary: shard}
         self.shards[slot] = shard
         self._representatives = None
 
     def primaries(self) -> list[Address]:
-        """primaries() -> the addresses of all primaries that serve slots."""
+        """Return the addresses of all primaries that serve slots."""
         return list(self._by_primary)
 
     def is_primary(self, node: Address | None) -> bool:
-        """is_primary(node) -> whether it serves slots as a primary."""
+        """Return whether a node is a primary that serves slots."""
         return node in self._by_primary
 
     def nodes(self) -> list[Address]:
-        """nodes() -> the addresses of all known nodes, each once."""
+        """Return the addresses of all primaries and replicas."""
         nodes = {}
         for shard in list(self._by_primary.values()):
             for address in (shard.primary, *shard.replicas):
@@ -114,7 +116,7 @@ class SlotMap:
         return list(nodes)
 
     def one_slot_of_each_shard(self) -> list[int]:
-        """one_slot_of_each_shard() -> for each shard a slot that it serves, in ascending order."""
+        """Return the lowest slot of each shard, in ascending order."""
         slots = self._representatives
         if slots is None:
             first: dict[Address, int] = {}

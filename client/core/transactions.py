@@ -1,8 +1,7 @@
-"""MULTI/EXEC on one slot, with or without WATCH: the state of one transaction and its operations.
+"""Single-slot MULTI/EXEC transactions, with or without WATCH.
 
-Without WATCH the whole transaction is one request, which goes out again when it was redirected, as nothing of
-it has been applied then. With WATCH it lives on one leased connection and is not repeated: a watch that can't
-be kept is a WatchError, as if a watched key had changed.
+Without WATCH, a transaction is one request, and is resent after a redirect because none of it has run. With WATCH, it
+uses one leased connection and is never resent. A watch that cannot be kept raises WatchError, as a changed key does.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from .routing import Next, Request, last_reply
 
 
 class TransactionState:
-    """The slot of a transaction, and the connection that watches, if there is one."""
+    """A transaction's slot and its watching connection, if any."""
 
     def __init__(self, operations: Operations) -> None:
         self.slot: int | None = None
@@ -32,13 +31,13 @@ class TransactionState:
         self._target: tuple[str, int] | None = None
 
     def check(self, args: Sequence[bytes]) -> None:
-        """check(args): the command may be part of it. Raises CrossSlotError, NotRoutableError."""
+        """Raise CrossSlotError or NotRoutableError if a command cannot join this transaction."""
         spec = find_spec(args, COMMAND_TABLE)
         if spec is None:
             return
         if spec.target is Target.OWN_CONNECTION:
             name = args[0].decode("utf-8", "replace").upper()
-            raise NotRoutableError(f"{name} can't be part of a transaction")
+            raise NotRoutableError(f"{name} cannot be used in a transaction")
         if spec.target is Target.SPLIT:
             self._claim_keys(args[1 :: spec.step])
         elif (key := first_key(spec, args)) is not None:
@@ -53,9 +52,12 @@ class TransactionState:
         self.slot = next(iter(slots), None)
 
     def execute(self, queue: Sequence[Command]) -> Operation[list[Any]]:
-        """execute(queue) -> the results of its commands, ResponseErrors of single ones among them.
+        """Run the transaction and return each command's result or ResponseError.
 
-        Raises WatchError, TransportError, or the ResponseError for which a command was refused.
+        Raises:
+            WatchError: If a watched key changed or its slot moved.
+            TransportError: If no reply arrived.
+            ResponseError: If a command was rejected while it was being queued.
         """
         is_watched = self._target is not None
         if not queue and not is_watched:
@@ -94,7 +96,7 @@ class TransactionState:
         return batch.replies
 
     def watch(self, keys: Sequence[bytes]) -> Operation[None]:
-        """watch(keys): WATCH them, on a connection of the transaction's own. Raises ClientError."""
+        """WATCH keys on a leased connection."""
         self._claim_keys(keys)
         payload = encode_command([b"WATCH", *keys])
         if self.lease is not None:
@@ -111,7 +113,7 @@ class TransactionState:
         deadline_ms = operations.clock_ms() + router.options.retry_timeout_ms
         attempts = 0
         while (yield from self._try_watch(request)) is not Next.DONE:
-            # A slot on its way elsewhere (ASK) can't be watched: wait until it has arrived.
+            # After ASK the slot is migrating and cannot be watched. Wait for the migration to finish.
             attempts += 1
             pause_ms = router.backoff_ms(attempts)
             if operations.clock_ms() + pause_ms >= deadline_ms:
@@ -133,15 +135,15 @@ class TransactionState:
         yield Exchange([batch])
         if batch.error is not None:
             return router.on_failure(request, batch.error, operations.clock_ms())
-        following = router.on_reply(request, batch.replies[0], operations.clock_ms())
+        next_step = router.on_reply(request, batch.replies[0], operations.clock_ms())
         if isinstance(request.reply, ClientError):
             yield Release(lease.connection, reusable=True)
         else:
             self.lease, self._target = lease.connection, target
-        return following
+        return next_step
 
     def immediate(self, command: Command) -> Operation[Any]:
-        """immediate(command) -> the result of a command that runs now, on the connection that watches."""
+        """Run a command now on the watching connection and return its result."""
         self.check(command.args)
         try:
             reply = (yield from self._exchange_leased(encode_command(command.args), 1))[0]
@@ -158,7 +160,7 @@ class TransactionState:
         return result
 
     def release(self, *, reusable: bool = False) -> Operation[None]:
-        """release(): give the connection back, if one is held; a watch that is still on ends with it."""
+        """Return the leased connection, if any. Unless it is `reusable` it is closed, which ends the watch."""
         lease, self.lease = self.lease, None
         if lease is not None:
             yield Release(lease, reusable)

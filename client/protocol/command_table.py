@@ -1,9 +1,8 @@
-"""What routing must know of a command: where its first key is, who may serve it, if it may be repeated.
+"""Routing metadata for commands: where the first key is, which nodes can serve it, and whether it can be resent.
 
-A static table covers the commands of Redis 7.2 (request and response policies are those of Redis's command
-tips), so that connecting costs no COMMAND round trip; what is not in it is learned from COMMAND INFO, and
-commands with movable keys from COMMAND GETKEYS, by `operations`. One key is enough to route by: the node
-checks the others itself and answers CROSSSLOT.
+The table is static, so that connecting needs no COMMAND round trip. Its request and response policies follow Redis's
+command tips. `core.operations` looks up other commands with COMMAND INFO and COMMAND GETKEYS. One key is enough to
+route by, because the node checks the others and replies CROSSSLOT.
 """
 
 from __future__ import annotations
@@ -22,38 +21,42 @@ class Keys(Enum):
     COUNTED = auto()  # after the number of keys, which is at `position`
     STREAMS = auto()  # after the word STREAMS
     ASK = auto()  # only the node knows: COMMAND GETKEYS
-    CHANNEL = auto()  # no key, but the messages of one channel go to one node, so that they stay in order
+    CHANNEL = auto()  # no key; routed by channel, to keep each channel's messages in order
 
 
 class Target(Enum):
-    """Who gets the command."""
+    """Which nodes receive a command."""
 
     SLOT = auto()  # the owner of its key's slot; any primary if it has no key
     SPLIT = auto()  # each slot's owner gets its keys (Redis's request policy multi_shard)
     PRIMARIES = auto()  # all_shards
     NODES = auto()  # all_nodes
-    CONTAINER = auto()  # look the subcommand up
-    OWN_CONNECTION = auto()  # changes its connection's state, so a pool can't run it
+    CONTAINER = auto()  # depends on the subcommand
+    OWN_CONNECTION = auto()  # changes connection state, so it cannot use a pooled connection
 
 
 class Combine(Enum):
-    """What becomes of several replies (Redis's response policies)."""
+    """How the replies of several nodes are merged (Redis's response policies)."""
 
-    FIRST = auto()  # all_succeeded: one reply stands for all
+    FIRST = auto()  # all_succeeded: return one of the replies
     SUM = auto()
     MIN = auto()
-    AND = auto()  # element by element
-    CHAIN = auto()  # arrays, one after the other
-    ORDER = auto()  # arrays, in the order of the command's keys
-    PICK = auto()  # any that is not null
+    AND = auto()  # element-wise
+    CHAIN = auto()  # concatenate arrays
+    ORDER = auto()  # merge arrays in the order of the command's keys
+    PICK = auto()  # any non-null reply
 
 
 @dataclass(frozen=True, slots=True)
 class CommandSpec:
-    """One command's row. `replica`: a replica may serve it. `repeatable`: it only reads.
+    """The routing metadata of one command.
 
-    `block` is (index of the timeout argument, milliseconds for its unit) of a command that may block.
-    `step` is the distance from key to key where the command is split. `runs_script`: user code produces the reply.
+    Attributes:
+        replica: Whether a replica can serve it.
+        repeatable: Whether it only reads, and so can be resent.
+        step: The distance between keys, for commands that are split by slot.
+        block: For a blocking command, the index of its timeout argument and that argument's unit in milliseconds.
+        runs_script: Whether user code produces the reply.
     """
 
     keys: Keys = Keys.NONE
@@ -68,7 +71,7 @@ class CommandSpec:
 
 
 READ = CommandSpec(Keys.AT, 1, replica=True, repeatable=True)
-# A cursor is worth something only to the node that gave it.
+# A cursor is valid only on the node that returned it.
 READ_BY_CURSOR = replace(READ, replica=False)
 WRITE = CommandSpec(Keys.AT, 1)
 SERVER = CommandSpec()
@@ -174,11 +177,11 @@ PLAIN: dict[bytes, CommandSpec] = {
     for name, spec in COMMAND_TABLE.items()
     if spec.target is Target.SLOT and spec.keys is Keys.AT and spec.position == 1 and spec.block is None
 }
-"""The most ordinary commands: for the owner of their first argument's slot, and answered at once."""
+"""Non-blocking commands that are routed by their first argument. They take the fast path."""
 
 
 def find_spec(args: Sequence[bytes], table: dict[bytes, CommandSpec]) -> CommandSpec | None:
-    """find_spec([b"GET", b"k"], table) -> its row, or None for a command that the table doesn't know."""
+    """Return the spec of a command or its subcommand, or None if it is not in the table."""
     name = args[0]
     spec = table.get(name) or table.get(name.upper())
     if spec is not None and spec.target is Target.CONTAINER:
@@ -191,7 +194,7 @@ def find_spec(args: Sequence[bytes], table: dict[bytes, CommandSpec]) -> Command
 
 
 def first_key(spec: CommandSpec, args: Sequence[bytes]) -> bytes | None:
-    """first_key(spec, args) -> the key to route by, or None: no key, or too few arguments for one."""
+    """Return the key to route by, or None if there is none."""
     position = spec.position
     if spec.keys is Keys.AT:
         return args[position] if len(args) > position else None
@@ -208,7 +211,7 @@ def first_key(spec: CommandSpec, args: Sequence[bytes]) -> bytes | None:
 
 
 def block_ms(spec: CommandSpec, args: Sequence[bytes]) -> float:
-    """block_ms(spec, args) -> how long the command may wait on the node: 0 for not at all, inf for ever."""
+    """Return how long a command may block on the node: 0 if it does not block, inf if it has no timeout."""
     if spec.keys is Keys.STREAMS:
         for index in range(1, len(args) - 1):
             if args[index].upper() == b"BLOCK":
@@ -224,12 +227,12 @@ def _timeout_ms(argument: bytes, unit_ms: float) -> float:
     try:
         timeout_ms = float(argument) * unit_ms
     except ValueError:
-        return 0.0  # the node will refuse it at once
+        return 0.0  # the node rejects it without blocking
     return timeout_ms if timeout_ms > 0 else float("inf") if timeout_ms == 0 else 0.0
 
 
 def spec_from_info(entry: Any) -> CommandSpec | None:
-    """spec_from_info(an element of a COMMAND INFO reply) -> its row; None if the node doesn't know it."""
+    """Build a spec from one element of a COMMAND INFO reply. Return None for an unknown command."""
     if not isinstance(entry, list) or len(entry) < 6:
         return None
     flags = {flag.decode() if isinstance(flag, bytes) else str(flag) for flag in entry[2]}

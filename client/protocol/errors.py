@@ -1,13 +1,10 @@
-"""The errors of the routing core: replies that routing tells apart, transport failures by what is known of them.
-
-Who calls a client sees redis-py's instead (`exceptions`).
-"""
+"""The errors of the routing core. `client.exceptions` converts them to redis-py's for callers."""
 
 from __future__ import annotations
 
 
 class ClientError(Exception):
-    """Base of everything that this client raises on purpose."""
+    """The base class of the routing core's errors."""
 
 
 class ResponseError(ClientError):
@@ -26,7 +23,7 @@ class ResponseError(ClientError):
 
 
 class RedirectError(ResponseError):
-    """A reply that names the node to ask. `host` is empty where the node that answered is meant."""
+    """A redirect to another node. An empty `host` means the host that replied."""
 
     slot: int
     host: str
@@ -46,7 +43,7 @@ class MovedError(RedirectError):
 
 
 class AskError(RedirectError):
-    """ASK: this one request goes to another node, after ASKING; the slot is on its way there."""
+    """ASK: the slot is migrating. Send this request to the other node, preceded by ASKING."""
 
 
 class TryAgainError(ResponseError):
@@ -54,7 +51,7 @@ class TryAgainError(ResponseError):
 
 
 class ClusterDownError(ResponseError):
-    """CLUSTERDOWN: the node can't serve the slot, or thinks that the cluster is down."""
+    """CLUSTERDOWN: the slot is not served, or the node considers the cluster down."""
 
 
 class CrossSlotError(ResponseError):
@@ -74,7 +71,7 @@ class MasterDownError(ResponseError):
 
 
 class NoScriptError(ResponseError):
-    """NOSCRIPT: the node doesn't know the script."""
+    """NOSCRIPT: the script is not in the node's cache."""
 
 
 ERROR_BY_CODE: dict[str, type[ResponseError]] = {
@@ -91,19 +88,19 @@ ERROR_BY_CODE: dict[str, type[ResponseError]] = {
 
 
 def reply_error(message: str) -> ResponseError:
-    """reply_error("MOVED 1 host:1") -> MovedError: the typed error for the text of an error reply."""
+    """Return the typed error for the text of an error reply."""
     kind = ERROR_BY_CODE.get(message.partition(" ")[0], ResponseError)
     try:
         return kind(message)
     except (ValueError, IndexError):
-        # A redirect that does not parse is an error reply like any other, not a crash of the decoder.
+        # Treat a malformed redirect as a generic error, so that the decoder does not raise.
         return ResponseError(message)
 
 
 class TransportError(ClientError):
-    """The request or its reply did not get through.
+    """A request or its reply was lost.
 
-    `maybe_applied` is True where the request had been sent, so that a node may have carried it out.
+    `maybe_applied` is true if the request was sent and may have run.
     """
 
     maybe_applied: bool
@@ -114,28 +111,28 @@ class TransportError(ClientError):
 
 
 class ConnectionLostError(TransportError):
-    """The connection could not be opened, or was closed or reset by the other side."""
+    """The connection could not be opened, or the peer closed or reset it."""
 
 
 class RequestTimeoutError(TransportError):
-    """No connection, or no whole reply, within the time allowed. The connection is closed."""
+    """Connecting or reading a reply timed out. The connection is closed."""
 
 
 class ProtocolViolationError(TransportError):
-    """What came back is not RESP, or more than was asked for. The connection is closed."""
+    """The node sent invalid RESP or a malformed reply."""
 
 
 class PoolExhaustedError(ClientError):
-    """All connections to a node stayed in use for as long as a request may wait for one."""
+    """No connection to a node became free within `pool_wait_ms`."""
 
 
 class ClusterUnreachableError(ClientError):
-    """No node gave a usable answer within the bounded number of attempts. `__cause__` is the last failure."""
+    """No node answered within the allowed time and attempts. `__cause__` is the last failure."""
 
 
 class NotRoutableError(ClientError):
-    """The command changes the state of its connection, so that it can't run on one out of a pool."""
+    """The command changes connection state, so it cannot run on a pooled connection."""
 
 
 class WatchError(ClientError):
-    """A watched key changed before EXEC; nothing of the transaction was applied."""
+    """A watched key changed before EXEC, and the transaction did not run."""

@@ -1,4 +1,4 @@
-"""How a command is split into parts for several slots, and how the replies to the parts become one reply."""
+"""Split a multi-key command by slot, and merge the replies."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from .command_table import Combine
 
 
 def split_by_slot(args: Sequence[bytes], step: int) -> tuple[dict[int, list[bytes]], list[int]]:
-    """split_by_slot([b"MGET", b"a", b"b"], 1) -> ({slot: the command with that slot's keys}, order).
+    """Return the command for each slot, and the `order` argument for `combine_replies`.
 
-    `step` is the distance from key to key, `order` what `combine_replies` wants.
+    `step` is the distance between keys in `args`.
     """
     by_slot: dict[int, list[int]] = {}
     for index in range(1, len(args), step):
@@ -53,9 +53,9 @@ _COMBINERS: dict[Combine, Callable[[list[Any]], Any]] = {
 
 
 def combine_replies(combine: Combine, replies: list[Any], order: Sequence[int]) -> Any:
-    """combine_replies(combine, replies, order) -> one reply.
+    """Merge the replies of several nodes.
 
-    For ORDER, `order[i]` is the place in the result of the i-th item of all replies in a row.
+    For `Combine.ORDER`, `order[i]` is the result position of item i of the concatenated replies.
     """
     combined = _COMBINERS[combine](replies)
     if combine is not Combine.ORDER:

@@ -1,7 +1,6 @@
-"""RESP: the project's one command encoder, and reply decoding over hiredis.
+"""Encode RESP commands, and decode RESP2 and RESP3 replies with hiredis.
 
-`encode_command` also writes the node's journal, so it takes `bytes` only and does nothing else; what callers
-pass as arguments comes through `to_bytes` first. Replies are RESP2 or RESP3, as the connection has agreed.
+The node's journal also uses `encode_command`, so it accepts only `bytes`. Convert other arguments with `to_bytes`.
 """
 
 from __future__ import annotations
@@ -21,10 +20,9 @@ _HEADERS: Final = [b"\r\n$%d\r\n" % length for length in range(_SHORT_ARGUMENT_B
 
 
 def encode_command(args: Sequence[bytes]) -> bytes:
-    """encode_command([b"GET", b"key"]) -> bytes: one command as a RESP array of bulk strings.
+    """Encode a command as a RESP array of bulk strings.
 
-    Measured (CPython 3.11): 0.15 us for SET with a short key and value, where formatting with % takes 0.22
-    and hiredis.pack_command 0.29.
+    On CPython 3.11 a short SET takes 0.15 us, against 0.22 us with % formatting and 0.29 us with hiredis.pack_command.
     """
     headers = _HEADERS
     try:
@@ -56,15 +54,17 @@ def _encode_long(args: Sequence[bytes]) -> bytes:
 
 
 def encode_commands(commands: Iterable[Sequence[bytes]]) -> bytes:
-    """encode_commands([[b"PING"], [b"GET", b"k"]]) -> bytes: the commands in a row, a pipeline."""
+    """Encode several commands as a pipeline."""
     return b"".join(map(encode_command, commands))
 
 
 def to_bytes(value: Argument) -> bytes:
-    """to_bytes(value) -> bytes: a command's argument as redis-py would send it; int 5 -> b"5", 1.5 -> b"1.5".
+    """Convert an argument to bytes as redis-py does.
 
-    Text is UTF-8; what decoding with `decode_responses` escaped as surrogates becomes the same bytes again.
-    Raises TypeError for anything else, bool and None included: they have no agreed form in Redis.
+    Strings are encoded as UTF-8. Surrogates from `decode_responses` become the original bytes again.
+
+    Raises:
+        TypeError: For any other type, including bool and None.
     """
     kind = type(value)
     if kind is bytes:
@@ -72,18 +72,18 @@ def to_bytes(value: Argument) -> bytes:
     if isinstance(value, str):
         return value.encode("utf-8", "surrogateescape")
     if isinstance(value, bool):
-        raise TypeError("bool is no Redis value: convert it to bytes, str, int or float first")
+        raise TypeError("Invalid argument type 'bool': expected bytes, str, int or float")
     if isinstance(value, int):
         return b"%d" % value
     if isinstance(value, float):
         return repr(float(value)).encode()
     if isinstance(value, (bytes, bytearray, memoryview)):
         return bytes(value)
-    raise TypeError(f"{kind.__name__} is no Redis value: convert it to bytes, str, int or float first")
+    raise TypeError(f"Invalid argument type {kind.__name__!r}: expected bytes, str, int or float")
 
 
 def to_args(args: Iterable[Argument]) -> list[bytes]:
-    """to_args(["GET", "key"]) -> [b"GET", b"key"]. Raises TypeError as `to_bytes` does."""
+    """Apply `to_bytes` to each argument."""
     return [arg if type(arg) is bytes else to_bytes(arg) for arg in args]
 
 
@@ -100,11 +100,10 @@ PushNotification: Final = hiredis.PushNotification
 
 
 class ReplyDecoder:
-    """Bytes in, replies out; an error reply comes out as a ResponseError, also inside of arrays.
+    """An incremental reply decoder. Error replies, also inside arrays, become ResponseError objects.
 
-    Bulk and simple strings are `bytes`, or `str` with `decode_responses` (UTF-8, undecodable bytes escaped as
-    surrogates). RESP3: map -> dict, set -> list, null -> None, double -> float, boolean -> bool,
-    big number -> its digits; a push is a `PushNotification`, a list.
+    Strings are `bytes`, or `str` with `decode_responses` (UTF-8, with invalid bytes escaped as surrogates). RESP3 maps
+    become dicts, sets become lists, big numbers become their digits, and pushes become `PushNotification` lists.
     """
 
     __slots__ = ("_reader", "feed")
@@ -120,9 +119,9 @@ class ReplyDecoder:
         self.feed = self._reader.feed
 
     def next_reply(self) -> Any:
-        """next_reply() -> the next whole reply, or INCOMPLETE. Raises ProtocolViolationError."""
+        """Return the next complete reply or INCOMPLETE, or raise ProtocolViolationError."""
         try:
             return self._reader.gets()
         except TypeError as error:
-            # hiredis builds a dict of a RESP3 map; one that has an array as a key it can't hold.
-            raise ProtocolViolationError(f"reply can't be represented: {error}") from error
+            # hiredis cannot build a dict from a RESP3 map that has an array as a key.
+            raise ProtocolViolationError(f"unsupported reply: {error}") from error

@@ -1,4 +1,4 @@
-"""The blocking driver: `ClusterClient` and its pipelines, for threads."""
+"""The blocking client and its pipeline."""
 
 from __future__ import annotations
 
@@ -30,15 +30,25 @@ T = TypeVar("T")
 
 
 class ClusterClient(ClientCore, RedisClusterCommands):
-    """ClusterClient(host="127.0.0.1", port=7000, *, startup_nodes=(), **options): a client with redis-py's methods.
+    """A thread-safe, blocking cluster client with the command methods of `redis.RedisCluster`.
 
-    Any node of the cluster will do to start with; the slots are asked for with the first command, or by `connect`.
-    `startup_nodes` ("host:port", pairs, or redis-py's ClusterNode) takes the place of host and port; the options are
-    those of `ClientOptions`. Thread-safe; a context manager, which connects.
+    The client connects on its first command, on `connect`, or on entering a `with` block. It follows redirects and
+    retries through failovers, but by default never resends a write that may have run.
 
-    MGET, MSET, DEL, UNLINK, EXISTS and TOUCH take keys of any slots; they are applied slot by slot.
-    All methods raise redis-py's exceptions: ResponseError for an error reply, and for a request that no node answered
-    in time an UnansweredError, which is also a ConnectionError or TimeoutError, and says if it is `maybe_applied`.
+    MGET, MSET, DEL, UNLINK, EXISTS and TOUCH accept keys in different slots. They run slot by slot and are not atomic.
+
+    Methods raise redis-py's exceptions: `redis.ResponseError` for an error reply, and `UnansweredError` if no reply
+    arrived.
+
+    Args:
+        host: The host of any node of the cluster.
+        port: That node's port.
+        startup_nodes: Several nodes to use instead of `host` and `port`, as `"host:port"` strings, `(host, port)` pairs
+            or `redis.cluster.ClusterNode` objects.
+        **options: Fields of `ClientOptions`.
+
+    Raises:
+        ValueError: If an option or address is invalid.
     """
 
     _is_async_client: Literal[False] = False
@@ -51,18 +61,38 @@ class ClusterClient(ClientCore, RedisClusterCommands):
         return time.monotonic() * 1000
 
     def _router(self) -> Router:
-        """The router, which knows the nodes."""
+        """Return the router, connecting first if it has no slot map."""
         if not self.operations.router.known:
             self.connect()
         return self.operations.router
 
     def connect(self) -> Self:
-        """connect() -> self: learn the slots."""
+        """Fetch the slot map and return the client.
+
+        Raises:
+            UnansweredConnectionError: If no node can be reached.
+            redis.ResponseError: If the nodes reject the login or CLUSTER SLOTS.
+        """
         self.run(self.operations.connect())
         return self
 
     def execute_command(self, *args: Any, **options: Any) -> Any:
-        """execute_command("SET", "key", "value") -> the result; see `ClientCore.execute_command`."""
+        """Run any command on the node or nodes that it belongs to.
+
+        Args:
+            *args: The command and its arguments, such as `"SET", "key", "value"`.
+            **options: Options for redis-py's response callback, and `target_nodes`: a node, a list of nodes,
+                `ALL_NODES`, `PRIMARIES` or `REPLICAS`. Explicit targets get the command once, without redirects or
+                retries.
+
+        Returns:
+            The result, converted as in redis-py.
+
+        Raises:
+            redis.ResponseError: If the reply is an error.
+            UnansweredError: If no reply arrived.
+            redis.exceptions.RedisClusterException: If the command changes connection state, as SELECT and MULTI do.
+        """
         command = self.commands.make(args, options)
         begun = self.operations.direct(command)
         if begun is None:
@@ -74,7 +104,12 @@ class ClusterClient(ClientCore, RedisClusterCommands):
         return batch.replies[0] if command.shape is None else command.shape(batch.replies[0])
 
     def pipeline(self, transaction: bool | None = None, shard_hint: object = None) -> Pipeline:
-        """pipeline(transaction=False) -> a queue of commands, sent together by its `execute`."""
+        """Create a pipeline.
+
+        Args:
+            transaction: Whether to wrap the commands in MULTI/EXEC. Their keys must then be in one slot.
+            shard_hint: Ignored. Accepted for compatibility with redis-py.
+        """
         return Pipeline(self, transaction=bool(transaction))
 
     def transaction(
@@ -85,9 +120,20 @@ class ClusterClient(ClientCore, RedisClusterCommands):
         value_from_callable: bool = False,
         watch_delay: float | None = None,
     ) -> Any:
-        """transaction(function, "key", ...) -> the results of what function(pipeline) queues; the keys are watched.
+        """Run a WATCH/MULTI/EXEC transaction, and repeat it if a watched key changes.
 
-        Once more, after `watch_delay` seconds, when one of them has changed; WatchError after `attempts_max` times.
+        Args:
+            func: Called with the pipeline on each attempt. It reads, calls `multi`, and queues the writes.
+            *watches: The keys to watch, all in one slot.
+            shard_hint: Ignored. Accepted for compatibility with redis-py.
+            value_from_callable: Whether to return the value of `func` instead of the results.
+            watch_delay: Seconds to wait between attempts.
+
+        Returns:
+            The results of the queued commands, or the value of `func`.
+
+        Raises:
+            redis.WatchError: If a watched key changed in each of `attempts_max` attempts.
         """
         with self.pipeline(transaction=True) as pipe:
             for attempt in range(1, self.options.attempts_max + 1):
@@ -114,7 +160,18 @@ class ClusterClient(ClientCore, RedisClusterCommands):
         thread_local: bool = True,
         **options: Any,
     ) -> Lock:
-        """lock("name", timeout=10) -> redis-py's Lock on the node that owns the key; times are in seconds."""
+        """Create a redis-py lock.
+
+        Args:
+            name: The key that holds the lock.
+            timeout: Seconds after which the lock expires, or None for never.
+            sleep: Seconds between attempts to acquire it.
+            blocking: Whether `acquire` waits for the lock.
+            blocking_timeout: The most seconds that `acquire` waits, or None for no limit.
+            lock_class: The class to instantiate.
+            thread_local: Whether each thread has its own lock token.
+            **options: Further arguments for `lock_class`.
+        """
         return lock_class(
             self,
             name,
@@ -127,14 +184,16 @@ class ClusterClient(ClientCore, RedisClusterCommands):
         )
 
     def register_script(self, script: str | bytes | memoryview) -> BlockingScript:
-        """register_script(text) -> a callable: script(keys=["k"], args=[1]) -> its result. Sends nothing yet."""
+        """Return a callable for a Lua script. Nothing is sent until it is called."""
         return BlockingScript(self, script)  # type: ignore[arg-type]
 
     def pubsub(self, node: ClusterNode | None = None, *, ignore_subscribe_messages: bool = False) -> PubSub:
-        """pubsub() -> a PubSub: it subscribes to channels, patterns and shard channels.
+        """Create a subscriber for channels, patterns and shard channels.
 
-        What is published is heard on any node. Events of keys (`__keyspace@0__:...`) are told by the key's node only:
-        pubsub(client.get_node_from_key("key")).
+        Args:
+            node: Subscribe on this node only. Keyspace notifications need this, because only the key's own node
+                publishes them: `client.pubsub(client.get_node_from_key("key"))`.
+            ignore_subscribe_messages: Whether to drop subscription confirmations.
         """
         return PubSub(self, node, ignore_subscribe_messages=ignore_subscribe_messages)
 
@@ -145,14 +204,26 @@ class ClusterClient(ClientCore, RedisClusterCommands):
         _type: str | None = None,
         target_nodes: Any = None,
     ) -> Iterator[Any]:
-        """scan_iter(match, count, _type) -> the keys of all primaries, as SCAN guarantees them."""
+        """Iterate over the keys of all primaries with SCAN.
+
+        Keys may be returned more than once. Keys in a slot that migrates during the scan may be missed.
+
+        Args:
+            match: A glob-style pattern that keys must match.
+            count: SCAN's hint for the page size.
+            _type: A type that keys must have, such as `"hash"`.
+            target_nodes: Scan these nodes only. See `execute_command`.
+
+        Yields:
+            The keys.
+        """
         nodes = None if target_nodes is None else nodes_of(target_nodes)
         state = ScanState(self.operations, scan_options(match, count, _type), nodes)
         while not state.done:
             yield from self.run(state.next_page())
 
     def close(self) -> None:
-        """close(): close the connections. The client opens new ones if it is used again."""
+        """Close all connections. The client reconnects if it is used again."""
         self.run(self.operations.close_links())
         self._pools.close()
 
@@ -168,7 +239,7 @@ class ClusterClient(ClientCore, RedisClusterCommands):
         self.close()
 
     def run(self, operation: Operation[T]) -> T:
-        """run(operation) -> its result: perform its effects on this thread. Raises redis-py's exceptions."""
+        """Run an operation of the routing core on this thread and return its result. For internal use."""
         try:
             effect = operation.send(None)
             while True:
@@ -238,7 +309,7 @@ class ClusterClient(ClientCore, RedisClusterCommands):
     def _exchange_many(self, batches: list[Batch]) -> None:
         connections = []
         try:
-            # In the order of addresses: two threads that take them crosswise would wait for each other.
+            # Acquire in address order, or two threads could deadlock on exhausted pools.
             for batch in sorted(batches, key=lambda batch: batch.address):
                 try:
                     connections.append((self._pools.acquire(batch.address), batch))
@@ -255,12 +326,27 @@ class ClusterClient(ClientCore, RedisClusterCommands):
 
 
 class Pipeline(CommandQueue, RedisClusterCommands):
-    """What `ClusterClient.pipeline` returns. Its methods queue; leaving its context drops what is queued."""
+    """A pipeline or transaction, created by `ClusterClient.pipeline`.
+
+    It has the client's command methods, which queue their command. Leaving a `with` block resets it.
+    """
 
     _is_async_client: Literal[False] = False
 
     def execute(self, raise_on_error: bool = True) -> list[Any]:
-        """execute() -> the results in the order of the commands; see `CommandQueue.execute`."""
+        """Run the queued commands and reset the pipeline.
+
+        Commands on one key never run out of order. A command that cannot be retried in order fails instead.
+
+        Args:
+            raise_on_error: Whether to raise the first error. If false, errors appear in the list as exceptions.
+
+        Returns:
+            One result per command, in order.
+
+        Raises:
+            redis.WatchError: If a watched key changed or its slot moved.
+        """
         results: list[Any] = super().execute(raise_on_error)
         return results
 

@@ -1,4 +1,4 @@
-"""Connection pools for threads: one for each node, bounded, and talking to several nodes at once."""
+"""Bounded per-node connection pools and multi-node I/O for the blocking client."""
 
 from __future__ import annotations
 
@@ -19,25 +19,25 @@ from ..transport.socket_stream import Address, Wire, poll_timeout
 
 
 class PooledConnection(Connection):
-    """A connection that knows its pool."""
+    """A connection with a reference to its pool."""
 
     __slots__ = ("pool",)
     pool: NodePool
 
 
 class NodePool(IdleConnections[PooledConnection]):
-    """The connections to one node; `places` counts how many more may be in use."""
+    """The connections to one node. `permits` limits how many are in use."""
 
     def __init__(self, address: Address, options: ClientOptions) -> None:
         super().__init__(address)
-        # A semaphore's work, for a tenth of its time.
-        self.places: SimpleQueue[None] = SimpleQueue()
+        # Used as a semaphore, because it is ten times faster than threading.Semaphore.
+        self.permits: SimpleQueue[None] = SimpleQueue()
         for _ in range(options.max_connections):
-            self.places.put(None)
+            self.permits.put(None)
 
 
 class BlockingPools:
-    """The pools of one client, by address. Thread-safe; a forked child starts with none."""
+    """One client's pools, by node address. Thread-safe and fork-safe."""
 
     def __init__(self, options: ClientOptions) -> None:
         self._options = options
@@ -47,18 +47,21 @@ class BlockingPools:
         self._pid = os.getpid()
 
     def acquire(self, address: Address) -> PooledConnection:
-        """acquire(address) -> a connection for the caller alone.
+        """Return a connection for the caller's exclusive use.
 
-        Raises PoolExhaustedError, TransportError, or the ResponseError with which the node refused it.
+        Raises:
+            PoolExhaustedError: If none becomes free within `pool_wait_ms`.
+            TransportError: If connecting fails.
+            ResponseError: If the node rejects the handshake.
         """
         if self._pid != os.getpid():
-            self._abandon()
+            self._reset_after_fork()
         pool = self._pools.get(address)
         if pool is None:
             pool = self._add_pool(address)
         options = self._options
         try:
-            pool.places.get(timeout=options.pool_wait_ms / 1000)
+            pool.permits.get(timeout=options.pool_wait_ms / 1000)
         except Empty:
             raise PoolExhaustedError(
                 f"all {options.max_connections} connections to {address[0]}:{address[1]} are in use"
@@ -69,12 +72,12 @@ class BlockingPools:
                 connection = self._open(address)
                 connection.pool = pool
         except BaseException:
-            pool.places.put(None)
+            pool.permits.put(None)
             raise
         return connection
 
     def open_link(self, address: Address) -> Link:
-        """open_link(address) -> a connection outside of the pools. Raises what `acquire` raises for a new one."""
+        """Open a push connection outside the pools."""
         return Link(address, self._open(address).wire)
 
     def _open(self, address: Address) -> PooledConnection:
@@ -90,7 +93,7 @@ class BlockingPools:
                 tls=options.tls,
             )
         except TransportError as error:
-            error.maybe_applied = False  # it was the handshake that failed
+            error.maybe_applied = False  # only the handshake was sent
             raise
 
     def _add_pool(self, address: Address) -> NodePool:
@@ -98,12 +101,12 @@ class BlockingPools:
             return self._pools.setdefault(address, NodePool(address, self._options))
 
     def release(self, connection: PooledConnection) -> None:
-        """release(connection): the caller has done with it; a closed one only frees its place."""
+        """Return a connection to its pool. A closed connection only frees its permit."""
         connection.pool.put(connection)
-        connection.pool.places.put(None)
+        connection.pool.permits.put(None)
 
     def retain(self, addresses: Iterable[Address]) -> None:
-        """retain(addresses): close the pools of all other nodes."""
+        """Close the pools of all nodes except `addresses`."""
         kept = set(addresses)
         with self._lock:
             gone = [pool for address, pool in self._pools.items() if address not in kept]
@@ -112,10 +115,10 @@ class BlockingPools:
             pool.close()
 
     def close(self) -> None:
-        """close(): close all idle connections now, those in use when they are released."""
+        """Close idle connections now, and the others when they are released."""
         self.retain(())
 
-    def _abandon(self) -> None:
+    def _reset_after_fork(self) -> None:
         # The sockets belong to the parent process; closing the child's copies leaves them open there.
         self._pid = os.getpid()
         self._lock = threading.Lock()
@@ -125,7 +128,7 @@ class BlockingPools:
 
 
 def listen(links: list[Link], timeout_ms: float) -> None:
-    """listen(links, timeout_ms): what `Listen` asks for, on this thread."""
+    """Perform the `Listen` effect on this thread."""
     poll = select.poll()
     for link in links:
         link.send()
@@ -140,10 +143,7 @@ def listen(links: list[Link], timeout_ms: float) -> None:
 
 
 def exchange_together(pairs: list[tuple[Wire, Batch]]) -> None:
-    """exchange_together([(wire, batch)]): send all batches, then gather all replies, as the wires get ready.
-
-    What fails is put into the batch's `error`; its wire is closed then.
-    """
+    """Exchange all batches concurrently. A failure is stored in the batch's `error` and closes its wire."""
     poll = select.poll()
     active: dict[int, tuple[Wire, Batch, float]] = {}
     start = time.monotonic()
@@ -176,7 +176,7 @@ def exchange_together(pairs: list[tuple[Wire, Batch]]) -> None:
 
 
 def _advance(wire: Wire, batch: Batch, poll: select.poll, descriptor: int) -> bool:
-    """Move what bytes can be moved; True once the batch is answered or has failed."""
+    """Send and receive without blocking. Return whether the batch has finished or failed."""
     try:
         if wire.wants_write:
             wire.on_writable()

@@ -1,4 +1,4 @@
-"""Subscriptions for threads."""
+"""The blocking subscriber."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 
 
 class PubSub(SubscriberCore):
-    """What `ClusterClient.pubsub` returns; a context manager that ends it.
+    """A subscriber, created by `ClusterClient.pubsub`. Leaving a `with` block closes it.
 
-    For one thread at a time; only `close` may be called by others.
+    Only one thread may use it at a time, but any thread may call `close`.
     """
 
     def __init__(
@@ -33,7 +33,7 @@ class PubSub(SubscriberCore):
 
     def _run(self, operation: Operation[Any]) -> Any:
         if not self._in_use.acquire(blocking=False):
-            raise visible(ClientError("another thread uses this subscription"))
+            raise visible(ClientError("another thread is using this subscription"))
         try:
             return self._client.run(operation)
         finally:
@@ -45,10 +45,15 @@ class PubSub(SubscriberCore):
     def get_message(
         self, ignore_subscribe_messages: bool = False, timeout: float | None = 0.0
     ) -> dict[str, Any] | None:
-        """get_message(timeout=0.0) -> {"type", "pattern", "channel", "data"}, or None: none in so many seconds, or it
-        went to its handler. None waits for ever.
+        """Wait for the next message.
 
-        To connect to another node may take longer. None at once if it's closed, or nothing is subscribed to.
+        Args:
+            ignore_subscribe_messages: Whether to skip subscription confirmations.
+            timeout: Seconds to wait, or None for no limit. Reconnecting to another node can take longer.
+
+        Returns:
+            A dict with the keys "type", "pattern", "channel" and "data". None on timeout, if the message went to a
+                handler, or if the subscriber is closed or has no subscriptions.
         """
         message = self._run(self._next(timeout, ignore_subscribe_messages))
         handler = None if message is None else self._handler_of(message)
@@ -60,7 +65,7 @@ class PubSub(SubscriberCore):
     get_sharded_message = get_message
 
     def listen(self) -> Iterator[dict[str, Any]]:
-        """listen() -> the messages as they come, until it is closed or nothing is subscribed to."""
+        """Yield messages until the subscriber is closed or has no subscriptions."""
         while self.subscribed:
             message = self.get_message(timeout=None)
             if message is not None:
@@ -72,17 +77,27 @@ class PubSub(SubscriberCore):
         daemon: bool = False,
         exception_handler: Callable[[BaseException, Any, Any], None] | None = None,
     ) -> PubSubWorkerThread:
-        """run_in_thread(0.1) -> a thread that gives the messages to their handlers; its `stop` ends it, and this."""
+        """Start a thread that passes messages to their handlers.
+
+        Args:
+            sleep_time: Seconds that each `get_message` call waits.
+            daemon: Whether it is a daemon thread.
+            exception_handler: Called with the exception, the subscriber and the thread. By default an exception ends
+                the thread.
+
+        Returns:
+            The thread. Its `stop` method ends it and closes the subscriber.
+        """
         thread = PubSubWorkerThread(self, sleep_time, daemon=daemon, exception_handler=exception_handler)
         thread.start()
         return thread
 
     def close(self) -> None:
-        """close(): the end. Another thread's iteration ends, too; its `get_message` returns None."""
+        """Close the subscriber. In another thread, `listen` ends and `get_message` returns None."""
         self._listener.closed = True
         for link in self._listener.links():
             link.wire.hang_up()
-        # Who uses it closes the sockets himself: a thread may wait for them, or a signal handler have interrupted it.
+        # A call in progress may be polling the sockets, so it closes them itself when it returns.
         if self._in_use.acquire(blocking=False):
             self._close_links()
             self._in_use.release()

@@ -1,7 +1,4 @@
-"""A blocking connection to one node, for the command line, tests and node-to-node calls.
-
-It follows no redirect and retries nothing.
-"""
+"""A blocking connection to one node, without redirects or retries. The CLI, nodes and tests use it directly."""
 
 from __future__ import annotations
 
@@ -24,25 +21,22 @@ DEFAULT_TIMEOUT_MS = 5000.0
 
 
 def open_socket(host: str, port: int, timeout_ms: float) -> socket.socket:
-    """open_socket(host, port, timeout_ms) -> a connected socket.
-
-    Raises RequestTimeoutError and ConnectionLostError; the request has certainly not been applied.
-    """
-    with _reported(host, port, timeout_ms):
+    """Open a TCP socket, or raise RequestTimeoutError or ConnectionLostError."""
+    with _convert_errors(host, port, timeout_ms):
         return socket.create_connection((host, port), timeout=max(timeout_ms, 1) / 1000)
 
 
 def open_secured(host: str, port: int, timeout_ms: float, tls: ssl.SSLContext) -> TlsSocket:
-    """open_secured(host, port, timeout_ms, context) -> a non-blocking socket under TLS. Raises as `open_socket`."""
+    """Open a non-blocking TLS socket, or raise RequestTimeoutError or ConnectionLostError."""
     deadline = time.monotonic() + timeout_ms / 1000
     raw = open_socket(host, port, timeout_ms)
-    with _reported(host, port, timeout_ms):
+    with _convert_errors(host, port, timeout_ms):
         return secured(raw, host, tls, (deadline - time.monotonic()) * 1000)
 
 
 @contextmanager
-def _reported(host: str, port: int, timeout_ms: float) -> Iterator[None]:
-    """What connecting raises, as the errors of a client."""
+def _convert_errors(host: str, port: int, timeout_ms: float) -> Iterator[None]:
+    """Convert the errors of connecting to client errors."""
     try:
         yield
     except TimeoutError as error:
@@ -52,20 +46,23 @@ def _reported(host: str, port: int, timeout_ms: float) -> Iterator[None]:
 
 
 def check_handshake(replies: list[Any]) -> None:
-    """check_handshake(replies). Raises the first ResponseError among them."""
+    """Raise the first ResponseError among the replies."""
     for reply in replies:
         if isinstance(reply, ResponseError):
             raise reply
 
 
 class Connection:
-    """Connection(host, port, timeout_ms=5000): connects at once; a context manager.
+    """A connection that is opened by its constructor. Leaving a `with` block closes it.
 
-    `timeout_ms` bounds the connect, and each call from its start to its last reply byte. `handshake` is what
-    it sends first, with the number of replies to that; by default what `password` and `resp` (2 or 3) ask for. `tls`
-    is the context of a connection under TLS (`tls.make_context`).
-    Raises ResponseError if the node refuses that; ConnectionLostError or RequestTimeoutError, as each method
-    does: after one of these the connection is closed for good.
+    The constructor raises ResponseError if the node rejects the handshake. Any method can raise ConnectionLostError or
+    RequestTimeoutError, after which the connection stays closed.
+
+    Args:
+        timeout_ms: The limit for connecting, and for each call until its last reply byte.
+        resp: The protocol version, 2 or 3.
+        handshake: The commands to send first. By default they follow from `username`, `password` and `resp`.
+        tls: The TLS context, or None for plaintext.
     """
 
     __slots__ = ("timeout_ms", "wire")
@@ -98,32 +95,32 @@ class Connection:
             raise
 
     def call(self, *args: Argument, timeout_ms: float | None = None) -> Any:
-        """call("GET", "key") -> reply. Raises ResponseError for an error reply."""
+        """Run a command and return its reply, or raise ResponseError."""
         reply = self.exchange(encode_command(to_args(args)), 1, timeout_ms)[0]
         if isinstance(reply, ResponseError):
             raise reply
         return reply
 
     def pipeline(self, commands: Iterable[Sequence[Argument]], timeout_ms: float | None = None) -> list[Any]:
-        """pipeline([("SET", "a", 1), ("GET", "a")]) -> the replies in order, ResponseErrors among them."""
+        """Run commands and return their replies in order. Error replies are returned as ResponseError objects."""
         encoded = [to_args(command) for command in commands]
         return self.exchange(encode_commands(encoded), len(encoded), timeout_ms) if encoded else []
 
     def exchange(self, payload: bytes, count: int, timeout_ms: float | None = None) -> list[Any]:
-        """exchange(payload, count) -> `count` replies to encoded commands.
+        """Send encoded commands and return `count` replies.
 
-        Sends and receives by turns, so that a pipeline of any size can't block both sides for ever.
+        Sending and receiving are interleaved, so a large pipeline cannot deadlock.
         """
         self.begin(payload, count)
         return self.finish(timeout_ms)
 
     def begin(self, payload: bytes, count: int) -> None:
-        """begin(payload, count): send encoded commands; `finish` gives the replies. So many nodes work at a time."""
+        """Start sending encoded commands. Splitting `exchange` in two lets several nodes work concurrently."""
         self._check_open()
         self.wire.begin(payload, count)
 
     def finish(self, timeout_ms: float | None = None) -> list[Any]:
-        """finish() -> the replies to what `begin` sent, once all are there."""
+        """Wait for the replies to `begin` and return them."""
         wire = self.wire
         limit_ms = self.timeout_ms if timeout_ms is None else timeout_ms
         deadline = time.monotonic() + limit_ms / 1000
@@ -140,7 +137,7 @@ class Connection:
                 return wire.replies
 
     def send(self, *args: Argument) -> None:
-        """send("MONITOR"): send a command without waiting for its reply; `receive` gets it."""
+        """Send a command without waiting for its reply."""
         self._check_open()
         self.wire.begin(encode_command(to_args(args)), 0)
         deadline = time.monotonic() + self.timeout_ms / 1000
@@ -150,7 +147,7 @@ class Connection:
             self.wire.on_writable()
 
     def receive(self, timeout_ms: float | None = None) -> Any:
-        """receive() -> the next reply or push message; a ResponseError is returned, not raised."""
+        """Return the next reply or push message. A ResponseError is returned, not raised."""
         self._check_open()
         limit_ms = self.timeout_ms if timeout_ms is None else timeout_ms
         deadline = time.monotonic() + limit_ms / 1000
@@ -166,7 +163,7 @@ class Connection:
             raise ConnectionLostError(f"the connection to {host}:{port} is closed")
 
     def close(self) -> None:
-        """close(): close the socket. May be called again."""
+        """Close the socket. Idempotent."""
         self.wire.close()
 
     def __enter__(self) -> Connection:

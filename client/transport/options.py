@@ -1,4 +1,4 @@
-"""What can be set on a client, with its defaults: its limits and time-outs have their names here."""
+"""Client options, their defaults, and URL and address parsing."""
 
 from __future__ import annotations
 
@@ -29,39 +29,72 @@ class Handshake(NamedTuple):
 
 
 class CacheSettings(Protocol):
-    """redis-py's `CacheConfig`."""
+    """The part of redis-py's `CacheConfig` that the client uses."""
 
     def get_max_size(self) -> int:
-        """get_max_size() -> how many replies may be kept."""
+        """Return the maximum number of cached replies."""
 
     def is_allowed_to_cache(self, command: str) -> bool:
-        """is_allowed_to_cache("GET") -> whether its replies may be."""
+        """Return whether a command's replies may be cached."""
 
 
 class ReadFrom(Enum):
-    """Which nodes may serve commands that only read.
+    """Which nodes serve read-only commands.
 
-    Replicas answer with what has reached them: a read may not see a write that was just acknowledged.
+    Replication is asynchronous, so a read from a replica can miss a write that was just acknowledged.
+
+    Attributes:
+        PRIMARY: Only the primary.
+        REPLICA: A replica if one is reachable, otherwise the primary.
+        ANY: The primary or a replica, at random.
     """
 
     PRIMARY = "primary"
-    REPLICA = "replica"  # a replica if one answers, else the primary
-    ANY = "any"  # the primary and its replicas by turns at random
+    REPLICA = "replica"
+    ANY = "any"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientOptions:
     """The keyword arguments of the clients.
 
-    What redis-py has, too, is named and measured as there: `socket_timeout` bounds one request to one node, and
-    `socket_connect_timeout` the way to it, both in seconds; `max_connections` is for each node. `address_remap`
-    translates the addresses that the cluster announces, for clients behind NAT.
+    Options that redis-py also has use its names and units. A blocking command's own timeout is added to
+    `socket_timeout` and `retry_timeout_ms`.
 
-    `retry_timeout_ms` bounds one operation from its start, over all retries. A blocking command may take its own
-    timeout on top of both. With `retry_writes`, a write whose connection died after it was sent is sent again, so that
-    an INCR may count twice; without it (the default) it raises an UnansweredError with `maybe_applied=True`.
-    `read_from` is "primary", "replica" or "any". With redis-py's `CacheConfig` as `cache_config`, replies to reads are
-    kept until their node says that the key has changed.
+    Attributes:
+        username: The ACL user.
+        password: The user's password.
+        client_name: A name for each connection (CLIENT SETNAME).
+        protocol: The RESP version, 2 or 3.
+        decode_responses: Whether to return `str` instead of `bytes`.
+        read_from: Which nodes serve reads: a `ReadFrom`, or "primary", "replica" or "any".
+        retry_writes: Whether to resend a write whose reply was lost, so that an INCR may count twice. If false, the
+            call raises an `UnansweredError` whose `maybe_applied` is true.
+        socket_connect_timeout: Seconds allowed for opening a connection, or None for no limit.
+        socket_timeout: Seconds allowed for one request to one node, or None for no limit.
+        retry_timeout_ms: Milliseconds allowed for a call, including all retries.
+        attempts_max: The most attempts per call, not counting immediate redirects.
+        backoff_base_ms: Milliseconds before the first delayed retry. The delay doubles each time, and jitter shortens
+            it by up to half.
+        backoff_max_ms: The longest delay between retries, in milliseconds.
+        refresh_interval_ms: The minimum milliseconds between refreshes of a stale slot map. It is shorter during a
+            failover.
+        max_connections: The most pooled connections per node.
+        pool_wait_ms: Milliseconds to wait for a free connection before raising `redis.exceptions.MaxConnectionsError`.
+        address_remap: A function that translates each `(host, port)` that the cluster announces, for clients behind
+            NAT.
+        cache_config: A `redis.cache.CacheConfig` that turns on client-side caching of single-key reads.
+        ssl: Whether to use TLS.
+        ssl_ca_certs: A file of trusted CA certificates. Without any `ssl_ca_*` option, the system's are trusted.
+        ssl_ca_path: A directory of trusted CA certificates.
+        ssl_ca_data: Trusted CA certificates, as a PEM string or DER bytes.
+        ssl_certfile: The client's certificate file.
+        ssl_keyfile: The client's private key file.
+        ssl_password: The password of the private key.
+        ssl_cert_reqs: Whether the server's certificate is verified: "required", "optional" or "none".
+        ssl_check_hostname: Whether the server's certificate must match its host.
+        ssl_min_version: The minimum TLS version.
+        ssl_ciphers: The allowed ciphers, in OpenSSL's format.
     """
 
     username: str = "default"
@@ -94,7 +127,7 @@ class ClientOptions:
     ssl_min_version: tls_module.TLSVersion | None = None
     ssl_ciphers: str | None = None
     tls: tls_module.SSLContext | None = field(init=False, repr=False, compare=False, default=None)
-    """The context that they describe; None without `ssl`."""
+    """The context built from the `ssl_*` options, or None without `ssl`."""
     connect_timeout_ms: float = field(init=False, repr=False, compare=False, default=inf)
     request_timeout_ms: float = field(init=False, repr=False, compare=False, default=inf)
 
@@ -114,10 +147,11 @@ class ClientOptions:
             object.__setattr__(self, "tls", context)
 
     def handshake(self) -> Handshake:
-        """Return the commands that a new connection sends first.
+        """Return the commands that a new connection sends first. For internal use.
 
-        There is always something to answer. The kernel takes connections to a dying process until its listener is
-        closed, which it is after the connections; a write sent into one of them would be of unknown fate.
+        The handshake is never empty. The kernel accepts connections for a dying process until its listener closes, and
+        a
+        write sent on such a connection would have an unknown outcome.
         """
         commands = handshake_commands(
             username=self.username, password=self.password, resp=self.protocol, client_name=self.client_name
@@ -134,7 +168,7 @@ class ClientOptions:
 
 
 class ClientSettings(TypedDict, total=False):
-    """The same for type checkers, which can't derive it."""
+    """The fields of `ClientOptions`, for type checking `**options`."""
 
     username: str
     password: str | None
@@ -170,12 +204,12 @@ class ClientSettings(TypedDict, total=False):
 def handshake_commands(
     *, username: str, password: str | None, resp: int, client_name: str | None
 ) -> list[tuple[Argument, ...]]:
-    """handshake_commands(...) -> the commands that bring a new connection into the wanted state."""
+    """Return the commands that authenticate a new connection and set its protocol and name."""
     commands: list[tuple[Argument, ...]] = []
     if username != "default":
         commands.append(("AUTH", username, password or ""))
     elif password is not None:
-        commands.append(("AUTH", password))  # all that servers without users know
+        commands.append(("AUTH", password))  # the only form that Redis 5 and older accept
     if resp == 3:
         commands.append(("HELLO", 3))
     if client_name is not None:
@@ -184,10 +218,7 @@ def handshake_commands(
 
 
 def parse_address(text: str) -> Address:
-    """parse_address("host:port") -> (host, port); `[::1]:7000` and a bare host (port 7000) are fine too.
-
-    Raises ValueError.
-    """
+    """Parse `host:port`, `[::1]:7000` or a bare host (port 7000), or raise ValueError."""
     host, separator, port = text.rpartition(":")
     if not separator or "]" in port:
         host, port = text, str(DEFAULT_PORT)
@@ -195,20 +226,17 @@ def parse_address(text: str) -> Address:
         raise ValueError(f"an IPv6 address needs brackets before a port: {text!r}")
     host = host.removeprefix("[").removesuffix("]")
     if not host or not port.isdigit() or not 0 < int(port) < 65536:
-        raise ValueError(f"not a HOST:PORT: {text!r}")
+        raise ValueError(f"invalid address {text!r}: expected HOST:PORT")
     return host, int(port)
 
 
 def parse_url(url: str) -> tuple[Address, dict[str, Any]]:
-    """parse_url("rediss://user:password@host:port?ssl_ca_certs=ca.crt") -> (address, options of a client).
-
-    Raises ValueError.
-    """
+    """Parse a `redis://` or `rediss://` URL into an address and client options, or raise ValueError."""
     parts = urlsplit(url)
     if parts.scheme not in _SCHEMES:
-        raise ValueError(f"a URL begins with redis:// or rediss://: {url!r}")
+        raise ValueError(f"invalid URL scheme {parts.scheme!r}: expected redis:// or rediss://")
     if parts.path.strip("/") not in ("", "0"):
-        raise ValueError("a cluster has database 0 only")
+        raise ValueError("the cluster client supports only database 0")
     options: dict[str, Any] = {"ssl": True} if _SCHEMES[parts.scheme] else {}
     for name, text in (("username", parts.username), ("password", parts.password)):
         if text:
@@ -216,29 +244,29 @@ def parse_url(url: str) -> tuple[Address, dict[str, Any]]:
     defaults = {option.name: option.default for option in fields(ClientOptions) if option.init}
     for name, text in parse_qsl(parts.query):
         if name not in defaults:
-            raise ValueError(f"no such option: {name!r}")
+            raise ValueError(f"unknown option {name!r} in the URL")
         options[name] = _option_value(name, text, defaults[name])
     return (parts.hostname or "127.0.0.1", parts.port or DEFAULT_PORT), options
 
 
 def _option_value(name: str, text: str, default: object) -> Any:
-    """The text as the type that the option's default has."""
+    """Convert a query value to the type of the option's default."""
     if isinstance(default, bool):
         if text.lower() not in _YES + _NO:
-            raise ValueError(f"{name} is yes or no, not {text!r}")
+            raise ValueError(f"{name} must be yes or no, not {text!r}")
         return text.lower() in _YES
     return type(default)(text) if isinstance(default, int | float) else text
 
 
 class HasAddress(Protocol):
-    """A node as redis-py names it (`redis.cluster.ClusterNode`)."""
+    """A node object such as `redis.cluster.ClusterNode`."""
 
     host: str
     port: int
 
 
 def seed_addresses(host: str, port: int, startup_nodes: Iterable[str | Address | HasAddress]) -> list[Address]:
-    """seed_addresses(host, port, startup_nodes) -> the nodes to ask first."""
+    """Return the addresses of `startup_nodes`, or `host` and `port` if there are none."""
     return [_seed_address(node) for node in startup_nodes] or [(host, port)]
 
 

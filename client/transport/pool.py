@@ -1,4 +1,4 @@
-"""The connections to one node that are not in use: what both drivers' pools share, without the waiting."""
+"""The idle-connection stack that the blocking and async pools share."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from .socket_stream import Address, Wire
 
 
 class Pooled(Protocol):
-    """What a pool holds."""
+    """A pooled connection."""
 
     wire: Wire
 
@@ -18,7 +18,7 @@ C = TypeVar("C", bound=Pooled)
 
 
 class IdleConnections(Generic[C]):
-    """A stack of idle connections: the last one used is the first to be used again. Thread-safe."""
+    """A thread-safe LIFO stack of idle connections to one node."""
 
     def __init__(self, address: Address) -> None:
         self.address = address
@@ -26,7 +26,7 @@ class IdleConnections(Generic[C]):
         self._idle: deque[C] = deque()
 
     def take(self) -> C | None:
-        """take() -> an idle connection that is still good, or None: the caller opens one."""
+        """Return a healthy idle connection, or None."""
         while True:
             try:
                 connection = self._idle.pop()
@@ -37,10 +37,11 @@ class IdleConnections(Generic[C]):
             connection.wire.close()
 
     def put(self, connection: C) -> None:
-        """put(connection): it is idle now; a closed pool closes it.
+        """Store an idle connection, or close it if the pool is closed.
 
-        One that broke takes the idle ones with it: a dying process loses its connections one after the other, and
-        each write on the next one would be another whose fate is unknown.
+        A broken connection also discards the idle ones. A dying process loses its connections one by one, and each
+        write
+        sent on the next of them would have an unknown outcome.
         """
         if connection.wire.closed:
             self._drop_idle()
@@ -50,7 +51,7 @@ class IdleConnections(Generic[C]):
             self._drop_idle()
 
     def close(self) -> None:
-        """close(): close the idle connections now, and those in use when they come back."""
+        """Close idle connections now, and the others when they are returned."""
         self.closed = True
         self._drop_idle()
 

@@ -1,7 +1,4 @@
-"""A connection on which both sides speak when they like, as a subscriber's: operations read and write its two buffers.
-
-The law: `send` and `receive` never wait, and an error closes the link for good.
-"""
+"""A connection that receives unsolicited messages, for pub/sub and cache invalidation."""
 
 from __future__ import annotations
 
@@ -13,10 +10,13 @@ from .socket_stream import Address, Wire
 
 
 class Link:
-    """Link(address, wire): `outgoing` is what an operation wants to be sent, `incoming` what has come since it looked.
+    """A non-blocking connection that operations use through two buffers. Any error closes it permanently.
 
-    `incoming` holds what one read of the socket has brought, not more: what nobody fetches stays with the node.
-    `heard` says that something has come, even if it was no whole message; `error`, why the link has ended.
+    Attributes:
+        outgoing: Bytes waiting to be sent.
+        incoming: Unprocessed messages. Each `receive` reads once, so a slow consumer leaves its backlog on the node.
+        has_activity: Whether any bytes have arrived, even less than a message.
+        error: Why the link closed.
     """
 
     __slots__ = ("address", "error", "heard", "incoming", "outgoing", "wire")
@@ -30,7 +30,7 @@ class Link:
         self.error: ClientError | None = None
 
     def send(self) -> None:
-        """send(): as much as the socket takes now."""
+        """Send as much as the socket accepts."""
         wire = self.wire
         try:
             if wire.wants_write:
@@ -42,7 +42,7 @@ class Link:
             self.error = error
 
     def receive(self) -> None:
-        """receive(): what the socket holds now, at most one read of it."""
+        """Read from the socket once and decode the complete messages."""
         wire = self.wire
         try:
             self.heard = wire.receive() or self.heard

@@ -1,7 +1,6 @@
-"""One connection's socket and decoder: `Wire` moves the bytes, drivers wait for the socket to be ready.
+"""Non-blocking I/O on one connection. `Wire` moves the bytes, and the drivers wait for readiness.
 
-The law: a wire has at most one exchange under way, and after any failure it is closed and never used again,
-since the next reply on it would answer an older request.
+A wire carries one exchange at a time. Any failure closes it, because its next reply would belong to an old request.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ KEEPALIVE_PROBES = 3
 
 
 def configure_socket(sock: socket.socket | TlsSocket) -> None:
-    """configure_socket(sock): non-blocking, without Nagle's delay; keepalive notices a vanished host."""
+    """Make a socket non-blocking, disable Nagle's algorithm and enable TCP keepalive."""
     sock.setblocking(False)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -40,12 +39,12 @@ def configure_socket(sock: socket.socket | TlsSocket) -> None:
 
 
 def poll_timeout(timeout_ms: float) -> float | None:
-    """poll_timeout(timeout_ms) -> what select.poll takes for it: None for ever, never negative."""
+    """Convert a timeout for `select.poll`: None for infinity, and never negative."""
     return None if timeout_ms == inf else max(timeout_ms, 0)
 
 
 class Wire:
-    """A connected, configured socket and the exchange that is under way on it."""
+    """A connected socket, its reply decoder and its current exchange. I/O methods raise ConnectionLostError."""
 
     __slots__ = ("_decoder", "_poll", "_unsent", "address", "closed", "expected", "replies", "sent_any", "sock")
 
@@ -63,10 +62,7 @@ class Wire:
         self._poll.register(sock, select.POLLIN)
 
     def begin(self, payload: bytes, expected: int) -> None:
-        """begin(payload, expected): send what the socket takes at once; `expected` replies are to come.
-
-        Raises ConnectionLostError.
-        """
+        """Start an exchange of `expected` replies, sending as much as the socket accepts."""
         self.replies = []
         self.expected = expected
         # A TLS socket may deliver whole commands before it reports any progress.
@@ -85,7 +81,7 @@ class Wire:
         return self._unsent is not None
 
     def on_writable(self) -> None:
-        """on_writable(): send more of the payload. Raises ConnectionLostError."""
+        """Send more of the payload."""
         unsent = self._unsent
         if unsent is None:
             return
@@ -99,9 +95,9 @@ class Wire:
         self._unsent = unsent[sent:] if sent < len(unsent) else None
 
     def on_readable(self) -> bool:
-        """on_readable() -> True once all expected replies are in `replies`.
+        """Read and decode, and return whether all expected replies are in `replies`.
 
-        Raises ConnectionLostError and ProtocolViolationError; `replies` keeps what came before.
+        If this raises ConnectionLostError or ProtocolViolationError, `replies` keeps the earlier replies.
         """
         self.receive()
         replies, expected, next_reply = self.replies, self.expected, self._decoder.next_reply
@@ -119,14 +115,11 @@ class Wire:
         return True
 
     def next_message(self) -> Any:
-        """next_message() -> the next reply or push that has been received, or INCOMPLETE."""
+        """Return the next buffered reply or push message, or INCOMPLETE."""
         return self._decoder.next_reply()
 
     def receive(self) -> bool:
-        """receive() -> whether there was anything: pass what the socket holds to the decoder, at most RECEIVE_BYTES.
-
-        Raises ConnectionLostError.
-        """
+        """Feed up to RECEIVE_BYTES to the decoder, and return whether there was any data."""
         try:
             data = self.sock.recv(RECEIVE_BYTES)
         except BlockingIOError:
@@ -139,7 +132,7 @@ class Wire:
         return True
 
     def is_stale(self) -> bool:
-        """is_stale() -> True if an idle wire was closed by the other side or holds unasked bytes."""
+        """Return whether an idle wire is closed or has unsolicited data."""
         return self.closed or bool(self._poll.poll(0))
 
     def has_ended(self) -> bool:
@@ -152,35 +145,35 @@ class Wire:
         return self.closed or bool(poll.poll(0))
 
     def wait_readable(self, timeout_ms: float) -> bool:
-        """wait_readable(timeout_ms) -> False if nothing came in time. Blocks the calling thread."""
+        """Block until the socket is readable. Return False on timeout."""
         return bool(self._poll.poll(poll_timeout(timeout_ms)))
 
     def wait_any(self, timeout_ms: float) -> bool:
-        """wait_any(timeout_ms) -> False if neither readable nor writable in time. Blocks the thread."""
+        """Block until the socket is readable or writable. Return False on timeout."""
         poll = select.poll()
         poll.register(self.sock, select.POLLIN | select.POLLOUT)
         return bool(poll.poll(poll_timeout(timeout_ms)))
 
     def lost(self, cause: OSError | None) -> TransportError:
-        """lost(cause) -> ConnectionLostError, with the wire closed."""
+        """Close the wire and return a ConnectionLostError."""
         host, port = self.address
-        what = cause.strerror or str(cause) if cause is not None else "closed by the other side"
+        what = cause.strerror or str(cause) if cause is not None else "closed by the peer"
         self.close()
         return ConnectionLostError(f"connection to {host}:{port} lost: {what}", maybe_applied=self.sent_any)
 
     def timed_out(self, limit_ms: float) -> RequestTimeoutError:
-        """timed_out(limit_ms) -> RequestTimeoutError, with the wire closed."""
+        """Close the wire and return a RequestTimeoutError."""
         host, port = self.address
         self.close()
         return RequestTimeoutError(f"no reply from {host}:{port} within {limit_ms:.0f} ms", maybe_applied=self.sent_any)
 
     def hang_up(self) -> None:
-        """hang_up(): end the connection, but keep the socket: another thread may wait for it, and wakes up."""
+        """Shut the connection down without closing the socket, which wakes any thread that is polling it."""
         with suppress(OSError):
             self.sock.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
-        """close(): close the socket. May be called again."""
+        """Close the socket. Idempotent."""
         if not self.closed:
             self.closed = True
             self.sock.close()

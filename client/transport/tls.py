@@ -1,7 +1,4 @@
-"""TLS for a client: the context that its options describe, and the handshake of a new connection.
-
-The options have redis-py's names and defaults, without its `ssl_` in front.
-"""
+"""Client TLS contexts and the blocking handshake."""
 
 from __future__ import annotations
 
@@ -28,9 +25,11 @@ def make_context(
     min_version: ssl.TLSVersion | None = None,
     ciphers: str | None = None,
 ) -> ssl.SSLContext:
-    """make_context(ca_certs="ca.crt", ...) -> SSLContext. Without any `ca_` the system's authorities are trusted.
+    """Build a client context from the `ssl_*` fields of `ClientOptions`, named without their prefix.
 
-    `cert_reqs` is "required", "optional" or "none". Raises OSError (ssl.SSLError) for files of no use, ValueError.
+    Raises:
+        OSError: If a certificate or key cannot be loaded.
+        ValueError: If `cert_reqs` is invalid.
     """
     if isinstance(cert_reqs, str) and cert_reqs not in _CERT_REQS:
         raise ValueError(f"ssl_cert_reqs must be one of {', '.join(_CERT_REQS)}, not {cert_reqs!r}")
@@ -43,7 +42,8 @@ def make_context(
     elif verify_mode != ssl.CERT_NONE:
         context.load_default_certs()
     if certfile:
-        context.load_cert_chain(certfile, keyfile, password or "")  # else OpenSSL would ask on the terminal
+        # without a password, OpenSSL would prompt on the terminal
+        context.load_cert_chain(certfile, keyfile, password or "")
     if min_version is not None:
         context.minimum_version = min_version
     if ciphers is not None:
@@ -52,9 +52,10 @@ def make_context(
 
 
 def secured(raw: socket.socket, host: str, context: ssl.SSLContext, timeout_ms: float) -> TlsSocket:
-    """secured(socket, host, context, timeout_ms) -> a non-blocking socket under TLS; `host` is whom it must belong to.
+    """Perform a blocking TLS handshake with `host` and return a non-blocking socket.
 
-    Raises OSError, TimeoutError; the socket is closed then.
+    Raises:
+        OSError: If the handshake fails or times out. The socket is then closed.
     """
     deadline = time.monotonic() + timeout_ms / 1000
     raw.setblocking(False)
@@ -64,7 +65,7 @@ def secured(raw: socket.socket, host: str, context: ssl.SSLContext, timeout_ms: 
         while not tls.shake_hands():
             poll.register(raw, select.POLLIN | (select.POLLOUT if tls.has_unsent else 0))
             if not poll.poll(max(0.0, deadline - time.monotonic()) * 1000):
-                raise TimeoutError("the TLS handshake took too long")
+                raise TimeoutError("the TLS handshake timed out")
     except BaseException:
         tls.close()
         raise

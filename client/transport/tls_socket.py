@@ -1,8 +1,8 @@
-"""A non-blocking socket under TLS, used as a plain one is: `recv`, `send`, `close`.
+"""A non-blocking TLS socket with the `recv`, `send` and `close` methods of a plain socket.
 
-Laws: all that the socket gave is decrypted at once, so that nothing readable is left where epoll doesn't see it. `send`
-counts what the socket has taken in its encrypted form: who sends goes on with the same bytes, as with a plain socket.
-What is wrong with the other side's TLS is an OSError with its reason.
+`recv` decrypts everything that it reads, so no data stays buffered where epoll cannot see it. `send` counts bytes only
+once the socket has accepted their ciphertext, and the caller must retry with the same remaining bytes. TLS errors are
+raised as OSError.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ import ssl
 from typing import Any
 
 RECORD_BYTES = 16 * 1024
-"""TLS encrypts no more than this at a time."""
+"""The maximum plaintext size of a TLS record."""
 
 ENCRYPTED_AHEAD_BYTES = 4 * RECORD_BYTES
-"""So much is encrypted before the socket is asked to take it."""
+"""How much plaintext is encrypted before each write to the socket."""
 
 
 class TlsSocket:
-    """TlsSocket(socket, context, server_side=True): `shake_hands` until it is True, then the rest."""
+    """A TLS session over a non-blocking socket. Call `do_handshake` until it returns True before any other I/O."""
 
     __slots__ = (
         *("_ahead", "_encrypted", "_fd", "_incoming", "_outgoing", "_raw", "session"),
@@ -39,34 +39,34 @@ class TlsSocket:
             self._incoming, self._outgoing, server_side=server_side, server_hostname=hostname
         )
         self._encrypted = b""
-        """What the socket has yet to take."""
+        """Ciphertext that the socket has not accepted yet."""
         self.failure = ""
-        """What was wrong with the other side's TLS; an OSError has told that."""
+        """The description of the TLS error that was raised, if any."""
         self._ahead = 0
-        """How many of the bytes that `send` will get next are in there."""
-        # Each request needs all four: they are looked up once, and past the methods of SSLObject, which only pass on.
-        passed_on = getattr(self.session, "_sslobj", self.session)
+        """How many bytes at the start of the next `send` are already in `_encrypted`."""
+        # Bind the four hot-path methods once, bypassing SSLObject's thin wrappers.
+        ssl_object = getattr(self.session, "_sslobj", self.session)
         self._feed = self._incoming.write
-        self._decrypt = passed_on.read
-        self._encrypt = passed_on.write
+        self._decrypt = ssl_object.read
+        self._encrypt = ssl_object.write
         self._take = self._outgoing.read
 
     def __getattr__(self, name: str) -> Any:
-        """What concerns the socket alone: `fileno`, `family`, `getsockname`, `setsockopt`."""
+        """Delegate `fileno`, `setsockopt` and other socket attributes."""
         return getattr(self._raw, name)
 
     @property
     def has_unsent(self) -> bool:
-        """Whether something waits for the socket that nobody will send again: the handshake's."""
+        """Whether ciphertext is waiting to be sent, such as a handshake message."""
         return bool(self._encrypted)
 
     @property
     def has_unread(self) -> bool:
-        """Whether something came with the handshake's last message."""
+        """Whether data arrived together with the last handshake message."""
         return self._incoming.pending > 0
 
     def shake_hands(self) -> bool:
-        """shake_hands() -> whether the handshake is complete: go on when the socket is ready again. Raises OSError."""
+        """Advance the handshake and return whether it is complete. If not, call again when the socket is ready."""
         with contextlib.suppress(BlockingIOError, InterruptedError):
             data = self._raw.recv(RECORD_BYTES)
             if not data:
@@ -79,40 +79,41 @@ class TlsSocket:
             done = False
         except ssl.SSLError as error:
             raise self._failure(error) from None
-        self._push()
+        self._flush()
         return done and not self._encrypted
 
     def _failure(self, error: ssl.SSLError) -> OSError:
-        """What the session found wrong; the other side gets the alert, if the socket takes it."""
+        """Try to send the pending TLS alert, and return the error as an OSError."""
         with contextlib.suppress(OSError):
-            self._push()
+            self._flush()
         reason = getattr(error, "verify_message", None) or (error.reason or str(error)).replace("_", " ").lower()
-        return self._broken(reason)
+        return self._record_failure(reason)
 
-    def _broken(self, reason: str) -> OSError:
+    def _record_failure(self, reason: str) -> OSError:
         self.failure = f"TLS: {reason}"
         return OSError(errno.EPROTO, self.failure)
 
-    def _speak(self) -> None:
-        """The session has something to say by itself. Raises OSError.
-
-        In TLS 1.2 that is the refusal of a renegotiation, in 1.3 the answer to new keys.
-        """
-        self._push()
+    def _send_control_response(self) -> None:
+        """Send the session's response to a TLS 1.3 key update or a TLS 1.2 renegotiation. A server rejects the latter."""
+        self._flush()
         if self.session.server_side and self.session.version() != "TLSv1.3":
-            raise self._broken("a renegotiation was asked for, and refused")
+            raise self._record_failure("renegotiation is not allowed")
 
-    def _push(self) -> None:
-        """What the session has to say by itself goes out, as far as the socket takes it. Raises OSError."""
+    def _flush(self) -> None:
+        """Send the session's pending output, as far as the socket accepts it."""
         self._encrypted += self._take()
         if self._encrypted:
             with contextlib.suppress(BlockingIOError, InterruptedError):
                 self._encrypted = self._encrypted[self._raw.send(self._encrypted) :]
 
-    # -- as a socket
+    # Socket interface
 
     def recv(self, size: int) -> bytes:
-        """recv(size) -> what came in up to `size` encrypted bytes, b"" at the end. BlockingIOError if there is none."""
+        """Read up to `size` bytes of ciphertext and return their plaintext, or b"" at EOF.
+
+        Raises:
+            BlockingIOError: If no complete record is available.
+        """
         try:
             data = self._raw.recv(size)
         except (BlockingIOError, InterruptedError):
@@ -126,22 +127,22 @@ class TlsSocket:
         try:
             data = self._decrypt(RECORD_BYTES)
         except ssl.SSLError as error:
-            raise self._nothing(error) from None
-        return self._rest(data) if self._incoming.pending or self._outgoing.pending else data
+            raise self._read_error(error) from None
+        return self._decrypt_remaining(data) if self._incoming.pending or self._outgoing.pending else data
 
-    def _nothing(self, error: ssl.SSLError) -> OSError:
-        """Why the first record wasn't read: it isn't there as a whole, or broken."""
+    def _read_error(self, error: ssl.SSLError) -> OSError:
+        """Return the error for a first record that is incomplete or invalid."""
         if not isinstance(error, ssl.SSLWantReadError):
             return self._failure(error)
         try:
             if self._outgoing.pending:
-                self._speak()
+                self._send_control_response()
         except OSError as failure:
             return failure
-        return BlockingIOError(errno.EAGAIN, "no whole record")
+        return BlockingIOError(errno.EAGAIN, "incomplete TLS record")
 
-    def _rest(self, first: bytes) -> bytes:
-        """The records behind the first one, with it. The session may have something to say about them."""
+    def _decrypt_remaining(self, first: bytes) -> bytes:
+        """Decrypt the remaining records and return their plaintext, prefixed with `first`."""
         parts = [first]
         try:
             while parts[-1] and (self._incoming.pending or self.session.pending()):
@@ -155,11 +156,11 @@ class TlsSocket:
         except ssl.SSLError as error:
             raise self._failure(error) from None
         if self._outgoing.pending:
-            self._speak()
+            self._send_control_response()
         return b"".join(parts)
 
     def send(self, data: bytes | bytearray | memoryview) -> int:
-        """send(data) -> how much of it was taken. BlockingIOError if that is nothing."""
+        """Return how many bytes were accepted, or raise BlockingIOError if none were."""
         size, sent = len(data), 0
         while True:
             if self._encrypted:
@@ -191,9 +192,9 @@ class TlsSocket:
         self._encrypted = self._take()
 
     def close(self) -> None:
-        """close(): a client is told that it was the end, if the socket takes that now.
+        """Close the socket. The server side first tries to send close_notify.
 
-        A server needs no word: it would come from a forked child, too, whose parent goes on with the connection.
+        The client side does not, because a forked child that closes its copy would end the parent's session.
         """
         if self.session.server_side and not self._encrypted:
             with contextlib.suppress(OSError):

@@ -1,7 +1,7 @@
-"""Ctrl-C at any moment: one line and exit code 130, never a traceback.
+"""Make Ctrl-C print one line and exit with code 130, never with a traceback.
 
-Python raises KeyboardInterrupt wherever it is, while it still reads modules too. So a handler of ours ends the program
-at once, but for the time in which a command runs, which gets the exception and cleans up.
+Python can raise KeyboardInterrupt anywhere, even during imports. The handler therefore exits immediately, except while
+a command runs: the command gets the exception so that it can clean up.
 """
 
 from __future__ import annotations
@@ -17,38 +17,35 @@ INTERRUPTED_EXIT_CODE = 128 + signal.SIGINT
 _STDERR_FD = 2
 
 
-def end_at_once(_number: int, _frame: FrameType | None) -> NoReturn:
-    """end_at_once: a handler for SIGINT."""
+def exit_immediately(_number: int, _frame: FrameType | None) -> NoReturn:
+    """Handle SIGINT by exiting without cleanup."""
     os.write(_STDERR_FD, b"\nInterrupted\n")
     os._exit(INTERRUPTED_EXIT_CODE)
 
 
 def install() -> None:
-    """install(): from now on Ctrl-C ends the program at once."""
-    # A shell starts jobs in the background with SIGINT ignored; that stays.
+    """Make Ctrl-C exit immediately."""
+    # Shells start background jobs with SIGINT ignored. Keep it that way.
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
-        signal.signal(signal.SIGINT, end_at_once)
+        signal.signal(signal.SIGINT, exit_immediately)
 
 
 @contextmanager
 def raising() -> Iterator[None]:
-    """raising(): meanwhile Ctrl-C raises KeyboardInterrupt."""
-    if signal.getsignal(signal.SIGINT) is not end_at_once:
+    """Make Ctrl-C raise KeyboardInterrupt inside the block."""
+    if signal.getsignal(signal.SIGINT) is not exit_immediately:
         yield
         return
     signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         yield
     finally:
-        signal.signal(signal.SIGINT, end_at_once)
+        signal.signal(signal.SIGINT, exit_immediately)
 
 
 @contextmanager
 def _handled_by(handler: Callable[[int, FrameType | None], object] | signal.Handlers) -> Iterator[None]:
-    """Meanwhile Ctrl-C and SIGTERM go to the handler.
-
-    Only the main thread can do so; elsewhere it does nothing, and no signal arrives there either.
-    """
+    """Send SIGINT and SIGTERM to `handler` inside the block. Does nothing outside the main thread."""
     before = {}
     try:
         for number in (signal.SIGINT, signal.SIGTERM):
@@ -64,8 +61,8 @@ def _handled_by(handler: Callable[[int, FrameType | None], object] | signal.Hand
 
 @contextmanager
 def deferred() -> Iterator[None]:
-    """deferred(): Ctrl-C and SIGTERM take effect after it, for a step of which a half can't be undone."""
-    # Not by a signal mask: each thread has its own, and another one would take the signal.
+    """Delay SIGINT and SIGTERM until the end of the block."""
+    # A signal mask would not work: it is per thread, so another thread would receive the signal.
     arrived: list[int] = []
     try:
         with _handled_by(lambda number, _frame: arrived.append(number)):
@@ -76,5 +73,5 @@ def deferred() -> Iterator[None]:
 
 
 def held_back() -> AbstractContextManager[None]:
-    """held_back(): meanwhile neither Ctrl-C nor SIGTERM has an effect, for bounded steps that must be finished."""
+    """Ignore SIGINT and SIGTERM inside the block. Use it for short steps that must finish."""
     return _handled_by(signal.SIG_IGN)

@@ -1,4 +1,4 @@
-"""The terminal that the command line writes to: its width, and signs for one that knows no Unicode."""
+"""Terminal output: console width, and ASCII fallbacks for terminals without Unicode."""
 
 from __future__ import annotations
 
@@ -8,39 +8,39 @@ import sys
 from rich.console import Console
 
 PIPE_WIDTH = 120
-_PLAIN_ERRORS = "pyredis-plain"
-# Each of our signs has a plain one of the same width, so that tables stay tables.
-_PLAIN_SIGNS = {"█": "#", "▒": "%", "◆": "*", "·": ".", "└": "`", "…": "~", "━": "-", "╸": "-", "╺": "-", "•": "*"}
+_ERROR_HANDLER = "pyredis-plain"
+# Each fallback has the same width as its symbol, which keeps tables aligned.
+_ASCII_FALLBACKS = {"█": "#", "▒": "%", "◆": "*", "·": ".", "└": "`", "…": "~", "━": "-", "╸": "-", "╺": "-", "•": "*"}
 _SPINNER = range(0x2800, 0x2900)
 
 
-def _plain(error: UnicodeError) -> tuple[str, int]:
-    """What stands for characters that the terminal's encoding lacks: a plain sign, or an escape."""
+def _replace_unencodable(error: UnicodeError) -> tuple[str, int]:
+    """Replace characters that the terminal cannot encode with an ASCII fallback or an escape sequence."""
     if not isinstance(error, UnicodeEncodeError):
         raise error
     missing = error.object[error.start : error.end]
-    signs = ("." if ord(sign) in _SPINNER else _PLAIN_SIGNS.get(sign) or _escaped(sign) for sign in missing)
-    return "".join(signs), error.end
+    chars = ("." if ord(char) in _SPINNER else _ASCII_FALLBACKS.get(char) or _escape(char) for char in missing)
+    return "".join(chars), error.end
 
 
-def _escaped(sign: str) -> str:
-    return sign.encode("ascii", "backslashreplace").decode()
+def _escape(char: str) -> str:
+    return char.encode("ascii", "backslashreplace").decode()
 
 
 def prepare_streams() -> None:
-    """prepare_streams(): from now on, stdout and stderr take any text, whatever their encoding."""
-    codecs.register_error(_PLAIN_ERRORS, _plain)
+    """Make stdout and stderr accept any text, whatever their encoding."""
+    codecs.register_error(_ERROR_HANDLER, _replace_unencodable)
     for stream in (sys.stdout, sys.stderr):
         if hasattr(stream, "reconfigure"):
-            stream.reconfigure(errors=_PLAIN_ERRORS)
+            stream.reconfigure(errors=_ERROR_HANDLER)
 
 
 def make_console() -> Console:
-    """make_console() -> a console as wide as the terminal, or wide enough for every table where there is none."""
+    """Return a console as wide as the terminal, or PIPE_WIDTH columns if output is redirected."""
     console = Console(highlight=False)
     return console if console.is_terminal else Console(highlight=False, width=PIPE_WIDTH)
 
 
 def counted(number: int, noun: str) -> str:
-    """counted(1, "node") -> "1 node"; counted(6, "node") -> "6 nodes"."""
+    """Format a count with its noun: "1 node", "6 nodes"."""
     return f"{number:,} {noun}" if number == 1 else f"{number:,} {noun}s"

@@ -1,6 +1,6 @@
-"""ACL files for a whole cluster: what they say, the commands that make it so on a node, and where nodes differ.
+"""Parse ACL files, apply them to nodes, and compare the users of different nodes.
 
-Law: no text here repeats a rule, for it may be a password.
+Messages never quote a rule, because it may contain a password.
 """
 
 from __future__ import annotations
@@ -12,52 +12,55 @@ from ..errors import OperatorError
 DEFAULT_USER = "default"
 
 UserLines = Mapping[str, bytes]
-"""A node's users by name, each as ACL LIST has it."""
+"""A node's ACL LIST lines, by user name."""
 
 
 def read_users(content: bytes) -> dict[str, list[bytes]]:
-    """read_users(b"user alice on ...") -> the rules by name. OperatorError names the line that is wrong."""
+    """Parse an ACL file into rules by user name, or raise OperatorError with the line number."""
     users: dict[str, list[bytes]] = {}
     for number, line in enumerate(content.splitlines(), 1):
         words = line.split()
         if not words:
             continue
         if words[0] != b"user" or len(words) < 2:
-            raise OperatorError(f"line {number}: a line is `user NAME RULE ...`")
+            raise OperatorError(f"line {number}: expected `user NAME RULE ...`")
         name = words[1].decode("utf-8", "surrogateescape")
         if name in users:
-            raise OperatorError(f"line {number}: user {name} is there twice")
+            raise OperatorError(f"line {number}: duplicate user {name}")
         users[name] = words[2:]
     return users
 
 
 def user_lines(reply: Sequence[bytes]) -> dict[str, bytes]:
-    """user_lines(reply to ACL LIST) -> UserLines."""
+    """Index an ACL LIST reply by user name."""
     return {line.split(b" ", 2)[1].decode("utf-8", "surrogateescape"): line for line in reply}
 
 
 def changes(wanted: Mapping[str, list[bytes]], present: UserLines, operator: str) -> list[tuple[str | bytes, ...]]:
-    """changes(wanted, present, the name we log in as) -> the commands that give a node these users, ours last.
+    """Return the commands that give a node exactly the `wanted` users, and keep its default user.
 
-    Users that aren't wanted go; the default user can't. OperatorError if we would shut ourselves out.
+    The user that we are logged in as, `operator`, is changed last.
+
+    Raises:
+        OperatorError: If that user would be deleted.
     """
     if operator not in wanted and operator != DEFAULT_USER:
-        raise OperatorError(f"the file lacks the user {operator}, whom you log in as")
+        raise OperatorError(f"the file must include {operator}, the user that you are logged in as")
     names = sorted(wanted, key=lambda name: (name == operator, name))
-    gone = sorted(set(present) - set(wanted) - {DEFAULT_USER})
-    commands: list[tuple[str | bytes, ...]] = [("ACL", "DELUSER", *gone)] if gone else []
+    removed = sorted(set(present) - set(wanted) - {DEFAULT_USER})
+    commands: list[tuple[str | bytes, ...]] = [("ACL", "DELUSER", *removed)] if removed else []
     return commands + [("ACL", "SETUSER", name, "reset", *wanted[name]) for name in names]
 
 
 def differences(nodes: Mapping[str, UserLines]) -> list[str]:
-    """differences({"127.0.0.1:7000": its users, ...}) -> a line for each user that isn't the same on all nodes."""
+    """Describe each user that differs between nodes. `nodes` is keyed by address."""
     found = []
     for name in sorted({name for users in nodes.values() for name in users}):
         by_line: dict[bytes | None, list[str]] = {}
         for address, users in nodes.items():
             by_line.setdefault(users.get(name), []).append(address)
         if len(by_line) > 1:
-            ways = ["missing" if line is None else "not as before" if at else "so" for at, line in enumerate(by_line)]
-            places = [f"{way} on {', '.join(group)}" for way, group in zip(ways, by_line.values(), strict=True)]
+            labels = ["missing" if line is None else f"variant {at + 1}" for at, line in enumerate(by_line)]
+            places = [f"{label} on {', '.join(group)}" for label, group in zip(labels, by_line.values(), strict=True)]
             found.append(f"{name}: {'; '.join(places)}")
     return found

@@ -1,7 +1,7 @@
-"""Making one cluster out of running nodes: slots, epochs, introductions, replicas.
+"""Form a cluster from running nodes: assign slots and epochs, introduce the nodes and attach replicas.
 
-Each step does what is still missing of the plan, so a `create` that was interrupted is finished by the next one, and
-one for a cluster that is whole changes nothing: what compose files and Kubernetes jobs run again and again.
+Every step is idempotent, so compose files and Kubernetes jobs can run `create` repeatedly. It finishes an interrupted
+run and leaves a complete cluster unchanged.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ Members = Mapping[Address, Member]
 
 @dataclass(frozen=True, slots=True)
 class Created:
-    """What `create_cluster` leaves behind: the shards it has laid out; None if the nodes were a cluster before."""
+    """The result of `create_cluster`. `shards` is None if the nodes already formed a cluster with another layout."""
 
     shards: list[ShardLayout] | None
     voters: int
@@ -33,29 +33,32 @@ class Created:
 def create_cluster(
     addresses: Sequence[Address], replicas: int, access: Access, report: Report, answer_timeout_s: float = 0.0
 ) -> Created:
-    """create_cluster(addresses, replicas, access, report) -> Created, once every node is in sync and ok.
+    """Form a cluster, and wait until every node is healthy and in sync.
 
-    Nodes that run as witnesses join without being part of a shard. `report` is told each step. Nodes have
-    `answer_timeout_s` to begin to answer. OperatorError where one doesn't, where one holds data or belongs to
-    another cluster, or where the cluster does not come up within READY_TIMEOUT_S.
+    Witnesses join without being part of a shard. `report` is called before each step. Nodes have `answer_timeout_s` to
+    start responding.
+
+    Raises:
+        OperatorError: If a node is unreachable, holds data or belongs to another cluster, or the cluster is not ready
+            within READY_TIMEOUT_S.
     """
     links = {address: NodeLink(address, access) for address in addresses}
     try:
-        report("asking the nodes who they are")
+        report("contacting the nodes")
         members = dict(zip(links, _read_members(list(links.values()), answer_timeout_s), strict=True))
         zones = {at: member.location.zone for at, member in members.items() if not member.myself.is_witness}
         shards = plan_layout(list(zones), replicas, zones)
-        misfit = _misfit(members, shards)
-        if misfit is None:
-            _carry_out(members, shards, report)
-        elif not _is_whole(members):
-            raise OperatorError(misfit)
-        report("waiting until all nodes agree and every replica is in sync")
+        conflict = _find_conflict(members, shards)
+        if conflict is None:
+            _apply_layout(members, shards, report)
+        elif not _is_complete(members):
+            raise OperatorError(conflict)
+        report("waiting for the nodes to agree and the replicas to sync")
         voters = len(wait_until_members(list(links.values()), unready, READY_TIMEOUT_S))
     finally:
         for link in links.values():
             link.close()
-    return Created(None if misfit else shards, voters)
+    return Created(None if conflict else shards, voters)
 
 
 def _read_members(links: Sequence[NodeLink], answer_timeout_s: float) -> list[Member]:
@@ -64,26 +67,26 @@ def _read_members(links: Sequence[NodeLink], answer_timeout_s: float) -> list[Me
     return in_parallel(read_member, links)
 
 
-def _is_whole(members: Members) -> bool:
-    """Whether the nodes are one cluster that owns every slot, in whatever shape it is by now."""
+def _is_complete(members: Members) -> bool:
+    """Return whether the nodes already form one cluster that covers every slot, in any layout."""
     first = next(iter(members.values()))
     return unjoined(list(members.values())) is None and sum(v.slot_count for v in first.views.values()) == SLOT_COUNT
 
 
-def _misfit(members: Members, shards: Sequence[ShardLayout]) -> str | None:
-    """What a node is or has that the planned cluster can't be made with; None if nothing stands in its way."""
+def _find_conflict(members: Members, shards: Sequence[ShardLayout]) -> str | None:
+    """Describe the first node whose state conflicts with the planned layout, or return None."""
     ids = {member.node_id for member in members.values()}
     for member in members.values():
         others = [view for view in member.views.values() if view.node_id not in ids and "handshake" not in view.flags]
         for other in others:
             if other.address in members:
                 return (
-                    f"{other.address} was a member of this cluster and has lost its nodes.conf: "
-                    "`add-node` takes it in again, `del-node` forgets what it was"
+                    f"{other.address} was a member of this cluster and has lost its nodes.conf. "
+                    "Use `add-node` to add it again and `del-node` to remove its old ID."
                 )
             return (
-                f"{member.address} belongs to another cluster, with {other.address or other.node_id}; "
-                "`CLUSTER RESET` on it makes it free again"
+                f"{member.address} belongs to another cluster, with {other.address or other.node_id}. "
+                "Run `CLUSTER RESET` on it first."
             )
     planned: dict[Address, tuple[range, Address | None]] = {}
     for shard in shards:
@@ -92,16 +95,16 @@ def _misfit(members: Members, shards: Sequence[ShardLayout]) -> str | None:
     for address, (slots, primary) in planned.items():
         member = members[address]
         if any(slot not in slots for slot in member.myself.slots):
-            return f"{address} owns other slots than it would get; `CLUSTER RESET` on it makes it free again"
+            return f"{address} owns slots outside its planned range. Run `CLUSTER RESET` on it first."
         followed = member.myself.primary_id
         if followed is not None and (primary is None or followed != members[primary].node_id):
-            return f"{address} is the replica of another node; `CLUSTER RESET` on it makes it free again"
+            return f"{address} is the replica of another node. Run `CLUSTER RESET` on it first."
         if _holds_keys(member) and followed is None and not member.myself.slot_count:
-            return f"{address} holds keys; `FLUSHALL` on it if they are not needed any more"
+            return f"{address} holds keys. If you do not need them, run `FLUSHALL` on it first."
     return None
 
 
-def _carry_out(members: Members, shards: Sequence[ShardLayout], report: Report) -> None:
+def _apply_layout(members: Members, shards: Sequence[ShardLayout], report: Report) -> None:
     report("assigning slots")
     _assign_slots(members, shards)
     report("introducing the nodes to each other")
@@ -124,8 +127,8 @@ def _assign_slots(members: Members, shards: Sequence[ShardLayout]) -> None:
         if missing:
             bounds = [bound for pair in slot_ranges(missing) for bound in pair]
             primary.link.call("CLUSTER", "ADDSLOTSRANGE", *bounds)
-    # Different epochs from the start spare the nodes the collisions they would have to resolve one by one. A node that
-    # has an epoch, or knows others already, refuses, which is as good.
+    # Distinct initial epochs avoid a series of epoch collisions. A node that already has an epoch or peers rejects
+    # the command, which is harmless.
     for epoch, member in enumerate(members.values(), start=1):
         member.link.pipeline([("CLUSTER", "SET-CONFIG-EPOCH", epoch)])
 
@@ -135,22 +138,22 @@ def _holds_keys(member: Member) -> bool:
 
 
 def require_empty(member: Member) -> None:
-    """require_empty(member): OperatorError unless the node knows nobody and holds nothing."""
+    """Raise OperatorError if a node has peers, slots or keys."""
     if int(member.cluster_info.get("cluster_known_nodes", "1")) > 1:
-        raise OperatorError(f"{member.address} already belongs to a cluster; `CLUSTER RESET` on it makes it free again")
+        raise OperatorError(f"{member.address} already belongs to a cluster. Run `CLUSTER RESET` on it first.")
     if member.myself.slot_count:
-        raise OperatorError(f"{member.address} already owns slots; `CLUSTER RESET` on it makes it free again")
+        raise OperatorError(f"{member.address} already owns slots. Run `CLUSTER RESET` on it first.")
     if _holds_keys(member):
-        raise OperatorError(f"{member.address} holds keys; `FLUSHALL` on it if they are not needed any more")
+        raise OperatorError(f"{member.address} holds keys. If you do not need them, run `FLUSHALL` on it first.")
 
 
 def meet(link: NodeLink, other: Member) -> None:
-    """meet(link, other): have the node at `link` introduce itself to `other`."""
+    """Send CLUSTER MEET for `other` to the node at `link`."""
     host, port = other.address.host, other.address.port
     try:
-        # CLUSTER MEET takes addresses, no names.
+        # CLUSTER MEET accepts only IP addresses.
         ip = str(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0][4][0])
     except socket.gaierror as error:
-        raise OperatorError(f"{host} can't be resolved: {error.strerror}") from error
+        raise OperatorError(f"cannot resolve {host}: {error.strerror}") from error
     bus_port = other.myself.bus_port
     link.call("CLUSTER", "MEET", ip, port, *([bus_port] if bus_port else []))

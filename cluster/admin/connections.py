@@ -1,6 +1,6 @@
-"""Talking to nodes as an operator does: one link a node, made when first used and made again after it broke.
+"""Administrative connections to individual nodes.
 
-Every call is bounded in time, and raises NodeUnreachable or NodeRefused with the node's address in its text.
+Every call has a timeout, and raises NodeUnreachable or NodeRefused with the node's address in the message.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from ..errors import NodeRefused, NodeUnreachable, OperatorError
 from .plan import Address
 
 CALL_TIMEOUT_MS = 3_000.0
-# Replies to this many commands may be held at once by a node and by us.
+# Limits the replies that the node and this process buffer.
 PIPELINE_COMMANDS_MAX = 2_048
-# Nodes asked at the same time: a silent one then delays the picture by one time-out, not by one each.
+# Nodes are queried in parallel, so that the timeouts of unreachable nodes overlap.
 PARALLEL_NODES_MAX = 16
 
 Item = TypeVar("Item")
@@ -33,8 +33,9 @@ Result = TypeVar("Result")
 
 @dataclass(frozen=True, slots=True)
 class TlsFiles:
-    """With which files nodes are spoken to under TLS; named by the options of redis-cli. Without `cacert` the system's
-    authorities are trusted; `insecure`: anybody is.
+    """TLS settings, named after redis-cli's options.
+
+    Without `cacert` the system's CAs are trusted. `insecure` disables certificate verification.
     """
 
     cacert: str | None = None
@@ -44,7 +45,7 @@ class TlsFiles:
 
     @property
     def client_options(self) -> dict[str, Any]:
-        """What `ClusterClient` takes for it. As with redis-cli, the certificate may have another host's name."""
+        """The equivalent `ClusterClient` options. As in redis-cli, the hostname is not checked."""
         return {
             "ssl": True,
             "ssl_ca_certs": self.cacert,
@@ -56,7 +57,7 @@ class TlsFiles:
 
     @property
     def arguments(self) -> list[str]:
-        """What redis-cli and redis-benchmark take for it."""
+        """The equivalent arguments for redis-cli and redis-benchmark."""
         named = (("--cacert", self.cacert), ("--cert", self.cert), ("--key", self.key))
         given = [word for name, path in named if path is not None for word in (name, path)]
         return ["--tls", *given, *(["--insecure"] if self.insecure else [])]
@@ -64,18 +65,18 @@ class TlsFiles:
 
 @lru_cache
 def _context_of(files: TlsFiles) -> ssl.SSLContext:
-    """Made once: the system's authorities take a while to load."""
+    """Build the TLS context. It is cached because loading the system's CAs is slow."""
     try:
         context = ClientOptions(**files.client_options).tls
     except OSError as error:
-        raise OperatorError(f"the files for TLS can't be used: {error}") from error
+        raise OperatorError(f"cannot load the TLS files: {error}") from error
     assert context is not None
     return context
 
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """How nodes are spoken to: the user, the password if there is one, the bound of one call, and TLS if it is used."""
+    """The credentials, per-call timeout and TLS settings for connecting to nodes."""
 
     username: str = "default"
     password: str | None = None
@@ -84,12 +85,12 @@ class Access:
 
     @property
     def context(self) -> ssl.SSLContext | None:
-        """The TLS context for a connection, None for a plain one. OperatorError for files of no use."""
+        """The TLS context, or None for plaintext. Raises OperatorError if the files cannot be loaded."""
         return _context_of(self.tls) if self.tls is not None else None
 
 
 class NodeLink:
-    """NodeLink(address, access): an administrative connection to one node; connects when first used."""
+    """A connection to one node that opens on first use and reopens after a failure."""
 
     __slots__ = ("_connection", "access", "address")
 
@@ -102,46 +103,46 @@ class NodeLink:
         return f"NodeLink({self.address})"
 
     def call(self, *args: Argument, timeout_ms: float | None = None) -> Any:
-        """call("CLUSTER", "MYID") -> reply. NodeRefused for an error reply."""
+        """Run a command and return its reply. An error reply raises NodeRefused."""
         reply = self.pipeline([args], timeout_ms)[0]
         if isinstance(reply, ResponseError):
             raise NodeRefused(self.address, command_text(args), reply.message)
         return reply
 
     def text(self, *args: Argument) -> str:
-        """text("CLUSTER", "NODES") -> the reply decoded from UTF-8."""
+        """Run a command and return its reply as a string."""
         reply = self.call(*args)
         return reply.decode() if isinstance(reply, bytes) else str(reply)
 
     def pipeline(self, commands: Iterable[Sequence[Argument]], timeout_ms: float | None = None) -> list[Any]:
-        """pipeline(commands) -> their replies in order, error replies among them as ResponseError."""
+        """Run commands and return their replies in order. Error replies are returned as ResponseError objects."""
         replies: list[Any] = []
         remaining = iter(commands)
         while batch := list(islice(remaining, PIPELINE_COMMANDS_MAX)):
             try:
-                replies += self._connected().pipeline(batch, timeout_ms)
+                replies += self._connect().pipeline(batch, timeout_ms)
             except TransportError as error:
                 self.close()
                 raise NodeUnreachable(str(error)) from error
         return replies
 
     def begin(self, commands: Sequence[Sequence[Argument]]) -> None:
-        """begin(commands): send them; `finish` gives the replies. As `pipeline`, for a few commands to many nodes."""
+        """Send commands without waiting, so that several nodes can work concurrently."""
         try:
-            self._connected().begin(encode_commands(map(to_args, commands)), len(commands))
+            self._connect().begin(encode_commands(map(to_args, commands)), len(commands))
         except TransportError as error:
             self.close()
             raise NodeUnreachable(str(error)) from error
 
     def finish(self) -> list[Any]:
-        """finish() -> the replies to what `begin` sent, error replies among them as ResponseError."""
+        """Return the replies to `begin`. Error replies are returned as ResponseError objects."""
         try:
-            return self._connected().finish()
+            return self._connect().finish()
         except TransportError as error:
             self.close()
             raise NodeUnreachable(str(error)) from error
 
-    def _connected(self) -> Connection:
+    def _connect(self) -> Connection:
         if self._connection is None:
             access = self.access
             try:
@@ -158,20 +159,20 @@ class NodeLink:
         return self._connection
 
     def close(self) -> None:
-        """close(): close the connection if there is one; the next call makes another."""
+        """Close the connection. The next call reopens it."""
         if self._connection is not None:
             self._connection.close()
             self._connection = None
 
 
 def command_text(args: Sequence[Argument]) -> str:
-    """command_text(["CLUSTER", "NODES"]) -> "CLUSTER NODES", the first words only: the rest may be long."""
+    """Format the first four words of a command for an error message."""
     shown = " ".join(arg.decode(errors="replace") if isinstance(arg, bytes) else str(arg) for arg in args[:4])
     return shown if len(args) <= 4 else f"{shown} ..."
 
 
 def in_parallel(function: Callable[[Item], Result], items: Sequence[Item]) -> list[Result]:
-    """in_parallel(function, items) -> its results in the items' order; the first exception is raised."""
+    """Map `function` over `items` in threads. Results keep their order, and the first exception is raised."""
     if len(items) <= 1:
         return [function(item) for item in items]
     with ThreadPoolExecutor(min(len(items), PARALLEL_NODES_MAX)) as pool:

@@ -1,4 +1,4 @@
-"""Changing who belongs to a cluster and who leads a shard: add a node, forget a node, fail over by hand."""
+"""Add nodes, remove nodes and fail over manually."""
 
 from __future__ import annotations
 
@@ -15,36 +15,39 @@ from .waiting import unjoined, unready, wait_until_members
 
 JOIN_TIMEOUT_S = 30.0
 FAILOVER_TIMEOUT_S = 30.0
-# A node gives a manual failover up after 5 s.
+# A node abandons a manual failover after 5 s.
 FAILOVER_REPEAT_S = 5.5
 FORGET_TIMEOUT_S = 10.0
 
 
-def add_node(topology: Topology, newcomer: NodeLink, primary: Member | None) -> Member:
-    """add_node(topology, newcomer, primary) -> the node as a member: a replica of `primary`, or empty.
+def add_node(topology: Topology, new_node: NodeLink, primary: Member | None) -> Member:
+    """Add an empty node as a replica of `primary`, or as a primary without slots.
 
-    Returns once all know it and, as a replica, it is in sync. OperatorError, for one where it is not empty.
+    Waits until all nodes know it and, for a replica, until it is in sync.
+
+    Raises:
+        OperatorError: If the node is not empty or does not join in time.
     """
-    member = read_member(newcomer)
+    member = read_member(new_node)
     require_empty(member)
     links = [known.link for known in topology.members.values()]
     if not links:
-        raise OperatorError("no node of the cluster answers")
+        raise OperatorError("no node of the cluster is reachable")
     if primary is None:
-        _copy_functions(links[0], newcomer)
+        _copy_functions(links[0], new_node)
     meet(links[0], member)
-    links.append(newcomer)
+    links.append(new_node)
     wait_until_members(links, unjoined, JOIN_TIMEOUT_S)
     if primary is not None:
-        newcomer.call("CLUSTER", "REPLICATE", primary.node_id)
+        new_node.call("CLUSTER", "REPLICATE", primary.node_id)
     return wait_until_members(links, unready)[-1]
 
 
-def _copy_functions(source: NodeLink, newcomer: NodeLink) -> None:
-    """Every primary has the same libraries; a replica gets them with its data (redis-cli --cluster add-node)."""
+def _copy_functions(source: NodeLink, new_node: NodeLink) -> None:
+    """Copy the function libraries to a new primary, as `redis-cli --cluster add-node` does."""
     payload = source.pipeline([["FUNCTION", "DUMP"]])[0]
     if isinstance(payload, bytes):  # Redis 6 has no functions
-        newcomer.call("FUNCTION", "RESTORE", payload, "REPLACE")
+        new_node.call("FUNCTION", "RESTORE", payload, "REPLACE")
 
 
 def choose_primary(topology: Topology, location: Location) -> Member:
@@ -53,9 +56,12 @@ def choose_primary(topology: Topology, location: Location) -> Member:
 
 
 def forget_node(topology: Topology, node_id: str) -> Address | None:
-    """forget_node(topology, id) -> the address of the node that is no member any more.
+    """Remove a node from the cluster and return its address.
 
-    It must own no slots. Its replicas go to other primaries; if it answers, it is reset. OperatorError.
+    Its replicas move to other primaries. The node is reset if it is reachable.
+
+    Raises:
+        OperatorError: Before any change, if it owns slots, is a primary with keys, or is the target of a migration.
     """
     member = topology.members.get(node_id)
     absentee = topology.absentees.get(node_id)
@@ -64,8 +70,7 @@ def forget_node(topology: Topology, node_id: str) -> Address | None:
         raise OperatorError(f"the cluster has no node {node_id}")
     if node_id in topology.owners.values():
         raise OperatorError(
-            f"{view.address or node_id} still owns slots: move them away first, "
-            f"with `rebalance --weight {node_id[:8]}=0`"
+            f"{view.address or node_id} still owns slots. Move them first with `rebalance --weight {node_id[:8]}=0`"
         )
     others = [other for other in topology.members.values() if other.node_id != node_id]
     remedy = "Nothing was changed. Run `fix`, then remove the node again."
@@ -90,16 +95,18 @@ def forget_node(topology: Topology, node_id: str) -> Address | None:
 
 
 def fail_over(topology: Topology, node: Member, mode: str | None) -> Member:
-    """fail_over(topology, node, mode) -> the replica that is the primary now.
+    """Promote a replica and return it.
 
-    `node` is the replica, or its primary: then the replica with the most data is taken. `mode` is None for
-    the orderly way that loses nothing, "FORCE" without the primary's consent, "TAKEOVER" without votes.
+    Args:
+        topology: The cluster.
+        node: The replica, or a primary, which selects its most up-to-date replica.
+        mode: None for a lossless failover, "FORCE" to skip the primary, or "TAKEOVER" to also skip the election.
     """
     replica = node
     if node.is_primary:
         replicas = topology.replicas_of(node.node_id)
         if not replicas:
-            raise OperatorError(f"{node.address} has no replica that answers")
+            raise OperatorError(f"{node.address} has no reachable replica")
         replica = max(replicas, key=lambda candidate: candidate.replication_offset)
     command = ("CLUSTER", "FAILOVER", *([mode] if mode else []))
     replica.link.call(*command)
@@ -110,7 +117,7 @@ def fail_over(topology: Topology, node: Member, mode: str | None) -> Member:
         if members[0].is_primary and members[0].myself.slot_count:
             return None
         if time.monotonic() - asked_s > FAILOVER_REPEAT_S:
-            # Not granted in time, for one because the voters have just had another election.
+            # The attempt timed out, for example because the voters had just voted in another election.
             replica.link.call(*command)
             asked_s = time.monotonic()
         return f"{replica.address} is still a replica"

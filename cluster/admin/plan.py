@@ -1,7 +1,4 @@
-"""Plans for slots and replicas: who should own what, and which moves lead there.
-
-Pure functions of their arguments: the same cluster gives the same plan, and nothing here talks to a node.
-"""
+"""Plan slot assignments and slot moves. These functions are deterministic and do no I/O."""
 
 from __future__ import annotations
 
@@ -16,13 +13,13 @@ from ..errors import PlanError
 from .placement import Location, assign_shards
 
 PRIMARIES_MIN = 1
-# As redis-cli has it: below this imbalance a rebalance costs more than it brings.
+# redis-cli's default. A smaller imbalance is not worth a migration.
 REBALANCE_THRESHOLD_PERCENT = 2.0
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Address:
-    """Where a node listens."""
+    """A node's host and client port."""
 
     host: str
     port: int
@@ -32,7 +29,7 @@ class Address:
 
     @classmethod
     def parse(cls, text: str) -> Address:
-        """Address.parse("HOST:PORT") -> Address, or PlanError. An IPv6 host may stand in brackets."""
+        """Parse HOST:PORT or [IPV6]:PORT, or raise PlanError."""
         host, separator, port = text.rpartition(":")
         host = host.removeprefix("[").removesuffix("]")
         if not separator or not host or not port.isdecimal() or not 0 < int(port) < 65536:
@@ -42,7 +39,7 @@ class Address:
 
 @dataclass(frozen=True, slots=True)
 class ShardLayout:
-    """One shard of a new cluster: its primary, replicas and slots (first and last, inclusive)."""
+    """One shard of a new cluster. Its slot range is inclusive."""
 
     primary: Address
     replicas: tuple[Address, ...]
@@ -52,7 +49,7 @@ class ShardLayout:
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """`slots`, in ascending order, go from the node with id `source` to the one with id `target`."""
+    """Slots, in ascending order, that move from one node ID to another."""
 
     source: str
     target: str
@@ -60,9 +57,9 @@ class Move:
 
 
 def allocate_slots(primary_count: int) -> list[tuple[int, int]]:
-    """allocate_slots(n) -> n (first, last) ranges that cover every slot once, sizes within one of each other.
+    """Divide all slots into inclusive ranges whose sizes differ by at most one.
 
-    The bounds are redis-cli's: 0-5460, 5461-10922 and 10923-16383 for three primaries.
+    The bounds match redis-cli's: 0-5460, 5461-10922 and 10923-16383 for three primaries.
     """
     if not PRIMARIES_MIN <= primary_count <= SLOT_COUNT:
         raise PlanError(f"a cluster has {PRIMARIES_MIN} to {SLOT_COUNT} primaries, not {primary_count}")
@@ -85,14 +82,14 @@ def plan_layout(
     """
     if len(set(nodes)) != len(nodes):
         twice = next(node for node in nodes if list(nodes).count(node) > 1)
-        raise PlanError(f"{twice} is named twice")
+        raise PlanError(f"{twice} is listed twice")
     if replicas < 0:
-        raise PlanError("--replicas can't be negative")
+        raise PlanError("--replicas must not be negative")
     primary_count = len(nodes) // (replicas + 1)
     if primary_count < PRIMARIES_MIN:
         raise PlanError(
-            f"{len(nodes)} node{'s' * (len(nodes) != 1)} can't hold a primary with {replicas} "
-            f"replica{'s' * (replicas != 1)}: {replicas + 1} nodes are needed for each shard"
+            f"{len(nodes)} node{'s' * (len(nodes) != 1)} cannot form a shard with {replicas} "
+            f"replica{'s' * (replicas != 1)}: each shard needs {replicas + 1} nodes"
         )
     shards = assign_shards([Location((zones or {}).get(node, ""), node.host) for node in nodes], primary_count)
     return [
@@ -102,14 +99,13 @@ def plan_layout(
 
 
 def apportion(weights: Mapping[str, float], total: int, preferred: Mapping[str, int]) -> dict[str, int]:
-    """apportion(weights, total, preferred) -> id -> share; shares add up to `total`, each within 1 of exact.
+    """Divide `total` in proportion to `weights` by the largest remainder method.
 
-    Largest remainders get what rounding down leaves; among equals those with the larger `preferred` count,
-    which is what they have now, so that the least has to move.
+    Ties go to the node with the larger `preferred` count. Passing the current counts minimizes the slots to move.
     """
     weight_sum = sum(weights.values())
     if weight_sum <= 0 or any(weight < 0 for weight in weights.values()):
-        raise PlanError("weights can't be negative, and one of them must be above zero")
+        raise PlanError("weights must not be negative, and at least one must be positive")
     exact = {node_id: total * weight / weight_sum for node_id, weight in weights.items()}
     shares = {node_id: floor(share) for node_id, share in exact.items()}
     open_ids = [node_id for node_id, weight in weights.items() if weight > 0]
@@ -124,15 +120,15 @@ def rebalance_plan(
     weights: Mapping[str, float] | None = None,
     threshold_percent: float = REBALANCE_THRESHOLD_PERCENT,
 ) -> list[Move]:
-    """rebalance_plan(id -> slots, id -> weight) -> the fewest moves after which counts follow weights.
+    """Return the fewest moves that make the slot counts proportional to the weights.
 
-    A node without a weight has 1. Nothing moves where no node is further than `threshold_percent` from its
-    share. Weight 0 empties a node.
+    The default weight is 1, and weight 0 empties a node. Nothing moves if every node is within `threshold_percent` of
+    its share.
     """
     counts = {node_id: len(slots) for node_id, slots in owned.items()}
     unknown = sorted(set(weights or ()) - set(owned))
     if unknown:
-        raise PlanError(f"a weight is given for {unknown[0]}, which is no primary of the cluster")
+        raise PlanError(f"a weight is given for {unknown[0]}, which is not a primary of the cluster")
     shares = apportion({node_id: (weights or {}).get(node_id, 1.0) for node_id in owned}, sum(counts.values()), counts)
     if not any(_outside_threshold(counts[n], shares[n], threshold_percent) for n in owned):
         return []
@@ -150,7 +146,7 @@ def _outside_threshold(count: int, share: int, threshold_percent: float) -> bool
 
 
 def _match(surplus: Mapping[str, list[int]], deficit: dict[str, int]) -> list[Move]:
-    """Surplus slots to where they are missing, largest first, so that few (source, target) pairs arise."""
+    """Match surpluses to deficits, largest first, which keeps the number of moves low."""
     moves: list[Move] = []
     targets = sorted(deficit, key=lambda node_id: (-deficit[node_id], node_id))
     for source in sorted(surplus, key=lambda node_id: (-len(surplus[node_id]), node_id)):
@@ -166,23 +162,20 @@ def _match(surplus: Mapping[str, list[int]], deficit: dict[str, int]) -> list[Mo
 
 
 def _take_slots(owned: Iterable[int], count: int) -> list[int]:
-    """The `count` highest of the slots: what stays is then one range where it was one before."""
+    """Return the `count` highest slots, so that a contiguous range stays contiguous."""
     slots = sorted(owned)
     return slots[len(slots) - count :]
 
 
 def reshard_plan(owned: Mapping[str, Sequence[int]], sources: Sequence[str], target: str, count: int) -> list[Move]:
-    """reshard_plan(id -> slots, sources, target, count) -> moves of `count` slots in all to `target`.
-
-    Each source gives in proportion to what it owns.
-    """
+    """Plan moving `count` slots to `target`. Each source contributes in proportion to the slots that it owns."""
     if count < 1:
         raise PlanError("the number of slots to move must be at least 1")
     if target in sources:
-        raise PlanError("the target can't be among the sources")
+        raise PlanError("the target cannot also be a source")
     for node_id in (*sources, target):
         if node_id not in owned:
-            raise PlanError(f"{node_id} is no primary of the cluster")
+            raise PlanError(f"{node_id} is not a primary of the cluster")
     available = {source: len(owned[source]) for source in dict.fromkeys(sources)}
     if sum(available.values()) < count:
         raise PlanError(

@@ -1,6 +1,6 @@
-"""The cluster as its nodes describe it: CLUSTER NODES, CLUSTER INFO and INFO, read from every node.
+"""Read a cluster's topology from the CLUSTER NODES, CLUSTER INFO and INFO of every node.
 
-Nothing is believed of a node but what it says of itself, unless it can't be reached.
+A node's own report is authoritative. What other nodes say about it is used only if it is unreachable.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _NODES_FIELDS_MIN = 8
 
 @dataclass(frozen=True, slots=True)
 class NodeView:
-    """One line of CLUSTER NODES: what a node knows of a node."""
+    """One line of CLUSTER NODES: one node's view of a node."""
 
     node_id: str
     address: Address | None
@@ -62,14 +62,14 @@ class NodeView:
 
 
 def parse_cluster_nodes(text: str) -> list[NodeView]:
-    """parse_cluster_nodes(reply) -> its lines, in Redis's format of CLUSTER NODES."""
+    """Parse a CLUSTER NODES reply."""
     return [_parse_line(line) for line in text.splitlines() if line.strip()]
 
 
 def _parse_line(line: str) -> NodeView:
     fields = line.split()
     if len(fields) < _NODES_FIELDS_MIN:
-        raise OperatorError(f"this line of CLUSTER NODES can't be read: {line}")
+        raise OperatorError(f"malformed line in CLUSTER NODES: {line}")
     node_id, endpoint, flags, primary, _ping, _pong, epoch, link_state = fields[:_NODES_FIELDS_MIN]
     ranges: list[tuple[int, int]] = []
     migrating: dict[int, str] = {}
@@ -100,7 +100,7 @@ def _parse_line(line: str) -> NodeView:
 
 
 def _parse_endpoint(endpoint: str) -> tuple[Address | None, int | None]:
-    """`ip:port@busport[,hostname[,...]]`; None for what the node does not know."""
+    """Parse `ip:port@busport[,hostname[,...]]`. Unknown parts are None."""
     client_part, _, bus_port = endpoint.partition(",")[0].partition("@")
     host, _, port = client_part.rpartition(":")
     address = Address(host, int(port)) if host and port.isdecimal() and int(port) else None
@@ -108,13 +108,13 @@ def _parse_endpoint(endpoint: str) -> tuple[Address | None, int | None]:
 
 
 def parse_info(text: str) -> dict[str, str]:
-    """parse_info(reply) -> field -> value of INFO and CLUSTER INFO; section headings are left out."""
+    """Parse the fields of an INFO or CLUSTER INFO reply."""
     return dict(line.split(":", 1) for line in text.splitlines() if ":" in line and not line.startswith("#"))
 
 
 @dataclass(frozen=True, slots=True)
 class MemoryUse:
-    """How near a node is to a `limit`: its data to "maxmemory", or its process to the "container limit"."""
+    """A node's memory use against a `limit`: its data against "maxmemory", or its RSS against the "container limit"."""
 
     limit: str
     limit_bytes: int
@@ -123,7 +123,7 @@ class MemoryUse:
 
 @dataclass(frozen=True)
 class Member:
-    """A node that answered: what it says of itself, of the others, and its INFO."""
+    """A reachable node, with its CLUSTER NODES, CLUSTER INFO and INFO at the time it was read."""
 
     link: NodeLink
     views: Mapping[str, NodeView]
@@ -140,13 +140,13 @@ class Member:
 
     @property
     def key_count(self) -> int:
-        """Of all databases."""
+        """The number of keys in all databases."""
         found = (re.match(r"keys=(\d+)", value) for name, value in self.info.items() if name.startswith("db"))
         return sum(int(match[1]) for match in found if match)
 
     @property
     def memory_use(self) -> MemoryUse | None:
-        """Of the limit that leaves it less room; None where it has none."""
+        """The use of the limit with the least headroom, or None without a limit."""
         limits = (
             ("maxmemory", "maxmemory", "used_memory"),
             ("container limit", "container_memory_limit", "used_memory_rss"),
@@ -177,7 +177,7 @@ class Member:
 
     @property
     def link_up(self) -> bool:
-        """Whether a replica's link to its primary is up and the first copy complete; True for a primary."""
+        """Whether a replica is connected to its primary and has finished its full sync. True for a primary."""
         return self.is_primary or self.info.get("master_link_status") == "up"
 
     @property
@@ -187,13 +187,13 @@ class Member:
 
     @cached_property
     def slot_map(self) -> tuple[tuple[str, tuple[tuple[int, int], ...]], ...]:
-        """Who owns what in this node's eyes; equal on two nodes exactly if they agree."""
+        """This node's view of slot ownership, in a form that can be compared between nodes."""
         return tuple(sorted((view.node_id, view.ranges) for view in self.views.values() if view.ranges))
 
 
 @dataclass(frozen=True, slots=True)
 class Absentee:
-    """A node that others know and that did not answer us."""
+    """A node that is known to the cluster but could not be read."""
 
     view: NodeView
     reason: str
@@ -201,21 +201,21 @@ class Absentee:
 
 @dataclass
 class Topology:
-    """All nodes of a cluster, by id: those that answered, and those that did not."""
+    """The reachable and unreachable nodes of a cluster, by ID. Leaving a `with` block closes its links."""
 
     members: dict[str, Member] = field(default_factory=dict)
     absentees: dict[str, Absentee] = field(default_factory=dict)
 
     @property
     def primaries(self) -> list[Member]:
-        """The primaries that answered, by their first slot, those without slots last."""
+        """The reachable primaries, ordered by first slot. Those without slots come last."""
         return sorted(
             (member for member in self.members.values() if member.is_primary),
             key=lambda member: (member.myself.ranges[:1] or ((1 << 20, 0),), str(member.address)),
         )
 
     def replicas_of(self, primary_id: str) -> list[Member]:
-        """replicas_of(id) -> the replicas of that primary that answered, by address."""
+        """Return the reachable replicas of a primary, ordered by address."""
         return sorted(
             (member for member in self.members.values() if member.myself.primary_id == primary_id),
             key=lambda member: str(member.address),
@@ -231,9 +231,10 @@ class Topology:
 
     @cached_property
     def owners(self) -> dict[int, str]:
-        """Slot -> id of its owner: what primaries say of themselves, the newest epoch where two claim a slot.
+        """The owner's ID for each assigned slot.
 
-        A primary that did not answer owns what the others ascribe to it and nobody claims.
+        If two primaries claim a slot, the higher epoch wins. An unreachable primary keeps the slots that no one else
+        claims.
         """
         owners: dict[int, str] = {}
         claims = [(member.myself.config_epoch, member.myself) for member in self.primaries]
@@ -246,7 +247,7 @@ class Topology:
 
     @cached_property
     def owned(self) -> dict[str, list[int]]:
-        """Primary's id -> its slots in ascending order, for each primary that answered and may have slots."""
+        """The sorted slots of each reachable primary, by ID. Witnesses are excluded."""
         owned: dict[str, list[int]] = {member.node_id: [] for member in self.primaries if not member.myself.is_witness}
         for slot, owner in sorted(self.owners.items()):
             if owner in owned:
@@ -254,29 +255,30 @@ class Topology:
         return owned
 
     def find(self, name: str) -> Member:
-        """find(name) -> the node with that id, unique beginning of an id, HOST:PORT or port.
+        """Find a reachable node by ID, unique ID prefix, HOST:PORT or port.
 
-        OperatorError where there is none, more than one, or where it does not answer.
+        Raises:
+            OperatorError: If no node or several nodes match, or the node is unreachable.
         """
-        matches = [member for member in self.members.values() if _names(name, member.node_id, member.address)]
+        matches = [member for member in self.members.values() if _matches(name, member.node_id, member.address)]
         if len(matches) == 1:
             return matches[0]
         if matches:
-            raise OperatorError(f"'{name}' fits {len(matches)} nodes: give more of the id, or HOST:PORT")
+            raise OperatorError(f"'{name}' matches {len(matches)} nodes. Use a longer ID prefix or HOST:PORT.")
         for absentee in self.absentees.values():
-            if _names(name, absentee.view.node_id, absentee.view.address):
-                raise OperatorError(f"node {absentee.view.node_id} does not answer: {absentee.reason}")
-        raise OperatorError(f"the cluster has no node '{name}'; `status` lists them")
+            if _matches(name, absentee.view.node_id, absentee.view.address):
+                raise OperatorError(f"node {absentee.view.node_id} is unreachable: {absentee.reason}")
+        raise OperatorError(f"the cluster has no node '{name}'. Run `status` to list the nodes.")
 
     def find_id(self, name: str) -> str:
-        """find_id(name) -> as `find`, the id only, also of a node that does not answer."""
+        """Return the ID of a node named as in `find`. It may be unreachable."""
         for view in (absentee.view for absentee in self.absentees.values()):
-            if _names(name, view.node_id, view.address):
+            if _matches(name, view.node_id, view.address):
                 return view.node_id
         return self.find(name).node_id
 
     def close(self) -> None:
-        """close(): close the links to all members; leaving a `with` block does it."""
+        """Close the links to all members."""
         for member in self.members.values():
             member.link.close()
 
@@ -292,15 +294,18 @@ class Topology:
         self.close()
 
 
-def _names(name: str, node_id: str, address: Address | None) -> bool:
+def _matches(name: str, node_id: str, address: Address | None) -> bool:
     if node_id.startswith(name.lower()) and not (name.isdecimal() and len(name) <= 5):
         return True
     return address is not None and name in (str(address), str(address.port))
 
 
 def read_member(link: NodeLink) -> Member:
-    """read_member(link) -> Member. NodeUnreachable, also while it loads its data; NodeRefused, also where it is
-    not a cluster node.
+    """Read one node's state.
+
+    Raises:
+        NodeUnreachable: If it does not respond or is loading its data.
+        NodeRefused: If it rejects a command, for example because cluster mode is off.
     """
     commands = (("CLUSTER", "NODES"), ("CLUSTER", "INFO"), ("INFO",))
     replies = link.pipeline(commands)
@@ -315,10 +320,10 @@ def read_member(link: NodeLink) -> Member:
 
 
 def read_topology(seeds: Sequence[Address], access: Access) -> Topology:
-    """read_topology(seeds, access) -> Topology, found through the first seed that answers.
+    """Discover and read every node, starting from the first seed that responds. The caller closes the result.
 
-    Every node that any member knows is asked. Close the topology when done. NodeUnreachable where no
-    seed answers.
+    Raises:
+        NodeUnreachable: If no seed responds.
     """
     first = _first_member(seeds, access)
     topology = Topology({first.node_id: first})
@@ -339,11 +344,11 @@ def _first_member(seeds: Sequence[Address], access: Access) -> Member:
         except BaseException:
             link.close()
             raise
-    raise NodeUnreachable("no node of the cluster answers: " + "; ".join(failures))
+    raise NodeUnreachable("no node of the cluster is reachable: " + "; ".join(failures))
 
 
 def _read_unknown(topology: Topology, frontier: Iterable[Member], access: Access) -> list[Member]:
-    """Members that nodes of the frontier know and that have not been asked; the silent become absentees."""
+    """Read the new nodes that `frontier` knows. Return the reachable ones, and record the others in the topology."""
     unknown = {
         view.node_id: view
         for member in frontier
@@ -363,7 +368,7 @@ def _read_unknown(topology: Topology, frontier: Iterable[Member], access: Access
 
 def _try_read(view: NodeView, access: Access) -> Member | Absentee:
     if view.address is None:
-        return Absentee(view, "its address is not known")
+        return Absentee(view, "its address is unknown")
     link = NodeLink(view.address, access)
     try:
         member = read_member(link)
@@ -373,4 +378,4 @@ def _try_read(view: NodeView, access: Access) -> Member | Absentee:
     if member.node_id == view.node_id:
         return member
     link.close()
-    return Absentee(view, f"another node listens at {view.address}")
+    return Absentee(view, f"a different node is listening on {view.address}")

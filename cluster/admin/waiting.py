@@ -1,4 +1,4 @@
-"""Waiting for a cluster to get into a state, always bounded, with words for what is still missing."""
+"""Poll a cluster until it reaches a state. Conditions return a description of what is wrong, or None."""
 
 from __future__ import annotations
 
@@ -15,26 +15,23 @@ _POLL_MAX_S = 0.25
 _POLL_GROWTH = 1.3
 
 
-def wait_for(missing: Callable[[], str | None], timeout_s: float) -> None:
-    """wait_for(missing, timeout_s): call `missing` until it returns None.
-
-    It returns in words what is not as it should be; ClusterUnready says that when the time is up.
-    """
+def wait_for(check: Callable[[], str | None], timeout_s: float) -> None:
+    """Poll until `check` returns None. On timeout, raise ClusterUnready with its last message."""
     deadline = time.monotonic() + timeout_s
     poll_s = _POLL_FIRST_S
-    while (text := missing()) is not None:
+    while (text := check()) is not None:
         if time.monotonic() >= deadline:
-            raise ClusterUnready(f"still after {timeout_s:.0f} s: {text}")
+            raise ClusterUnready(f"timed out after {timeout_s:.0f} s: {text}")
         time.sleep(poll_s)
         poll_s = min(poll_s * _POLL_GROWTH, _POLL_MAX_S)
 
 
 def wait_until_members(
     links: Sequence[NodeLink],
-    missing: Callable[[list[Member]], str | None],
+    check: Callable[[list[Member]], str | None],
     timeout_s: float = READY_TIMEOUT_S,
 ) -> list[Member]:
-    """wait_until_members(links, missing) -> all members as last read, once `missing` of them returns None."""
+    """Read the nodes repeatedly until `check` accepts them, and return them."""
     members: list[Member] = []
 
     def read_and_check() -> str | None:
@@ -42,14 +39,14 @@ def wait_until_members(
             members[:] = in_parallel(read_member, links)
         except OperatorError as error:
             return str(error)
-        return missing(members)
+        return check(members)
 
     wait_for(read_and_check, timeout_s)
     return members
 
 
 def unjoined(members: Sequence[Member]) -> str | None:
-    """unjoined(members) -> who does not know whom yet; None when everybody knows everybody."""
+    """Describe a node that does not know all the others yet, or return None."""
     ids = {member.node_id for member in members}
     for member in members:
         known = {view.node_id for view in member.views.values() if "handshake" not in view.flags}
@@ -59,22 +56,22 @@ def unjoined(members: Sequence[Member]) -> str | None:
 
 
 def unready(members: Sequence[Member]) -> str | None:
-    """unready(members) -> what keeps the cluster from being whole; None when all is well.
+    """Describe why the cluster is not ready, or return None.
 
-    Well is: all nodes vote, say cluster_state:ok and agree on the slot map, each replica is in sync.
+    It is ready when all nodes vote, report cluster_state:ok and agree on the slot map, and every replica is in sync.
     """
     for member in members:
         if not member.state_ok:
-            return f"{member.address} says cluster_state:{member.cluster_info.get('cluster_state', 'unknown')}"
+            return f"{member.address} reports cluster_state:{member.cluster_info.get('cluster_state', 'unknown')}"
         if "learner" in member.myself.flags:
-            return f"{member.address} is known to too few of the others to vote"
+            return f"{member.address} cannot vote yet, because too few nodes know it"
         if not member.link_up:
             return f"replica {member.address} is not in sync with its primary"
     return disagreement(members)
 
 
 def disagreement(members: Sequence[Member]) -> str | None:
-    """disagreement(members) -> that they do not agree on the slot map; None when they do."""
+    """Return a message if the nodes disagree on the slot map, otherwise None."""
     if len({member.slot_map for member in members}) > 1:
-        return "the nodes do not agree on who owns which slot"
+        return "the nodes disagree on the slot map"
     return None

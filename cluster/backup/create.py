@@ -1,7 +1,7 @@
-"""Backups: the snapshots of all shards at one moment, in a directory with the slot map and checksums.
+"""Take a consistent backup: one RDB snapshot per shard, plus a manifest with slot ranges and checksums.
 
-Writes wait from the moment that the first snapshot begins until the last one has begun: a few milliseconds, as long as
-forks take. A replica's is taken where there is one, once it has all writes of its primary.
+Writes are paused on all primaries until every snapshot has started, which takes as long as a fork. A shard's snapshot
+comes from a replica if it has one, after the replica has caught up.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ MANIFEST = "manifest.json"
 _UNSHARDED_FIELD = "whole_databases"  # The manifest keeps the name that version 0.1.0 uses.
 FORMAT = 1
 PAUSE_MAX_MS = 2_000
-"""Writes wait no longer, even if this process dies meanwhile."""
+"""The write pause ends after this long, even if this process dies."""
 ATTEMPTS_MAX = 30
 RETRY_S = 1.0
 _POLL_S = 0.002
@@ -36,7 +36,7 @@ _POLL_S = 0.002
 
 @dataclass(frozen=True, slots=True)
 class ShardFile:
-    """The snapshot of one shard: `slots` are ranges with both ends."""
+    """The snapshot of one shard. `slots` are inclusive ranges."""
 
     file: str
     slots: tuple[tuple[int, int], ...]
@@ -47,45 +47,49 @@ class ShardFile:
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """What a backup consists of. `created_at` is Unix time in seconds."""
+    """The contents of a backup. `created_at` is Unix time in seconds."""
 
     created_at: float
     shards: tuple[ShardFile, ...]
     unsharded_databases: tuple[int, ...] = ()
-    """Those whose keys shared a slot."""
+    """The databases whose keys all shared one slot."""
 
     def render(self) -> str:
-        """render() -> the text of manifest.json."""
+        """Return the text of manifest.json."""
         fields = asdict(self)
         fields[_UNSHARDED_FIELD] = fields.pop("unsharded_databases")
         return json.dumps({"format": FORMAT, **fields}, indent=2) + "\n"
 
 
 def read_manifest(directory: Path) -> Manifest:
-    """read_manifest(directory) -> Manifest. OperatorError if that isn't a backup, or one of a newer format."""
+    """Read a backup's manifest, or raise OperatorError if it is missing, damaged or in an unknown format."""
     try:
         fields = json.loads((directory / MANIFEST).read_text())
         if fields["format"] != FORMAT:
-            raise OperatorError(f"{directory} has format {fields['format']}: this program reads {FORMAT}")
+            raise OperatorError(
+                f"{directory} has format {fields['format']}, but this version reads only format {FORMAT}"
+            )
         shards = tuple(
             ShardFile(**{**shard, "slots": tuple((first, last) for first, last in shard["slots"])})
             for shard in fields["shards"]
         )
         return Manifest(float(fields["created_at"]), shards, tuple(fields.get(_UNSHARDED_FIELD, ())))
     except FileNotFoundError:
-        raise OperatorError(f"{directory} is no backup: it has no {MANIFEST}") from None
+        raise OperatorError(f"{directory} is not a backup: it has no {MANIFEST}") from None
     except (OSError, ValueError, KeyError, TypeError) as error:
-        raise OperatorError(f"{directory / MANIFEST} can't be read: {error}") from error
+        raise OperatorError(f"cannot read {directory / MANIFEST}: {error}") from error
 
 
-Tell = Callable[[int, int], None]
-"""Hears how many bytes of how many have arrived."""
+ProgressCallback = Callable[[int, int], None]
+"""Called with the bytes received and the total bytes."""
 
 
-def take_backup(seeds: Sequence[Address], access: Access, directory: Path, tell: Tell) -> Manifest:
-    """take_backup(seeds, access, directory, tell) -> Manifest. The directory is there whole or not at all.
+def take_backup(seeds: Sequence[Address], access: Access, directory: Path, on_progress: ProgressCallback) -> Manifest:
+    """Write a backup. The directory appears atomically once the backup is complete.
 
-    OperatorError where it has files already, a shard doesn't answer, or the snapshots could not begin at one moment.
+    Raises:
+        OperatorError: If the directory is not empty, a shard is unreachable, a primary holds keys of a slot that it
+            does not own, or the snapshots cannot be started together.
     """
     if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
         raise OperatorError(f"{directory} is not empty")
@@ -94,10 +98,10 @@ def take_backup(seeds: Sequence[Address], access: Access, directory: Path, tell:
     try:
         unfinished.mkdir(parents=True)
         with ExitStack() as links:
-            begun = _begin(seeds, access, links)
-            with closing(NodeLink(begun[0][0].address, access)) as link:
+            started = _start_snapshots(seeds, access, links)
+            with closing(NodeLink(started[0][0].address, access)) as link:
                 unsharded = tuple(sorted(unsharded_databases(link)))
-            manifest = Manifest(time.time(), _save(begun, unfinished, tell), unsharded)
+            manifest = Manifest(time.time(), _save(started, unfinished, on_progress), unsharded)
         with open(unfinished / MANIFEST, "x") as file:
             file.write(manifest.render())
             file.flush()
@@ -106,7 +110,7 @@ def take_backup(seeds: Sequence[Address], access: Access, directory: Path, tell:
         unfinished.replace(directory)
         _sync_directory(directory.parent)
     except OSError as error:
-        raise OperatorError(f"can't write the backup: {error}") from error
+        raise OperatorError(f"cannot write the backup: {error}") from error
     finally:
         shutil.rmtree(unfinished, ignore_errors=True)
     return manifest
@@ -120,18 +124,18 @@ def _sync_directory(directory: Path) -> None:
         os.close(descriptor)
 
 
-Begun = tuple[Member, SnapshotLink]
-"""A primary, and the snapshot of its shard."""
+ShardSnapshot = tuple[Member, SnapshotLink]
+"""A primary and the running snapshot of its shard."""
 
 
-def _begin(seeds: Sequence[Address], access: Access, links: ExitStack) -> list[Begun]:
-    """Snapshots of all shards that begin at one moment; tried again while children or moving slots are in the way."""
+def _start_snapshots(seeds: Sequence[Address], access: Access, links: ExitStack) -> list[ShardSnapshot]:
+    """Start a snapshot of every shard at the same point in time. Retry while a migration or another fork prevents it."""
     reason = ""
     for attempt in range(ATTEMPTS_MAX):
         if attempt:
             time.sleep(RETRY_S)
         with ExitStack() as attempt_links, read_topology(seeds, access) as topology:
-            previous_reason, reason = reason, _obstacle(topology)
+            previous_reason, reason = reason, _find_obstacle(topology)
             if reason:
                 continue
             # Keys are stray for a moment at the end of a migration, so only a repeated finding is final.
@@ -140,18 +144,18 @@ def _begin(seeds: Sequence[Address], access: Access, links: ExitStack) -> list[B
                 raise OperatorError(f"{reason}, and a backup would miss them. Run `fix`, then try again.")
             if reason:
                 continue
-            begun, reason = _begin_once(topology, attempt_links)
+            started, reason = _try_start_snapshots(topology, attempt_links)
             if not reason:
                 links.enter_context(attempt_links.pop_all())
-                return begun
-    raise OperatorError(f"no backup after {ATTEMPTS_MAX} attempts: {reason}")
+                return started
+    raise OperatorError(f"the backup failed after {ATTEMPTS_MAX} attempts: {reason}")
 
 
-def _obstacle(topology: Topology) -> str:
-    """Why the data of all slots can't be had now, or ""."""
+def _find_obstacle(topology: Topology) -> str:
+    """Return why a backup cannot start now, or ""."""
     missing = SLOT_COUNT - sum(map(len, topology.owned.values()))
     if missing:
-        return f"{missing} slots have no primary that answers"
+        return f"{missing} slots have no reachable primary"
     if any(member.myself.migrating or member.myself.importing for member in topology.primaries):
         return "slots are being migrated. If a migration was interrupted, run `fix`."
     return ""
@@ -166,13 +170,13 @@ def _describe_stray_keys(topology: Topology) -> str:
     return ""
 
 
-def _begin_once(topology: Topology, links: ExitStack) -> tuple[list[Begun], str]:
+def _try_start_snapshots(topology: Topology, links: ExitStack) -> tuple[list[ShardSnapshot], str]:
     primaries = [member for member in topology.primaries if topology.owned.get(member.node_id)]
-    sources = [_source(topology, primary) for primary in primaries]
+    sources = [_choose_source(topology, primary) for primary in primaries]
     snapshots = [links.enter_context(SnapshotLink(source.link)) for source in sources]
     with _writes_paused(primaries) as deadline:
-        if not _caught_up(primaries, sources, deadline):
-            return [], "a replica lags behind"
+        if not _wait_for_replicas(primaries, sources, deadline):
+            return [], "a replica did not catch up in time"
         began = in_parallel(lambda snapshot: snapshot.begin(deadline - time.monotonic()), snapshots)
         if not all(began) or time.monotonic() > deadline:
             return [], "a node was busy with another snapshot"
@@ -184,14 +188,14 @@ def _begin_once(topology: Topology, links: ExitStack) -> tuple[list[Begun], str]
     return list(zip(primaries, snapshots, strict=True)), ""
 
 
-def _source(topology: Topology, primary: Member) -> Member:
-    """Who is asked for a shard's data: a replica in step, if there is one."""
+def _choose_source(topology: Topology, primary: Member) -> Member:
+    """Return the node to take a shard's snapshot from: a synced replica, or else the primary."""
     return next((replica for replica in topology.replicas_of(primary.node_id) if replica.link_up), primary)
 
 
 @contextmanager
 def _writes_paused(primaries: Sequence[Member]) -> Iterator[float]:
-    """All writes wait; gives the monotonic time at which the first primary lets them go by itself."""
+    """Pause writes on the primaries. Yield the monotonic time at which the first pause expires."""
     deadline = time.monotonic() + PAUSE_MAX_MS / 1000
     try:
         in_parallel(lambda primary: primary.link.call("CLIENT", "PAUSE", PAUSE_MAX_MS, "WRITE"), primaries)
@@ -201,8 +205,8 @@ def _writes_paused(primaries: Sequence[Member]) -> Iterator[float]:
             in_parallel(lambda primary: primary.link.call("CLIENT", "UNPAUSE"), primaries)
 
 
-def _caught_up(primaries: Sequence[Member], sources: Sequence[Member], deadline: float) -> bool:
-    """Whether each replica has what its primary had when writes were paused, before `deadline`."""
+def _wait_for_replicas(primaries: Sequence[Member], sources: Sequence[Member], deadline: float) -> bool:
+    """Wait until each replica reaches its primary's offset. Return False at the deadline."""
     for primary, source in zip(primaries, sources, strict=True):
         if source is primary:
             continue
@@ -214,17 +218,17 @@ def _caught_up(primaries: Sequence[Member], sources: Sequence[Member], deadline:
     return True
 
 
-def _save(begun: Sequence[Begun], directory: Path, tell: Tell) -> tuple[ShardFile, ...]:
-    progress = [(0, 0)] * len(begun)
+def _save(started: Sequence[ShardSnapshot], directory: Path, on_progress: ProgressCallback) -> tuple[ShardFile, ...]:
+    progress = [(0, 0)] * len(started)
 
     def save(index: int) -> ShardFile:
-        def tell_all(done: int, total: int) -> None:
+        def report_total(done: int, total: int) -> None:
             progress[index] = done, total
-            tell(sum(each for each, _ in progress), sum(each for _, each in progress))
+            on_progress(sum(each for each, _ in progress), sum(each for _, each in progress))
 
-        primary, snapshot = begun[index]
+        primary, snapshot = started[index]
         name = f"shard-{index}.rdb"
-        size, digest = snapshot.save(directory / name, tell_all)
+        size, digest = snapshot.save(directory / name, report_total)
         return ShardFile(name, primary.myself.ranges, primary.node_id, size, digest)
 
-    return tuple(in_parallel(save, range(len(begun))))
+    return tuple(in_parallel(save, range(len(started))))

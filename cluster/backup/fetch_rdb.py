@@ -1,4 +1,4 @@
-"""A node's data set as it is at one moment, received as a replica would (as `redis-cli --rdb`)."""
+"""Download an RDB snapshot over the replication protocol, as `redis-cli --rdb` does."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from ..admin.connections import Access, NodeLink
 from ..errors import NodeRefused, NodeUnreachable
 
 SILENCE_MAX_S = 60.0
-"""A node that writes its snapshot sends a newline every `repl-ping-replica-period`."""
+"""A node sends a newline every `repl-ping-replica-period` while it writes its snapshot."""
 _READ_BYTES = 1 << 18
 _LINE_MAX = 1024
 
 
 class SnapshotLink:
-    """SnapshotLink(node's link): `begin` fixes the moment, `save` gets the data. A context manager."""
+    """A connection for one snapshot. `begin` starts the snapshot and `save` downloads it."""
 
     def __init__(self, node: NodeLink) -> None:
         self.address = node.address
@@ -39,7 +39,7 @@ class SnapshotLink:
                 password=access.password,
                 tls=access.context,
             )
-            # Redis before 7 doesn't know it, and goes on with the stream of writes, which nobody reads here.
+            # Redis before 7.0 rejects this option, and sends a replication stream that we never read.
             connection.pipeline([("REPLCONF", "rdb-only", 1)])
         except ResponseError as error:
             raise NodeRefused(self.address, "AUTH", error.message) from error
@@ -48,10 +48,7 @@ class SnapshotLink:
         return connection
 
     def begin(self, timeout_s: float) -> bool:
-        """begin(timeout_s) -> whether the snapshot has begun: writes from now on are not in it.
-
-        False if a child process of the node kept it from that for so long. NodeRefused, NodeUnreachable.
-        """
+        """Start the snapshot. Return False on timeout, which happens when the node is busy with another fork."""
         deadline = time.monotonic() + timeout_s
         try:
             self._connection.send("PSYNC", "?", -1)
@@ -63,7 +60,7 @@ class SnapshotLink:
         return True
 
     def _read(self, deadline: float) -> bytes:
-        """At least one byte. TimeoutError at `deadline`."""
+        """Read at least one byte, or raise TimeoutError at the deadline."""
         if self._received:
             data, self._received = self._received, b""
             return data
@@ -74,15 +71,15 @@ class SnapshotLink:
             try:
                 data = wire.sock.recv(_READ_BYTES)
             except BlockingIOError:
-                continue  # under TLS, the rest of a record is to come
+                continue  # an incomplete TLS record
             except OSError as error:
                 raise NodeUnreachable(f"the connection to {self.address} was lost: {error}") from error
             if not data:
-                raise NodeUnreachable(f"{self.address} ended the connection before its snapshot was complete")
+                raise NodeUnreachable(f"{self.address} closed the connection before its snapshot was complete")
             return data
 
     def _line(self, deadline: float) -> bytes:
-        """The next line that isn't empty: newlines are signs of life."""
+        """Return the next non-empty line. Empty lines are keepalives."""
         text = b""
         while True:
             text = (text + self._read(deadline)).lstrip(b"\r\n")
@@ -91,10 +88,10 @@ class SnapshotLink:
                 self._received = rest
                 return line.rstrip(b"\r")
             if len(line) > _LINE_MAX:
-                raise NodeRefused(self.address, "PSYNC", "a line without an end")
+                raise NodeRefused(self.address, "PSYNC", "the reply line is too long")
 
-    def save(self, path: Path, tell: Callable[[int, int], None]) -> tuple[int, str]:
-        """save(path, tell) -> bytes written and synced, their SHA-256. `tell` hears of (bytes so far, of all)."""
+    def save(self, path: Path, on_progress: Callable[[int, int], None]) -> tuple[int, str]:
+        """Write and fsync the snapshot, and return its size and SHA-256. `on_progress` gets (bytes written, total)."""
         try:
             header = self._line(time.monotonic() + SILENCE_MAX_S)
             if not header.startswith(b"$") or not header[1:].isdigit():
@@ -106,7 +103,7 @@ class SnapshotLink:
                     file.write(data)
                     digest.update(data)
                     done += len(data)
-                    tell(done, total)
+                    on_progress(done, total)
                 file.flush()
                 os.fsync(file.fileno())
         except TimeoutError as error:

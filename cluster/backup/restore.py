@@ -35,22 +35,22 @@ DATABASES_MAX = 16_384
 CALL_TIMEOUT_MS = 60_000.0
 _READ_BYTES = 1 << 18
 
-Tell = Callable[[int, int], None]
-"""Hears of more: (bytes read, keys written)."""
+ProgressCallback = Callable[[int, int], None]
+"""Called with the additional bytes read and keys written."""
 
 
 def newest_backup(directory: Path) -> Path:
-    """newest_backup(directory) -> that one, or if it holds backups by their time, the last of them."""
+    """Return `directory` if it is a backup, or else the newest backup in it."""
     if (directory / MANIFEST).exists():
         return directory
     inside = sorted(path.parent for path in directory.glob(f"*/{MANIFEST}") if not path.parent.name.startswith("."))
     if not inside:
-        raise OperatorError(f"{directory} holds no backup")
+        raise OperatorError(f"{directory} contains no backup")
     return inside[-1]
 
 
 def check_files(directory: Path, shards: Sequence[ShardFile]) -> None:
-    """check_files(directory, shards). OperatorError for the first file that is missing or not as it was written."""
+    """Raise OperatorError if a shard's file is missing or has the wrong checksum."""
 
     def check(shard: ShardFile) -> None:
         path = directory / shard.file
@@ -58,16 +58,16 @@ def check_files(directory: Path, shards: Sequence[ShardFile]) -> None:
             with open(path, "rb") as file:
                 intact = hashlib.file_digest(file, "sha256").hexdigest() == shard.sha256
         except OSError as error:
-            raise OperatorError(f"{path} can't be read: {error.strerror}") from error
+            raise OperatorError(f"cannot read {path}: {error.strerror}") from error
         if not intact:
-            raise OperatorError(f"{path} is damaged: its checksum is not that of {MANIFEST}")
+            raise OperatorError(f"{path} is damaged: its checksum does not match {MANIFEST}")
 
     in_parallel(check, shards)
 
 
 @dataclass(frozen=True, slots=True)
 class Owners:
-    """Owners(topology, access): whom each slot belongs to; each call of `links` makes connections of its own."""
+    """The slot owners of the target cluster."""
 
     addresses: dict[str, Address]
     by_slot: dict[int, str]
@@ -76,12 +76,12 @@ class Owners:
     access: Access
 
     @classmethod
-    def of(cls, topology: Topology, access: Access) -> Owners:
-        """of(topology, access) -> Owners. OperatorError if a slot has no owner that answers."""
+    def from_topology(cls, topology: Topology, access: Access) -> Owners:
+        """Collect the owners, or raise OperatorError if a slot has no reachable primary."""
         addresses = {member.node_id: member.address for member in topology.primaries}
         by_slot = {slot: owner for slot, owner in topology.owners.items() if owner in addresses}
         if len(by_slot) < SLOT_COUNT:
-            raise OperatorError(f"{SLOT_COUNT - len(by_slot)} slots have no primary that answers")
+            raise OperatorError(f"{SLOT_COUNT - len(by_slot)} slots have no reachable primary")
         return cls(addresses, by_slot, unsharded_databases(topology.primaries[0].link), access)
 
     def find_owner(self, database: int, key: bytes) -> str:
@@ -89,14 +89,16 @@ class Owners:
         return self.by_slot[slot_in(database, key, self.unsharded)]
 
     def links(self, stack: ExitStack) -> dict[str, NodeLink]:
-        """links(stack) -> a link to each owner, closed with the stack."""
+        """Return a new link to each primary, closed with the stack."""
         links = {node_id: NodeLink(address, self.access) for node_id, address in self.addresses.items()}
         for link in links.values():
             stack.callback(link.close)
         return links
 
 
-def restore(seeds: Sequence[Address], access: Access, directory: Path, *, replace: bool, tell: Tell) -> None:
+def restore(
+    seeds: Sequence[Address], access: Access, directory: Path, *, replace: bool, on_progress: ProgressCallback
+) -> None:
     """Load all keys and functions of a backup.
 
     Raises:
@@ -109,13 +111,13 @@ def restore(seeds: Sequence[Address], access: Access, directory: Path, *, replac
     with read_topology(seeds, access) as topology:
         if not replace and any(_has_keys(member.info) for member in topology.primaries):
             raise OperatorError("the cluster has keys. Use --replace to overwrite existing keys. Other keys are kept.")
-        owners = Owners.of(topology, access)
+        owners = Owners.from_topology(topology, access)
 
     def read(shard: ShardFile) -> Iterator[_Chunk]:
         return _read_shard(directory, shard, manifest.unsharded_databases)
 
     in_parallel(lambda shard: _validate(read(shard), owners), manifest.shards)
-    in_parallel(lambda shard: _write(read(shard), owners, tell, replace=replace), manifest.shards)
+    in_parallel(lambda shard: _write(read(shard), owners, on_progress, replace=replace), manifest.shards)
 
 
 def _has_keys(info: Mapping[str, str]) -> bool:
@@ -184,7 +186,7 @@ def _try_restore(link: NodeLink, owners: Owners, database: int, key: bytes, valu
         )
 
 
-def _write(chunks: Iterator[_Chunk], owners: Owners, tell: Tell, *, replace: bool) -> None:
+def _write(chunks: Iterator[_Chunk], owners: Owners, on_progress: ProgressCallback, *, replace: bool) -> None:
     options = ("ABSTTL", "REPLACE") if replace else ("ABSTTL",)
     selected: dict[str, int] = {}
     with ExitStack() as stack:
@@ -206,4 +208,4 @@ def _write(chunks: Iterator[_Chunk], owners: Owners, tell: Tell, *, replace: boo
                 for command, reply in zip(batch, link.pipeline(batch, CALL_TIMEOUT_MS), strict=True):
                     if isinstance(reply, ResponseError):
                         raise NodeRefused(link.address, command_text(command[:2]), reply.message)
-            tell(chunk.size_bytes, len(chunk.entries))
+            on_progress(chunk.size_bytes, len(chunk.entries))

@@ -1,1 +1,1 @@
-"""`make bench` and `make profile`: this node against redis-server, and where the time of a command goes."""
+"""Benchmarks against redis-server (`make bench`) and a per-stage command profiler (`make profile`)."""

@@ -1,7 +1,4 @@
-"""The program behind `make bench`: our node against redis-server, in one run on one machine.
-
-Law: whatever ends it, an error, Ctrl-C or SIGTERM, no server is left running and no file but those asked for.
-"""
+"""The entry point of `make bench`. However it exits, it leaves no server running and no temporary file."""
 
 from __future__ import annotations
 
@@ -35,48 +32,48 @@ PIPELINE_MAX = 1_000
 JSON_NAME, MARKDOWN_NAME = "benchmarks.json", "benchmarks.md"
 
 
-def _chosen_tests(_context: click.Context, _parameter: click.Parameter, value: str | None) -> list[Workload]:
+def _parse_tests(_context: click.Context, _parameter: click.Parameter, value: str | None) -> list[Workload]:
     try:
         return find_workloads(value) if value else [*WORKLOADS.values()]
     except KeyError as error:
-        raise click.BadParameter(f"no test {error}; there are {', '.join(WORKLOADS).lower()}") from error
+        raise click.BadParameter(f"unknown test {error}. Choose from {', '.join(WORKLOADS).lower()}") from error
 
 
-def _chosen_pipelines(_context: click.Context, _parameter: click.Parameter, value: str) -> list[int]:
+def _parse_pipelines(_context: click.Context, _parameter: click.Parameter, value: str) -> list[int]:
     depths = [int(word) if word.isdecimal() else 0 for word in value.split(",")]
     if not all(0 < depth <= PIPELINE_MAX for depth in depths):
-        raise click.BadParameter(f"depths from 1 to {PIPELINE_MAX}, with commas between them")
+        raise click.BadParameter(f"expected comma-separated depths from 1 to {PIPELINE_MAX}")
     return depths
 
 
-def _chosen_scale(quick: bool, **given: int | None) -> Scale:
+def _make_scale(quick: bool, **given: int | None) -> Scale:
     return replace(QUICK if quick else Scale(), **{name: value for name, value in given.items() if value is not None})
 
 
 @click.command()
 @click.option(
-    "--section", "names", multiple=True, type=click.Choice([*SECTIONS]), help="Only this; may be repeated. [all]"
+    "--section", "names", multiple=True, type=click.Choice([*SECTIONS]), help="Run only this section. Can be repeated."
 )
-@click.option("--tests", "workloads", callback=_chosen_tests, help="Only these, e.g. set,get,lrange. [all]")
-@click.option("--pipeline", "pipelines", callback=_chosen_pipelines, default="1,16,64", show_default=True)
-@click.option("--requests", type=click.IntRange(1), help=f"Of a cheap command when pipelined. [{Scale().requests}]")
-@click.option("--keyspace", type=click.IntRange(1), help=f"Random keys. [{Scale().keyspace}]")
-@click.option("--reads", type=click.IntRange(QUICK.reads), help=f"Of each trace of hit ratios. [{Scale().reads}]")
-@click.option("--repeats", type=click.IntRange(1), help=f"Pairs of runs; the medians count. [{Scale().repeats}]")
-@click.option("--quick", is_flag=True, help="One pair of short runs over fewer keys: the order of magnitude.")
-@click.option("--standalone", is_flag=True, help="Both servers without cluster mode where only one of each runs.")
+@click.option("--tests", "workloads", callback=_parse_tests, help="Run only these tests, such as set,get,lrange.")
+@click.option("--pipeline", "pipelines", callback=_parse_pipelines, default="1,16,64", show_default=True)
+@click.option("--requests", type=click.IntRange(1), help=f"Requests per pipelined test. [{Scale().requests}]")
+@click.option("--keyspace", type=click.IntRange(1), help=f"Number of distinct keys. [{Scale().keyspace}]")
+@click.option("--reads", type=click.IntRange(QUICK.reads), help=f"Reads per eviction trace. [{Scale().reads}]")
+@click.option("--repeats", type=click.IntRange(1), help=f"Runs per server and test. [{Scale().repeats}]")
+@click.option("--quick", is_flag=True, help="Get rough results from one short run over fewer keys.")
+@click.option("--standalone", is_flag=True, help="Run single servers without cluster mode.")
 @click.option(
     "--time-limit",
     "time_limit_s",
     type=click.FloatRange(1),
     default=DEFAULT_TIME_LIMIT_S,
     show_default=True,
-    help="Seconds, shared out to the sections, after which nothing is repeated.",
+    help="Seconds for all sections, after which no test is repeated.",
 )
 @click.option(
     "--output",
     type=click.Path(path_type=Path, file_okay=False),
-    help=f"Write {JSON_NAME}, {MARKDOWN_NAME} and {CHART_NAME} there; sections that are not run stay as they were.",
+    help=f"Write {JSON_NAME}, {MARKDOWN_NAME} and {CHART_NAME} here. Other sections are kept.",
 )
 @click.option("--redis-server", default="redis-server", show_default=True)
 @click.option("--redis-benchmark", default="redis-benchmark", show_default=True)
@@ -97,12 +94,11 @@ def bench(
     redis_benchmark: str,
     redis_cli: str,
 ) -> None:
-    """Compare our node with redis-server, in turn on one core of this machine.
+    """Compare pyredis-node with redis-server, running them alternately on one core.
 
-    The figure that counts is the server's CPU time for each operation: on a machine that others use too,
-    throughput and latency say more about them.
+    The main metric is server CPU time per operation, because throughput and latency are noisy on a shared machine.
     """
-    scale = _chosen_scale(quick, requests=requests, keyspace=keyspace, reads=reads, repeats=repeats)
+    scale = _make_scale(quick, requests=requests, keyspace=keyspace, reads=reads, repeats=repeats)
     wish = Wish(workloads, pipelines, clustered=not standalone)
     node = (sys.executable, "-P", "-m", "pyredis_cluster.node")
     programs = Programs(node, (_program(redis_server),), _program(redis_benchmark), _program(redis_cli))
@@ -121,14 +117,14 @@ def bench(
     console.print(describe(sections[0].environment))
     for reason, missed in overruns(sections).items():
         for line in missed:
-            console.print(f"over its aim: {line}", style="yellow", markup=False)
-        console.print(f"  the reason: {reason}", markup=False)
+            console.print(f"missed target: {line}", style="yellow", markup=False)
+        console.print(f"  reason: {reason}", markup=False)
 
 
 def _program(name: str) -> str:
     path = shutil.which(name)
     if path is None:
-        raise click.ClickException(f"{name} isn't there: install Redis (Debian: redis-server), or name its path")
+        raise click.ClickException(f"{name} was not found. Install Redis (Debian: redis-server) or pass its path.")
     return path
 
 
@@ -140,10 +136,7 @@ def run(
     time_limit_s: float,
     tell: Callable[[str], None],
 ) -> Iterator[Section]:
-    """run(names, programs, scale, wish, time_limit_s, tell) -> each section when it ends. OperatorError.
-
-    `time_limit_s` is shared out to the sections; what one leaves over goes to those that follow.
-    """
+    """Run the named sections and yield each result. Time that one section does not use goes to the later ones."""
     cores = Cores.choose()
     chosen = [name for name in SECTIONS if name in names]
     ends_s = time.monotonic() + time_limit_s
@@ -161,7 +154,7 @@ def run(
 
 
 def write(directory: Path, section: Section) -> None:
-    """write(directory, section): JSON, page and chart, with the other sections that were there before."""
+    """Add a section to the JSON file, and regenerate the page and the chart."""
     directory.mkdir(parents=True, exist_ok=True)
     path = directory / JSON_NAME
     before = json.loads(path.read_text())["sections"] if path.exists() else []
@@ -199,7 +192,7 @@ def _cpu_model() -> str:
 
 
 def main() -> None:
-    """python -m pyredis_cluster.bench. SIGTERM and SIGHUP end it as Ctrl-C does: the servers are stopped."""
+    """Run the benchmark. SIGTERM and SIGHUP stop the servers, as Ctrl-C does."""
     INTERRUPTS.take_over()
     bench()
 

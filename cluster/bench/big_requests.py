@@ -1,7 +1,4 @@
-"""Big requests: what a bulk load costs, and how long others wait beside clients that send nothing else.
-
-Law: requests are encoded before the first one is sent, and each finds what it would find in both servers.
-"""
+"""Measure the CPU cost of large requests, and how long they delay other clients."""
 
 from __future__ import annotations
 
@@ -23,7 +20,7 @@ from .site import Scale, Site
 
 CPU_RATIO_MAX = 2.0
 BYTES_TOTAL = 100_000_000
-"""A shape's requests have no more bytes together, and no more words than `Scale.requests`, but see REQUESTS_MIN."""
+"""The requests of one shape total at most this many bytes and `Scale.requests` words, but see REQUESTS_MIN."""
 
 REQUESTS_MIN = 3
 CROWD = 4
@@ -57,10 +54,13 @@ def _scored(first: int, count: int) -> Iterator[bytes]:
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """Shape("SADD of {n} members", words): `words(first, n)` is a request of n elements, from number `first` on.
+    """A kind of large request.
 
-    `fill(first, n)` is what has to be there before it. `sizes` are the n that are measured; `pipeline`: so many
-    requests are sent at once.
+    Attributes:
+        words: Builds a request from the number of its first element and the element count.
+        sizes: The element counts to measure.
+        fill: Builds the command that creates the data that the request needs.
+        pipeline: The number of requests sent at once.
     """
 
     what: str
@@ -127,7 +127,7 @@ SHAPES = (
 )
 
 CROWDS = ((SHAPES[0], 1_000), (Shape("SADD of {n} members", _sadd, ()), 5_000))
-"""What the clients repeat beside which a PING waits."""
+"""The requests that background clients repeat while PING latency is measured."""
 
 
 def _requests(shape: Shape, size: int, words_total: int) -> int:
@@ -138,7 +138,7 @@ def _requests(shape: Shape, size: int, words_total: int) -> int:
 
 
 def measure_shape(server: BenchServer, shape: Shape, size: int, words_total: int) -> float:
-    """measure_shape(server, shape, 5000, 100_000) -> the CPU time in ms that the server needs for one such request."""
+    """Return the server's CPU milliseconds per request."""
     server.link.call("FLUSHALL")
     number = _requests(shape, size, words_total)
     firsts = [at * size for at in range(number * shape.pipeline)]
@@ -160,12 +160,12 @@ def measure_shape(server: BenchServer, shape: Shape, size: int, words_total: int
 
 @contextmanager
 def _crowd(server: BenchServer, request: bytes) -> Iterator[None]:
-    """Clients that send the request again as soon as it is answered. Python's lock is free while they wait."""
-    enough = threading.Event()
+    """Run CROWD client threads that repeat a request without pausing."""
+    stop = threading.Event()
 
     def repeat() -> None:
         with Connection(HOST, server.port, CALL_TIMEOUT_MS) as connection:
-            while not enough.is_set():
+            while not stop.is_set():
                 connection.exchange(request, 1)
 
     threads = [threading.Thread(target=repeat) for _ in range(CROWD)]
@@ -174,13 +174,13 @@ def _crowd(server: BenchServer, request: bytes) -> Iterator[None]:
     try:
         yield
     finally:
-        enough.set()
+        stop.set()
         for thread in threads:
             thread.join()
 
 
 def measure_wait(server: BenchServer, shape: Shape, size: int) -> float:
-    """measure_wait(server, shape, 5000) -> how long a PING waits beside clients that repeat that request, in ms."""
+    """Return the median PING latency in milliseconds while other clients repeat a large request."""
     server.link.call("FLUSHALL")
     waits_s = []
     with Connection(HOST, server.port, CALL_TIMEOUT_MS) as pings, _crowd(server, encode_command(shape.words(0, size))):
@@ -193,7 +193,6 @@ def measure_wait(server: BenchServer, shape: Shape, size: int) -> float:
 
 
 def measure_big_requests(site: Site, scale: Scale, repeats: Repeats) -> Section:
-    """measure_big_requests(site, scale, repeats) -> a figure for each shape and size, and one for each crowd."""
     section = Section("big", "Big requests", NOTES)
     of_shape = partial(measure_shape, words_total=scale.requests)
     tests: list[tuple[Figure, Callable[[BenchServer, Shape, int], float], Shape, int]] = []

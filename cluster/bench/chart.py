@@ -1,7 +1,4 @@
-"""The bar chart of `make bench`: server CPU time for each operation as a multiple of redis-server's, as SVG.
-
-Law: one file for light and dark pages; it needs no script, no font and no other file.
-"""
+"""Draw the benchmark's CPU ratios as a self-contained SVG bar chart for light and dark pages."""
 
 from __future__ import annotations
 
@@ -19,10 +16,10 @@ ROW_HEIGHT = 23
 HEAD_HEIGHT = 62
 FOOT_HEIGHT = 34
 RATIO_SHOWN_MAX = 3.0
-"""A longer bar is cut off there; its figure still says how long it would be."""
+"""Longer bars are clipped. Their label shows the real ratio."""
 
 TEXT_WIDTH = 84
-"""Beside the bars, for the figures."""
+"""The space for the label next to a bar."""
 
 STYLE = """
   text { font: 12px system-ui, sans-serif; fill: #1f2328; }
@@ -69,7 +66,7 @@ def _panel(left: float, depth: int, rows: Sequence[Row], tests: Sequence[str]) -
 
 
 def chart(rows: Sequence[Row]) -> str:
-    """chart(rows) -> SVG with a panel for each pipeline depth and a bar for each test."""
+    """Return an SVG with one panel per pipeline depth and one bar per test."""
     groups = by_pipeline(rows)
     tests = list(dict.fromkeys(row.test for row in rows))
     width = LABEL_WIDTH + len(groups) * (PANEL_WIDTH + PANEL_GAP)

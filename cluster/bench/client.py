@@ -1,6 +1,6 @@
-"""Our client beside redis-py's RedisCluster, on one cluster of ours: CPU time for each call, and calls that fail.
+"""Compare the bundled client with redis-py's RedisCluster: CPU time per call, and failed calls during faults.
 
-Law: both do the same work with their defaults, in turns or at the same time; but redis-py repeats writes, so ours does.
+Both use their defaults, except that the bundled client gets `retry_writes`, because redis-py always retries writes.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ FAILED_MAX = 0
 KEYS = [f"key:{number}" for number in range(200)]
 PIPELINE = 100
 CALLS_DIVISOR = 100
-"""Of the requests that servers get, since here the clients are measured."""
+"""Clients are slower than servers, so this section sends fewer requests."""
 THREADS = 4
 PAUSE_S = 0.002
 PIPELINED_KEYS = 9
@@ -51,13 +51,13 @@ def _pipelines(client: Any, calls: int) -> None:
         pipe.execute()
 
 
-async def _call_awaited(client: Any, calls: int) -> None:
+async def _call_async(client: Any, calls: int) -> None:
     for key in itertools.islice(itertools.cycle(KEYS), calls // 2):
         await client.set(key, "value")
         await client.get(key)
 
 
-async def _pipelines_awaited(client: Any, calls: int) -> None:
+async def _pipelines_async(client: Any, calls: int) -> None:
     for _ in range(calls // PIPELINE):
         pipe = client.pipeline()
         for key in KEYS[: PIPELINE // 2]:
@@ -75,7 +75,7 @@ def _pipeline_of(client: Any, key: str) -> None:
 
 
 class _Load:
-    """Threads that read and write with one client; they count their calls, and those that fail."""
+    """Threads that read and write through one client, and count their calls and failures."""
 
     def __init__(self, client: Any) -> None:
         self.failed = 0
@@ -96,13 +96,13 @@ class _Load:
                 self.calls += 1
                 try:
                     call(*args)
-                except Exception:  # whatever it is, the application would have seen it
+                except Exception:  # any exception would reach the application
                     self.failed += 1
             if self._stop.wait(PAUSE_S):
                 return
 
     def stop(self) -> None:
-        """stop(): the counts are final."""
+        """Stop the threads and wait for them."""
         self._stop.set()
         for thread in self._threads:
             thread.join()
@@ -150,14 +150,13 @@ def _cpu_us(work: Callable[[Any, int], None], client: Any, calls: int) -> float:
     return (time.process_time() - began) / calls * 1e6
 
 
-async def _cpu_us_awaited(work: Callable[[Any, int], Awaitable[None]], client: Any, calls: int) -> float:
+async def _cpu_us_async(work: Callable[[Any, int], Awaitable[None]], client: Any, calls: int) -> float:
     began = time.process_time()
     await work(client, calls)
     return (time.process_time() - began) / calls * 1e6
 
 
 def measure_client(site: Site, scale: Scale, repeats: Repeats) -> Section:
-    """measure_client(site, scale, repeats) -> Section. OperatorError."""
     from redis.asyncio.cluster import RedisCluster as AsyncioRedisCluster
     from redis.cluster import RedisCluster
 
@@ -171,17 +170,17 @@ def measure_client(site: Site, scale: Scale, repeats: Repeats) -> Section:
         _pipelines: Figure(f"a pipeline of {PIPELINE}, each command", "µs", ratio_max=RATIO_CPU_MAX),
     }
     awaited = {
-        _call_awaited: Figure("SET and GET, asyncio", "µs", ratio_max=RATIO_CPU_MAX),
-        _pipelines_awaited: Figure(f"a pipeline of {PIPELINE}, asyncio", "µs", ratio_max=RATIO_CPU_MAX),
+        _call_async: Figure("SET and GET, asyncio", "µs", ratio_max=RATIO_CPU_MAX),
+        _pipelines_async: Figure(f"a pipeline of {PIPELINE}, asyncio", "µs", ratio_max=RATIO_CPU_MAX),
     }
 
-    async def measure_awaited(url: str) -> None:
+    async def measure_async(url: str) -> None:
         ours, theirs = AsyncioClusterClient.from_url(url), AsyncioRedisCluster.from_url(url)
         for repeat in itertools.takewhile(repeats.go_on, range(repeats.count)):
             for work, figure in awaited.items():
                 site.tell(f"{figure.what}, {repeat + 1}")
-                figure.ours.append(await _cpu_us_awaited(work, ours, calls))
-                figure.redis.append(await _cpu_us_awaited(work, theirs, calls))
+                figure.ours.append(await _cpu_us_async(work, ours, calls))
+                figure.redis.append(await _cpu_us_async(work, theirs, calls))
         await ours.aclose()
         await theirs.aclose()
 
@@ -192,7 +191,7 @@ def measure_client(site: Site, scale: Scale, repeats: Repeats) -> Section:
                     site.tell(f"{figure.what}, {repeat + 1}")
                     figure.ours.append(_cpu_us(work, ours, calls))
                     figure.redis.append(_cpu_us(work, theirs, calls))
-        asyncio.run(measure_awaited(cluster.url))
+        asyncio.run(measure_async(cluster.url))
         section.figures = [*blocking.values(), *awaited.values()]
         for what, disturb in DISTURBANCES.items():
             site.tell(f"failed calls: {what}")

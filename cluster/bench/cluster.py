@@ -1,6 +1,6 @@
-"""Clusters of three primaries and three replicas: redis-benchmark --cluster, making one, and moving slots.
+"""Measure six-node clusters: creation time, `redis-benchmark --cluster` and resharding.
 
-Law: both clusters run on the same core, as the single servers do; CPU time is summed over the primaries, and over all.
+All nodes of both clusters share one core.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ NOTES = (
 )
 
 
-def _tool(argv: Sequence[str], what: str) -> None:
+def _run_tool(argv: Sequence[str], what: str) -> None:
     try:
         done = subprocess.run(
             argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=TOOL_TIMEOUT_S, check=False
@@ -55,7 +55,7 @@ def _tool(argv: Sequence[str], what: str) -> None:
 
 @contextmanager
 def running_cluster(site: Site, name: str) -> Iterator[tuple[BenchServer, float]]:
-    """running_cluster(site, OURS) -> the cluster, and in how many seconds it was made. OperatorError."""
+    """Start a cluster. Yield it and the seconds that creating it took."""
     program = dict(site.programs.servers())[name]
     with ExitStack() as stack:
         home = stack.enter_context(site.directory(name))
@@ -70,7 +70,7 @@ def running_cluster(site: Site, name: str) -> Iterator[tuple[BenchServer, float]
             create_cluster(addresses, 1, Access(), lambda what: None)
         else:
             argv = [site.programs.cli, "--cluster", "create", *map(str, addresses)]
-            _tool([*argv, "--cluster-replicas", "1", "--cluster-yes"], "redis-cli --cluster create")
+            _run_tool([*argv, "--cluster-replicas", "1", "--cluster-yes"], "redis-cli --cluster create")
         members = wait_until_members([node.link for node in nodes], unready)
         took_s = time.monotonic() - began
         primaries = [node for node, member in zip(nodes, members, strict=True) if member.is_primary]
@@ -87,7 +87,7 @@ def running_cluster(site: Site, name: str) -> Iterator[tuple[BenchServer, float]
 
 
 def _fill_evenly(topology: Topology, keys: int) -> None:
-    """redis-benchmark's keys are in a few of the slots; these are in all."""
+    """Write keys to all slots. redis-benchmark's keys use only a few."""
     names: dict[str, list[bytes]] = {}
     for number in range(keys):
         name = b"move:%d" % number
@@ -97,10 +97,10 @@ def _fill_evenly(topology: Topology, keys: int) -> None:
 
 
 def reshard(site: Site, cluster: BenchServer, keys: int, home: Path) -> float:
-    """reshard(site, cluster, keys, home) -> keys a second of a move of slots to the first primary; of so many keys."""
+    """Load `keys` keys, move slots to the first primary, and return the keys moved per second."""
     with read_topology([cluster.link.address], Access()) as topology:
         _fill_evenly(topology, keys)
-        target, source = _ends(topology, cluster)
+        target, source = _choose_target_and_source(topology, cluster)
     before, began = cluster.link.call("DBSIZE"), time.monotonic()
     if cluster.name == OURS:
         argv = [sys.executable, "-P", "-m", "pyredis_cluster", "reshard", str(cluster.link.address), "--yes"]
@@ -109,18 +109,17 @@ def reshard(site: Site, cluster: BenchServer, keys: int, home: Path) -> float:
         argv = [site.programs.cli, "--cluster", "reshard", str(cluster.link.address), "--cluster-yes"]
         argv += ["--cluster-from", source, "--cluster-to", target, "--cluster-slots", str(RESHARD_SLOTS)]
         argv += ["--cluster-pipeline", str(RESHARD_PIPELINE)]
-    _tool(argv, f"the reshard of {cluster.name}")
+    _run_tool(argv, f"the reshard of {cluster.name}")
     return float((cluster.link.call("DBSIZE") - before) / (time.monotonic() - began))
 
 
-def _ends(topology: Topology, cluster: BenchServer) -> tuple[str, str]:
-    """The ids of the first primary, which gets slots, and of another one."""
+def _choose_target_and_source(topology: Topology, cluster: BenchServer) -> tuple[str, str]:
+    """Return the IDs of the target, which is the first primary, and of a source."""
     target = topology.find(str(cluster.link.address)).node_id
     return target, next(node_id for node_id, slots in topology.owned.items() if slots and node_id != target)
 
 
 def measure_clusters(site: Site, scale: Scale, repeats: Repeats) -> Section:
-    """measure_clusters(site, scale, repeats) -> Section. OperatorError."""
     create = Figure(f"a cluster of {NODES} nodes is made", "s")
     moving = Figure(f"moving {RESHARD_SLOTS:,} slots", "keys/s", less_is_better=False)
     section = Section("cluster", "Clusters", NOTES, figures=[create, moving])

@@ -1,7 +1,7 @@
-"""Hit ratios: how well each policy of maxmemory chooses, on the same trace in our node and in redis-server.
+"""Compare the hit ratios of the eviction policies on the same traces.
 
-Law: both hold as many keys, and get the same reads at the same time, since their policies go by the clock. What isn't
-there is written, as a cache does.
+Both servers hold the same number of keys and get the same reads at the same time, because the policies depend on the
+clock. Each miss is followed by a write, as in a cache.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ POLICIES = (
     *("volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl", "volatile-lrm"),
 )
 SHAPES = ((0.9, 5, False), (0.9, 20, False), (1.1, 5, False), (1.1, 20, False), (1.1, 5, True))
-"""(Zipf's exponent, the percentage of the keys that there is room for, whether a scan runs through it)."""
+"""(Zipf exponent, percentage of the keys that fit in memory, whether a scan is mixed in)."""
 
 READS_PER_KEY = 10
 SCAN_EVERY = 5
@@ -52,19 +52,19 @@ NOTES = (
 
 @dataclass(frozen=True, slots=True)
 class Trace:
-    """The numbers of the keys that are read, and how many keys there is room for."""
+    """A sequence of key numbers to read, and how many keys fit in memory."""
 
     name: str
     reads: Sequence[int]
     held: int
 
     def batches(self) -> Iterator[tuple[Sequence[int], bool]]:
-        """batches() -> (reads, whether their hits count)."""
+        """Yield batches of reads, each with whether it is past the warm-up half."""
         for first in range(0, len(self.reads), BATCH):
             yield self.reads[first : first + BATCH], first >= len(self.reads) // 2
 
     def percent(self, hits: int) -> float:
-        """percent(hits) -> of the reads that count."""
+        """Return hits as a percentage of the reads after warm-up."""
         return 100 * hits / sum(len(batch) for batch, counts in self.batches() if counts)
 
 
@@ -77,13 +77,13 @@ def _traces(keys: int, count: int) -> Iterator[Trace]:
         yield Trace(f"{exponent}, {percent} %{', scan' if scans else ''}", reads, keys * percent // 100)
 
 
-def _written(policy: str, batch: Sequence[int], missing: list[int]) -> dict[int, None]:
-    """The keys that are written after these reads. Without updates, lrm would choose no better than at random."""
+def _keys_to_write(policy: str, batch: Sequence[int], missing: list[int]) -> dict[int, None]:
+    """Return the keys to write after a batch. The lrm policies also get updates, without which they are random."""
     return dict.fromkeys([*missing, *batch[::UPDATE_EVERY]] if policy.endswith("lrm") else missing)
 
 
 class _Cache:
-    """A server that is used as one. The requests come encoded: the client is to take less time than the servers."""
+    """A server used as a cache. Requests are pre-encoded, so that the client is not the bottleneck."""
 
     def __init__(self, server: BenchServer, sock: socket.socket) -> None:
         self._server = server
@@ -98,7 +98,7 @@ class _Cache:
         self._unanswered += len(requests)
 
     def replies(self) -> list[object]:
-        """All that are due. OperatorError where one is an error."""
+        """Read all outstanding replies. An error reply raises OperatorError."""
         found: list[object] = []
         while len(found) < self._unanswered:
             if not (data := self._sock.recv(RECEIVED_MAX_BYTES)):
@@ -111,7 +111,7 @@ class _Cache:
         return found
 
     def hold(self, keys: int) -> None:
-        """Move maxmemory towards what so many keys take."""
+        """Adjust maxmemory towards the size that holds `keys` keys."""
         lacking = keys - int(self._server.link.call("DBSIZE"))
         if lacking < 0 or self._limit_bytes:
             self._limit_bytes = self._limit_bytes or int(self._server.info("memory")["used_memory"])
@@ -119,9 +119,9 @@ class _Cache:
             self._server.link.call("CONFIG", "SET", "maxmemory", self._limit_bytes)
 
 
-def _served(site: Site, names: Sequence[str], policy: str, trace: Trace, requests: _Requests) -> list[float]:
-    """The percentage of hits in each of these servers."""
-    writes = requests.expiring if policy.startswith("volatile") else requests.lasting
+def _measure_hits(site: Site, names: Sequence[str], policy: str, trace: Trace, requests: _Requests) -> list[float]:
+    """Return the hit percentage of each named server."""
+    writes = requests.expiring if policy.startswith("volatile") else requests.persistent
     with ExitStack() as stack:
         caches = []
         for name in names:
@@ -139,18 +139,18 @@ def _served(site: Site, names: Sequence[str], policy: str, trace: Trace, request
                 cache.hits += counts * (len(batch) - len(missing))
                 if number % BATCHES_PER_ADJUSTMENT == 0:
                     cache.hold(trace.held)
-                cache.send([writes[key] for key in _written(policy, batch, missing)])
+                cache.send([writes[key] for key in _keys_to_write(policy, batch, missing)])
         return [trace.percent(cache.hits) for cache in caches]
 
 
 def modelled_lrm(trace: Trace) -> float:
-    """modelled_lrm(trace) -> the percentage of hits where exactly the least recently written key goes."""
+    """Return the hit percentage of an exact least-recently-modified policy."""
     held: OrderedDict[int, None] = OrderedDict()
     hits = 0
     for batch, counts in trace.batches():
         missing = [key for key in batch if key not in held]
         hits += counts * (len(batch) - len(missing))
-        for key in _written("lrm", batch, missing):
+        for key in _keys_to_write("lrm", batch, missing):
             held[key] = None
             held.move_to_end(key)
         while len(held) > trace.held:
@@ -159,19 +159,18 @@ def modelled_lrm(trace: Trace) -> float:
 
 
 class _Requests:
-    """For each key its GET, and its SET without and with a time to live."""
+    """The encoded GET, SET and SET EX for each key."""
 
     def __init__(self, keys: int) -> None:
         names, rng = [b"key:%07d" % number for number in range(keys)], Random(SEED)
         self.reads = [encode_command([b"GET", name]) for name in names]
-        self.lasting = [encode_command([b"SET", name, VALUE]) for name in names]
+        self.persistent = [encode_command([b"SET", name, VALUE]) for name in names]
         self.expiring = [
             encode_command([b"SET", name, VALUE, b"EX", b"%d" % rng.randrange(TTL_MIN_S, TTL_MAX_S)]) for name in names
         ]
 
 
 def measure_eviction(site: Site, scale: Scale) -> Section:
-    """measure_eviction(site, scale) -> Section. OperatorError."""
     keys = scale.reads // READS_PER_KEY
     section = Section("eviction", "Hit ratios", NOTES.format(reads=scale.reads, keys=keys))
     requests = _Requests(keys)
@@ -181,9 +180,9 @@ def measure_eviction(site: Site, scale: Scale) -> Section:
             what = f"{policy}, {trace.name}"
             site.tell(f"eviction, {what}")
             if policy.endswith("lrm"):
-                ours, other = _served(site, [OURS], policy, trace, requests)[0], modelled
+                ours, other = _measure_hits(site, [OURS], policy, trace, requests)[0], modelled
             else:
-                ours, other = _served(site, [OURS, REDIS], policy, trace, requests)
+                ours, other = _measure_hits(site, [OURS, REDIS], policy, trace, requests)
             ratio_max = round(other / (other - POINTS_BEHIND_MAX), 4)
             section.figures.append(Figure(what, "% hits", [ours], [other], less_is_better=False, ratio_max=ratio_max))
     return section

@@ -1,7 +1,4 @@
-"""The gateway: what GET and SET through it cost all processes together, beside the same sent to the keys' owner.
-
-Law: what the processes use while nobody asks anything is taken off; both ways are measured in turn.
-"""
+"""Compare the total CPU cost of GET and SET through the gateway with that of sending them to the key's owner."""
 
 from __future__ import annotations
 
@@ -22,7 +19,7 @@ from .site import Scale, Site
 from .workloads import CLIENTS, find_workloads
 
 AIMS = {1: 3.0, 16: 3.0}
-"""By the depth of the pipeline: so many times a direct call's CPU time."""
+"""The target CPU ratio for each pipeline depth."""
 IDLE_S = 1.0
 TWEMPROXY = "nutcracker"
 START_S = 0.5
@@ -35,31 +32,31 @@ NOTES = (
 
 
 @dataclass(frozen=True, slots=True)
-class Way:
-    """Where requests go, and whose CPU time that takes."""
+class Route:
+    """Where requests are sent, and the processes whose CPU time counts."""
 
     port: int
     options: tuple[str, ...]
     processes: Sequence[Running]
 
 
-def _cost_us(site: Site, scale: Scale, way: Way, test: str, pipeline: int) -> float:
-    """The CPU time for one request beyond what the processes use anyway."""
-    asked = load(find_workloads(test)[0], pipeline, scale.requests, scale.keyspace)
-    argv = [*asked.command_line(site.programs.benchmark, way.port, True), *way.options]
-    before = cpu_time(way.processes)
+def _cost_us(site: Site, scale: Scale, route: Route, test: str, pipeline: int) -> float:
+    """Return the CPU microseconds per request, after subtracting idle CPU use."""
+    test_load = load(find_workloads(test)[0], pipeline, scale.requests, scale.keyspace)
+    argv = [*test_load.command_line(site.programs.benchmark, route.port, True), *route.options]
+    before = cpu_time(route.processes)
     time.sleep(IDLE_S)
-    idle_share = cpu_time(way.processes).since(before).total_ns / IDLE_S
-    before, began_s = cpu_time(way.processes), time.monotonic()
-    run_benchmark(argv, f"{test} on port {way.port}")
+    idle_share = cpu_time(route.processes).since(before).total_ns / IDLE_S
+    before, began_s = cpu_time(route.processes), time.monotonic()
+    run_benchmark(argv, f"{test} on port {route.port}")
     took_s = time.monotonic() - began_s
-    used_ns = cpu_time(way.processes).since(before).total_ns - idle_share * took_s
-    return max(used_ns, 1.0) / asked.requests / 1e3
+    used_ns = cpu_time(route.processes).since(before).total_ns - idle_share * took_s
+    return max(used_ns, 1.0) / test_load.requests / 1e3
 
 
 @contextmanager
 def _twemproxy(site: Site, server: int) -> Iterator[tuple[int, subprocess.Popen[bytes]] | None]:
-    """Its port and process, in front of the redis-server on port `server`; None where it isn't installed."""
+    """Run twemproxy in front of the port `server`. Yield its port and process, or None if it is not installed."""
     program = shutil.which(TWEMPROXY)
     if program is None:
         yield None
@@ -81,7 +78,6 @@ def _twemproxy(site: Site, server: int) -> Iterator[tuple[int, subprocess.Popen[
 
 
 def measure_gateway(site: Site, scale: Scale, repeats: Repeats) -> Section:
-    """measure_gateway(site, scale, repeats) -> a figure for each test, depth and way. OperatorError."""
     section = Section("gateway", "The gateway", NOTES)
     redis_name = next(name for name, _ in site.programs.servers() if name != OURS)
     with (
@@ -91,16 +87,16 @@ def measure_gateway(site: Site, scale: Scale, repeats: Repeats) -> Section:
     ):
         for node in cluster.nodes:
             node.call("DEBUG", "RECORD", 0)  # Test clusters record commands, which would inflate the direct cost.
-        gateway, everybody = cluster.nodes[0].port + GATEWAY_PORT_OFFSET, cluster.nodes
+        gateway, nodes = cluster.nodes[0].port + GATEWAY_PORT_OFFSET, cluster.nodes
         database = next(each for each in range(1, 16) if cluster.primary_for("", each) is not cluster.nodes[0])
         selected = ("--dbnum", str(database))
-        owner = Way(cluster.primary_for("", database).port, selected, everybody)
-        sharded = Way(cluster.nodes[0].port, ("--cluster",), everybody)
-        pairs = [("", Way(gateway, selected, everybody), owner), (", sharded", Way(gateway, (), everybody), sharded)]
+        owner = Route(cluster.primary_for("", database).port, selected, nodes)
+        sharded = Route(cluster.nodes[0].port, ("--cluster",), nodes)
+        pairs = [("", Route(gateway, selected, nodes), owner), (", sharded", Route(gateway, (), nodes), sharded)]
         if proxy is not None:
-            alone = Way(redis.port, (), redis.primaries)
-            pairs.append((", twemproxy", Way(proxy[0], (), (*redis.primaries, proxy[1])), alone))
-        measures: list[tuple[Figure, Callable[[Way], float], Way, Way]] = []
+            alone = Route(redis.port, (), redis.primaries)
+            pairs.append((", twemproxy", Route(proxy[0], (), (*redis.primaries, proxy[1])), alone))
+        measures: list[tuple[Figure, Callable[[Route], float], Route, Route]] = []
         for pipeline, aim in AIMS.items():
             for test in ("set", "get"):
                 for what, through, direct in pairs:
@@ -118,5 +114,5 @@ def measure_gateway(site: Site, scale: Scale, repeats: Repeats) -> Section:
     return section
 
 
-def _measure(site: Site, scale: Scale, test: str, pipeline: int) -> Callable[[Way], float]:
-    return lambda way: _cost_us(site, scale, way, test, pipeline)
+def _measure(site: Site, scale: Scale, test: str, pipeline: int) -> Callable[[Route], float]:
+    return lambda route: _cost_us(site, scale, route, test, pipeline)

@@ -1,7 +1,7 @@
-"""A node inside this process, for the profile and for the budget test: the real reactor path without a client's cost.
+"""A node that runs inside the calling process, for profiling and tests.
 
-Law: a request passes through everything that it passes in a running node (socket, epoll, parser, dispatcher,
-command, reply, send), in this thread and at once; only Trio and the timers don't run.
+A request takes the real path (socket, poller, parser, dispatcher, command, reply), synchronously on the calling
+thread. Trio and the timers do not run.
 """
 
 from __future__ import annotations
@@ -23,8 +23,10 @@ from .servers import free_port
 
 RECEIVE_BYTES = 1 << 20
 STORED_ELEMENTS = 300
-"""How many keys, or elements of a collection, are there before the first request: too many to be packed, and too few
-for tables that split when the hashes of their keys say so, which differ from process to process."""
+"""The number of keys or elements to preload. It is too many for a packed encoding, and too few for hash tables to
+split,
+which depends on the process's hash seed.
+"""
 
 FILL_BATCH = 20
 VALUE = b"xxx"
@@ -33,9 +35,12 @@ LIKELY_LENGTH = 345
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A command to profile: `words(n)` is its nth request, `fill(n)` the nth command that makes what it finds there.
+    """A command to profile.
 
-    `encode()` encodes such a reply as it gets, where that is no constant.
+    Attributes:
+        words: Builds the nth request.
+        fill: Builds the nth command that preloads its data.
+        encode: Encodes a typical reply, unless the reply is a constant.
     """
 
     words: Callable[[int], list[bytes]]
@@ -43,7 +48,7 @@ class Request:
     encode: Callable[[], bytes] | None = None
 
     def encoded(self, first: int, count: int) -> bytes:
-        """encoded(first, count) -> so many requests, from the given one on, as a pipeline."""
+        """Encode `count` requests as a pipeline, starting at number `first`."""
         return encode_commands(map(self.words, range(first, first + count)))
 
 
@@ -92,11 +97,11 @@ REQUESTS: dict[str, Request] = {
         lambda n: [b"ZPOPMIN", b"myzset"], lambda n: [b"ZADD", b"myzset", b"%d" % n, _element(n)], _bulk
     ),
 }
-"""What `make bench` sends, with keys and elements that are the same in each run."""
+"""The commands of `make bench`, with deterministic keys and elements."""
 
 
 class InProcessNode:
-    """A node that serves one connection. Its reactor does nothing by itself: see `round`."""
+    """A node with one connection. Its event loop runs only when `round` is called."""
 
     def __init__(self, server: Server) -> None:
         self.server = server
@@ -106,26 +111,26 @@ class InProcessNode:
         server.accept(self.connection, b"in-process:0")
 
     def exchange(self, data: bytes) -> bytes:
-        """exchange(requests) -> the replies to them; `data` is no more than a node reads at once."""
+        """Send requests and return the replies. `data` must fit in one read."""
         self.socket.sendall(data)
         self.round()
         while self.connection.queued and self.connection.client.blocked is None:
-            self.round()  # on a busy machine the time for one turn was over sooner
+            self.round()  # on a busy machine, the time slice can end before the last request
         return self.socket.recv(RECEIVE_BYTES)
 
     def round(self) -> None:
-        """round(): the reactor does what the sockets ask for. Nothing waits."""
+        """Run one event-loop iteration without blocking."""
         reactor = self.server.reactor
         reactor._drain(reactor._epoll.poll(0))
 
     def fill(self, request: Request) -> None:
-        """fill(request): the data that it finds there."""
+        """Preload the data for a request."""
         if request.fill is not None:
             for first in range(0, STORED_ELEMENTS, FILL_BATCH):
                 self.exchange(encode_commands(map(request.fill, range(first, first + FILL_BATCH))))
 
     def close(self) -> None:
-        """close(): the connection, and what the reactor holds."""
+        """Close the connection and the poller."""
         self.connection.close("the end")
         self.socket.close()
         self.server.reactor._epoll.close()
@@ -133,7 +138,7 @@ class InProcessNode:
 
 @contextmanager
 def in_process_node(**directives: str) -> Iterator[InProcessNode]:
-    """in_process_node(save="") -> an InProcessNode in cluster mode that owns all slots, in a directory of its own."""
+    """Yield a cluster-mode node that owns all slots and uses a temporary directory."""
     with tempfile.TemporaryDirectory(prefix="pyredis-profile-") as home:
         values = {"cluster_enabled": "yes", "port": str(free_port()), "save": "", "cluster_secret": "in-process"}
         values["cluster_config_file"] = os.path.join(home, "nodes.conf")

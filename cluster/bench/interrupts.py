@@ -1,7 +1,6 @@
-"""Signals that end a program, and the processes that end with it, whenever a signal comes.
+"""Stop the benchmark's server processes however the program exits.
 
-Law: a signal that arrives while a process is being started or stopped counts afterwards; what was started and not
-stopped is stopped when the interpreter exits. (Signals belong to the whole process, and so does this.)
+Signals are deferred while a process is being started or stopped. Any process that is left is stopped at exit.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 class Interrupts:
-    """`take_over()` once; then `start` and `stop` processes as one likes."""
+    """Tracks child processes. Call `take_over` once to install the signal handlers."""
 
     def __init__(self) -> None:
         self._running: set[ProcessHandle] = set()
@@ -28,10 +27,7 @@ class Interrupts:
         self._arrived = 0
 
     def take_over(self) -> None:
-        """take_over(): SIGINT raises KeyboardInterrupt, SIGTERM and SIGHUP SystemExit, but not within `held`.
-
-        One that is ignored stays so (nohup; a shell's background job).
-        """
+        """Make SIGINT raise KeyboardInterrupt, and SIGTERM and SIGHUP SystemExit. Ignored signals stay ignored."""
         for number in SIGNALS:
             if signal.getsignal(number) is not signal.SIG_IGN:
                 signal.signal(number, self._on_signal)
@@ -46,7 +42,7 @@ class Interrupts:
 
     @contextmanager
     def held(self) -> Iterator[None]:
-        """held(): a signal that arrives in this block is raised at its end."""
+        """Defer signals until the end of the block."""
         self._held += 1
         try:
             yield
@@ -57,20 +53,20 @@ class Interrupts:
                 self._on_signal(number, None)
 
     def start(self, argv: Sequence[str], log_path: Path) -> ProcessHandle:
-        """start(argv, log_path) -> as processes.spawn; it ends when this program does. OSError."""
+        """Start a process that is stopped when this program exits."""
         with self.held():
             process = processes.spawn(argv, log_path)
             self._running.add(process)
         return process
 
     def stop(self, process: ProcessHandle) -> None:
-        """stop(process) ends one that was started here, and waits for that."""
+        """Stop a process and wait for it to exit."""
         with self.held():
             processes.stop([process])
             self._running.discard(process)
 
     def stop_all(self) -> None:
-        """stop_all(): what is still running ends. No signal is heard any more."""
+        """Stop all remaining processes, ignoring signals from now on."""
         self._held += 1
         processes.stop(self._running)
         self._running.clear()

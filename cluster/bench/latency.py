@@ -1,7 +1,7 @@
-"""What a lone client sees: one request at a time over one connection, each timed in nanoseconds.
+"""Measure the latency of a single client without pipelining.
 
-redis-benchmark counts latencies in steps of 8 us, a third of what there is to see. Law: the client's own cost is
-in both servers' figures alike; it is a Python loop around one send and one receive.
+redis-benchmark's resolution of 8 us is too coarse for this, so the client is a Python loop around send and recv. Its
+overhead is included for both servers.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ RECEIVE_BYTES = 4096
 
 
 def measure_alone(server: BenchServer, request: Request, requests: int) -> Sample:
-    """measure_alone(server, request, requests) -> Sample of a client that waits for each reply. OperatorError."""
+    """Time `requests` requests, each sent after the previous reply."""
     if request.fill is not None:
         server.link.call("FLUSHALL")
         server.link.pipeline(map(request.fill, range(STORED_ELEMENTS)))
@@ -61,7 +61,7 @@ def _figures(times_ns: list[int]) -> tuple[float, float, float]:
 def measure_lone_client(
     servers: tuple[BenchServer, BenchServer], requests: int, repeats: Repeats, tell: Callable[[str], None]
 ) -> list[Row]:
-    """measure_lone_client((ours, redis), requests, repeats, tell) -> a row for each of TESTS. OperatorError."""
+    """Return one row per test."""
     rows = [Row(name, 1, 1, len(VALUE)) for name in TESTS]
     measure_pairs(
         rows, servers, repeats, lambda number, server: measure_alone(server, REQUESTS[TESTS[number]], requests), tell

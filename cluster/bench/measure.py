@@ -1,7 +1,6 @@
-"""Measuring loads: redis-benchmark against one server and then the other, in turn, until repeats or time are used up.
+"""Run redis-benchmark against the two servers alternately, until the repeats or the time run out.
 
-Law: a sample counts only what the server did between the first and the last request of one run; both servers
-are idle before it begins.
+A server must be idle before a sample starts, so that the sample covers only its own requests.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ _STDERR_SHOWN_CHARACTERS = 500
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """One test and how it is run: so many requests of so many clients, over so many random keys."""
+    """A workload and its redis-benchmark parameters."""
 
     workload: Workload
     pipeline: int
@@ -32,35 +31,37 @@ class Load:
     clients: int = CLIENTS
     value_bytes: int = len(VALUE)
     cluster: bool = False
-    """Whether redis-benchmark is to spread it over a cluster."""
+    """Whether to pass --cluster."""
 
     def row(self) -> Row:
-        """row() -> an empty row for it."""
+        """Return an empty result row for this load."""
         return Row(self.workload.name, self.pipeline, self.clients, self.value_bytes)
 
     def command_line(self, benchmark: str, port: int, one_slot: bool) -> list[str]:
-        """command_line(benchmark, port, one_slot) -> what is executed; `one_slot`: MSET's keys must share one."""
+        """Return the redis-benchmark command line. `one_slot` keeps MSET's keys in one slot."""
         argv = [benchmark, "-h", HOST, "-p", str(port), "--csv", "-c", str(self.clients), "-n", str(self.requests)]
         argv += ["-P", str(self.pipeline), "-d", str(self.value_bytes), *(["--cluster"] if self.cluster else [])]
         return argv + self.workload.command_line(self.keyspace, one_slot)
 
 
 def load(workload: Workload, pipeline: int, requests: int, keyspace: int, clients: int = CLIENTS) -> Load:
-    """load(workload, pipeline, requests, keyspace) -> Load with the workload's share of the requests."""
+    """Return a load whose request count is scaled by the workload's cost."""
     return Load(workload, pipeline, workload.requests(requests, pipeline, clients), keyspace, clients)
 
 
 def parse_csv(output: str) -> tuple[float, float, float]:
-    """parse_csv(stdout of --csv) -> requests/s, p50 and p99 in ms of its last test. OperatorError."""
+    """Return requests/s, p50 and p99 (in ms) of the last test in redis-benchmark's CSV output."""
     rows = list(csv.reader(line for line in output.splitlines() if line.startswith('"')))
     if len(rows) >= 2 and {"rps", "p50_latency_ms", "p99_latency_ms"} <= set(rows[0]):
         figures = dict(zip(rows[0], rows[-1], strict=True))
         return float(figures["rps"]), float(figures["p50_latency_ms"]), float(figures["p99_latency_ms"])
-    raise OperatorError(f"redis-benchmark gave no table (version 6.2 or later is needed): {output.strip()[-200:]}")
+    raise OperatorError(
+        f"redis-benchmark printed no CSV table (version 6.2 or later is needed): {output.strip()[-200:]}"
+    )
 
 
 def sample_of(server: BenchServer, requests: int, work: Callable[[], tuple[float, float, float]]) -> Sample:
-    """sample_of(server, requests, work) -> Sample; `work` sends them and gives requests/s, p50 and p99 in ms."""
+    """Measure the server's CPU time during `work`, which sends the requests and returns requests/s, p50 and p99."""
     server.settle()
     before, before_replicas = cpu_time(server.primaries), cpu_time(server.replicas)
     speed = work()
@@ -71,7 +72,7 @@ def sample_of(server: BenchServer, requests: int, work: Callable[[], tuple[float
 
 
 def measure(server: BenchServer, load: Load, benchmark: str, one_slot: bool) -> Sample:
-    """measure(server, load, benchmark, one_slot) -> Sample of one run, prepared and settled. OperatorError."""
+    """Prepare the server's data and measure one run of a load."""
     if not load.cluster:
         load.workload.prepare(server.link, load.requests)
     argv = load.command_line(benchmark, server.port, one_slot)
@@ -81,13 +82,13 @@ def measure(server: BenchServer, load: Load, benchmark: str, one_slot: bool) -> 
 
 
 def run_benchmark(argv: Sequence[str], what: str) -> tuple[float, float, float]:
-    """run_benchmark(argv, what) -> requests/s, p50 and p99 in ms. OperatorError."""
+    """Run redis-benchmark and return requests/s, p50 and p99 (in ms)."""
     try:
         done = subprocess.run(argv, capture_output=True, text=True, timeout=RUN_TIMEOUT_S, check=False)
     except subprocess.TimeoutExpired as error:
         raise OperatorError(f"{what} took over {RUN_TIMEOUT_S:.0f} s") from error
     except OSError as error:
-        raise OperatorError(f"{argv[0]} can't be executed: {error.strerror}") from error
+        raise OperatorError(f"cannot run {argv[0]}: {error.strerror}") from error
     if done.returncode != 0:
         raise OperatorError(f"{what} failed: {(done.stderr or done.stdout).strip()[-_STDERR_SHOWN_CHARACTERS:]}")
     return parse_csv(done.stdout)
@@ -95,18 +96,18 @@ def run_benchmark(argv: Sequence[str], what: str) -> tuple[float, float, float]:
 
 @dataclass(frozen=True, slots=True)
 class Repeats:
-    """How often each pair is run: up to `count` times, but nothing is repeated after the deadline."""
+    """A limit on repetitions: at most `count`, and none after the deadline. The first run always happens."""
 
     count: int
     deadline_s: float
     """On the monotonic clock."""
 
     def go_on(self, done: int) -> bool:
-        """go_on(done) -> whether another repeat is to begin."""
+        """Return whether to start another run after `done` runs."""
         return done == 0 or (done < self.count and time.monotonic() < self.deadline_s)
 
     def one_of(self, parts: int) -> Repeats:
-        """one_of(parts) -> the same for one of so many parts that share the time that is left."""
+        """Return the limit for one of `parts` parts that share the remaining time."""
         now_s = time.monotonic()
         return Repeats(self.count, now_s + (self.deadline_s - now_s) / parts)
 
@@ -118,10 +119,10 @@ def measure_pairs(
     measure_row: Callable[[int, BenchServer], Sample],
     tell: Callable[[str], None],
 ) -> None:
-    """measure_pairs(rows, (ours, redis), repeats, measure_row, tell): fill the rows, each with at least one pair.
+    """Fill each row with at least one pair of samples from `measure_row(row number, server)`.
 
-    Repeats stand outermost, so that a busy minute of the machine spoils one pair of a row and not all;
-    who goes first changes with each pair. `measure_row(number, server)` gives a sample; `tell` hears what comes next.
+    The repeats are the outer loop, so that a noisy minute spoils only one pair per row. The servers alternate in going
+    first.
     """
     ours, redis = servers
     for repeat in range(repeats.count):
@@ -148,7 +149,7 @@ def measure_loads(
     one_slot: bool,
     tell: Callable[[str], None],
 ) -> list[Row]:
-    """measure_loads(loads, (ours, redis), repeats, benchmark, one_slot, tell) -> a row for each. OperatorError."""
+    """Return one row per load."""
     rows = [load.row() for load in loads]
     measure_pairs(
         rows, servers, repeats, lambda number, server: measure(server, loads[number], benchmark, one_slot), tell

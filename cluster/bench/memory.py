@@ -1,8 +1,4 @@
-"""Memory for each key or element, by type: the same data in our node and in redis-server.
-
-Law: each type gets fresh servers; what is compared is how much their resident memory grew, in both, whatever
-they report themselves.
-"""
+"""Compare the memory per key or element of each type, as the growth in RSS of freshly started servers."""
 
 from __future__ import annotations
 
@@ -17,7 +13,7 @@ from .site import Scale, Site
 ELEMENTS_SMALL = 10
 FILL_BATCH = 500
 FIRST_INTEGER = 1_000_000
-"""No number that either server has ready as a shared object."""
+"""Above the range of integers that either server shares."""
 
 STRING_RATIO_MAX = 1.0
 COLLECTION_RATIO_MAX = 1.6
@@ -33,7 +29,7 @@ Command = list[bytes]
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """A type: `add(key, number, count)` adds the elements `number` to `number + count`."""
+    """A collection type. `add(key, first, count)` builds the command that adds `count` elements."""
 
     name: str
     add: Callable[[bytes, int, int], Command]
@@ -93,7 +89,7 @@ def _grown_bytes(servers: Sequence[BenchServer], fill: Callable[[], Iterator[Com
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """What is written, and by what its memory is divided."""
+    """The data to write, and the number of keys or elements to divide its memory by."""
 
     figure: Figure
     divisor: int
@@ -116,7 +112,6 @@ def _cases(scale: Scale) -> list[Case]:
 
 
 def measure_memory(site: Site, scale: Scale, clustered: bool) -> Section:
-    """measure_memory(site, scale, clustered) -> Section. OperatorError."""
     empty = Figure("an empty server", "MB")
     section = Section("memory", "Memory", NOTES, figures=[empty])
     for case in _cases(scale):

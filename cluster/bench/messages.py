@@ -1,4 +1,4 @@
-"""Messages: the server's CPU for PUBLISH to many, a keyspace event of each SET, and GET while keys are tracked."""
+"""Measure the server's CPU time for PUBLISH, keyspace notifications and client tracking."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ NOTES = (
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """`request` is sent over and over; `first` before it on that connection; `listening`: what each subscriber sent."""
+    """A repeated `request`. `first` sets up its connection, and `listening` is what each subscriber sends."""
 
     what: str
     request: tuple[bytes, ...]
@@ -55,7 +55,7 @@ ROWS = (
 
 
 def _drain(sockets: Sequence[socket.socket]) -> None:
-    """Read what comes until the server closes; in a thread of its own, for subscribers that are always quick."""
+    """Discard input until the server closes the sockets, so that subscribers never fall behind."""
     poll = select.epoll()
     by_number = {sock.fileno(): sock for sock in sockets}
     for number in by_number:
@@ -87,7 +87,7 @@ def _subscribed(server: BenchServer, row: Row) -> Iterator[None]:
 
 
 def measure_row(row: Row, pipeline: int, requests: int, server: BenchServer) -> float:
-    """measure_row(row, 16, 100_000, server) -> the CPU time in µs that the server needs for one such request."""
+    """Return the server's CPU microseconds per request."""
     server.link.call("CONFIG", "SET", "notify-keyspace-events", row.events)
     server.link.call("SET", "key", "value")
     rounds = max(requests // pipeline // row.requests_divisor, 10)
@@ -106,7 +106,6 @@ def measure_row(row: Row, pipeline: int, requests: int, server: BenchServer) -> 
 
 
 def measure_messages(site: Site, scale: Scale, repeats: Repeats) -> Section:
-    """measure_messages(site, scale, repeats) -> a figure for each row and pipeline."""
     section = Section("messages", "Messages", NOTES)
     tests = [
         (Figure(f"{row.what}, -P {pipeline}", "µs", ratio_max=RATIO_MAX), row, pipeline)

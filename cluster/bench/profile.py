@@ -1,7 +1,7 @@
-"""The program behind `make profile`: where the time of a command goes on its way through a node, stage by stage.
+"""The entry point of `make profile`, which splits the cost of a command into stages.
 
-Law: each stage is the node's own code, run alone on the same bytes; what the stages don't explain of a whole
-round is the connection's and the reactor's. The figures are medians of rounds, in microseconds for each operation.
+Each stage runs the node's own code in isolation on the same input. The rest of a full event-loop iteration is
+attributed to the connection and the reactor. Results are medians, in microseconds per operation.
 """
 
 from __future__ import annotations
@@ -27,15 +27,15 @@ from .inprocess import RECEIVE_BYTES, REQUESTS, STORED_ELEMENTS, InProcessNode, 
 DEFAULT_ROUNDS = 400
 FUNCTIONS_SHOWN = 30
 READ_BYTES = 16 * 1024
-"""What a node reads at once."""
+"""The size of a node's socket read."""
 
 PIPELINE_MAX = 256
-"""So many requests of any kind fit into one read, and no more than STORED_ELEMENTS can be popped."""
+"""This many requests of any kind fit in one read, and do not pop more than STORED_ELEMENTS."""
 
 
 @dataclass(frozen=True, slots=True)
 class Stages:
-    """Microseconds for each operation; `whole` is a round of the reactor without its client."""
+    """Microseconds per operation for each stage. `whole` is a full event-loop iteration, without the client."""
 
     whole: float
     syscalls: float
@@ -46,12 +46,12 @@ class Stages:
 
     @property
     def rest(self) -> float:
-        """What the connection and the reactor take."""
+        """The time that is left for the connection and the reactor."""
         return self.whole - self.syscalls - self.parse - self.dispatch - self.function - self.encode
 
 
 class Profiler:
-    """Profiler(node, name, depth, rounds): times the stages of that command, with so many in a round."""
+    """Times the stages of one command at one pipeline depth."""
 
     def __init__(self, node: InProcessNode, name: str, depth: int, rounds: int) -> None:
         self._node = node
@@ -61,7 +61,7 @@ class Profiler:
         self._number = 0
 
     def _chunks(self) -> list[tuple[bytes, list[list[bytes]]]]:
-        """The next rounds' requests, encoded and as arguments. None is sent twice."""
+        """Return new requests for each iteration, both encoded and as arguments."""
         chunks = []
         for _ in range(self._rounds):
             numbers = range(self._number, self._number + self._depth)
@@ -70,7 +70,7 @@ class Profiler:
         return chunks
 
     def _median_us(self, work: Callable[[bytes, list[list[bytes]]], int]) -> float:
-        """The median of what `work` says it took, in ns, for one of the rounds' operations."""
+        """Return the median microseconds per operation. `work` runs one pipeline and returns its nanoseconds."""
         times = []
         refill_every = max(1, STORED_ELEMENTS // self._depth)
         for number, (data, commands) in enumerate(self._chunks()):
@@ -121,7 +121,7 @@ class Profiler:
         return perf_counter_ns() - began
 
     def _syscalls_us(self) -> float:
-        """The system calls of a round: epoll_wait, recv and send, on sockets of their own."""
+        """Time the epoll_wait, recv and send of one iteration, on a separate socket pair."""
         self._node.fill(self._request)
         reply = self._node.exchange(self._chunks()[0][0])
         near, far = socket.socketpair()
@@ -142,15 +142,14 @@ class Profiler:
             return self._median_us(work)
 
     def stages(self) -> Stages:
-        """stages() -> Stages."""
-        self._median_us(self._whole)  # caches and branches get warm
+        self._median_us(self._whole)  # warm up the caches and branch predictors
         whole = self._median_us(self._whole)
         syscalls = self._syscalls_us()
         run, function, encode = map(self._median_us, (self._run, self._functions, self._encode))
         return Stages(whole, syscalls, self._median_us(self._parse), run - function, function - encode, encode)
 
     def functions(self) -> str:
-        """functions() -> cProfile's table of the functions of all rounds, those that take most first."""
+        """Return cProfile's table, sorted by internal time."""
         profile = cProfile.Profile()
 
         def work(data: bytes, commands: list[list[bytes]]) -> int:
@@ -170,19 +169,19 @@ class Profiler:
 def _chosen(_context: click.Context, _parameter: click.Parameter, value: str | None) -> list[str]:
     names = value.upper().split(",") if value else [*REQUESTS]
     if unknown := [name for name in names if name not in REQUESTS]:
-        raise click.BadParameter(f"no {', '.join(unknown)}; there are {', '.join(REQUESTS)}")
+        raise click.BadParameter(f"unknown command {', '.join(unknown)}. Choose from {', '.join(REQUESTS)}")
     return names
 
 
 def _depths(_context: click.Context, _parameter: click.Parameter, value: str) -> list[int]:
     depths = [int(word) if word.isdecimal() else 0 for word in value.split(",")]
     if not all(0 < depth <= PIPELINE_MAX for depth in depths):
-        raise click.BadParameter(f"depths from 1 to {PIPELINE_MAX}, with commas between them")
+        raise click.BadParameter(f"expected comma-separated depths from 1 to {PIPELINE_MAX}")
     return depths
 
 
 def table_of(results: Sequence[tuple[str, int, Stages]]) -> Table:
-    """table_of([(command, depth, stages), ...]) -> the table for a terminal."""
+    """Render (command, pipeline depth, stages) results as a table."""
     headers = ("P", "whole", "syscalls", "parse", "dispatch", "command", "encode", "reactor, connection")
     table = Table("command", box=None, pad_edge=False, header_style="dim")
     for header in headers:
@@ -194,12 +193,12 @@ def table_of(results: Sequence[tuple[str, int, Stages]]) -> Table:
 
 
 @click.command()
-@click.option("--tests", "names", callback=_chosen, help="Only these, e.g. get,set. [all]")
+@click.option("--tests", "names", callback=_chosen, help="Profile only these commands, such as get,set.")
 @click.option("--pipeline", "depths", callback=_depths, default="1,16", show_default=True)
 @click.option("--rounds", type=click.IntRange(1), default=DEFAULT_ROUNDS, show_default=True)
-@click.option("--cprofile", is_flag=True, help="Function by function, by cProfile, which makes calls look dear.")
+@click.option("--cprofile", is_flag=True, help="Profile by function with cProfile, which inflates call costs.")
 def profile(names: list[str], depths: list[int], rounds: int, cprofile: bool) -> None:
-    """Show where a command's time goes in a node, in microseconds for each operation, without its client's cost."""
+    """Show where a node spends its time on a command, in microseconds per operation."""
     console = make_console()
     results = []
     for depth in depths:

@@ -1,7 +1,4 @@
-"""Why a figure is over its aim, where that is known: beside each such figure of the report.
-
-Law: a reason is about the design and was measured, or says that it was not; what the machine adds in one run is none.
-"""
+"""Known explanations for results that miss their target. Each was measured or says that it was not."""
 
 from __future__ import annotations
 
@@ -12,7 +9,7 @@ UNKNOWN = "no reason is known: look at the samples in the JSON file, and measure
 
 @dataclass(frozen=True, slots=True)
 class Reason:
-    """Holds for what begins with `what` in `section` ("" for any), and for the figure that `over` begins with."""
+    """An explanation for results in `section` ("" for any) whose name and metric start with `what` and `over`."""
 
     section: str
     what: str
@@ -65,7 +62,7 @@ REASONS = (
 
 
 def reason_for(section: str, what: str, over: str) -> str:
-    """reason_for("commands", "P=1, SET", "CPU 1.12 > 1") -> the first reason that holds, or UNKNOWN."""
+    """Return the first matching explanation, or UNKNOWN."""
     for reason in REASONS:
         if reason.section in ("", section) and what.startswith(reason.what) and over.startswith(reason.over):
             return reason.text

@@ -1,7 +1,4 @@
-"""Memory that comes back: after scattered deletions, and by eviction, in our node and in redis-server.
-
-Law: both run with their default settings, apart from the limit and its policy.
-"""
+"""Compare how the servers release memory after random deletions and during eviction, with default settings."""
 
 from __future__ import annotations
 
@@ -34,7 +31,7 @@ def _used_bytes(server: BenchServer) -> int:
 
 
 def _resident_factors(server: BenchServer, keys: int) -> tuple[float, float]:
-    """With all keys, and after the deletions."""
+    """Return the ratio of RSS growth to `used_memory` growth, before and after the deletions."""
     used_bytes, resident_bytes = _used_bytes(server), server.rss_bytes()
 
     def factor() -> float:
@@ -56,7 +53,7 @@ def _evicting_us(server: BenchServer, numbers: range) -> float:
 
 
 def _longest_wait_ms(server: BenchServer) -> float:
-    """Of a write, until a third of the keys have gone."""
+    """Halve maxmemory, and return the longest write latency until a third of the keys are evicted."""
     link = server.link
     wanted, ends_s = link.call("DBSIZE") * 2 // 3, time.monotonic() + EVICTING_TIMEOUT_S
     link.call("CONFIG", "SET", "maxmemory", _used_bytes(server) // 2)
@@ -68,7 +65,6 @@ def _longest_wait_ms(server: BenchServer) -> float:
 
 
 def measure_reclaiming(site: Site, scale: Scale) -> Section:
-    """measure_reclaiming(site, scale) -> Section. OperatorError."""
     figures = [
         Figure(f"resident by used memory, {scale.keys:,} keys", "times", ours_max=1.1),
         Figure(f"the same after {DELETED_PERCENT} % are deleted", "times", ours_max=RESIDENT_FACTOR_MAX),

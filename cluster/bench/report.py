@@ -1,7 +1,4 @@
-"""The results of `make bench` as tables on the terminal and as a Markdown page. Data in, text out.
-
-Law: each cell of two figures gives ours first and redis-server's second; a figure over its aim says so, and why.
-"""
+"""Render benchmark results as terminal tables and as Markdown. Paired cells are pyredis-node / redis-server."""
 
 from __future__ import annotations
 
@@ -36,7 +33,7 @@ def _met(over: Sequence[str], aims: str) -> str:
 
 
 def _columns(rows: Sequence[Row], detailed: bool) -> list[_Column]:
-    """What there is to say about these rows: a load's parameter only where it differs."""
+    """Return the columns for these rows. A load parameter gets a column only if it varies."""
     columns: list[_Column] = [("test", lambda row: row.test)]
     if len({row.value_bytes for row in rows}) > 1:
         columns.append(("bytes", lambda row: f"{row.value_bytes:,}"))
@@ -60,7 +57,7 @@ def _columns(rows: Sequence[Row], detailed: bool) -> list[_Column]:
 
 
 def by_pipeline(rows: Sequence[Row]) -> dict[int, list[Row]]:
-    """by_pipeline(rows) -> pipeline depth -> its rows, in order."""
+    """Group rows by pipeline depth, keeping their order."""
     groups: dict[int, list[Row]] = {}
     for row in rows:
         groups.setdefault(row.pipeline, []).append(row)
@@ -68,7 +65,7 @@ def by_pipeline(rows: Sequence[Row]) -> dict[int, list[Row]]:
 
 
 def _row_lines(rows: Sequence[Row], detailed: bool) -> tuple[list[str], list[list[str]]]:
-    """The headers, and the cells of each row; after the rows of one pipeline depth their mean."""
+    """Return the headers and the cells of each row, with a mean after each pipeline depth."""
     columns = _columns(rows, detailed)
     headers = [header for header, _ in columns]
     ratio_at = headers.index("CPU ratio")
@@ -100,12 +97,12 @@ def _tables(section: Section, detailed: bool) -> list[tuple[list[str], list[list
 
 
 def render(section: Section) -> list[Table]:
-    """render(section) -> its tables for a terminal."""
+    """Render a section's tables for a terminal."""
     rendered = []
     for headers, lines in _tables(section, detailed=False):
         table = Table(title=section.title, title_justify="left", box=None, pad_edge=False, header_style="dim")
         for header in headers:
-            # Whatever else has no room in a narrow terminal: a row has its whole name.
+            # Never truncate the test name, even in a narrow terminal.
             width = max(len(cells[0]) for cells in lines) if header == "test" else None
             table.add_column(header, no_wrap=header != "what", min_width=width)
         for cells in lines:
@@ -116,7 +113,7 @@ def render(section: Section) -> list[Table]:
 
 
 def overruns(sections: Sequence[Section]) -> dict[str, list[str]]:
-    """overruns(sections) -> reason -> a line for each row and figure that is over its aim for that reason."""
+    """Describe the results that miss their target, grouped by explanation."""
     found: dict[str, list[str]] = {}
     for section in sections:
         missed = [
@@ -132,7 +129,7 @@ def overruns(sections: Sequence[Section]) -> dict[str, list[str]]:
 
 
 def describe(environment: Mapping[str, Any]) -> str:
-    """describe(environment) -> one sentence on what was measured, and how."""
+    """Describe the benchmark environment in one sentence."""
     return (
         f"pyredis-cluster {environment['pyredis_version']} (C extension {environment['c_extension']}) on Python "
         f"{environment['python']} and redis-server {environment['redis_version']}, without persistence, in turn on one "
@@ -142,7 +139,7 @@ def describe(environment: Mapping[str, Any]) -> str:
 
 
 def markdown(sections: Sequence[Section]) -> str:
-    """markdown(sections) -> the page docs/benchmarks.md. A section that was measured in another way says so."""
+    """Render docs/benchmarks.md. A section from a different environment describes its own."""
     common = sections[0].environment
     lines = [
         "# Benchmarks",

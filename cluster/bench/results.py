@@ -1,7 +1,6 @@
-"""What `make bench` finds out, as data: rows that compare a command's costs, and single figures; and their JSON.
+"""Benchmark results and their JSON form.
 
-Law: a ratio is ours by redis-server's, of the same run on the same machine, and the median over its pairs;
-higher is worse.
+A ratio is pyredis-node divided by redis-server in the same run, as a median over the runs. Higher is worse.
 """
 
 from __future__ import annotations
@@ -22,22 +21,22 @@ RATIO_P99_MAX = 1.5
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """One run against one server; latencies are of a request at P=1, of a pipeline else."""
+    """One run against one server. Latencies are per pipeline."""
 
     requests_per_s: float
     p50_ms: float
     p99_ms: float
     cpu_us: float
-    """CPU time of the server, in a cluster of its primaries, for each operation: user and system."""
+    """User and system CPU time per operation, of the server or of all primaries."""
     user_us: float
-    """How much of it is the user's part, as far as clock ticks tell."""
+    """The user part of `cpu_us`, with the resolution of clock ticks."""
     all_cpu_us: float
-    """The same as `cpu_us` with the replicas', if there are any."""
+    """`cpu_us` plus the replicas' CPU time."""
 
 
 @dataclass(slots=True)
 class Row:
-    """One test under one load: the samples of both servers, pair by pair."""
+    """The paired samples of both servers for one test and load."""
 
     test: str
     pipeline: int
@@ -47,7 +46,7 @@ class Row:
     redis: list[Sample] = field(default_factory=list)
 
     def ratio(self, figure: Callable[[Sample], float]) -> float:
-        """ratio(figure) -> ours as a multiple of Redis's: the median over the pairs."""
+        """Return the median ratio of one metric over the pairs."""
         return median(figure(ours) / figure(redis) for ours, redis in zip(self.ours, self.redis, strict=True))
 
     @property
@@ -68,19 +67,19 @@ class Row:
 
     @property
     def cpu_ratio_max(self) -> float:
-        """The ratio that the project wants to keep to."""
+        """The target CPU ratio."""
         if self.test.startswith(COSTLY_TESTS):
             return RATIO_COSTLY_MAX
         return RATIO_LONE_MAX if self.pipeline == 1 else RATIO_PIPELINED_MAX
 
     @property
     def aims(self) -> str:
-        """What the project wants to keep to, in words."""
+        """A description of the targets."""
         p50 = f", p50 ≤ {RATIO_P50_LONE_MAX}" if self.clients == 1 else ""
         return f"CPU ≤ {self.cpu_ratio_max}{p50}, p99 ≤ {RATIO_P99_MAX}"
 
     def over(self) -> list[str]:
-        """over() -> what exceeds its ratio, in words."""
+        """Describe each missed target."""
         found = []
         if self.cpu_ratio > self.cpu_ratio_max:
             found.append(f"CPU {self.cpu_ratio:.2f} > {self.cpu_ratio_max}")
@@ -93,9 +92,9 @@ class Row:
 
 @dataclass(slots=True)
 class Figure:
-    """One thing measured in both servers: the values of each run, in `unit`. Less is better, if `less_is_better`.
+    """One metric with a value per run and server.
 
-    `ratio_max`: the ratio that the project wants to keep to, None for none. `ours_max`: the same for our value.
+    `ratio_max` is the target for the ratio and `ours_max` for pyredis-node's value. None means no target.
     """
 
     what: str
@@ -108,7 +107,7 @@ class Figure:
 
     @property
     def ratio(self) -> float:
-        """Ours as a multiple of Redis's where less is better, and the other way round: higher is worse."""
+        """The ratio of the medians, inverted if necessary so that higher is worse."""
         ours, redis = median(self.ours), median(self.redis)
         if not self.less_is_better:
             ours, redis = redis, ours
@@ -116,12 +115,12 @@ class Figure:
 
     @property
     def aims(self) -> str:
-        """What the project wants to keep to, in words; "" for nothing."""
+        """A description of the targets, or ""."""
         ratio = [f"ratio ≤ {self.ratio_max}"] if self.ratio_max is not None else []
         return ", ".join([*ratio, *([f"≤ {self.ours_max:g} {self.unit}"] if self.ours_max is not None else [])])
 
     def over(self) -> list[str]:
-        """over() -> what exceeds its bound, in words."""
+        """Describe each missed target."""
         found = []
         if self.ratio_max is not None and self.ratio > self.ratio_max:
             found.append(f"{self.ratio:.2f} > {self.ratio_max}")
@@ -132,7 +131,7 @@ class Figure:
 
 @dataclass(slots=True)
 class Section:
-    """A part of the report. `notes` say how it was measured, `environment` on what, and how often."""
+    """One section of the report. `notes` describes the method, and `environment` the machine and versions."""
 
     name: str
     title: str
@@ -141,36 +140,36 @@ class Section:
     figures: list[Figure] = field(default_factory=list)
     environment: dict[str, Any] = field(default_factory=dict)
     other: str = "redis-server"
-    """What the second figures are of."""
+    """The name of the baseline."""
 
 
 def median_sample(samples: Sequence[Sample]) -> Sample:
-    """median_sample(samples) -> each figure's median."""
+    """Return the median of each field."""
     return Sample(*(median(getattr(sample, part.name) for sample in samples) for part in fields(Sample)))
 
 
 def mean_ratio(rows: Sequence[Row]) -> float:
-    """mean_ratio(rows) -> the geometric mean of their CPU ratios."""
+    """Return the geometric mean of the rows' CPU ratios."""
     return exp(fmean(log(row.cpu_ratio) for row in rows))
 
 
 def section_as_json(section: Section) -> dict[str, Any]:
-    """section_as_json(section) -> all of its samples, and the medians' ratios for whoever reads the file."""
+    """Serialize a section, adding its ratios for the convenience of readers."""
     found = asdict(section)
-    for described, row in zip(found["rows"], section.rows, strict=True):
-        described["ratios"] = {"cpu": row.cpu_ratio, "p50": row.p50_ratio, "p99": row.p99_ratio}
-    for described, figure in zip(found["figures"], section.figures, strict=True):
-        described["ratio"] = figure.ratio
+    for entry, row in zip(found["rows"], section.rows, strict=True):
+        entry["ratios"] = {"cpu": row.cpu_ratio, "p50": row.p50_ratio, "p99": row.p99_ratio}
+    for entry, figure in zip(found["figures"], section.figures, strict=True):
+        entry["ratio"] = figure.ratio
     return found
 
 
 def section_from_json(found: dict[str, Any]) -> Section:
-    """section_from_json(section_as_json(section)) -> an equal section."""
+    """Deserialize the output of `section_as_json`."""
     rows = []
-    for described in found["rows"]:
-        ours, redis = ([Sample(**sample) for sample in described[who]] for who in ("ours", "redis"))
-        test, pipeline = described["test"], described["pipeline"]
-        rows.append(Row(test, pipeline, described["clients"], described["value_bytes"], ours, redis))
+    for entry in found["rows"]:
+        ours, redis = ([Sample(**sample) for sample in entry[who]] for who in ("ours", "redis"))
+        test, pipeline = entry["test"], entry["pipeline"]
+        rows.append(Row(test, pipeline, entry["clients"], entry["value_bytes"], ours, redis))
     figures = [Figure(**{name: value for name, value in each.items() if name != "ratio"}) for each in found["figures"]]
     other = found.get("other", "redis-server")
     return Section(found["name"], found["title"], found["notes"], rows, figures, found["environment"], other)

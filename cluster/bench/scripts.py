@@ -1,4 +1,4 @@
-"""Scripts: the server's CPU for those that Python packages send, and for one that calls a thousand commands."""
+"""Measure the server's CPU time for typical Lua scripts, and for one that calls a thousand commands."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .servers import CALL_TIMEOUT_MS, HOST, BenchServer, cpu_time
 from .site import Scale, Site, measure_in_turn
 
 PIPELINES = {1: 1.2, 16: 2.0}
-"""How many requests are sent at once, and the highest ratio aimed at."""
+"""The target CPU ratio for each pipeline depth."""
 
 INCREMENT = b"return redis.call('incr', KEYS[1])"
 
@@ -25,7 +25,7 @@ if not token or token ~= ARGV[1] then return 0 end
 redis.call('del', KEYS[1])
 return 1
 """
-"""What a lock of redis-py sends to release it; here nobody holds it."""
+"""The release script of redis-py's lock. In this test the lock is not held."""
 
 WINDOW = b"""
 local now, window, limit = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
@@ -37,7 +37,7 @@ redis.call('zadd', KEYS[1], now, ARGV[4])
 redis.call('pexpire', KEYS[1], window)
 return {used, oldest[2]}
 """
-"""A rate limiter with a sliding window: six calls once the window is full."""
+"""A sliding-window rate limiter, which makes six calls once the window is full."""
 
 LOOP = b"for i = 1, 1000 do redis.call('incr', KEYS[1]) end"
 FUNCTION = b"""#!lua name=bench
@@ -52,7 +52,7 @@ NOTES = (
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """`words` are the request; `calls`: how many commands it runs."""
+    """A request (`words`) and the number of commands that its script calls."""
 
     what: str
     words: tuple[bytes, ...]
@@ -74,7 +74,7 @@ ROWS = (
 
 
 def measure_row(row: Row, pipeline: int, requests: int, server: BenchServer) -> float:
-    """measure_row(row, 16, 100_000, server) -> the CPU time in µs that the server needs for one such request."""
+    """Return the server's CPU microseconds per request."""
     server.link.call("FUNCTION", "LOAD", "REPLACE", FUNCTION)
     for script in (INCREMENT, RELEASE, WINDOW, LOOP):
         server.link.call("SCRIPT", "LOAD", script)
@@ -90,7 +90,6 @@ def measure_row(row: Row, pipeline: int, requests: int, server: BenchServer) -> 
 
 
 def measure_scripts(site: Site, scale: Scale, repeats: Repeats) -> Section:
-    """measure_scripts(site, scale, repeats) -> a figure for each row and pipeline."""
     section = Section("scripts", "Scripts", NOTES)
     tests = [
         (Figure(f"{row.what}, -P {pipeline}", "µs", ratio_max=ratio_max), row, pipeline)

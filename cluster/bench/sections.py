@@ -1,7 +1,4 @@
-"""The sections of `make bench`, by name and in the order of its page; and those that are loads of redis-benchmark.
-
-Law: adding a section is adding a line here.
-"""
+"""The sections of `make bench`. To add one, add an entry to SECTIONS, which is in the order of the report."""
 
 from __future__ import annotations
 
@@ -31,12 +28,12 @@ CROWD_TESTS = ("PING_MBULK", "SET", "GET")
 LONE_REQUESTS_DIVISOR = 10
 FSYNC_POLICIES = ("everysec", "always")
 FSYNC_DIVISOR = 4
-"""With `always` each round of requests waits for the disk: it gets fewer."""
+"""With `always`, every batch waits for the disk, so it gets fewer requests."""
 
 
 @dataclass(frozen=True, slots=True)
 class ValueSize:
-    """How values of a size are measured: fewer requests, and fewer keys, which fit into memory."""
+    """A value size. `cost` divides the number of requests, and `keys_divisor` the number of keys."""
 
     value_bytes: int
     pipelines: tuple[int, ...]
@@ -49,7 +46,7 @@ VALUE_SIZES = (ValueSize(1_024, (1, 16), 1, 20), ValueSize(65_536, (1,), 5, 1_00
 
 @dataclass(frozen=True, slots=True)
 class Wish:
-    """What of the commands is measured, and whether single servers are in cluster mode."""
+    """The workloads and pipeline depths to measure, and whether single servers run in cluster mode."""
 
     workloads: Sequence[Workload]
     pipelines: Sequence[int]
@@ -61,7 +58,7 @@ class Wish:
 
 
 def _measure(loads: Sequence[Load], site: Site, scale: Scale, repeats: Repeats, wish: Wish) -> list[Row]:
-    """The loads of one size of values, on servers that hold such values already."""
+    """Measure loads with the same value size on preloaded servers."""
     with site.pair(clustered=wish.clustered) as servers:
         for server in servers:
             site.tell(f"filling {server.name}")
@@ -145,7 +142,7 @@ def _values(site: Site, scale: Scale, repeats: Repeats, wish: Wish) -> Section:
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """A section: how it is measured, and its share of the time."""
+    """A section's measuring function and its share of the time limit."""
 
     measure: Callable[[Site, Scale, Repeats, Wish], Section]
     share: float

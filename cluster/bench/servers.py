@@ -1,4 +1,4 @@
-"""The servers that are compared: started alike, pinned to one core, asked for their CPU time, stopped in any case."""
+"""Start, pin, measure and stop the servers under test."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ PORT_ATTEMPTS_MAX = 100
 SETTLE_TIMEOUT_S = 3.0
 SETTLE_INTERVAL_S = 0.01
 SETTLED_CPU_NS = 500_000
-"""A server that used no more than this in an interval is idle: it has freed what the last test left."""
+"""A server that uses no more CPU than this per interval is idle, and has freed the previous test's data."""
 
 _LOG_TAIL_LINES = 12
 
@@ -42,21 +42,21 @@ _SYSTEM_TICKS_FIELD = 12
 
 @dataclass(frozen=True, slots=True)
 class Cores:
-    """Where the servers run and where redis-benchmark runs; the same core where there is only one."""
+    """The cores for the servers and for the clients. They overlap only on a single-core machine."""
 
     server: frozenset[int]
     clients: frozenset[int]
 
     @classmethod
     def choose(cls) -> Cores:
-        """choose() -> the last core that we may use for servers, the others for the clients."""
+        """Give the last available core to the servers and the others to the clients."""
         usable = sorted(os.sched_getaffinity(0))
         return cls(frozenset(usable[-1:]), frozenset(usable[:-1] or usable))
 
 
 @contextmanager
 def pinned(cores: frozenset[int]) -> Iterator[None]:
-    """pinned(cores): this process, and what it starts meanwhile, runs on these cores only."""
+    """Restrict this process, and any that it starts, to `cores` inside the block."""
     before = os.sched_getaffinity(0)
     os.sched_setaffinity(0, cores)
     try:
@@ -67,7 +67,7 @@ def pinned(cores: frozenset[int]) -> Iterator[None]:
 
 @dataclass(frozen=True, slots=True)
 class Programs:
-    """What is executed. `node` and `server` are command lines to which directives are added."""
+    """The programs to run. Directives are appended to the `node` and `server` command lines."""
 
     node: tuple[str, ...]
     server: tuple[str, ...]
@@ -75,20 +75,20 @@ class Programs:
     cli: str
 
     def servers(self) -> list[tuple[str, tuple[str, ...]]]:
-        """servers() -> (name, command line) of those that are compared, ours first."""
+        """Return the name and command line of each server, pyredis-node first."""
         return [(OURS, self.node), (REDIS, self.server)]
 
 
 @dataclass(frozen=True, slots=True)
 class CpuTime:
-    """What processes have used: in ns, and how that splits into user and system time, in clock ticks of 10 ms."""
+    """CPU time: a precise total, and its coarse split into user and system time."""
 
     total_ns: int
     user_ticks: int
     system_ticks: int
 
     def since(self, before: CpuTime) -> CpuTime:
-        """since(before) -> what was used in between."""
+        """Return the difference from an earlier reading."""
         return CpuTime(
             self.total_ns - before.total_ns,
             self.user_ticks - before.user_ticks,
@@ -97,22 +97,22 @@ class CpuTime:
 
     @property
     def user_share(self) -> float:
-        """The user's part of it, from 0 to 1; 1 where it was too short for a tick."""
+        """The fraction of user time, or 1 if the interval was shorter than a clock tick."""
         ticks = self.user_ticks + self.system_ticks
         return self.user_ticks / ticks if ticks else 1.0
 
 
 class Running(Protocol):
-    """What has a process."""
+    """Anything with a process ID."""
 
     @property
     def pid(self) -> int: ...
 
 
 def cpu_time(handles: Iterable[Running]) -> CpuTime:
-    """cpu_time(processes) -> CpuTime of all their threads so far. OperatorError where one is gone.
+    """Return the CPU time of all threads of some processes, or raise OperatorError if one has exited.
 
-    The sum is from /proc/PID/task/*/schedstat, since ticks are too coarse for a run of a second.
+    The total comes from /proc/PID/task/*/schedstat, because psutil's clock ticks are too coarse for a one-second run.
     """
     total_ns = user_ticks = system_ticks = 0
     for handle in handles:
@@ -129,7 +129,7 @@ def cpu_time(handles: Iterable[Running]) -> CpuTime:
 
 
 def memory_bytes(pid: int, name: str) -> int:
-    """memory_bytes(pid, "VmRSS") -> that line of /proc/PID/status; "VmHWM" is the peak. 0 where it is gone."""
+    """Return a process's peak RSS, which psutil does not offer."""
     try:
         lines = Path(f"/proc/{pid}/status").read_text().splitlines()
     except OSError:
@@ -139,7 +139,7 @@ def memory_bytes(pid: int, name: str) -> int:
 
 @dataclass(frozen=True, slots=True)
 class BenchServer:
-    """A running server under measurement, or a cluster of them: `link` leads to the first primary."""
+    """A server or cluster under test. `link` connects to the first primary."""
 
     name: str
     primaries: tuple[ProcessHandle, ...]
@@ -155,11 +155,11 @@ class BenchServer:
         return self.primaries[0].pid
 
     def rss_bytes(self) -> int:
-        """rss_bytes() -> the memory that the first process has now."""
+        """Return the RSS of the first process."""
         return memory_bytes(self.pid, "VmRSS")
 
     def settle(self) -> None:
-        """settle(): return once it is idle, after SETTLE_TIMEOUT_S at the latest."""
+        """Wait until the processes are idle, for at most SETTLE_TIMEOUT_S."""
         everything = self.primaries + self.replicas
         idle_ns = SETTLED_CPU_NS * len(everything)
         deadline = time.monotonic() + SETTLE_TIMEOUT_S
@@ -172,12 +172,12 @@ class BenchServer:
             before = now
 
     def info(self, section: str) -> dict[str, str]:
-        """info("memory") -> the fields of that section."""
+        """Return the fields of an INFO section."""
         return parse_info(self.link.text("INFO", section))
 
 
 def free_port() -> int:
-    """free_port() -> a port that is free now, as is its bus port. LaunchError."""
+    """Return a port that is free together with its bus port, or raise LaunchError."""
     for _ in range(PORT_ATTEMPTS_MAX):
         with socket.socket() as probe:
             probe.bind((HOST, 0))
@@ -192,7 +192,7 @@ def free_port() -> int:
 
 
 def directives(port: int, directory: Path, clustered: bool, settings: Mapping[str, str]) -> list[str]:
-    """directives(port, directory, clustered, settings) -> command line of either server: it saves nothing by itself."""
+    """Return the command-line directives for either server, with persistence off by default."""
     given = {"port": str(port), "bind": HOST, "dir": str(directory), "save": "", "appendonly": "no"}
     given |= {"cluster-enabled": "yes"} if clustered else {}
     return [word for name, value in (given | dict(settings)).items() for word in (f"--{name}", value)]
@@ -200,7 +200,7 @@ def directives(port: int, directory: Path, clustered: bool, settings: Mapping[st
 
 @dataclass(frozen=True, slots=True)
 class Launch:
-    """How a server is started: its command line, where its files are, on which cores it runs, its directives."""
+    """The parameters for starting a server."""
 
     name: str
     program: Sequence[str]
@@ -212,10 +212,7 @@ class Launch:
 
 @contextmanager
 def running(launch: Launch) -> Iterator[BenchServer]:
-    """running(launch) -> the server, ready for commands, on a port of its own; in cluster mode it owns all slots.
-
-    It is stopped at the end, whatever happened. LaunchError.
-    """
+    """Yield a ready server on a free port, and stop it afterwards. In cluster mode it owns all slots."""
     with spawned(launch) as server:
         wait_until_ready(server, launch.directory)
         if launch.clustered:
@@ -226,7 +223,7 @@ def running(launch: Launch) -> Iterator[BenchServer]:
 
 @contextmanager
 def spawned(launch: Launch) -> Iterator[BenchServer]:
-    """spawned(launch) -> as `running`, but only just started."""
+    """Yield a server without waiting for it to be ready, and stop it afterwards."""
     launch.directory.mkdir(parents=True, exist_ok=True)
     port = free_port()
     command = [*launch.program, *directives(port, launch.directory, launch.clustered, launch.settings)]
@@ -234,7 +231,7 @@ def spawned(launch: Launch) -> Iterator[BenchServer]:
         with pinned(launch.cores):
             process = INTERRUPTS.start(command, launch.directory / LOG_NAME)
     except OSError as error:
-        raise LaunchError(f"{launch.program[0]} can't be executed: {error.strerror}") from error
+        raise LaunchError(f"cannot run {launch.program[0]}: {error.strerror}") from error
     link = NodeLink(Address(HOST, port), Access(timeout_ms=CALL_TIMEOUT_MS))
     try:
         yield BenchServer(launch.name, (process,), link)
@@ -244,7 +241,7 @@ def spawned(launch: Launch) -> Iterator[BenchServer]:
 
 
 def wait_until_ready(server: BenchServer, directory: Path, timeout_s: float = START_TIMEOUT_S) -> None:
-    """wait_until_ready(server, directory): it answers, and has loaded what there was to load. LaunchError."""
+    """Wait until a server has loaded its data and answers PING, or raise LaunchError."""
     deadline = time.monotonic() + timeout_s
     while (problem := _unanswered(server, directory)) is not None:
         if time.monotonic() > deadline:
@@ -255,7 +252,7 @@ def wait_until_ready(server: BenchServer, directory: Path, timeout_s: float = ST
 def _unanswered(server: BenchServer, directory: Path) -> str | None:
     if not processes.is_alive(server.primaries[0]):
         tail = processes.log_tail(directory / LOG_NAME, _LOG_TAIL_LINES)
-        raise LaunchError(f"{server.name} ended at its start:\n{tail}")
+        raise LaunchError(f"{server.name} exited during start-up:\n{tail}")
     try:
         server.link.call("PING")
     except OperatorError as error:

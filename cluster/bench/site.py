@@ -1,7 +1,4 @@
-"""Where and how much is measured: the programs, the cores, a directory for the servers' files, and the amounts.
-
-Law: what is started here is stopped, and what it wrote removed, when its `with` block ends.
-"""
+"""The benchmark's environment and problem sizes."""
 
 from __future__ import annotations
 
@@ -19,7 +16,7 @@ from .servers import OURS, BenchServer, Cores, Launch, Programs, running
 
 @dataclass(frozen=True, slots=True)
 class Scale:
-    """How much is measured. `keys` are in the servers for what works on all of them; `keys_many` for pauses."""
+    """Problem sizes. `keys` is for operations on the whole dataset, and `keys_many` for measuring pauses."""
 
     requests: int = 100_000
     keyspace: int = 1_000_000
@@ -44,12 +41,12 @@ QUICK = Scale(
     strings=40_000,
     reads=200_000,
 )
-"""The order of magnitude, in a few minutes."""
+"""Gives rough results in a few minutes."""
 
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """Site(programs, cores, home, tell): `tell` hears what is being done."""
+    """Starts servers in temporary directories and cleans up after them. `report` receives progress messages."""
 
     programs: Programs
     cores: Cores
@@ -59,7 +56,7 @@ class Site:
 
     @contextmanager
     def directory(self, name: str) -> Iterator[Path]:
-        """directory(name) -> a new directory for a server's files, gone at the end."""
+        """Yield a temporary directory for a server."""
         path = self.home / f"{name}-{next(self._numbers)}"
         path.mkdir()
         try:
@@ -71,7 +68,7 @@ class Site:
     def server(
         self, name: str, *, clustered: bool = False, settings: Mapping[str, str] | None = None, anywhere: bool = False
     ) -> Iterator[BenchServer]:
-        """server(OURS) -> it, ready for commands, on the servers' core; `anywhere`: on any core."""
+        """Yield a ready server, pinned to the servers' core unless `anywhere` is set."""
         program = dict(self.programs.servers())[name]
         cores = self.cores.server | self.cores.clients if anywhere else self.cores.server
         with (
@@ -84,7 +81,7 @@ class Site:
     def pair(
         self, *, clustered: bool, settings: Mapping[str, str] | None = None
     ) -> Iterator[tuple[BenchServer, BenchServer]]:
-        """pair(clustered=True) -> (ours, redis-server), both ready, alike."""
+        """Yield pyredis-node and redis-server with the same settings."""
         with ExitStack() as stack:
             ours, redis = (
                 stack.enter_context(self.server(name, clustered=clustered, settings=settings))
@@ -96,7 +93,7 @@ class Site:
 def measure_in_turn(
     site: Site, repeats: Repeats, tests: Sequence[tuple[Figure, Callable[[BenchServer], float]]]
 ) -> None:
-    """measure_in_turn(site, repeats, [(figure, measure)]): on both servers, standalone; `measure(server)` -> µs."""
+    """Run each (figure, function) test on both standalone servers, and append the results to the figure."""
     with site.pair(clustered=False) as servers:
         for repeat in range(repeats.count):
             for figure, measure in tests:

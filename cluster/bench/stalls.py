@@ -1,7 +1,6 @@
-"""The worst stall: how long a PING, sent every millisecond, had to wait while something big went on beside it.
+"""Measure the worst latency of a PING, sent every millisecond, during an expensive operation.
 
-Law: one thread sends the big command and the PINGs and reads both, so that nothing of ours waits for anything
-but the server; how long a PING waits on an idle server is in the table too.
+One thread sends and reads on both connections, so that the client never waits for anything but the server.
 """
 
 from __future__ import annotations
@@ -30,22 +29,22 @@ RECEIVE_BYTES = 1 << 20
 SCHEDSTAT_BYTES = 128
 REPLY_KEPT_BYTES = 8192
 OBSERVED_AFTER_S = 1.0
-"""So long PINGs go on when the command has answered: what it left is being freed."""
+"""PINGs continue this long after the reply, while the server frees memory in the background."""
 
 QUESTION_INTERVAL_S = 0.05
 IDLE_S = 2.0
 STORM_S = 1.0
-"""All keys of the expiry storm die within that time."""
+"""The interval in which all keys of the expiry storm expire."""
 
 FILLS_MAX = 6
-"""Where keys of the storm expire before the last one is there, all are set again, with more than twice the time."""
+"""If keys expire before loading finishes, they are loaded again with more than twice the delay."""
 
 FILL_MARGIN_S = 1.0
 FILL_BATCH = 500
 WRITES_S = 5.0
 WRITES_PER_PING = 16
 STALL_MAX_MS = 5.0
-"""The aim for the server's own work while a PING waits."""
+"""The target for the server's CPU time while one PING waits."""
 
 KEYS_RATIO_MAX = 3.0
 MARK = b"the end of it"
@@ -60,16 +59,16 @@ Command = list[bytes]
 
 
 class Busy:
-    """The connection beside the PINGs: sends a command, and knows when it has been answered."""
+    """The connection that sends the expensive commands."""
 
     def __init__(self, sock: socket.socket) -> None:
         self._sock = sock
         self._waiting = False
         self.reply = b""
-        """The end of what has been answered since the last `send`, up to REPLY_KEPT_BYTES."""
+        """The last REPLY_KEPT_BYTES of the replies since the last `send`."""
 
     def send(self, *commands: Command) -> None:
-        """send(command, ...) without waiting for the replies."""
+        """Send commands without waiting for their replies."""
         self.reply = b""
         self._waiting = True
         self._sock.setblocking(True)
@@ -77,7 +76,7 @@ class Busy:
         self._sock.setblocking(False)
 
     def answered(self) -> bool:
-        """answered() -> whether all replies have come; reads what is there."""
+        """Read without blocking, and return whether all replies have arrived."""
         if self._waiting:
             try:
                 data = self._sock.recv(RECEIVE_BYTES)
@@ -97,24 +96,24 @@ def _connected(server: BenchServer) -> Iterator[socket.socket]:
         yield sock
 
 
-GoingOn = Callable[[Busy], bool]
+Condition = Callable[[Busy], bool]
 
 
 @dataclass(frozen=True, slots=True)
 class Stall:
-    """The longest that a PING waited, and the most CPU time that the server's main thread used while one did, in ms."""
+    """The longest PING latency, and the most CPU time that the server's main thread used during one PING."""
 
     wait_ms: float
     work_ms: float
 
 
-class _Work:
-    """The CPU time of a process's main thread. The scheduler adds it up when the thread sleeps, and at its ticks."""
+class _MainThreadCpu:
+    """The CPU time of a process's main thread. The kernel updates it on each tick and whenever the thread sleeps."""
 
     def __init__(self, pid: int) -> None:
         self._file = open(f"/proc/{pid}/task/{pid}/schedstat", "rb", buffering=0)  # noqa: SIM115
 
-    def __enter__(self) -> _Work:
+    def __enter__(self) -> _MainThreadCpu:
         return self
 
     def __exit__(self, *error: object) -> None:
@@ -124,21 +123,18 @@ class _Work:
         return int(os.pread(self._file.fileno(), SCHEDSTAT_BYTES, 0).split()[0])
 
 
-def ping_while(server: BenchServer, going_on: GoingOn, *commands: Command) -> Stall:
-    """ping_while(server, going_on, command, ...) -> the worst Stall; PINGs go on while `going_on(busy)` says so.
-
-    The commands are sent on another connection, `busy`, between the first PINGs. OperatorError.
-    """
+def ping_while(server: BenchServer, should_continue: Condition, *commands: Command) -> Stall:
+    """Send `commands` on a second connection, send PINGs while `should_continue` holds, and return the worst stall."""
     request = encode_command([b"PING"])
     server.settle()
     try:
-        with _connected(server) as pings, _connected(server) as beside, _Work(server.pid) as work:
-            busy = Busy(beside)
+        with _connected(server) as pings, _connected(server) as command_socket, _MainThreadCpu(server.pid) as work:
+            busy = Busy(command_socket)
             pings.sendall(request)
             pings.recv(RECEIVE_BYTES)
             busy.send(*commands)
             worst_s, worst_ns = 0.0, 0
-            while going_on(busy):
+            while should_continue(busy):
                 worked_ns, sent = work.ns(), time.perf_counter()
                 pings.sendall(request)
                 if not pings.recv(RECEIVE_BYTES):
@@ -151,41 +147,41 @@ def ping_while(server: BenchServer, going_on: GoingOn, *commands: Command) -> St
         raise OperatorError(f"{server.name} did not answer a PING: {error}") from error
 
 
-def seconds(duration_s: float) -> GoingOn:
-    """seconds(2.0) -> go on for so long."""
+def seconds(duration_s: float) -> Condition:
+    """Continue for a fixed time."""
     ends: float | None = None
 
-    def going_on(busy: Busy) -> bool:
+    def should_continue(busy: Busy) -> bool:
         nonlocal ends
         busy.answered()
         now = time.perf_counter()
         ends = ends or now + duration_s
         return now < ends
 
-    return going_on
+    return should_continue
 
 
-def until_answered(observed_after_s: float | None = None) -> GoingOn:
-    """until_answered() -> go on until the commands have been answered, and for a while after that."""
+def until_answered(observed_after_s: float | None = None) -> Condition:
+    """Continue until shortly after the commands have been answered."""
     ends = float("inf")
 
-    def going_on(busy: Busy) -> bool:
+    def should_continue(busy: Busy) -> bool:
         nonlocal ends
         now = time.perf_counter()
         if ends == float("inf") and busy.answered():
             ends = now + (OBSERVED_AFTER_S if observed_after_s is None else observed_after_s)
         return now < ends
 
-    return going_on
+    return should_continue
 
 
-def until_says(question: Command, answer: bytes) -> GoingOn:
-    """until_says(question, answer) -> go on until the question, asked again and again, is answered like that."""
+def until_says(question: Command, answer: bytes) -> Condition:
+    """Continue until the reply to `question`, which is polled, contains `answer`."""
     ask_at = 0.0
     asked = False
     gives_up_at = time.perf_counter() + REPLY_TIMEOUT_S
 
-    def going_on(busy: Busy) -> bool:
+    def should_continue(busy: Busy) -> bool:
         nonlocal ask_at, asked
         if not busy.answered():
             return True
@@ -199,20 +195,20 @@ def until_says(question: Command, answer: bytes) -> GoingOn:
             busy.send(question)
         return True
 
-    return going_on
+    return should_continue
 
 
-def writing(duration_s: float) -> GoingOn:
-    """writing(5.0) -> go on for so long, and write new hashes meanwhile as fast as PINGs are sent."""
+def writing(duration_s: float) -> Condition:
+    """Continue for a fixed time, and write new hashes along with each PING."""
     numbers = itertools.count()
-    going_on = seconds(duration_s)
+    should_continue = seconds(duration_s)
 
-    def write_and_go_on(busy: Busy) -> bool:
+    def write_and_check(busy: Busy) -> bool:
         if busy.answered():
             busy.send(*([b"HSET", b"new:%d" % number, b"field", b"x"] for number in islice(numbers, WRITES_PER_PING)))
-        return going_on(busy)
+        return should_continue(busy)
 
-    return write_and_go_on
+    return write_and_check
 
 
 def _fill_set(server: BenchServer, keys: int) -> None:
@@ -237,7 +233,7 @@ def _storm(server: BenchServer, keys: int) -> Stall:
 
 
 def _fill_for_storm(server: BenchServer, keys: int, dies_at_s: float) -> None:
-    """Keys that expire one after another within STORM_S from then on."""
+    """Write keys whose expiry times are spread over STORM_S, starting at `dies_at_s`."""
     step_ms = STORM_S * 1000 / keys
     server.link.pipeline(
         [b"SET", b"key:%d" % number, b"x", b"PXAT", b"%d" % (dies_at_s * 1000 + number * step_ms)]
@@ -245,10 +241,10 @@ def _fill_for_storm(server: BenchServer, keys: int, dies_at_s: float) -> None:
     )
 
 
-def _populated(going_on: Callable[[], GoingOn], *commands: Command) -> Callable[[BenchServer, int], Stall]:
+def _populated(should_continue: Callable[[], Condition], *commands: Command) -> Callable[[BenchServer, int], Stall]:
     def measure(server: BenchServer, keys: int) -> Stall:
         populate(server, keys)
-        return ping_while(server, going_on(), *commands)
+        return ping_while(server, should_continue(), *commands)
 
     return measure
 
@@ -263,12 +259,12 @@ def _with_set(*commands: Command) -> Callable[[BenchServer, int], Stall]:
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """What goes on beside the PINGs; `measure(server, keys)` on a server that was flushed before."""
+    """An operation to measure. `measure(server, keys)` gets an empty server."""
 
     what: str
     measure: Callable[[BenchServer, int], Stall]
     many: bool = False
-    """Whether it is about as many keys as can be had."""
+    """Whether it uses `Scale.keys_many` instead of `Scale.keys`."""
 
     ours_max_ms: float | None = STALL_MAX_MS
     ratio_max: float | None = None
@@ -295,7 +291,6 @@ CASES = (
 
 
 def measure_stalls(site: Site, scale: Scale, repeats: Repeats) -> Section:
-    """measure_stalls(site, scale, repeats) -> Section with the worst of each run. OperatorError."""
     section = Section("stalls", "Stalls", NOTES)
     cases = [(case, scale.keys_many if case.many else scale.keys) for case in CASES]
     pause = Figure("longest pause of the garbage collector, over all of that", "ms", ours_max=STALL_MAX_MS)

@@ -1,4 +1,4 @@
-"""TLS: the server's CPU for redis-benchmark's requests, and for a connection with its handshake."""
+"""Measure the server's CPU time for TLS requests and handshakes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from .site import Scale, Site
 from .workloads import WORKLOADS
 
 CLIENTS = 10
-"""Fewer than elsewhere: their handshakes are part of what is measured."""
+"""Fewer than in other sections, because their handshakes are included in the measurement."""
 PIPELINED_FACTOR = 5
 PIPELINES = (1, 16)
 TESTS = ("GET", "SET")
@@ -60,7 +60,7 @@ def _tests(site: Site, scale: Scale) -> Iterator[tuple[Figure, Measure]]:
 
 @contextmanager
 def _servers(site: Site) -> Iterator[list[BenchServer]]:
-    """Both, with links to their TLS ports."""
+    """Yield both servers, with links to their TLS ports."""
     with site.directory("certificates") as directory:
         authority = Authority(directory)
         issued = authority.issue("server", [HOST])
@@ -82,7 +82,6 @@ def _servers(site: Site) -> Iterator[list[BenchServer]]:
 
 
 def measure_tls(site: Site, scale: Scale, repeats: Repeats) -> Section:
-    """measure_tls(site, scale, repeats) -> a figure for each request and pipeline, and one for connections."""
     section = Section("tls", "TLS", NOTES)
     tests = [*_tests(site, scale)]
     section.figures = [figure for figure, _ in tests]

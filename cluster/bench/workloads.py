@@ -1,7 +1,4 @@
-"""What `make bench` measures: redis-benchmark's tests as a table, and what each needs in the server before it.
-
-Law: preparing is not measured, and leaves both servers with the same data.
-"""
+"""redis-benchmark's tests and the data that each needs. Loading that data is not measured."""
 
 from __future__ import annotations
 
@@ -14,24 +11,24 @@ from ..admin.connections import NodeLink
 
 CLIENTS = 50
 LIST_ELEMENTS = 10_000
-"""How long the list is that LRANGE reads the head of."""
+"""The length of the list that LRANGE reads from."""
 
 FILL_BATCH = 500
-"""Elements in one command of a fill."""
+"""Elements per command when loading data."""
 
 VALUE = b"xxx"
-"""What redis-benchmark writes: `-d 3`."""
+"""redis-benchmark's default value (`-d 3`)."""
 
 MSET_KEYS = 10
 
 LONE_CLIENT_DIVISOR = 4
-"""Without pipelining an operation takes about this much longer, in both servers: it gets fewer requests."""
+"""Without pipelining an operation is about this much slower, so it gets fewer requests."""
 
 COST_MAX = 10
-"""No test gets fewer than one in this many of the requests: the 50 connects must not show."""
+"""The largest divisor of the request count, which keeps the cost of connecting negligible."""
 
 Prepare = Callable[[NodeLink, int], None]
-"""prepare(link, requests): bring the keys of a test into the state that it starts from."""
+"""Loads the data for a test. Its arguments are a link and the number of requests."""
 
 
 def _batches(count: int) -> Iterator[range]:
@@ -40,7 +37,7 @@ def _batches(count: int) -> Iterator[range]:
 
 
 def fill_keys(link: NodeLink, keyspace: int, value_bytes: int) -> None:
-    """fill_keys(link, keyspace, value_bytes): every key that GET may ask for is there; there was none before."""
+    """Create every key that GET may request."""
     value = b"x" * value_bytes
     link.pipeline((b"SET", b"key:%012d" % number, value) for number in range(keyspace))
 
@@ -49,7 +46,7 @@ def _nothing(link: NodeLink, requests: int) -> None:
     pass
 
 
-def _no(key: str) -> Prepare:
+def _delete(key: str) -> Prepare:
     def prepare(link: NodeLink, requests: int) -> None:
         link.call("DEL", key)
 
@@ -80,7 +77,7 @@ def _fill_sorted_set(link: NodeLink, requests: int) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """One test. `arguments` are redis-benchmark's; `cost` divides the number of requests it gets."""
+    """One test. `arguments` are passed to redis-benchmark, and `cost` divides the number of requests."""
 
     name: str
     arguments: tuple[str, ...]
@@ -88,16 +85,16 @@ class Workload:
     cost: int = 1
 
     def requests(self, total: int, pipeline: int, clients: int = CLIENTS) -> int:
-        """requests(total, pipeline) -> how many it gets: whole pipelines for each client, COST_MAX kept."""
+        """Return this test's request count, rounded to full pipelines for each client."""
         divisor = self.cost * (LONE_CLIENT_DIVISOR if pipeline == 1 else 1)
         wanted = total // min(divisor, COST_MAX)
         step = clients * pipeline
         return max(wanted // step, 1) * step
 
     def command_line(self, keyspace: int, clustered: bool) -> list[str]:
-        """command_line(keyspace, clustered) -> redis-benchmark's arguments for the test and its keys.
+        """Return redis-benchmark's arguments for this test.
 
-        MSET's keys must share a slot in a cluster, which then has as many keys as any other slot.
+        In a cluster, MSET's keys share one slot, and their number is that of an average slot.
         """
         if clustered and self.name == "MSET":
             pairs = ["key:{tag}:__rand_int__", VALUE.decode()] * MSET_KEYS
@@ -110,7 +107,7 @@ def _default(name: str, prepare: Prepare = _nothing, cost: int = 1) -> Workload:
 
 
 def _lrange(count: int, cost: int) -> Workload:
-    # As a command line of its own: `-t lrange_100` would push a list first and count that in.
+    # `-t lrange_100` would also push the list and include that in the measurement.
     return Workload(f"LRANGE_{count}", ("LRANGE", "mylist", "0", str(count - 1)), _fill_list_head, cost)
 
 
@@ -122,14 +119,14 @@ WORKLOADS: dict[str, Workload] = {
         _default("SET"),
         _default("GET"),
         _default("INCR"),
-        _default("LPUSH", _no("mylist")),
-        _default("RPUSH", _no("mylist")),
+        _default("LPUSH", _delete("mylist")),
+        _default("RPUSH", _delete("mylist")),
         _default("LPOP", _fill_list),
         _default("RPOP", _fill_list),
-        _default("SADD", _no("myset")),
-        _default("HSET", _no("myhash")),
+        _default("SADD", _delete("myset")),
+        _default("HSET", _delete("myhash")),
         _default("SPOP", _fill_set),
-        _default("ZADD", _no("myzset")),
+        _default("ZADD", _delete("myzset")),
         _default("ZPOPMIN", _fill_sorted_set),
         _lrange(100, 5),
         _lrange(300, 10),
@@ -138,7 +135,7 @@ WORKLOADS: dict[str, Workload] = {
         _default("MSET", cost=5),
     )
 }
-"""redis-benchmark's default set, in its order, without XADD."""
+"""redis-benchmark's default tests in their usual order, without XADD."""
 
 TTL_S = "3600"
 EXPIRING = (
@@ -146,13 +143,13 @@ EXPIRING = (
     Workload("EXPIRE", ("EXPIRE", "key:__rand_int__", TTL_S)),
     WORKLOADS["GET"],
 )
-"""What a cache does: it writes keys with a time to live, puts that off, and reads them."""
+"""A cache workload: write keys with a TTL, extend it and read them."""
 
 
 def find_workloads(names: str) -> list[Workload]:
-    """find_workloads("set,lrange") -> these tests in the table's order; KeyError with the unknown name.
+    """Return the tests in a comma-separated list, or raise KeyError.
 
-    A name stands for every test that begins with it, as `ping` and `lrange` do for redis-benchmark.
+    As in redis-benchmark, a prefix such as `ping` or `lrange` selects all of its variants.
     """
     chosen: set[str] = set()
     for name in names.upper().split(","):

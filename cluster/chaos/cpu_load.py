@@ -1,6 +1,6 @@
-"""redis-benchmark as background load: one process for each shard, with keys of that shard only.
+"""Background CPU load: one redis-benchmark process per shard.
 
-A process ends when its node dies; `refresh` starts it again on whoever owns the slots now.
+A process exits when its node dies. `refresh` restarts it against the new primary.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ STOP_TIMEOUT_S = 10.0
 
 
 class CpuLoad:
-    """CpuLoad(): a context manager; nothing runs before the first `refresh`."""
+    """A context manager for the processes. None runs before the first `refresh`."""
 
     def __init__(self) -> None:
         found = shutil.which(PROGRAM)
         if found is None:
-            raise OperatorError(f"{PROGRAM} isn't installed")
+            raise OperatorError(f"{PROGRAM} is not installed")
         self._program = found
         self._running: dict[str, subprocess.Popen[bytes]] = {}
 
@@ -37,7 +37,7 @@ class CpuLoad:
         self.stop()
 
     def refresh(self, topology: Topology) -> None:
-        """refresh(topology): one running redis-benchmark for each primary with slots, none elsewhere."""
+        """Keep exactly one redis-benchmark running for each primary with slots."""
         wanted = {str(member.address): member for member in topology.primaries if member.myself.slot_count}
         for address, process in list(self._running.items()):
             if address not in wanted or process.poll() is not None:
@@ -58,7 +58,7 @@ class CpuLoad:
             self._running[address] = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
     def stop(self) -> None:
-        """stop(): end them all."""
+        """Kill all processes."""
         for process in self._running.values():
             self._end(process)
         self._running.clear()

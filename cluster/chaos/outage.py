@@ -1,7 +1,7 @@
-"""Outages measured: a fault inflicted again and again on random shards, or a load that must not cause a failover.
+"""Measure outages by repeating a fault on random shards, or check that load alone causes no failover.
 
-Law: the outage is what a raw writer sees (`ShardProbe`), from the fault to the last gap before the shard serves
-again; failovers and false suspicions are what the nodes themselves have counted.
+An outage is the longest gap between accepted writes that a `ShardProbe` sees. Failovers and suspicions come from the
+nodes' own counters.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ from .workloads import find_tags
 
 SHARES = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "max": 1.0}
 AFTERMATH_S = 0.2
-"""The probe's gaps count until so long after the load's client was served again."""
+"""The probe is evaluated until this long after the load's client recovers."""
 CALM_POLL_S = 5.0
 COUNTED = ("promotions", "failures", "suspicions", "suspicions_refuted")
 
 
 @dataclass(slots=True)
 class Outages:
-    """One kind of fault, `runs` times. Times are in milliseconds; writes are the raw writer's and the load's."""
+    """The results of repeating one fault. Write counts include both the probe and the load."""
 
     fault: str
     runs: int = 0
@@ -48,11 +48,11 @@ class Outages:
 
     @property
     def false_failovers(self) -> int:
-        """Promotions beyond the one that each run is about."""
+        """The number of promotions beyond those that the fault should cause."""
         return max(0, self.counted["promotions"] - self.expected_failovers)
 
     def to_json(self) -> dict[str, Any]:
-        """to_json() -> the same with quantiles, as dicts and lists."""
+        """Return the results and their quantiles as dicts and lists."""
         return asdict(replace(self, counted=Counter())) | {
             "counted": dict(self.counted),
             "outage_quantiles_ms": quantiles(self.outage_ms),
@@ -62,19 +62,19 @@ class Outages:
 
 
 def quantiles(values: Sequence[float]) -> dict[str, float]:
-    """quantiles(values) -> p50, p90, p99 and max, each a value that occurred; nothing for no values."""
+    """Return the nearest-rank p50, p90, p99 and maximum, or an empty dict for no values."""
     ordered = sorted(values)
     return {name: ordered[max(0, math.ceil(share * len(ordered)) - 1)] for name, share in SHARES.items() if ordered}
 
 
 class _Counters:
-    """What the nodes have counted; a node that was restarted begins at zero again."""
+    """Tracks the nodes' counters, which start from zero after a restart."""
 
     def __init__(self) -> None:
         self._last: dict[str, dict[str, int]] = {}
 
     def since_last(self, topology: Topology) -> Counter[str]:
-        """since_last(topology) -> the sums of COUNTED since the call before."""
+        """Return the total increase of each counter since the last call."""
         sums: Counter[str] = Counter()
         for member in topology.members.values():
             bus = gather_bus([member])
@@ -89,7 +89,7 @@ class _Counters:
 
 @contextlib.contextmanager
 def cpu_load(*, wanted: bool) -> Iterator[CpuLoad | None]:
-    """cpu_load(wanted=True) -> a context manager: a CpuLoad, or nothing."""
+    """Yield a CpuLoad if one is wanted, otherwise None."""
     if not wanted:
         yield None
         return
@@ -103,9 +103,9 @@ def measure_outages(
     runs: int,
     *,
     load: bool,
-    tell: Callable[[str, float, FaultReport], None],
+    on_run: Callable[[str, float, FaultReport], None],
 ) -> list[Outages]:
-    """Inject each fault `runs` times and return its outages. `tell` is called after each run.
+    """Inject each fault `runs` times and return its outages. `on_run` is called after each run.
 
     Raises:
         OperatorError: If the cluster does not heal.
@@ -113,20 +113,20 @@ def measure_outages(
     arena = experiment.arena
     measured = []
     counters = _Counters()
-    with cpu_load(wanted=load) as burden:
+    with cpu_load(wanted=load) as background:
         for fault in faults:
             outages = Outages(fault.name)
             measured.append(outages)
             for _ in range(runs):
                 with arena.read() as topology:
                     counters.since_last(topology)
-                    if burden is not None:
-                        burden.refresh(topology)
+                    if background is not None:
+                        background.refresh(topology)
                     (shard,) = experiment.choose_shards(topology, 1)
                 report = _run(experiment, fault, shard, outages)
                 with arena.read() as topology:
                     outages.counted += counters.since_last(topology)
-                tell(fault.name, outages.outage_ms[-1], report)
+                on_run(fault.name, outages.outage_ms[-1], report)
     return measured
 
 
@@ -154,7 +154,7 @@ def _run(experiment: Experiment, fault: Fault, shard: Shard, outages: Outages) -
 
 @dataclass(slots=True)
 class Calm:
-    """A time without faults. `gap_ms` is the longest time without an accepted write, of the worst shard."""
+    """The results of a run without faults. `gap_ms` is the longest time that any shard accepted no write."""
 
     minutes: float
     writes: int
@@ -169,7 +169,7 @@ class Calm:
         return self.counted["promotions"]
 
     def to_json(self) -> dict[str, Any]:
-        """to_json() -> the same as dicts and lists."""
+        """Return the results as dicts and lists."""
         counted = {"counted": dict(self.counted), "false_failovers": self.false_failovers}
         return asdict(replace(self, counted=Counter())) | counted
 
@@ -178,7 +178,7 @@ def watch_calm(experiment: Experiment, minutes: float, *, load: bool) -> Calm:
     """Run the load without faults, and return what the nodes did meanwhile."""
     arena = experiment.arena
     counters = _Counters()
-    with cpu_load(wanted=load) as burden:
+    with cpu_load(wanted=load) as background:
         with arena.read() as topology:
             groups = [frozenset(member.myself.slots) for member in topology.primaries if member.myself.slot_count]
             for member in topology.members.values():
@@ -190,8 +190,8 @@ def watch_calm(experiment: Experiment, minutes: float, *, load: bool) -> Calm:
             ends_s = started_s + 60 * minutes
             while (left_s := ends_s - time.monotonic()) > 0:
                 with arena.read() as topology:
-                    if burden is not None:
-                        burden.refresh(topology)
+                    if background is not None:
+                        background.refresh(topology)
                 time.sleep(min(CALM_POLL_S, left_s))
             ended_s = time.monotonic()
     writes = writing.acknowledged()

@@ -1,6 +1,6 @@
-"""A raw writer that sees how long a shard takes no writes: it asks each member of the shard every few milliseconds.
+"""Measure how long a shard accepts no writes, by writing to each of its nodes every few milliseconds.
 
-Law: it knows no redirects, time-outs or back-off, so what it sees is the cluster's doing and not a client's.
+The probe has no redirects, timeouts or backoff, so it measures the cluster and not a client.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from ..admin.connections import Access
 from ..admin.plan import Address
 from .outage_load import Acknowledged
 
-ASK_INTERVAL_S = 0.002
+WRITE_INTERVAL_S = 0.002
 CONNECT_TIMEOUT_S = 0.05
 JOIN_TIMEOUT_S = 5.0
 _READ_BYTES = 4096
@@ -32,18 +32,18 @@ _OK = b"+OK"
 
 
 @dataclass(slots=True)
-class _Asked:
-    """A member of the shard: one connection, one write in flight at most."""
+class _ProbeConnection:
+    """A connection to one node of the shard, with at most one write in flight."""
 
     address: Address
-    greeting: bytes
+    handshake: bytes
     tls: ssl.SSLContext | None
     sock: socket.socket | TlsSocket | None = None
     number: int | None = None
     buffer: bytearray = field(default_factory=bytearray)
     skip: int = 0
 
-    def ask(self, number: int, request: bytes) -> None:
+    def send_write(self, number: int, request: bytes) -> None:
         try:
             if self.sock is None:
                 raw = socket.create_connection((self.address.host, self.address.port), CONNECT_TIMEOUT_S)
@@ -52,16 +52,16 @@ class _Asked:
                 self.sock = raw if tls is None else secured(raw, self.address.host, tls, CONNECT_TIMEOUT_S * 1000)
                 self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 self.buffer.clear()
-                self.skip = bool(self.greeting)
-                request = self.greeting + request
+                self.skip = bool(self.handshake)
+                request = self.handshake + request
             self.sock.send(request)
         except OSError:
             self.close()
         else:
             self.number = number
 
-    def accepted(self) -> int | None:
-        """The number of the write that was accepted, if that is what has just arrived."""
+    def read_reply(self) -> int | None:
+        """Read the pending reply, and return the write's number if it was accepted."""
         try:
             data = self.sock.recv(_READ_BYTES) if self.sock is not None else b""
         except BlockingIOError:
@@ -91,19 +91,19 @@ class _Asked:
 
 
 class ShardProbe:
-    """ShardProbe(members, access, tag, series): a context manager; writes to one slot from a thread of its own."""
+    """Writes to one slot from a background thread for the duration of a `with` block."""
 
     def __init__(self, members: Sequence[Address], access: Access, tag: str, series: str) -> None:
         login = [access.username.encode(), access.password.encode()] if access.password is not None else []
-        greeting = encode_command([b"AUTH", *login]) if login else b""
-        self._members = [_Asked(address, greeting, access.context) for address in members]
+        handshake = encode_command([b"AUTH", *login]) if login else b""
+        self._members = [_ProbeConnection(address, handshake, access.context) for address in members]
         self._slot = key_slot(f"{{{tag}}}".encode())
         self._key = f"chaos:{{{tag}}}:{series}:raw:"
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="shard-probe")
         self._accepted: list[tuple[int, float]] = []
-        self._asked = 0
-        """How many writes were asked for; their numbers begin with 1."""
+        self._sent = 0
+        """The number of writes sent, which are numbered from 1."""
 
     def __enter__(self) -> ShardProbe:
         self._thread.start()
@@ -114,14 +114,14 @@ class ShardProbe:
         self._thread.join(JOIN_TIMEOUT_S)
 
     def acknowledged(self) -> list[Acknowledged]:
-        """acknowledged() -> the accepted writes, all of which are owed."""
+        """Return the acknowledged writes."""
         return [
             Acknowledged(f"{self._key}{number}", b"%d" % number, self._slot, at_s) for number, at_s in self._accepted
         ]
 
     def keys(self) -> list[str]:
-        """keys() -> those that may have been written: a member that dies may have done what it has not answered."""
-        return [f"{self._key}{number}" for number in range(1, self._asked + 1)]
+        """Return all keys that may have been written, including unacknowledged ones."""
+        return [f"{self._key}{number}" for number in range(1, self._sent + 1)]
 
     def _run(self) -> None:
         with contextlib.ExitStack() as closing:
@@ -131,24 +131,24 @@ class ShardProbe:
             while not self._stopping.is_set():
                 for member in self._members:
                     if member.number is None:
-                        self._asked += 1
-                        key = f"{self._key}{self._asked}".encode()
-                        member.ask(self._asked, encode_command([b"SET", key, b"%d" % self._asked]))
-                due_s = max(due_s + ASK_INTERVAL_S, time.monotonic())
+                        self._sent += 1
+                        key = f"{self._key}{self._sent}".encode()
+                        member.send_write(self._sent, encode_command([b"SET", key, b"%d" % self._sent]))
+                due_s = max(due_s + WRITE_INTERVAL_S, time.monotonic())
                 while (wait_s := due_s - time.monotonic()) > 0:
                     self._read(wait_s)
 
     def _read(self, wait_s: float) -> None:
         waiting = {member.sock.fileno(): member for member in self._members if member.sock is not None}
-        poll = select.poll()  # select() knows no descriptor above 1023
+        poll = select.poll()  # select() cannot handle descriptors above 1023
         for descriptor in waiting:
             poll.register(descriptor, select.POLLIN)
         for descriptor, _ in poll.poll(wait_s * 1000):
-            number = waiting[descriptor].accepted()
+            number = waiting[descriptor].read_reply()
             if number is not None:
                 self._accepted.append((number, time.monotonic()))
 
     def outage_s(self, since_s: float, until_s: float) -> float:
-        """outage_s(since_s, until_s) -> the longest time in between without an accepted write."""
+        """Return the longest time in an interval without an accepted write."""
         times_s = [at_s for _, at_s in self._accepted if since_s < at_s < until_s]
         return max(later - earlier for earlier, later in pairwise([since_s, *times_s, until_s]))

@@ -1,4 +1,4 @@
-"""One thing done on several nodes at once, with what went wrong as a value: the others are to go on."""
+"""Run a function on several nodes in parallel, collecting errors instead of stopping at the first."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Result = TypeVar("Result")
 
 
 def on_each(function: Callable[[Member], Result], members: Sequence[Member]) -> list[Result | OperatorError]:
-    """on_each(function, members) -> for each its result, or the OperatorError that it raised."""
+    """Return each member's result, or the OperatorError that it raised."""
 
     def attempt(member: Member) -> Result | OperatorError:
         try:
@@ -28,7 +28,7 @@ def on_each(function: Callable[[Member], Result], members: Sequence[Member]) -> 
 
 
 def show_failures(operator: Operator, results: Sequence[object]) -> int:
-    """show_failures(operator, results) -> how many nodes have failed; each is shown."""
+    """Print the errors among the results and return their number."""
     errors = [result for result in results if isinstance(result, OperatorError)]
     for error in errors:
         operator.console.print(Text(str(error), "red"))

@@ -1,4 +1,4 @@
-"""The command `pyredis-cluster`: its parts put together; a failure is a message and an exit code."""
+"""The root command of `pyredis-cluster`, which turns errors into messages and exit codes."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from .options import Operator
 
 
 class Interrupted(click.ClickException):
-    """Ctrl-C: one line, and the exit code that a shell gives to it."""
+    """Reports Ctrl-C with one line and the shell's conventional exit code."""
 
     exit_code = interrupts.INTERRUPTED_EXIT_CODE
 
@@ -35,12 +35,12 @@ class Interrupted(click.ClickException):
         super().__init__("Interrupted")
 
     def show(self, file: IO[Any] | None = None) -> None:
-        # On a line of its own: the terminal has echoed ^C.
+        # Start a new line after the ^C that the terminal echoed.
         click.echo(f"\n{self.message}", file=file or sys.stderr)
 
 
 class OperatorGroup(click.Group):
-    """A group that lists its commands in the order of their life, and prints OperatorErrors as messages."""
+    """A group that lists its commands in the order they were added, and prints OperatorError as a message."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(self.commands)
@@ -59,7 +59,7 @@ class OperatorGroup(click.Group):
 @click.version_option(package_name="pyredis-cluster")
 @click.pass_context
 def cli(ctx: click.Context) -> None:
-    """Make, watch and change Redis-compatible clusters."""
+    """Create, inspect and manage Redis-compatible clusters."""
     ctx.ensure_object(Operator)
 
 
@@ -93,7 +93,7 @@ for _command in (
 
 
 def run() -> None:
-    """run(): the command line of this process. SIGTERM ends it in an orderly way: what it started is stopped."""
+    """Run the command line. SIGTERM raises SystemExit, so that commands clean up what they started."""
     prepare_streams()
     signal.signal(signal.SIGTERM, _terminate)
     cli()

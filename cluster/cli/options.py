@@ -1,4 +1,4 @@
-"""What the commands share: where the cluster is, how it is logged in to, and the operator's console."""
+"""Options and context that the commands share: the target cluster, credentials and the console."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _READABLE = click.Path(exists=True, dir_okay=False)
 
 
 def address_value(text: str) -> Address:
-    """address_value("HOST:PORT") -> Address; a lone port is one of this machine. click.BadParameter."""
+    """Parse HOST:PORT, or a port on 127.0.0.1."""
     try:
         return Address.parse(f"127.0.0.1:{text}" if text.isdecimal() else text)
     except OperatorError as error:
@@ -33,7 +33,7 @@ def address_value(text: str) -> Address:
 
 @dataclass(slots=True)
 class Operator:
-    """The command line's surroundings: a console, and what is executed as a node."""
+    """The context of a command: its console, and the command line that starts a node."""
 
     console: Console = field(default_factory=make_console)
     node_command: NodeCommand = field(default_factory=NodeCommand)
@@ -41,7 +41,7 @@ class Operator:
 
 @dataclass(slots=True)
 class Target:
-    """The cluster that a command works on: nodes to ask first, the login, the local cluster if any."""
+    """The cluster that a command acts on. `local` is None if it was given by address."""
 
     seeds: list[Address]
     access: Access
@@ -49,7 +49,7 @@ class Target:
     local: LocalCluster | None
 
     def running_seeds(self) -> list[Address]:
-        """running_seeds() -> the nodes to ask first, without local ones that don't run. LaunchError if none does."""
+        """Return the seeds without stopped local nodes, or raise LaunchError if all are stopped."""
         if self.local is None:
             return self.seeds
         self._require_running()
@@ -57,38 +57,38 @@ class Target:
         return [address for address, node in nodes if node.alive]
 
     def read(self) -> Topology:
-        """read() -> the cluster's topology, to be closed after use. NodeUnreachable."""
+        """Read the topology. The caller closes it."""
         self._require_running()
         return read_topology(self.seeds, self.access)
 
     def _require_running(self) -> None:
         if self.local is not None and not any(node.alive for node in self.local.nodes):
             raise LaunchError(
-                f"the cluster in {self.directory} is stopped ({counted(len(self.local.nodes), 'node')}): "
-                f"`{own_command('start', *self.where)}` starts it"
+                f"the cluster in {self.directory} is stopped ({counted(len(self.local.nodes), 'node')}). "
+                f"Run `{own_command('start', *self.where)}` to start it."
             )
 
     @property
     def where(self) -> tuple[object, ...]:
-        """The options that name this cluster in another command: none for the local one of this folder."""
+        """The options that select this cluster in a suggested command. Empty for the default directory."""
         if self.local is None:
             return ("--cluster", self.seeds[0])
         return () if self.directory.absolute() == DEFAULT_DIRECTORY.absolute() else ("--dir", self.directory)
 
     def require_local(self) -> LocalCluster:
-        """require_local() -> the local cluster; LaunchError where the nodes were started elsewhere."""
+        """Return the local cluster, or raise LaunchError if the cluster was given by address."""
         if self.local is None:
-            raise LaunchError("this works on a local cluster only: leave the address out, or give --dir")
+            raise LaunchError("this command works only on a local cluster. Omit the address, or use --dir.")
         return self.local
 
 
 def _pass_operator(function: Callable[..., None]) -> Callable[..., None]:
-    """click.pass_obj, whose types don't take the result of functools.wraps."""
+    """Apply `click.pass_obj`, whose annotations reject the result of `functools.wraps`."""
     return click.pass_obj(function)
 
 
 def login_options(function: Callable[..., None]) -> Callable[..., None]:
-    """Give a command what redis-cli has for logins and TLS, as its argument `access`."""
+    """Add redis-cli's authentication and TLS options, and pass them to the command as `access`."""
 
     @functools.wraps(function)
     def command(
@@ -115,20 +115,20 @@ def login_options(function: Callable[..., None]) -> Callable[..., None]:
     password = click.option(
         "--password",
         envvar=["PYREDIS_CLUSTER_PASSWORD", "REDISCLI_AUTH"],
-        help="Password of the nodes (or PYREDIS_CLUSTER_PASSWORD).",
+        help="Password to log in with (or PYREDIS_CLUSTER_PASSWORD).",
     )
     certificates = [
-        click.option("--tls", is_flag=True, help="Speak TLS; a local cluster's own files are known."),
-        click.option("--cacert", type=_READABLE, help="Authority to trust, instead of the system's."),
-        click.option("--cert", type=_READABLE, help="Certificate to show to the nodes."),
-        click.option("--key", type=_READABLE, help="Its private key."),
-        click.option("--insecure", is_flag=True, help="Accept any certificate."),
+        click.option("--tls", is_flag=True, help="Use TLS. A local cluster's certificates are found automatically."),
+        click.option("--cacert", type=_READABLE, help="CA certificate to trust instead of the system's."),
+        click.option("--cert", type=_READABLE, help="Client certificate."),
+        click.option("--key", type=_READABLE, help="Private key of the client certificate."),
+        click.option("--insecure", is_flag=True, help="Do not verify the nodes' certificates."),
     ]
     return user(password(functools.reduce(lambda command, option: option(command), reversed(certificates), command)))
 
 
 def directory_option(function: Callable[..., None]) -> Callable[..., None]:
-    """--dir, the local cluster's directory; None where it isn't given."""
+    """Add --dir. Its value is None if it is not given."""
     return click.option(
         "--dir",
         "directory",
@@ -139,7 +139,7 @@ def directory_option(function: Callable[..., None]) -> Callable[..., None]:
 
 
 def with_target(function: Callable[..., None]) -> Callable[..., None]:
-    """Give a command --cluster, --dir and the login options; it gets (operator, target, **its own)."""
+    """Add --cluster, --dir and the login options, and call the command with (operator, target, **options)."""
 
     @functools.wraps(function)
     def command(
@@ -153,20 +153,20 @@ def with_target(function: Callable[..., None]) -> Callable[..., None]:
         target = resolve_target(operator, node_address or address, directory, access)
         function(operator, target, **own)
 
-    option = click.option("--cluster", "address", type=address_value, help="A node of the cluster, instead of --dir.")
+    option = click.option("--cluster", "address", type=address_value, help="Address of any node, instead of --dir.")
     return option(directory_option(login_options(_pass_operator(command))))
 
 
 def with_named_target(function: Callable[..., None]) -> Callable[..., None]:
-    """As `with_target`; the node may also be named by an argument, for commands that take no other."""
+    """Like `with_target`, but also accept the node's address as a positional argument."""
     argument = click.argument("node_address", required=False, type=address_value, metavar="[HOST:PORT]")
     return argument(with_target(function))
 
 
 def with_local(function: Callable[..., None]) -> Callable[..., None]:
-    """Give a command --dir and the login options; it gets (operator, local cluster, access, **its own).
+    """Add --dir and the login options, and call the command with (operator, cluster, access, **options).
 
-    Where it takes `nodes`, these say which cluster is meant, from any folder.
+    If the command has a `nodes` argument, those ports can select a cluster in another directory.
     """
 
     @functools.wraps(function)
@@ -178,7 +178,7 @@ def with_local(function: Callable[..., None]) -> Callable[..., None]:
 
 
 def resolve_target(operator: Operator, address: Address | None, directory: Path | None, access: Access) -> Target:
-    """resolve_target(...) -> Target. LaunchError where neither an address nor a local cluster is there."""
+    """Return the cluster at `address`, or else the local one. Raise LaunchError if there is none."""
     if address is not None:
         return Target([address], access, directory or DEFAULT_DIRECTORY, None)
     local = find_cluster(directory, (), operator.node_command)
@@ -186,22 +186,22 @@ def resolve_target(operator: Operator, address: Address | None, directory: Path 
 
 
 def local_access(local: LocalCluster, access: Access) -> Access:
-    """local_access(local, access) -> Access; with the cluster's own password and files where none are given."""
+    """Fill in a local cluster's own password and TLS files where the user gave none."""
     password = local.password if access.password is None and access.username == "default" else access.password
     tls = local.tls_files if access.tls in (None, TlsFiles()) else access.tls
     return replace(access, password=password, tls=tls)
 
 
 def confirm(question: str, yes: bool) -> None:
-    """confirm(question, yes): ask, unless `yes`. OperatorError where the answer is no, or nobody is there to ask."""
+    """Ask for confirmation unless `yes` is set. Raise OperatorError if the answer is no or stdin is closed."""
     if yes:
         return
     try:
         agreed = click.confirm(question)
     except click.Abort as error:
-        # Click gives the same exception for Ctrl-C and for the end of the input.
+        # Click raises Abort for both Ctrl-C and EOF.
         if isinstance(error.__context__, KeyboardInterrupt):
             raise KeyboardInterrupt from None
-        raise OperatorError("nobody answered, so nothing was done; --yes goes without asking") from None
+        raise OperatorError("no confirmation received, so nothing was changed. Use --yes to skip it.") from None
     if not agreed:
-        raise OperatorError("nothing was done")
+        raise OperatorError("cancelled: nothing was changed")

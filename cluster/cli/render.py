@@ -1,4 +1,4 @@
-"""How a cluster looks on a terminal: tables and the slot map. Data in, rich renderables out."""
+"""Render a cluster's status, layout and problems for a terminal."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ NEAR_LIMIT_PERCENT = 80
 
 
 def shard_color(index: int) -> str:
-    """shard_color(index) -> the colour of that shard in the table and in the slot map."""
+    """Return a shard's color in the table and the slot map."""
     return SHARD_COLORS[index % len(SHARD_COLORS)]
 
 
 def render_status(status: ClusterStatus) -> RenderableType:
-    """render_status(status) -> headline, table of nodes, slot map."""
+    """Render the headline, node table, slot map and diagnostics."""
     style = _STATE_STYLES[status.state]
     shard_count = sum(1 for shard in status.shards if shard.ranges and shard.primary.answers)
     headline = Text.assemble(
@@ -49,7 +49,7 @@ def render_status(status: ClusterStatus) -> RenderableType:
 
 
 def _memory_lines(status: ClusterStatus) -> Iterator[Text]:
-    """How near each node is to its limit, if it has one."""
+    """Yield a line for each node that has a memory limit."""
     for node in (node for shard in status.shards for node in (shard.primary, *shard.replicas)):
         if (use := node.memory_use) is not None:
             percent = 100 * use.used_bytes // use.limit_bytes
@@ -58,7 +58,7 @@ def _memory_lines(status: ClusterStatus) -> Iterator[Text]:
 
 
 def _load_lines(status: ClusterStatus) -> Iterator[Text]:
-    """Where the time goes: the hottest keys and slots, and the nodes whose slow log has entries."""
+    """Yield lines for the hottest keys and slots, and for nodes with slow log entries."""
     if status.hot_keys:
         keys = ", ".join(f"{hot.key} on {hot.address} ({hot.cpu_us_per_s / 1000:,.2f} ms/s)" for hot in status.hot_keys)
         yield Text(f"hottest keys   {keys}")
@@ -67,11 +67,11 @@ def _load_lines(status: ClusterStatus) -> Iterator[Text]:
         yield Text(f"hottest slots   {slots}")
     if status.slow_commands:
         nodes = ", ".join(f"{address} ({entries})" for address, entries in status.slow_commands.items())
-        yield Text(f"slow commands   {nodes}: SLOWLOG GET names them")
+        yield Text(f"slow commands   {nodes}: see SLOWLOG GET")
 
 
 def _bus_text(bus: BusStatus) -> Text:
-    """The bus in a few lines: what is well takes one, the last failover and trouble one each."""
+    """Render one line of bus statistics, and one each for dropped messages, the last failover and port conflicts."""
     trip = "-" if bus.rtt_p99_ms is None else f"{bus.rtt_p99_ms:.1f} ms"
     text = Text(
         f"bus   round trip p99 {trip}   {bus.suspicions} suspicions, {bus.suspicions_refuted} refuted   "
@@ -89,7 +89,7 @@ def _bus_text(bus: BusStatus) -> Text:
             f"epoch {failover.epoch}, {at}, ms: {stages}"
         )
     for address in bus.ports_retrying:
-        text.append(f"\nbus port of {address} is in use: its TCP side is not served yet", "bold red")
+        text.append(f"\nbus port of {address} is in use: the node cannot accept TCP bus connections yet", "bold red")
     return text
 
 
@@ -135,9 +135,9 @@ def _slots_text(shard: ShardStatus) -> str:
 
 
 def render_slot_map(shards: Sequence[ShardStatus]) -> Text:
-    """render_slot_map(shards) -> all slots as coloured cells of SLOTS_PER_CELL slots each, and a legend.
+    """Render all slots as a grid of cells with a legend.
 
-    A cell has the colour of the shard that owns most of it; slots of a primary that doesn't answer are uncovered.
+    A cell has the color of the shard that owns most of its slots. The slots of an unreachable primary are uncovered.
     """
     owner_of: list[int | None] = [None] * SLOT_COUNT
     for index, shard in enumerate(shards):
@@ -173,7 +173,7 @@ def _map_cell(owners: Sequence[int | None], has_open_slot: bool) -> tuple[str, s
 
 
 def render_layout(shards: Iterable[ShardLayout]) -> Table:
-    """render_layout(shards) -> the table that `create` ends with."""
+    """Render the shards of a new cluster."""
     table = Table(box=None, pad_edge=False, header_style="dim")
     table.add_column("primary")
     table.add_column("slots")
@@ -188,7 +188,7 @@ def render_layout(shards: Iterable[ShardLayout]) -> Table:
 
 
 def render_findings(findings: Findings) -> Text:
-    """render_findings(findings) -> the problems and warnings, one on each line, or that there are none."""
+    """Render one line per problem or warning."""
     text = Text()
     for problem in findings.problems:
         text.append("problem  ", "bold red").append(problem + "\n")
@@ -203,12 +203,12 @@ def render_findings(findings: Findings) -> Text:
 
 
 def format_count(number: int | None) -> str:
-    """format_count(1234567) -> "1,234,567"; "-" for None."""
+    """Format a number with thousands separators, or "-" for None."""
     return "-" if number is None else f"{number:,}"
 
 
 def format_bytes(number: int | None) -> str:
-    """format_bytes(1536) -> "1.5K"; "-" for None. Units of 1,024, as in INFO."""
+    """Format a size in binary units as INFO does ("1.5K"), or "-" for None."""
     if number is None:
         return "-"
     size = float(number)

@@ -1,7 +1,4 @@
-"""What an unfinished reshard was asked to do, kept until it is done: the same command goes on with it.
-
-Only the wish is kept. How far it got is asked of the cluster.
-"""
+"""Save the plan of a running reshard, so that repeating the command resumes it. Progress is read from the cluster."""
 
 from __future__ import annotations
 
@@ -17,29 +14,29 @@ from ..resharding.reshard import Goal
 
 @dataclass(frozen=True, slots=True)
 class ReshardRequest:
-    """A reshard as it was asked for, with the goals it was planned into."""
+    """The arguments of a reshard and the goals that were planned for them."""
 
     sources: tuple[str, ...]
     target: str
     slot_count: int
     goals: tuple[Goal, ...] = ()
 
-    def planned(self, goals: tuple[Goal, ...]) -> ReshardRequest:
-        """planned(goals) -> the same request with its goals."""
+    def with_goals(self, goals: tuple[Goal, ...]) -> ReshardRequest:
+        """Return a copy with the given goals."""
         return replace(self, goals=goals)
 
-    def same_wish(self, other: ReshardRequest) -> bool:
-        """same_wish(other) -> whether both ask for the same number of slots from and to the same nodes."""
+    def has_same_arguments(self, other: ReshardRequest) -> bool:
+        """Return whether both requests have the same sources, target and slot count."""
         return (self.sources, self.target, self.slot_count) == (other.sources, other.target, other.slot_count)
 
 
 def request_path(directory: Path, target: str) -> Path:
-    """request_path(directory, target id) -> where the unfinished request for that target is kept."""
+    """Return the state file for a target node ID."""
     return directory / f"reshard-{target[:8]}.json"
 
 
 def save_request(path: Path, request: ReshardRequest) -> None:
-    """save_request(path, request): OSError where it can't be written."""
+    """Write the state file, or raise OSError."""
     make_private_directory(path.parent)
     description = {
         "sources": request.sources,
@@ -51,7 +48,7 @@ def save_request(path: Path, request: ReshardRequest) -> None:
 
 
 def load_request(path: Path) -> ReshardRequest | None:
-    """load_request(path) -> the unfinished request, or None. OperatorError if it is damaged."""
+    """Return the saved request, or None if there is none. A damaged file raises OperatorError."""
     try:
         description = json.loads(path.read_text())
         return ReshardRequest(
@@ -63,10 +60,10 @@ def load_request(path: Path) -> ReshardRequest | None:
     except FileNotFoundError:
         return None
     except (ValueError, KeyError, TypeError) as error:
-        raise OperatorError(f"{path} is not an unfinished reshard; remove it and try again") from error
+        raise OperatorError(f"{path} is not a valid reshard state file. Remove it and try again.") from error
 
 
 def forget_request(path: Path) -> None:
-    """forget_request(path): the reshard is done; nothing of it stays behind."""
+    """Delete the state file, and its directory if nothing else is in it."""
     path.unlink(missing_ok=True)
     remove_private_directory(path.parent)

@@ -1,7 +1,4 @@
-"""How much memory a plan moves, and whether it fits where it goes.
-
-Law: these are estimates. They are shown and warned of; no plan is refused for them.
-"""
+"""Estimate how much memory a plan moves and whether it fits on the targets. The estimates only produce warnings."""
 
 from __future__ import annotations
 
@@ -15,23 +12,23 @@ from ..resharding.slot_keys import count_keys
 from .render import format_bytes
 
 SLOTS_PER_CALL = 512
-"""The node looks at some keys of each, and serves nobody meanwhile."""
+"""Limits how long one CLUSTER SLOT-STATS call blocks the node, which samples keys in each slot."""
 
 
 def slots_bytes(owner: Member, slots: Sequence[int]) -> int:
-    """slots_bytes(owner, [5, 6]) -> what their keys take there. OperatorError.
+    """Estimate the memory that the keys of some slots use on their owner.
 
-    By CLUSTER SLOT-STATS where that tells it (cluster-slot-stats-enabled), else by their share of the node's keys.
+    Uses CLUSTER SLOT-STATS if `cluster-slot-stats-enabled` is set, and otherwise the slots' share of the node's keys.
     """
     if not owner.key_count:
         return 0
-    told = _told_bytes(owner, set(slots))
-    if told is not None:
-        return told
+    reported = _read_slot_stats_bytes(owner, set(slots))
+    if reported is not None:
+        return reported
     return int(owner.info.get("used_memory_dataset", 0)) * sum(count_keys(owner.link, slots)) // owner.key_count
 
 
-def _told_bytes(owner: Member, slots: set[int]) -> int | None:
+def _read_slot_stats_bytes(owner: Member, slots: set[int]) -> int | None:
     total = 0
     for first in {slot - slot % SLOTS_PER_CALL for slot in slots}:
         try:
@@ -46,7 +43,7 @@ def _told_bytes(owner: Member, slots: set[int]) -> int | None:
 
 
 def overfull(topology: Topology, moved: Iterable[tuple[Move, int]]) -> Iterator[str]:
-    """overfull(topology, [(move, its bytes)]) -> a warning for each node that these bring over its limit."""
+    """Yield a warning for each node that would exceed its memory limit. `moved` pairs each move with its bytes."""
     gains: Counter[str] = Counter()
     for move, size_bytes in moved:
         gains[move.source] -= size_bytes

@@ -1,4 +1,4 @@
-"""The bus's health over all nodes, from their CLUSTER INFO: the last failover, drops, round trips, trouble."""
+"""Summarize the health of the cluster bus from each node's CLUSTER INFO."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _DROPPED = "cluster_stats_messages_dropped_"
 
 @dataclass(frozen=True, slots=True)
 class FailoverStatus:
-    """A failover as the node that took over saw it. `stages` are milliseconds since the first one, at `at_ms`."""
+    """A failover as the promoted node saw it. `stages` are in milliseconds since the first stage, at `at_ms`."""
 
     address: str
     kind: str
@@ -26,7 +26,7 @@ class FailoverStatus:
 
 @dataclass(frozen=True, slots=True)
 class BusStatus:
-    """Sums over the nodes that answered; the round trip is the worst node's 99th percentile."""
+    """Totals over the reachable nodes. `rtt_p99_ms` is that of the worst node."""
 
     last_failover: FailoverStatus | None
     dropped: dict[str, int]
@@ -39,7 +39,7 @@ class BusStatus:
 
 
 def gather_bus(members: Iterable[Member]) -> BusStatus:
-    """gather_bus(members) -> BusStatus. Nodes that aren't ours tell little: what they leave out counts nothing."""
+    """Sum the bus statistics. Fields that a node lacks, as a Redis node does, count as zero."""
     known = [(str(member.address), member.cluster_info) for member in members]
     dropped: Counter[str] = Counter()
     for _, info in known:
@@ -71,7 +71,7 @@ def _sum(known: Iterable[tuple[str, Mapping[str, str]]], name: str) -> int:
 
 
 def parse_failover(address: str, text: str) -> FailoverStatus:
-    """parse_failover(address, "kind=manual,primary=...,at=...,requested=0.0,...") -> FailoverStatus."""
+    """Parse the `cluster_last_failover` field: `kind=manual,primary=...,at=...,requested=0.0,...`."""
     fields = dict(part.split("=", 1) for part in text.split(","))
     kind, replaced = fields.pop("kind"), fields.pop("primary")
     epoch, votes, at_ms = (int(fields.pop(name)) for name in ("epoch", "votes", "at"))

@@ -1,4 +1,4 @@
-"""Looking for what is wrong: nodes that fail or disagree, slots without one owner, keys on the wrong node."""
+"""Find cluster problems: failing or disagreeing nodes, slots without a single owner, and stray keys."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ..resharding.slot_keys import count_keys
 
 @dataclass(slots=True)
 class Findings:
-    """What a check has found. `repairs` is what `fix` would do; a warning does not make the check fail."""
+    """The result of a check. `repairs` is what `fix` would do. Warnings do not fail the check."""
 
     problems: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
@@ -28,16 +28,16 @@ class Findings:
 
 
 def check_cluster(topology: Topology) -> Findings:
-    """check_cluster(topology) -> Findings. Counts the keys of every slot on every primary."""
+    """Check a cluster. This counts the keys of every slot on every primary."""
     findings = Findings()
     for absentee in topology.absentees.values():
         view = absentee.view
-        findings.problems.append(f"{view.address or view.node_id} does not answer: {absentee.reason}")
+        findings.problems.append(f"{view.address or view.node_id} is unreachable: {absentee.reason}")
     members = sorted(topology.members.values(), key=lambda member: str(member.address))
     for member in members:
         if not member.state_ok:
             state = member.cluster_info.get("cluster_state", "unknown")
-            findings.problems.append(f"{member.address} says cluster_state:{state}")
+            findings.problems.append(f"{member.address} reports cluster_state:{state}")
         if not member.link_up:
             findings.problems.append(f"replica {member.address} is not in sync with its primary")
         failing = sum(1 for view in member.views.values() if view.failed or "pfail" in view.flags)
@@ -47,7 +47,7 @@ def check_cluster(topology: Topology) -> Findings:
         findings.problems.append(text)
     for primary in topology.primaries:
         if primary.myself.slot_count and not topology.replicas_of(primary.node_id):
-            findings.warnings.append(f"{primary.address} has no replica: its slots are lost with it")
+            findings.warnings.append(f"{primary.address} has no replica: its slots become unavailable if it fails")
     findings.warnings += find_placement_warnings(
         {str(topology.members[node_id].address): shard for node_id, shard in topology.locate_shards().items()}
     )
@@ -63,10 +63,10 @@ def find_outage(topology: Topology) -> str | None:
     """Return why some slots are not served, or None if all are."""
     unserved = SLOT_COUNT - sum(map(len, topology.owned.values()))
     if unserved:
-        return f"{unserved} slots have no primary that answers"
+        return f"{unserved} slots have no reachable primary"
     for primary in topology.primaries:
         if primary.myself.slot_count and not primary.state_ok:
-            return f"{primary.address} says cluster_state:{primary.cluster_info.get('cluster_state', 'unknown')}"
+            return f"{primary.address} reports cluster_state:{primary.cluster_info.get('cluster_state', 'unknown')}"
     return None
 
 
@@ -78,10 +78,7 @@ def _describe_repairs(repairs: list[SlotRepair]) -> list[str]:
 
 
 def plan_repairs(topology: Topology, with_unreachable: bool = False) -> list[SlotRepair]:
-    """plan_repairs(topology) -> what `fix` would do.
-
-    Slots of primaries that can't be reached are left alone, unless `with_unreachable` gives them up.
-    """
+    """Plan what `fix` would do. The slots of unreachable primaries are reassigned only if `with_unreachable` is set."""
     if with_unreachable:
         return plan_fix(in_parallel(read_evidence, topology.primaries), frozenset())
     elsewhere = frozenset(
@@ -94,7 +91,7 @@ def plan_repairs(topology: Topology, with_unreachable: bool = False) -> list[Slo
 
 
 def read_evidence(member: Member) -> PrimaryEvidence:
-    """read_evidence(primary) -> what it owns, has open and holds, by CLUSTER COUNTKEYSINSLOT of each slot."""
+    """Read a primary's owned slots, open slots and key count per slot."""
     return PrimaryEvidence(
         node_id=member.node_id,
         config_epoch=member.myself.config_epoch,
@@ -109,7 +106,7 @@ FORMATTED_RANGES_MAX = 8
 
 
 def format_slots(slots: list[int]) -> str:
-    """format_slots([1, 2, 3, 7]) -> "1-3 7", cut short where there are many ranges."""
+    """Format slots as ranges, such as "1-3 7". A long list is truncated."""
     ranges = [f"{first}-{last}" if last > first else str(first) for first, last in slot_ranges(slots)]
     shown = " ".join(ranges[:FORMATTED_RANGES_MAX])
     return shown if len(ranges) <= FORMATTED_RANGES_MAX else f"{shown} and {len(ranges) - FORMATTED_RANGES_MAX} more"

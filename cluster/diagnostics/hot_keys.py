@@ -1,6 +1,6 @@
-"""The keys that take the most processor time, for `status`: each busy node follows its keys for a moment (HOTKEYS).
+"""Find the keys that use the most CPU time, by running a short HOTKEYS session on each busy node.
 
-Law: somebody else's session is read and left as it is, while it runs and for KEPT_MS after its end.
+A session that someone else started is read but not disturbed, while it runs and for SESSION_KEPT_MS afterwards.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from ..errors import OperatorError
 
 SHOWN = 5
 KEY_SHOWN_MAX_BYTES = 100
-FOLLOWED_S = 0.1
+SAMPLE_S = 0.1
 BUSY_OPS_PER_S = 50
-"""A node that does less has no key that is hot."""
+"""Nodes below this rate are not sampled."""
 
-KEPT_MS = 600_000
+SESSION_KEPT_MS = 600_000
 
 
 @dataclass(frozen=True, slots=True)
 class HotKey:
-    """`key` is quoted as by redis-cli. `cpu_us_per_s`: the time of its commands in each second."""
+    """A hot key, quoted as by redis-cli, and the CPU microseconds that its commands use per second."""
 
     key: str
     address: str
@@ -36,18 +36,18 @@ class HotKey:
 
 
 def find_hot_keys(members: Iterable[Member]) -> tuple[HotKey, ...]:
-    """find_hot_keys(members) -> the hottest first. A node that refuses HOTKEYS, or is gone, has none."""
+    """Return the hottest keys first. Nodes that are unreachable or reject HOTKEYS are skipped."""
     busy = [each for each in members if int(each.info.get("instantaneous_ops_per_sec", 0)) >= BUSY_OPS_PER_S]
-    found = chain.from_iterable(in_parallel(_of_node, busy))
+    found = chain.from_iterable(in_parallel(_read_hot_keys, busy))
     return tuple(sorted(found, key=lambda hot: -hot.cpu_us_per_s)[:SHOWN])
 
 
-def _of_node(member: Member) -> list[HotKey]:
+def _read_hot_keys(member: Member) -> list[HotKey]:
     try:
         session = _session(member.link)
         ended_ms = session.get(b"collection-start-time-unix-ms", 0) + session.get(b"collection-duration-ms", 0)
-        if int(member.info["server_time_usec"]) // 1000 - ended_ms > KEPT_MS:
-            session = _follow(member.link)
+        if int(member.info["server_time_usec"]) // 1000 - ended_ms > SESSION_KEPT_MS:
+            session = _sample(member.link)
     except OperatorError:
         return []
     top, duration_ms = session.get(b"by-cpu-time-us", []), session.get(b"collection-duration-ms") or 1
@@ -58,16 +58,16 @@ def _of_node(member: Member) -> list[HotKey]:
 
 
 def _session(link: NodeLink) -> dict[bytes, Any]:
-    """The fields of the node's session; none where it has none."""
+    """Return the fields of the node's HOTKEYS session, or an empty dict."""
     fields = (link.call("HOTKEYS", "GET") or [[]])[0]
     return dict(zip(fields[::2], fields[1::2], strict=True))
 
 
-def _follow(link: NodeLink) -> dict[bytes, Any]:
-    """A session of our own. DURATION ends it if this program is killed meanwhile."""
+def _sample(link: NodeLink) -> dict[bytes, Any]:
+    """Run a short session. DURATION ends it even if this process is killed."""
     link.call("HOTKEYS", "START", "METRICS", 1, "CPU", "COUNT", SHOWN, "DURATION", 1)
     try:
-        time.sleep(FOLLOWED_S)
+        time.sleep(SAMPLE_S)
         return _session(link)
     finally:
         link.call("HOTKEYS", "STOP")

@@ -1,4 +1,4 @@
-"""A cluster's state as plain data, made from one topology: what `status` shows, as a table or as JSON."""
+"""The data that `status` prints as a table or as JSON."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from .hot_keys import HotKey
 
 HOT_SLOTS_SHOWN = 5
 
-# States of nodes that didn't answer: the others have agreed on it, or not yet.
+# The states of an unreachable node: marked as failed by the cluster, or not yet.
 FAILED, NO_ANSWER = "failed", "no answer"
 
 
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
-    """One node. Lag is in bytes of the replication stream behind its primary; None where it is not known."""
+    """One node. `lag_bytes` is how far it is behind its primary. Unknown values are None."""
 
     node_id: str
     address: str
@@ -43,7 +43,7 @@ class NodeStatus:
 
 @dataclass(frozen=True, slots=True)
 class ShardStatus:
-    """A primary with its replicas and slots. `primary` is a node that does not answer, or one that does."""
+    """A primary, which may be unreachable, with its replicas and slots."""
 
     primary: NodeStatus
     replicas: tuple[NodeStatus, ...]
@@ -58,7 +58,7 @@ class ShardStatus:
 
 @dataclass(frozen=True, slots=True)
 class HotSlot:
-    """A slot whose commands took much processor time (cluster-slot-stats-enabled)."""
+    """A slot whose commands used much CPU time. Requires `cluster-slot-stats-enabled`."""
 
     slot: int
     address: str
@@ -67,9 +67,12 @@ class HotSlot:
 
 @dataclass(frozen=True, slots=True)
 class ClusterStatus:
-    """All shards by their first slot. `state` is ok, degraded (all slots served, not all well) or fail.
+    """The status of a cluster.
 
-    `reasons` say in words why slots aren't served. `slow_commands`: the length of each node's slow log, by address.
+    Attributes:
+        state: "ok", "degraded" (all slots are served, but a node is unhealthy) or "fail".
+        reasons: Why slots are not served.
+        slow_commands: The length of each node's slow log, by address.
     """
 
     state: str
@@ -83,12 +86,12 @@ class ClusterStatus:
     hot_keys: tuple[HotKey, ...] = ()
 
     def to_json(self) -> dict[str, Any]:
-        """to_json() -> the same as dicts and lists."""
+        """Return the status as dicts and lists."""
         return asdict(self)
 
 
 def gather_status(topology: Topology, hot_keys: tuple[HotKey, ...] = ()) -> ClusterStatus:
-    """gather_status(topology) -> ClusterStatus."""
+    """Summarize a topology."""
     shards = [_member_shard(topology, primary) for primary in topology.primaries]
     known = set(topology.members)
     shards += [
@@ -132,16 +135,16 @@ def _hot_slots(topology: Topology) -> Iterator[HotSlot]:
 
 
 def _reasons(topology: Topology, shards: Sequence[ShardStatus]) -> Iterator[str]:
-    """What an operator must know to act: who is missing, what is lost with them, and why nobody took over."""
+    """Explain an outage: which nodes and slots are affected, and why no replica has taken over."""
     for shard in shards:
         if shard.ranges and not shard.primary.answers:
-            yield f"{shard.primary.address} does not answer, and its {counted(shard.slot_count, 'slot')} with it"
+            yield f"{shard.primary.address} is unreachable and owns {counted(shard.slot_count, 'slot')}"
     unowned = SLOT_COUNT - len(topology.owners)
     if unowned:
-        yield f"{counted(unowned, 'slot')} have no owner: `fix` gives them to a primary"
+        yield f"{counted(unowned, 'slot')} without an owner: run `fix` to assign them"
     answering, silent = len(topology.members), len(topology.absentees)
     if silent and answering <= silent:
-        yield f"{answering} of {answering + silent} nodes answer, which is no majority: no replica can take over"
+        yield f"{answering} of {answering + silent} nodes are reachable: a failover needs a majority"
 
 
 def _member_shard(topology: Topology, primary: Member) -> ShardStatus:
@@ -165,12 +168,12 @@ def _member_shard(topology: Topology, primary: Member) -> ShardStatus:
 def _absent_shard(topology: Topology, absentee: Absentee) -> ShardStatus:
     view = absentee.view
     followers = topology.replicas_of(view.node_id) if view.is_primary else []
-    # Slots that somebody else has taken over since are shown there only.
-    owned_still = bool(view.ranges) and topology.owners.get(view.ranges[0][0]) == view.node_id
+    # Slots that another node has taken over are listed under that node only.
+    still_owns = bool(view.ranges) and topology.owners.get(view.ranges[0][0]) == view.node_id
     return ShardStatus(
         _absent_status(absentee),
         tuple(_member_status(follower, None) for follower in followers),
-        view.ranges if owned_still else (),
+        view.ranges if still_owns else (),
         {},
         {},
     )
@@ -192,7 +195,7 @@ def _member_status(member: Member, primary_offset: int | None) -> NodeStatus:
         state=state,
         pid=_number(info, "process_id"),
         replication_offset=offset,
-        # The primary was asked a moment earlier or later than the replica: a negative lag is none.
+        # The two offsets were read at slightly different times, so the difference can be negative.
         lag_bytes=None if primary_offset is None else max(0, primary_offset - offset),
         keys=member.key_count,
         memory_bytes=_number(info, "used_memory"),

@@ -1,6 +1,6 @@
-"""A certificate authority for local clusters and tests, made with the package `cryptography` (the extra `tls`).
+"""A certificate authority for local clusters and tests. Requires `cryptography` (the `tls` extra).
 
-It is for one machine's use: its key lies beside what it has signed.
+It is not for production: the CA key is stored next to the certificates that it signs.
 """
 
 from __future__ import annotations
@@ -20,19 +20,19 @@ if TYPE_CHECKING:
 
 VALID = timedelta(days=3650)
 CLOCK_SKEW = timedelta(hours=1)
-"""Certificates are valid since then: the clocks of machines and containers differ."""
+"""Certificates are backdated by this much, to tolerate clock differences between machines."""
 
 
 @dataclass(frozen=True, slots=True)
 class Issued:
-    """A certificate and its key, as files."""
+    """The paths of a certificate and its private key."""
 
     certificate: Path
     key: Path
 
 
 class Authority:
-    """Authority(directory): makes `ca.crt` and `ca.key` there; `issue` signs with them. LaunchError."""
+    """Creates `ca.crt` and `ca.key` in a directory, and signs certificates with them."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -41,29 +41,29 @@ class Authority:
             from cryptography import x509
         except ImportError:
             raise LaunchError(
-                "certificates are made by the package cryptography: pip install 'pyredis-cluster[tls]'"
+                "generating certificates requires the cryptography package: pip install 'pyredis-cluster[tls]'"
             ) from None
         self._key = _new_key()
-        self._name = _named("pyredis-cluster local authority")
-        builder = _unsigned(self._name, self._name, self._key, VALID)
+        self._name = _common_name("pyredis-cluster local authority")
+        builder = _new_builder(self._name, self._name, self._key, VALID)
         builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         builder = builder.add_extension(_key_usage(is_authority=True), critical=True)
         self._write("ca", builder, self._key)
 
     def issue(self, name: str, hosts: Iterable[str] = (), *, valid: timedelta = VALID) -> Issued:
-        """issue("node", ["localhost", "127.0.0.1"]) -> Issued: `node.crt` and `node.key`, for a server or a client.
+        """Write `NAME.crt` and `NAME.key`, valid for both servers and clients.
 
-        `name` is the certificate's common name, `hosts` where a server is.
+        `name` is the common name, and `hosts` are the subject alternative names.
         """
         from cryptography import x509
         from cryptography.x509.oid import ExtendedKeyUsageOID
 
         key = _new_key()
-        builder = _unsigned(_named(name), self._name, key, valid)
+        builder = _new_builder(_common_name(name), self._name, key, valid)
         usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
         builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
         builder = builder.add_extension(_key_usage(is_authority=False), critical=True)
-        names = [_alternative(host) for host in dict.fromkeys(hosts)]
+        names = [_alternative_name(host) for host in dict.fromkeys(hosts)]
         if names:
             builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
         return self._write(name, builder, key)
@@ -90,20 +90,20 @@ class Authority:
 
 
 def _new_key() -> ec.EllipticCurvePrivateKey:
-    """On P-256: a handshake costs a server a tenth of what RSA's does."""
+    """Generate a P-256 key. Its handshake costs the server a tenth as much as RSA's."""
     from cryptography.hazmat.primitives.asymmetric import ec
 
     return ec.generate_private_key(ec.SECP256R1())
 
 
-def _named(name: str) -> x509.Name:
+def _common_name(name: str) -> x509.Name:
     from cryptography import x509
     from cryptography.x509.oid import NameOID
 
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
 
 
-def _unsigned(
+def _new_builder(
     subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePrivateKey, valid: timedelta
 ) -> x509.CertificateBuilder:
     from cryptography import x509
@@ -130,7 +130,7 @@ def _key_usage(*, is_authority: bool) -> x509.KeyUsage:
     )
 
 
-def _alternative(host: str) -> x509.GeneralName:
+def _alternative_name(host: str) -> x509.GeneralName:
     from cryptography import x509
 
     try:

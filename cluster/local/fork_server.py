@@ -1,7 +1,7 @@
-"""A process that has imported a node's modules once and forks nodes from itself, which start in a tenth of the time.
+"""A process that imports the node's modules once and forks nodes from itself, which makes them start ten times faster.
 
-Law: it has one thread, so that a fork is safe and the kernel may tie the nodes to its life (PR_SET_PDEATHSIG takes the
-end of the forking *thread* for the parent's death). It ends when its owner closes the socket between them, or dies.
+It has one thread, which makes forking safe and PR_SET_PDEATHSIG reliable (the signal is sent when the forking *thread*
+ends). It exits when its owner closes their socket or dies.
 """
 
 from __future__ import annotations
@@ -29,23 +29,23 @@ from . import processes
 from .processes import ProcessHandle
 
 MESSAGE_MAX_BYTES = 65_536
-ANSWER_TIMEOUT_S = 30.0
+REPLY_TIMEOUT_S = 30.0
 _PR_SET_PDEATHSIG = 1
 _SYS_PIDFD_OPEN = 434
-"""On every kind of processor. Pythons that were built for an old glibc, conda's and uv's, have no os.pidfd_open."""
+"""The same number on every architecture. The Python builds of conda and uv lack os.pidfd_open."""
 
 
 class ForkServer:
-    """ForkServer(): starts it; `spawn` may be called at once, from any thread. A context manager.
+    """A handle to a fork server, which starts with the constructor. Thread-safe.
 
-    Its nodes go on without it. With `bound_to`, the directory of their data, they end with it, so with this process,
-    however that ends, after a kill -9, too; and the directory is removed then.
+    By default, nodes outlive the server. If `bound_to` names their data directory, the nodes are killed and the
+    directory is removed when the server or this process ends, even after SIGKILL.
     """
 
     def __init__(self, bound_to: Path | None = None) -> None:
         self._lock = threading.Lock()
         self._socket, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        self._socket.settimeout(ANSWER_TIMEOUT_S)
+        self._socket.settimeout(REPLY_TIMEOUT_S)
         program = [
             sys.executable,
             "-P",
@@ -58,9 +58,10 @@ class ForkServer:
             self.process = processes.spawn(program, Path(os.devnull), stdin=theirs.fileno())
 
     def spawn(self, arguments: Sequence[str], log_path: Path) -> ProcessHandle:
-        """spawn(["redis.conf"], log_path) -> the process of a node with these arguments, which writes to the log.
+        """Start a node in its own session, with its output appended to `log_path`.
 
-        It has a session of its own. LaunchError where a node's modules can't be imported.
+        Raises:
+            LaunchError: If the server does not respond or cannot import the node's modules.
         """
         request = {"arguments": list(arguments), "log": str(log_path)}
         with self._lock:
@@ -68,14 +69,14 @@ class ForkServer:
                 self._socket.sendall(json.dumps(request).encode())
                 reply = json.loads(self._socket.recv(MESSAGE_MAX_BYTES) or b"{}")
             except OSError as error:
-                self._socket.close()  # a late answer would be taken for the next one's
-                raise LaunchError(f"the process that starts nodes doesn't answer: {error}") from error
+                self._socket.close()  # a late reply would be mistaken for the next one
+                raise LaunchError(f"the fork server is not responding: {error}") from error
         if not reply or "error" in reply:
-            raise LaunchError(f"no node can be started: {reply.get('error', 'the process that starts them has ended')}")
+            raise LaunchError(f"cannot start a node: {reply.get('error', 'the fork server has exited')}")
         return ProcessHandle(reply["pid"], reply["start_ticks"])
 
     def close(self) -> None:
-        """close(): end it, and nodes that are bound to it. May be called again."""
+        """Stop the server and any nodes that are bound to it. Idempotent."""
         self._socket.close()
         processes.wait_until_gone([self.process], processes.KILL_TIMEOUT_S)
 
@@ -91,18 +92,18 @@ class ForkServer:
         self.close()
 
 
-# -- in the process itself
+# The rest of this module runs in the server process.
 
 
 def _serve(requests: socket.socket, owner_pid: int, bound_to: str) -> None:
-    """Fork what is asked for, until the owner has gone."""
-    # The kernel buries the nodes: nobody here has to notice their ends.
+    """Serve fork requests until the owner is gone."""
+    # Let the kernel reap the nodes.
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
-    refusal = _import_node()
+    import_error = _import_node()
     nodes: list[ProcessHandle] = []
     for request in _requests(requests, owner_pid):
-        if refusal:
-            reply: dict[str, Any] = {"error": refusal}
+        if import_error:
+            reply: dict[str, Any] = {"error": import_error}
         else:
             node = _fork(requests, request, bound=bool(bound_to))
             nodes.append(node)
@@ -113,16 +114,16 @@ def _serve(requests: socket.socket, owner_pid: int, bound_to: str) -> None:
         for node in nodes:
             if processes.is_alive(node):
                 with suppress(ProcessLookupError):
-                    os.killpg(node.pid, signal.SIGKILL)  # a child that saves belongs to the group
+                    os.killpg(node.pid, signal.SIGKILL)  # the group includes any snapshot child
         processes.wait_until_gone(nodes, processes.KILL_TIMEOUT_S)
         shutil.rmtree(bound_to, ignore_errors=True)
 
 
 def _import_node() -> str:
-    """Import what a node needs -> "", or why that can't be done."""
-    gc.disable()  # nothing of it is garbage
+    """Import the node's modules. Return "", or the traceback of the failure."""
+    gc.disable()  # imports create almost no garbage
     try:
-        import encodings.idna  # noqa: F401  # for the first host name that a node looks up
+        import encodings.idna  # noqa: F401  # otherwise imported by a node's first hostname lookup
 
         from ..node import main  # noqa: F401
         from ..node.dispatch.command import prebuild_table
@@ -130,13 +131,13 @@ def _import_node() -> str:
         prebuild_table()
     except Exception:
         return traceback.format_exc()
-    gc.freeze()  # with the little garbage that there is: to find it would take a tenth of the time
+    gc.freeze()  # without collecting first, which would add 10% to the start-up time
     gc.enable()
     return ""
 
 
 def _requests(requests: socket.socket, owner_pid: int) -> Any:
-    """What the owner asks for. It ends with the owner, even where a fork of the owner still holds the socket."""
+    """Yield requests until the owner exits, even if a child of the owner still holds the socket."""
     poll = select.poll()
     poll.register(requests, select.POLLIN)
     pidfd = ctypes.CDLL(None, use_errno=True).syscall(_SYS_PIDFD_OPEN, owner_pid, 0)
@@ -144,7 +145,7 @@ def _requests(requests: socket.socket, owner_pid: int) -> Any:
         poll.register(pidfd, select.POLLIN)
     elif ctypes.get_errno() == errno.ESRCH:
         return
-    # Otherwise it's a kernel, or a sandbox, without pidfds: the socket tells all but that.
+    # Without pidfd support, only the closing of the socket is detected.
     while True:
         ready = [fd for fd, _ in poll.poll()]
         if ready != [requests.fileno()]:
@@ -157,32 +158,32 @@ def _requests(requests: socket.socket, owner_pid: int) -> Any:
 
 def _fork(requests: socket.socket, request: dict[str, Any], *, bound: bool) -> ProcessHandle:
     server_pid = os.getpid()
-    known, noted = os.pipe()
+    ready_read, ready_write = os.pipe()
     pid = os.fork()
     if pid == 0:
-        os.close(noted)
-        os.read(known, 1)  # until the handle is made: a node that has ended leaves no trace
+        os.close(ready_write)
+        os.read(ready_read, 1)  # wait until the parent has our start time, which is gone once we exit
         _become_node(request["arguments"], request["log"], server_pid if bound else 0)
-    os.close(known)
+    os.close(ready_read)
     try:
         return processes.handle_of(pid)
     finally:
-        os.close(noted)
+        os.close(ready_write)
 
 
 def _become_node(arguments: list[str], log_path: str, server_pid: int) -> NoReturn:
-    """In the forked child: what `pyredis-node ARGUMENTS` would find itself in."""
+    """In the forked child, reset the process state and run `pyredis-node ARGUMENTS`."""
     status = 1
     try:
         os.setsid()
         if server_pid:
             ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-            if os.getppid() != server_pid:  # it died before
+            if os.getppid() != server_pid:  # the server died before the prctl call
                 os._exit(1)
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         log = os.open(log_path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
-        nowhere = os.open(os.devnull, os.O_RDONLY)
-        for source, target in ((nowhere, 0), (log, 1), (log, 2)):
+        devnull = os.open(os.devnull, os.O_RDONLY)
+        for source, target in ((devnull, 0), (log, 1), (log, 2)):
             os.dup2(source, target)
         os.closerange(3, max(int(name) for name in os.listdir("/proc/self/fd")) + 1)
         from ..node import main
@@ -203,4 +204,4 @@ def _become_node(arguments: list[str], log_path: str, server_pid: int) -> NoRetu
 
 if __name__ == "__main__":
     _serve(socket.socket(fileno=0), int(sys.argv[1]), sys.argv[2])
-    os._exit(0)  # to take down what was imported would take time, and nodes are starting
+    os._exit(0)  # skip interpreter shutdown, which would compete with the starting nodes

@@ -1,6 +1,6 @@
-"""Local clusters: node processes on this machine, described by DIR/cluster.json for later commands.
+"""Start and stop the node processes of a local cluster, which is described in DIR/cluster.json.
 
-Whatever is started here and fails is stopped here: an error leaves no process behind.
+A failed start leaves no process running.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ TLS_NAME = "tls"
 CONFIG_NAME = "redis.conf"
 NODES_FILE_NAME = "nodes.conf"
 DATABASES = 16
-"""As many as a single server has. All but the first are whole: there every command works."""
+"""The default of a standalone server. All databases except 0 are unsharded."""
 LOG_NAME = "node.log"
 IGNORE_NAME = ".gitignore"
 IGNORE_TEXT = "# Made by pyredis-cluster: data, logs and the secret of a local cluster.\n*\n"
@@ -56,7 +56,7 @@ START_TIMEOUT_S = 30.0
 _START_POLL_S = 0.01
 _START_CALL_TIMEOUT_MS = 1_000.0
 _LOG_TAIL_LINES = 12
-# Directives that make the cluster what it is; --set can't change them under our feet.
+# The launcher sets these directives, so --set cannot.
 RESERVED_DIRECTIVES = frozenset(
     {
         "port",
@@ -76,9 +76,9 @@ RESERVED_DIRECTIVES = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class NodeCommand:
-    """What is executed as a node: a program with its first arguments; the config file's path follows them.
+    """The command line that starts a node. The config file's path is appended to `argv`.
 
-    Without a program it's `pyredis-node`, forked from a process that has imported it (see `fork_server`).
+    An empty `argv` means `pyredis-node`, started through a `ForkServer`.
     """
 
     argv: tuple[str, ...] = ()
@@ -87,7 +87,7 @@ class NodeCommand:
 
 @dataclass(slots=True)
 class LocalNode:
-    """A node of a local cluster: its port and, once started, its process."""
+    """The port of a local node and, once it has been started, its process."""
 
     port: int
     process: ProcessHandle | None = None
@@ -99,7 +99,7 @@ class LocalNode:
 
 @dataclass(slots=True)
 class LocalCluster:
-    """The node processes under one directory. `save` after each change; `load` reads what was saved."""
+    """The node processes and files under one directory. Call `save` after each change."""
 
     directory: Path
     bind: str
@@ -107,20 +107,20 @@ class LocalCluster:
     nodes: list[LocalNode] = field(default_factory=list)
     command: NodeCommand = field(default_factory=NodeCommand)
     standalone: bool = False
-    """Whether the nodes are servers without a cluster."""
+    """Whether the nodes run without cluster mode."""
     fork_server: ForkServer | None = None
-    """What forks the nodes; None: one that is started for each `start`, and whose nodes go on without it."""
+    """The server that forks the nodes. If None, each `start` uses a temporary one."""
     tls: bool = False
-    """Whether its nodes speak TLS alone, with the certificates in TLS_NAME."""
+    """Whether the nodes accept only TLS, with the certificates in the TLS_NAME directory."""
 
     @classmethod
     def load(cls, directory: Path, command: NodeCommand | None = None) -> LocalCluster:
-        """load(directory) -> LocalCluster. LaunchError where the directory describes none."""
+        """Load the cluster in a directory, or raise LaunchError."""
         path = directory / DESCRIPTION_NAME
         try:
             description = json.loads(path.read_text())
             if description["version"] != DESCRIPTION_VERSION:
-                raise LaunchError(f"{path} has the unknown version {description['version']}")
+                raise LaunchError(f"{path} has unsupported version {description['version']}")
             return cls(
                 directory=directory.absolute(),
                 bind=description["bind"],
@@ -131,12 +131,14 @@ class LocalCluster:
                 tls=description.get("tls", False),
             )
         except FileNotFoundError:
-            raise LaunchError(f"there is no cluster in {directory}: `{own_command('create')}` makes one") from None
+            raise LaunchError(
+                f"there is no cluster in {directory}. Run `{own_command('create')}` to create one."
+            ) from None
         except (ValueError, KeyError, TypeError) as error:
-            raise LaunchError(f"{path} is not a cluster's description: {error!r}") from error
+            raise LaunchError(f"{path} is not a valid cluster description: {error!r}") from error
 
     def save(self) -> None:
-        """save(): write the description, atomically."""
+        """Write cluster.json atomically."""
         description = {
             "version": DESCRIPTION_VERSION,
             "bind": self.bind,
@@ -149,7 +151,7 @@ class LocalCluster:
 
     @property
     def host(self) -> str:
-        """The address under which this machine reaches the nodes: the first bound one."""
+        """The host at which this machine reaches the nodes."""
         return reachable_host(self.bind)
 
     @property
@@ -158,19 +160,19 @@ class LocalCluster:
 
     @property
     def password(self) -> str | None:
-        """The password that the nodes were given with `--set requirepass=...`."""
+        """The password from `--set requirepass=...`, if any."""
         return dict(self.settings).get("requirepass")
 
     @property
     def tls_files(self) -> TlsFiles | None:
-        """What its clients need for TLS; None without it."""
+        """The TLS files for clients, or None without TLS."""
         if not self.tls:
             return None
         directory = self.directory / TLS_NAME
         return TlsFiles(str(directory / "ca.crt"), str(directory / "client.crt"), str(directory / "client.key"))
 
     def make_certificates(self) -> None:
-        """make_certificates(): an authority, and what it signs for the nodes and for their clients. LaunchError."""
+        """Create a CA and certificates for the nodes and their clients."""
         directory = self.directory / TLS_NAME
         directory.mkdir(mode=0o700)
         authority = Authority(directory)
@@ -184,15 +186,15 @@ class LocalCluster:
         return self.node_directory(port) / LOG_NAME
 
     def node_at(self, port: int) -> LocalNode:
-        """node_at(port) -> LocalNode; LaunchError where the cluster has none on that port."""
+        """Return the node on a port, or raise LaunchError."""
         for node in self.nodes:
             if node.port == port:
                 return node
         ports = ", ".join(str(node.port) for node in self.nodes)
-        raise LaunchError(f"no node of {self.directory} listens on port {port}; its ports are {ports}")
+        raise LaunchError(f"the cluster in {self.directory} has no node on port {port}. Its ports are {ports}")
 
     def next_port(self) -> int:
-        """next_port() -> the first port above the cluster's own that can be listened on, bus port included."""
+        """Return the first usable port above the cluster's highest one."""
         highest = max(node.port for node in self.nodes)
         for port in range(highest + 1, highest + PORTS_TRIED_MAX):
             try:
@@ -200,36 +202,38 @@ class LocalCluster:
             except LaunchError:
                 continue
             return port
-        raise LaunchError(f"no port between {highest + 1} and {highest + PORTS_TRIED_MAX} is free; give --port")
+        raise LaunchError(
+            f"no port between {highest + 1} and {highest + PORTS_TRIED_MAX} is free. Choose one with --port."
+        )
 
     def add_node(self, port: int, *, witness: bool = False) -> LocalNode:
-        """add_node(port) -> a further node with a directory of its own, not started yet."""
+        """Create the directory and config of a new node, without starting it."""
         directory = self.node_directory(port)
         try:
             directory.mkdir(parents=True)
         except FileExistsError:
-            raise LaunchError(f"{directory} exists already; remove it, or choose another port or --dir") from None
+            raise LaunchError(f"{directory} already exists. Remove it, or choose another port or --dir.") from None
         write_atomically(directory / CONFIG_NAME, self._config_text(port, witness=witness), 0o600)
         node = LocalNode(port)
         self.nodes.append(node)
         return node
 
     def remove_node(self, node: LocalNode) -> None:
-        """remove_node(node): forget the node and remove its directory; its process has ended before."""
+        """Forget a stopped node and delete its directory."""
         self.nodes.remove(node)
         shutil.rmtree(self.node_directory(node.port), ignore_errors=True)
         self.save()
 
     @property
     def gateway_url(self) -> str:
-        """Where clients that know no cluster find it as a single server: database 1, by the first node's gateway."""
+        """The URL for standalone clients: database 1 through the first node's gateway."""
         scheme = "rediss" if self.tls else "redis"
         return f"{scheme}://{self.host}:{self.nodes[0].port + GATEWAY_PORT_OFFSET}/1"
 
     def lay_out(self, shards: Sequence[ShardLayout]) -> None:
-        """lay_out(shards): the nodes, which have never run, start as one cluster. Those in no shard are witnesses.
+        """Write each new node's nodes.conf, so that they start as a complete cluster without MEET or ADDSLOTS.
 
-        Each finds the whole cluster in its nodes.conf: nobody has to be introduced, and no slot to be assigned.
+        Nodes that are in no shard become witnesses.
         """
         ids = {address: secrets.token_hex(NODE_ID_BYTES) for address in self.addresses}
         records = {
@@ -266,10 +270,10 @@ class LocalCluster:
             ]
         given = {name for name, _ in self.settings}
         if "repl-diskless-sync-delay" not in given:
-            # Waiting for further replicas to share one transfer is for networks; here it delays `create`.
+            # Waiting for more replicas to share a transfer would only slow down `create`.
             directives.append(("repl-diskless-sync-delay", "0"))
         if self.password is not None and "masterauth" not in given:
-            # Replicas log in to their primary; an operator who sets one password means that too.
+            # Replicas need the same password to connect to their primary.
             directives.append(("masterauth", self.password))
         return "".join(f"{name} {value}\n" for name, value in [*directives, *self.settings])
 
@@ -281,9 +285,10 @@ class LocalCluster:
         ]
 
     def start(self, nodes: Iterable[LocalNode], access: Access) -> None:
-        """start(nodes): start them at once and wait until each answers PING.
+        """Start nodes in parallel and wait until each answers PING.
 
-        LaunchError where one ends or is silent for START_TIMEOUT_S; the nodes started here are stopped then.
+        Raises:
+            LaunchError: If one exits or does not answer within START_TIMEOUT_S. All of `nodes` are then killed.
         """
         starting = list(nodes)
         for node in starting:
@@ -291,20 +296,20 @@ class LocalCluster:
         try:
             with self._spawner() as spawn:
                 for node in starting:
-                    with interrupts.deferred():  # nobody would know of a process that isn't noted yet
+                    with interrupts.deferred():  # an unrecorded process could never be stopped
                         config_path = self.node_directory(node.port) / CONFIG_NAME
                         node.process = spawn([str(config_path)], self.log_path(node.port))
             self.save()
             deadline = time.monotonic() + START_TIMEOUT_S
             for node in starting:
-                self._wait_until_answering(node, access, deadline)
+                self._wait_until_serving(node, access, deadline)
         except BaseException:
             processes.kill([node.process for node in starting if node.process is not None])
             raise
 
     @contextmanager
     def _spawner(self) -> Iterator[Callable[[Sequence[str], Path], ProcessHandle]]:
-        """What starts a node with these arguments and this log."""
+        """Yield a function that starts a node from its arguments and log path."""
         if not self.command.argv:
             with nullcontext(self.fork_server) if self.fork_server else ForkServer() as forks:
                 yield forks.spawn
@@ -312,31 +317,31 @@ class LocalCluster:
         try:
             yield lambda arguments, log_path: processes.spawn([*self.command.argv, *arguments], log_path)
         except OSError as error:
-            raise LaunchError(f"{self.command.argv[0]} can't be executed: {error.strerror}") from error
+            raise LaunchError(f"cannot run {self.command.argv[0]}: {error.strerror}") from error
 
-    def _wait_until_answering(self, node: LocalNode, access: Access, deadline: float) -> None:
+    def _wait_until_serving(self, node: LocalNode, access: Access, deadline: float) -> None:
         short = replace(access, timeout_ms=_START_CALL_TIMEOUT_MS)
         while True:
             link = NodeLink(Address(self.host, node.port), short)
             try:
-                if self._answers(node, link):
+                if self._is_serving(node, link):
                     return
                 if not node.alive:
-                    raise LaunchError(self._death_notice(node.port))
+                    raise LaunchError(self._describe_failed_start(node.port))
             except NodeUnreachable:
                 if not node.alive:
-                    raise LaunchError(self._death_notice(node.port)) from None
+                    raise LaunchError(self._describe_failed_start(node.port)) from None
             finally:
                 link.close()
             if time.monotonic() >= deadline:
                 raise LaunchError(
-                    f"the node on port {node.port} did not answer within {START_TIMEOUT_S:.0f} s; "
-                    f"its log, {self.log_path(node.port)}, ends:\n{self._tail(node.port)}"
+                    f"the node on port {node.port} did not respond within {START_TIMEOUT_S:.0f} s. "
+                    f"End of {self.log_path(node.port)}:\n{self._tail(node.port)}"
                 )
             time.sleep(_START_POLL_S)
 
     def wait_until_whole(self, access: Access, timeout_s: float = READY_TIMEOUT_S) -> list[Member]:
-        """wait_until_whole(access) -> the nodes, once all say ok, agree and are in sync. ClusterUnready."""
+        """Wait until all nodes are healthy, agree and are in sync. Return them, or raise ClusterUnready."""
         links = [NodeLink(address, access) for address in self.addresses]
         try:
             return wait_until_members(links, unready, timeout_s)
@@ -344,32 +349,32 @@ class LocalCluster:
             for link in links:
                 link.close()
 
-    def _answers(self, node: LocalNode, link: NodeLink) -> bool:
-        """Whether this very process answers there, with its data loaded. NodeUnreachable, NodeRefused."""
+    def _is_serving(self, node: LocalNode, link: NodeLink) -> bool:
+        """Return whether the node's own process answers and has loaded its data."""
         pong, server = link.pipeline([("PING",), ("INFO", "server")])
         if isinstance(pong, ResponseError) and not pong.message.startswith("LOADING"):
             raise NodeRefused(link.address, "PING", pong.message)
         if isinstance(pong, ResponseError) or node.process is None:
             return False
-        # Another process may have taken the port a moment earlier; ours is about to say so and end.
+        # Another process may have just taken the port, in which case ours is about to exit.
         return isinstance(server, ResponseError) or f"process_id:{node.process.pid}\r\n".encode() in server
 
-    def _death_notice(self, port: int) -> str:
+    def _describe_failed_start(self, port: int) -> str:
         tail = self._tail(port)
-        log = f"its log ends:\n{tail}" if tail else "it left no log"
-        return f"the node on port {port} ended while it was starting; {log}"
+        log = f"End of its log:\n{tail}" if tail else "Its log is empty."
+        return f"the node on port {port} exited during start-up. {log}"
 
     def _tail(self, port: int) -> str:
         return processes.log_tail(self.log_path(port), _LOG_TAIL_LINES)
 
     def stop(self, nodes: Iterable[LocalNode]) -> list[LocalNode]:
-        """stop(nodes) -> those that did not end in time and were killed."""
+        """Stop nodes, and return those that had to be killed after the timeout."""
         stopping = [node for node in nodes if node.process is not None]
-        stubborn = processes.stop([node.process for node in stopping if node.process is not None])
-        return [node for node in stopping if node.process in stubborn]
+        killed = processes.stop([node.process for node in stopping if node.process is not None])
+        return [node for node in stopping if node.process in killed]
 
     def destroy(self) -> None:
-        """destroy(): kill every node and remove what was made for them, nothing else."""
+        """Kill all nodes and delete the files that the launcher created."""
         processes.kill([node.process for node in self.nodes if node.process is not None])
         for node in self.nodes:
             shutil.rmtree(self.node_directory(node.port), ignore_errors=True)
@@ -393,13 +398,15 @@ def prepare(
     standalone: bool = False,
     tls: bool = False,
 ) -> LocalCluster:
-    """prepare(directory, ports, bind, settings, command) -> a described LocalCluster, nothing started yet.
+    """Create the files of a new cluster, without starting it.
 
-    The last `witnesses` of the ports are for witnesses; with `tls` the ports are TLS ports. LaunchError where
-    the directory holds a cluster, a port is taken or a setting is ours to make.
+    The last `witnesses` ports are for witnesses.
+
+    Raises:
+        LaunchError: If the directory already holds a cluster, a port is in use or a setting is reserved.
     """
     if (directory / DESCRIPTION_NAME).exists():
-        raise _occupied(directory)
+        raise _already_exists_error(directory)
     for name, value in settings:
         check_setting(name, value)
     for port in ports:
@@ -407,12 +414,12 @@ def prepare(
     cluster = LocalCluster(directory.absolute(), bind, list(settings), command=command, standalone=standalone, tls=tls)
     try:
         make_private_directory(directory)
-        # Whoever makes this file has the directory: a second `create` at the same time finds it there.
+        # Exclusive creation locks the directory against a concurrent `create`.
         (directory / DESCRIPTION_NAME).open("x").close()
     except FileExistsError:
-        raise _occupied(directory) from None
+        raise _already_exists_error(directory) from None
     except OSError as error:
-        raise LaunchError(f"{directory} can't be used: {error.strerror}") from error
+        raise LaunchError(f"cannot use {directory}: {error.strerror}") from error
     try:
         write_atomically(directory / SECRET_NAME, secrets.token_hex(SECRET_BYTES) + "\n", 0o600)
         if tls:
@@ -422,25 +429,22 @@ def prepare(
         cluster.save()
     except OSError as error:
         cluster.destroy()
-        raise LaunchError(f"{directory} can't be used: {error.strerror}") from error
+        raise LaunchError(f"cannot use {directory}: {error.strerror}") from error
     except BaseException:
         cluster.destroy()
         raise
     return cluster
 
 
-def _occupied(directory: Path) -> LaunchError:
+def _already_exists_error(directory: Path) -> LaunchError:
     return LaunchError(
-        f"{directory} already holds a cluster: `start` starts its nodes, `destroy` removes it, "
-        "--dir names another place"
+        f"{directory} already holds a cluster. Use `start` to start it, `destroy` to delete it, "
+        "or --dir to choose another directory."
     )
 
 
 def make_private_directory(directory: Path) -> None:
-    """make_private_directory(directory): make it, and keep what will be in it out of Git. OSError.
-
-    A folder that the user already has for other things is left as it is.
-    """
+    """Create a directory, with a .gitignore unless the user already keeps other files in it."""
     directory.mkdir(parents=True, exist_ok=True)
     ignore = directory / IGNORE_NAME
     if not ignore.exists() and (directory.name == DEFAULT_DIRECTORY.name or not any(directory.iterdir())):
@@ -448,7 +452,7 @@ def make_private_directory(directory: Path) -> None:
 
 
 def remove_private_directory(directory: Path) -> None:
-    """remove_private_directory(directory): remove it, unless it holds a cluster or something that we didn't make."""
+    """Remove a directory unless it still holds a cluster or the user's files."""
     if (directory / DESCRIPTION_NAME).exists():
         return
     ignore = directory / IGNORE_NAME
@@ -460,15 +464,15 @@ def remove_private_directory(directory: Path) -> None:
 
 
 def check_setting(name: str, value: str) -> None:
-    """check_setting(name, value): LaunchError where `--set NAME=VALUE` can't go into the nodes' config."""
+    """Raise LaunchError if a `--set` option is malformed or reserved."""
     if name.lower() in RESERVED_DIRECTIVES:
-        raise LaunchError(f"--set can't change '{name}': the launcher sets it for each node")
+        raise LaunchError(f"--set cannot change '{name}': the launcher sets it for each node")
     if not name.replace("-", "").isalnum() or "\n" in value or "\r" in value:
         raise LaunchError(f"'{name}={value}' is not a setting of the form NAME=VALUE")
 
 
 def quote_argument(text: str) -> str:
-    """quote_argument(text) -> text as one argument of redis.conf, quoted where it has to be."""
+    """Quote a redis.conf argument if necessary."""
     if text and not set(text) & set(" \"'\\#\t"):
         return text
     return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'

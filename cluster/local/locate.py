@@ -1,4 +1,4 @@
-"""Which local cluster is meant: the one of this folder, of --dir, or the one whose nodes are named."""
+"""Find the local cluster that a command refers to."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ _PORT_DIGITS_MAX = 5
 
 
 def local_clusters(command: NodeCommand | None = None) -> list[LocalCluster]:
-    """local_clusters() -> this user's clusters on this machine, running or not, by directory.
+    """Return this user's local clusters, running or not, sorted by directory.
 
-    Those whose directory is gone are forgotten; one that can't be read is left out.
+    Deleted clusters are unregistered, and unreadable ones are skipped.
     """
     found = []
     for directory in registry.registered():
@@ -33,35 +33,38 @@ def local_clusters(command: NodeCommand | None = None) -> list[LocalCluster]:
 
 
 def find_cluster(directory: Path | None, names: Sequence[str] = (), command: NodeCommand | None = None) -> LocalCluster:
-    """find_cluster(--dir or None, nodes named) -> LocalCluster. LaunchError.
+    """Return the cluster in `directory`, or raise LaunchError.
 
-    Without --dir it is the cluster of this folder, or one elsewhere that has all the ports named.
+    Without a directory, use the default one, or else a registered cluster that has all the ports in `names`.
     """
     if directory is not None:
         return LocalCluster.load(directory, command)
     ports = [port for name in names if (port := port_of(name)) is not None]
     here = LocalCluster.load(DEFAULT_DIRECTORY, command) if (DEFAULT_DIRECTORY / DESCRIPTION_NAME).exists() else None
-    if here is not None and _has(here, ports):
+    if here is not None and _has_ports(here, ports):
         return here
     others = local_clusters(command)
     if ports and len(ports) == len(names):
         for cluster in others:
-            if _has(cluster, ports):
+            if _has_ports(cluster, ports):
                 return cluster
     if here is not None:
         return here
     if ports and others:
-        raise LaunchError(f"no local cluster has a node {' and '.join(names)}; `{own_command('list')}` shows them")
-    raise LaunchError(f"there is no cluster in this folder: `{own_command('create')}` makes one{_elsewhere(others)}")
+        raise LaunchError(
+            f"no local cluster has a node {' and '.join(names)}. Run `{own_command('list')}` to see them."
+        )
+    hint = _suggest_others(others)
+    raise LaunchError(f"there is no cluster in this directory. Run `{own_command('create')}` to create one{hint}.")
 
 
 def port_of(name: str) -> int | None:
-    """port_of("7000" or "127.0.0.1:7000") -> 7000; None for an id. LaunchError where the host is another machine."""
+    """Return the port in "7000" or "127.0.0.1:7000", or None for a node ID. A remote host raises LaunchError."""
     host, _, port = name.rpartition(":")
     if not port.isdecimal() or len(port) > _PORT_DIGITS_MAX:
         return None
     if host and not _is_this_machine(host.removeprefix("[").removesuffix("]")):
-        raise LaunchError(f"{name} is on another machine: this works for nodes that `create` started on this one")
+        raise LaunchError(f"{name} is on another machine. This command works only on nodes that `create` started here.")
     return int(port)
 
 
@@ -75,12 +78,12 @@ def _is_this_machine(host: str) -> bool:
     return True
 
 
-def _has(cluster: LocalCluster, ports: Sequence[int]) -> bool:
+def _has_ports(cluster: LocalCluster, ports: Sequence[int]) -> bool:
     return {node.port for node in cluster.nodes}.issuperset(ports)
 
 
-def _elsewhere(clusters: Sequence[LocalCluster]) -> str:
+def _suggest_others(clusters: Sequence[LocalCluster]) -> str:
     if not clusters:
-        return ", a node's HOST:PORT names one elsewhere"
+        return ", or pass the HOST:PORT of a running node"
     shown = " or ".join(f"--dir {cluster.directory}" for cluster in clusters[:_NAMED_MAX])
-    return f", {shown} names yours" if len(clusters) <= _NAMED_MAX else f", {shown} ... names one of yours"
+    return f", or select an existing one with {shown}" + (" ..." if len(clusters) > _NAMED_MAX else "")

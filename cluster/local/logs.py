@@ -1,4 +1,4 @@
-"""The logs of several nodes as one, by time. Reading is lazy: a long log is never held as a whole."""
+"""Merge the logs of several nodes by time, without loading them into memory."""
 
 from __future__ import annotations
 
@@ -11,26 +11,26 @@ from dataclasses import dataclass
 from pathlib import Path
 
 POLL_S = 0.1
-# What a turn of `follow` reads of one log; more waits for the next turn.
-_TURN_BYTES = 1 << 20
+# The most that `follow` reads from one log per poll.
+_POLL_BYTES_MAX = 1 << 20
 _MONTHS = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
-# "13000:M 19 Dec 2026 08:38:11.037 * text", as Redis writes it.
+# Redis's log format: "13000:M 19 Dec 2026 08:38:11.037 * text".
 _STAMP = re.compile(r"\d+:\w (\d\d) (\w{3}) (\d{4}) (\d\d:\d\d:\d\d\.\d{3}) ")
 
-Moment = tuple[int, int, int, str]
-_BEFORE_ALL: Moment = (0, 0, 0, "")
+Timestamp = tuple[int, int, int, str]
+_EARLIEST: Timestamp = (0, 0, 0, "")
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Entry:
-    """One line of the log of the node on `port`. One without a time, as in a traceback, has that of the line before."""
+    """One log line. A line without a timestamp, as in a traceback, inherits that of the previous line."""
 
-    at: Moment
+    at: Timestamp
     port: int
     text: str
 
 
-def _moment(line: str) -> Moment | None:
+def _parse_timestamp(line: str) -> Timestamp | None:
     stamp = _STAMP.match(line)
     if stamp is None or stamp[2] not in _MONTHS:
         return None
@@ -38,46 +38,46 @@ def _moment(line: str) -> Moment | None:
 
 
 class _Log:
-    """One node's log from an offset on; a line is read once it is whole."""
+    """A position in one node's log. Only complete lines are read."""
 
     def __init__(self, port: int, path: Path) -> None:
         self.port = port
         self.path = path
         self.offset = 0
-        self._at = _BEFORE_ALL
+        self._at = _EARLIEST
 
     def entries(self, bytes_max: float) -> Iterator[Entry]:
-        """entries(bytes_max) -> what was written since the last call, about so many bytes of it."""
+        """Yield the lines written since the last call, up to about `bytes_max` bytes."""
         try:
             file = self.path.open("rb")
         except FileNotFoundError:
             return
         with file:
             if os.fstat(file.fileno()).st_size < self.offset:
-                self.offset = 0  # emptied or replaced
+                self.offset = 0  # truncated or replaced
             file.seek(self.offset)
             end = self.offset + bytes_max
             while self.offset < end and (line := file.readline()).endswith(b"\n"):
                 self.offset += len(line)
                 text = line.decode(errors="replace").rstrip("\r\n")
-                self._at = _moment(text) or self._at
+                self._at = _parse_timestamp(text) or self._at
                 yield Entry(self._at, self.port, text)
 
 
 class Logs:
-    """Logs({port: path}): first `written`, then, as long as one likes, `follow`."""
+    """The logs of several nodes, by port."""
 
     def __init__(self, paths: Mapping[int, Path]) -> None:
         self._logs = [_Log(port, path) for port, path in paths.items()]
 
     def written(self) -> Iterator[Entry]:
-        """written() -> all that the logs hold, by time; each node's lines in their order."""
+        """Yield all existing lines by time, keeping each node's lines in order."""
         return heapq.merge(*(log.entries(float("inf")) for log in self._logs), key=lambda entry: entry.at)
 
     def follow(self) -> Iterator[Entry]:
-        """follow() -> what comes after that, for ever. What is read in one turn is sorted."""
+        """Yield new lines forever. The lines of each poll are sorted by time."""
         while True:
-            news = [entry for log in self._logs for entry in log.entries(_TURN_BYTES)]
-            yield from sorted(news, key=lambda entry: entry.at)
-            if not news:
+            entries = [entry for log in self._logs for entry in log.entries(_POLL_BYTES_MAX)]
+            yield from sorted(entries, key=lambda entry: entry.at)
+            if not entries:
                 time.sleep(POLL_S)

@@ -1,7 +1,7 @@
-"""Ports of this machine for local nodes: which can be listened on, and which are spoken for while nodes start.
+"""Find and reserve ports for local nodes.
 
-A port that is free when it is looked at may be taken before the node listens there. So whoever starts nodes claims
-their ports first: two `create` at once then never share one.
+A free port can be taken before the node binds it. Launchers therefore claim their ports first, so that concurrent
+`create` commands never choose the same one.
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ from typing import Self
 
 from ..errors import LaunchError
 
-# The cluster bus listens this far above the client port, as in Redis.
+# The cluster bus port is the client port plus this offset, as in Redis.
 BUS_PORT_OFFSET = 10_000
 GATEWAY_PORT_OFFSET = 500
-"""And the gateway of a local node this far."""
+"""The gateway port of a local node is the client port plus this offset."""
 PORT_MAX = 65_535 - BUS_PORT_OFFSET
-# Where `--port 0` looks for free ports, and how often.
+# The lowest port and the number of attempts for `--port 0`.
 _CHOSEN_PORT_MIN = 10_000
 _CHOICES_MAX = 200
-_OUTGOING_PORTS = Path("/proc/sys/net/ipv4/ip_local_port_range")
+_EPHEMERAL_PORTS = Path("/proc/sys/net/ipv4/ip_local_port_range")
 _WILDCARD_HOSTS = {"0.0.0.0": "127.0.0.1", "*": "127.0.0.1", "::": "::1"}
 
 
 class PortTaken(LaunchError):
-    """Somebody else listens on a port, or is about to. `port` is the node's port, whose bus port it may be."""
+    """A port is in use or claimed. `port` is the node's client port, even if its bus or gateway port conflicts."""
 
     def __init__(self, message: str, port: int) -> None:
         super().__init__(message)
@@ -38,17 +38,17 @@ class PortTaken(LaunchError):
 
 
 def reachable_host(bind: str) -> str:
-    """reachable_host("0.0.0.0 -::") -> the address under which this machine reaches a node that binds so."""
+    """Return the host at which this machine reaches a node with the given `bind` directive."""
     first = bind.split()[0].lstrip("-")
     return _WILDCARD_HOSTS.get(first, first)
 
 
 def require_free_ports(bind: str, port: int) -> None:
-    """require_free_ports(bind, port): LaunchError where a node's two ports can't be listened on."""
+    """Raise LaunchError unless a node's client, gateway and bus ports can all be bound."""
     if not 0 < port <= PORT_MAX:
         raise LaunchError(
-            f"port {port} can't be used: a node needs a port between 1 and {PORT_MAX}, "
-            f"its cluster bus listens {BUS_PORT_OFFSET} above it"
+            f"cannot use port {port}: it must be between 1 and {PORT_MAX}, "
+            f"because the cluster bus uses port + {BUS_PORT_OFFSET}"
         )
     for host in bind.split():
         optional, host = host.startswith("-"), {"*": "0.0.0.0"}.get(host, host).lstrip("-")
@@ -61,21 +61,21 @@ def require_free_ports(bind: str, port: int) -> None:
             family = socket.AF_INET6 if ":" in host else socket.AF_INET
             with socket.socket(family, kind) as probe:
                 if kind is socket.SOCK_STREAM:
-                    # As a listener does it: an old connection in TIME_WAIT is no obstacle.
+                    # Like a real listener, ignore old connections in TIME_WAIT.
                     probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 try:
                     probe.bind((host, number))
                 except OSError as error:
                     if optional and error.errno == errno.EADDRNOTAVAIL:
                         continue
-                    text = f"{use} {number} on {host} can't be used: {error.strerror}"
+                    text = f"cannot use {use} {number} on {host}: {error.strerror}"
                     raise (PortTaken(text, port) if error.errno == errno.EADDRINUSE else LaunchError(text)) from error
 
 
 class PortClaims:
-    """PortClaims(bind): ports that are ours until this is closed; a context manager.
+    """Ports that are reserved until `close` or the end of a `with` block.
 
-    A claim is an abstract Unix socket: it holds in the network namespace, as ports do, and ends with the process.
+    A claim is an abstract Unix socket. Like a port, it belongs to the network namespace and ends with its process.
     """
 
     def __init__(self, bind: str) -> None:
@@ -83,10 +83,10 @@ class PortClaims:
         self._held = ExitStack()
 
     def claim(self, ports: Sequence[int]) -> None:
-        """claim(ports): LaunchError where one of them is taken or claimed; then none of them is."""
+        """Claim all of the ports, or none of them and raise LaunchError."""
         with ExitStack() as claimed:
             for port in ports:
-                # One node's bus port may be another one's port.
+                # One node's bus port could be another node's client port.
                 for number in (port, port + GATEWAY_PORT_OFFSET, port + BUS_PORT_OFFSET):
                     mark = claimed.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
                     try:
@@ -98,13 +98,12 @@ class PortClaims:
             self._held.push(claimed.pop_all())
 
     def choose(self, count: int) -> range:
-        """choose(count) -> so many free ports in a row, claimed. LaunchError where none are found.
+        """Claim and return `count` consecutive free ports, or raise LaunchError.
 
-        They lie below those that the system gives to outgoing connections: a node that was stopped must find
-        its port free when it is started again.
+        They are below the ephemeral range if possible, so that no outgoing connection takes the port of a stopped node.
         """
-        first_outgoing = int(_OUTGOING_PORTS.read_text().split()[0])
-        last = first_outgoing - BUS_PORT_OFFSET - count
+        first_ephemeral = int(_EPHEMERAL_PORTS.read_text().split()[0])
+        last = first_ephemeral - BUS_PORT_OFFSET - count
         if last < _CHOSEN_PORT_MIN:
             last = PORT_MAX - count
         for _ in range(_CHOICES_MAX):
@@ -115,10 +114,10 @@ class PortClaims:
             except PortTaken:
                 continue
             return ports
-        raise LaunchError(f"no {count} ports in a row are free; give --port")
+        raise LaunchError(f"could not find {count} consecutive free ports. Choose them with --port.")
 
     def close(self) -> None:
-        """close(): give the claims up. May be called again."""
+        """Release the claims. Idempotent."""
         self._held.close()
 
     def __enter__(self) -> Self:

@@ -1,4 +1,4 @@
-"""Detached processes, known by pid and start time: a pid that was given away is never signalled."""
+"""Manage detached processes. They are identified by PID and start time, so a reused PID is never signalled."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _START_TIME_FIELD = 19
 
 @dataclass(frozen=True, slots=True)
 class ProcessHandle:
-    """A process of this machine: its pid and, in clock ticks since boot, when it was started."""
+    """A process's PID, and its start time in clock ticks since boot."""
 
     pid: int
     start_ticks: int
@@ -39,9 +39,9 @@ def _stat_fields(pid: int) -> list[str] | None:
 
 
 def is_alive(process: ProcessHandle) -> bool:
-    """is_alive(process) -> bool. False for a zombie and for another process with the same pid.
+    """Return whether the process is running or frozen.
 
-    A killed process that is a zombie holds its ports as long as one of its threads waits for the disk.
+    A zombie counts as alive while it has other threads, because a thread that waits for the disk keeps its ports open.
     """
     fields = _stat_fields(process.pid)
     if fields is None or int(fields[_START_TIME_FIELD]) != process.start_ticks:
@@ -49,19 +49,19 @@ def is_alive(process: ProcessHandle) -> bool:
     if fields[_STATE_FIELD] not in ("Z", "X") or int(fields[_THREADS_FIELD]) > 1:
         return True
     with suppress(ChildProcessError):
-        # Where it was started by this very process, nobody else takes note of its end.
+        # Reap it if it is our child.
         os.waitpid(process.pid, os.WNOHANG)
     return False
 
 
 def is_frozen(process: ProcessHandle) -> bool:
-    """is_frozen(process) -> whether it is there, stopped by SIGSTOP."""
+    """Return whether the process is stopped by SIGSTOP."""
     fields = _stat_fields(process.pid)
     return fields is not None and fields[_STATE_FIELD] == "T" and int(fields[_START_TIME_FIELD]) == process.start_ticks
 
 
 def send_signal(process: ProcessHandle, signal_number: int) -> bool:
-    """send_signal(process, number) -> whether there still was such a process."""
+    """Send a signal, and return whether the process still existed."""
     if not is_alive(process):
         return False
     try:
@@ -72,7 +72,7 @@ def send_signal(process: ProcessHandle, signal_number: int) -> bool:
 
 
 def handle_of(pid: int) -> ProcessHandle:
-    """handle_of(pid) -> ProcessHandle of a child that nobody has waited for."""
+    """Return the handle of a child that has not been reaped."""
     fields = _stat_fields(pid)
     assert fields is not None
     return ProcessHandle(pid, int(fields[_START_TIME_FIELD]))
@@ -81,12 +81,14 @@ def handle_of(pid: int) -> ProcessHandle:
 def spawn(
     argv: Sequence[str], log_path: Path, environment: Mapping[str, str] | None = None, *, stdin: int | None = None
 ) -> ProcessHandle:
-    """spawn(argv, log_path) -> ProcessHandle of a detached process that writes to the log.
+    """Start a process in its own session, with its output appended to `log_path`.
 
-    It has a session of its own, keeps no descriptor of ours but `stdin`, and outlives this process.
-    OSError where the program can't be executed.
+    It inherits no descriptor except `stdin`, and outlives this process.
+
+    Raises:
+        OSError: If the program cannot be executed.
     """
-    # Not posix_spawn: Pythons that were built for an old glibc, conda's and uv's among them, can't give it a session.
+    # posix_spawn cannot start a session in the Python builds of conda and uv.
     with log_path.open("ab") as log:
         process = subprocess.Popen(
             argv,
@@ -96,22 +98,22 @@ def spawn(
             stderr=log,
             start_new_session=True,
         )
-    process.returncode = 0  # or it would warn that nobody waits for it: `is_alive` does
+    process.returncode = 0  # suppress Popen's ResourceWarning; `is_alive` reaps the process
     return handle_of(process.pid)
 
 
 def set_frozen(process: ProcessHandle, *, frozen: bool) -> bool:
-    """set_frozen(process, frozen=True) -> whether it is there: it is stopped now, or goes on again."""
+    """Freeze or resume a process and wait for that to take effect. Return whether it exists."""
     if not send_signal(process, signal.SIGSTOP if frozen else signal.SIGCONT):
         return False
     deadline = time.monotonic() + KILL_TIMEOUT_S
     while is_frozen(process) is not frozen and is_alive(process) and time.monotonic() < deadline:
-        time.sleep(_POLL_S / 10)  # the signal is taken when a processor has time for the process
+        time.sleep(_POLL_S / 10)  # the signal is delivered when the process is next scheduled
     return True
 
 
 def wait_until_gone(processes: Iterable[ProcessHandle], timeout_s: float) -> list[ProcessHandle]:
-    """wait_until_gone(processes, timeout_s) -> those that are still there when the time is up."""
+    """Wait for processes to exit, and return those that are still alive after the timeout."""
     left = list(processes)
     deadline = time.monotonic() + timeout_s
     while left := [process for process in left if is_alive(process)]:
@@ -122,24 +124,24 @@ def wait_until_gone(processes: Iterable[ProcessHandle], timeout_s: float) -> lis
 
 
 def stop(processes: Iterable[ProcessHandle], timeout_s: float = STOP_TIMEOUT_S) -> list[ProcessHandle]:
-    """stop(processes) -> those that had to be killed, since SIGTERM did not end them in time."""
+    """Send SIGTERM and wait. Kill and return the processes that are still alive after the timeout."""
     running = [process for process in processes if send_signal(process, signal.SIGTERM)]
     for process in running:
-        # A stopped process takes no SIGTERM before it is continued.
+        # A frozen process cannot handle SIGTERM until it is resumed.
         send_signal(process, signal.SIGCONT)
-    stubborn = wait_until_gone(running, timeout_s)
-    kill(stubborn)
-    return stubborn
+    survivors = wait_until_gone(running, timeout_s)
+    kill(survivors)
+    return survivors
 
 
 def kill(processes: Iterable[ProcessHandle]) -> None:
-    """kill(processes): SIGKILL, and wait until they are gone."""
+    """Send SIGKILL and wait for the processes to exit."""
     killed = [process for process in processes if send_signal(process, signal.SIGKILL)]
     wait_until_gone(killed, KILL_TIMEOUT_S)
 
 
 def log_tail(log_path: Path, lines: int) -> str:
-    """log_tail(path, lines) -> the last lines of a log, "" where there is none."""
+    """Return the last lines of a log, or "" if it cannot be read."""
     try:
         with log_path.open("rb") as log:
             log.seek(max(0, log.seek(0, os.SEEK_END) - _LOG_TAIL_BYTES))

@@ -1,6 +1,6 @@
-"""Where this user's local clusters are: a link to each one's directory, so that they are found from any folder.
+"""A per-user list of local clusters, stored as symlinks, so that commands can find them from any directory.
 
-It is a convenience. Where the home directory can't be written, clusters work as well and are only not listed.
+If the home directory is read-only, clusters still work but are not listed.
 """
 
 from __future__ import annotations
@@ -14,10 +14,7 @@ _LINKS_MAX = 10_000
 
 
 def state_home() -> Path | None:
-    """state_home() -> the directory for what this user's command line remembers, or None without a home.
-
-    Source: the XDG base directory specification.
-    """
+    """Return this program's XDG state directory, or None if the user has no home directory."""
     configured = Path(os.environ.get("XDG_STATE_HOME", ""))
     try:
         base = configured if configured.is_absolute() else Path.home() / ".local" / "state"
@@ -34,7 +31,7 @@ def _link(directory: Path) -> Path | None:
 
 
 def register(directory: Path) -> None:
-    """register(absolute directory): remember that a cluster is there."""
+    """Record the absolute path of a cluster's directory."""
     link = _link(directory)
     if link is not None:
         with suppress(OSError):
@@ -44,7 +41,7 @@ def register(directory: Path) -> None:
 
 
 def unregister(directory: Path) -> None:
-    """unregister(absolute directory): forget it. May be called again."""
+    """Forget a cluster's directory. Idempotent."""
     link = _link(directory)
     if link is not None:
         with suppress(OSError):
@@ -52,7 +49,7 @@ def unregister(directory: Path) -> None:
 
 
 def registered() -> list[Path]:
-    """registered() -> the directories that were registered, in order; some may hold no cluster any more."""
+    """Return the registered directories, sorted. Some may no longer hold a cluster."""
     home = state_home()
     if home is None:
         return []

@@ -1,7 +1,4 @@
-"""Restarting a whole cluster while it serves: node by node, each primary only after a replica has taken its place.
-
-That is how a cluster gets another version of the program, or a setting that is read at start alone.
-"""
+"""Restart a cluster one node at a time without downtime, to upgrade it or to change a start-up setting."""
 
 from __future__ import annotations
 
@@ -16,31 +13,32 @@ from .fork_server import ForkServer
 from .launcher import LocalCluster
 
 
-def restart_in_turn(cluster: LocalCluster, access: Access, tell: Callable[[str], None]) -> None:
-    """restart_in_turn(cluster, access, tell): each node once, replicas first; the cluster is whole after each of them.
+def restart_in_turn(cluster: LocalCluster, access: Access, report: Callable[[str], None]) -> None:
+    """Restart replicas, then primaries after a failover. Wait for the cluster to be ready after each node.
 
-    OperatorError, before anything is stopped, where a primary with slots has no replica that could take over.
+    Raises:
+        OperatorError: Before any restart, if a primary with slots has no replica.
     """
     cluster.wait_until_whole(access)
     with read_topology(cluster.addresses, access) as topology:
         for primary in topology.primaries:
             if primary.myself.slot_count and not topology.replicas_of(primary.node_id):
-                raise OperatorError(f"{primary.address} has no replica: nobody would serve its slots meanwhile")
+                raise OperatorError(f"{primary.address} has no replica to serve its slots during the restart")
         ports = [member.address.port for member in sorted(topology.members.values(), key=_rank)]
-    with _forking(cluster):
+    with _shared_fork_server(cluster):
         for port in ports:
             with read_topology(cluster.addresses, access) as topology:
-                _hand_over(topology, topology.find(str(port)), tell)
+                _hand_over(topology, topology.find(str(port)), report)
             node = cluster.node_at(port)
             cluster.stop([node])
             cluster.start([node], access)
             cluster.wait_until_whole(access)
-            tell(f"{port} restarted")
+            report(f"{port} restarted")
 
 
 @contextmanager
-def _forking(cluster: LocalCluster) -> Iterator[None]:
-    """All nodes are forked from one process, which imports their modules once."""
+def _shared_fork_server(cluster: LocalCluster) -> Iterator[None]:
+    """Share one fork server between all restarts."""
     if cluster.command.argv or cluster.fork_server:
         yield
         return
@@ -55,6 +53,6 @@ def _rank(member: Member) -> bool:
     return member.is_primary
 
 
-def _hand_over(topology: Topology, node: Member, tell: Callable[[str], None]) -> None:
+def _hand_over(topology: Topology, node: Member, report: Callable[[str], None]) -> None:
     if node.is_primary and node.myself.slot_count:
-        tell(f"{fail_over(topology, node, None).address.port} takes over from {node.address.port}")
+        report(f"{fail_over(topology, node, None).address.port} takes over from {node.address.port}")

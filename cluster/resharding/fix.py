@@ -1,4 +1,4 @@
-"""Carrying out slot repairs: assign, finish interrupted moves, bring keys home, close what is open."""
+"""Apply slot repairs: assign owners, finish interrupted migrations, collect stray keys and close open slots."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from ..errors import NodeRefused, OperatorError
 from .fix_plan import SlotRepair
 from .migrate_keys import collect_keys, move_slot, tell_owner
 
-# As many slots as one transaction of the owner takes: one epoch, and one write of its config, for all.
+# Slots per transaction. Each transaction costs one epoch and one write of nodes.conf.
 ASSIGN_SLOTS_MAX = 512
 
 
 @dataclass(slots=True)
 class FixOutcome:
-    """What a fix has done."""
+    """What a fix has done so far."""
 
     slots_fixed: int = 0
     keys_moved: int = 0
@@ -30,9 +30,9 @@ class FixOutcome:
 def fix_slots(
     topology: Topology, repairs: Sequence[SlotRepair], replace: bool, done: Callable[[SlotRepair], None]
 ) -> FixOutcome:
-    """fix_slots(topology, repairs, replace, done) -> FixOutcome. OperatorError at the first failure.
+    """Apply repairs, calling `done` after each one.
 
-    `done` is told each slot. What was fixed stays fixed: another `fix` goes on from there.
+    The first failure raises OperatorError. Finished repairs are kept, so running `fix` again resumes.
     """
     outcome = FixOutcome()
     for owner_id, batch in _assignments(repairs):
@@ -48,7 +48,7 @@ def fix_slots(
 
 
 def _assignments(repairs: Sequence[SlotRepair]) -> Iterator[tuple[str, list[SlotRepair]]]:
-    """Owner's id and repairs that assign it a slot, in bounded batches."""
+    """Yield batches of slots to assign, each with its owner's ID."""
     by_owner: dict[str, list[SlotRepair]] = {}
     for repair in repairs:
         if repair.assign:
@@ -71,9 +71,9 @@ def _fix_slot(topology: Topology, repair: SlotRepair, replace: bool, outcome: Fi
 
 
 def _assign(slots: Sequence[int], owner: Member) -> None:
-    """Make the node claim the slots with an epoch that beats every other claim.
+    """Make a node claim slots with a new, highest epoch.
 
-    One transaction, as in redis-cli: between DELSLOTS and ADDSLOTS gossip could bring another owner.
+    As in redis-cli this is one transaction, because gossip could set another owner between DELSLOTS and ADDSLOTS.
     """
     *_, replies = owner.link.pipeline(
         [
@@ -88,8 +88,8 @@ def _assign(slots: Sequence[int], owner: Member) -> None:
     if isinstance(replies, ResponseError):
         raise NodeRefused(owner.address, "CLUSTER ADDSLOTS", replies.message)
     if not isinstance(replies, list):
-        raise OperatorError(f"{owner.address} did not carry out CLUSTER ADDSLOTS")
-    # DELSLOTS fails where the node knows of no owner, which is what it was sent for.
+        raise OperatorError(f"{owner.address} did not run CLUSTER ADDSLOTS")
+    # Ignore the DELSLOTS replies: it fails for a slot that is already unassigned.
     for reply in replies[len(slots) :]:
         if isinstance(reply, ResponseError):
             raise NodeRefused(owner.address, "CLUSTER ADDSLOTS", reply.message)

@@ -1,6 +1,6 @@
-"""What is wrong with slots, and what sets it right: a pure function of what the primaries say.
+"""Plan slot repairs from what the primaries report, following the rules of `redis-cli --cluster fix`.
 
-The rules follow `redis-cli --cluster fix`. Each slot ends with one owner, closed, its keys on the owner.
+After the repairs every slot is closed, has one owner, and has all of its keys on that owner.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 @dataclass(frozen=True, slots=True)
 class PrimaryEvidence:
-    """What one reachable primary says of itself: slots owned, open slots, and keys held in each slot."""
+    """One reachable primary's owned slots, open slots and key count per slot."""
 
     node_id: str
     config_epoch: int
@@ -25,10 +25,14 @@ class PrimaryEvidence:
 
 @dataclass(frozen=True, slots=True)
 class SlotRepair:
-    """How one slot is set right, in the order of the fields.
+    """The steps that repair one slot, in order.
 
-    `assign`: make `owner` the owner first. `finish_from`: complete the interrupted move from there.
-    `collect_from`: nodes whose keys go to the owner. `close`: nodes on which the slot is set STABLE.
+    Attributes:
+        problem: A description for the user.
+        assign: Whether to make `owner` the owner first.
+        finish_from: The source of an interrupted migration to finish.
+        collect_from: The nodes whose keys move to the owner.
+        close: The nodes that get CLUSTER SETSLOT STABLE.
     """
 
     slot: int
@@ -41,10 +45,10 @@ class SlotRepair:
 
 
 def plan_fix(primaries: Iterable[PrimaryEvidence], owned_elsewhere: frozenset[int]) -> list[SlotRepair]:
-    """plan_fix(primaries, owned_elsewhere) -> a repair for each slot that needs one, in ascending order.
+    """Return a repair for each slot that needs one, in ascending order.
 
-    `owned_elsewhere` are slots of primaries that can't be reached; those are left alone. Empty uncovered
-    slots go to whoever has the fewest slots.
+    `owned_elsewhere` are the slots of unreachable primaries, which are skipped. An empty unassigned slot goes to the
+    primary with the fewest slots.
     """
     evidence = list(primaries)
     if not evidence:
@@ -96,13 +100,13 @@ def _plan_owned(
         # slot first would let clients see the keys that have already moved as missing.
         candidates = [holder for holder in holders if holder is not owner]
         target = max(candidates, key=lambda p: (p.node_id == target_id, _keys(p, slot)), default=None)
-    strangers = [holder for holder in holders if holder not in (owner, target)]
-    collect = tuple(stranger.node_id for stranger in strangers)
+    stray_holders = [holder for holder in holders if holder not in (owner, target)]
+    collect = tuple(holder.node_id for holder in stray_holders)
     if target is not None:
-        close = tuple(p.node_id for p in open_on if p not in (owner, target, *strangers))
-        problem = "was being moved"
+        close = tuple(p.node_id for p in open_on if p not in (owner, target, *stray_holders))
+        problem = "has an unfinished migration"
         return SlotRepair(slot, problem, target.node_id, False, owner.node_id, collect, close)
-    close = tuple(p.node_id for p in open_on if p not in strangers)
+    close = tuple(p.node_id for p in open_on if p not in stray_holders)
     problem = "is open" if open_on else "has keys on a node that does not own it"
     return SlotRepair(slot, problem, owner.node_id, False, None, collect, close)
 

@@ -1,6 +1,6 @@
-"""Moving the keys of one slot with MIGRATE, as redis-cli does it: for open slots and for nodes of Redis.
+"""Migrate one slot key by key with MIGRATE, as redis-cli does. Used for open slots and for Redis nodes.
 
-Each step may be repeated after an interruption; a key is never deleted before its copy is acknowledged.
+Every step can be repeated after an interruption. A key is deleted only after its copy is acknowledged.
 """
 
 from __future__ import annotations
@@ -14,44 +14,46 @@ from ..admin.topology import Member
 from ..errors import MigrationFailed, NodeRefused
 from .slot_keys import each_database
 
-# Redis serialises all keys of one MIGRATE before it sends them, and serves nobody else meanwhile.
+# Redis blocks while it serializes all the keys of one MIGRATE.
 KEYS_PER_MIGRATE = 100
 MIGRATE_TIMEOUT_MS = 10_000
 _CALL_TIMEOUT_MS = MIGRATE_TIMEOUT_MS + 5_000.0
 
-Moved = Callable[[int], None]
+KeysMovedCallback = Callable[[int], None]
 
 
-def move_slot(slot: int, source: Member, target: Member, others: Iterable[Member], replace: bool, moved: Moved) -> None:
-    """move_slot(slot, source, target, others, replace, moved): live, with redirects, from owner to new owner.
+def move_slot(
+    slot: int, source: Member, target: Member, others: Iterable[Member], replace: bool, moved: KeysMovedCallback
+) -> None:
+    """Migrate a slot while it serves clients.
 
-    `moved` is told the number of keys after each step. `others` are the primaries that hear of it at once,
-    instead of by gossip. With `replace` a key that both sides hold differently keeps the source's value.
+    `others` are the primaries to notify directly instead of by gossip. With `replace`, the source's value wins if both
+    nodes have a key. `moved` is called with the number of keys in each batch.
     """
     open_slot(slot, source, target)
     finish_slot(slot, source, target, others, replace, moved)
 
 
 def open_slot(slot: int, source: Member, target: Member) -> None:
-    """open_slot(slot, source, target): from now on the source sends clients to the target (ASK) for keys it hasn't."""
+    """Mark a slot as IMPORTING and MIGRATING. The source then answers ASK for keys that it does not have."""
     target.link.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.node_id)
     source.link.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.node_id)
 
 
 def finish_slot(
-    slot: int, source: Member, target: Member, others: Iterable[Member], replace: bool, moved: Moved
+    slot: int, source: Member, target: Member, others: Iterable[Member], replace: bool, moved: KeysMovedCallback
 ) -> None:
-    """finish_slot(slot, source, target, others, replace, moved): the rest of `move_slot`, for a slot that is open."""
+    """Migrate the remaining keys of an open slot and transfer its ownership."""
     move_keys(slot, source, target, replace, moved)
-    # The target first: if it died after the others were told, nobody would own the slot.
+    # The target goes first. If it died after the others had been updated, the slot would have no owner.
     target.link.call("CLUSTER", "SETSLOT", slot, "NODE", target.node_id)
     tell_owner([slot], target.node_id, [source, *others])
 
 
 def tell_owner(slots: Sequence[int], owner_id: str, primaries: Iterable[Member]) -> None:
-    """tell_owner(slots, owner_id, primaries): CLUSTER SETSLOT NODE, to all but the owner itself.
+    """Send CLUSTER SETSLOT NODE to every primary except the owner.
 
-    A primary that has lost its last slot with this is a replica by now; it hears of the rest by gossip.
+    A primary that loses its last slot becomes a replica and rejects the rest. It learns them by gossip.
     """
     for primary in primaries:
         if primary.node_id == owner_id:
@@ -62,20 +64,20 @@ def tell_owner(slots: Sequence[int], owner_id: str, primaries: Iterable[Member])
                 raise NodeRefused(primary.address, f"CLUSTER SETSLOT {slot} NODE", reply.message)
 
 
-def collect_keys(slot: int, source: Member, owner: Member, replace: bool, moved: Moved) -> None:
-    """collect_keys(slot, source, owner, replace, moved): the keys that `source` has go to the owner."""
+def collect_keys(slot: int, source: Member, owner: Member, replace: bool, moved: KeysMovedCallback) -> None:
+    """Move a slot's stray keys from `source` to the slot's owner."""
     if slot in source.myself.slots:
-        # It would refuse to give the slot to another node as long as it has keys there.
+        # A node refuses to reassign its own slot while it has keys in it.
         source.link.pipeline([("CLUSTER", "DELSLOTS", slot)])
     tell_owner([slot], owner.node_id, [source])
-    # As long as the slot is open there, the node runs MIGRATE itself instead of redirecting us.
+    # With the slot open, the node runs MIGRATE instead of redirecting it.
     source.link.call("CLUSTER", "SETSLOT", slot, "IMPORTING", owner.node_id)
     move_keys(slot, source, owner, replace, moved)
     source.link.call("CLUSTER", "SETSLOT", slot, "STABLE")
 
 
-def move_keys(slot: int, source: Member, target: Member, replace: bool, moved: Moved) -> None:
-    """move_keys(slot, source, target, replace, moved): MIGRATE until the source has no key in the slot."""
+def move_keys(slot: int, source: Member, target: Member, replace: bool, moved: KeysMovedCallback) -> None:
+    """MIGRATE keys until the source has none left in the slot."""
     for database in each_database(source.link, target.link):
         while keys := source.link.call("CLUSTER", "GETKEYSINSLOT", slot, KEYS_PER_MIGRATE):
             migrate(slot, keys, database, source, target, replace)
@@ -83,16 +85,16 @@ def move_keys(slot: int, source: Member, target: Member, replace: bool, moved: M
 
 
 def migrate(slot: int, keys: Sequence[bytes], database: int, source: Member, target: Member, replace: bool) -> None:
-    """migrate(slot, keys, database, source, target, replace): these keys go over, those that are gone are left out."""
+    """MIGRATE the given keys. Keys that no longer exist are skipped."""
     reply = _migrate_once(keys, database, source, target, replace)
     if isinstance(reply, ResponseError) and "BUSYKEY" in reply.message:
-        # Left on both sides by an interruption, most likely: then the copies are equal and one may go.
-        different = [key for key in keys if not _equal_or_alone(key, source.link, target.link)]
+        # An interrupted MIGRATE can leave a key on both nodes. If the copies are equal, one can be dropped.
+        different = [key for key in keys if not _is_conflict_free(key, source.link, target.link)]
         if different:
             shown = ", ".join(repr(key) for key in different[:5])
             raise MigrationFailed(
                 f"{len(different)} keys of slot {slot} have different values on {source.address} and "
-                f"{target.address}: {shown}; settle them by hand, or use --replace to keep those of "
+                f"{target.address}: {shown}. Resolve them manually, or use --replace to keep the values from "
                 f"{source.address}"
             )
         reply = _migrate_once(keys, database, source, target, replace=True)
@@ -123,12 +125,11 @@ def _credentials(access: Access) -> list[str]:
     return ["AUTH2", access.username, access.password]
 
 
-def _equal_or_alone(key: bytes, source: NodeLink, target: NodeLink) -> bool:
-    """Whether the two have equal values, or only one of them has the key."""
+def _is_conflict_free(key: bytes, source: NodeLink, target: NodeLink) -> bool:
+    """Return whether a key has the same value on both nodes, or exists on only one."""
     ours = source.pipeline([("ASKING",), ("DUMP", key)])[1]
-    # Keys that were not in the way have gone over with the same MIGRATE: a migrating source redirects us then.
+    # The failed MIGRATE still moved the keys without a conflict. A migrating source answers ASK for those.
     if ours is None or isinstance(ours, AskError):
         return True
-    # ASKING makes an importing node answer.
     theirs = target.pipeline([("ASKING",), ("DUMP", key)])[1]
     return theirs is None or (ours == theirs and not isinstance(ours, ResponseError))

@@ -1,6 +1,6 @@
-"""Atomic slot migration by the commands of Valkey 9: CLUSTER MIGRATESLOTS and its kin.
+"""Atomic slot migration with Valkey 9's CLUSTER MIGRATESLOTS and related commands.
 
-The source streams the slots to the target and hands them over at once; until then nothing has changed owner.
+The source streams the slots to the target and then transfers them in one step. Until then it remains their owner.
 """
 
 from __future__ import annotations
@@ -44,12 +44,12 @@ class MigrationJob:
 
 
 def list_jobs(link: NodeLink) -> list[MigrationJob]:
-    """list_jobs(link) -> the node's running and recent jobs, with the newest first as the node gives them."""
+    """Return a node's running and recent migration jobs, newest first."""
     return [_parse_job(entry) for entry in link.call("CLUSTER", "GETSLOTMIGRATIONS")]
 
 
 def supports_atomic(link: NodeLink) -> bool:
-    """supports_atomic(link) -> whether the node knows CLUSTER MIGRATESLOTS."""
+    """Return whether a node supports CLUSTER MIGRATESLOTS."""
     try:
         list_jobs(link)
     except NodeRefused as error:
@@ -60,18 +60,18 @@ def supports_atomic(link: NodeLink) -> bool:
 
 
 def start_job(link: NodeLink, slots: Sequence[int], target_id: str) -> None:
-    """start_job(link, slots, target_id): CLUSTER MIGRATESLOTS, sent to the slots' owner. NodeRefused."""
+    """Start migrating slots. `link` is the connection to their owner."""
     bounds = [bound for pair in slot_ranges(slots) for bound in pair]
     link.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *bounds, "NODE", target_id)
 
 
 def cancel_jobs(link: NodeLink) -> None:
-    """cancel_jobs(link): CLUSTER CANCELSLOTMIGRATIONS; what was handed over stays handed over."""
+    """Cancel a node's running migrations. Slots that were already transferred stay on the target."""
     link.call("CLUSTER", "CANCELSLOTMIGRATIONS")
 
 
 def _parse_job(entry: list[Any] | dict[Any, Any]) -> MigrationJob:
-    """An entry is a map: a flat list of names and values in RESP2."""
+    """Parse one job, which is a map in RESP3 and a flat list in RESP2."""
     pairs = entry.items() if isinstance(entry, dict) else zip(entry[::2], entry[1::2], strict=True)
     fields = {_text(name): _text(value) for name, value in pairs}
     return MigrationJob(

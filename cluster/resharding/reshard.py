@@ -1,6 +1,7 @@
-"""Moving slots live, in bounded batches that each begin from what the cluster itself says.
+"""Migrate slots in batches while the cluster serves clients.
 
-What is done is what the target owns. A killed source or target is waited for until its shard has a primary.
+The topology is read again before each batch, and a slot is done when its target owns it. If a source or target dies,
+the migration waits for its shard to have a primary again.
 """
 
 from __future__ import annotations
@@ -19,12 +20,12 @@ from .migrate_keys import move_slot
 from .migrate_slots import MigrationJob, cancel_jobs, list_jobs, start_job, supports_atomic
 from .slot_keys import count_keys, find_stray_slots
 
-# A batch is what an interruption can cost: its slots start again from the beginning.
+# An interruption repeats at most one batch.
 BATCH_SLOTS_MAX = 512
 BATCH_KEYS_MAX = 100_000
-# Batches that failed one after the other, without any slot moved between them.
+# Consecutive failures without progress.
 FAILED_BATCHES_MAX = 10
-# How long nothing may move at all; a failover of source or target has to fit in.
+# The longest time without progress. It must be long enough for a failover.
 STALL_TIMEOUT_S = 60.0
 AGREEMENT_TIMEOUT_S = 10.0
 # A node needs a moment to drop the keys of a migration that has just failed or finished.
@@ -35,7 +36,7 @@ _POLL_S = 0.02
 
 @dataclass(slots=True)
 class Progress:
-    """How far a reshard is, and what happened on the way; the same object from begin to end."""
+    """The progress of a reshard, updated in place. `events` are messages for the user."""
 
     slots_total: int
     slots_done_before: int = 0
@@ -53,14 +54,14 @@ class Progress:
 
 @dataclass(frozen=True, slots=True)
 class Goal:
-    """Where some slots are to go: to the primary of the shard that has, or had, these members."""
+    """Slots and their destination: the current primary of the shard that contained the nodes in `shard_ids`."""
 
     shard_ids: frozenset[str]
     slots: tuple[int, ...]
 
 
 def goals_of(moves: Iterable[Move], topology: Topology) -> list[Goal]:
-    """goals_of(moves, topology) -> one goal for each target, which stays valid when the target fails over."""
+    """Convert moves to one goal per target. A goal stays valid if its target fails over."""
     by_target: dict[str, list[int]] = {}
     for move in moves:
         by_target.setdefault(move.target, []).extend(move.slots)
@@ -75,7 +76,7 @@ def goals_of(moves: Iterable[Move], topology: Topology) -> list[Goal]:
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """Slots that one owner gives to one target in one go."""
+    """Slots that move from one source to one target together."""
 
     source: Member
     target: Member
@@ -84,7 +85,7 @@ class Batch:
 
 
 class Resharder:
-    """Resharder(seeds, access, goals, tick): `run` moves everything; `tick` hears of progress."""
+    """Migrates slots until all goals are met, calling `tick` with each progress update."""
 
     def __init__(
         self,
@@ -103,9 +104,10 @@ class Resharder:
         self._checked_targets: set[str] = set()
 
     def run(self) -> Progress:
-        """run() -> Progress, everything moved and the nodes agreed, or nearly.
+        """Migrate all slots, then wait briefly for the nodes to agree.
 
-        MigrationFailed when it can't go on within its bounds.
+        Raises:
+            MigrationFailed: After too many failures or too long without progress, or if a target holds stray keys.
         """
         with self._read() as topology:
             self.progress.slots_done_before = self.progress.slots_total - len(self._remaining(topology))
@@ -115,44 +117,44 @@ class Resharder:
         return self.progress
 
     def _advance(self) -> bool:
-        """One look at the cluster and one batch; whether nothing was left to do."""
+        """Read the topology and migrate one batch. Return whether all slots were already done."""
         with self._read() as topology:
             remaining = self._remaining(topology)
-            self._note_moved(len(remaining))
+            self._update_progress(len(remaining))
             if remaining:
-                self._round(topology, remaining)
+                self._move_next_batch(topology, remaining)
         return not remaining
 
     def _wait_for_agreement(self) -> None:
-        """All nodes, replicas too, know the new owners then; who is late redirects rightly all the same."""
+        """Wait for all nodes to learn the new owners. A timeout is harmless, because clients follow redirects."""
 
-        def missing() -> str | None:
+        def problem() -> str | None:
             with read_topology(self._seeds, self._access) as topology:
                 return disagreement(list(topology.members.values()))
 
         with suppress(ClusterUnready, NodeUnreachable):
-            wait_for(missing, AGREEMENT_TIMEOUT_S)
+            wait_for(problem, AGREEMENT_TIMEOUT_S)
 
     def _read(self) -> Topology:
-        """The topology, as soon as some node answers."""
+        """Read the topology, waiting until a node responds."""
         while True:
             try:
                 topology = read_topology(self._seeds, self._access)
             except NodeUnreachable as error:
                 self._wait_for(str(error))
                 continue
-            # Any member may lead us back in, should the seed be the one that is killed.
+            # Remember all members, in case the original seed dies.
             known = [member.address for member in topology.members.values()]
             self._seeds += [address for address in known if address not in self._seeds]
             return topology
 
     def _remaining(self, topology: Topology) -> dict[int, Goal]:
-        """Slots that are not yet where they should be."""
+        """Return the slots that have not reached their target."""
         return {
             slot: goal for goal in self._goals for slot in goal.slots if topology.owners.get(slot) not in goal.shard_ids
         }
 
-    def _note_moved(self, remaining_count: int) -> None:
+    def _update_progress(self, remaining_count: int) -> None:
         now = time.monotonic()
         progress = self.progress
         moved = progress.slots_total - progress.slots_done_before - remaining_count
@@ -163,8 +165,8 @@ class Resharder:
         progress.elapsed_s = now - self._started
         self._tick(progress)
 
-    def _round(self, topology: Topology, remaining: dict[int, Goal]) -> None:
-        """One batch, or one wait for what has to be there first."""
+    def _move_next_batch(self, topology: Topology, remaining: dict[int, Goal]) -> None:
+        """Migrate one batch, or wait briefly if no source and target are both reachable."""
         targets = {
             goal: next((m for m in topology.primaries if m.node_id in goal.shard_ids), None) for goal in self._goals
         }
@@ -173,12 +175,12 @@ class Resharder:
             if target is not None and source is not None:
                 break
         else:
-            missing = "the target has no primary" if target is None else f"slot {slot} has no owner"
-            self._wait_for(f"{missing} that answers")
+            problem = "the target has no reachable primary" if target is None else f"slot {slot} has no reachable owner"
+            self._wait_for(problem)
             return
         try:
             self._reject_stray_keys(topology, target, goal)
-            self._move(topology, self._batch(topology, source, target, goal))
+            self._move(topology, self._choose_batch(topology, source, target, goal))
         except (NodeUnreachable, NodeRefused) as error:
             self._batch_failed(str(error))
 
@@ -202,7 +204,7 @@ class Resharder:
                 raise MigrationFailed(self._summary(f"{problem}. Run `fix`, then try again.")) from None
         self._checked_targets.add(target.node_id)
 
-    def _batch(self, topology: Topology, source: Member, target: Member, goal: Goal) -> Batch:
+    def _choose_batch(self, topology: Topology, source: Member, target: Member, goal: Goal) -> Batch:
         slots = [slot for slot in goal.slots if topology.owners.get(slot) == source.node_id][:BATCH_SLOTS_MAX]
         taken = key_count = 0
         for count in count_keys(source.link, slots):
@@ -223,9 +225,11 @@ class Resharder:
         seen = list_jobs(link)
         running = [job for job in seen if job.exporting and job.active]
         if running:
-            # Ours from before an interruption, or somebody else's; either way the node is busy with it.
+            # The job may be from an interrupted run or from another operator. Either way it must finish first.
             job = running[0]
-            self._event(f"{batch.source.address} is moving {len(job.slots)} slots already: waiting for that")
+            self._report_event(
+                f"{batch.source.address} is already migrating {len(job.slots)} slots: waiting for it to finish"
+            )
             self._watch(batch, job.name, set())
             return
         start_job(link, batch.slots, batch.target.node_id)
@@ -234,12 +238,12 @@ class Resharder:
         self.progress.keys_moved += batch.key_count
 
     def _watch(self, batch: Batch, name: str | None, before: set[str]) -> None:
-        """Poll until the job, named or new since `before`, has ended. NodeRefused where it failed."""
+        """Poll the named job, or a new one that is not in `before`, until it ends. Raise NodeRefused if it fails."""
         try:
             while True:
                 job = self._find_job(list_jobs(batch.source.link), name, before, batch)
                 if job is None:
-                    raise NodeRefused(batch.source.address, "CLUSTER MIGRATESLOTS", "the job is gone")
+                    raise NodeRefused(batch.source.address, "CLUSTER MIGRATESLOTS", "the job has disappeared")
                 if job.succeeded:
                     return
                 if job.failed:
@@ -264,7 +268,7 @@ class Resharder:
         return None
 
     def _move_by_key(self, topology: Topology, batch: Batch) -> None:
-        """For nodes without atomic migration, such as Redis's: slot by slot, as redis-cli does it."""
+        """Migrate slot by slot, for nodes without atomic migration such as Redis."""
         others = [member for member in topology.primaries if member not in (batch.source, batch.target)]
 
         def count_keys(number: int) -> None:
@@ -283,13 +287,13 @@ class Resharder:
         self.progress.retries += 1
         self._failed_batches += 1
         if self._failed_batches >= FAILED_BATCHES_MAX:
-            raise MigrationFailed(self._summary(f"{FAILED_BATCHES_MAX} attempts failed, the last one: {text}"))
+            raise MigrationFailed(self._summary(f"{FAILED_BATCHES_MAX} attempts failed. Last error: {text}"))
         self._wait_for(text)
 
     def _wait_for(self, text: str) -> None:
-        self._event(text)
+        self._report_event(text)
         if time.monotonic() - self._last_moved >= STALL_TIMEOUT_S:
-            raise MigrationFailed(self._summary(f"nothing moved for {STALL_TIMEOUT_S:.0f} s: {text}"))
+            raise MigrationFailed(self._summary(f"no progress for {STALL_TIMEOUT_S:.0f} s: {text}"))
         time.sleep(_RETRY_PAUSE_S)
 
     def _summary(self, text: str) -> str:
@@ -297,7 +301,7 @@ class Resharder:
         done = progress.slots_done_before + progress.slots_moved
         return f"{done} of {progress.slots_total} slots are at their target; {text}"
 
-    def _event(self, text: str) -> None:
+    def _report_event(self, text: str) -> None:
         if not self.progress.events or self.progress.events[-1] != text:
             self.progress.events.append(text)
             self._tick(self.progress)

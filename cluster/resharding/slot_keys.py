@@ -1,7 +1,4 @@
-"""The keys of slots in all databases of a node: Valkey 9's and ours may have more than one (`cluster-databases`).
-
-Law: a link leaves here with database 0 selected, or closed.
-"""
+"""Count the keys of slots across all databases of a node (`cluster-databases`)."""
 
 from __future__ import annotations
 
@@ -19,9 +16,9 @@ from .migrate_slots import list_jobs, supports_atomic
 
 
 def each_database(source: NodeLink, *others: NodeLink) -> Iterator[int]:
-    """each_database(source, target) -> 0, and the source's other databases that have keys.
+    """Yield database 0 and then the source's other non-empty databases, selecting each on all links.
 
-    Each is selected on all links meanwhile.
+    Database 0 is selected again once the iterator is exhausted.
     """
     found = re.findall(rb"^db(\d+):", source.call("INFO", "keyspace"), re.MULTILINE)
     filled = [index for index in map(int, found) if index]
@@ -44,12 +41,12 @@ def unsharded_databases(link: NodeLink) -> frozenset[int]:
 
 
 def slot_in(database: int, key: bytes, unsharded: Collection[int]) -> int:
-    """slot_in(1, b"key", {1, 2}) -> the hash slot of a key in that database."""
+    """Return the hash slot of a key in a database."""
     return pinned_slot_of(database) if database in unsharded else key_slot(key)
 
 
 def count_keys(link: NodeLink, slots: Sequence[int]) -> list[int]:
-    """count_keys(link, [5, 6]) -> how many keys each slot has there, in all databases; NodeRefused."""
+    """Return the number of keys in each slot, over all databases."""
     totals = [0] * len(slots)
     for _ in each_database(link):
         for at, reply in enumerate(link.pipeline(("CLUSTER", "COUNTKEYSINSLOT", slot) for slot in slots)):

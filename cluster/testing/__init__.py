@@ -1,10 +1,12 @@
-"""Real Redis clusters for tests: nodes that a test can kill, freeze, cut off from each other, or have fail.
+"""Real clusters and servers for tests, with nodes that you can kill, freeze, partition or make fail.
 
-    with LocalCluster(shards=3, replicas=1) as cluster:
-        client = redis.RedisCluster.from_url(cluster.url)
-        cluster.primary_for("cart:7").kill()
+```python
+with LocalCluster(shards=3, replicas=1) as cluster:
+    client = redis.RedisCluster.from_url(cluster.url)
+    cluster.primary_for("cart:7").kill()
+```
 
-The pytest plugin gives the same as fixtures. Both are explained in docs/testing.md.
+The bundled pytest plugin provides them as the fixtures `redis_cluster`, `redis_node` and `redis_cluster_factory`.
 """
 
 from __future__ import annotations
@@ -17,15 +19,15 @@ if TYPE_CHECKING:
     from .node import LocalNode as LocalNode
     from .node import Node as Node
 
-# pytest imports this package in every run, for its plugin: what isn't used may cost nothing.
-_HOMES = {"LocalCluster": "cluster", "LocalNode": "node", "Node": "node"}
+# pytest imports this package on every run to load the plugin, so the exports are lazy.
+_MODULES = {"LocalCluster": "cluster", "LocalNode": "node", "Node": "node"}
 __all__ = ["LocalCluster", "LocalNode", "Node"]
 
 
 def __getattr__(name: str) -> Any:
-    if name not in _HOMES:
+    if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(f".{_HOMES[name]}", __name__), name)
+    return getattr(import_module(f".{_MODULES[name]}", __name__), name)
 
 
 def __dir__() -> list[str]:

@@ -1,4 +1,4 @@
-"""A cluster of real nodes for a test."""
+"""A cluster of real node processes for tests."""
 
 from __future__ import annotations
 
@@ -20,62 +20,80 @@ from .node import Node
 
 
 class LocalCluster(Managed):
-    """LocalCluster(shards=3, replicas=1, settings={"cluster-node-timeout": 500}): a cluster on free ports.
+    """A cluster of real node processes on 127.0.0.1.
 
-        with LocalCluster() as cluster:
-            client = redis.RedisCluster.from_url(cluster.url)
+    Start it with a `with` or `async with` block, or with `start`. Its nodes never outlive the process that started
+    them.
+    Any number of clusters can run side by side.
 
-    `replicas` is how many each primary has. `settings` are directives of redis.conf, for all nodes. `port` is the first
-    node's where an application expects it at a certain one; the others follow it. Any number of clusters run side by
-    side. Each ends with its `with` block, or `stop`, and in any case with the process that started it.
+    ```python
+    with LocalCluster(settings={"cluster-node-timeout": 500}) as cluster:
+        client = redis.RedisCluster.from_url(cluster.url)
+    ```
+
+    Args:
+        shards: The number of primaries.
+        replicas: The number of replicas per primary.
+        settings: redis.conf directives for all nodes.
+        port: The first node's port. The others use the following ports. By default, free ports are chosen.
     """
 
     def __init__(
         self, shards: int = 3, replicas: int = 1, *, settings: Settings | None = None, port: int | None = None
     ) -> None:
         self._ensemble = Ensemble(shards, replicas, settings, port)
-        self.nodes: Sequence[Node] = tuple(Node(self._ensemble, place) for place in range(self._ensemble.size))
-        """All nodes. As they are started, the first ones are the primaries, in the order of their slots."""
+        self.nodes: Sequence[Node] = tuple(Node(self._ensemble, index) for index in range(self._ensemble.size))
+        """All nodes. The initial primaries come first, in slot order."""
 
     def __repr__(self) -> str:
         return f"<LocalCluster {' '.join(str(node.port) for node in self.nodes)}>"
 
     @property
     def url(self) -> str:
-        """The `redis://` URL of a node that runs: a cluster's client finds the others through it."""
+        """The `redis://` URL of a responsive node, for cluster clients."""
         return next((node for node in self.nodes if node.responsive), self.nodes[0]).url
 
     @property
     def gateway_url(self) -> str:
-        """The `redis://` URL for clients that know no cluster, such as celery: a gateway, and an unsharded database."""
+        """The `redis://` URL for standalone clients such as Celery: an unsharded database through a gateway."""
         node = next((node for node in self.nodes if node.responsive), self.nodes[0])
         return f"redis://127.0.0.1:{node.port + GATEWAY_PORT_OFFSET}/1"
 
     def primary_for(self, key: str | bytes, database: int = 0) -> Node:
-        """primary_for("cart:7") -> the node that owns the key's slot now.
+        """Return the primary that currently owns a key's slot.
 
-        Databases 1 to 15 are unsharded: each lives on one node. After `kill` that is the dead one until its replica
-        has taken over: `wait_until_ok` waits for that.
+        After `Node.kill` this is the dead node until a replica takes over. Call `wait_until_ok` to wait for that.
+
+        Args:
+            key: The key.
+            database: The key's database. Databases 1 to 15 are unsharded, so all of their keys are on one node.
+
+        Raises:
+            OperatorError: If the slot has no owner or no node is running.
         """
         slot = pinned_slot_of(database) if database else _slot_of(key)
         with self._topology() as topology:
             owner = topology.owners.get(slot)
             if owner is None:
-                nobody = f"nobody owns slot {slot}, where {key!r} belongs"
-                raise OperatorError(nobody if topology.members else "no node of the cluster runs")
+                message = f"slot {slot} of key {key!r} has no owner"
+                raise OperatorError(message if topology.members else "no node of the cluster is running")
             view = topology.members[owner].myself if owner in topology.members else topology.absentees[owner].view
             return self._node_at(view.address)
 
     def replicas_of(self, primary: Node) -> list[Node]:
-        """replicas_of(primary) -> the replicas of that node which run."""
+        """Return the responsive replicas of a primary."""
         with self._topology() as topology:
             node_id = topology.find_id(str(primary.port))
             return [self._node_at(replica.address) for replica in topology.replicas_of(node_id)]
 
     def failover(self, key: str | bytes) -> Node:
-        """failover("cart:7") -> the new primary of the key's slot, after an orderly failover, which loses nothing.
+        """Fail over the shard that owns a key, without losing any write.
 
-        OperatorError where the primary, or every replica of it, doesn't run.
+        Returns:
+            The new primary.
+
+        Raises:
+            OperatorError: If the primary or all of its replicas are down.
         """
         self._ensemble.hurt = True
         old = self.primary_for(key)
@@ -83,11 +101,14 @@ class LocalCluster(Managed):
             return self._node_at(fail_over(topology, topology.find(str(old.port)), None).address)
 
     def partition(self, *sides: Iterable[Node]) -> None:
-        """partition([a, b]): a and b hear each other, but none of the other nodes, nor these them. `heal` ends that.
+        """Split the nodes into groups that cannot reach each other, until `heal`.
 
-        With several lists, each is a side of its own. Nodes in none of them are one more side. Clients reach all nodes:
-        a primary that can't reach a majority soon refuses writes (CLUSTERDOWN), and a replica on the other side takes
-        over after `cluster-node-timeout`, 2,000 ms unless the settings say otherwise.
+        Clients can still reach every node. A primary without a majority starts rejecting writes with CLUSTERDOWN. A
+        replica
+        on the majority side takes over after `cluster-node-timeout` (2,000 ms by default).
+
+        Args:
+            *sides: One collection of nodes per group. All other nodes form one more group.
         """
         self._ensemble.hurt = True
         side_of = {node: number for number, side in enumerate(sides, start=1) for node in side}
@@ -97,13 +118,18 @@ class LocalCluster(Managed):
                 node.call("DEBUG", "CUT-OFF", *others)
 
     def heal(self) -> None:
-        """heal(): all nodes hear each other again. `wait_until_ok` waits until they agree."""
+        """End a partition. Call `wait_until_ok` to wait for the nodes to agree again."""
         self._ensemble.call_all("DEBUG", "CUT-OFF")
 
     def move_slot(self, key: str | bytes, to: Node) -> None:
-        """move_slot("cart:7", node): the key's slot, with all its keys, belongs to that primary now.
+        """Migrate a key's slot to another primary. Clients with an old slot map then get MOVED.
 
-        Clients that don't know yet are redirected (MOVED).
+        Args:
+            key: Any key in the slot.
+            to: The new owner.
+
+        Raises:
+            OperatorError: If `to` already owns the slot.
         """
         with self.moving_slot(key, to):
             pass
@@ -111,16 +137,24 @@ class LocalCluster(Managed):
 
     @contextmanager
     def moving_slot(self, key: str | bytes, to: Node) -> Iterator[None]:
-        """with moving_slot("cart:7", node): the key's slot is half way to that primary, which has it afterwards.
+        """Keep a key's slot half-migrated for the duration of a `with` block, then finish the migration.
 
-        The key itself has gone over already: clients are sent after it (ASK), and for keys that aren't there yet. Other
-        keys of the slot are still where they were. Commands with keys on both sides get TRYAGAIN.
+        Inside the block, `key` is on the target and the slot's other keys are on the source. The source answers ASK for
+        `key`
+        and for new keys, and TRYAGAIN for commands with keys on both nodes.
+
+        Args:
+            key: The key to migrate first.
+            to: The new owner.
+
+        Raises:
+            OperatorError: If `to` already owns the slot.
         """
         self._ensemble.hurt = True
         slot, name = _slot_of(key), key.encode() if isinstance(key, str) else key
         owner = self.primary_for(key)
         if owner is to:
-            raise OperatorError(f"{key!r} belongs to the node on port {to.port} already")
+            raise OperatorError(f"{key!r} already belongs to the node on port {to.port}")
         with self._topology() as topology:
             source, target = topology.find(str(owner.port)), topology.find(str(to.port))
             open_slot(slot, source, target)
@@ -130,27 +164,27 @@ class LocalCluster(Managed):
             finish_slot(slot, source, target, others, False, lambda count: None)
 
     def expire_now(self, *keys: str | bytes) -> None:
-        """expire_now("session:7"): the key's time to live has just ended, whether it had one or not."""
+        """Expire keys immediately, whether or not they have a TTL."""
         for key in keys:
             self.primary_for(key).call("DEBUG", "EXPIRE", key)
 
     def describe(self) -> str:
-        """describe() -> what the report of a failed test shows: the state, the last commands, the ends of the logs."""
-        from .report import cluster_state, describe  # which import much that no other test needs
+        """Return the cluster's status, last commands and last log lines, as shown for a failed test."""
+        from .report import cluster_state, describe  # slow to import, and needed only after a failure
 
         with self._topology() as topology:
             return describe(cluster_state(topology), self.commands_seen, self._ensemble.local)
 
     def _links(self) -> list[NodeLink]:
-        """A new link to each node that runs: a frozen one is not waited for."""
+        """Return a new link to each responsive node."""
         access = self._ensemble.access
         return [NodeLink(Address(node.host, node.port), access) for node in self.nodes if node.responsive]
 
     def _topology(self) -> Topology:
-        """What the nodes that run say, to be closed after use."""
+        """Read the topology from the responsive nodes. The caller closes it."""
         members = {member.node_id: member for member in map(read_member, self._links())}
         absentees = {
-            view.node_id: Absentee(view, "it doesn't run")
+            view.node_id: Absentee(view, "it is not running")
             for member in members.values()
             for view in member.views.values()
             if view.node_id not in members
@@ -161,21 +195,25 @@ class LocalCluster(Managed):
         return next(node for node in self.nodes if address is not None and node.port == address.port)
 
     def wait_until_ok(self, timeout_s: float = READY_TIMEOUT_S) -> None:
-        """wait_until_ok(): until the nodes that run serve every slot, agree on who owns which, and are in sync.
+        """Wait until the responsive nodes serve every slot, agree on the slot map and are in sync.
 
-        ClusterUnready says what is missing after `timeout_s`.
+        Args:
+            timeout_s: The most seconds to wait.
+
+        Raises:
+            ClusterUnready: On timeout. The message says what is wrong.
         """
         links = self._links()
         running = {link.address for link in links}
 
-        def missing(members: list[Member]) -> str | None:
+        def find_problem(members: list[Member]) -> str | None:
             for view in members[0].views.values():
                 if view.slot_count and view.address not in running:
-                    return f"{view.address} doesn't run, and nobody has taken its place"
+                    return f"{view.address} is not running, and no replica has taken over"
             return unready(members)
 
         try:
-            wait_until_members(links, missing, timeout_s)
+            wait_until_members(links, find_problem, timeout_s)
         finally:
             for link in links:
                 link.close()

@@ -1,6 +1,6 @@
-"""The nodes behind a `LocalCluster` or a `LocalNode`: started together, emptied, and replaced when a test hurt them.
+"""The node processes behind a `LocalCluster` or `LocalNode`, and their lifecycle.
 
-Law: their addresses stay the same until `stop`, whatever is replaced: an application may have been told of them once.
+Addresses stay the same until `stop`, even when nodes are replaced, because the application under test may keep them.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from .workplace import workplace
 
 HOST = "127.0.0.1"
 Settings = Mapping[str, str | int]
-"""Directives of redis.conf and their values."""
+"""redis.conf directives and their values."""
 SETTINGS: Settings = {"enable-debug-command": "yes", "save": "''", "shutdown-on-sigterm": "save"}
 RECORDED_MAX = 10_000
-"""So many of the last commands are kept by each node."""
+"""The number of recent commands that each node records."""
 
-_LASTING = frozenset(
+_LASTING_COMMANDS = frozenset(
     name.encode()
     for name in (
         *("config|set", "acl|setuser", "acl|deluser", "acl|load", "client|pause", "shutdown", "replicaof", "slaveof"),
@@ -40,15 +40,12 @@ _LASTING = frozenset(
         *("cluster|replicate", "cluster|reset", "cluster|set-config-epoch", "cluster|setslot"),
     )
 )
-"""Commands whose effect outlives the data: nodes that ran one are replaced."""
-_NOT_STARTED = OperatorError("it isn't started: use it in a `with` block, or call `start` before")
+"""Commands whose effects survive emptying the data. After one of them, `reset` replaces the nodes."""
+_NOT_STARTED = OperatorError("not started: use a `with` block or call `start` first")
 
 
 class Ensemble:
-    """Ensemble(shards, replicas, settings): nodes on free ports, or from `port` on.
-
-    `replicas` None: servers without a cluster.
-    """
+    """A group of nodes on free ports, or on consecutive ports from `port`. `replicas=None` means standalone mode."""
 
     def __init__(self, shards: int, replicas: int | None, settings: Settings | None, port: int | None = None) -> None:
         self._replicas = replicas
@@ -59,15 +56,15 @@ class Ensemble:
         self._ports = range(0)
         self._started: LocalCluster | None = None
         self.lock = threading.RLock()
-        """For whoever uses the `links`."""
+        """Guards `links`."""
         self.links: list[NodeLink] = []
-        """A connection to each node, by its place in `local.nodes`."""
+        """A connection to each node, in the order of `local.nodes`."""
         self.hurt = False
-        """Whether something was done to a node that emptying it doesn't undo."""
+        """Whether a test has changed something that emptying the nodes cannot undo."""
 
     @property
     def local(self) -> LocalCluster:
-        """The processes and their files. OperatorError unless they were started."""
+        """The processes and their files. Raises OperatorError before `start`."""
         if self._started is None:
             raise _NOT_STARTED
         return self._started
@@ -77,9 +74,9 @@ class Ensemble:
         return Access(password=dict(self._settings).get("requirepass"))
 
     def start(self) -> None:
-        """start(): returns when every node serves. LaunchError, ClusterUnready; then nothing is left."""
+        """Start the nodes and wait until they serve. A failure leaves nothing running."""
         if self._ports:
-            raise OperatorError("it's started already")
+            raise OperatorError("already started")
         if self._first_port is None:
             self._ports = self._claims.choose(self.size)
         else:
@@ -93,10 +90,10 @@ class Ensemble:
             raise
 
     def _launch(self) -> None:
-        place, standalone = workplace(), self._replicas is None
-        local = prepare(place.new_directory(), self._ports, HOST, self._settings, NodeCommand(), standalone=standalone)
+        index, standalone = workplace(), self._replicas is None
+        local = prepare(index.new_directory(), self._ports, HOST, self._settings, NodeCommand(), standalone=standalone)
         self._started = local
-        local.fork_server = place.forks
+        local.fork_server = index.forks
         self.links = [NodeLink(address, self.access) for address in local.addresses]
         self.hurt = False
         if self._replicas is not None:
@@ -104,11 +101,11 @@ class Ensemble:
         local.start(local.nodes, self.access)
         if not standalone:
             local.wait_until_whole(self.access)
-            wait_for(self._unlisted, READY_TIMEOUT_S)
+            wait_for(self._find_unlisted_replicas, READY_TIMEOUT_S)
         self.call_all("DEBUG", "RECORD", RECORDED_MAX)
 
-    def _unlisted(self) -> str | None:
-        """What a client that asks for the slots isn't told of yet; None when it hears of every replica."""
+    def _find_unlisted_replicas(self) -> str | None:
+        """Return a message until every node lists all replicas in CLUSTER SLOTS."""
         listed = [sum(len(nodes) for _, _, *nodes in slots) for slots in self.call_all("CLUSTER", "SLOTS")]
         return None if min(listed) == self.size else "not every node knows that all replicas are in sync"
 
@@ -120,36 +117,36 @@ class Ensemble:
         self._started = None
 
     def stop(self) -> None:
-        """stop(): kill the nodes and remove their files. May be called again."""
+        """Kill the nodes and delete their files. Idempotent."""
         with self.lock:
             self._discard()
             self._claims.close()
             self._ports = range(0)
 
     def reset(self) -> None:
-        """reset(): the nodes are as new. Those that can't be made so by emptying them are replaced."""
+        """Empty the nodes, or replace them if that is not enough."""
         with self.lock:
             if not self._ports:
                 raise _NOT_STARTED
-            if self._started is not None and self._emptied():
+            if self._started is not None and self._try_empty():
                 return
             self._discard()
             try:
                 self._launch()
             except BaseException:
-                self._discard()  # the next `reset` tries it again
+                self._discard()  # the next `reset` tries again
                 raise
 
-    def responsive(self, place: int) -> bool:
-        """responsive(0) -> whether that node's process is there and not frozen."""
-        process = self.local.nodes[place].process
+    def responsive(self, index: int) -> bool:
+        """Return whether a node is alive and not frozen."""
+        process = self.local.nodes[index].process
         return process is not None and processes.is_alive(process) and not processes.is_frozen(process)
 
-    def call_all(self, *args: Argument, places: Iterable[int] | None = None) -> list[Any]:
-        """call_all("DEBUG", "ELAPSE", 1000) -> the replies of the nodes that respond, who get it at the same time."""
+    def call_all(self, *args: Argument, indexes: Iterable[int] | None = None) -> list[Any]:
+        """Run a command concurrently on the responsive nodes, or on those among `indexes`, and return the replies."""
         with self.lock:
-            asked = range(self.size) if places is None else places
-            links = [self.links[place] for place in asked if self.responsive(place)]
+            asked = range(self.size) if indexes is None else indexes
+            links = [self.links[index] for index in asked if self.responsive(index)]
             for link in links:
                 link.begin([args])
             replies = [link.finish()[0] for link in links]
@@ -158,14 +155,14 @@ class Ensemble:
                 raise NodeRefused(link.address, command_text(args), reply.message)
         return replies
 
-    def recorded(self, places: Iterable[int] | None = None) -> list[list[str]]:
-        """recorded() -> the commands that all nodes have seen, or those at these places, in one order."""
-        found = sorted(entry for entries in self.call_all("DEBUG", "RECORDED", places=places) for entry in entries)
+    def recorded(self, indexes: Iterable[int] | None = None) -> list[list[str]]:
+        """Return the recorded commands of all nodes, or of those at `indexes`, in time order."""
+        found = sorted(entry for entries in self.call_all("DEBUG", "RECORDED", indexes=indexes) for entry in entries)
         commands = ([word.decode(errors="replace") for word in words] for _, *words in found)
         return [[name.upper(), *arguments] for name, *arguments in commands]
 
-    def _emptied(self) -> bool:
-        """Whether the nodes are as new again, with what little can be done to them."""
+    def _try_empty(self) -> bool:
+        """Empty the nodes, and return whether that restored their initial state."""
         if self.hurt or not all(map(self.responsive, range(self.size))):
             return False
         try:
@@ -174,56 +171,67 @@ class Ensemble:
             replies = [link.finish() for link in self.links]
         except OperatorError:
             return False
-        return all(_is_as_new(*each) for each in replies)
+        return all(_is_clean(*each) for each in replies)
 
 
-def _is_as_new(ran: object, state: object) -> bool:
-    """Whether an emptied node is, by the commands that it has run, and by what it says of its cluster."""
-    well = isinstance(state, bytes) and (state == b"PONG" or b"cluster_state:ok" in state)
-    return well and isinstance(ran, list) and _LASTING.isdisjoint(ran)
+def _is_clean(ran: object, state: object) -> bool:
+    """Return whether an emptied node is healthy and has run no command with lasting effects."""
+    is_healthy = isinstance(state, bytes) and (state == b"PONG" or b"cluster_state:ok" in state)
+    return is_healthy and isinstance(ran, list) and _LASTING_COMMANDS.isdisjoint(ran)
 
 
 class Managed(ABC):
-    """`start()` and `stop()`, or a `with` block, or `async with` under asyncio and Trio."""
+    """The lifecycle methods of `LocalCluster` and `LocalNode`.
+
+    Use `start` and `stop`, a `with` block, or `async with` under asyncio or Trio.
+    """
 
     _ensemble: Ensemble
 
     @abstractmethod
     def describe(self) -> str:
-        """describe() -> what the report of a failed test shows: the state, the last commands, the ends of the logs."""
+        """Return the status, last commands and last log lines, as shown for a failed test."""
 
     @property
     def commands_seen(self) -> list[list[str]]:
-        """The commands that applications sent since the test began, in order: `[["SET", "cart:7", "..."], ...]`.
+        """The commands that clients have sent since the last start or reset, such as `[["SET", "cart:7", "x"]]`.
 
-        Without those that say nothing of the application, such as PING and CLUSTER SLOTS, and those that were refused
-        or redirected. A long argument is cut off, a secret one hidden; each node keeps its last 10,000 commands. One
-        that was killed has forgotten them.
+        Housekeeping commands such as PING and CLUSTER SLOTS are omitted, as are rejected and redirected commands. Long
+        arguments are truncated and secrets are hidden. Each node keeps its last 10,000 commands, and loses them if it
+        is
+        killed.
         """
         return self._ensemble.recorded()
 
     def start(self) -> Self:
-        """start() -> itself, when every node serves.
+        """Start the nodes, wait until they serve, and return this object.
 
-        Errors: LaunchError where a node ends at its start, with the last lines of its log; ClusterUnready.
+        Raises:
+            LaunchError: If a port is in use or a node exits. The message includes the end of the node's log.
+            ClusterUnready: If the cluster is not ready within 60 seconds.
         """
         self._ensemble.start()
         return self
 
     def stop(self) -> None:
-        """stop(): kill the nodes and remove their data. May be called again."""
+        """Kill the nodes and delete their data. Calling it again does nothing."""
         self._ensemble.stop()
 
     def reset(self) -> None:
-        """reset(): as new: no data, no functions, no faults, every node runs. The addresses stay.
+        """Restore the initial state: no data, functions or faults, and every node running. Addresses stay the same.
 
-        That takes a few milliseconds if only the data has to go. After `kill`, `freeze` and other things that can't be
-        undone, and after commands such as CONFIG SET, the nodes are replaced, which takes as long as `start`.
+        This takes a few milliseconds if only data has to be removed. After `kill`, `freeze` and other faults that
+        cannot be
+        undone, or commands such as CONFIG SET, the nodes are replaced, which takes as long as `start`.
         """
         self._ensemble.reset()
 
     def elapse(self, seconds: float) -> None:
-        """elapse(3600): every time to live ends an hour sooner, as if that time had passed. Nothing else notices."""
+        """Shorten every TTL as if time had passed. The nodes' clocks do not change.
+
+        Args:
+            seconds: The time to subtract from each TTL.
+        """
         self._ensemble.call_all("DEBUG", "ELAPSE", round(seconds * 1000))
 
     def __enter__(self) -> Self:
@@ -251,7 +259,7 @@ class Managed(ABC):
 
 
 async def _in_thread(function: Callable[[], None]) -> None:
-    """Run it beside the event loop, whichever that is."""
+    """Run a function in a worker thread, under asyncio or Trio."""
     if "trio" in sys.modules:
         import sniffio
         import trio

@@ -1,4 +1,4 @@
-"""One node, as a test sees it, and what a test can do to it."""
+"""The nodes of a test cluster, and the faults that a test can inject into them."""
 
 from __future__ import annotations
 
@@ -14,14 +14,17 @@ from .ensemble import HOST, RECORDED_MAX, Ensemble, Managed, Settings
 
 
 class Node:
-    """A node: a process of its own. `host` and `port`, or `url`, are for clients.
+    """One node process, such as an element of `LocalCluster.nodes`.
 
-    Methods return when what they do has taken effect. They raise OperatorError where it can't be done.
+    Methods return once their effect is in place, and raise `OperatorError` if they fail.
+
+    Attributes:
+        host: The host for clients, which is always 127.0.0.1.
     """
 
     def __init__(self, ensemble: Ensemble, place: int) -> None:
         self._ensemble = ensemble
-        self._place = place
+        self._index = place
 
     def __repr__(self) -> str:
         place = f" {self.host}:{self.port}" if self._ensemble.links else ""
@@ -29,144 +32,163 @@ class Node:
 
     @property
     def _node(self) -> NodeProcess:
-        return self._ensemble.local.nodes[self._place]
+        return self._ensemble.local.nodes[self._index]
 
     @property
     def _process(self) -> processes.ProcessHandle:
         process = self._node.process
-        assert process is not None, "a started node has one"
+        assert process is not None, "the node has been started"
         return process
 
     host = HOST
 
     @property
     def port(self) -> int:
-        """The port for clients. It stays the same when the node is started again, or replaced."""
+        """The client port. It stays the same across restarts and resets."""
         return self._node.port
 
     @property
     def url(self) -> str:
-        """`redis://127.0.0.1:PORT`, with the password if `requirepass` is set."""
+        """The `redis://` URL, including the password if `requirepass` is set."""
         password = self._ensemble.access.password
         login = "" if password is None else f":{quote(password, safe='')}@"
         return f"redis://{login}{self.host}:{self.port}"
 
     @property
     def pid(self) -> int:
-        """The process's id. It changes with each start."""
+        """The process ID, which changes on each restart."""
         return self._process.pid
 
     @property
     def alive(self) -> bool:
-        """Whether the process is there, frozen or not."""
+        """Whether the process exists, frozen or not."""
         return self._node.alive
 
     @property
     def responsive(self) -> bool:
-        """Whether the process is there and not frozen."""
-        return self._ensemble.responsive(self._place)
+        """Whether the process exists and is not frozen."""
+        return self._ensemble.responsive(self._index)
 
     @property
     def log(self) -> str:
-        """What the node has written to its log."""
+        """The contents of the node's log."""
         return self._ensemble.local.log_path(self.port).read_text(errors="replace")
 
     @property
     def commands_seen(self) -> list[list[str]]:
-        """The commands that applications sent to this node, as `LocalCluster.commands_seen`."""
-        return self._ensemble.recorded([self._place])
+        """The commands that clients have sent to this node. See `LocalCluster.commands_seen`."""
+        return self._ensemble.recorded([self._index])
 
     def call(self, *args: Argument) -> Any:
-        """call("CONFIG", "GET", "maxmemory") -> this node's reply, in bytes, whichever slot a key is in.
+        """Run a command on this node, without following redirects.
 
-        Errors: NodeRefused for an error reply, NodeUnreachable.
+        Args:
+            *args: The command and its arguments, such as `"CONFIG", "GET", "maxmemory"`.
+
+        Returns:
+            The raw RESP2 reply, with strings as `bytes`.
+
+        Raises:
+            NodeRefused: If the reply is an error.
+            NodeUnreachable: If the node does not respond.
         """
         with self._ensemble.lock:
-            return self._ensemble.links[self._place].call(*args)
+            return self._ensemble.links[self._index].call(*args)
 
     def kill(self) -> None:
-        """kill(): kill -9. In a cluster, a replica of it takes over by itself."""
+        """Kill the process with SIGKILL. In a cluster, one of its replicas then takes over."""
         self._ensemble.hurt = True
         processes.kill([self._process])
-        self._hang_up()
+        self._disconnect()
 
     def freeze(self) -> None:
-        """freeze(): the process stops (SIGSTOP) but keeps its connections: clients wait until they give up.
+        """Stop the process with SIGSTOP. Its connections stay open, so clients wait until they time out.
 
-        In a cluster, a replica takes over after `cluster-node-timeout`: 2,000 ms unless the settings say otherwise.
+        In a cluster, a replica takes over after `cluster-node-timeout` (2,000 ms by default).
         """
         self._ensemble.hurt = True
         self._set_frozen(True)
 
     def thaw(self) -> None:
-        """thaw(): a frozen node goes on."""
+        """Resume a frozen node."""
         self._set_frozen(False)
 
     def _set_frozen(self, frozen: bool) -> None:
         if not processes.set_frozen(self._process, frozen=frozen):
-            raise OperatorError(f"the node on port {self.port} doesn't run")
+            raise OperatorError(f"the node on port {self.port} is not running")
 
     def fail_next(self, command: str, error: str, count: int = 1) -> None:
-        """fail_next("GET", "LOADING please wait"): this node answers the next GET with that error.
+        """Answer the next calls of a command with an error instead of running it.
 
-        The command isn't run. `error` begins with its code, such as OOM, LOADING or READONLY; without one it is ERR.
-        `count`: so many calls. A subcommand is named as in "CLIENT|LIST". The name is the one that the client sends,
-        which `commands_seen` shows: redis-py's `incr` sends INCRBY.
+        Args:
+            command: The name that the client sends, as shown in `commands_seen`. For example, redis-py's `incr` sends
+                INCRBY. Write a subcommand as `"CLIENT|LIST"`.
+            error: The error message. It may start with a code such as OOM, LOADING or READONLY. The default code is
+                ERR.
+            count: The number of calls that fail.
         """
         self.call("DEBUG", "FAIL-NEXT", command, error, count)
 
     def slow(self, ms: int) -> None:
-        """slow(200): each command on data waits 200 ms before it runs, each client's by itself; 0 ends that.
+        """Delay every data command, independently for each client. Connecting and server commands are not delayed.
 
-        Connecting, and what clients ask about the server, takes no longer.
+        Args:
+            ms: The delay in milliseconds. 0 removes it.
         """
         self.call("DEBUG", "DELAY", ms)
 
     def fill_memory(self, *, full: bool = True) -> None:
-        """fill_memory(): commands that may need memory get the error OOM, as if `maxmemory` were reached.
+        """Reject commands that may use memory with OOM, as if `maxmemory` had been reached.
 
-        `full=False` ends that.
+        Args:
+            full: False returns the node to normal.
         """
         self.call("DEBUG", "FULL-MEMORY", int(full))
 
-    def _hang_up(self) -> None:
+    def _disconnect(self) -> None:
         with self._ensemble.lock:
-            self._ensemble.links[self._place].close()
+            self._ensemble.links[self._index].close()
 
     def restart(self) -> None:
-        """restart(): start it again; if it still runs, it's stopped in order before (SIGTERM).
+        """Start the node again. If it is running, stop it first with SIGTERM.
 
-        It then has what was saved, as `save` and `appendonly` in the settings say. In a cluster it comes back as a
-        replica if another node has taken its place; `LocalCluster.wait_until_ok` waits until it is in sync.
+        It reloads what it had saved, according to its `save` and `appendonly` settings. In a cluster it returns as a
+        replica
+        if another node has taken over. Call `LocalCluster.wait_until_ok` to wait until it is in sync.
         """
         self._ensemble.hurt = True
         local = self._ensemble.local
         local.stop([self._node])
-        self._hang_up()
+        self._disconnect()
         local.start([self._node], self._ensemble.access)
         self.call("DEBUG", "RECORD", RECORDED_MAX)
 
 
 class LocalNode(Node, Managed):
-    """LocalNode(settings={"maxmemory": "10mb"}): a single server without a cluster, on a free port.
+    """A standalone server process on 127.0.0.1.
 
-        with LocalNode() as node:
-            client = redis.Redis.from_url(node.url)
+    Start it with a `with` or `async with` block, or with `start`. It never outlives the process that started it.
 
-    `settings` are directives of redis.conf; `port` is for applications that expect it at a certain one. It ends with
-    the `with` block, or `stop`, and in any case with the process that started it.
+    ```python
+    with LocalNode(settings={"maxmemory": "10mb"}) as node:
+        client = redis.Redis.from_url(node.url)
+    ```
+
+    Args:
+        settings: redis.conf directives.
+        port: The client port. By default, a free port is chosen.
     """
 
     def __init__(self, *, settings: Settings | None = None, port: int | None = None) -> None:
         super().__init__(Ensemble(1, None, settings, port), 0)
 
     def expire_now(self, *keys: str | bytes) -> None:
-        """expire_now("session:7"): the key's time to live has just ended, whether it had one or not."""
+        """Expire keys immediately, whether or not they have a TTL."""
         self.call("DEBUG", "EXPIRE", *keys)
 
     def describe(self) -> str:
-        """describe() -> what the report of a failed test shows: the state, the last commands, the end of the log."""
-        from .report import describe  # which imports much that no other test needs
+        """Return the node's state, last commands and last log lines, as shown for a failed test."""
+        from .report import describe  # slow to import, and needed only after a failure
 
-        state = "runs" if self.responsive else "is frozen" if self.alive else "doesn't run"
+        state = "is running" if self.responsive else "is frozen" if self.alive else "is not running"
         return describe(f"the node on port {self.port} {state}", self.commands_seen, self._ensemble.local)

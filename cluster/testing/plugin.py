@@ -1,6 +1,8 @@
-"""The pytest plugin: clusters and servers as fixtures, and their state and logs in the report of a test that failed.
+"""The pytest plugin: cluster and server fixtures, whose status and logs are added to the report of a failed test.
 
-Law: pytest imports this in every run, so what isn't used costs next to nothing.
+pytest loads this module in every project that has the package installed. During collection it reads each test file
+once more to search for "redis_cluster" and "redis_node". If it finds either, it starts a background process that
+imports the node's modules. No node starts until a test uses a fixture.
 """
 
 from __future__ import annotations
@@ -20,17 +22,17 @@ if TYPE_CHECKING:
 Shared = TypeVar("Shared", bound="Managed")
 _FIXTURES = (b"redis_cluster", b"redis_node")
 _used: pytest.StashKey[list[Managed]] = pytest.StashKey()
-"""The clusters and servers that a test has got."""
+"""The clusters and servers that a test has used."""
 
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
-    # pytest rewrites the assertions of all modules that come with a plugin: here that would take a third of a second.
+    # Stop pytest from rewriting the assertions of this whole package, which would take a third of a second.
     getattr(pluginmanager.rewrite_hook, "_must_rewrite", set()).discard(__name__.partition(".")[0])
-    parser.addini("redis_cluster_shards", "primaries of the cluster that the fixture redis_cluster gives", default="3")
-    parser.addini("redis_cluster_replicas", "replicas of each of its primaries", default="1")
+    parser.addini("redis_cluster_shards", "number of primaries in the redis_cluster fixture", default="3")
+    parser.addini("redis_cluster_replicas", "replicas per primary in the redis_cluster fixture", default="1")
     parser.addini(
         "redis_settings",
-        "directives of redis.conf for the nodes of redis_cluster and redis_node, one in a line: `maxmemory 100mb`",
+        "redis.conf directives for the redis_cluster and redis_node fixtures, one per line: `maxmemory 100mb`",
         type="linelist",
     )
 
@@ -46,12 +48,12 @@ def _session_cluster(pytestconfig: pytest.Config) -> Iterator[LocalCluster]:
 
 @pytest.fixture
 def redis_cluster(_session_cluster: LocalCluster, request: pytest.FixtureRequest) -> LocalCluster:
-    """A cluster of real nodes, as new for each test: redis.RedisCluster.from_url(redis_cluster.url).
+    """Provide a running `LocalCluster`, reset for each test.
 
-    It is a pyredis_cluster.testing.LocalCluster: redis_cluster.primary_for("cart:7").kill(). The ini options
-    redis_cluster_shards (3), redis_cluster_replicas (1) and redis_settings say what it's made of.
+    Connect with `redis.RedisCluster.from_url(redis_cluster.url)`. Configure it with the ini options
+    `redis_cluster_shards` (default 3), `redis_cluster_replicas` (default 1) and `redis_settings`.
     """
-    return _as_new(_session_cluster, request)
+    return _reset_for_test(_session_cluster, request)
 
 
 @pytest.fixture(scope="session")
@@ -64,16 +66,19 @@ def _session_node(pytestconfig: pytest.Config) -> Iterator[LocalNode]:
 
 @pytest.fixture
 def redis_node(_session_node: LocalNode, request: pytest.FixtureRequest) -> LocalNode:
-    """A single server without a cluster, as new for each test: redis.Redis.from_url(redis_node.url).
+    """Provide a running standalone `LocalNode`, reset for each test.
 
-    It is a pyredis_cluster.testing.LocalNode: redis_node.freeze(). The ini option redis_settings configures it.
+    Connect with `redis.Redis.from_url(redis_node.url)`. Configure it with the ini option `redis_settings`.
     """
-    return _as_new(_session_node, request)
+    return _reset_for_test(_session_node, request)
 
 
 @pytest.fixture
 def redis_cluster_factory(request: pytest.FixtureRequest) -> Iterator[Callable[..., LocalCluster]]:
-    """Clusters of other shapes, which end with the test: redis_cluster_factory(shards=2, replicas=0, settings={})."""
+    """Provide a function that starts a `LocalCluster` for this test only.
+
+    Call it as `redis_cluster_factory(shards=2, replicas=0, settings={})`.
+    """
     from .cluster import LocalCluster
 
     with ExitStack() as started:
@@ -87,19 +92,19 @@ def redis_cluster_factory(request: pytest.FixtureRequest) -> Iterator[Callable[.
 
 
 def _settings(config: pytest.Config) -> dict[str, str | int]:
-    """The ini option's directives."""
+    """Parse the `redis_settings` ini option."""
     pairs = (line.partition(" ") for line in config.getini("redis_settings"))
     return {name: value.strip() for name, _, value in pairs}
 
 
-def _as_new(shared: Shared, request: pytest.FixtureRequest) -> Shared:
-    """For this test, whatever the one before has done to it."""
+def _reset_for_test(shared: Shared, request: pytest.FixtureRequest) -> Shared:
+    """Reset a session-scoped cluster or server and record that this test uses it."""
     shared.reset()
     request.node.stash.setdefault(_used, []).append(shared)
     return shared
 
 
-@pytest.hookimpl(hookwrapper=True)  # older versions of pytest have no other kind
+@pytest.hookimpl(hookwrapper=True)  # older versions of pytest lack `wrapper=True`
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     report: pytest.TestReport = (yield).get_result()
     if report.failed:
@@ -107,10 +112,8 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
             report.sections.append((repr(each), each.describe()))
 
 
-# -- the nodes' modules are imported while pytest imports the tests: that takes as long, on another processor
-
-
 def pytest_pycollect_makemodule(module_path: Path, parent: pytest.Collector) -> None:
+    """Start the fork server early, so that it imports the node's modules while pytest imports the tests."""
     if not parent.config.option.collectonly and any(name in module_path.read_bytes() for name in _FIXTURES):
         from .workplace import workplace
 

@@ -1,4 +1,4 @@
-"""What the report of a failed test shows of its nodes: how they are, their last commands, and what they logged."""
+"""Format the status, last commands and logs of nodes for the report of a failed test."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ COMMAND_WIDTH = 100
 
 
 def cluster_state(topology: Topology) -> str:
-    """cluster_state(topology) -> what `pyredis-cluster status` prints."""
+    """Return what `pyredis-cluster status` would print."""
     out = io.StringIO()
     console = Console(file=out, width=PIPE_WIDTH, highlight=False, color_system=None)
     console.print(render_status(gather_status(topology)))
@@ -29,9 +29,9 @@ def cluster_state(topology: Topology) -> str:
 
 
 def describe(state: str, commands: Iterable[Sequence[str]], local: LocalCluster) -> str:
-    """describe(state, commands, local) -> the state, with the last of the commands and of the logs' lines."""
+    """Return `state`, followed by the last commands and log lines."""
     last = [" ".join(words)[:COMMAND_WIDTH] for words in deque(commands, COMMANDS_SHOWN)]
     logs = Logs({node.port: local.log_path(node.port) for node in local.nodes})
     lines = [f"{entry.port} | {entry.text}" for entry in deque(logs.written(), LOG_LINES)]
-    parts = [state, "last commands:", *(last or ["none"]), "", "ends of the logs:", *lines]
+    parts = [state, "last commands:", *(last or ["none"]), "", "last log lines:", *lines]
     return "\n".join(parts)

@@ -1,7 +1,4 @@
-"""What all clusters of one test process share: the process that forks their nodes, and the directory of their data.
-
-Law: whatever becomes of this process, neither outlives it.
-"""
+"""The fork server and temporary directory that all clusters of a test process share. Neither outlives the process."""
 
 from __future__ import annotations
 
@@ -16,11 +13,11 @@ from ..local import processes
 from ..local.fork_server import ForkServer
 
 _MEMORY = Path("/dev/shm")
-"""Nodes wait for the disk before they vote: where it is memory, a failover takes no longer on a busy machine."""
+"""Nodes fsync before they vote. With their files in memory, a busy disk cannot slow down a failover."""
 
 
 class _Workplace:
-    """`forks` forks the nodes; each cluster gets a `new_directory()`."""
+    """A fork server and a temporary directory."""
 
     def __init__(self) -> None:
         in_memory = "TMPDIR" not in os.environ and os.access(_MEMORY, os.W_OK | os.X_OK)
@@ -30,28 +27,28 @@ class _Workplace:
         self._numbers = count(1)
 
     def new_directory(self) -> Path:
-        """new_directory() -> a path of its own, where nothing is yet."""
+        """Return an unused path for one cluster."""
         return self.directory / str(next(self._numbers))
 
     def close(self) -> None:
-        """close(): end what there is of it now, and not a moment after this process."""
+        """Clean up now. Otherwise the fork server would do so shortly after this process exits."""
         if self.pid == os.getpid():
             self.forks.close()
 
 
 _lock = threading.Lock()
-_present: _Workplace | None = None
+_current: _Workplace | None = None
 
 
 def workplace() -> _Workplace:
-    """workplace() -> this process's own, made when it is first asked for.
+    """Return this process's workspace, creating it on first use.
 
-    It is there at once, and ready to fork nodes half a second later: who knows that nodes will be needed asks early.
+    This returns immediately, but the fork server needs about half a second before it can start nodes.
     """
-    global _present
+    global _current
     with _lock:
-        # A fork of the process that made it has none; nor has one whose fork server was killed.
-        if _present is None or _present.pid != os.getpid() or not processes.is_alive(_present.forks.process):
-            _present = _Workplace()
-            atexit.register(_present.close)
-        return _present
+        # A forked child needs its own workspace, and so does a process whose fork server was killed.
+        if _current is None or _current.pid != os.getpid() or not processes.is_alive(_current.forks.process):
+            _current = _Workplace()
+            atexit.register(_current.close)
+        return _current

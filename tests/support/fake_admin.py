@@ -65,7 +65,7 @@ class FakeCluster:
             else:
                 topology.absentees[node.node_id] = Absentee(views[node.node_id], "refused")
         if not topology.members:
-            raise NodeUnreachable("no node of the cluster answers")
+            raise NodeUnreachable("no node of the cluster is reachable")
         return topology
 
 

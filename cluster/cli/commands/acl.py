@@ -1,4 +1,4 @@
-"""The commands for ACL users, which every node needs: acl apply, acl check."""
+"""The `acl apply` and `acl check` commands."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from ..fan_out import on_each, show_failures
 from ..options import Operator, Target, with_target
 
 _TRIAL = "pyredis-cluster-trial"
-"""A user for a moment."""
+"""A temporary user for validating rules."""
 
 
 @click.group()
 def acl() -> None:
-    """ACL users, the same on every node."""
+    """Manage ACL users on all nodes."""
 
 
 def _read(member: Member) -> dict[str, bytes]:
@@ -30,7 +30,7 @@ def _read(member: Member) -> dict[str, bytes]:
 
 
 def _check(member: Member, wanted: Mapping[str, Sequence[bytes]]) -> None:
-    """One node has to accept all rules, for a user that is never on, before any user is changed. OperatorError."""
+    """Validate all rules on one node, using a disabled temporary user, before any real user changes."""
     try:
         for name, rules in wanted.items():
             try:
@@ -41,8 +41,8 @@ def _check(member: Member, wanted: Mapping[str, Sequence[bytes]]) -> None:
         member.link.call("ACL", "DELUSER", _TRIAL)
 
 
-def _keep(member: Member) -> None:
-    """The node has its users after a restart, too."""
+def _persist(member: Member) -> None:
+    """Save a node's users so that they survive a restart."""
     try:
         member.link.call("ACL", "SAVE")
     except NodeRefused:  # it has no ACL file
@@ -50,12 +50,12 @@ def _keep(member: Member) -> None:
 
 
 def _compare(operator: Operator, topology: Topology, members: Sequence[Member], found: Sequence[object]) -> int:
-    """How many users or nodes aren't as they should be; each is shown."""
+    """Print each difference and unreachable node, and return their number."""
     nodes: dict[str, UserLines] = {
         str(member.address): users for member, users in zip(members, found, strict=True) if isinstance(users, dict)
     }
     absent = [f"{each.view.address or each.view.node_id}: {each.reason}" for each in topology.absentees.values()]
-    lines = [*differences(nodes), *(f"not known of {text}" for text in absent)]
+    lines = [*differences(nodes), *(f"could not check {text}" for text in absent)]
     for line in lines:
         operator.console.print(Text(line, "red"))
     if nodes and not lines:
@@ -68,9 +68,10 @@ def _compare(operator: Operator, topology: Topology, members: Sequence[Member], 
 @click.argument("file", type=click.File("rb"))
 @with_target
 def apply(operator: Operator, target: Target, file: IO[bytes]) -> None:
-    """Give every node the users of FILE, or of the standard input for `-`, and show where they still differ.
+    """Apply the ACL file FILE to every node, and show any remaining differences.
 
-    Its lines are those of an ACL file: `user NAME RULE ...`. Users that it lacks are deleted, but for the default one.
+    Each line has the form `user NAME RULE ...`. Users that are not in the file are deleted, except the default user.
+    Use `-` to read from standard input.
     """
     wanted = read_users(file.read())
     with target.read() as topology:
@@ -80,7 +81,7 @@ def apply(operator: Operator, target: Target, file: IO[bytes]) -> None:
         def change(member: Member) -> dict[str, bytes]:
             for command in changes(wanted, _read(member), target.access.username):
                 member.link.call(*command)
-            _keep(member)
+            _persist(member)
             return _read(member)
 
         found = on_each(change, members)
@@ -92,7 +93,7 @@ def apply(operator: Operator, target: Target, file: IO[bytes]) -> None:
 @acl.command()
 @with_target
 def check(operator: Operator, target: Target) -> None:
-    """Show which users aren't the same on all nodes. The exit code is 1 if there are any."""
+    """Show the users that differ between nodes. Exits with 1 if there are any."""
     with target.read() as topology:
         members = [*topology.members.values()]
         found = on_each(_read, members)

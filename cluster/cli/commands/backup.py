@@ -1,4 +1,4 @@
-"""The commands backup and restore."""
+"""The `backup` and `restore` commands."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ _TIME_FORMAT = "%Y-%m-%dT%H%M%SZ"
 
 
 def period_value(text: str) -> int:
-    """period_value("90m") -> seconds; units are s, m, h and d. click.BadParameter."""
+    """Parse a period such as "90m" into seconds. The units are s, m, h and d."""
     match = re.fullmatch(r"([1-9]\d{0,5})([smhd])", text)
     if match is None:
-        raise click.BadParameter("a period is 30m, 1h or 1d")
+        raise click.BadParameter("expected a period such as 30m, 1h or 1d")
     return int(match[1]) * _UNITS_S[match[2]]
 
 
@@ -42,17 +42,17 @@ def _bar(operator: Operator, what: str) -> Iterator[tuple[Progress, TaskID]]:
 
 @click.command()
 @click.argument("path", metavar="DIRECTORY", type=click.Path(path_type=Path, file_okay=False))
-@click.option("--every", "period_s", type=period_value, metavar="1h", help="Again and again, until Ctrl-C.")
-@click.option("--keep", type=click.IntRange(1), help="With --every: how many; older ones are deleted.")
+@click.option("--every", "period_s", type=period_value, metavar="1h", help="Repeat at this interval until interrupted.")
+@click.option("--keep", type=click.IntRange(1), help="With --every, keep only this many backups.")
 @with_target
 def backup(operator: Operator, target: Target, path: Path, period_s: int | None, keep: int | None) -> None:
-    """Write the data of all shards, as they are at one moment, into DIRECTORY.
+    """Write a consistent backup of all shards to DIRECTORY.
 
-    With --every, each backup gets a directory of its own in it, named by its time.
+    With --every, each backup goes into a subdirectory named after its time.
     """
     if period_s is None:
         if keep is not None:
-            raise click.UsageError("--keep goes with --every")
+            raise click.UsageError("--keep requires --every")
         _back_up(operator, target, path)
         return
     due = time.monotonic()
@@ -80,7 +80,7 @@ def _back_up(operator: Operator, target: Target, directory: Path) -> None:
 
 
 def delete_old(directory: Path, keep: int) -> None:
-    """Only what is named by a time and is a whole backup counts, and goes."""
+    """Delete all but the newest `keep` backups. Only complete backups with timestamp names are considered."""
     found = sorted(path.parent for path in directory.glob(f"[0-9]*Z/{MANIFEST}"))
     for old in found[:-keep]:
         shutil.rmtree(old, ignore_errors=True)
@@ -88,10 +88,13 @@ def delete_old(directory: Path, keep: int) -> None:
 
 @click.command()
 @click.argument("path", metavar="DIRECTORY", type=click.Path(path_type=Path, file_okay=False, exists=True))
-@click.option("--replace", is_flag=True, help="The cluster has keys: write over those that the backup has too.")
+@click.option("--replace", is_flag=True, help="Overwrite existing keys. Other keys are kept.")
 @with_target
 def restore(operator: Operator, target: Target, path: Path, replace: bool) -> None:
-    """Load a backup into the cluster, which may have another shape. Of several in DIRECTORY, the newest."""
+    """Restore a backup. The cluster may have a different number of shards.
+
+    If DIRECTORY holds several backups, the newest is used.
+    """
     chosen = newest_backup(path)
     size = sum(shard.bytes for shard in read_manifest(chosen).shards)
     keys = 0
@@ -100,11 +103,11 @@ def restore(operator: Operator, target: Target, path: Path, replace: bool) -> No
     with _bar(operator, "loading") as (bar, task):
         bar.update(task, total=size)
 
-        def tell(read_bytes: int, written: int) -> None:
+        def on_progress(read_bytes: int, written: int) -> None:
             nonlocal keys
             with lock:
                 keys += written
             bar.advance(task, read_bytes)
 
-        restore_backup(target.running_seeds(), target.access, chosen, replace=replace, tell=tell)
+        restore_backup(target.running_seeds(), target.access, chosen, replace=replace, on_progress=on_progress)
     operator.console.print(f"{counted(keys, 'key')} restored from {chosen} in {time.monotonic() - started:.1f} s")

@@ -1,4 +1,4 @@
-"""The command `chaos`: faults on a local cluster under load, and a report of outages and losses."""
+"""The `chaos` command."""
 
 from __future__ import annotations
 
@@ -23,25 +23,30 @@ from ..options import Operator, with_local
 
 
 @click.command()
-@click.option("--duration", "duration_s", type=click.FloatRange(0, min_open=True), default=60.0, show_default=True)
-@click.option("--runs", type=click.IntRange(1), help="Instead of --duration: measure each fault's outage so often.")
+@click.option(
+    "--duration",
+    "duration_s",
+    type=click.FloatRange(0, min_open=True),
+    default=60.0,
+    show_default=True,
+    help="Seconds to run.",
+)
+@click.option("--runs", type=click.IntRange(1), help="Measure each fault's outage this many times.")
 @click.option(
     "--calm-minutes",
     type=click.FloatRange(0, min_open=True),
-    help="Instead of faults: watch for so long that nothing fails over.",
+    help="Inject no faults, and check for this long that nothing fails over.",
 )
-@click.option(
-    "--load", "cpu_load", is_flag=True, help="With --runs or --calm-minutes: redis-benchmark on each primary."
-)
-@click.option("--json", "as_json", is_flag=True, help="With --runs or --calm-minutes: print JSON.")
-@click.option("--seed", type=int, help="Repeat the choices of an earlier run.")
+@click.option("--load", "cpu_load", is_flag=True, help="With --runs or --calm-minutes, add redis-benchmark load.")
+@click.option("--json", "as_json", is_flag=True, help="With --runs or --calm-minutes, print JSON.")
+@click.option("--seed", type=int, help="Repeat the random choices of an earlier run.")
 @click.option(
     "--rate",
     "rate_per_s",
     type=click.FloatRange(1),
     default=DEFAULT_RATE_PER_S,
     show_default=True,
-    help="Writes a second.",
+    help="Writes per second.",
 )
 @click.option(
     "--fault",
@@ -49,7 +54,7 @@ from ..options import Operator, with_local
     "names",
     multiple=True,
     type=click.Choice(list(CHAOS_FAULTS)),
-    help="Only these; may be repeated.",
+    help="Inject only this fault. Can be repeated.",
 )
 @with_local
 def chaos(
@@ -65,20 +70,19 @@ def chaos(
     rate_per_s: float,
     names: tuple[str, ...],
 ) -> None:
-    """Kill, freeze, restart and reshard a local cluster under load; report outages and lost writes.
+    """Inject faults into a local cluster under load, and report outages and lost writes.
 
-    The exit code is 1 where a promise was broken: the cluster did not heal, a key was on two primaries, or a
-    restart, a reshard, a manual failover or a replica's death lost an acknowledged write. A primary's death
-    may lose writes that had not reached its replica: replication is asynchronous, as in Redis.
+    Exits with 1 if a guarantee is violated: the cluster does not recover, a key is on two primaries, or a restart,
+    reshard, manual failover or replica failure loses an acknowledged write. A primary failure may lose writes that had
+    not reached its replica, because replication is asynchronous, as in Redis.
 
-    With --runs the outages are measured: what a raw writer sees that asks each member of the shard every 2 ms.
-    With --calm-minutes nothing is done to the cluster. In both, a failover that nothing was the reason for makes
-    the exit code 1.
+    With --runs, outages are measured by writing directly to each node of the shard every 2 ms. With --calm-minutes, no
+    faults are injected. In both modes, an unexpected failover exits with 1.
     """
     if (cpu_load or as_json) and runs is None and calm_minutes is None:
         raise click.UsageError("--load and --json need --runs or --calm-minutes")
     if runs is not None and calm_minutes is not None:
-        raise click.UsageError("--runs and --calm-minutes don't go together")
+        raise click.UsageError("--runs and --calm-minutes cannot be combined")
     chosen = seed if seed is not None else random.randrange(SEED_MAX)
     experiment = Experiment(Arena(cluster, access), random.Random(chosen), rate_per_s)
     if calm_minutes is not None:
@@ -93,13 +97,13 @@ def chaos(
 
 
 def _schedule(operator: Operator, experiment: Experiment, faults: Sequence[Fault], duration_s: float) -> None:
-    def tell(report: FaultReport) -> None:
+    def on_run(report: FaultReport) -> None:
         operator.console.print(
             f"  {report.fault:<20}{report.detail}: outage {report.hit_gap_s:.2f} s, healed after "
             f"{report.heal_s:.2f} s, {report.lost} of {report.writes} writes lost"
         )
 
-    report = run_chaos(experiment, faults, duration_s, tell)
+    report = run_chaos(experiment, faults, duration_s, on_run)
     operator.console.print(render_report(report))
     operator.console.print(
         f"{report.writes} writes acknowledged and {report.reads} reads in {report.duration_s:.0f} s, "
@@ -109,24 +113,24 @@ def _schedule(operator: Operator, experiment: Experiment, faults: Sequence[Fault
     for error in report.first_errors[:5]:
         operator.console.print(f"  {error}", style="yellow")
     if not report.promises_kept:
-        _broken(operator)
+        _exit_with_violation(operator)
 
 
-def _broken(operator: Operator) -> NoReturn:
-    operator.console.print(Text("a promise was broken", "bold red"))
+def _exit_with_violation(operator: Operator) -> NoReturn:
+    operator.console.print(Text("a guarantee was violated", "bold red"))
     sys.exit(1)
 
 
 def _measure(
     operator: Operator, experiment: Experiment, faults: Sequence[Fault], runs: int, *, cpu_load: bool, as_json: bool
 ) -> None:
-    def tell(fault: str, outage_ms: float, report: FaultReport) -> None:
+    def on_run(fault: str, outage_ms: float, report: FaultReport) -> None:
         if not as_json:
             operator.console.print(
                 f"  {fault:<20}{report.detail}: outage {outage_ms:.0f} ms, {report.lost} of {report.writes} writes lost"
             )
 
-    measured = measure_outages(experiment, faults, runs, load=cpu_load, tell=tell)
+    measured = measure_outages(experiment, faults, runs, load=cpu_load, on_run=on_run)
     if as_json:
         click.echo(json.dumps([outages.to_json() for outages in measured], indent=2))
     else:
@@ -153,7 +157,7 @@ def _calm(operator: Operator, experiment: Experiment, minutes: float, *, cpu_loa
 
 
 def render_outages(measured: Sequence[Outages]) -> Table:
-    """render_outages(measured) -> a line for each kind of fault: quantiles, losses, failovers."""
+    """Render one row per fault, with outage quantiles, losses and failovers."""
     table = Table(box=None, pad_edge=False, header_style="dim")
     table.add_column("fault")
     for name in ("runs", *SHARES, "client p50", "client max", "writes", "lost"):
@@ -178,7 +182,7 @@ def render_outages(measured: Sequence[Outages]) -> Table:
 
 
 def render_report(report: ChaosReport) -> Table:
-    """render_report(report) -> a line for each kind of fault: how often, outages, losses."""
+    """Render one row per fault, with its count, outages and losses."""
     table = Table(box=None, pad_edge=False, header_style="dim")
     table.add_column("fault")
     for name in ("times", "outage median", "outage max", "other shards max", "heal max", "lost", "failed requests"):

@@ -1,4 +1,4 @@
-"""The command `create`: a cluster of new local nodes, or of running ones, and what to try next with it."""
+"""The `create` command."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ from ...local.ports import PortClaims, PortTaken
 from ..options import Operator, address_value, directory_option, local_access, login_options
 from ..render import render_layout
 
-# With fewer voters, the loss of one leaves no majority that could elect a replica.
+# With fewer voters, losing one leaves no majority to elect a replica.
 FAILOVER_VOTERS_MIN = 3
 _LOCAL_ONLY = ("nodes", "witnesses", "port", "bind", "directory", "settings")
 
 
 def setting_value(text: str) -> tuple[str, str]:
-    """setting_value("NAME=VALUE") -> a directive of redis.conf. click.BadParameter."""
+    """Parse a NAME=VALUE option into a redis.conf directive."""
     name, separator, value = text.partition("=")
     if not separator or not name:
         raise click.BadParameter(f"'{text}' is not of the form NAME=VALUE")
@@ -37,18 +37,20 @@ def setting_value(text: str) -> tuple[str, str]:
 
 @click.command()
 @click.argument("addresses", nargs=-1, type=address_value, metavar="[HOST:PORT]...")
-@click.option("--nodes", type=click.IntRange(1, NODES_MAX), default=6, show_default=True, help="Nodes to start.")
 @click.option(
-    "--replicas", type=click.IntRange(0), show_default="1, none for a single node", help="Replicas of each primary."
+    "--nodes", type=click.IntRange(1, NODES_MAX), default=6, show_default=True, help="Number of nodes to start."
 )
-@click.option("--witnesses", type=click.IntRange(0, NODES_MAX), default=0, help="Voters without data, besides.")
-@click.option("--port", type=int, default=7000, show_default=True, help="Port of the first node; 0 finds free ones.")
+@click.option(
+    "--replicas", type=click.IntRange(0), show_default="1, or 0 for a single node", help="Replicas per primary."
+)
+@click.option("--witnesses", type=click.IntRange(0, NODES_MAX), default=0, help="Extra voting nodes without data.")
+@click.option("--port", type=int, default=7000, show_default=True, help="First port, or 0 to find free ports.")
 @click.option("--bind", default="127.0.0.1", show_default=True, help="Addresses to listen on.")
 @directory_option
 @click.option(
-    "--set", "settings", metavar="NAME=VALUE", multiple=True, type=setting_value, help="redis.conf for all nodes."
+    "--set", "settings", metavar="NAME=VALUE", multiple=True, type=setting_value, help="Config directive for all nodes."
 )
-@click.option("--wait", "wait_s", type=click.FloatRange(0), help="Seconds that running nodes have to answer.")
+@click.option("--wait", "wait_s", type=click.FloatRange(0), help="Seconds to wait for the given nodes to respond.")
 @login_options
 @click.pass_context
 def create(
@@ -64,24 +66,23 @@ def create(
     wait_s: float | None,
     access: Access,
 ) -> None:
-    """Make a cluster: of new local nodes, or of running ones named by HOST:PORT.
+    """Create a cluster of new local nodes, or of the running nodes at HOST:PORT.
 
-    With HOST:PORT it may be run again: it finishes what is half made, and leaves a whole cluster as it is.
-
-    New nodes speak TLS alone with --tls: an authority and certificates are made for them.
+    With HOST:PORT, it is safe to run again: it finishes a partly created cluster and leaves a complete one unchanged.
+    With --tls, new nodes accept only TLS, and a CA and certificates are generated for them.
     """
     operator = ctx.ensure_object(Operator)
     if addresses:
         if any(ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE for name in _LOCAL_ONLY):
-            raise click.UsageError("with addresses, no local nodes are started; --replicas and --wait go with them")
+            raise click.UsageError("options for new local nodes cannot be combined with HOST:PORT addresses")
         _join_running(operator, addresses, _replicas_or_default(replicas, len(addresses)), access, wait_s or 0.0)
         return
     if wait_s is not None:
-        raise click.UsageError("--wait is for running nodes, named by HOST:PORT")
+        raise click.UsageError("--wait requires the HOST:PORT addresses of running nodes")
     if access.tls not in (None, TlsFiles()):
-        raise click.UsageError("new nodes get certificates made for them: --tls stands alone")
+        raise click.UsageError("certificates are generated for new nodes: use --tls without other TLS options")
     replicas = _replicas_or_default(replicas, nodes)
-    # Refused before anything is started.
+    # Validate the layout before starting anything.
     plan_layout([Address("127.0.0.1", number) for number in range(1, nodes + 1)], replicas)
     with PortClaims(bind) as claims:
         ports = _claim_ports(claims, port, nodes + witnesses)
@@ -116,7 +117,7 @@ def _claim_ports(claims: PortClaims, first: int, count: int) -> range:
     except PortTaken as error:
         owners = [cluster for cluster in local_clusters() if any(node.port == error.port for node in cluster.nodes)]
         whose = f", by the cluster in {owners[0].directory}" if owners else ""
-        raise PortTaken(f"{error}{whose}; `--port 0` finds free ports", error.port) from error
+        raise PortTaken(f"{error}{whose}. Use `--port 0` to find free ports.", error.port) from error
     return ports
 
 
@@ -133,36 +134,36 @@ def _join_running(
     created = _join(operator, addresses, replicas, access, wait_s)
     if created.shards is None:
         count = counted(len(addresses), "node")
-        operator.console.print(f"{count}, which are a whole cluster already: nothing was changed")
+        operator.console.print(f"the cluster of {count} is already complete: nothing was changed")
         return
     operator.console.print(render_layout(created.shards))
-    _warn_of_no_majority(operator, created, "A third one with `cluster-witness yes` adds a vote.")
+    _warn_of_no_majority(operator, created, "Add a third node with `cluster-witness yes`.")
 
 
 def _warn_of_no_majority(operator: Operator, created: Created, remedy: str) -> None:
-    """Two nodes look like a safe pair and aren't: say it before one of them dies."""
+    """Warn that a two-node cluster cannot fail over automatically."""
     replicated = any(shard.replicas for shard in created.shards or ())
     if replicated and created.voters < FAILOVER_VOTERS_MIN:
         operator.console.print(
-            f"\n{created.voters} nodes can't fail over: when one dies, the other is no majority. {remedy}",
+            f"\n{created.voters} nodes cannot fail over automatically, because one survivor is not a majority. {remedy}",
             style="yellow",
         )
 
 
 def _report_local(operator: Operator, cluster: LocalCluster, created: Created) -> None:
-    assert created.shards is not None, "new nodes belonged to a cluster"
+    assert created.shards is not None, "new nodes always get a layout"
     console = operator.console
     console.print(render_layout(created.shards))
-    _warn_of_no_majority(operator, created, "`--witnesses 1` adds a vote without data.")
+    _warn_of_no_majority(operator, created, "Use `--witnesses 1` to add a voter without data.")
     shown = DEFAULT_DIRECTORY if cluster.directory == DEFAULT_DIRECTORY.absolute() else cluster.directory
     count = len(cluster.nodes)
-    console.print(f"\n{counted(count, 'node')} run{'s' * (count == 1)}, with data and logs in {shown}.")
-    console.print(f"Programs that know no cluster use it as a single server: {cluster.gateway_url}", highlight=False)
+    console.print(f"\nStarted {counted(count, 'node')}, with data and logs in {shown}.")
+    console.print(f"Clients without cluster support can connect to {cluster.gateway_url}", highlight=False)
     console.print("Try next:\n")
     console.print(_next_steps(cluster, created.shards), style="bold", soft_wrap=True)
     if cluster.tls_files is not None:
         files = cluster.tls_files
-        console.print("\nIn redis-py, and in pyredis_cluster.ClusterClient:\n")
+        console.print("\nTo connect with redis-py (pyredis_cluster.ClusterClient takes the same arguments):\n")
         where = f'host="{created.shards[0].primary.host}", port={created.shards[0].primary.port}, ssl=True'
         named = {"ssl_ca_certs": files.cacert, "ssl_certfile": files.cert, "ssl_keyfile": files.key}
         given = "".join(f', {name}="{path}"' for name, path in named.items())
@@ -170,7 +171,7 @@ def _report_local(operator: Operator, cluster: LocalCluster, created: Created) -
 
 
 def _next_steps(cluster: LocalCluster, shards: Sequence[ShardLayout]) -> str:
-    """Commands that work as they are printed, from this folder."""
+    """Return suggested commands that can be pasted into the current shell."""
     where = () if cluster.directory == DEFAULT_DIRECTORY.absolute() else ("--dir", cluster.directory)
     first = shards[0].primary
     lines = [own_command("call", *where, "set", "greeting", "hello"), own_command("open", *where)]

@@ -1,4 +1,4 @@
-"""The commands for libraries of Lua functions, which every primary needs: functions load, functions list."""
+"""The `functions load` and `functions list` commands."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from ..options import Operator, Target, with_target
 
 @click.group()
 def functions() -> None:
-    """Libraries of Lua functions, the same on every primary."""
+    """Manage Lua function libraries on all primaries."""
 
 
 def _ask(topology: Topology, *args: str | bytes) -> tuple[Sequence[Member], list[Any]]:
-    """The primaries, and what each answers: a reply or an OperatorError."""
+    """Run a command on every primary. Return the primaries, and each one's reply or OperatorError."""
 
     def ask(primary: Member) -> Any:
         reply = primary.link.pipeline([args])[0]
@@ -37,10 +37,10 @@ def _ask(topology: Topology, *args: str | bytes) -> tuple[Sequence[Member], list
 
 @functions.command()
 @click.argument("file", type=click.File("rb"))
-@click.option("--replace", is_flag=True, help="Also where a library of that name is.")
+@click.option("--replace", is_flag=True, help="Replace an existing library with the same name.")
 @with_target
 def load(operator: Operator, target: Target, file: IO[bytes], replace: bool) -> None:
-    """Load a library from FILE, or from the standard input for `-`, on every primary."""
+    """Load the library in FILE on every primary. Use `-` to read from standard input."""
     code = file.read()
     with target.read() as topology:
         words = ("FUNCTION", "LOAD", "REPLACE") if replace else ("FUNCTION", "LOAD")
@@ -57,7 +57,7 @@ def load(operator: Operator, target: Target, file: IO[bytes], replace: bool) -> 
 @functions.command("list")
 @with_target
 def list_functions(operator: Operator, target: Target) -> None:
-    """List the libraries with their functions. The exit code is 1 if a primary lacks one that others have."""
+    """List the libraries and their functions. Exits with 1 if a library is missing on some primaries."""
     with target.read() as topology:
         primaries, replies = _ask(topology, "FUNCTION", "LIST")
     failures = show_failures(operator, replies)

@@ -1,4 +1,4 @@
-"""The commands that only look: status, check."""
+"""The `status` and `check` commands."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ WATCH_INTERVAL_S = 1.0
 @click.command()
 @click.option("--watch", is_flag=True, help="Refresh every second until interrupted.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-@click.option("--hot-keys/--no-hot-keys", default=True, help="Have busy nodes follow their keys for 0.1 s. [on]")
+@click.option("--hot-keys/--no-hot-keys", default=True, help="Sample hot keys on busy nodes for 0.1 s.  [default: on]")
 @with_named_target
 def status(operator: Operator, target: Target, watch: bool, as_json: bool, hot_keys: bool) -> None:
-    """Show shards, slots, offsets, lag, memory, keys and the slot map. The exit code is 1 if slots aren't served."""
+    """Show the nodes, their load and the slot map. Exits with 1 if some slots are not served."""
     if watch and as_json:
-        raise click.UsageError("--watch and --json don't go together")
+        raise click.UsageError("--watch and --json cannot be combined")
     if watch:
         _watch(operator, target, hot_keys)
         return
@@ -40,7 +40,7 @@ def status(operator: Operator, target: Target, watch: bool, as_json: bool, hot_k
     else:
         operator.console.print(render_status(current))
         if current.state == "fail" and target.local is not None and not all(n.alive for n in target.local.nodes):
-            operator.console.print(f"`{own_command('start', *target.where)}` starts the nodes that don't run")
+            operator.console.print(f"Run `{own_command('start', *target.where)}` to start the stopped nodes.")
     if current.state == "fail":
         sys.exit(1)
 
@@ -54,16 +54,16 @@ def _watch(operator: Operator, target: Target, hot_keys: bool) -> None:
     console = operator.console
     if not console.is_terminal:
         while True:
-            console.print(_watched(target, hot_keys))
+            console.print(_render_frame(target, hot_keys))
             time.sleep(WATCH_INTERVAL_S)
     with Live(console=console, screen=True, auto_refresh=False) as live:
         while True:
-            live.update(_watched(target, hot_keys), refresh=True)
+            live.update(_render_frame(target, hot_keys), refresh=True)
             time.sleep(WATCH_INTERVAL_S)
 
 
-def _watched(target: Target, hot_keys: bool) -> RenderableType:
-    """The status, or why there is none: a cluster that is being killed is worth watching too."""
+def _render_frame(target: Target, hot_keys: bool) -> RenderableType:
+    """Render the status, or the error if the cluster is unreachable, so that --watch keeps running."""
     try:
         return render_status(_read_status(target, hot_keys))
     except OperatorError as error:
@@ -73,11 +73,11 @@ def _watched(target: Target, hot_keys: bool) -> RenderableType:
 @click.command()
 @with_named_target
 def check(operator: Operator, target: Target) -> None:
-    """Look for what is wrong; the exit code is 1 where something is."""
-    with target.read() as topology, operator.console.status("asking every node about every slot"):
+    """Check the cluster for problems. Exits with 1 if there are any."""
+    with target.read() as topology, operator.console.status("checking all slots"):
         findings = check_cluster(topology)
     operator.console.print(render_findings(findings))
     if findings.repairs:
-        operator.console.print(f"`{own_command('fix', *target.where)}` can repair the slots")
+        operator.console.print(f"Run `{own_command('fix', *target.where)}` to repair the slots.")
     if not findings.ok:
         sys.exit(1)

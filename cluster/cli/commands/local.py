@@ -1,4 +1,4 @@
-"""The commands for clusters of this machine: list, logs, start, stop, restart, kill, destroy."""
+"""The commands for local clusters: `list`, `logs`, `start`, `stop`, `restart`, `kill` and `destroy`."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from ...local.rolling_restart import restart_in_turn
 from ..options import Operator, confirm, with_local
 from ..render import shard_color
 
-# What `logs --follow` begins with.
+# The number of existing lines that `logs --follow` starts with.
 FOLLOWED_LINES = 20
 
 
@@ -33,13 +33,13 @@ FOLLOWED_LINES = 20
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj
 def list_command(operator: Operator, as_json: bool) -> None:
-    """Show your local clusters, wherever their folders are."""
+    """List your local clusters in all directories."""
     clusters = local_clusters(operator.node_command)
     if as_json:
-        click.echo(json.dumps([_described(cluster) for cluster in clusters], indent=2))
+        click.echo(json.dumps([_to_json(cluster) for cluster in clusters], indent=2))
         return
     if not clusters:
-        operator.console.print(f"there is none: `{own_command('create')}` makes one in this folder")
+        operator.console.print(f"There are no local clusters. Run `{own_command('create')}` to create one.")
         return
     table = Table(box=None, pad_edge=False, header_style="dim")
     for name in ("directory", "ports", "nodes"):
@@ -47,11 +47,11 @@ def list_command(operator: Operator, as_json: bool) -> None:
     for cluster in clusters:
         ports = slot_ranges(node.port for node in cluster.nodes)
         shown = " ".join(f"{first}-{last}" if last > first else str(first) for first, last in ports)
-        table.add_row(str(cluster.directory), shown, _running(cluster))
+        table.add_row(str(cluster.directory), shown, _format_running(cluster))
     operator.console.print(table)
 
 
-def _described(cluster: LocalCluster) -> dict[str, object]:
+def _to_json(cluster: LocalCluster) -> dict[str, object]:
     nodes = [
         {"address": str(address), "pid": node.process.pid if node.process is not None and node.alive else None}
         for address, node in zip(cluster.addresses, cluster.nodes, strict=True)
@@ -61,8 +61,10 @@ def _described(cluster: LocalCluster) -> dict[str, object]:
 
 @click.command()
 @click.argument("nodes", nargs=-1, metavar="[NODE]...")
-@click.option("--follow", "-f", "following", is_flag=True, help="Go on with what the nodes write from now on.")
-@click.option("--lines", "-n", type=click.IntRange(0), help="The last lines only.  [default: all, 20 with --follow]")
+@click.option("--follow", "-f", "following", is_flag=True, help="Keep printing new lines.")
+@click.option(
+    "--lines", "-n", type=click.IntRange(0), help="Show only the last N lines.  [default: all, 20 with --follow]"
+)
 @with_local
 def logs(
     operator: Operator,
@@ -72,7 +74,10 @@ def logs(
     following: bool,
     lines: int | None,
 ) -> None:
-    """Show the nodes' logs in one, by time: of all nodes, or of those named by port, HOST:PORT or id."""
+    """Show the logs of local nodes, merged by time.
+
+    NODE is a port, HOST:PORT or node ID. The default is all nodes.
+    """
     paths = {node.port: cluster.log_path(node.port) for node in _select(cluster, nodes, access)}
     colors = {port: shard_color(index) for index, port in enumerate(paths)}
 
@@ -93,33 +98,33 @@ def logs(
 @click.argument("nodes", nargs=-1, metavar="[NODE]...")
 @with_local
 def start(operator: Operator, cluster: LocalCluster, access: Access, nodes: tuple[str, ...]) -> None:
-    """Start the nodes of a local cluster that don't run."""
-    idle = [node for node in _select(cluster, nodes, access) if not node.alive]
-    _start(operator, cluster, idle, access)
-    operator.console.print(f"{counted(len(idle), 'node')} started, {_running(cluster)}")
+    """Start the stopped nodes of a local cluster."""
+    stopped = [node for node in _select(cluster, nodes, access) if not node.alive]
+    _start(operator, cluster, stopped, access)
+    operator.console.print(f"{counted(len(stopped), 'node')} started, {_format_running(cluster)}")
 
 
 def _start(operator: Operator, cluster: LocalCluster, nodes: Sequence[LocalNode], access: Access) -> None:
     with operator.console.status(f"starting {counted(len(nodes), 'node')}"):
         cluster.start(nodes, access)
     if all(node.alive for node in cluster.nodes):
-        with operator.console.status("waiting until all nodes agree and every replica is in sync"):
+        with operator.console.status("waiting for the nodes to agree and the replicas to sync"):
             cluster.wait_until_whole(access)
 
 
-def _running(cluster: LocalCluster) -> str:
+def _format_running(cluster: LocalCluster) -> str:
     running = sum(1 for node in cluster.nodes if node.alive)
-    return f"{running} of {len(cluster.nodes)} run"
+    return f"{running} of {len(cluster.nodes)} running"
 
 
 @click.command()
 @click.argument("nodes", nargs=-1, metavar="[NODE]...")
 @with_local
 def stop(operator: Operator, cluster: LocalCluster, access: Access, nodes: tuple[str, ...]) -> None:
-    """Stop nodes of a local cluster; their data stays."""
+    """Stop nodes of a local cluster, keeping their data."""
     selected = _select(cluster, nodes, access)
     _stop(operator, cluster, selected)
-    operator.console.print(_running(cluster))
+    operator.console.print(_format_running(cluster))
 
 
 def _stop(operator: Operator, cluster: LocalCluster, nodes: Sequence[LocalNode]) -> None:
@@ -134,19 +139,19 @@ def _stop(operator: Operator, cluster: LocalCluster, nodes: Sequence[LocalNode])
 
 @click.command()
 @click.argument("nodes", nargs=-1, metavar="[NODE]...")
-@click.option("--rolling", is_flag=True, help="One after the other, so that the cluster serves all the time.")
+@click.option("--rolling", is_flag=True, help="Restart one node at a time, without downtime.")
 @with_local
 def restart(operator: Operator, cluster: LocalCluster, access: Access, nodes: tuple[str, ...], rolling: bool) -> None:
-    """Stop nodes of a local cluster and start them again."""
+    """Restart nodes of a local cluster."""
     if rolling:
         if nodes:
-            raise click.UsageError("--rolling restarts all nodes")
+            raise click.UsageError("--rolling restarts all nodes and takes no NODE arguments")
         restart_in_turn(cluster, access, operator.console.print)
         return
     selected = _select(cluster, nodes, access)
     _stop(operator, cluster, selected)
     _start(operator, cluster, selected, access)
-    operator.console.print(f"{counted(len(selected), 'node')} restarted, {_running(cluster)}")
+    operator.console.print(f"{counted(len(selected), 'node')} restarted, {_format_running(cluster)}")
 
 
 @click.command()
@@ -157,36 +162,36 @@ def restart(operator: Operator, cluster: LocalCluster, access: Access, nodes: tu
     type=click.Choice(["KILL", "TERM", "STOP", "CONT"]),
     default="KILL",
     show_default=True,
-    help="What to send; STOP freezes a node, CONT lets it go on.",
+    help="The signal to send. STOP freezes a node and CONT resumes it.",
 )
 @with_local
 def kill(operator: Operator, cluster: LocalCluster, access: Access, nodes: tuple[str, ...], signal_name: str) -> None:
-    """Send SIGKILL, or another signal, to nodes of a local cluster."""
+    """Send SIGKILL or another signal to nodes of a local cluster."""
     for node in _select(cluster, nodes, access):
         if node.process is None or not processes.send_signal(node.process, signal.Signals[f"SIG{signal_name}"]):
-            raise LaunchError(f"node {node.port} does not run")
+            raise LaunchError(f"node {node.port} is not running")
         operator.console.print(f"SIG{signal_name} sent to node {node.port} (pid {node.process.pid})")
 
 
 @click.command()
-@click.option("--yes", is_flag=True, help="Don't ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @with_local
 def destroy(operator: Operator, cluster: LocalCluster, access: Access, yes: bool) -> None:
-    """Kill a local cluster's nodes and remove their data."""
+    """Kill a local cluster and delete its data."""
     count = counted(len(cluster.nodes), "node")
-    confirm(f"Remove {count} in {cluster.directory} with all data?", yes)
+    confirm(f"Remove {count} in {cluster.directory} and delete all data?", yes)
     with interrupts.held_back():
         cluster.destroy()
     operator.console.print(f"{count} removed")
 
 
 def _select(cluster: LocalCluster, names: Sequence[str], access: Access) -> list[LocalNode]:
-    """The nodes meant by port, HOST:PORT or id; all where none is named."""
+    """Return the named nodes, or all nodes if `names` is empty."""
     return [local_node(cluster, name, access) for name in names] if names else list(cluster.nodes)
 
 
 def local_node(cluster: LocalCluster, name: str, access: Access) -> LocalNode:
-    """local_node(cluster, name, access) -> the node with that port, HOST:PORT or id. OperatorError."""
+    """Find a local node by port, HOST:PORT or ID, or raise OperatorError."""
     port = port_of(name)
     if port is not None:
         return cluster.node_at(port)

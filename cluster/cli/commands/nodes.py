@@ -1,4 +1,4 @@
-"""The commands that change who belongs to a cluster and who leads a shard: add-node, del-node, failover."""
+"""The `add-node`, `del-node` and `failover` commands."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from ..options import Operator, Target, address_value, with_target
 
 @click.command("add-node")
 @click.argument("new_address", required=False, type=address_value, metavar="[HOST:PORT]")
-@click.option("--port", type=int, help="Port of the new local node; one above the highest by default.")
-@click.option("--replica", is_flag=True, help="A replica of the primary that has the fewest.")
-@click.option("--replica-of", metavar="NODE", help="A replica of this primary.")
+@click.option("--port", type=int, help="Port of the new local node.  [default: the next free one]")
+@click.option("--replica", is_flag=True, help="Add it as a replica of the primary with the fewest replicas.")
+@click.option("--replica-of", metavar="NODE", help="Add it as a replica of this primary.")
 @with_target
 def add_node_command(
     operator: Operator,
@@ -31,19 +31,22 @@ def add_node_command(
     replica: bool,
     replica_of: str | None,
 ) -> None:
-    """Add a running, empty node, or start a new local one; an empty primary unless told otherwise."""
+    """Add the empty node at HOST:PORT, or start a new local node.
+
+    By default it becomes a primary without slots.
+    """
     if new_address is not None and port is not None:
-        raise click.UsageError("--port is for a new local node, not for one that runs already")
+        raise click.UsageError("--port is for a new local node and cannot be combined with HOST:PORT")
     with target.read() as topology:
         if new_address is not None:
             member = _join(operator, target, topology, new_address, replica, replica_of)
         else:
             member = _start_and_join(operator, target, topology, port, replica, replica_of)
         role = "a replica" if not member.is_primary else "an empty primary"
-        operator.console.print(f"{member.address} ({member.node_id[:8]}) is {role} of the cluster now")
+        operator.console.print(f"{member.address} ({member.node_id[:8]}) joined the cluster as {role}")
         if member.is_primary:
             command = own_command("rebalance", "--use-empty-primaries", *target.where)
-            operator.console.print(f"`{command}` gives it slots")
+            operator.console.print(f"Run `{command}` to give it slots.")
 
 
 def _start_and_join(
@@ -78,15 +81,15 @@ def _join(
     if replica_of is not None:
         primary = topology.find(replica_of)
         if not primary.is_primary:
-            raise OperatorError(f"{primary.address} is a replica itself")
-    newcomer = NodeLink(address, target.access)
+            raise OperatorError(f"{primary.address} is a replica, not a primary")
+    link = NodeLink(address, target.access)
     try:
         if replica and primary is None:
-            primary = choose_primary(topology, read_member(newcomer).location)
+            primary = choose_primary(topology, read_member(link).location)
         with operator.console.status("joining"):
-            return add_node(topology, newcomer, primary)
+            return add_node(topology, link, primary)
     finally:
-        newcomer.close()
+        link.close()
 
 
 def _remove_local(local: LocalCluster, node: LocalNode) -> None:
@@ -97,14 +100,17 @@ def _remove_local(local: LocalCluster, node: LocalNode) -> None:
 
 @click.command("del-node")
 @click.argument("name", metavar="NODE")
-@click.option("--keep-process", is_flag=True, help="Leave a local node running, empty and on its own.")
+@click.option("--keep-process", is_flag=True, help="Leave a local node running after it is reset.")
 @with_target
 def del_node_command(operator: Operator, target: Target, name: str, keep_process: bool) -> None:
-    """Take a node that owns no slots out of the cluster; a local one is stopped and its data removed."""
+    """Remove a node that has no slots from the cluster.
+
+    A local node is also stopped, and its data is deleted.
+    """
     with target.read() as topology:
         node_id = topology.find_id(name)
         address = forget_node(topology, node_id)
-    operator.console.print(f"{address or node_id} is no member of the cluster any more")
+    operator.console.print(f"{address or node_id} was removed from the cluster")
     if target.local is not None and address is not None and not keep_process:
         with suppress(OperatorError):
             _remove_local(target.local, target.local.node_at(address.port))
@@ -112,14 +118,17 @@ def del_node_command(operator: Operator, target: Target, name: str, keep_process
 
 @click.command()
 @click.argument("name", metavar="NODE")
-@click.option("--force", "mode", flag_value="FORCE", help="Without the primary's consent.")
-@click.option("--takeover", "mode", flag_value="TAKEOVER", help="Without votes, where no majority is left.")
+@click.option("--force", "mode", flag_value="FORCE", help="Do not wait for the primary. Writes may be lost.")
+@click.option("--takeover", "mode", flag_value="TAKEOVER", help="Also skip the election, if there is no majority.")
 @with_target
 def failover(operator: Operator, target: Target, name: str, mode: str | None) -> None:
-    """Make a replica the primary of its shard; NODE is the replica, or the primary to be replaced."""
+    """Promote a replica to primary.
+
+    NODE is the replica to promote, or the primary to replace.
+    """
     with target.read() as topology:
         with operator.console.status("failing over"):
             promoted = fail_over(topology, topology.find(name), mode)
         operator.console.print(
-            f"{promoted.address} ({promoted.node_id[:8]}) is the primary of {promoted.myself.slot_count} slots now"
+            f"{promoted.address} ({promoted.node_id[:8]}) is now the primary of {promoted.myself.slot_count} slots"
         )

@@ -1,4 +1,4 @@
-"""The commands that talk to nodes as redis-cli does: call, open."""
+"""The `call` and `open` commands."""
 
 from __future__ import annotations
 
@@ -16,20 +16,20 @@ from ..shell.loop import Shell, both_are_terminals, redirected, show, show_push
 from ..shell.replies import Reply, format_reply, is_text_command
 from ..shell.session import Session
 
-_SHOWN_AT_ONCE = {"ignore_unknown_options": True, "allow_interspersed_args": False}
+_PASS_THROUGH_ARGUMENTS = {"ignore_unknown_options": True, "allow_interspersed_args": False}
 
 
-@click.command(context_settings=_SHOWN_AT_ONCE)
-@click.option("--all", "where", flag_value="all", help="On every node.")
-@click.option("--primaries", "where", flag_value="primary", help="On every primary.")
-@click.option("--replicas", "where", flag_value="replica", help="On every replica.")
+@click.command(context_settings=_PASS_THROUGH_ARGUMENTS)
+@click.option("--all", "where", flag_value="all", help="Run on every node.")
+@click.option("--primaries", "where", flag_value="primary", help="Run on every primary.")
+@click.option("--replicas", "where", flag_value="replica", help="Run on every replica.")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 @with_target
 def call(operator: Operator, target: Target, where: str | None, command: tuple[str, ...]) -> None:
-    """Run a Redis command on the node that has its key: `call get greeting`.
+    """Run a Redis command on the node that owns its key: `call get greeting`.
 
-    Without a key, it runs on the first node, or on those that an option names: `call --all config get maxmemory`.
-    Options come before the command. The exit code is 1 for an error reply.
+    A command without a key runs on the first node, unless an option selects others: `call --all config get maxmemory`.
+    Options must come before the command. Exits with 1 on an error reply.
     """
     args = [word.encode("utf-8", "surrogateescape") for word in command]
     if where is not None:
@@ -49,7 +49,7 @@ def _call_nodes(operator: Operator, target: Target, where: str, args: list[bytes
             member.address for member in members if where == "all" or member.is_primary == (where == "primary")
         ]
         absences = [
-            f"{absentee.view.address} did not answer: {absentee.reason}" for absentee in topology.absentees.values()
+            f"{absentee.view.address} is unreachable: {absentee.reason}" for absentee in topology.absentees.values()
         ]
     replies = in_parallel(lambda address: _ask(address, target.access, args), addresses)
     for address, reply in zip(addresses, replies, strict=True):
@@ -71,10 +71,10 @@ def _ask(address: Address, access: Access, args: list[bytes]) -> Reply:
 
 
 @click.command("open")
-@click.option("--resp3", "-3", is_flag=True, help="Speak RESP3, which tells maps, sets and doubles apart.")
+@click.option("--resp3", "-3", is_flag=True, help="Use RESP3, which distinguishes maps, sets and doubles.")
 @with_named_target
 def open_command(operator: Operator, target: Target, resp3: bool) -> None:
-    """Open a shell for Redis commands, like redis-cli; commands may also come through a pipe."""
+    """Open a shell like redis-cli. Commands can also be piped to it."""
     interactive = both_are_terminals()
     with Session(
         target.running_seeds(),
@@ -86,7 +86,7 @@ def open_command(operator: Operator, target: Target, resp3: bool) -> None:
         docs = read_docs(session) if interactive else {}
         shell = Shell(session, for_people=sys.stdout.isatty(), docs=docs)
         if interactive:
-            # Takes a tenth of a second to import, which nobody else should pay for.
+            # Imported here because it takes 0.1 s.
             from ..shell.prompt import LineEditor, open_history
 
             shell.run_prompt(LineEditor(docs, open_history()).read)

@@ -1,4 +1,4 @@
-"""The commands that move slots or set them right: reshard, rebalance, fix."""
+"""The `reshard`, `rebalance` and `fix` commands."""
 
 from __future__ import annotations
 
@@ -34,12 +34,12 @@ FIX_SETTLE_S = 10.0
     multiple=True,
     default=("all",),
     metavar="NODE|all",
-    help="Who gives; may be repeated.",
+    help="A primary to take slots from. Can be repeated.  [default: all]",
 )
-@click.option("--to", "target_name", required=True, metavar="NODE", help="Who gets.")
-@click.option("--slots", "slot_count", required=True, type=click.IntRange(1), help="How many.")
-@click.option("--yes", is_flag=True, help="Don't ask.")
-@click.option("--afresh", is_flag=True, help="Forget an unfinished reshard to this target.")
+@click.option("--to", "target_name", required=True, metavar="NODE", help="The primary that receives the slots.")
+@click.option("--slots", "slot_count", required=True, type=click.IntRange(1), help="The number of slots to move.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--start-over", "--afresh", is_flag=True, help="Discard an unfinished reshard to this target.")
 @with_named_target
 def reshard(
     operator: Operator,
@@ -48,38 +48,38 @@ def reshard(
     target_name: str,
     slot_count: int,
     yes: bool,
-    afresh: bool,
+    start_over: bool,
 ) -> None:
-    """Move slots live. After an interruption the same command goes on where it stopped.
+    """Move slots between primaries without downtime.
 
-    NODE is an id or its beginning, HOST:PORT or a port.
+    If it is interrupted, run the same command again to resume. NODE is a node ID, an ID prefix, HOST:PORT or a port.
     """
     with target.read() as topology:
-        wish = _wish(topology, sources, target_name, slot_count)
-        path = request_path(target.directory, wish.target)
-        unfinished = None if afresh else load_request(path)
+        requested = _resolve_request(topology, sources, target_name, slot_count)
+        path = request_path(target.directory, requested.target)
+        unfinished = None if start_over else load_request(path)
         if unfinished is None:
-            moves = _plan_moves(topology, wish)
-            request = wish.planned(tuple(goals_of(moves, topology)))
-        elif unfinished.same_wish(wish):
-            operator.console.print("going on with the reshard that was interrupted")
+            moves = _plan_moves(topology, requested)
+            request = requested.with_goals(tuple(goals_of(moves, topology)))
+        elif unfinished.has_same_arguments(requested):
+            operator.console.print("resuming the interrupted reshard")
             request = unfinished
         else:
             raise OperatorError(
-                f"another reshard to this target, of {unfinished.slot_count} slots, is unfinished: finish it "
-                "with the same command as then, or give --afresh to forget it"
+                f"another reshard to this target, of {unfinished.slot_count} slots, is unfinished. Repeat its command "
+                "to finish it, or use --start-over to discard it."
             )
         _show_goals(operator, topology, request.goals)
         if unfinished is None:
             _show_memory(operator, topology, moves)
     confirm(f"Move {slot_count} slots?", yes or unfinished is not None)
-    _keep_request(operator, path, request)
+    _try_save_request(operator, path, request)
     _run(operator, target, request.goals)
     forget_request(path)
 
 
-def _wish(topology: Topology, sources: Sequence[str], target_name: str, slot_count: int) -> ReshardRequest:
-    """What is asked for, in ids, nothing planned yet."""
+def _resolve_request(topology: Topology, sources: Sequence[str], target_name: str, slot_count: int) -> ReshardRequest:
+    """Resolve the arguments to node IDs, without planning any moves."""
     if "all" in sources:
         source_ids: tuple[str, ...] = ("all",)
     else:
@@ -87,15 +87,15 @@ def _wish(topology: Topology, sources: Sequence[str], target_name: str, slot_cou
     return ReshardRequest(source_ids, topology.find_id(target_name), slot_count)
 
 
-def _plan_moves(topology: Topology, wish: ReshardRequest) -> list[Move]:
-    receiver = topology.find(wish.target)
+def _plan_moves(topology: Topology, requested: ReshardRequest) -> list[Move]:
+    receiver = topology.find(requested.target)
     if not receiver.is_primary:
-        raise PlanError(f"{receiver.address} is a replica: slots go to primaries")
-    givers = wish.sources
-    if givers == ("all",):
-        givers = tuple(node_id for node_id, slots in topology.owned.items() if slots)
-        givers = tuple(node_id for node_id in givers if node_id != receiver.node_id)
-    return reshard_plan(topology.owned, givers, receiver.node_id, wish.slot_count)
+        raise PlanError(f"{receiver.address} is a replica: only primaries can receive slots")
+    source_ids = requested.sources
+    if source_ids == ("all",):
+        source_ids = tuple(node_id for node_id, slots in topology.owned.items() if slots)
+        source_ids = tuple(node_id for node_id in source_ids if node_id != receiver.node_id)
+    return reshard_plan(topology.owned, source_ids, receiver.node_id, requested.slot_count)
 
 
 def _show_goals(operator: Operator, topology: Topology, goals: Iterable[Goal]) -> None:
@@ -104,8 +104,8 @@ def _show_goals(operator: Operator, topology: Topology, goals: Iterable[Goal]) -
         for slot in goal.slots:
             by_source.setdefault(topology.owners.get(slot, ""), []).append(slot)
         for source, slots in by_source.items():
-            giver = topology.members.get(source)
-            where = "already there" if source in goal.shard_ids else f"from {giver.address if giver else 'nobody'}"
+            owner = topology.members.get(source)
+            where = "already there" if source in goal.shard_ids else f"from {owner.address if owner else 'no owner'}"
             operator.console.print(f"  {len(slots):>6} slots {where}: {format_slots(slots)}")
 
 
@@ -117,12 +117,12 @@ def _show_memory(operator: Operator, topology: Topology, moves: Sequence[Move]) 
         operator.console.print(f"  {warning}", style="yellow")
 
 
-def _keep_request(operator: Operator, path: Path, request: ReshardRequest) -> None:
+def _try_save_request(operator: Operator, path: Path, request: ReshardRequest) -> None:
     try:
         save_request(path, request)
     except OSError as error:
         operator.console.print(
-            f"{path} can't be written ({error.strerror}): after an interruption this reshard has to be planned anew",
+            f"cannot write {path} ({error.strerror}): this reshard cannot be resumed if it is interrupted",
             style="yellow",
         )
 
@@ -141,15 +141,15 @@ def _bar(operator: Operator, total: int, what: str) -> Iterator[tuple[Bar, TaskI
 
 
 def _run(operator: Operator, target: Target, goals: Sequence[Goal]) -> None:
-    """Move everything under a progress bar, then say what was done."""
+    """Migrate the slots with a progress bar, then print a summary."""
     with _bar(operator, sum(len(goal.slots) for goal in goals), "moving") as (bar, task):
-        told = 0
+        printed = 0
 
         def tick(progress: Progress) -> None:
-            nonlocal told
-            for event in progress.events[told:]:
+            nonlocal printed
+            for event in progress.events[printed:]:
                 bar.console.print(f"  {event}", style="yellow")
-            told = len(progress.events)
+            printed = len(progress.events)
             bar.update(
                 task,
                 completed=progress.slots_done_before + progress.slots_moved,
@@ -157,7 +157,7 @@ def _run(operator: Operator, target: Target, goals: Sequence[Goal]) -> None:
             )
 
         progress = Resharder(target.seeds, target.access, goals, tick).run()
-    before = f" ({progress.slots_done_before} were there already)" if progress.slots_done_before else ""
+    before = f" ({progress.slots_done_before} were already there)" if progress.slots_done_before else ""
     retries = f", {progress.retries} retries" if progress.retries else ""
     operator.console.print(
         f"{progress.slots_moved} slots{before} and {progress.keys_moved} keys moved in "
@@ -166,7 +166,7 @@ def _run(operator: Operator, target: Target, goals: Sequence[Goal]) -> None:
 
 
 def weight_value(text: str) -> tuple[str, float]:
-    """weight_value("NODE=WEIGHT") -> the two. click.BadParameter."""
+    """Parse a NODE=WEIGHT option."""
     node, _, weight = text.rpartition("=")
     try:
         if node:
@@ -177,18 +177,25 @@ def weight_value(text: str) -> tuple[str, float]:
 
 
 @click.command()
-@click.option("--weight", "weights", multiple=True, type=weight_value, help="A share other than 1; 0 empties a node.")
+@click.option(
+    "--weight",
+    "weights",
+    metavar="NODE=WEIGHT",
+    multiple=True,
+    type=weight_value,
+    help="A primary's relative share (default 1). 0 empties it.",
+)
 @click.option(
     "--threshold",
     "threshold_percent",
     type=click.FloatRange(0),
     default=REBALANCE_THRESHOLD_PERCENT,
     show_default=True,
-    help="Imbalance in percent that is left alone.",
+    help="Tolerated imbalance, in percent.",
 )
 @click.option("--use-empty-primaries", is_flag=True, help="Give slots to primaries that have none.")
-@click.option("--dry-run", is_flag=True, help="Show the moves only.")
-@click.option("--yes", is_flag=True, help="Don't ask.")
+@click.option("--dry-run", is_flag=True, help="Show the moves without making them.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @with_named_target
 def rebalance(
     operator: Operator,
@@ -199,7 +206,7 @@ def rebalance(
     dry_run: bool,
     yes: bool,
 ) -> None:
-    """Even out how many slots each primary owns, with as few moves as possible."""
+    """Even out the slots among the primaries, moving as few as possible."""
     with target.read() as topology:
         by_id = {topology.find(name).node_id: weight for name, weight in weights}
         owned = {
@@ -209,7 +216,7 @@ def rebalance(
         }
         moves = rebalance_plan(owned, by_id, threshold_percent)
         if not moves:
-            operator.console.print(f"nothing to move: all within {threshold_percent:g} % of their share")
+            operator.console.print(f"nothing to move: every primary is within {threshold_percent:g}% of its share")
             return
         _show_moves(operator, topology, moves)
         _show_memory(operator, topology, moves)
@@ -227,21 +234,21 @@ def _show_moves(operator: Operator, topology: Topology, moves: Sequence[Move]) -
 
 
 @click.command()
-@click.option("--yes", is_flag=True, help="Don't ask.")
-@click.option("--replace", is_flag=True, help="Where two copies of a key differ, the moved one wins.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--replace", is_flag=True, help="If two copies of a key differ, keep the one being moved.")
 @click.option(
     "--with-unreachable-primaries",
     is_flag=True,
-    help="Give the slots of primaries that don't answer to others. Their keys are lost to the cluster.",
+    help="Reassign the slots of unreachable primaries. Their keys are lost.",
 )
 @with_named_target
 def fix(operator: Operator, target: Target, yes: bool, replace: bool, with_unreachable_primaries: bool) -> None:
-    """Repair slots: uncovered ones, open ones, those with several owners, keys on the wrong node.
+    """Repair uncovered slots, open slots, conflicting owners and stray keys.
 
-    The exit code is 1 if some slots are still not served afterwards.
+    Exits with 1 if some slots are still not served afterwards.
     """
     with target.read() as topology:
-        with operator.console.status("asking every node about every slot"):
+        with operator.console.status("checking all slots"):
             repairs = plan_repairs(topology, with_unreachable_primaries)
         if not repairs:
             operator.console.print("no slot needs a repair")

@@ -51,7 +51,7 @@ def _number_option(flag: str, name: str, kind: Any, text: str) -> Callable[[Call
 @click.option("--workload", "workloads", multiple=True, type=click.Choice(WORKLOAD_NAMES), help="Only these workloads.")
 @click.option("--strict", is_flag=True, help="Permit no loss, whatever the fault.")
 @click.option(
-    "--set", "settings", metavar="NAME=VALUE", multiple=True, type=setting_value, help="redis.conf for all nodes."
+    "--set", "settings", metavar="NAME=VALUE", multiple=True, type=setting_value, help="Config directive for all nodes."
 )
 @click.option(
     "--output",

@@ -1,1 +1,1 @@
-"""Talking to nodes by hand: what `call` and `open` share with each other, and nobody else needs."""
+"""The redis-cli-style shell behind the `call` and `open` commands."""

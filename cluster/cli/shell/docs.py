@@ -1,4 +1,4 @@
-"""What the server says of its commands (COMMAND DOCS): names for completion, syntax lines, help."""
+"""Parse COMMAND DOCS for the shell's completion, syntax hints and help."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from .session import Session
 
 @dataclass(frozen=True, slots=True)
 class CommandDoc:
-    """One command or subcommand: its name in capitals, as "CONFIG GET", and its arguments in order."""
+    """A command or subcommand. `name` is in upper case, such as "CONFIG GET"."""
 
     name: str
     summary: str
@@ -23,7 +23,7 @@ class CommandDoc:
         return " ".join(part.text for part in self.arguments)
 
     def remaining(self, typed: int) -> str:
-        """remaining(typed) -> the syntax without the arguments already typed, as far as their places are fixed."""
+        """Return the syntax that follows `typed` arguments. Only arguments with a fixed position are dropped."""
         at = 0
         while at < min(typed, len(self.arguments)) and self.arguments[at].is_single:
             at += 1
@@ -32,14 +32,14 @@ class CommandDoc:
 
 @dataclass(frozen=True, slots=True)
 class SyntaxPart:
-    """One argument of a command. A single one is neither optional nor repeated, so that it takes one place."""
+    """One argument. `is_single` means that it is exactly one word: required, not repeated and without a token."""
 
     text: str
     is_single: bool
 
 
 def read_docs(session: Session) -> dict[str, CommandDoc]:
-    """read_docs(session) -> name -> CommandDoc; empty where the server has no COMMAND DOCS. NodeUnreachable."""
+    """Return the server's commands by name, or an empty dict if it lacks COMMAND DOCS."""
     reply = session.run([b"COMMAND", b"DOCS"])
     found: dict[str, CommandDoc] = {}
     for name, entry in _fields(reply).items():
@@ -60,7 +60,7 @@ def _add(found: dict[str, CommandDoc], name: str, fields: dict[str, Reply]) -> N
 
 
 def _fields(reply: Reply) -> dict[str, Reply]:
-    """A map of RESP3, or its flat array of RESP2."""
+    """Convert a RESP3 map or a flat RESP2 array to a dict."""
     if reply.kind not in "%*" or len(reply.items) % 2:
         return {}
     return {key.text: value for key, value in zip(reply.items[::2], reply.items[1::2], strict=True)}

@@ -1,4 +1,4 @@
-"""The shell of `open`: reads lines, runs them in one session, shows the replies as redis-cli does."""
+"""The read-eval-print loop of `open`."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from .docs import CommandDoc
 from .replies import Reply, format_reply, is_text_command, raw_reply
 from .session import STREAMING, Session
 
-# Longer ones are shown with the time that they took.
+# Slower commands are followed by their duration.
 SLOW_COMMAND_S = 0.5
 _HELP = """\
-Type a command, for one `set greeting hello`. Tab completes its name, the arrow keys bring earlier lines back.
-`help COMMAND` explains it, `help @GROUP` lists a group, `5 COMMAND` runs it five times, `exit` leaves."""
+Type a command, such as `set greeting hello`. Tab completes command names, and the arrow keys browse the history.
+`help COMMAND` describes a command, `help @GROUP` lists a group, `5 COMMAND` runs it five times, and `exit` quits."""
 
 
 def show(reply: Reply, args: Sequence[bytes], *, for_people: bool) -> None:
-    """show(reply, args): print it, quoted and numbered for people, or as it is for other programs."""
+    """Print a reply, either quoted and numbered as redis-cli does on a terminal, or raw."""
     if for_people:
         click.echo(format_reply(reply, as_text=is_text_command(args)))
     else:
@@ -31,12 +31,12 @@ def show(reply: Reply, args: Sequence[bytes], *, for_people: bool) -> None:
 
 
 def redirected(slot: int, address: Address) -> None:
-    """redirected(slot, address): print what redis-cli prints when it is sent to another node."""
+    """Print redis-cli's notice of a redirect."""
     click.echo(f"-> Redirected to slot [{slot}] located at {address}")
 
 
 class Shell:
-    """Shell(session, for_people): runs lines; `failures` counts error replies and broken connections."""
+    """Runs command lines in one session. `failures` counts error replies and connection failures."""
 
     def __init__(self, session: Session, *, for_people: bool, docs: Mapping[str, CommandDoc]) -> None:
         self._session = session
@@ -46,20 +46,20 @@ class Shell:
 
     @property
     def prompt(self) -> str:
-        """The node, the database unless it is 0, and whether a transaction is open."""
+        """The prompt: the node, the database if it is not 0, and whether a transaction is open."""
         session = self._session
         database = f"[{session.database}]" if session.database else ""
         transaction = "(TX)" if session.queued is not None else ""
         return f"{session.address}{database}{transaction}> "
 
     def run_lines(self, lines: Iterable[bytes]) -> None:
-        """run_lines(lines): what comes through a pipe, up to `exit`; an error doesn't stop it."""
+        """Run piped input until `exit` or EOF, continuing after errors."""
         for line in lines:
             if not self.run_line(line):
                 return
 
     def run_prompt(self, read: Callable[[str], str]) -> None:
-        """run_prompt(read): read lines until the user leaves. Ctrl-C ends a command that waits, not the shell."""
+        """Run interactive input until the user exits. Ctrl-C interrupts only the current command."""
         while True:
             try:
                 line = read(self.prompt)
@@ -69,12 +69,12 @@ class Shell:
                 if not self.run_line(line.encode("utf-8", "surrogateescape")):
                     return
             except KeyboardInterrupt:
-                # Its reply would answer the next command.
+                # Its reply would be mistaken for that of the next command.
                 self._session.close()
                 click.echo()
 
     def run_line(self, line: bytes) -> bool:
-        """run_line(b"get greeting") -> False if it asks to leave."""
+        """Run one line. Return False if it asks to exit."""
         args = split_args(line)
         if args is None:
             self._fail("Invalid argument(s)")
@@ -119,9 +119,9 @@ class Shell:
         self.failures += 1
         click.echo(text, err=not self._for_people)
 
-    def _help(self, wanted: str) -> None:
-        """Help on a command, on each subcommand of a container, or on a group."""
-        if not wanted:
+    def _help(self, topic: str) -> None:
+        """Print help for a command, for all subcommands of a container, or for an @group."""
+        if not topic:
             click.echo(_HELP)
             groups = sorted({doc.group for doc in self._docs.values()})
             click.echo(f"Groups: {', '.join(f'@{group}' for group in groups)}")
@@ -129,10 +129,10 @@ class Shell:
         found = [
             doc
             for name, doc in self._docs.items()
-            if wanted in (name, f"@{doc.group.upper()}") or name.startswith(f"{wanted} ")
+            if topic in (name, f"@{doc.group.upper()}") or name.startswith(f"{topic} ")
         ]
         if not found:
-            self._fail(f"There is no help on '{wanted.lower()}'.")
+            self._fail(f"No help for '{topic.lower()}'.")
         for doc in found:
             click.echo(
                 f"\n  {click.style(doc.name, bold=True)} {doc.syntax}\n  summary: {doc.summary}\n"
@@ -141,10 +141,10 @@ class Shell:
 
 
 def show_push(reply: Reply) -> None:
-    """show_push(reply): print a message that no command asked for, such as the invalidation of a cached key."""
+    """Print a push message, such as a key invalidation."""
     click.echo(f"-> {' '.join(format_reply(item) for item in reply.items)}")
 
 
 def both_are_terminals() -> bool:
-    """both_are_terminals() -> whether a person types here and reads the replies."""
+    """Return whether both stdin and stdout are terminals."""
     return sys.stdin.isatty() and sys.stdout.isatty()

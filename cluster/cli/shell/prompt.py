@@ -1,6 +1,6 @@
-"""The line that the user of `open` types into: history, completion of names, and the rest of the syntax in grey.
+"""The shell's line editor, with history, command completion and syntax hints.
 
-prompt_toolkit does the editing: the standard readline may be missing from a Python, and shows no hints.
+It uses prompt_toolkit because `readline` is missing from some Python builds and cannot show hints.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _SECRET = re.compile(
 
 
 class _CommandHistory(FileHistory):
-    """Lines that may hold a password are remembered for this session only."""
+    """A history file that omits lines that may contain a password."""
 
     def store_string(self, string: str) -> None:
         if not _SECRET.match(string):
@@ -35,7 +35,7 @@ class _CommandHistory(FileHistory):
 
 
 def open_history() -> History:
-    """open_history() -> the lines of earlier sessions; only this one's where the home directory can't be written."""
+    """Open the history file, or fall back to memory if the home directory is not writable."""
     home = state_home()
     if home is not None:
         path = home / HISTORY_NAME
@@ -49,7 +49,7 @@ def open_history() -> History:
 
 
 class CommandCompleter(Completer):
-    """CommandCompleter(docs): command names at the beginning of a line, each with its syntax."""
+    """Completes command names at the start of a line, and shows their syntax."""
 
     def __init__(self, docs: Mapping[str, CommandDoc]) -> None:
         self._docs = docs
@@ -63,7 +63,7 @@ class CommandCompleter(Completer):
 
 
 def hint(docs: Mapping[str, CommandDoc], line: str) -> str:
-    """hint(docs, "set greeting ") -> "value [...]": what may still follow; "" for an unknown command."""
+    """Return the syntax that may follow `line`, or "" for an unknown command."""
     words = line.upper().split()
     for length in (2, 1):
         doc = docs.get(" ".join(words[:length]))
@@ -75,7 +75,7 @@ def hint(docs: Mapping[str, CommandDoc], line: str) -> str:
 
 
 def _bindings() -> KeyBindings:
-    """Ctrl-C drops the line; on an empty one it leaves, as Ctrl-D does."""
+    """Make Ctrl-C clear the line, or exit if it is empty."""
     bindings = KeyBindings()
 
     @bindings.add("c-c")
@@ -89,7 +89,7 @@ def _bindings() -> KeyBindings:
 
 
 class LineEditor:
-    """LineEditor(docs, history): reads lines from the terminal."""
+    """Reads lines from the terminal."""
 
     def __init__(self, docs: Mapping[str, CommandDoc], history: History) -> None:
         self._docs = docs
@@ -103,9 +103,9 @@ class LineEditor:
 
     def _hint(self) -> str:
         document = self._session.default_buffer.document
-        # Once the line is entered, the hint would stay on the screen as if it had been typed.
+        # Hide the hint once the line is submitted, or it would look like typed text.
         return "" if get_app().is_done or not document.is_cursor_at_the_end else hint(self._docs, document.text)
 
     def read(self, prompt: str) -> str:
-        """read("127.0.0.1:7000> ") -> a line. EOFError where the user leaves."""
+        """Read a line, or raise EOFError if the user exits."""
         return self._session.prompt(prompt)

@@ -1,7 +1,6 @@
-"""Replies as they came over the wire, and how redis-cli shows them.
+"""Parse RESP replies with their types, and format them as redis-cli does.
 
-hiredis gives the same bytes for `OK` and for a value "OK"; people see the difference, so the kinds are kept here.
-Source: the RESP3 specification; redis-cli's output, for people and (raw) for other programs.
+hiredis cannot be used here, because it returns the same bytes for the status `OK` and the string "OK".
 """
 
 from __future__ import annotations
@@ -18,10 +17,10 @@ _AGGREGATES = b"*~>%|"
 _NESTING_MAX = 64
 _MARK_OF_KIND = {"~": "~", "%": "#"}
 _EMPTY = {"*": "(empty array)", "~": "(empty set)", "%": "(empty hash)", ">": "(empty push)"}
-# The language and a colon before a verbatim string, as "txt:".
+# The format prefix of a verbatim string, such as "txt:".
 _FORMAT_BYTES = 4
 
-# Their replies are text made for reading, not values.
+# Commands whose replies are printed without quoting.
 TEXT_COMMANDS = frozenset(
     {
         *("INFO", "LOLWUT", "CLUSTER NODES", "CLUSTER INFO", "CLIENT LIST", "CLIENT INFO"),
@@ -32,12 +31,12 @@ TEXT_COMMANDS = frozenset(
 
 
 class ReplyError(Exception):
-    """What came is no reply: the connection ended or speaks something else."""
+    """The connection closed or sent invalid RESP."""
 
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """One reply. `kind` is RESP's first byte, "_" for null. A map's `items` are its keys and values by turns."""
+    """One reply. `kind` is its RESP type byte, or "_" for null. A map's `items` alternate between keys and values."""
 
     kind: str
     data: bytes = b""
@@ -56,7 +55,7 @@ NULL = Reply("_")
 
 
 def read_reply(stream: BufferedIOBase, depth: int = 0) -> Reply:
-    """read_reply(stream) -> the next Reply, RESP2 or RESP3; waits for it. ReplyError."""
+    """Read one RESP2 or RESP3 reply, or raise ReplyError."""
     line = stream.readline()
     if not line.endswith(b"\r\n"):
         raise ReplyError("the server closed the connection")
@@ -74,11 +73,11 @@ def read_reply(stream: BufferedIOBase, depth: int = 0) -> Reply:
         if mark in _AGGREGATES and depth < _NESTING_MAX:
             count *= 2 if mark in b"%|" else 1
             items = tuple(read_reply(stream, depth + 1) for _ in range(count))
-            # An attribute is about the reply that follows it, and no part of it.
+            # Skip an attribute and return the reply that follows it.
             return read_reply(stream, depth) if mark == ord("|") else Reply(chr(mark), items=items)
     except ValueError:
         pass
-    raise ReplyError(f"this is no reply of a Redis server: {line[:40]!r}")
+    raise ReplyError(f"invalid RESP reply: {line[:40]!r}")
 
 
 def _read_string(stream: BufferedIOBase, kind: str, length: int) -> Reply:
@@ -91,13 +90,13 @@ def _read_string(stream: BufferedIOBase, kind: str, length: int) -> Reply:
 
 
 def is_text_command(args: Sequence[bytes]) -> bool:
-    """is_text_command([b"cluster", b"nodes"]) -> whether its reply is shown without quotes."""
+    """Return whether a command's reply is printed without quoting."""
     words = [arg.decode(errors="replace").upper() for arg in args[:2]]
     return words[0] in TEXT_COMMANDS or " ".join(words) in TEXT_COMMANDS
 
 
 def format_reply(reply: Reply, *, as_text: bool = False, indent: str = "") -> str:
-    """format_reply(reply) -> lines for people, without the last line's end; `as_text` leaves strings as they are."""
+    """Format a reply for a terminal, without a final newline. With `as_text`, strings are not quoted."""
     kind = reply.kind
     if kind in "*~>%":
         return _format_items(reply, as_text, indent)
@@ -131,7 +130,7 @@ def _format_items(reply: Reply, as_text: bool, indent: str) -> str:
 
 
 def raw_reply(reply: Reply) -> bytes:
-    """raw_reply(reply) -> bytes for other programs: values as they are, a line for each item."""
+    """Format a reply for a pipe: unquoted, with one item per line."""
     if reply.kind in "*~>":
         return b"\n".join(map(raw_reply, reply.items))
     if reply.kind == "%":

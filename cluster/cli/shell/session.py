@@ -1,7 +1,7 @@
-"""One conversation with a cluster, as `redis-cli -c` has it: a connection that follows redirects from node to node.
+"""A connection that follows redirects between nodes, as `redis-cli -c` does.
 
-What belongs to the connection (login, RESP version, database) is the same after each move; a command is sent again only
-where it has certainly not been carried out.
+The user, RESP version and database are restored on each new node. A command is resent only if it certainly did not
+run.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ from .replies import Reply, ReplyError, read_reply
 
 REDIRECTS_MAX = 16
 CONNECT_TIMEOUT_MS = 3_000.0
-# What starts a stream of messages, and what such a stream is answered with in RESP3: pushes.
+# Commands that start a stream of messages. In RESP3, subscription commands are answered with pushes.
 STREAMING = frozenset({b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE", b"MONITOR"})
 _ANSWERED_BY_PUSH = STREAMING | {b"UNSUBSCRIBE", b"PUNSUBSCRIBE", b"SUNSUBSCRIBE"}
 
 
 class Session:
-    """Session(seeds, access): connects when first used, to the first seed that answers; a context manager.
+    """A shell's connection to the cluster. It connects on first use, to the first seed that responds.
 
-    `on_redirect(slot, address)` and `on_push(reply)` are told what happens besides. With `follow=False` a redirect
-    is a reply like any other.
+    `on_redirect` and `on_push` are called for each redirect and push message. With `follow=False`, a redirect is
+    returned like any other reply.
     """
 
     def __init__(
@@ -60,10 +60,10 @@ class Session:
         self.queued: int | None = None
 
     def run(self, args: Sequence[bytes]) -> Reply:
-        """run([b"GET", b"key"]) -> its reply, from the node that serves it.
+        """Run a command on the node that serves it and return the reply. There is no timeout.
 
-        NodeUnreachable where no node can be reached, or where the connection broke before the reply: the command
-        may have been carried out then. Waits as long as the command does.
+        Raises:
+            NodeUnreachable: If no node can be reached, or the connection broke and the command may have run.
         """
         name = args[0].upper()
         if self._socket is not None and self._is_closed():
@@ -79,16 +79,16 @@ class Session:
                 break
             asking = reply.data.startswith(b"ASK ")
             self._move(*target)
-        self._take_note(name, args, reply)
+        self._track_state(name, args, reply)
         return reply
 
     def messages(self) -> Iterator[Reply]:
-        """messages() -> what a subscription or MONITOR brings, without end. NodeUnreachable."""
+        """Yield the messages of a subscription or MONITOR forever."""
         while True:
             yield self._read()
 
     def close(self) -> None:
-        """close(): the next command connects anew. A transaction, and what was watched or subscribed to, is gone."""
+        """Disconnect, ending any transaction, watch or subscription. The next command reconnects."""
         if self._socket is not None:
             self._stream.close()
             self._socket.close()
@@ -102,7 +102,7 @@ class Session:
         self.close()
 
     def _connect_to_any(self) -> None:
-        """Where the last node is gone, another one knows who took over."""
+        """Connect to the last node, or to any other known node if that fails."""
         if self._socket is not None:
             return
         failures = []
@@ -114,7 +114,7 @@ class Session:
                 failures.append(str(error))
                 if not self._follow:
                     break
-        raise NodeUnreachable("; ".join(failures[:1] if len(failures) == 1 else ["no node answers", *failures]))
+        raise NodeUnreachable("; ".join(failures[:1] if len(failures) == 1 else ["no node is reachable", *failures]))
 
     def _connect(self, address: Address) -> None:
         try:
@@ -141,13 +141,13 @@ class Session:
             if reply.is_error:
                 self.close()
                 raise NodeRefused(address, str(command[0]), reply.text)
-        # A frozen process's port takes connections too. Whatever it answers, it is there.
+        # Check that the node responds, because a frozen process still accepts connections. Any reply will do.
         # READWRITE also keeps redirects coming in a cluster that emulates Sentinel.
         self._exchange([b"READWRITE"])
         connected.settimeout(None)
 
     def _is_closed(self) -> bool:
-        """Whether the other side ended an idle connection. Pushes that have come meanwhile are told."""
+        """Return whether the node closed the idle connection. Pending push messages are reported first."""
         assert self._socket is not None
         with suppress(NodeUnreachable):
             while select.select([self._socket], [], [], 0)[0]:
@@ -171,7 +171,7 @@ class Session:
         except ReplyError as error:
             raise self._lost(str(error)) from error
         except TimeoutError as error:
-            raise self._lost(f"no answer within {CONNECT_TIMEOUT_MS:.0f} ms") from error
+            raise self._lost(f"no reply within {CONNECT_TIMEOUT_MS:.0f} ms") from error
         except OSError as error:
             raise self._lost(str(error.strerror)) from error
 
@@ -180,13 +180,13 @@ class Session:
         return NodeUnreachable(f"connection to {self.address} lost: {reason}")
 
     def _redirect(self, reply: Reply) -> tuple[int, Address] | None:
-        """Where a MOVED or ASK leads to, if it can be followed: a transaction stays where its first command is."""
+        """Return the slot and target of a redirect to follow. A transaction stays on the node of its first command."""
         if not self._follow or not reply.is_error or not reply.data.startswith((b"MOVED ", b"ASK ")) or self.queued:
             return None
         try:
-            _, slot, place = reply.text.split(" ")
-            host, _, port = place.rpartition(":")
-            # Without a host the one that answered is meant.
+            _, slot, endpoint = reply.text.split(" ")
+            host, _, port = endpoint.rpartition(":")
+            # An empty host means the host that replied.
             return int(slot), Address(host or self.address.host, int(port))
         except ValueError:
             return None
@@ -199,8 +199,8 @@ class Session:
             self._exchange([b"MULTI"])
             self.queued = 0
 
-    def _take_note(self, name: bytes, args: Sequence[bytes], reply: Reply) -> None:
-        """What the next connection must be told too, and whether a transaction is open."""
+    def _track_state(self, name: bytes, args: Sequence[bytes], reply: Reply) -> None:
+        """Track the transaction, and the connection state that must be restored after a reconnect."""
         if name in (b"EXEC", b"DISCARD", b"RESET") and (name == b"EXEC" or not reply.is_error):
             self.queued = None
         elif self.queued is not None:

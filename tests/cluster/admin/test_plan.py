@@ -94,7 +94,7 @@ def test_local_nodes_become_primaries_first_and_replicas_after() -> None:
     [
         (1, 1, "1 node can't hold a primary with 1 replica: 2 nodes are needed for each shard"),
         (2, 3, "2 nodes can't hold a primary with 3 replicas: 4 nodes are needed for each shard"),
-        (3, -1, "--replicas can't be negative"),
+        (3, -1, "--replicas must not be negative"),
     ],
 )
 def test_too_few_nodes_are_refused_in_words(nodes: int, replicas: int, text: str) -> None:

@@ -106,7 +106,7 @@ def test_a_name_that_fits_nobody_or_only_a_silent_node_is_refused_in_words() -> 
 
 def test_where_no_seed_answers_each_refusal_is_named() -> None:
     unused_port = free_port()
-    with pytest.raises(OperatorError, match=f"no node of the cluster answers: .*{unused_port}"):
+    with pytest.raises(OperatorError, match=f"no node of the cluster is reachable: .*{unused_port}"):
         read_topology([Address("127.0.0.1", unused_port)], Access())
 
 

@@ -28,7 +28,7 @@ FIRST, SECOND = "{a}", "{b}"
 """Keys of two shards in either cluster."""
 
 
-def tell(_done: int, _total: int) -> None:
+def on_progress(_done: int, _total: int) -> None:
     """Nobody looks at the progress."""
 
 
@@ -84,18 +84,18 @@ def test_a_backup_is_of_one_moment_and_fits_another_cluster(
         counting.start()
         try:
             for number in range(3):
-                take_backup(old.addresses, ACCESS, tmp_path / str(number), tell)
+                take_backup(old.addresses, ACCESS, tmp_path / str(number), on_progress)
         finally:
             ended.set()
             counting.join()
         for number in range(3):
-            restore(new.addresses, ACCESS, tmp_path / str(number), replace=True, tell=tell)
+            restore(new.addresses, ACCESS, tmp_path / str(number), replace=True, on_progress=on_progress)
             first, second = (int(other.execute_command("GET", key)) for key in (FIRST, SECOND))
             assert first - second in (0, 1), "what was written later isn't there without what was written before"
         with pytest.raises(OperatorError, match="the cluster has keys"):
-            restore(new.addresses, ACCESS, tmp_path / "0", replace=False, tell=tell)
-        take_backup(old.addresses, ACCESS, tmp_path / "last", tell)
-        restore(new.addresses, ACCESS, tmp_path / "last", replace=True, tell=tell)
+            restore(new.addresses, ACCESS, tmp_path / "0", replace=False, on_progress=on_progress)
+        take_backup(old.addresses, ACCESS, tmp_path / "last", on_progress)
+        restore(new.addresses, ACCESS, tmp_path / "last", replace=True, on_progress=on_progress)
         assert digest(new) == digest(old) != 0
         assert other.execute_command("FCALL", "f", 0) == 1
 
@@ -104,16 +104,16 @@ def test_a_damaged_file_is_found_before_anything_is_written(
     clusters: tuple[LocalCluster, LocalCluster], tmp_path: Path
 ) -> None:
     old, new = clusters
-    manifest = take_backup(old.addresses, ACCESS, tmp_path / "b", tell)
+    manifest = take_backup(old.addresses, ACCESS, tmp_path / "b", on_progress)
     with pytest.raises(OperatorError, match="is not empty"):
-        take_backup(old.addresses, ACCESS, tmp_path / "b", tell)
+        take_backup(old.addresses, ACCESS, tmp_path / "b", on_progress)
     check_files(tmp_path / "b", manifest.shards)
     path = tmp_path / "b" / manifest.shards[1].file
     data = bytearray(path.read_bytes())
     data[len(data) // 2] ^= 1
     path.write_bytes(data)
     with pytest.raises(OperatorError, match=r"shard-1\.rdb is damaged"):
-        restore(new.addresses, ACCESS, tmp_path / "b", replace=True, tell=tell)
+        restore(new.addresses, ACCESS, tmp_path / "b", replace=True, on_progress=on_progress)
 
 
 def test_of_backups_by_their_time_the_newest_are_kept_and_the_last_one_is_restored(tmp_path: Path) -> None:
@@ -147,12 +147,12 @@ def test_restore_writes_nothing_if_the_target_rejects_part_of_the_backup(
             link.call("SET", "key", "from database 0")
             link.call("SELECT", database)
             link.call(*write)
-        take_backup([address], ACCESS, tmp_path / "backup", tell)
+        take_backup([address], ACCESS, tmp_path / "backup", on_progress)
     wait_until(lambda: b"cluster_state:ok" in redis.call("CLUSTER", "INFO"), "Redis serves its slots")
     redis.call("SET", "key", "untouched")
 
     with pytest.raises(OperatorError, match=reason):
-        restore([Address("127.0.0.1", redis.port)], ACCESS, tmp_path / "backup", replace=True, tell=tell)
+        restore([Address("127.0.0.1", redis.port)], ACCESS, tmp_path / "backup", replace=True, on_progress=on_progress)
 
     assert redis.call("GET", "key") == b"untouched"
     assert redis.call("DBSIZE") == 1

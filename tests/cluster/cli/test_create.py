@@ -74,7 +74,7 @@ def test_a_node_with_keys_is_refused(nodes: RunningNodes) -> None:
     nodes.call(last, "SET", "precious", 1)
     refused = create(nodes)
     assert refused.exit_code == 1
-    assert f"127.0.0.1:{last} owns other slots than it would get" in refused.output
+    assert f"127.0.0.1:{last} owns slots outside its planned range" in refused.output
     assert nodes.call(last, "GET", "precious") == b"1"
 
 

@@ -149,7 +149,7 @@ def test_the_hottest_slots_and_nodes_with_slow_commands_are_named() -> None:
     assert [(hot.slot, hot.cpu_us) for hot in status.hot_slots] == [(866, 2000000), (12, 7000)]
     text = printed(render_status(status), width=200)
     assert "hottest slots   866 on 127.0.0.1:7000 (2,000.0 ms), 12 on 127.0.0.1:7000 (7.0 ms)" in text
-    assert "slow commands   127.0.0.1:7001 (2): SLOWLOG GET names them" in text
+    assert "slow commands   127.0.0.1:7001 (2): see SLOWLOG GET" in text
 
 
 def test_status_says_how_near_a_node_is_to_the_limit_that_leaves_it_less_room() -> None:

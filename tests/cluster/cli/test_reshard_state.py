@@ -29,6 +29,6 @@ def test_a_damaged_request_is_refused_by_name(tmp_path: Path) -> None:
         load_request(path)
 
 
-def test_the_same_wish_is_known_by_what_was_asked_not_by_its_plan() -> None:
-    assert REQUEST.same_wish(ReshardRequest(("all",), "b" * 40, 3))
-    assert not REQUEST.same_wish(ReshardRequest(("all",), "b" * 40, 4))
+def test_the_has_same_arguments_is_known_by_what_was_asked_not_by_its_plan() -> None:
+    assert REQUEST.has_same_arguments(ReshardRequest(("all",), "b" * 40, 3))
+    assert not REQUEST.has_same_arguments(ReshardRequest(("all",), "b" * 40, 4))

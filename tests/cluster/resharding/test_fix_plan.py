@@ -45,7 +45,7 @@ def test_an_interrupted_move_is_finished_towards_its_target() -> None:
     repair = repair_of(
         primary("a", owns=True, migrating="b", keys=3), primary("b", importing="a", keys=4), primary("c")
     )
-    assert repair == SlotRepair(SLOT, "was being moved", "b", finish_from="a")
+    assert repair == SlotRepair(SLOT, "has an unfinished migration", "b", finish_from="a")
 
 
 def test_a_slot_that_is_migrating_only_is_closed() -> None:
@@ -72,7 +72,7 @@ def test_a_third_node_with_keys_gives_them_to_the_target_of_the_move() -> None:
     repair = repair_of(
         primary("a", owns=True, migrating="b"), primary("b", importing="a"), primary("c", importing="a", keys=1)
     )
-    assert repair == SlotRepair(SLOT, "was being moved", "b", finish_from="a", collect_from=("c",))
+    assert repair == SlotRepair(SLOT, "has an unfinished migration", "b", finish_from="a", collect_from=("c",))
 
 
 def test_an_uncovered_slot_goes_to_the_node_with_its_keys() -> None:
@@ -149,4 +149,4 @@ def test_after_any_repair_all_keys_are_with_one_owner_and_nothing_is_open(drawn:
 
 def test_migration_is_finished_to_the_promoted_replica_of_its_target() -> None:
     repair = repair_of(primary("a", owns=True, migrating="dead", keys=3), primary("b", keys=4))
-    assert repair == SlotRepair(SLOT, "was being moved", "b", finish_from="a")
+    assert repair == SlotRepair(SLOT, "has an unfinished migration", "b", finish_from="a")

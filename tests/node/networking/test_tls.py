@@ -159,7 +159,7 @@ def test_a_renegotiation_is_refused_and_told(node: Node, connect: Callable[..., 
         program.stdin.flush()
         program.stdout.read()
         assert link.call("PING") == b"PONG"
-    assert "A client is disconnected: TLS: a renegotiation was asked for, and refused" in node.log()
+    assert "A client is disconnected: TLS: renegotiation is not allowed" in node.log()
     set_config(node, "tls-auth-clients", "yes")
 
 
