@@ -40,7 +40,7 @@ class UnansweredTimeoutError(UnansweredError, redis_exceptions.TimeoutError):
     """No complete reply arrived within `socket_timeout`, or no connection within `socket_connect_timeout`."""
 
 
-def visible(error: ClientError) -> Exception:
+def to_public_error(error: ClientError) -> Exception:
     """Convert an error of the routing core to the redis-py exception that callers see."""
     if isinstance(error, ResponseError):
         reply: Exception = DefaultParser.parse_error(error.message)  # type: ignore[no-untyped-call]

@@ -19,7 +19,7 @@ from ..transport.options import ClientOptions
 from ..transport.push_connection import Link
 from ..transport.socket_stream import Address, Wire
 from ..transport.tls_socket import TlsSocket
-from .client import AwaitableClusterClient
+from .client import AsyncClusterClient
 
 
 class AsyncioWire(Wire):
@@ -206,7 +206,7 @@ async def _start_tls(raw: socket.socket, host: str, options: ClientOptions) -> T
     assert options.tls is not None
     loop = asyncio.get_running_loop()
     tls_socket = TlsSocket(raw, options.tls, server_side=False, hostname=host)
-    while not tls_socket.shake_hands():
+    while not tls_socket.do_handshake():
         ready = asyncio.Event()
         add, remove = (
             (loop.add_writer, loop.remove_writer) if tls_socket.has_unsent else (loop.add_reader, loop.remove_reader)
@@ -219,14 +219,14 @@ async def _start_tls(raw: socket.socket, host: str, options: ClientOptions) -> T
     return tls_socket
 
 
-class AsyncioClusterClient(AwaitableClusterClient):
+class AsyncioClusterClient(AsyncClusterClient):
     """A cluster client for asyncio.
 
     It takes the same arguments as `ClusterClient`. `AsyncClusterClient` describes its methods. It is bound to the event
     loop in which it is first used.
     """
 
-    _runtime = AsyncioBackend()
+    _backend = AsyncioBackend()
 
     @staticmethod
     def _clock_ms() -> float:

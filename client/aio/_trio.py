@@ -16,7 +16,7 @@ from ..transport.options import ClientOptions
 from ..transport.push_connection import Link
 from ..transport.socket_stream import Address, Wire
 from ..transport.tls_socket import TlsSocket
-from .client import AwaitableClusterClient
+from .client import AsyncClusterClient
 
 
 class TrioWire(Wire):
@@ -117,7 +117,7 @@ async def _detach_socket(stream: trio.SocketStream, host: str, tls: ssl.SSLConte
     raw.setblocking(False)
     tls_socket = TlsSocket(raw, tls, server_side=False, hostname=host)
     try:
-        while not tls_socket.shake_hands():
+        while not tls_socket.do_handshake():
             await (trio.lowlevel.wait_writable if tls_socket.has_unsent else trio.lowlevel.wait_readable)(raw)
     except BaseException:
         tls_socket.close()
@@ -164,13 +164,13 @@ async def _wait(until: Callable[[Any], Awaitable[None]], link: Link, others: tri
     others.cancel()
 
 
-class TrioClusterClient(AwaitableClusterClient):
+class TrioClusterClient(AsyncClusterClient):
     """A cluster client for Trio.
 
     It takes the same arguments as `ClusterClient`. `AsyncClusterClient` describes its methods.
     """
 
-    _runtime = TrioBackend()
+    _backend = TrioBackend()
 
     @staticmethod
     def _clock_ms() -> float:

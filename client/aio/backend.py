@@ -21,7 +21,7 @@ class Semaphore(Protocol):
         """Release a permit."""
 
 
-class Runtime(Protocol):
+class Backend(Protocol):
     """The waiting primitives of an async library. Cancellation leaks nothing, but can leave an exchange unfinished."""
 
     def create_semaphore(self, count: int) -> Semaphore:

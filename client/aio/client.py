@@ -18,20 +18,20 @@ from ..api.base import ClientCore
 from ..api.commands import nodes_of
 from ..api.pipeline import CommandQueue
 from ..api.pubsub import SubscriberCore, as_dict
-from ..api.scripts import AwaitableScript
+from ..api.scripts import AsyncScript
 from ..core.effects import Batch, Close, Effect, Exchange, Lease, Listen, Open, Release, Retain, Send, Sleep
 from ..core.operations import Operation
 from ..core.scan import ScanState, scan_options
-from ..exceptions import visible
+from ..exceptions import to_public_error
 from ..protocol.errors import ClientError
 from ..protocol.resp import Argument
-from .backend import Runtime
+from .backend import Backend
 from .pool import TaskConnection, TaskPools
 
 T = TypeVar("T")
 
 
-class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):  # type: ignore[misc]
+class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):  # type: ignore[misc]
     """The base class of `AsyncioClusterClient` and `TrioClusterClient`.
 
     It has the methods and exceptions of `ClusterClient`, but commands are awaited. Any number of tasks may share one
@@ -42,10 +42,10 @@ class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubComman
     """
 
     _is_async_client: Literal[True] = True
-    _runtime: ClassVar[Runtime]
+    _backend: ClassVar[Backend]
 
     def _open_pools(self) -> None:
-        self._pools = TaskPools(self.options, self._runtime)
+        self._pools = TaskPools(self.options, self._backend)
 
     async def connect(self) -> Self:
         """Fetch the slot map and return the client. See `ClusterClient.connect`."""
@@ -55,22 +55,22 @@ class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubComman
     async def execute_command(self, *args: Any, **options: Any) -> Any:
         """Run any command and return its result. See `ClusterClient.execute_command`."""
         command = self.commands.make(args, options)
-        begun = self.operations.direct(command)
+        begun = self.operations.start_fast_path(command)
         if begun is None:
             return await self.run(self.operations.execute(command))
         request, batch = begun
         await self._exchange_one(batch)
         if batch.error is not None or isinstance(batch.replies[0], ClientError):
-            return await self.run(self.operations.go_on(command, request, batch))
-        return batch.replies[0] if command.shape is None else command.shape(batch.replies[0])
+            return await self.run(self.operations.resume(command, request, batch))
+        return batch.replies[0] if command.convert is None else command.convert(batch.replies[0])
 
-    def pipeline(self, transaction: bool | None = None, shard_hint: object = None) -> AwaitablePipeline:
+    def pipeline(self, transaction: bool | None = None, shard_hint: object = None) -> AsyncPipeline:
         """Create a pipeline. See `ClusterClient.pipeline`."""
-        return AwaitablePipeline(self, transaction=bool(transaction))
+        return AsyncPipeline(self, transaction=bool(transaction))
 
     async def transaction(
         self,
-        func: Callable[[AwaitablePipeline], Any],
+        func: Callable[[AsyncPipeline], Any],
         *watches: Argument,
         shard_hint: object = None,
         value_from_callable: bool = False,
@@ -90,7 +90,7 @@ class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubComman
                 except WatchError:
                     if attempt == self.options.attempts_max:
                         raise
-                    await self._runtime.sleep((watch_delay or 0) * 1000)
+                    await self._backend.sleep((watch_delay or 0) * 1000)
         raise AssertionError("attempts_max is at least 1")
 
     def lock(
@@ -105,7 +105,7 @@ class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubComman
         **options: Any,
     ) -> Lock:
         """Create a redis-py async lock that works under this client's async library. See `ClusterClient.lock`."""
-        return (lock_class or AwaitableLock)(
+        return (lock_class or AsyncLock)(
             self,  # type: ignore[arg-type]
             name,
             timeout=timeout,
@@ -116,13 +116,13 @@ class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubComman
             **options,
         )
 
-    def register_script(self, script: str | bytes | memoryview) -> AwaitableScript:  # type: ignore[override]
+    def register_script(self, script: str | bytes | memoryview) -> AsyncScript:  # type: ignore[override]
         """Return an async callable for a Lua script. Nothing is sent until it is called."""
-        return AwaitableScript(self, script)  # type: ignore[arg-type]
+        return AsyncScript(self, script)  # type: ignore[arg-type]
 
-    def pubsub(self, node: ClusterNode | None = None, *, ignore_subscribe_messages: bool = False) -> AwaitablePubSub:
+    def pubsub(self, node: ClusterNode | None = None, *, ignore_subscribe_messages: bool = False) -> AsyncPubSub:
         """Create a subscriber. See `ClusterClient.pubsub`."""
-        return AwaitablePubSub(self, node, ignore_subscribe_messages=ignore_subscribe_messages)
+        return AsyncPubSub(self, node, ignore_subscribe_messages=ignore_subscribe_messages)
 
     async def scan_iter(  # type: ignore[override]
         self,
@@ -145,7 +145,7 @@ class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubComman
     async def aclose(self) -> None:
         """Close all connections. The client reconnects if it is used again."""
         await self._close()
-        await self._runtime.checkpoint()
+        await self._backend.checkpoint()
 
     async def __aenter__(self) -> Self:
         return await self.connect()
@@ -169,7 +169,7 @@ class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubComman
             result: T = stop.value
             return result
         except ClientError as error:
-            raise visible(error) from error.__cause__
+            raise to_public_error(error) from error.__cause__
         finally:
             operation.close()  # if interrupted, clean up now rather than at garbage collection
 
@@ -180,7 +180,7 @@ class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubComman
             else:
                 await self._exchange_many(effect.batches)
         elif isinstance(effect, Sleep):
-            await self._runtime.sleep(effect.duration_ms)
+            await self._backend.sleep(effect.duration_ms)
         elif isinstance(effect, Lease):
             try:
                 effect.connection = await self._pools.acquire(effect.address)
@@ -193,7 +193,7 @@ class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubComman
         elif isinstance(effect, Retain):
             self._pools.retain(effect.addresses)
         elif isinstance(effect, Listen):
-            await self._runtime.listen(effect.links, effect.timeout_ms)
+            await self._backend.listen(effect.links, effect.timeout_ms)
         elif isinstance(effect, Send):
             for link in effect.links:
                 link.send()
@@ -216,7 +216,7 @@ class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubComman
         wire = batch.wire = connection.wire
         try:
             wire.begin(batch.payload, batch.count)
-            batch.replies = await self._runtime.finish(wire, batch.timeout_ms)
+            batch.replies = await self._backend.finish(wire, batch.timeout_ms)
         except ClientError as error:
             batch.error, batch.replies = error, wire.replies
         except BaseException:
@@ -242,7 +242,7 @@ class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubComman
                     begun.append((connection.wire, batch))
                 except ClientError as error:
                     batch.error = error
-            await self._runtime.finish_all(begun)
+            await self._backend.finish_all(begun)
         except BaseException:
             for connection, _ in connections:
                 connection.wire.close()
@@ -252,7 +252,7 @@ class AwaitableClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubComman
                 self._pools.release(connection)
 
 
-class AwaitablePipeline(CommandQueue, AsyncRedisClusterCommands, PubSubCommands):  # type: ignore[misc]
+class AsyncPipeline(CommandQueue, AsyncRedisClusterCommands, PubSubCommands):  # type: ignore[misc]
     """A pipeline or transaction, created by `AsyncClusterClient.pipeline`.
 
     Command methods queue their command and are not awaited. Await `execute`, `watch`, `unwatch`, `discard` and `reset`,
@@ -278,23 +278,23 @@ class AwaitablePipeline(CommandQueue, AsyncRedisClusterCommands, PubSubCommands)
         await self.reset()
 
 
-class AwaitablePubSub(SubscriberCore):
+class AsyncPubSub(SubscriberCore):
     """A subscriber, created by `AsyncClusterClient.pubsub`. Leaving an `async with` block closes it.
 
     Await its subscribe and unsubscribe methods. Only one task may use it at a time, but any task may call `aclose`.
     Cancelling `get_message` loses no message.
     """
 
-    _client: AwaitableClusterClient
+    _client: AsyncClusterClient
     _in_use = False
 
     async def _run(self, operation: Operation[Any]) -> Any:
         if self._in_use:
-            raise visible(ClientError("another task is using this subscription"))
+            raise to_public_error(ClientError("another task is using this subscription"))
         self._in_use = True
         try:
             # Check for cancellation before taking a message, which would otherwise be lost.
-            await self._client._runtime.checkpoint()
+            await self._client._backend.checkpoint()
             return await self._client.run(operation)
         finally:
             operation.close()
@@ -327,7 +327,7 @@ class AwaitablePubSub(SubscriberCore):
         self._listener.closed = True
         for link in self._listener.links():
             link.wire.close()
-        await self._client._runtime.checkpoint()
+        await self._client._backend.checkpoint()
 
     async def __aenter__(self) -> Self:
         return self
@@ -341,7 +341,7 @@ class AwaitablePubSub(SubscriberCore):
         await self.aclose()
 
 
-class AwaitableLock(Lock):
+class AsyncLock(Lock):
     """redis-py's async lock, changed to sleep through the client's backend so that it also works under Trio."""
 
     async def acquire(
@@ -354,7 +354,7 @@ class AwaitableLock(Lock):
     ) -> bool:
         """Try to acquire the lock and return whether that succeeded. Times are in seconds."""
         client: Any = self.redis
-        runtime, clock_ms = client._runtime, client._clock_ms
+        backend, clock_ms = client._backend, client._clock_ms
         encoded_token = uuid.uuid1().hex.encode() if token is None else client.get_encoder().encode(token)
         may_wait = self.blocking if blocking is None else blocking
         limit_s = self.blocking_timeout if blocking_timeout is None else blocking_timeout
@@ -365,6 +365,6 @@ class AwaitableLock(Lock):
                 return False
             if limit_s is not None and clock_ms() + pause_ms > started_ms + limit_s * 1000:
                 return False
-            await runtime.sleep(pause_ms)
+            await backend.sleep(pause_ms)
         self.local.token = encoded_token
         return True

@@ -10,7 +10,7 @@ from ..transport.options import ClientOptions
 from ..transport.pool import IdleConnections
 from ..transport.push_connection import Link
 from ..transport.socket_stream import Address, Wire
-from .backend import Runtime
+from .backend import Backend
 
 
 class TaskConnection:
@@ -26,17 +26,17 @@ class TaskConnection:
 class TaskPool(IdleConnections[TaskConnection]):
     """The connections to one node. `permits` limits how many are in use."""
 
-    def __init__(self, address: Address, options: ClientOptions, runtime: Runtime) -> None:
+    def __init__(self, address: Address, options: ClientOptions, backend: Backend) -> None:
         super().__init__(address)
-        self.permits = runtime.create_semaphore(options.max_connections)
+        self.permits = backend.create_semaphore(options.max_connections)
 
 
 class TaskPools:
     """One client's pools, by node address."""
 
-    def __init__(self, options: ClientOptions, runtime: Runtime) -> None:
+    def __init__(self, options: ClientOptions, backend: Backend) -> None:
         self._options = options
-        self._runtime = runtime
+        self._backend = backend
         self._handshake = options.handshake()
         self._pools: dict[Address, TaskPool] = {}
 
@@ -61,14 +61,14 @@ class TaskPools:
     def _pool(self, address: Address) -> TaskPool:
         pool = self._pools.get(address)
         if pool is None:
-            pool = self._pools[address] = TaskPool(address, self._options, self._runtime)
+            pool = self._pools[address] = TaskPool(address, self._options, self._backend)
         return pool
 
     async def _open(self, address: Address) -> Wire:
-        wire = await self._runtime.open_wire(address, self._options)
+        wire = await self._backend.open_wire(address, self._options)
         try:
             wire.begin(self._handshake.payload, self._handshake.replies)
-            replies = await self._runtime.finish(wire, self._options.connect_timeout_ms)
+            replies = await self._backend.finish(wire, self._options.connect_timeout_ms)
             check_handshake(replies[: self._handshake.required])
         except TransportError as error:
             error.maybe_applied = False  # only the handshake was sent

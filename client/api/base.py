@@ -17,11 +17,11 @@ from ..core.routing import ALL_NODES, PRIMARIES, REPLICAS, Router
 from ..protocol.resp import Argument, to_args, to_bytes
 from ..transport.options import DEFAULT_PORT, ClientOptions, ClientSettings, parse_url, seed_addresses
 from ..transport.socket_stream import Address
-from .commands import CommandMaker, ScatteredCommands, address_of
+from .commands import CommandFactory, MultiSlotCommands, address_of
 from .scripts import RunsScript
 
 
-class ClientCore(ScatteredCommands, ABC):
+class ClientCore(MultiSlotCommands, ABC):
     """The methods that all clients share: construction, node lookup and reply callbacks.
 
     Attributes:
@@ -54,7 +54,7 @@ class ClientCore(ScatteredCommands, ABC):
             if self.options.cache_config is None
             else CachingOperations(router, self._clock_ms, self.options.cache_config)
         )
-        self.commands = CommandMaker(self.options.protocol)
+        self.commands = CommandFactory(self.options.protocol)
         self.encoder = Encoder("utf-8", "surrogateescape", self.options.decode_responses)  # type: ignore[no-untyped-call]
         self._open_pools()
 

@@ -15,7 +15,7 @@ from redis.client import EMPTY_RESPONSE, NEVER_DECODE
 from redis.cluster import ClusterNode, RedisCluster
 from redis.exceptions import DataError
 
-from ..core.plans import RAISE, Command, Shape
+from ..core.plans import RAISE, Command, Converter
 from ..core.routing import ALL_NODES, PRIMARIES, REPLICAS, Nodes
 from ..protocol.resp import Argument, to_args
 from ..transport.socket_stream import Address
@@ -25,13 +25,13 @@ _ANY_NODE: Final = ("random", "default-node")
 """redis-py's `target_nodes` values that mean the same as default routing here."""
 
 
-class CommandMaker:
+class CommandFactory:
     """Builds `Command` objects with the response callbacks for RESP2 or RESP3."""
 
     def __init__(self, protocol: int) -> None:
-        self._callbacks: dict[str, Shape] = dict(redis.Redis(protocol=protocol).response_callbacks)
+        self._callbacks: dict[str, Converter] = dict(redis.Redis(protocol=protocol).response_callbacks)
         self._callbacks |= RedisCluster.CLUSTER_COMMANDS_RESPONSE_CALLBACKS
-        self._names: dict[Argument, tuple[list[bytes], Shape | None]] = {}
+        self._names: dict[Argument, tuple[list[bytes], Converter | None]] = {}
 
     def set_callback(self, name: str, callback: Callable[..., Any]) -> None:
         """Replace the response callback of a command."""
@@ -46,7 +46,7 @@ class CommandMaker:
         """
         name = args[0]
         try:
-            words, shape = self._names.get(name) or self._parse_name(name)
+            words, convert = self._names.get(name) or self._parse_name(name)
             encoded = words + to_args(args[1:])
         except TypeError as error:
             raise DataError(str(error)) from None
@@ -54,19 +54,19 @@ class CommandMaker:
         if encoded[0] == b"SCAN":  # HSCAN, SSCAN and ZSCAN are routed by their key
             options.setdefault("target_nodes", PRIMARIES)
         if not options:
-            return Command(encoded, shape)
+            return Command(encoded, convert)
         targets = options.pop("target_nodes", None)
-        if_refused = options.pop(EMPTY_RESPONSE, RAISE)
+        error_result = options.pop(EMPTY_RESPONSE, RAISE)
         undecoded = options.pop(NEVER_DECODE, None) is not None
-        if options and shape is not None:
-            shape = partial(shape, **options)
+        if options and convert is not None:
+            convert = partial(convert, **options)
         if undecoded:
-            shape = partial(_from_bytes, shape)
+            convert = partial(_from_bytes, convert)
         if targets is None or targets in _ANY_NODE:
-            return Command(encoded, shape, if_refused=if_refused)
-        return Command(encoded, shape, nodes_of(targets), partial(_merge_results, name), if_refused)
+            return Command(encoded, convert, error_result=error_result)
+        return Command(encoded, convert, nodes_of(targets), partial(_merge_results, name), error_result)
 
-    def _parse_name(self, name: Argument) -> tuple[list[bytes], Shape | None]:
+    def _parse_name(self, name: Argument) -> tuple[list[bytes], Converter | None]:
         """Return the words of a name such as "CONFIG GET" and its callback, and cache both."""
         words = b"".join(to_args([name])).upper().split() or [b""]
         known = words, self._callbacks.get(b" ".join(words).decode("utf-8", "replace"))
@@ -75,10 +75,10 @@ class CommandMaker:
         return known
 
 
-def _from_bytes(shape: Shape | None, reply: Any) -> Any:
+def _from_bytes(convert: Converter | None, reply: Any) -> Any:
     """Undo `decode_responses`. This is lossless because the decoder escapes invalid UTF-8."""
     raw = reply.encode("utf-8", "surrogateescape") if isinstance(reply, str) else reply
-    return raw if shape is None else shape(raw)
+    return raw if convert is None else convert(raw)
 
 
 def nodes_of(targets: Any) -> Nodes:
@@ -106,7 +106,7 @@ def _merge_results(name: str, results: dict[str, Any]) -> Any:
     return next(iter(results.values())) if len(results) == 1 else results
 
 
-class ScatteredCommands:
+class MultiSlotCommands:
     """Disables redis-py's splitting of multi-key commands, because the routing core splits them by slot."""
 
     _event_dispatcher: Any = None

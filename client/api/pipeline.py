@@ -11,10 +11,10 @@ from redis.exceptions import RedisClusterException, RedisError
 from ..core.operations import Operation
 from ..core.plans import Command
 from ..core.transactions import TransactionState
-from ..exceptions import visible
+from ..exceptions import to_public_error
 from ..protocol.errors import ClientError
 from ..protocol.resp import Argument, to_args, to_bytes
-from .commands import ScatteredCommands
+from .commands import MultiSlotCommands
 from .scripts import RunsScript
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 SHOWN_MAX: Final = 100
 
 
-class CommandQueue(ScatteredCommands):
+class CommandQueue(MultiSlotCommands):
     """Queues commands until `execute` sends them to all of their nodes at once.
 
     In a transaction (MULTI/EXEC) all keys must be in one slot. `watch` also starts a transaction. Between `watch` and
@@ -59,7 +59,7 @@ class CommandQueue(ScatteredCommands):
         """
         command = self._client.commands.make(args, options)
         if self._is_immediate:
-            return self._client.run(self._state.immediate(command))
+            return self._client.run(self._state.execute_now(command))
         self._add(command)
         return self
 
@@ -68,7 +68,7 @@ class CommandQueue(ScatteredCommands):
             try:
                 self._state.check(command.args)
             except ClientError as error:
-                raise visible(error) from None
+                raise to_public_error(error) from None
         self._queue.append(command)
 
     def run_script(self, script: RunsScript, arguments: list[Argument]) -> Any:
@@ -146,10 +146,10 @@ class CommandQueue(ScatteredCommands):
         try:
             results = yield from operations.pipeline(queue) if state is None else state.execute(queue)
         finally:
-            operations.forget(queue)
+            operations.invalidate(queue)
         for index, result in enumerate(results):
             if isinstance(result, ClientError):
-                error = results[index] = visible(result)
+                error = results[index] = to_public_error(result)
                 if raise_on_error:
                     error.args = (
                         f"Command # {index + 1} ({_format_command(queue[index])}) of pipeline caused error: {error}",

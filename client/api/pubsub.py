@@ -41,7 +41,7 @@ class SubscriberCore:
     ) -> None:
         self._client = client
         address = None if node is None else address_of(node)
-        self._listener = Listener(client.operations, tell_confirmations=not ignore_subscribe_messages, node=address)
+        self._listener = Listener(client.operations, report_confirmations=not ignore_subscribe_messages, node=address)
         self._handlers: dict[Topic, Handler] = {}
 
     @property

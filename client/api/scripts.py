@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, Protocol
 
-from redis.commands.core import AsyncScript, Script
+from redis.commands import core
 
 from ..protocol.resp import Argument
 
@@ -46,9 +46,9 @@ class _RoutedScript:
         return runner.run_script(self, [len(keys or ()), *(keys or ()), *(args or ())])
 
 
-class BlockingScript(_RoutedScript, Script):
+class Script(_RoutedScript, core.Script):
     """A Lua script returned by `ClusterClient.register_script`. Call it as `script(keys=["k"], args=[1])`."""
 
 
-class AwaitableScript(_RoutedScript, AsyncScript):
+class AsyncScript(_RoutedScript, core.AsyncScript):
     """A Lua script returned by an async client's `register_script`. Call it as `await script(keys=["k"], args=[1])`."""

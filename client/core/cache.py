@@ -133,7 +133,7 @@ class CachingOperations(Operations):
             try:
                 return (yield from super().execute(command))
             finally:
-                self.forget([command])
+                self.invalidate([command])
         name = tuple(command.args)
         if self._pid != getpid():
             self._reset_after_fork()
@@ -145,11 +145,11 @@ class CachingOperations(Operations):
             self.cache.misses += 1
         return (yield from self._fetch(command, name, key))
 
-    def direct(self, command: Command) -> tuple[Request, Batch] | None:
+    def start_fast_path(self, command: Command) -> tuple[Request, Batch] | None:
         """Disable the fast path, which would bypass the cache."""
         return None
 
-    def forget(self, commands: Iterable[Command]) -> None:
+    def invalidate(self, commands: Iterable[Command]) -> None:
         """Invalidate immediately, so that a client reads its own writes before the node's invalidation arrives."""
         with self._lock:
             for command in commands:
@@ -202,7 +202,7 @@ class CachingOperations(Operations):
 
     def _fetch(self, command: Command, name: tuple[bytes, ...], key: bytes) -> Operation[Any]:
         """Read from the slot's primary with tracking on. If that fails, fall back to an uncached read."""
-        if not self.router.known:
+        if not self.router.has_slot_map:
             yield from self.connect()
         slot = key_slot(key)
         shard = self.router.slots.shards[slot]
@@ -245,9 +245,9 @@ class CachingOperations(Operations):
         link.outgoing = encode_command([b"CLIENT", b"ID"]) + encode_command([b"SUBSCRIBE", INVALIDATIONS])
         while link.error is None and len(link.incoming) < 2:
             yield Listen([link], self.router.options.request_timeout_ms)
-            if not link.heard:
+            if not link.has_activity:
                 break
-            link.heard = False
+            link.has_activity = False
         if link.error is not None or len(link.incoming) < 2 or not isinstance(link.incoming[0], int):
             yield Close(link)
             return None

@@ -13,7 +13,7 @@ from pyredis_cluster.gossip.model.slots import key_slot
 
 from ..protocol.command_table import (
     COMMAND_TABLE,
-    PLAIN,
+    FAST_PATH_COMMANDS,
     Combine,
     CommandSpec,
     Keys,
@@ -67,7 +67,7 @@ class Operations:
         self._learned: dict[bytes, CommandSpec] = {}
         self._can_use_multi = False
 
-    def forget(self, commands: Iterable[Command]) -> None:
+    def invalidate(self, commands: Iterable[Command]) -> None:
         """Drop cached replies for the keys of commands that have run. Does nothing without a cache."""
 
     def close_links(self) -> Operation[None]:
@@ -92,7 +92,7 @@ class Operations:
 
     def refresh_nodes(self) -> Operation[None]:
         """Fetch the slot map before a command for many nodes. No redirect would reveal that one is missing from it."""
-        yield from self._refresh() if self.router.known else self.connect()
+        yield from self._refresh() if self.router.has_slot_map else self.connect()
 
     def _refresh(self) -> Operation[ClientError | None]:
         """Try nodes in turn until one returns a slot map. Return the last error if none does."""
@@ -224,7 +224,7 @@ class Operations:
 
     # Fast path
 
-    def direct(self, command: Command) -> tuple[Request, Batch] | None:
+    def start_fast_path(self, command: Command) -> tuple[Request, Batch] | None:
         """Return the request and batch for a simple single-key command, or None if it needs `execute`.
 
         The driver exchanges the batch itself, which avoids the cost of a generator. It calls `resume` unless the reply
@@ -232,8 +232,8 @@ class Operations:
         a success.
         """
         args, router = command.args, self.router
-        spec = PLAIN.get(args[0])
-        if spec is None or len(args) < 2 or command.nodes is not None or router.in_doubt:
+        spec = FAST_PATH_COMMANDS.get(args[0])
+        if spec is None or len(args) < 2 or command.nodes is not None or router.is_stale:
             return None
         request = Request(
             encode_command(args), slot=key_slot(args[1]), replica=spec.replica, repeatable=spec.repeatable
@@ -241,7 +241,7 @@ class Operations:
         target = router.choose(request, self.clock_ms())
         return request, Batch(target, request.payload, 1, router.options.request_timeout_ms)
 
-    def go_on(self, command: Command, request: Request, batch: Batch) -> Operation[Any]:
+    def resume(self, command: Command, request: Request, batch: Batch) -> Operation[Any]:
         """Continue a fast-path command whose first exchange failed, and return its result."""
         yield from self._run_round([request], ([batch], [[request]]))
         outcome = command.result(request.reply)
@@ -267,7 +267,7 @@ class Operations:
         try:
             yield from self.run(plan.requests)
         finally:
-            self.forget([plan.command])
+            self.invalidate([plan.command])
         self._can_use_multi = request.ran_in_multi
         return plan.result()
 
@@ -289,7 +289,7 @@ class Operations:
 
     def run(self, *stages: list[Request]) -> Operation[None]:
         """Set each request's `reply`, possibly to a ClientError. A stage starts when the previous one has finished."""
-        if not self.router.known:
+        if not self.router.has_slot_map:
             yield from self.connect()
         else:
             # An earlier operation may have found the slot map stale and ended without refreshing it.
@@ -343,7 +343,7 @@ class Operations:
             held = set(pending).difference(ready)
         for request in requests:
             if isinstance(request.reply, TransportError) and not request.executed:
-                request.reply = explain(request, request.reply)
+                request.reply = explain_failure(request, request.reply)
             if request.losses and request.is_lost_write and not getattr(request.reply, "maybe_applied", False):
                 message = f"an unanswered write could not be repeated: {request.reply}"
                 request.reply = ConnectionLostError(message, maybe_applied=True)
@@ -412,7 +412,7 @@ class Operations:
         return retries, later
 
 
-def explain(request: Request, error: TransportError) -> ClientError:
+def explain_failure(request: Request, error: TransportError) -> ClientError:
     """Return the error to report for a request that no node answered."""
     if request.fixed is not None or (error.maybe_applied and not request.repeatable):
         return error

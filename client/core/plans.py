@@ -9,7 +9,7 @@ from typing import Any, Final
 from ..protocol.errors import ClientError, ConnectionLostError, ResponseError
 from .routing import Nodes, Request
 
-Shape = Callable[[Any], Any]
+Converter = Callable[[Any], Any]
 RAISE: Final = object()
 
 
@@ -20,27 +20,27 @@ class Command:
     results, which are keyed by "host:port". `error_result` is returned in place of an error reply.
     """
 
-    __slots__ = ("args", "gather", "if_refused", "nodes", "shape")
+    __slots__ = ("args", "convert", "error_result", "gather", "nodes")
 
     def __init__(
         self,
         args: Sequence[bytes],
-        shape: Shape | None = None,
+        convert: Converter | None = None,
         nodes: Nodes | None = None,
         gather: Callable[[dict[str, Any]], Any] | None = None,
-        if_refused: Any = RAISE,
+        error_result: Any = RAISE,
     ) -> None:
         self.args = args
-        self.shape = shape
+        self.convert = convert
         self.nodes = nodes
         self.gather = gather
-        self.if_refused = if_refused
+        self.error_result = error_result
 
     def result(self, reply: Any) -> Any:
         """Convert a reply to the caller's result. A ClientError is returned, not raised."""
         if isinstance(reply, ClientError):
-            return self.if_refused if self.if_refused is not RAISE and isinstance(reply, ResponseError) else reply
-        return reply if self.shape is None else self.shape(reply)
+            return self.error_result if self.error_result is not RAISE and isinstance(reply, ResponseError) else reply
+        return reply if self.convert is None else self.convert(reply)
 
 
 @dataclass(slots=True)

@@ -14,8 +14,8 @@ from ..protocol.errors import ClientError, ConnectionLostError, RequestTimeoutEr
 from ..transport.push_connection import Link
 from ..transport.socket_stream import Address
 from .effects import Close, Listen, Open, Send, Sleep
-from .operations import Operation, Operations, explain
-from .pubsub_state import Group, Line, Message, Refusal, SubscriptionState, Topic
+from .operations import Operation, Operations, explain_failure
+from .pubsub_state import Group, Line, Message, Rejection, SubscriptionState, Topic
 from .routing import ERROR_RULES, Next, Request
 
 MESSAGES_WAITING_MAX: Final = 10_000
@@ -32,9 +32,9 @@ class Listener:
     """
 
     def __init__(
-        self, operations: Operations, *, tell_confirmations: bool = False, node: Address | None = None
+        self, operations: Operations, *, report_confirmations: bool = False, node: Address | None = None
     ) -> None:
-        self.state = SubscriptionState(tell_confirmations=tell_confirmations)
+        self.state = SubscriptionState(report_confirmations=report_confirmations)
         self.closed = False
         self._node = node
         self._operations = operations
@@ -52,7 +52,7 @@ class Listener:
             ClientError: If it fails. The topics that were new are then dropped.
         """
         state = self.state
-        new = state.want(topics)
+        new = state.add_topics(topics)
         try:
             for topic in topics:
                 while not self.closed and state.awaits(topic) and state.waiting < MESSAGES_WAITING_MAX:
@@ -84,15 +84,15 @@ class Listener:
     def _step(self, until_ms: float) -> Operation[None]:
         """Assign nodes to unassigned groups, then wait for input once. Raise the first error that is final."""
         state, clock_ms = self.state, self._operations.clock_ms
-        for group in [*state.homeless]:
+        for group in [*state.unassigned]:
             if group.retry_at_ms <= clock_ms():
                 yield from self._assign_node(group)
         for line in [*state.lines.values()]:
-            if not line.groups and not line.asked:
-                state.lose(line)
+            if not line.groups and not line.pending:
+                state.remove_line(line)
                 yield Close(line.link)
         lines = [*state.lines.values()]
-        waits_ms = [until_ms, *[group.retry_at_ms for group in state.homeless]]
+        waits_ms = [until_ms, *[group.retry_at_ms for group in state.unassigned]]
         for line in lines:
             if line.due_ms is None:
                 line.due_ms = clock_ms() + self._router.options.request_timeout_ms
@@ -113,7 +113,7 @@ class Listener:
     def _assign_node(self, group: Group) -> Operation[None]:
         """Subscribe a group on its node, reusing an open link if there is one."""
         state, router, clock_ms = self.state, self._router, self._operations.clock_ms
-        if router.known:
+        if router.has_slot_map:
             yield from self._operations.refresh_if_due()
         else:
             yield from self._operations.connect()
@@ -135,7 +135,7 @@ class Listener:
                 return
             state.lines[address] = line
         request.target = address
-        state.settle(group, line)
+        state.attach(group, line)
 
     def _request(self, group: Group) -> Request:
         """Return the request that tracks a group's redirects and retries, creating it if needed."""
@@ -156,7 +156,7 @@ class Listener:
             request.target = None
             group.retry_at_ms += router.backoff_ms(request.failures)
         if next_step is Next.DONE or group.retry_at_ms > group.since_ms + router.options.retry_timeout_ms:
-            self._failures.append(explain(request, error) if isinstance(error, TransportError) else error)
+            self._failures.append(explain_failure(request, error) if isinstance(error, TransportError) else error)
             group.request = None
             group.retry_at_ms = now_ms
 
@@ -171,56 +171,56 @@ class Listener:
         error = link.error
         try:
             for reply in replies:
-                refusal = self.state.on_reply(line, reply)
-                if refusal is not None:
-                    self._on_rejection(line, refusal)
+                rejection = self.state.on_reply(line, reply)
+                if rejection is not None:
+                    self._on_rejection(line, rejection)
         except ClientError as ended:
             error = ended
-        if link.heard:
-            link.heard = False
+        if link.has_activity:
+            link.has_activity = False
             line.due_ms = None
         elif error is None and line.due_ms is not None and now_ms >= line.due_ms:
             host, port = link.address
-            if line.asked:
+            if line.pending:
                 error = RequestTimeoutError(f"no reply from {host}:{port} within {limit_ms:.0f} ms")
             elif not (yield from self._is_member(link.address)):
                 error = ConnectionLostError(f"{host}:{port} no longer serves any slots")
             else:
-                line.ask(b"PING")
+                line.send_command(b"PING")
         if error is not None:
             yield from self._drop_line(line, error)
 
     def _is_member(self, address: Address) -> Operation[bool]:
         """Return whether a node is in the slot map. A removed node still answers PING but receives no messages."""
-        self._router.doubt(self._operations.clock_ms(), SLOTS_AGE_MAX_MS)
+        self._router.expire_slot_map(self._operations.clock_ms(), SLOTS_AGE_MAX_MS)
         yield from self._operations.refresh_if_due()
         nodes = self._router.slots.nodes()
         return address in nodes or not nodes
 
-    def _on_rejection(self, line: Line, refusal: Refusal) -> None:
+    def _on_rejection(self, line: Line, rejection: Rejection) -> None:
         """Reroute a group after a routing error, or drop its topics after any other error.
 
         Raises:
             ResponseError: If the link must be closed, because the node would keep the group's other subscriptions.
         """
         state = self.state
-        group = state.group_of(refusal.topics[0]) if refusal.topics else None
+        group = state.group_of(rejection.topics[0]) if rejection.topics else None
         if group is None or group.line is not line:
             return
-        if type(refusal.error) not in ERROR_RULES:
-            state.drop(refusal.topics)
-            self._failures.append(refusal.error)
+        if type(rejection.error) not in ERROR_RULES:
+            state.drop(rejection.topics)
+            self._failures.append(rejection.error)
         elif group.slot is None:
-            raise refusal.error
+            raise rejection.error
         else:
-            state.leave(group)
-            self._retry_or_fail(group, refusal.error)
+            state.detach(group)
+            self._retry_or_fail(group, rejection.error)
 
     def _drop_line(self, line: Line, error: ClientError) -> Operation[None]:
         """Close a failed link and reroute its groups."""
         for group in line.groups:
             self._request(group)  # record the failed node before the group is detached
-        groups = self.state.lose(line)
+        groups = self.state.remove_line(line)
         yield Close(line.link)
         for group in groups:
             self._retry_or_fail(group, error)

@@ -46,7 +46,7 @@ class Message(NamedTuple):
     pattern: Any = None
 
 
-class Standing(Enum):
+class Status(Enum):
     """The status of a subscription."""
 
     NEW = auto()
@@ -62,7 +62,7 @@ class Group:
     """
 
     slot: int | None
-    topics: dict[Topic, Standing] = field(default_factory=dict)
+    topics: dict[Topic, Status] = field(default_factory=dict)
     line: Line | None = None
     request: Request | None = None
     since_ms: float = 0.0
@@ -75,38 +75,38 @@ class Line:
     The node must send something by `due_ms`. None means that the timeout starts with the next wait.
     """
 
-    __slots__ = ("asked", "due_ms", "groups", "link")
+    __slots__ = ("due_ms", "groups", "link", "pending")
 
     def __init__(self, link: Link) -> None:
         self.link = link
         self.due_ms: float | None = None
         self.groups: set[Group] = set()
-        self.asked: deque[tuple[bytes, deque[Topic]]] = deque()
+        self.pending: deque[tuple[bytes, deque[Topic]]] = deque()
 
-    def ask(self, command: bytes, topics: Iterable[Topic] = ()) -> None:
+    def send_command(self, command: bytes, topics: Iterable[Topic] = ()) -> None:
         """Queue a command. The node sends one reply per topic."""
-        if not self.asked:
+        if not self.pending:
             self.due_ms = None
         named = deque(topics)
         self.link.outgoing += encode_command([command, *[name for _, name in named]])
-        self.asked.append((command, named))
+        self.pending.append((command, named))
 
-    def answer(self, command: bytes, topic: Topic) -> bool:
+    def consume_reply(self, command: bytes, topic: Topic) -> bool:
         """Consume a reply if it is the next one expected, and return whether it was."""
-        if not self.asked or self.asked[0][0] != command or self.asked[0][1][0] != topic:
+        if not self.pending or self.pending[0][0] != command or self.pending[0][1][0] != topic:
             return False
-        self.asked[0][1].popleft()
-        if not self.asked[0][1]:
-            self.asked.popleft()
+        self.pending[0][1].popleft()
+        if not self.pending[0][1]:
+            self.pending.popleft()
         return True
 
     def awaits(self, command: bytes, topic: Topic) -> bool:
         """Return whether a reply to this command and topic is outstanding. O(pending topics)."""
-        return any(asked == command and topic in topics for asked, topics in self.asked)
+        return any(asked == command and topic in topics for asked, topics in self.pending)
 
 
 @dataclass(slots=True)
-class Refusal:
+class Rejection:
     """An error reply to a command for topics that are still subscribed."""
 
     topics: list[Topic]
@@ -123,19 +123,19 @@ _MESSAGES: Final[dict[Any, tuple[str, bytes]]] = {
 class SubscriptionState:
     """The state of one subscriber. `on_reply` takes input and `next_message` returns messages."""
 
-    def __init__(self, *, tell_confirmations: bool = False) -> None:
+    def __init__(self, *, report_confirmations: bool = False) -> None:
         self.gaps = 0
         """How many times a topic had to be resubscribed."""
         self.groups: dict[int | None, Group] = {}
-        self.homeless: dict[Group, None] = {}
+        self.unassigned: dict[Group, None] = {}
         """The groups without a line."""
         self.lines: dict[tuple[str, int], Line] = {}
-        self._tell_confirmations = tell_confirmations
+        self._report_confirmations = report_confirmations
         self._messages: deque[tuple[Topic, Message]] = deque()
 
     # Topics
 
-    def want(self, topics: Iterable[Topic]) -> list[Topic]:
+    def add_topics(self, topics: Iterable[Topic]) -> list[Topic]:
         """Add topics and return those that are new."""
         new = []
         by_line: dict[Line, list[Topic]] = {}
@@ -144,9 +144,9 @@ class SubscriptionState:
             group = self.groups.get(slot)
             if group is None:
                 group = self.groups[slot] = Group(slot)
-                self.homeless[group] = None
+                self.unassigned[group] = None
             if topic not in group.topics:
-                group.topics[topic] = Standing.NEW
+                group.topics[topic] = Status.NEW
                 new.append(topic)
                 if group.line is not None:
                     by_line.setdefault(group.line, []).append(topic)
@@ -165,7 +165,7 @@ class SubscriptionState:
                 by_line.setdefault(group.line, []).append(topic)
             if not group.topics:
                 del self.groups[group.slot]
-                self.homeless.pop(group, None)
+                self.unassigned.pop(group, None)
                 if group.line is not None:
                     group.line.groups.discard(group)
         for line, dropped in by_line.items():
@@ -177,41 +177,41 @@ class SubscriptionState:
 
     def awaits(self, topic: Topic) -> bool:
         """Return whether a topic is subscribed but not confirmed."""
-        return self._status_of(topic) not in (Standing.CONFIRMED, None)
+        return self._status_of(topic) not in (Status.CONFIRMED, None)
 
     def group_of(self, topic: Topic) -> Group | None:
         """Return the group that a topic belongs in, if it exists."""
         return self.groups.get(_slot_of(topic))
 
-    def _status_of(self, topic: Topic) -> Standing | None:
+    def _status_of(self, topic: Topic) -> Status | None:
         group = self.group_of(topic)
         return None if group is None else group.topics.get(topic)
 
     # Connections
 
-    def settle(self, group: Group, line: Line) -> None:
+    def attach(self, group: Group, line: Line) -> None:
         """Subscribe a whole group on a line."""
-        self.homeless.pop(group, None)
+        self.unassigned.pop(group, None)
         group.line = line
         line.groups.add(group)
         self._command(line, b"SUBSCRIBE", group.topics)
 
-    def leave(self, group: Group) -> None:
+    def detach(self, group: Group) -> None:
         """Detach a group from its line and mark its confirmed topics as lost."""
         if group.line is not None:
             group.line.groups.discard(group)
             group.line = None
-        self.homeless[group] = None
+        self.unassigned[group] = None
         for topic, status in group.topics.items():
-            if status is Standing.CONFIRMED:
-                group.topics[topic] = Standing.LOST
+            if status is Status.CONFIRMED:
+                group.topics[topic] = Status.LOST
 
-    def lose(self, line: Line) -> list[Group]:
+    def remove_line(self, line: Line) -> list[Group]:
         """Forget a closed line and return the groups that it carried."""
         self.lines.pop(line.link.address, None)
         groups = [*line.groups]
         for group in groups:
-            self.leave(group)
+            self.detach(group)
         return groups
 
     def _command(self, line: Line, command: bytes, topics: Iterable[Topic]) -> None:
@@ -221,23 +221,23 @@ class SubscriptionState:
             together.setdefault((topic[0], _slot_of(topic)), []).append(topic)
         for (prefix, _), named in together.items():
             for start in range(0, len(named), COMMAND_TOPICS_MAX):
-                line.ask(prefix.upper() + command, named[start : start + COMMAND_TOPICS_MAX])
+                line.send_command(prefix.upper() + command, named[start : start + COMMAND_TOPICS_MAX])
 
     # Receiving
 
-    def on_reply(self, line: Line, reply: Any) -> Refusal | None:
+    def on_reply(self, line: Line, reply: Any) -> Rejection | None:
         """Process one reply or message. Return a Rejection if it is an error reply.
 
         Raises:
             ConnectionLostError: For an unsolicited error, which a node sends before it disconnects.
         """
         if isinstance(reply, ResponseError):
-            if not line.asked:
+            if not line.pending:
                 raise ConnectionLostError(
                     f"{line.link.address[0]}:{line.link.address[1]} closed the connection: {reply}"
                 )
-            topics = line.asked.popleft()[1]
-            return Refusal([topic for topic in topics if self._status_of(topic) is not None], reply)
+            topics = line.pending.popleft()[1]
+            return Rejection([topic for topic in topics if self._status_of(topic) is not None], reply)
         if not isinstance(reply, list):
             reply = [reply]  # PONG, which is already an array on a subscribed RESP2 connection
         message = _MESSAGES.get(reply[0])
@@ -249,15 +249,15 @@ class SubscriptionState:
             return None
         word = to_bytes(reply[0]).upper()
         if word == b"PONG":
-            if line.asked and line.asked[0][0] == PING:
-                line.asked.popleft()
+            if line.pending and line.pending[0][0] == PING:
+                line.pending.popleft()
         elif word.endswith(b"UNSUBSCRIBE"):
             topic = word.removesuffix(b"UNSUBSCRIBE").lower(), to_bytes(reply[1])
-            if not line.answer(word, topic) and not line.awaits(topic[0].upper() + b"SUBSCRIBE", topic):
+            if not line.consume_reply(word, topic) and not line.awaits(topic[0].upper() + b"SUBSCRIBE", topic):
                 self._on_ended(line, topic)
         elif word.endswith(b"SUBSCRIBE"):
             topic = word.removesuffix(b"SUBSCRIBE").lower(), to_bytes(reply[1])
-            line.answer(word, topic)
+            line.consume_reply(word, topic)
             self._on_confirmed(line, topic, reply)
         return None
 
@@ -265,18 +265,18 @@ class SubscriptionState:
         group = self.group_of(topic)
         if group is None or group.line is not line or topic not in group.topics:
             return
-        if group.topics[topic] is Standing.LOST:
+        if group.topics[topic] is Status.LOST:
             self.gaps += 1
-        if self._tell_confirmations:
+        if self._report_confirmations:
             self._messages.append((topic, Message(as_text(reply[0]), reply[1], reply[2])))
-        group.topics[topic] = Standing.CONFIRMED
+        group.topics[topic] = Status.CONFIRMED
         group.request = None
 
     def _on_ended(self, line: Line, topic: Topic) -> None:
         """Handle an unsolicited unsubscribe, which means that the slot has moved with all of its channels."""
         group = self.group_of(topic)
         if group is not None and group.line is line and topic in group.topics:
-            self.leave(group)
+            self.detach(group)
 
     def next_message(self) -> Message | None:
         """Return the oldest message whose topic is still subscribed, or None."""

@@ -170,7 +170,7 @@ class Router:
     def __init__(self, seeds: Iterable[Address], options: ClientOptions, rng: Random) -> None:
         self.options = options
         self.slots = SlotMap()
-        self.known = False
+        self.has_slot_map = False
         self._seeds = tuple(seeds)
         self._rng = rng
         self._suspects: dict[Address, float] = {}
@@ -333,14 +333,14 @@ class Router:
         """Double the base delay for each attempt after the first. The exponent is capped to avoid overflow."""
         return min(longest_ms, self.options.backoff_base_ms * 2.0 ** min(times - 1, 32))
 
-    def doubt(self, now_ms: float, age_max_ms: float) -> None:
+    def expire_slot_map(self, now_ms: float, age_max_ms: float) -> None:
         """Mark the slot map as stale if it is older than `age_max_ms`."""
         self._stale = self._stale or now_ms - self._refreshed_at_ms > age_max_ms
 
     @property
-    def in_doubt(self) -> bool:
+    def is_stale(self) -> bool:
         """Whether the slot map is missing or known to be stale."""
-        return self._stale or not self.known
+        return self._stale or not self.has_slot_map
 
     def refresh_due(self, now_ms: float) -> bool:
         """Return whether the caller should refresh a stale slot map. Returns True at most once per interval."""
@@ -367,7 +367,7 @@ class Router:
     def adopt(self, ranges: list[SlotRange], now_ms: float) -> None:
         """Replace the slot map."""
         self.slots.adopt(ranges)
-        self.known = True
+        self.has_slot_map = True
         self._stale = False
         self._hint = None
         self._refreshed_at_ms = now_ms

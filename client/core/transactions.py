@@ -107,7 +107,7 @@ class TransactionState:
             return
         operations = self._operations
         router = operations.router
-        if not router.known:
+        if not router.has_slot_map:
             yield from operations.connect()
         request = Request(payload, slot=self.slot, repeatable=True)
         deadline_ms = operations.clock_ms() + router.options.retry_timeout_ms
@@ -142,13 +142,13 @@ class TransactionState:
             self.lease, self._target = lease.connection, target
         return next_step
 
-    def immediate(self, command: Command) -> Operation[Any]:
+    def execute_now(self, command: Command) -> Operation[Any]:
         """Run a command now on the watching connection and return its result."""
         self.check(command.args)
         try:
             reply = (yield from self._exchange_leased(encode_command(command.args), 1))[0]
         finally:
-            self._operations.forget([command])
+            self._operations.invalidate([command])
         # Callers retry on WatchError, so a script's own output must not become one.
         spec = find_spec(command.args, COMMAND_TABLE)
         if isinstance(reply, (MovedError, AskError)) and not (spec and spec.runs_script):

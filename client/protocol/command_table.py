@@ -172,7 +172,7 @@ _ROWS: tuple[tuple[CommandSpec, str], ...] = (
 COMMAND_TABLE: dict[bytes, CommandSpec] = {name.encode(): spec for spec, names in _ROWS for name in names.split()}
 
 
-PLAIN: dict[bytes, CommandSpec] = {
+FAST_PATH_COMMANDS: dict[bytes, CommandSpec] = {
     name: spec
     for name, spec in COMMAND_TABLE.items()
     if spec.target is Target.SLOT and spec.keys is Keys.AT and spec.position == 1 and spec.block is None

@@ -15,12 +15,12 @@ from redis.lock import Lock
 from ..api.base import ClientCore
 from ..api.commands import nodes_of
 from ..api.pipeline import CommandQueue
-from ..api.scripts import BlockingScript
+from ..api.scripts import Script
 from ..core.effects import Batch, Close, Effect, Exchange, Lease, Listen, Open, Release, Retain, Send, Sleep
 from ..core.operations import Operation
 from ..core.routing import Router
 from ..core.scan import ScanState, scan_options
-from ..exceptions import visible
+from ..exceptions import to_public_error
 from ..protocol.errors import ClientError
 from ..protocol.resp import Argument
 from .pool import BlockingPools, exchange_together, listen
@@ -62,7 +62,7 @@ class ClusterClient(ClientCore, RedisClusterCommands):
 
     def _router(self) -> Router:
         """Return the router, connecting first if it has no slot map."""
-        if not self.operations.router.known:
+        if not self.operations.router.has_slot_map:
             self.connect()
         return self.operations.router
 
@@ -94,14 +94,14 @@ class ClusterClient(ClientCore, RedisClusterCommands):
             redis.exceptions.RedisClusterException: If the command changes connection state, as SELECT and MULTI do.
         """
         command = self.commands.make(args, options)
-        begun = self.operations.direct(command)
+        begun = self.operations.start_fast_path(command)
         if begun is None:
             return self.run(self.operations.execute(command))
         request, batch = begun
         self._exchange_one(batch)
         if batch.error is not None or isinstance(batch.replies[0], ClientError):
-            return self.run(self.operations.go_on(command, request, batch))
-        return batch.replies[0] if command.shape is None else command.shape(batch.replies[0])
+            return self.run(self.operations.resume(command, request, batch))
+        return batch.replies[0] if command.convert is None else command.convert(batch.replies[0])
 
     def pipeline(self, transaction: bool | None = None, shard_hint: object = None) -> Pipeline:
         """Create a pipeline.
@@ -183,9 +183,9 @@ class ClusterClient(ClientCore, RedisClusterCommands):
             **options,
         )
 
-    def register_script(self, script: str | bytes | memoryview) -> BlockingScript:
+    def register_script(self, script: str | bytes | memoryview) -> Script:
         """Return a callable for a Lua script. Nothing is sent until it is called."""
-        return BlockingScript(self, script)  # type: ignore[arg-type]
+        return Script(self, script)  # type: ignore[arg-type]
 
     def pubsub(self, node: ClusterNode | None = None, *, ignore_subscribe_messages: bool = False) -> PubSub:
         """Create a subscriber for channels, patterns and shard channels.
@@ -249,7 +249,7 @@ class ClusterClient(ClientCore, RedisClusterCommands):
             result: T = stop.value
             return result
         except ClientError as error:
-            raise visible(error) from error.__cause__
+            raise to_public_error(error) from error.__cause__
         finally:
             operation.close()  # if interrupted, clean up now rather than at garbage collection
 

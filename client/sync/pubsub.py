@@ -12,7 +12,7 @@ from redis.cluster import ClusterNode
 
 from ..api.pubsub import SubscriberCore, as_dict
 from ..core.operations import Operation
-from ..exceptions import visible
+from ..exceptions import to_public_error
 from ..protocol.errors import ClientError
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ class PubSub(SubscriberCore):
 
     def _run(self, operation: Operation[Any]) -> Any:
         if not self._in_use.acquire(blocking=False):
-            raise visible(ClientError("another thread is using this subscription"))
+            raise to_public_error(ClientError("another thread is using this subscription"))
         try:
             return self._client.run(operation)
         finally:

@@ -14,7 +14,7 @@ from ..protocol.errors import ConnectionLostError, RequestTimeoutError, Response
 from ..protocol.resp import INCOMPLETE, Argument, encode_command, encode_commands, to_args
 from .options import Handshake, handshake_commands
 from .socket_stream import Wire
-from .tls import secured
+from .tls import start_tls
 from .tls_socket import TlsSocket
 
 DEFAULT_TIMEOUT_MS = 5000.0
@@ -26,12 +26,12 @@ def open_socket(host: str, port: int, timeout_ms: float) -> socket.socket:
         return socket.create_connection((host, port), timeout=max(timeout_ms, 1) / 1000)
 
 
-def open_secured(host: str, port: int, timeout_ms: float, tls: ssl.SSLContext) -> TlsSocket:
+def open_tls_socket(host: str, port: int, timeout_ms: float, tls: ssl.SSLContext) -> TlsSocket:
     """Open a non-blocking TLS socket, or raise RequestTimeoutError or ConnectionLostError."""
     deadline = time.monotonic() + timeout_ms / 1000
     raw = open_socket(host, port, timeout_ms)
     with _convert_errors(host, port, timeout_ms):
-        return secured(raw, host, tls, (deadline - time.monotonic()) * 1000)
+        return start_tls(raw, host, tls, (deadline - time.monotonic()) * 1000)
 
 
 @contextmanager
@@ -81,7 +81,7 @@ class Connection:
         tls: ssl.SSLContext | None = None,
     ) -> None:
         self.timeout_ms = timeout_ms
-        sock = open_socket(host, port, timeout_ms) if tls is None else open_secured(host, port, timeout_ms, tls)
+        sock = open_socket(host, port, timeout_ms) if tls is None else open_tls_socket(host, port, timeout_ms, tls)
         self.wire = Wire(sock, (host, port), decode_responses=decode_responses)
         if handshake is None:
             commands = handshake_commands(username=username, password=password, resp=resp, client_name=None)

@@ -19,14 +19,14 @@ class Link:
         error: Why the link closed.
     """
 
-    __slots__ = ("address", "error", "heard", "incoming", "outgoing", "wire")
+    __slots__ = ("address", "error", "has_activity", "incoming", "outgoing", "wire")
 
     def __init__(self, address: Address, wire: Wire) -> None:
         self.address = address
         self.wire = wire
         self.outgoing = b""
         self.incoming: list[Any] = []
-        self.heard = False
+        self.has_activity = False
         self.error: ClientError | None = None
 
     def send(self) -> None:
@@ -45,7 +45,7 @@ class Link:
         """Read from the socket once and decode the complete messages."""
         wire = self.wire
         try:
-            self.heard = wire.receive() or self.heard
+            self.has_activity = wire.receive() or self.has_activity
             while (message := wire.next_message()) is not INCOMPLETE:
                 self.incoming.append(message)
         except ClientError as error:

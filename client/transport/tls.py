@@ -51,7 +51,7 @@ def make_context(
     return context
 
 
-def secured(raw: socket.socket, host: str, context: ssl.SSLContext, timeout_ms: float) -> TlsSocket:
+def start_tls(raw: socket.socket, host: str, context: ssl.SSLContext, timeout_ms: float) -> TlsSocket:
     """Perform a blocking TLS handshake with `host` and return a non-blocking socket.
 
     Raises:
@@ -62,7 +62,7 @@ def secured(raw: socket.socket, host: str, context: ssl.SSLContext, timeout_ms: 
     tls = TlsSocket(raw, context, server_side=False, hostname=host)
     poll = select.poll()
     try:
-        while not tls.shake_hands():
+        while not tls.do_handshake():
             poll.register(raw, select.POLLIN | (select.POLLOUT if tls.has_unsent else 0))
             if not poll.poll(max(0.0, deadline - time.monotonic()) * 1000):
                 raise TimeoutError("the TLS handshake timed out")

@@ -65,7 +65,7 @@ class TlsSocket:
         """Whether data arrived together with the last handshake message."""
         return self._incoming.pending > 0
 
-    def shake_hands(self) -> bool:
+    def do_handshake(self) -> bool:
         """Advance the handshake and return whether it is complete. If not, call again when the socket is ready."""
         with contextlib.suppress(BlockingIOError, InterruptedError):
             data = self._raw.recv(RECORD_BYTES)

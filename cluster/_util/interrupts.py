@@ -72,6 +72,6 @@ def deferred() -> Iterator[None]:
             signal.raise_signal(arrived[0])
 
 
-def held_back() -> AbstractContextManager[None]:
+def ignored() -> AbstractContextManager[None]:
     """Ignore SIGINT and SIGTERM inside the block. Use it for short steps that must finish."""
     return _handled_by(signal.SIG_IGN)

@@ -26,7 +26,7 @@ def _shortest_invocation(program: Path) -> str:
     )
 
 
-def own_command(*words: object) -> str:
+def format_command(*words: object) -> str:
     """Return a shell-quoted command line for this program, such as `.venv/bin/pyredis-cluster status`."""
     started_as = Path(sys.argv[0])
     if started_as.name == PROGRAM:

@@ -36,7 +36,7 @@ def user_lines(reply: Sequence[bytes]) -> dict[str, bytes]:
     return {line.split(b" ", 2)[1].decode("utf-8", "surrogateescape"): line for line in reply}
 
 
-def changes(wanted: Mapping[str, list[bytes]], present: UserLines, operator: str) -> list[tuple[str | bytes, ...]]:
+def plan_changes(wanted: Mapping[str, list[bytes]], present: UserLines, operator: str) -> list[tuple[str | bytes, ...]]:
     """Return the commands that give a node exactly the `wanted` users, and keep its default user.
 
     The user that we are logged in as, `operator`, is changed last.
@@ -52,7 +52,7 @@ def changes(wanted: Mapping[str, list[bytes]], present: UserLines, operator: str
     return commands + [("ACL", "SETUSER", name, "reset", *wanted[name]) for name in names]
 
 
-def differences(nodes: Mapping[str, UserLines]) -> list[str]:
+def describe_differences(nodes: Mapping[str, UserLines]) -> list[str]:
     """Describe each user that differs between nodes. `nodes` is keyed by address."""
     found = []
     for name in sorted({name for users in nodes.values() for name in users}):

@@ -16,14 +16,14 @@ from ..errors import OperatorError
 from .connections import Access, NodeLink, in_parallel
 from .plan import Address, ShardLayout, plan_layout
 from .topology import Member, read_member
-from .waiting import READY_TIMEOUT_S, unjoined, unready, wait_until_members
+from .waiting import READY_TIMEOUT_S, describe_unjoined, describe_unready, wait_until_members
 
 Report = Callable[[str], None]
 Members = Mapping[Address, Member]
 
 
 @dataclass(frozen=True, slots=True)
-class Created:
+class CreateResult:
     """The result of `create_cluster`. `shards` is None if the nodes already formed a cluster with another layout."""
 
     shards: list[ShardLayout] | None
@@ -32,7 +32,7 @@ class Created:
 
 def create_cluster(
     addresses: Sequence[Address], replicas: int, access: Access, report: Report, answer_timeout_s: float = 0.0
-) -> Created:
+) -> CreateResult:
     """Form a cluster, and wait until every node is healthy and in sync.
 
     Witnesses join without being part of a shard. `report` is called before each step. Nodes have `answer_timeout_s` to
@@ -54,11 +54,11 @@ def create_cluster(
         elif not _is_complete(members):
             raise OperatorError(conflict)
         report("waiting for the nodes to agree and the replicas to sync")
-        voters = len(wait_until_members(list(links.values()), unready, READY_TIMEOUT_S))
+        voters = len(wait_until_members(list(links.values()), describe_unready, READY_TIMEOUT_S))
     finally:
         for link in links.values():
             link.close()
-    return Created(None if conflict else shards, voters)
+    return CreateResult(None if conflict else shards, voters)
 
 
 def _read_members(links: Sequence[NodeLink], answer_timeout_s: float) -> list[Member]:
@@ -70,7 +70,10 @@ def _read_members(links: Sequence[NodeLink], answer_timeout_s: float) -> list[Me
 def _is_complete(members: Members) -> bool:
     """Return whether the nodes already form one cluster that covers every slot, in any layout."""
     first = next(iter(members.values()))
-    return unjoined(list(members.values())) is None and sum(v.slot_count for v in first.views.values()) == SLOT_COUNT
+    return (
+        describe_unjoined(list(members.values())) is None
+        and sum(v.slot_count for v in first.views.values()) == SLOT_COUNT
+    )
 
 
 def _find_conflict(members: Members, shards: Sequence[ShardLayout]) -> str | None:
@@ -112,7 +115,7 @@ def _apply_layout(members: Members, shards: Sequence[ShardLayout], report: Repor
     for other in others:
         if other.node_id not in first.views:
             meet(first.link, other)
-    wait_until_members([member.link for member in members.values()], unjoined)
+    wait_until_members([member.link for member in members.values()], describe_unjoined)
     report("attaching replicas")
     for shard in shards:
         for replica in shard.replicas:

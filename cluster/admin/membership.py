@@ -11,7 +11,7 @@ from .connections import NodeLink
 from .placement import Location, place_replica
 from .plan import Address
 from .topology import Member, Topology, read_member
-from .waiting import unjoined, unready, wait_until_members
+from .waiting import describe_unjoined, describe_unready, wait_until_members
 
 JOIN_TIMEOUT_S = 30.0
 FAILOVER_TIMEOUT_S = 30.0
@@ -37,10 +37,10 @@ def add_node(topology: Topology, new_node: NodeLink, primary: Member | None) -> 
         _copy_functions(links[0], new_node)
     meet(links[0], member)
     links.append(new_node)
-    wait_until_members(links, unjoined, JOIN_TIMEOUT_S)
+    wait_until_members(links, describe_unjoined, JOIN_TIMEOUT_S)
     if primary is not None:
         new_node.call("CLUSTER", "REPLICATE", primary.node_id)
-    return wait_until_members(links, unready)[-1]
+    return wait_until_members(links, describe_unready)[-1]
 
 
 def _copy_functions(source: NodeLink, new_node: NodeLink) -> None:
@@ -64,8 +64,8 @@ def forget_node(topology: Topology, node_id: str) -> Address | None:
         OperatorError: Before any change, if it owns slots, is a primary with keys, or is the target of a migration.
     """
     member = topology.members.get(node_id)
-    absentee = topology.absentees.get(node_id)
-    view = member.myself if member is not None else absentee.view if absentee is not None else None
+    unreachable_node = topology.unreachable.get(node_id)
+    view = member.myself if member is not None else unreachable_node.view if unreachable_node is not None else None
     if view is None:
         raise OperatorError(f"the cluster has no node {node_id}")
     if node_id in topology.owners.values():

@@ -192,7 +192,7 @@ class Member:
 
 
 @dataclass(frozen=True, slots=True)
-class Absentee:
+class UnreachableNode:
     """A node that is known to the cluster but could not be read."""
 
     view: NodeView
@@ -204,7 +204,7 @@ class Topology:
     """The reachable and unreachable nodes of a cluster, by ID. Leaving a `with` block closes its links."""
 
     members: dict[str, Member] = field(default_factory=dict)
-    absentees: dict[str, Absentee] = field(default_factory=dict)
+    unreachable: dict[str, UnreachableNode] = field(default_factory=dict)
 
     @property
     def primaries(self) -> list[Member]:
@@ -240,9 +240,9 @@ class Topology:
         claims = [(member.myself.config_epoch, member.myself) for member in self.primaries]
         for _, view in sorted(claims, key=lambda claim: claim[0]):
             owners.update(dict.fromkeys(view.slots, view.node_id))
-        for absentee in self.absentees.values():
-            for slot in absentee.view.slots:
-                owners.setdefault(slot, absentee.view.node_id)
+        for unreachable_node in self.unreachable.values():
+            for slot in unreachable_node.view.slots:
+                owners.setdefault(slot, unreachable_node.view.node_id)
         return owners
 
     @cached_property
@@ -265,14 +265,14 @@ class Topology:
             return matches[0]
         if matches:
             raise OperatorError(f"'{name}' matches {len(matches)} nodes. Use a longer ID prefix or HOST:PORT.")
-        for absentee in self.absentees.values():
-            if _matches(name, absentee.view.node_id, absentee.view.address):
-                raise OperatorError(f"node {absentee.view.node_id} is unreachable: {absentee.reason}")
+        for unreachable_node in self.unreachable.values():
+            if _matches(name, unreachable_node.view.node_id, unreachable_node.view.address):
+                raise OperatorError(f"node {unreachable_node.view.node_id} is unreachable: {unreachable_node.reason}")
         raise OperatorError(f"the cluster has no node '{name}'. Run `status` to list the nodes.")
 
     def find_id(self, name: str) -> str:
         """Return the ID of a node named as in `find`. It may be unreachable."""
-        for view in (absentee.view for absentee in self.absentees.values()):
+        for view in (unreachable_node.view for unreachable_node in self.unreachable.values()):
             if _matches(name, view.node_id, view.address):
                 return view.node_id
         return self.find(name).node_id
@@ -354,7 +354,7 @@ def _read_unknown(topology: Topology, frontier: Iterable[Member], access: Access
         for member in frontier
         for view in member.views.values()
         if view.node_id not in topology.members
-        and view.node_id not in topology.absentees
+        and view.node_id not in topology.unreachable
         and "handshake" not in view.flags
     }
     found: list[Member] = []
@@ -362,20 +362,20 @@ def _read_unknown(topology: Topology, frontier: Iterable[Member], access: Access
         if isinstance(result, Member):
             found.append(result)
         else:
-            topology.absentees[result.view.node_id] = result
+            topology.unreachable[result.view.node_id] = result
     return found
 
 
-def _try_read(view: NodeView, access: Access) -> Member | Absentee:
+def _try_read(view: NodeView, access: Access) -> Member | UnreachableNode:
     if view.address is None:
-        return Absentee(view, "its address is unknown")
+        return UnreachableNode(view, "its address is unknown")
     link = NodeLink(view.address, access)
     try:
         member = read_member(link)
     except OperatorError as error:
         link.close()
-        return Absentee(view, str(error))
+        return UnreachableNode(view, str(error))
     if member.node_id == view.node_id:
         return member
     link.close()
-    return Absentee(view, f"a different node is listening on {view.address}")
+    return UnreachableNode(view, f"a different node is listening on {view.address}")

@@ -45,7 +45,7 @@ def wait_until_members(
     return members
 
 
-def unjoined(members: Sequence[Member]) -> str | None:
+def describe_unjoined(members: Sequence[Member]) -> str | None:
     """Describe a node that does not know all the others yet, or return None."""
     ids = {member.node_id for member in members}
     for member in members:
@@ -55,7 +55,7 @@ def unjoined(members: Sequence[Member]) -> str | None:
     return None
 
 
-def unready(members: Sequence[Member]) -> str | None:
+def describe_unready(members: Sequence[Member]) -> str | None:
     """Describe why the cluster is not ready, or return None.
 
     It is ready when all nodes vote, report cluster_state:ok and agree on the slot map, and every replica is in sync.
@@ -67,10 +67,10 @@ def unready(members: Sequence[Member]) -> str | None:
             return f"{member.address} cannot vote yet, because too few nodes know it"
         if not member.link_up:
             return f"replica {member.address} is not in sync with its primary"
-    return disagreement(members)
+    return describe_disagreement(members)
 
 
-def disagreement(members: Sequence[Member]) -> str | None:
+def describe_disagreement(members: Sequence[Member]) -> str | None:
     """Return a message if the nodes disagree on the slot map, otherwise None."""
     if len({member.slot_map for member in members}) > 1:
         return "the nodes disagree on the slot map"

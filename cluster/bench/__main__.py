@@ -22,7 +22,7 @@ from .interrupts import INTERRUPTS
 from .measure import Repeats
 from .report import CHART_NAME, describe, markdown, overruns, render
 from .results import Section, section_as_json, section_from_json
-from .sections import SECTIONS, Wish
+from .sections import SECTIONS, Selection
 from .servers import OURS, REDIS, BenchServer, Cores, Programs, pinned
 from .site import QUICK, Scale, Site
 from .workloads import WORKLOADS, Workload, find_workloads
@@ -99,14 +99,14 @@ def bench(
     The main metric is server CPU time per operation, because throughput and latency are noisy on a shared machine.
     """
     scale = _make_scale(quick, requests=requests, keyspace=keyspace, reads=reads, repeats=repeats)
-    wish = Wish(workloads, pipelines, clustered=not standalone)
+    selection = Selection(workloads, pipelines, clustered=not standalone)
     node = (sys.executable, "-P", "-m", "pyredis_cluster.node")
     programs = Programs(node, (_program(redis_server),), _program(redis_benchmark), _program(redis_cli))
     console = make_console()
     sections = []
     try:
         with console.status("starting") as status:
-            for section in run(names or tuple(SECTIONS), programs, scale, wish, time_limit_s, status.update):
+            for section in run(names or tuple(SECTIONS), programs, scale, selection, time_limit_s, status.update):
                 sections.append(section)
                 for table in render(section):
                     console.print(table, "")
@@ -132,23 +132,23 @@ def run(
     names: Sequence[str],
     programs: Programs,
     scale: Scale,
-    wish: Wish,
+    selection: Selection,
     time_limit_s: float,
-    tell: Callable[[str], None],
+    report: Callable[[str], None],
 ) -> Iterator[Section]:
     """Run the named sections and yield each result. Time that one section does not use goes to the later ones."""
     cores = Cores.choose()
     chosen = [name for name in SECTIONS if name in names]
     ends_s = time.monotonic() + time_limit_s
     with tempfile.TemporaryDirectory(prefix="pyredis-bench-") as home, pinned(cores.clients):
-        site = Site(programs, cores, Path(home), tell)
+        site = Site(programs, cores, Path(home), report)
         with site.server(OURS) as ours, site.server(REDIS) as redis:
             environment = _environment(scale, ours, redis, cores)
         for number, name in enumerate(chosen):
             now_s = time.monotonic()
             share = SECTIONS[name].share / sum(SECTIONS[each].share for each in chosen[number:])
             repeats = Repeats(scale.repeats, now_s + (ends_s - now_s) * share)
-            section = SECTIONS[name].measure(site, scale, repeats, wish)
+            section = SECTIONS[name].measure(site, scale, repeats, selection)
             section.environment = environment
             yield section
 

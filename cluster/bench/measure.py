@@ -102,7 +102,7 @@ class Repeats:
     deadline_s: float
     """On the monotonic clock."""
 
-    def go_on(self, done: int) -> bool:
+    def should_repeat(self, done: int) -> bool:
         """Return whether to start another run after `done` runs."""
         return done == 0 or (done < self.count and time.monotonic() < self.deadline_s)
 
@@ -117,7 +117,7 @@ def measure_pairs(
     servers: tuple[BenchServer, BenchServer],
     repeats: Repeats,
     measure_row: Callable[[int, BenchServer], Sample],
-    tell: Callable[[str], None],
+    report: Callable[[str], None],
 ) -> None:
     """Fill each row with at least one pair of samples from `measure_row(row number, server)`.
 
@@ -127,11 +127,11 @@ def measure_pairs(
     ours, redis = servers
     for repeat in range(repeats.count):
         for number, row in enumerate(rows):
-            if not repeats.go_on(repeat):
+            if not repeats.should_repeat(repeat):
                 return
             pair = {}
             for server in _order(servers, repeat + number):
-                tell(f"{row.test} -P {row.pipeline} -c {row.clients}: {server.name}")
+                report(f"{row.test} -P {row.pipeline} -c {row.clients}: {server.name}")
                 pair[server.name] = measure_row(number, server)
             row.ours.append(pair[ours.name])
             row.redis.append(pair[redis.name])
@@ -147,11 +147,11 @@ def measure_loads(
     repeats: Repeats,
     benchmark: str,
     one_slot: bool,
-    tell: Callable[[str], None],
+    report: Callable[[str], None],
 ) -> list[Row]:
     """Return one row per load."""
     rows = [load.row() for load in loads]
     measure_pairs(
-        rows, servers, repeats, lambda number, server: measure(server, loads[number], benchmark, one_slot), tell
+        rows, servers, repeats, lambda number, server: measure(server, loads[number], benchmark, one_slot), report
     )
     return rows

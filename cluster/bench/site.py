@@ -51,7 +51,7 @@ class Site:
     programs: Programs
     cores: Cores
     home: Path
-    tell: Callable[[str], None]
+    report: Callable[[str], None]
     _numbers: Iterator[int] = field(default_factory=itertools.count)
 
     @contextmanager
@@ -97,8 +97,8 @@ def measure_in_turn(
     with site.pair(clustered=False) as servers:
         for repeat in range(repeats.count):
             for figure, measure in tests:
-                if not repeats.go_on(repeat):
+                if not repeats.should_repeat(repeat):
                     return
                 for server in servers:
-                    site.tell(f"{figure.what}: {server.name}")
+                    site.report(f"{figure.what}: {server.name}")
                     (figure.ours if server.name == OURS else figure.redis).append(measure(server))

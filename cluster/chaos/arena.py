@@ -14,10 +14,10 @@ from pyredis_cluster.gossip.model.slots import slot_ranges
 
 from ..admin.connections import Access, NodeLink
 from ..admin.topology import Member, Topology, parse_info, read_topology
-from ..admin.waiting import unready, wait_for, wait_until_members
+from ..admin.waiting import describe_unready, wait_for, wait_until_members
 from ..errors import OperatorError
 from ..local import processes
-from ..local.launcher import CONFIG_NAME, LocalCluster, LocalNode
+from ..local.launcher import CONFIG_NAME, LaunchedCluster, LaunchedNode
 from .clients import DirectClient, Request
 from .firewall import Firewall, source_address
 from .history import History, Incident, LossWindow
@@ -79,7 +79,7 @@ class Arena:
         stopped: The ports of the nodes that were stopped on purpose. Any other dead node has crashed.
     """
 
-    cluster: LocalCluster
+    cluster: LaunchedCluster
     access: Access
     history: History = field(default_factory=History)
     spare_ports: deque[int] = field(default_factory=deque)
@@ -91,19 +91,19 @@ class Arena:
     def read(self) -> Topology:
         return read_topology(self.cluster.addresses, self.access)
 
-    def start_new(self, nodes: Sequence[LocalNode]) -> None:
+    def start_new(self, nodes: Sequence[LaunchedNode]) -> None:
         """Start nodes for the first time."""
         for node in nodes if self.firewall else ():
             with (self.cluster.node_directory(node.port) / CONFIG_NAME).open("a") as config:
                 config.write(f"bind-source-addr {source_address(node.port)}\n")
         self.start(nodes)
 
-    def start(self, nodes: Sequence[LocalNode]) -> None:
+    def start(self, nodes: Sequence[LaunchedNode]) -> None:
         with self._starting:
             self.cluster.start(nodes, self.access)
         self.stopped.difference_update(node.port for node in nodes)
 
-    def remove(self, node: LocalNode) -> None:
+    def remove(self, node: LaunchedNode) -> None:
         """Stop a node that has left the cluster, and release its directory and port."""
         self.cluster.stop([node])
         self._report_exceptions(node.port)
@@ -144,7 +144,7 @@ class Arena:
         """
         with ExitStack() as stack:
             links = [stack.enter_context(closing(NodeLink(each, self.access))) for each in self.cluster.addresses]
-            wait_until_members(links, lambda members: unready(members) or _suspicion(members), HEAL_TIMEOUT_S)
+            wait_until_members(links, lambda members: describe_unready(members) or _suspicion(members), HEAL_TIMEOUT_S)
 
 
 def _suspicion(members: Sequence[Member]) -> str | None:
@@ -196,7 +196,7 @@ class Injection:
         self.detail = self.detail or " and ".join(str(member.address) for member in members)
         self.slots |= {slot for member in members for slot in member.myself.slots}
 
-    def local(self, member: Member) -> LocalNode:
+    def local(self, member: Member) -> LaunchedNode:
         return self.arena.cluster.node_at(member.address.port)
 
     def kill(self, *members: Member, importing: Iterable[int] = ()) -> None:

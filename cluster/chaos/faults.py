@@ -25,10 +25,10 @@ from ..admin.topology import Member, parse_info
 from ..admin.waiting import wait_for
 from ..errors import OperatorError
 from ..local.launcher import CONFIG_NAME, LOG_NAME, NODES_FILE_NAME
-from ..local.rolling_restart import restart_in_turn
+from ..local.rolling_restart import rolling_restart
 from ..resharding.migrate_keys import move_slot
 from ..resharding.migrate_slots import list_jobs, start_job
-from ..resharding.reshard import Progress, Resharder, goals_of
+from ..resharding.reshard import Progress, Resharder, plan_goals
 from .arena import HEAL_TIMEOUT_S, Injection, Shard
 from .firewall import Action
 from .history import Operation, Outcome
@@ -199,7 +199,7 @@ def _rolling_restart(run: Injection) -> Steps:
     """Restart every node in turn, each primary after a manual failover."""
     run.detail = "all nodes"
     run.hit()
-    restart_in_turn(run.arena.cluster, run.arena.access, lambda _: None)
+    rolling_restart(run.arena.cluster, run.arena.access, lambda _: None)
     yield
 
 
@@ -424,7 +424,7 @@ def _choose_slots(run: Injection, count: int) -> tuple[Shard, Shard, frozenset[i
 def _resharder(
     run: Injection, source: Member, target: Member, slots: frozenset[int], tick: Callable[[Progress], None]
 ) -> Resharder:
-    goals = goals_of([Move(source.node_id, target.node_id, tuple(sorted(slots)))], run.topology)
+    goals = plan_goals([Move(source.node_id, target.node_id, tuple(sorted(slots)))], run.topology)
     return Resharder([source.address, *run.arena.cluster.addresses], run.arena.access, goals, tick)
 
 

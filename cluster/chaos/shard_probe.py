@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 
 from pyredis_cluster.client.protocol.resp import encode_command
-from pyredis_cluster.client.transport.tls import secured
+from pyredis_cluster.client.transport.tls import start_tls
 from pyredis_cluster.client.transport.tls_socket import TlsSocket
 from pyredis_cluster.gossip.model.slots import key_slot
 
@@ -49,7 +49,7 @@ class _ProbeConnection:
                 raw = socket.create_connection((self.address.host, self.address.port), CONNECT_TIMEOUT_S)
                 raw.setblocking(False)
                 tls = self.tls
-                self.sock = raw if tls is None else secured(raw, self.address.host, tls, CONNECT_TIMEOUT_S * 1000)
+                self.sock = raw if tls is None else start_tls(raw, self.address.host, tls, CONNECT_TIMEOUT_S * 1000)
                 self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 self.buffer.clear()
                 self.skip = bool(self.handshake)

@@ -11,13 +11,13 @@ from typing import Any
 import click
 from rich.console import Console
 
-from .._util.invocation import own_command
+from .._util.invocation import format_command
 from .._util.terminal import counted, make_console
 from ..admin.connections import Access, TlsFiles
 from ..admin.plan import Address
 from ..admin.topology import Topology, read_topology
 from ..errors import LaunchError, OperatorError
-from ..local.launcher import DEFAULT_DIRECTORY, LocalCluster, NodeCommand
+from ..local.launcher import DEFAULT_DIRECTORY, LaunchedCluster, NodeCommand
 from ..local.locate import find_cluster
 
 _READABLE = click.Path(exists=True, dir_okay=False)
@@ -46,7 +46,7 @@ class Target:
     seeds: list[Address]
     access: Access
     directory: Path
-    local: LocalCluster | None
+    local: LaunchedCluster | None
 
     def running_seeds(self) -> list[Address]:
         """Return the seeds without stopped local nodes, or raise LaunchError if all are stopped."""
@@ -65,7 +65,7 @@ class Target:
         if self.local is not None and not any(node.alive for node in self.local.nodes):
             raise LaunchError(
                 f"the cluster in {self.directory} is stopped ({counted(len(self.local.nodes), 'node')}). "
-                f"Run `{own_command('start', *self.where)}` to start it."
+                f"Run `{format_command('start', *self.where)}` to start it."
             )
 
     @property
@@ -75,7 +75,7 @@ class Target:
             return ("--cluster", self.seeds[0])
         return () if self.directory.absolute() == DEFAULT_DIRECTORY.absolute() else ("--dir", self.directory)
 
-    def require_local(self) -> LocalCluster:
+    def require_local(self) -> LaunchedCluster:
         """Return the local cluster, or raise LaunchError if the cluster was given by address."""
         if self.local is None:
             raise LaunchError("this command works only on a local cluster. Omit the address, or use --dir.")
@@ -185,7 +185,7 @@ def resolve_target(operator: Operator, address: Address | None, directory: Path 
     return Target(local.addresses, local_access(local, access), local.directory, local)
 
 
-def local_access(local: LocalCluster, access: Access) -> Access:
+def local_access(local: LaunchedCluster, access: Access) -> Access:
     """Fill in a local cluster's own password and TLS files where the user gave none."""
     password = local.password if access.password is None and access.username == "default" else access.password
     tls = local.tls_files if access.tls in (None, TlsFiles()) else access.tls

@@ -63,7 +63,7 @@ def load_request(path: Path) -> ReshardRequest | None:
         raise OperatorError(f"{path} is not a valid reshard state file. Remove it and try again.") from error
 
 
-def forget_request(path: Path) -> None:
+def delete_request(path: Path) -> None:
     """Delete the state file, and its directory if nothing else is in it."""
     path.unlink(missing_ok=True)
     remove_private_directory(path.parent)

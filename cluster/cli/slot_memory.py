@@ -7,9 +7,9 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from ..admin.plan import Move
 from ..admin.topology import Member, Topology
+from ..diagnostics.render import format_bytes
 from ..errors import NodeRefused
 from ..resharding.slot_keys import count_keys
-from .render import format_bytes
 
 SLOTS_PER_CALL = 512
 """Limits how long one CLUSTER SLOT-STATS call blocks the node, which samples keys in each slot."""
@@ -42,7 +42,7 @@ def _read_slot_stats_bytes(owner: Member, slots: set[int]) -> int | None:
     return total
 
 
-def overfull(topology: Topology, moved: Iterable[tuple[Move, int]]) -> Iterator[str]:
+def find_memory_warnings(topology: Topology, moved: Iterable[tuple[Move, int]]) -> Iterator[str]:
     """Yield a warning for each node that would exceed its memory limit. `moved` pairs each move with its bytes."""
     gains: Counter[str] = Counter()
     for move, size_bytes in moved:

@@ -9,8 +9,8 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT, slot_ranges
 from ..admin.connections import in_parallel
 from ..admin.placement import find_placement_warnings
 from ..admin.topology import Member, Topology
-from ..admin.waiting import disagreement
-from ..resharding.fix_plan import PrimaryEvidence, SlotRepair, plan_fix
+from ..admin.waiting import describe_disagreement
+from ..resharding.fix_plan import PrimaryState, SlotRepair, plan_fix
 from ..resharding.slot_keys import count_keys
 
 
@@ -30,9 +30,9 @@ class Findings:
 def check_cluster(topology: Topology) -> Findings:
     """Check a cluster. This counts the keys of every slot on every primary."""
     findings = Findings()
-    for absentee in topology.absentees.values():
-        view = absentee.view
-        findings.problems.append(f"{view.address or view.node_id} is unreachable: {absentee.reason}")
+    for unreachable_node in topology.unreachable.values():
+        view = unreachable_node.view
+        findings.problems.append(f"{view.address or view.node_id} is unreachable: {unreachable_node.reason}")
     members = sorted(topology.members.values(), key=lambda member: str(member.address))
     for member in members:
         if not member.state_ok:
@@ -43,7 +43,7 @@ def check_cluster(topology: Topology) -> Findings:
         failing = sum(1 for view in member.views.values() if view.failed or "pfail" in view.flags)
         if failing:
             findings.problems.append(f"{member.address} sees {failing} failing node{'s' * (failing != 1)}")
-    if text := disagreement(members):
+    if text := describe_disagreement(members):
         findings.problems.append(text)
     for primary in topology.primaries:
         if primary.myself.slot_count and not topology.replicas_of(primary.node_id):
@@ -80,19 +80,19 @@ def _describe_repairs(repairs: list[SlotRepair]) -> list[str]:
 def plan_repairs(topology: Topology, with_unreachable: bool = False) -> list[SlotRepair]:
     """Plan what `fix` would do. The slots of unreachable primaries are reassigned only if `with_unreachable` is set."""
     if with_unreachable:
-        return plan_fix(in_parallel(read_evidence, topology.primaries), frozenset())
+        return plan_fix(in_parallel(read_primary_state, topology.primaries), frozenset())
     elsewhere = frozenset(
         slot
-        for absentee in topology.absentees.values()
-        for slot in absentee.view.slots
-        if topology.owners.get(slot) == absentee.view.node_id
+        for unreachable_node in topology.unreachable.values()
+        for slot in unreachable_node.view.slots
+        if topology.owners.get(slot) == unreachable_node.view.node_id
     )
-    return plan_fix(in_parallel(read_evidence, topology.primaries), elsewhere)
+    return plan_fix(in_parallel(read_primary_state, topology.primaries), elsewhere)
 
 
-def read_evidence(member: Member) -> PrimaryEvidence:
+def read_primary_state(member: Member) -> PrimaryState:
     """Read a primary's owned slots, open slots and key count per slot."""
-    return PrimaryEvidence(
+    return PrimaryState(
         node_id=member.node_id,
         config_epoch=member.myself.config_epoch,
         owned=frozenset(member.myself.slots),

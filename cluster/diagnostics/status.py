@@ -9,7 +9,7 @@ from typing import Any
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from .._util.terminal import counted
-from ..admin.topology import Absentee, Member, MemoryUse, Topology
+from ..admin.topology import Member, MemoryUse, Topology, UnreachableNode
 from .bus_status import BusStatus, gather_bus
 from .hot_keys import HotKey
 
@@ -95,9 +95,9 @@ def gather_status(topology: Topology, hot_keys: tuple[HotKey, ...] = ()) -> Clus
     shards = [_member_shard(topology, primary) for primary in topology.primaries]
     known = set(topology.members)
     shards += [
-        _absent_shard(topology, absentee)
-        for absentee in topology.absentees.values()
-        if absentee.view.is_primary or absentee.view.primary_id not in known
+        _absent_shard(topology, unreachable_node)
+        for unreachable_node in topology.unreachable.values()
+        if unreachable_node.view.is_primary or unreachable_node.view.primary_id not in known
     ]
     nodes = [node for shard in shards for node in (shard.primary, *shard.replicas)]
     serving = all(
@@ -142,7 +142,7 @@ def _reasons(topology: Topology, shards: Sequence[ShardStatus]) -> Iterator[str]
     unowned = SLOT_COUNT - len(topology.owners)
     if unowned:
         yield f"{counted(unowned, 'slot')} without an owner: run `fix` to assign them"
-    answering, silent = len(topology.members), len(topology.absentees)
+    answering, silent = len(topology.members), len(topology.unreachable)
     if silent and answering <= silent:
         yield f"{answering} of {answering + silent} nodes are reachable: a failover needs a majority"
 
@@ -151,9 +151,9 @@ def _member_shard(topology: Topology, primary: Member) -> ShardStatus:
     offset = primary.replication_offset
     replicas = [_member_status(replica, offset) for replica in topology.replicas_of(primary.node_id)]
     replicas += [
-        _absent_status(absentee)
-        for absentee in topology.absentees.values()
-        if absentee.view.primary_id == primary.node_id
+        _absent_status(unreachable_node)
+        for unreachable_node in topology.unreachable.values()
+        if unreachable_node.view.primary_id == primary.node_id
     ]
     view = primary.myself
     return ShardStatus(
@@ -165,13 +165,13 @@ def _member_shard(topology: Topology, primary: Member) -> ShardStatus:
     )
 
 
-def _absent_shard(topology: Topology, absentee: Absentee) -> ShardStatus:
-    view = absentee.view
+def _absent_shard(topology: Topology, unreachable_node: UnreachableNode) -> ShardStatus:
+    view = unreachable_node.view
     followers = topology.replicas_of(view.node_id) if view.is_primary else []
     # Slots that another node has taken over are listed under that node only.
     still_owns = bool(view.ranges) and topology.owners.get(view.ranges[0][0]) == view.node_id
     return ShardStatus(
-        _absent_status(absentee),
+        _absent_status(unreachable_node),
         tuple(_member_status(follower, None) for follower in followers),
         view.ranges if still_owns else (),
         {},
@@ -205,8 +205,8 @@ def _member_status(member: Member, primary_offset: int | None) -> NodeStatus:
     )
 
 
-def _absent_status(absentee: Absentee) -> NodeStatus:
-    view = absentee.view
+def _absent_status(unreachable_node: UnreachableNode) -> NodeStatus:
+    view = unreachable_node.view
     return NodeStatus(
         node_id=view.node_id,
         address=str(view.address or "?"),

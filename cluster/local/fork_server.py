@@ -166,7 +166,7 @@ def _fork(requests: socket.socket, request: dict[str, Any], *, bound: bool) -> P
         _become_node(request["arguments"], request["log"], server_pid if bound else 0)
     os.close(ready_read)
     try:
-        return processes.handle_of(pid)
+        return processes.get_handle(pid)
     finally:
         os.close(ready_write)
 

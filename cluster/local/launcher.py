@@ -23,11 +23,11 @@ from pyredis_cluster.gossip.model.slot_set import range_mask
 
 from .._util import interrupts
 from .._util.files import write_atomically
-from .._util.invocation import own_command
+from .._util.invocation import format_command
 from ..admin.connections import Access, NodeLink, TlsFiles
 from ..admin.plan import Address, ShardLayout
 from ..admin.topology import Member
-from ..admin.waiting import READY_TIMEOUT_S, unready, wait_until_members
+from ..admin.waiting import READY_TIMEOUT_S, describe_unready, wait_until_members
 from ..errors import LaunchError, NodeRefused, NodeUnreachable
 from . import processes, registry
 from .certificates import Authority
@@ -86,7 +86,7 @@ class NodeCommand:
 
 
 @dataclass(slots=True)
-class LocalNode:
+class LaunchedNode:
     """The port of a local node and, once it has been started, its process."""
 
     port: int
@@ -98,13 +98,13 @@ class LocalNode:
 
 
 @dataclass(slots=True)
-class LocalCluster:
+class LaunchedCluster:
     """The node processes and files under one directory. Call `save` after each change."""
 
     directory: Path
     bind: str
     settings: list[tuple[str, str]]
-    nodes: list[LocalNode] = field(default_factory=list)
+    nodes: list[LaunchedNode] = field(default_factory=list)
     command: NodeCommand = field(default_factory=NodeCommand)
     standalone: bool = False
     """Whether the nodes run without cluster mode."""
@@ -114,7 +114,7 @@ class LocalCluster:
     """Whether the nodes accept only TLS, with the certificates in the TLS_NAME directory."""
 
     @classmethod
-    def load(cls, directory: Path, command: NodeCommand | None = None) -> LocalCluster:
+    def load(cls, directory: Path, command: NodeCommand | None = None) -> LaunchedCluster:
         """Load the cluster in a directory, or raise LaunchError."""
         path = directory / DESCRIPTION_NAME
         try:
@@ -132,7 +132,7 @@ class LocalCluster:
             )
         except FileNotFoundError:
             raise LaunchError(
-                f"there is no cluster in {directory}. Run `{own_command('create')}` to create one."
+                f"there is no cluster in {directory}. Run `{format_command('create')}` to create one."
             ) from None
         except (ValueError, KeyError, TypeError) as error:
             raise LaunchError(f"{path} is not a valid cluster description: {error!r}") from error
@@ -185,7 +185,7 @@ class LocalCluster:
     def log_path(self, port: int) -> Path:
         return self.node_directory(port) / LOG_NAME
 
-    def node_at(self, port: int) -> LocalNode:
+    def node_at(self, port: int) -> LaunchedNode:
         """Return the node on a port, or raise LaunchError."""
         for node in self.nodes:
             if node.port == port:
@@ -206,7 +206,7 @@ class LocalCluster:
             f"no port between {highest + 1} and {highest + PORTS_TRIED_MAX} is free. Choose one with --port."
         )
 
-    def add_node(self, port: int, *, witness: bool = False) -> LocalNode:
+    def add_node(self, port: int, *, witness: bool = False) -> LaunchedNode:
         """Create the directory and config of a new node, without starting it."""
         directory = self.node_directory(port)
         try:
@@ -214,11 +214,11 @@ class LocalCluster:
         except FileExistsError:
             raise LaunchError(f"{directory} already exists. Remove it, or choose another port or --dir.") from None
         write_atomically(directory / CONFIG_NAME, self._config_text(port, witness=witness), 0o600)
-        node = LocalNode(port)
+        node = LaunchedNode(port)
         self.nodes.append(node)
         return node
 
-    def remove_node(self, node: LocalNode) -> None:
+    def remove_node(self, node: LaunchedNode) -> None:
         """Forget a stopped node and delete its directory."""
         self.nodes.remove(node)
         shutil.rmtree(self.node_directory(node.port), ignore_errors=True)
@@ -284,7 +284,7 @@ class LocalCluster:
             *((f"tls-{name}", quote_argument(str(self.directory / TLS_NAME / file))) for name, file in files.items()),
         ]
 
-    def start(self, nodes: Iterable[LocalNode], access: Access) -> None:
+    def start(self, nodes: Iterable[LaunchedNode], access: Access) -> None:
         """Start nodes in parallel and wait until each answers PING.
 
         Raises:
@@ -319,7 +319,7 @@ class LocalCluster:
         except OSError as error:
             raise LaunchError(f"cannot run {self.command.argv[0]}: {error.strerror}") from error
 
-    def _wait_until_serving(self, node: LocalNode, access: Access, deadline: float) -> None:
+    def _wait_until_serving(self, node: LaunchedNode, access: Access, deadline: float) -> None:
         short = replace(access, timeout_ms=_START_CALL_TIMEOUT_MS)
         while True:
             link = NodeLink(Address(self.host, node.port), short)
@@ -340,16 +340,16 @@ class LocalCluster:
                 )
             time.sleep(_START_POLL_S)
 
-    def wait_until_whole(self, access: Access, timeout_s: float = READY_TIMEOUT_S) -> list[Member]:
+    def wait_until_ready(self, access: Access, timeout_s: float = READY_TIMEOUT_S) -> list[Member]:
         """Wait until all nodes are healthy, agree and are in sync. Return them, or raise ClusterUnready."""
         links = [NodeLink(address, access) for address in self.addresses]
         try:
-            return wait_until_members(links, unready, timeout_s)
+            return wait_until_members(links, describe_unready, timeout_s)
         finally:
             for link in links:
                 link.close()
 
-    def _is_serving(self, node: LocalNode, link: NodeLink) -> bool:
+    def _is_serving(self, node: LaunchedNode, link: NodeLink) -> bool:
         """Return whether the node's own process answers and has loaded its data."""
         pong, server = link.pipeline([("PING",), ("INFO", "server")])
         if isinstance(pong, ResponseError) and not pong.message.startswith("LOADING"):
@@ -367,7 +367,7 @@ class LocalCluster:
     def _tail(self, port: int) -> str:
         return processes.log_tail(self.log_path(port), _LOG_TAIL_LINES)
 
-    def stop(self, nodes: Iterable[LocalNode]) -> list[LocalNode]:
+    def stop(self, nodes: Iterable[LaunchedNode]) -> list[LaunchedNode]:
         """Stop nodes, and return those that had to be killed after the timeout."""
         stopping = [node for node in nodes if node.process is not None]
         killed = processes.stop([node.process for node in stopping if node.process is not None])
@@ -397,7 +397,7 @@ def prepare(
     *,
     standalone: bool = False,
     tls: bool = False,
-) -> LocalCluster:
+) -> LaunchedCluster:
     """Create the files of a new cluster, without starting it.
 
     The last `witnesses` ports are for witnesses.
@@ -411,7 +411,9 @@ def prepare(
         check_setting(name, value)
     for port in ports:
         require_free_ports(bind, port)
-    cluster = LocalCluster(directory.absolute(), bind, list(settings), command=command, standalone=standalone, tls=tls)
+    cluster = LaunchedCluster(
+        directory.absolute(), bind, list(settings), command=command, standalone=standalone, tls=tls
+    )
     try:
         make_private_directory(directory)
         # Exclusive creation locks the directory against a concurrent `create`.
@@ -478,7 +480,7 @@ def quote_argument(text: str) -> str:
     return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
 
 
-def _node_to_json(node: LocalNode) -> dict[str, Any]:
+def _node_to_json(node: LaunchedNode) -> dict[str, Any]:
     handle = node.process
     return {
         "port": node.port,
@@ -487,8 +489,8 @@ def _node_to_json(node: LocalNode) -> dict[str, Any]:
     }
 
 
-def _node_from_json(description: dict[str, Any]) -> LocalNode:
+def _node_from_json(description: dict[str, Any]) -> LaunchedNode:
     pid = description["pid"]
-    return LocalNode(
+    return LaunchedNode(
         int(description["port"]), ProcessHandle(int(pid), int(description["start_ticks"])) if pid else None
     )

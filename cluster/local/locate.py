@@ -6,16 +6,16 @@ import socket
 from collections.abc import Sequence
 from pathlib import Path
 
-from .._util.invocation import own_command
+from .._util.invocation import format_command
 from ..errors import LaunchError
 from . import registry
-from .launcher import DEFAULT_DIRECTORY, DESCRIPTION_NAME, LocalCluster, NodeCommand
+from .launcher import DEFAULT_DIRECTORY, DESCRIPTION_NAME, LaunchedCluster, NodeCommand
 
 _NAMED_MAX = 3
 _PORT_DIGITS_MAX = 5
 
 
-def local_clusters(command: NodeCommand | None = None) -> list[LocalCluster]:
+def local_clusters(command: NodeCommand | None = None) -> list[LaunchedCluster]:
     """Return this user's local clusters, running or not, sorted by directory.
 
     Deleted clusters are unregistered, and unreadable ones are skipped.
@@ -26,21 +26,23 @@ def local_clusters(command: NodeCommand | None = None) -> list[LocalCluster]:
             registry.unregister(directory)
             continue
         try:
-            found.append(LocalCluster.load(directory, command))
+            found.append(LaunchedCluster.load(directory, command))
         except (LaunchError, OSError):
             continue
     return found
 
 
-def find_cluster(directory: Path | None, names: Sequence[str] = (), command: NodeCommand | None = None) -> LocalCluster:
+def find_cluster(
+    directory: Path | None, names: Sequence[str] = (), command: NodeCommand | None = None
+) -> LaunchedCluster:
     """Return the cluster in `directory`, or raise LaunchError.
 
     Without a directory, use the default one, or else a registered cluster that has all the ports in `names`.
     """
     if directory is not None:
-        return LocalCluster.load(directory, command)
+        return LaunchedCluster.load(directory, command)
     ports = [port for name in names if (port := port_of(name)) is not None]
-    here = LocalCluster.load(DEFAULT_DIRECTORY, command) if (DEFAULT_DIRECTORY / DESCRIPTION_NAME).exists() else None
+    here = LaunchedCluster.load(DEFAULT_DIRECTORY, command) if (DEFAULT_DIRECTORY / DESCRIPTION_NAME).exists() else None
     if here is not None and _has_ports(here, ports):
         return here
     others = local_clusters(command)
@@ -52,10 +54,10 @@ def find_cluster(directory: Path | None, names: Sequence[str] = (), command: Nod
         return here
     if ports and others:
         raise LaunchError(
-            f"no local cluster has a node {' and '.join(names)}. Run `{own_command('list')}` to see them."
+            f"no local cluster has a node {' and '.join(names)}. Run `{format_command('list')}` to see them."
         )
     hint = _suggest_others(others)
-    raise LaunchError(f"there is no cluster in this directory. Run `{own_command('create')}` to create one{hint}.")
+    raise LaunchError(f"there is no cluster in this directory. Run `{format_command('create')}` to create one{hint}.")
 
 
 def port_of(name: str) -> int | None:
@@ -78,11 +80,11 @@ def _is_this_machine(host: str) -> bool:
     return True
 
 
-def _has_ports(cluster: LocalCluster, ports: Sequence[int]) -> bool:
+def _has_ports(cluster: LaunchedCluster, ports: Sequence[int]) -> bool:
     return {node.port for node in cluster.nodes}.issuperset(ports)
 
 
-def _suggest_others(clusters: Sequence[LocalCluster]) -> str:
+def _suggest_others(clusters: Sequence[LaunchedCluster]) -> str:
     if not clusters:
         return ", or pass the HOST:PORT of a running node"
     shown = " or ".join(f"--dir {cluster.directory}" for cluster in clusters[:_NAMED_MAX])

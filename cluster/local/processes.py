@@ -71,7 +71,7 @@ def send_signal(process: ProcessHandle, signal_number: int) -> bool:
     return True
 
 
-def handle_of(pid: int) -> ProcessHandle:
+def get_handle(pid: int) -> ProcessHandle:
     """Return the handle of a child that has not been reaped."""
     fields = _stat_fields(pid)
     assert fields is not None
@@ -99,7 +99,7 @@ def spawn(
             start_new_session=True,
         )
     process.returncode = 0  # suppress Popen's ResourceWarning; `is_alive` reaps the process
-    return handle_of(process.pid)
+    return get_handle(process.pid)
 
 
 def set_frozen(process: ProcessHandle, *, frozen: bool) -> bool:

@@ -10,16 +10,16 @@ from ..admin.membership import fail_over
 from ..admin.topology import Member, Topology, read_topology
 from ..errors import OperatorError
 from .fork_server import ForkServer
-from .launcher import LocalCluster
+from .launcher import LaunchedCluster
 
 
-def restart_in_turn(cluster: LocalCluster, access: Access, report: Callable[[str], None]) -> None:
+def rolling_restart(cluster: LaunchedCluster, access: Access, report: Callable[[str], None]) -> None:
     """Restart replicas, then primaries after a failover. Wait for the cluster to be ready after each node.
 
     Raises:
         OperatorError: Before any restart, if a primary with slots has no replica.
     """
-    cluster.wait_until_whole(access)
+    cluster.wait_until_ready(access)
     with read_topology(cluster.addresses, access) as topology:
         for primary in topology.primaries:
             if primary.myself.slot_count and not topology.replicas_of(primary.node_id):
@@ -32,12 +32,12 @@ def restart_in_turn(cluster: LocalCluster, access: Access, report: Callable[[str
             node = cluster.node_at(port)
             cluster.stop([node])
             cluster.start([node], access)
-            cluster.wait_until_whole(access)
+            cluster.wait_until_ready(access)
             report(f"{port} restarted")
 
 
 @contextmanager
-def _shared_fork_server(cluster: LocalCluster) -> Iterator[None]:
+def _shared_fork_server(cluster: LaunchedCluster) -> Iterator[None]:
     """Share one fork server between all restarts."""
     if cluster.command.argv or cluster.fork_server:
         yield

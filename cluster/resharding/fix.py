@@ -10,7 +10,7 @@ from pyredis_cluster.client.protocol.errors import ResponseError
 from ..admin.topology import Member, Topology
 from ..errors import NodeRefused, OperatorError
 from .fix_plan import SlotRepair
-from .migrate_keys import collect_keys, move_slot, tell_owner
+from .migrate_keys import announce_owner, collect_keys, move_slot
 
 # Slots per transaction. Each transaction costs one epoch and one write of nodes.conf.
 ASSIGN_SLOTS_MAX = 512
@@ -39,7 +39,7 @@ def fix_slots(
         owner = topology.members[owner_id]
         slots = [repair.slot for repair in batch]
         _assign(slots, owner)
-        tell_owner(slots, owner_id, topology.primaries)
+        announce_owner(slots, owner_id, topology.primaries)
     for repair in repairs:
         _fix_slot(topology, repair, replace, outcome)
         outcome.slots_fixed += 1

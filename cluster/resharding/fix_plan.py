@@ -12,7 +12,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 
 @dataclass(frozen=True, slots=True)
-class PrimaryEvidence:
+class PrimaryState:
     """One reachable primary's owned slots, open slots and key count per slot."""
 
     node_id: str
@@ -44,21 +44,21 @@ class SlotRepair:
     close: tuple[str, ...] = ()
 
 
-def plan_fix(primaries: Iterable[PrimaryEvidence], owned_elsewhere: frozenset[int]) -> list[SlotRepair]:
+def plan_fix(primaries: Iterable[PrimaryState], owned_elsewhere: frozenset[int]) -> list[SlotRepair]:
     """Return a repair for each slot that needs one, in ascending order.
 
     `owned_elsewhere` are the slots of unreachable primaries, which are skipped. An empty unassigned slot goes to the
     primary with the fewest slots.
     """
-    evidence = list(primaries)
-    if not evidence:
+    states = list(primaries)
+    if not states:
         return []
-    slot_counts = {primary.node_id: len(primary.owned) for primary in evidence}
+    slot_counts = {primary.node_id: len(primary.owned) for primary in states}
     repairs: list[SlotRepair] = []
     for slot in range(SLOT_COUNT):
         if slot in owned_elsewhere:
             continue
-        repair = _plan_slot(slot, evidence, slot_counts)
+        repair = _plan_slot(slot, states, slot_counts)
         if repair is not None:
             if repair.assign:
                 slot_counts[repair.owner] += 1
@@ -66,10 +66,10 @@ def plan_fix(primaries: Iterable[PrimaryEvidence], owned_elsewhere: frozenset[in
     return repairs
 
 
-def _plan_slot(slot: int, evidence: list[PrimaryEvidence], slot_counts: Mapping[str, int]) -> SlotRepair | None:
-    claimants = [primary for primary in evidence if slot in primary.owned]
-    holders = [primary for primary in evidence if slot in primary.key_counts]
-    open_on = [primary for primary in evidence if slot in primary.migrating or slot in primary.importing]
+def _plan_slot(slot: int, states: list[PrimaryState], slot_counts: Mapping[str, int]) -> SlotRepair | None:
+    claimants = [primary for primary in states if slot in primary.owned]
+    holders = [primary for primary in states if slot in primary.key_counts]
+    open_on = [primary for primary in states if slot in primary.migrating or slot in primary.importing]
     if len(claimants) == 1 and not open_on and all(holder is claimants[0] for holder in holders):
         return None
     if len(claimants) == 1:
@@ -82,17 +82,13 @@ def _plan_slot(slot: int, evidence: list[PrimaryEvidence], slot_counts: Mapping[
         owner = max(holders or open_on, key=lambda primary: (_keys(primary, slot), primary.config_epoch))
     else:
         problem = "has no owner"
-        owner = min(evidence, key=lambda primary: (slot_counts[primary.node_id], primary.node_id))
-    collect = tuple(
-        primary.node_id for primary in evidence if primary is not owner and primary in (*holders, *claimants)
-    )
+        owner = min(states, key=lambda primary: (slot_counts[primary.node_id], primary.node_id))
+    collect = tuple(primary.node_id for primary in states if primary is not owner and primary in (*holders, *claimants))
     close = tuple(p.node_id for p in open_on if p is not owner and p.node_id not in collect)
     return SlotRepair(slot, problem, owner.node_id, True, None, collect, close)
 
 
-def _plan_owned(
-    slot: int, owner: PrimaryEvidence, holders: list[PrimaryEvidence], open_on: list[PrimaryEvidence]
-) -> SlotRepair:
+def _plan_owned(slot: int, owner: PrimaryState, holders: list[PrimaryState], open_on: list[PrimaryState]) -> SlotRepair:
     target_id = owner.migrating.get(slot)
     target = next((p for p in open_on if p.node_id == target_id and p.importing.get(slot) == owner.node_id), None)
     if target is None and target_id is not None:
@@ -111,5 +107,5 @@ def _plan_owned(
     return SlotRepair(slot, problem, owner.node_id, False, None, collect, close)
 
 
-def _keys(primary: PrimaryEvidence, slot: int) -> int:
+def _keys(primary: PrimaryState, slot: int) -> int:
     return primary.key_counts.get(slot, 0)

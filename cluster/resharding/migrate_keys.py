@@ -47,10 +47,10 @@ def finish_slot(
     move_keys(slot, source, target, replace, moved)
     # The target goes first. If it died after the others had been updated, the slot would have no owner.
     target.link.call("CLUSTER", "SETSLOT", slot, "NODE", target.node_id)
-    tell_owner([slot], target.node_id, [source, *others])
+    announce_owner([slot], target.node_id, [source, *others])
 
 
-def tell_owner(slots: Sequence[int], owner_id: str, primaries: Iterable[Member]) -> None:
+def announce_owner(slots: Sequence[int], owner_id: str, primaries: Iterable[Member]) -> None:
     """Send CLUSTER SETSLOT NODE to every primary except the owner.
 
     A primary that loses its last slot becomes a replica and rejects the rest. It learns them by gossip.
@@ -69,7 +69,7 @@ def collect_keys(slot: int, source: Member, owner: Member, replace: bool, moved:
     if slot in source.myself.slots:
         # A node refuses to reassign its own slot while it has keys in it.
         source.link.pipeline([("CLUSTER", "DELSLOTS", slot)])
-    tell_owner([slot], owner.node_id, [source])
+    announce_owner([slot], owner.node_id, [source])
     # With the slot open, the node runs MIGRATE instead of redirecting it.
     source.link.call("CLUSTER", "SETSLOT", slot, "IMPORTING", owner.node_id)
     move_keys(slot, source, owner, replace, moved)

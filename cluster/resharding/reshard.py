@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from ..admin.connections import Access
 from ..admin.plan import Address, Move
 from ..admin.topology import Member, Topology, read_topology
-from ..admin.waiting import disagreement, wait_for
+from ..admin.waiting import describe_disagreement, wait_for
 from ..errors import ClusterUnready, MigrationFailed, NodeRefused, NodeUnreachable
 from .migrate_keys import move_slot
 from .migrate_slots import MigrationJob, cancel_jobs, list_jobs, start_job, supports_atomic
@@ -60,7 +60,7 @@ class Goal:
     slots: tuple[int, ...]
 
 
-def goals_of(moves: Iterable[Move], topology: Topology) -> list[Goal]:
+def plan_goals(moves: Iterable[Move], topology: Topology) -> list[Goal]:
     """Convert moves to one goal per target. A goal stays valid if its target fails over."""
     by_target: dict[str, list[int]] = {}
     for move in moves:
@@ -130,7 +130,7 @@ class Resharder:
 
         def problem() -> str | None:
             with read_topology(self._seeds, self._access) as topology:
-                return disagreement(list(topology.members.values()))
+                return describe_disagreement(list(topology.members.values()))
 
         with suppress(ClusterUnready, NodeUnreachable):
             wait_for(problem, AGREEMENT_TIMEOUT_S)

@@ -10,16 +10,16 @@ from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
 from ..admin.connections import NodeLink
 from ..admin.membership import fail_over
 from ..admin.plan import Address
-from ..admin.topology import Absentee, Member, Topology, read_member
-from ..admin.waiting import READY_TIMEOUT_S, unready, wait_until_members
+from ..admin.topology import Member, Topology, UnreachableNode, read_member
+from ..admin.waiting import READY_TIMEOUT_S, describe_unready, wait_until_members
 from ..errors import OperatorError
 from ..local.ports import GATEWAY_PORT_OFFSET
 from ..resharding.migrate_keys import finish_slot, migrate, open_slot
-from .ensemble import Ensemble, Managed, Settings
+from .group import Lifecycle, NodeGroup, Settings
 from .node import Node
 
 
-class LocalCluster(Managed):
+class LocalCluster(Lifecycle):
     """A cluster of real node processes on 127.0.0.1.
 
     Start it with a `with` or `async with` block, or with `start`. Its nodes never outlive the process that started
@@ -41,8 +41,8 @@ class LocalCluster(Managed):
     def __init__(
         self, shards: int = 3, replicas: int = 1, *, settings: Settings | None = None, port: int | None = None
     ) -> None:
-        self._ensemble = Ensemble(shards, replicas, settings, port)
-        self.nodes: Sequence[Node] = tuple(Node(self._ensemble, index) for index in range(self._ensemble.size))
+        self._group = NodeGroup(shards, replicas, settings, port)
+        self.nodes: Sequence[Node] = tuple(Node(self._group, index) for index in range(self._group.size))
         """All nodes. The initial primaries come first, in slot order."""
 
     def __repr__(self) -> str:
@@ -77,7 +77,7 @@ class LocalCluster(Managed):
             if owner is None:
                 message = f"slot {slot} of key {key!r} has no owner"
                 raise OperatorError(message if topology.members else "no node of the cluster is running")
-            view = topology.members[owner].myself if owner in topology.members else topology.absentees[owner].view
+            view = topology.members[owner].myself if owner in topology.members else topology.unreachable[owner].view
             return self._node_at(view.address)
 
     def replicas_of(self, primary: Node) -> list[Node]:
@@ -95,7 +95,7 @@ class LocalCluster(Managed):
         Raises:
             OperatorError: If the primary or all of its replicas are down.
         """
-        self._ensemble.hurt = True
+        self._group.is_tainted = True
         old = self.primary_for(key)
         with self._topology() as topology:
             return self._node_at(fail_over(topology, topology.find(str(old.port)), None).address)
@@ -110,7 +110,7 @@ class LocalCluster(Managed):
         Args:
             *sides: One collection of nodes per group. All other nodes form one more group.
         """
-        self._ensemble.hurt = True
+        self._group.is_tainted = True
         side_of = {node: number for number, side in enumerate(sides, start=1) for node in side}
         for node in self.nodes:
             if node.responsive:
@@ -119,7 +119,7 @@ class LocalCluster(Managed):
 
     def heal(self) -> None:
         """End a partition. Call `wait_until_ok` to wait for the nodes to agree again."""
-        self._ensemble.call_all("DEBUG", "CUT-OFF")
+        self._group.call_all("DEBUG", "CUT-OFF")
 
     def move_slot(self, key: str | bytes, to: Node) -> None:
         """Migrate a key's slot to another primary. Clients with an old slot map then get MOVED.
@@ -150,7 +150,7 @@ class LocalCluster(Managed):
         Raises:
             OperatorError: If `to` already owns the slot.
         """
-        self._ensemble.hurt = True
+        self._group.is_tainted = True
         slot, name = _slot_of(key), key.encode() if isinstance(key, str) else key
         owner = self.primary_for(key)
         if owner is to:
@@ -173,23 +173,23 @@ class LocalCluster(Managed):
         from .report import cluster_state, describe  # slow to import, and needed only after a failure
 
         with self._topology() as topology:
-            return describe(cluster_state(topology), self.commands_seen, self._ensemble.local)
+            return describe(cluster_state(topology), self.commands_seen, self._group.local)
 
     def _links(self) -> list[NodeLink]:
         """Return a new link to each responsive node."""
-        access = self._ensemble.access
+        access = self._group.access
         return [NodeLink(Address(node.host, node.port), access) for node in self.nodes if node.responsive]
 
     def _topology(self) -> Topology:
         """Read the topology from the responsive nodes. The caller closes it."""
         members = {member.node_id: member for member in map(read_member, self._links())}
-        absentees = {
-            view.node_id: Absentee(view, "it is not running")
+        unreachable = {
+            view.node_id: UnreachableNode(view, "it is not running")
             for member in members.values()
             for view in member.views.values()
             if view.node_id not in members
         }
-        return Topology(members, absentees)
+        return Topology(members, unreachable)
 
     def _node_at(self, address: Address | None) -> Node:
         return next(node for node in self.nodes if address is not None and node.port == address.port)
@@ -210,7 +210,7 @@ class LocalCluster(Managed):
             for view in members[0].views.values():
                 if view.slot_count and view.address not in running:
                     return f"{view.address} is not running, and no replica has taken over"
-            return unready(members)
+            return describe_unready(members)
 
         try:
             wait_until_members(links, find_problem, timeout_s)

@@ -9,8 +9,8 @@ from pyredis_cluster.client.protocol.resp import Argument
 
 from ..errors import OperatorError
 from ..local import processes
-from ..local.launcher import LocalNode as NodeProcess
-from .ensemble import HOST, RECORDED_MAX, Ensemble, Managed, Settings
+from ..local.launcher import LaunchedNode
+from .group import HOST, RECORDED_MAX, Lifecycle, NodeGroup, Settings
 
 
 class Node:
@@ -22,17 +22,17 @@ class Node:
         host: The host for clients, which is always 127.0.0.1.
     """
 
-    def __init__(self, ensemble: Ensemble, place: int) -> None:
-        self._ensemble = ensemble
+    def __init__(self, group: NodeGroup, place: int) -> None:
+        self._group = group
         self._index = place
 
     def __repr__(self) -> str:
-        place = f" {self.host}:{self.port}" if self._ensemble.links else ""
+        place = f" {self.host}:{self.port}" if self._group.links else ""
         return f"<{type(self).__name__}{place}>"
 
     @property
-    def _node(self) -> NodeProcess:
-        return self._ensemble.local.nodes[self._index]
+    def _node(self) -> LaunchedNode:
+        return self._group.local.nodes[self._index]
 
     @property
     def _process(self) -> processes.ProcessHandle:
@@ -50,7 +50,7 @@ class Node:
     @property
     def url(self) -> str:
         """The `redis://` URL, including the password if `requirepass` is set."""
-        password = self._ensemble.access.password
+        password = self._group.access.password
         login = "" if password is None else f":{quote(password, safe='')}@"
         return f"redis://{login}{self.host}:{self.port}"
 
@@ -67,17 +67,17 @@ class Node:
     @property
     def responsive(self) -> bool:
         """Whether the process exists and is not frozen."""
-        return self._ensemble.responsive(self._index)
+        return self._group.responsive(self._index)
 
     @property
     def log(self) -> str:
         """The contents of the node's log."""
-        return self._ensemble.local.log_path(self.port).read_text(errors="replace")
+        return self._group.local.log_path(self.port).read_text(errors="replace")
 
     @property
     def commands_seen(self) -> list[list[str]]:
         """The commands that clients have sent to this node. See `LocalCluster.commands_seen`."""
-        return self._ensemble.recorded([self._index])
+        return self._group.recorded([self._index])
 
     def call(self, *args: Argument) -> Any:
         """Run a command on this node, without following redirects.
@@ -92,12 +92,12 @@ class Node:
             NodeRefused: If the reply is an error.
             NodeUnreachable: If the node does not respond.
         """
-        with self._ensemble.lock:
-            return self._ensemble.links[self._index].call(*args)
+        with self._group.lock:
+            return self._group.links[self._index].call(*args)
 
     def kill(self) -> None:
         """Kill the process with SIGKILL. In a cluster, one of its replicas then takes over."""
-        self._ensemble.hurt = True
+        self._group.is_tainted = True
         processes.kill([self._process])
         self._disconnect()
 
@@ -106,7 +106,7 @@ class Node:
 
         In a cluster, a replica takes over after `cluster-node-timeout` (2,000 ms by default).
         """
-        self._ensemble.hurt = True
+        self._group.is_tainted = True
         self._set_frozen(True)
 
     def thaw(self) -> None:
@@ -146,8 +146,8 @@ class Node:
         self.call("DEBUG", "FULL-MEMORY", int(full))
 
     def _disconnect(self) -> None:
-        with self._ensemble.lock:
-            self._ensemble.links[self._index].close()
+        with self._group.lock:
+            self._group.links[self._index].close()
 
     def restart(self) -> None:
         """Start the node again. If it is running, stop it first with SIGTERM.
@@ -156,15 +156,15 @@ class Node:
         replica
         if another node has taken over. Call `LocalCluster.wait_until_ok` to wait until it is in sync.
         """
-        self._ensemble.hurt = True
-        local = self._ensemble.local
+        self._group.is_tainted = True
+        local = self._group.local
         local.stop([self._node])
         self._disconnect()
-        local.start([self._node], self._ensemble.access)
+        local.start([self._node], self._group.access)
         self.call("DEBUG", "RECORD", RECORDED_MAX)
 
 
-class LocalNode(Node, Managed):
+class LocalNode(Node, Lifecycle):
     """A standalone server process on 127.0.0.1.
 
     Start it with a `with` or `async with` block, or with `start`. It never outlives the process that started it.
@@ -180,7 +180,7 @@ class LocalNode(Node, Managed):
     """
 
     def __init__(self, *, settings: Settings | None = None, port: int | None = None) -> None:
-        super().__init__(Ensemble(1, None, settings, port), 0)
+        super().__init__(NodeGroup(1, None, settings, port), 0)
 
     def expire_now(self, *keys: str | bytes) -> None:
         """Expire keys immediately, whether or not they have a TTL."""
@@ -191,4 +191,4 @@ class LocalNode(Node, Managed):
         from .report import describe  # slow to import, and needed only after a failure
 
         state = "is running" if self.responsive else "is frozen" if self.alive else "is not running"
-        return describe(f"the node on port {self.port} {state}", self.commands_seen, self._ensemble.local)
+        return describe(f"the node on port {self.port} {state}", self.commands_seen, self._group.local)

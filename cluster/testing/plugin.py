@@ -16,12 +16,12 @@ import pytest
 
 if TYPE_CHECKING:
     from .cluster import LocalCluster
-    from .ensemble import Managed, Settings
+    from .group import Lifecycle, Settings
     from .node import LocalNode
 
-Shared = TypeVar("Shared", bound="Managed")
+Shared = TypeVar("Shared", bound="Lifecycle")
 _FIXTURES = (b"redis_cluster", b"redis_node")
-_used: pytest.StashKey[list[Managed]] = pytest.StashKey()
+_used: pytest.StashKey[list[Lifecycle]] = pytest.StashKey()
 """The clusters and servers that a test has used."""
 
 
@@ -115,6 +115,6 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
 def pytest_pycollect_makemodule(module_path: Path, parent: pytest.Collector) -> None:
     """Start the fork server early, so that it imports the node's modules while pytest imports the tests."""
     if not parent.config.option.collectonly and any(name in module_path.read_bytes() for name in _FIXTURES):
-        from .workplace import workplace
+        from .workspace import get_workspace
 
-        workplace()
+        get_workspace()

@@ -10,9 +10,9 @@ from rich.console import Console
 
 from .._util.terminal import PIPE_WIDTH
 from ..admin.topology import Topology
-from ..cli.render import render_status
+from ..diagnostics.render import render_status
 from ..diagnostics.status import gather_status
-from ..local.launcher import LocalCluster
+from ..local.launcher import LaunchedCluster
 from ..local.logs import Logs
 
 LOG_LINES = 30
@@ -28,7 +28,7 @@ def cluster_state(topology: Topology) -> str:
     return out.getvalue().rstrip()
 
 
-def describe(state: str, commands: Iterable[Sequence[str]], local: LocalCluster) -> str:
+def describe(state: str, commands: Iterable[Sequence[str]], local: LaunchedCluster) -> str:
     """Return `state`, followed by the last commands and log lines."""
     last = [" ".join(words)[:COMMAND_WIDTH] for words in deque(commands, COMMANDS_SHOWN)]
     logs = Logs({node.port: local.log_path(node.port) for node in local.nodes})

@@ -137,7 +137,7 @@ class Handshakes:
                 context = self._server.tls.accepting
                 assert context is not None, "the TLS port is open"
                 handshake.tls = TlsSocket(handshake.raw, context, server_side=True)
-            if handshake.tls.shake_hands():
+            if handshake.tls.do_handshake():
                 self._finish(handshake, handshake.tls)
             else:
                 self._server.reactor.modify(handshake.fd, READABLE | (WRITABLE if handshake.tls.has_unsent else 0))

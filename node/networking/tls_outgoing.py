@@ -25,7 +25,7 @@ class TlsOutgoing(Outgoing):
             context = self._server.tls.connecting
             assert context is not None, "tls-replication or tls-cluster is on"
             self._sock = sock = TlsSocket(sock, context, server_side=False)
-        if sock.shake_hands():
+        if sock.do_handshake():
             return True
         self._watching = READABLE | (WRITABLE if sock.has_unsent else 0)
         self._server.reactor.modify(sock.fileno(), self._watching)

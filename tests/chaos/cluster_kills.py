@@ -18,7 +18,7 @@ from pyredis_cluster.admin.bootstrap import create_cluster
 from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.local import processes
-from pyredis_cluster.local.launcher import LocalCluster, NodeCommand, prepare
+from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand, prepare
 from redis.exceptions import RedisError
 
 from tests.support.processes import free_port, wait_until
@@ -33,7 +33,7 @@ BACK_MAX_S = 60.0
 class Writer:
     """Counts a key of its own up; `acknowledged` is the last value that it was told, and `at` when."""
 
-    def __init__(self, number: int, cluster: LocalCluster) -> None:
+    def __init__(self, number: int, cluster: LaunchedCluster) -> None:
         self.key = f"writer{number}"
         self.acknowledged = 0
         self.told: list[tuple[float, int]] = []

@@ -21,7 +21,7 @@ from pyredis_cluster import ClusterClient
 from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.admin.plan import plan_layout
 from pyredis_cluster.local.fork_server import ForkServer
-from pyredis_cluster.local.launcher import LocalCluster, NodeCommand, prepare
+from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand, prepare
 from redis import RedisError
 
 from tests.support.processes import free_port
@@ -69,13 +69,13 @@ def read_manifest() -> tuple[list[tuple[str, str]], list[str]]:
 
 
 @contextmanager
-def start_cluster(directory: Path, settings: list[tuple[str, str]]) -> Iterator[LocalCluster]:
+def start_cluster(directory: Path, settings: list[tuple[str, str]]) -> Iterator[LaunchedCluster]:
     cluster = prepare(directory, [free_port() for _ in range(6)], "127.0.0.1", settings, NodeCommand())
     with ForkServer() as cluster.fork_server:
         try:
             cluster.lay_out(plan_layout(cluster.addresses, 1))
             cluster.start(cluster.nodes, Access())
-            cluster.wait_until_whole(Access())
+            cluster.wait_until_ready(Access())
             yield cluster
         finally:
             cluster.destroy()

@@ -30,7 +30,7 @@ def test_a_kills_outage_is_measured_and_its_failover_is_no_false_one(experiment:
         assert report.hit_s > report.started_s
 
     before = chaos_keys(experiment.arena)
-    (outages,) = measure_outages(experiment, [FAULTS["kill-primary"]], 1, load=False, tell=tell)
+    (outages,) = measure_outages(experiment, [FAULTS["kill-primary"]], 1, load=False, on_run=tell)
     assert told == [("kill-primary", outages.outage_ms[0])]
     assert 0 < outages.outage_ms[0] < KILL_OUTAGE_MAX_S * 1000
     assert outages.lost <= outages.acknowledged * LOST_MAX_PERCENT / 100

@@ -18,9 +18,9 @@ from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.chaos.outage_load import OutageLoad, lost_writes
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.gossip.model.slots import key_slot
-from pyredis_cluster.local.launcher import LocalCluster, NodeCommand, prepare
+from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand, prepare
 from pyredis_cluster.local.processes import log_tail
-from pyredis_cluster.local.rolling_restart import restart_in_turn
+from pyredis_cluster.local.rolling_restart import rolling_restart
 
 from tests.support.clusters import RunningNodes
 from tests.support.processes import free_port, wait_until
@@ -48,7 +48,7 @@ def released(tmp_path_factory: pytest.TempPathFactory) -> NodeCommand:
 
 
 @contextmanager
-def started(directory: Path, command: NodeCommand, shards: int, replicas: int) -> Iterator[LocalCluster]:
+def started(directory: Path, command: NodeCommand, shards: int, replicas: int) -> Iterator[LaunchedCluster]:
     """started(directory, command, 3, 1) -> a cluster of these nodes, which ends with the block."""
     ports = [free_port() for _ in range(shards * (1 + replicas))]
     local = prepare(directory, ports, "127.0.0.1", [("appendonly", "yes"), ("enable-debug-command", "local")], command)
@@ -57,7 +57,7 @@ def started(directory: Path, command: NodeCommand, shards: int, replicas: int) -
         for path in directory.rglob("redis.conf"):  # Version 0.1.0 knows only the old name.
             path.write_text(path.read_text().replace("cluster-unsharded-databases", "cluster-whole-databases"))
         local.start(local.nodes, Access())
-        local.wait_until_whole(Access())
+        local.wait_until_ready(Access())
         yield local
     finally:
         for port in ports:  # pytest shows it where the test fails
@@ -65,7 +65,7 @@ def started(directory: Path, command: NodeCommand, shards: int, replicas: int) -
         local.destroy()
 
 
-def versions(cluster: LocalCluster) -> set[str]:
+def versions(cluster: LaunchedCluster) -> set[str]:
     """versions(cluster) -> those that its nodes tell."""
     with read_topology(cluster.addresses, Access()) as topology:
         texts = [member.link.call("INFO", "server").decode() for member in topology.members.values()]
@@ -82,7 +82,7 @@ def test_a_rolling_upgrade_and_the_way_back_fail_no_write_and_lose_no_key(
         upgrade_and_return(cluster, released)
 
 
-def upgrade_and_return(cluster: LocalCluster, released: NodeCommand) -> None:
+def upgrade_and_return(cluster: LaunchedCluster, released: NodeCommand) -> None:
     with read_topology(cluster.addresses, Access()) as topology:
         shards = topology.owned
     before = versions(cluster)
@@ -90,7 +90,7 @@ def upgrade_and_return(cluster: LocalCluster, released: NodeCommand) -> None:
         for command in (NodeCommand(), released):
             cluster.command = command
             begun_s = time.monotonic()
-            restart_in_turn(cluster, Access(), lambda _: None)
+            rolling_restart(cluster, Access(), lambda _: None)
             assert load.acknowledged(begun_s), "nothing was written meanwhile"
             assert (versions(cluster) == before) is (command is released)
     assert load.errors == []
@@ -109,7 +109,7 @@ def test_slots_migrate_between_the_previous_release_and_this_one(released: NodeC
         cluster.stop([cluster.node_at(new)])
         cluster.command = NodeCommand()
         cluster.start([cluster.node_at(new)], Access())
-        cluster.wait_until_whole(Access())
+        cluster.wait_until_ready(Access())
         writes = [
             ("SET", "{a}string", b"x" * 3_000_000),
             ("SADD", "{a}set", *range(20_000)),
@@ -132,5 +132,5 @@ def test_a_primary_that_nobody_could_stand_in_for_is_not_restarted(tmp_path: Pat
     with started(tmp_path / "cluster", NodeCommand(), 1, 0) as cluster:
         before = cluster.nodes[0].process
         with pytest.raises(OperatorError, match="has no replica: nobody would serve its slots"):
-            restart_in_turn(cluster, Access(), print)
+            rolling_restart(cluster, Access(), print)
         assert cluster.nodes[0].process == before

@@ -10,7 +10,7 @@ from typing import Any
 from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.client.protocol.errors import ClientError
 from pyredis_cluster.client.transport.connection import Connection
-from pyredis_cluster.local.launcher import LocalCluster, NodeCommand, prepare
+from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand, prepare
 
 from .processes import free_port, wait_until
 
@@ -21,7 +21,7 @@ TOOL_TIMEOUT_S = 60.0
 class RunningNodes:
     """Node processes of one test module; `call` asks one of them, `cli` and `manage` run redis-cli."""
 
-    def __init__(self, local: LocalCluster) -> None:
+    def __init__(self, local: LaunchedCluster) -> None:
         self.local = local
 
     @property

@@ -8,7 +8,7 @@ from typing import Any
 
 from pyredis_cluster.admin.connections import Access, NodeLink
 from pyredis_cluster.admin.plan import Address
-from pyredis_cluster.admin.topology import Absentee, Member, Topology, parse_cluster_nodes
+from pyredis_cluster.admin.topology import Member, Topology, UnreachableNode, parse_cluster_nodes
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.errors import NodeUnreachable
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, slot_ranges
@@ -63,7 +63,7 @@ class FakeCluster:
                 link = FakeLink(self, node, access)
                 topology.members[node.node_id] = Member(link, views, {"cluster_state": "ok"}, {})
             else:
-                topology.absentees[node.node_id] = Absentee(views[node.node_id], "refused")
+                topology.unreachable[node.node_id] = UnreachableNode(views[node.node_id], "refused")
         if not topology.members:
             raise NodeUnreachable("no node of the cluster is reachable")
         return topology

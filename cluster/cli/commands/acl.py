@@ -10,7 +10,7 @@ import click
 from rich.text import Text
 
 from ..._util.terminal import counted
-from ...admin.acl import UserLines, changes, differences, read_users, user_lines
+from ...admin.acl import UserLines, describe_differences, plan_changes, read_users, user_lines
 from ...admin.topology import Member, Topology
 from ...errors import NodeRefused, OperatorError
 from ..fan_out import on_each, show_failures
@@ -54,8 +54,8 @@ def _compare(operator: Operator, topology: Topology, members: Sequence[Member], 
     nodes: dict[str, UserLines] = {
         str(member.address): users for member, users in zip(members, found, strict=True) if isinstance(users, dict)
     }
-    absent = [f"{each.view.address or each.view.node_id}: {each.reason}" for each in topology.absentees.values()]
-    lines = [*differences(nodes), *(f"could not check {text}" for text in absent)]
+    absent = [f"{each.view.address or each.view.node_id}: {each.reason}" for each in topology.unreachable.values()]
+    lines = [*describe_differences(nodes), *(f"could not check {text}" for text in absent)]
     for line in lines:
         operator.console.print(Text(line, "red"))
     if nodes and not lines:
@@ -79,7 +79,7 @@ def apply(operator: Operator, target: Target, file: IO[bytes]) -> None:
         _check(members[0], wanted)
 
         def change(member: Member) -> dict[str, bytes]:
-            for command in changes(wanted, _read(member), target.access.username):
+            for command in plan_changes(wanted, _read(member), target.access.username):
                 member.link.call(*command)
             _persist(member)
             return _read(member)

@@ -18,7 +18,7 @@ from ...chaos.faults import Fault
 from ...chaos.outage import SHARES, Outages, measure_outages, quantiles, watch_calm
 from ...chaos.outage_load import DEFAULT_RATE_PER_S
 from ...chaos.runner import CHAOS_FAULTS, SEED_MAX, ChaosReport, Experiment, FaultReport, choose_faults, run_chaos
-from ...local.launcher import LocalCluster
+from ...local.launcher import LaunchedCluster
 from ..options import Operator, with_local
 
 
@@ -59,7 +59,7 @@ from ..options import Operator, with_local
 @with_local
 def chaos(
     operator: Operator,
-    cluster: LocalCluster,
+    cluster: LaunchedCluster,
     access: Access,
     duration_s: float,
     runs: int | None,

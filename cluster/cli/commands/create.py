@@ -10,17 +10,17 @@ import click
 from click.core import ParameterSource
 
 from ..._util import interrupts
-from ..._util.invocation import own_command
+from ..._util.invocation import format_command
 from ..._util.terminal import counted
-from ...admin.bootstrap import Created, create_cluster
+from ...admin.bootstrap import CreateResult, create_cluster
 from ...admin.connections import Access, TlsFiles
 from ...admin.plan import Address, ShardLayout, plan_layout
+from ...diagnostics.render import render_layout
 from ...local import registry
-from ...local.launcher import DEFAULT_DIRECTORY, NODES_MAX, LocalCluster, prepare
+from ...local.launcher import DEFAULT_DIRECTORY, NODES_MAX, LaunchedCluster, prepare
 from ...local.locate import local_clusters
 from ...local.ports import PortClaims, PortTaken
 from ..options import Operator, address_value, directory_option, local_access, login_options
-from ..render import render_layout
 
 # With fewer voters, losing one leaves no majority to elect a replica.
 FAILOVER_VOTERS_MIN = 3
@@ -96,12 +96,12 @@ def create(
             cluster.lay_out(shards)
             with operator.console.status(f"starting {counted(len(ports), 'node')}"):
                 cluster.start(cluster.nodes, access)
-                voters = len(cluster.wait_until_whole(access))
+                voters = len(cluster.wait_until_ready(access))
         except BaseException:
-            with interrupts.held_back():
+            with interrupts.ignored():
                 cluster.destroy()
             raise
-    _report_local(operator, cluster, Created(shards, voters))
+    _report_local(operator, cluster, CreateResult(shards, voters))
 
 
 def _replicas_or_default(replicas: int | None, nodes: int) -> int:
@@ -123,7 +123,7 @@ def _claim_ports(claims: PortClaims, first: int, count: int) -> range:
 
 def _join(
     operator: Operator, addresses: Sequence[Address], replicas: int, access: Access, answer_timeout_s: float
-) -> Created:
+) -> CreateResult:
     with operator.console.status("joining") as display:
         return create_cluster(addresses, replicas, access, display.update, answer_timeout_s)
 
@@ -140,7 +140,7 @@ def _join_running(
     _warn_of_no_majority(operator, created, "Add a third node with `cluster-witness yes`.")
 
 
-def _warn_of_no_majority(operator: Operator, created: Created, remedy: str) -> None:
+def _warn_of_no_majority(operator: Operator, created: CreateResult, remedy: str) -> None:
     """Warn that a two-node cluster cannot fail over automatically."""
     replicated = any(shard.replicas for shard in created.shards or ())
     if replicated and created.voters < FAILOVER_VOTERS_MIN:
@@ -150,7 +150,7 @@ def _warn_of_no_majority(operator: Operator, created: Created, remedy: str) -> N
         )
 
 
-def _report_local(operator: Operator, cluster: LocalCluster, created: Created) -> None:
+def _report_local(operator: Operator, cluster: LaunchedCluster, created: CreateResult) -> None:
     assert created.shards is not None, "new nodes always get a layout"
     console = operator.console
     console.print(render_layout(created.shards))
@@ -170,18 +170,18 @@ def _report_local(operator: Operator, cluster: LocalCluster, created: Created) -
         console.print(f"  RedisCluster({where}{given})", style="bold", soft_wrap=True, highlight=False)
 
 
-def _next_steps(cluster: LocalCluster, shards: Sequence[ShardLayout]) -> str:
+def _next_steps(cluster: LaunchedCluster, shards: Sequence[ShardLayout]) -> str:
     """Return suggested commands that can be pasted into the current shell."""
     where = () if cluster.directory == DEFAULT_DIRECTORY.absolute() else ("--dir", cluster.directory)
     first = shards[0].primary
-    lines = [own_command("call", *where, "set", "greeting", "hello"), own_command("open", *where)]
+    lines = [format_command("call", *where, "set", "greeting", "hello"), format_command("open", *where)]
     if shutil.which("redis-cli"):
         host = () if first.host == "127.0.0.1" else ("-h", first.host)
         login = () if cluster.password is None else ("--askpass",)
         tls = () if cluster.tls_files is None else cluster.tls_files.arguments
         lines.append(" ".join(map(str, ("redis-cli", "-c", *host, "-p", first.port, *login, *tls))))
-    lines.append(own_command("status", *where))
+    lines.append(format_command("status", *where))
     if len(shards) > 1:
         to = shards[-1].primary.port
-        lines.append(own_command("reshard", "--from", "all", "--to", to, "--slots", 100, "--yes", *where))
+        lines.append(format_command("reshard", "--from", "all", "--to", to, "--slots", 100, "--yes", *where))
     return "\n".join(f"  {line}" for line in lines)

@@ -11,13 +11,13 @@ from rich.console import RenderableType
 from rich.live import Live
 from rich.text import Text
 
-from ..._util.invocation import own_command
+from ..._util.invocation import format_command
 from ...diagnostics.check import check_cluster
 from ...diagnostics.hot_keys import find_hot_keys
+from ...diagnostics.render import render_findings, render_status
 from ...diagnostics.status import ClusterStatus, gather_status
 from ...errors import OperatorError
 from ..options import Operator, Target, with_named_target
-from ..render import render_findings, render_status
 
 WATCH_INTERVAL_S = 1.0
 
@@ -40,7 +40,7 @@ def status(operator: Operator, target: Target, watch: bool, as_json: bool, hot_k
     else:
         operator.console.print(render_status(current))
         if current.state == "fail" and target.local is not None and not all(n.alive for n in target.local.nodes):
-            operator.console.print(f"Run `{own_command('start', *target.where)}` to start the stopped nodes.")
+            operator.console.print(f"Run `{format_command('start', *target.where)}` to start the stopped nodes.")
     if current.state == "fail":
         sys.exit(1)
 
@@ -78,6 +78,6 @@ def check(operator: Operator, target: Target) -> None:
         findings = check_cluster(topology)
     operator.console.print(render_findings(findings))
     if findings.repairs:
-        operator.console.print(f"Run `{own_command('fix', *target.where)}` to repair the slots.")
+        operator.console.print(f"Run `{format_command('fix', *target.where)}` to repair the slots.")
     if not findings.ok:
         sys.exit(1)

@@ -12,18 +12,18 @@ from pyredis_cluster.gossip.model.slots import slot_ranges
 from rich.table import Table
 
 from ..._util import interrupts
-from ..._util.invocation import own_command
+from ..._util.invocation import format_command
 from ..._util.terminal import counted
 from ...admin.connections import Access
 from ...admin.topology import read_topology
+from ...diagnostics.render import shard_color
 from ...errors import LaunchError
 from ...local import processes
-from ...local.launcher import LocalCluster, LocalNode
+from ...local.launcher import LaunchedCluster, LaunchedNode
 from ...local.locate import local_clusters, port_of
 from ...local.logs import Entry, Logs
-from ...local.rolling_restart import restart_in_turn
+from ...local.rolling_restart import rolling_restart
 from ..options import Operator, confirm, with_local
-from ..render import shard_color
 
 # The number of existing lines that `logs --follow` starts with.
 FOLLOWED_LINES = 20
@@ -39,7 +39,7 @@ def list_command(operator: Operator, as_json: bool) -> None:
         click.echo(json.dumps([_to_json(cluster) for cluster in clusters], indent=2))
         return
     if not clusters:
-        operator.console.print(f"There are no local clusters. Run `{own_command('create')}` to create one.")
+        operator.console.print(f"There are no local clusters. Run `{format_command('create')}` to create one.")
         return
     table = Table(box=None, pad_edge=False, header_style="dim")
     for name in ("directory", "ports", "nodes"):
@@ -51,7 +51,7 @@ def list_command(operator: Operator, as_json: bool) -> None:
     operator.console.print(table)
 
 
-def _to_json(cluster: LocalCluster) -> dict[str, object]:
+def _to_json(cluster: LaunchedCluster) -> dict[str, object]:
     nodes = [
         {"address": str(address), "pid": node.process.pid if node.process is not None and node.alive else None}
         for address, node in zip(cluster.addresses, cluster.nodes, strict=True)
@@ -68,7 +68,7 @@ def _to_json(cluster: LocalCluster) -> dict[str, object]:
 @with_local
 def logs(
     operator: Operator,
-    cluster: LocalCluster,
+    cluster: LaunchedCluster,
     access: Access,
     nodes: tuple[str, ...],
     following: bool,
@@ -97,22 +97,22 @@ def logs(
 @click.command()
 @click.argument("nodes", nargs=-1, metavar="[NODE]...")
 @with_local
-def start(operator: Operator, cluster: LocalCluster, access: Access, nodes: tuple[str, ...]) -> None:
+def start(operator: Operator, cluster: LaunchedCluster, access: Access, nodes: tuple[str, ...]) -> None:
     """Start the stopped nodes of a local cluster."""
     stopped = [node for node in _select(cluster, nodes, access) if not node.alive]
     _start(operator, cluster, stopped, access)
     operator.console.print(f"{counted(len(stopped), 'node')} started, {_format_running(cluster)}")
 
 
-def _start(operator: Operator, cluster: LocalCluster, nodes: Sequence[LocalNode], access: Access) -> None:
+def _start(operator: Operator, cluster: LaunchedCluster, nodes: Sequence[LaunchedNode], access: Access) -> None:
     with operator.console.status(f"starting {counted(len(nodes), 'node')}"):
         cluster.start(nodes, access)
     if all(node.alive for node in cluster.nodes):
         with operator.console.status("waiting for the nodes to agree and the replicas to sync"):
-            cluster.wait_until_whole(access)
+            cluster.wait_until_ready(access)
 
 
-def _format_running(cluster: LocalCluster) -> str:
+def _format_running(cluster: LaunchedCluster) -> str:
     running = sum(1 for node in cluster.nodes if node.alive)
     return f"{running} of {len(cluster.nodes)} running"
 
@@ -120,14 +120,14 @@ def _format_running(cluster: LocalCluster) -> str:
 @click.command()
 @click.argument("nodes", nargs=-1, metavar="[NODE]...")
 @with_local
-def stop(operator: Operator, cluster: LocalCluster, access: Access, nodes: tuple[str, ...]) -> None:
+def stop(operator: Operator, cluster: LaunchedCluster, access: Access, nodes: tuple[str, ...]) -> None:
     """Stop nodes of a local cluster, keeping their data."""
     selected = _select(cluster, nodes, access)
     _stop(operator, cluster, selected)
     operator.console.print(_format_running(cluster))
 
 
-def _stop(operator: Operator, cluster: LocalCluster, nodes: Sequence[LocalNode]) -> None:
+def _stop(operator: Operator, cluster: LaunchedCluster, nodes: Sequence[LaunchedNode]) -> None:
     with operator.console.status(f"stopping {counted(len(nodes), 'node')}"):
         killed = cluster.stop(nodes)
     for node in killed:
@@ -141,12 +141,14 @@ def _stop(operator: Operator, cluster: LocalCluster, nodes: Sequence[LocalNode])
 @click.argument("nodes", nargs=-1, metavar="[NODE]...")
 @click.option("--rolling", is_flag=True, help="Restart one node at a time, without downtime.")
 @with_local
-def restart(operator: Operator, cluster: LocalCluster, access: Access, nodes: tuple[str, ...], rolling: bool) -> None:
+def restart(
+    operator: Operator, cluster: LaunchedCluster, access: Access, nodes: tuple[str, ...], rolling: bool
+) -> None:
     """Restart nodes of a local cluster."""
     if rolling:
         if nodes:
             raise click.UsageError("--rolling restarts all nodes and takes no NODE arguments")
-        restart_in_turn(cluster, access, operator.console.print)
+        rolling_restart(cluster, access, operator.console.print)
         return
     selected = _select(cluster, nodes, access)
     _stop(operator, cluster, selected)
@@ -165,7 +167,9 @@ def restart(operator: Operator, cluster: LocalCluster, access: Access, nodes: tu
     help="The signal to send. STOP freezes a node and CONT resumes it.",
 )
 @with_local
-def kill(operator: Operator, cluster: LocalCluster, access: Access, nodes: tuple[str, ...], signal_name: str) -> None:
+def kill(
+    operator: Operator, cluster: LaunchedCluster, access: Access, nodes: tuple[str, ...], signal_name: str
+) -> None:
     """Send SIGKILL or another signal to nodes of a local cluster."""
     for node in _select(cluster, nodes, access):
         if node.process is None or not processes.send_signal(node.process, signal.Signals[f"SIG{signal_name}"]):
@@ -176,27 +180,27 @@ def kill(operator: Operator, cluster: LocalCluster, access: Access, nodes: tuple
 @click.command()
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @with_local
-def destroy(operator: Operator, cluster: LocalCluster, access: Access, yes: bool) -> None:
+def destroy(operator: Operator, cluster: LaunchedCluster, access: Access, yes: bool) -> None:
     """Kill a local cluster and delete its data."""
     count = counted(len(cluster.nodes), "node")
     confirm(f"Remove {count} in {cluster.directory} and delete all data?", yes)
-    with interrupts.held_back():
+    with interrupts.ignored():
         cluster.destroy()
     operator.console.print(f"{count} removed")
 
 
-def _select(cluster: LocalCluster, names: Sequence[str], access: Access) -> list[LocalNode]:
+def _select(cluster: LaunchedCluster, names: Sequence[str], access: Access) -> list[LaunchedNode]:
     """Return the named nodes, or all nodes if `names` is empty."""
     return [local_node(cluster, name, access) for name in names] if names else list(cluster.nodes)
 
 
-def local_node(cluster: LocalCluster, name: str, access: Access) -> LocalNode:
+def local_node(cluster: LaunchedCluster, name: str, access: Access) -> LaunchedNode:
     """Find a local node by port, HOST:PORT or ID, or raise OperatorError."""
     port = port_of(name)
     if port is not None:
         return cluster.node_at(port)
     with read_topology(cluster.addresses, access) as topology:
-        for absentee in topology.absentees.values():
-            if absentee.view.node_id.startswith(name) and absentee.view.address is not None:
-                return cluster.node_at(absentee.view.address.port)
+        for unreachable_node in topology.unreachable.values():
+            if unreachable_node.view.node_id.startswith(name) and unreachable_node.view.address is not None:
+                return cluster.node_at(unreachable_node.view.address.port)
         return cluster.node_at(topology.find(name).address.port)

@@ -6,14 +6,14 @@ from contextlib import suppress
 
 import click
 
-from ..._util.invocation import own_command
+from ..._util.invocation import format_command
 from ...admin.connections import NodeLink
 from ...admin.membership import add_node, choose_primary, fail_over, forget_node
 from ...admin.plan import Address
 from ...admin.topology import Member, Topology, read_member
 from ...errors import OperatorError
 from ...local import processes
-from ...local.launcher import LocalCluster, LocalNode
+from ...local.launcher import LaunchedCluster, LaunchedNode
 from ..options import Operator, Target, address_value, with_target
 
 
@@ -45,7 +45,7 @@ def add_node_command(
         role = "a replica" if not member.is_primary else "an empty primary"
         operator.console.print(f"{member.address} ({member.node_id[:8]}) joined the cluster as {role}")
         if member.is_primary:
-            command = own_command("rebalance", "--use-empty-primaries", *target.where)
+            command = format_command("rebalance", "--use-empty-primaries", *target.where)
             operator.console.print(f"Run `{command}` to give it slots.")
 
 
@@ -92,7 +92,7 @@ def _join(
         link.close()
 
 
-def _remove_local(local: LocalCluster, node: LocalNode) -> None:
+def _remove_local(local: LaunchedCluster, node: LaunchedNode) -> None:
     if node.process is not None:
         processes.stop([node.process])
     local.remove_node(node)

@@ -37,7 +37,7 @@ def call(operator: Operator, target: Target, where: str | None, command: tuple[s
         return
     with Session(target.running_seeds(), target.access) as session:
         reply = session.run(args)
-    show(reply, args, for_people=sys.stdout.isatty())
+    show(reply, args, formatted=sys.stdout.isatty())
     if reply.is_error:
         sys.exit(1)
 
@@ -49,7 +49,8 @@ def _call_nodes(operator: Operator, target: Target, where: str, args: list[bytes
             member.address for member in members if where == "all" or member.is_primary == (where == "primary")
         ]
         absences = [
-            f"{absentee.view.address} is unreachable: {absentee.reason}" for absentee in topology.absentees.values()
+            f"{unreachable_node.view.address} is unreachable: {unreachable_node.reason}"
+            for unreachable_node in topology.unreachable.values()
         ]
     replies = in_parallel(lambda address: _ask(address, target.access, args), addresses)
     for address, reply in zip(addresses, replies, strict=True):
@@ -84,7 +85,7 @@ def open_command(operator: Operator, target: Target, resp3: bool) -> None:
         on_push=show_push,
     ) as session:
         docs = read_docs(session) if interactive else {}
-        shell = Shell(session, for_people=sys.stdout.isatty(), docs=docs)
+        shell = Shell(session, formatted=sys.stdout.isatty(), docs=docs)
         if interactive:
             # Imported here because it takes 0.1 s.
             from ..shell.prompt import LineEditor, open_history

@@ -10,18 +10,18 @@ import click
 from rich.progress import BarColumn, TaskID, TextColumn, TimeElapsedColumn
 from rich.progress import Progress as Bar
 
-from ..._util.invocation import own_command
+from ..._util.invocation import format_command
 from ...admin.plan import REBALANCE_THRESHOLD_PERCENT, Move, rebalance_plan, reshard_plan
 from ...admin.topology import Topology
 from ...admin.waiting import wait_for
 from ...diagnostics.check import find_outage, format_slots, plan_repairs
+from ...diagnostics.render import format_bytes
 from ...errors import ClusterUnready, OperatorError, PlanError
 from ...resharding.fix import fix_slots
-from ...resharding.reshard import Goal, Progress, Resharder, goals_of
+from ...resharding.reshard import Goal, Progress, Resharder, plan_goals
 from ..options import Operator, Target, confirm, with_named_target
-from ..render import format_bytes
-from ..reshard_state import ReshardRequest, forget_request, load_request, request_path, save_request
-from ..slot_memory import overfull, slots_bytes
+from ..reshard_state import ReshardRequest, delete_request, load_request, request_path, save_request
+from ..slot_memory import find_memory_warnings, slots_bytes
 
 FIX_SETTLE_S = 10.0
 """How long `fix` waits for its repairs to reach all nodes."""
@@ -60,7 +60,7 @@ def reshard(
         unfinished = None if start_over else load_request(path)
         if unfinished is None:
             moves = _plan_moves(topology, requested)
-            request = requested.with_goals(tuple(goals_of(moves, topology)))
+            request = requested.with_goals(tuple(plan_goals(moves, topology)))
         elif unfinished.has_same_arguments(requested):
             operator.console.print("resuming the interrupted reshard")
             request = unfinished
@@ -75,7 +75,7 @@ def reshard(
     confirm(f"Move {slot_count} slots?", yes or unfinished is not None)
     _try_save_request(operator, path, request)
     _run(operator, target, request.goals)
-    forget_request(path)
+    delete_request(path)
 
 
 def _resolve_request(topology: Topology, sources: Sequence[str], target_name: str, slot_count: int) -> ReshardRequest:
@@ -113,7 +113,7 @@ def _show_memory(operator: Operator, topology: Topology, moves: Sequence[Move]) 
     moved = [(move, slots_bytes(topology.members[move.source], move.slots)) for move in moves]
     if total_bytes := sum(size_bytes for _, size_bytes in moved):
         operator.console.print(f"  their keys take about {format_bytes(total_bytes)}")
-    for warning in overfull(topology, moved):
+    for warning in find_memory_warnings(topology, moved):
         operator.console.print(f"  {warning}", style="yellow")
 
 
@@ -220,7 +220,7 @@ def rebalance(
             return
         _show_moves(operator, topology, moves)
         _show_memory(operator, topology, moves)
-        goals = goals_of(moves, topology)
+        goals = plan_goals(moves, topology)
     if dry_run:
         return
     confirm(f"Move {sum(len(move.slots) for move in moves)} slots?", yes)
@@ -278,5 +278,5 @@ def _require_serving(target: Target, timeout_s: float) -> None:
     try:
         wait_for(read_outage, timeout_s)
     except ClusterUnready:
-        command = own_command("check", *target.where)
+        command = format_command("check", *target.where)
         raise OperatorError(f"the cluster is still down: {outage}. Run `{command}` for details.") from None

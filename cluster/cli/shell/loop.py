@@ -22,9 +22,9 @@ Type a command, such as `set greeting hello`. Tab completes command names, and t
 `help COMMAND` describes a command, `help @GROUP` lists a group, `5 COMMAND` runs it five times, and `exit` quits."""
 
 
-def show(reply: Reply, args: Sequence[bytes], *, for_people: bool) -> None:
+def show(reply: Reply, args: Sequence[bytes], *, formatted: bool) -> None:
     """Print a reply, either quoted and numbered as redis-cli does on a terminal, or raw."""
-    if for_people:
+    if formatted:
         click.echo(format_reply(reply, as_text=is_text_command(args)))
     else:
         click.echo(raw_reply(reply))
@@ -38,9 +38,9 @@ def redirected(slot: int, address: Address) -> None:
 class Shell:
     """Runs command lines in one session. `failures` counts error replies and connection failures."""
 
-    def __init__(self, session: Session, *, for_people: bool, docs: Mapping[str, CommandDoc]) -> None:
+    def __init__(self, session: Session, *, formatted: bool, docs: Mapping[str, CommandDoc]) -> None:
         self._session = session
-        self._for_people = for_people
+        self._for_people = formatted
         self._docs = docs
         self.failures = 0
 
@@ -100,7 +100,7 @@ class Shell:
         try:
             reply = self._session.run(args)
             self.failures += reply.is_error
-            show(reply, args, for_people=self._for_people)
+            show(reply, args, formatted=self._for_people)
             if args[0].upper() in STREAMING and not reply.is_error:
                 self._stream(args)
         except (NodeUnreachable, NodeRefused) as error:
@@ -113,7 +113,7 @@ class Shell:
         if self._for_people:
             click.echo("Reading messages... (press Ctrl-C to quit)")
         for message in self._session.messages():
-            show(message, args, for_people=self._for_people)
+            show(message, args, formatted=self._for_people)
 
     def _fail(self, text: str) -> None:
         self.failures += 1

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import trio
 from pyredis_cluster import ClusterClient, TrioClusterClient
-from pyredis_cluster.client.aio.client import AwaitablePubSub
+from pyredis_cluster.client.aio.client import AsyncPubSub
 from pyredis_cluster.client.sync.pubsub import PubSub
 from redis.exceptions import RedisError
 
@@ -63,7 +63,7 @@ def links(subscriber: Any) -> list[int]:
     return [link.address[1] for link in subscriber.wrapped._listener.links()]
 
 
-def heard(kind: str, channel: str, data: Any, pattern: str | None = None) -> dict[str, Any]:
+def has_activity(kind: str, channel: str, data: Any, pattern: str | None = None) -> dict[str, Any]:
     """heard("message", "news", "1") -> what `get_message` gives for it."""
     return {"type": kind, "pattern": pattern, "channel": channel, "data": data}
 
@@ -197,7 +197,7 @@ def test_both_kinds_of_subscribers_have_the_same_public_methods() -> None:
     def public(kind: type) -> set[str]:
         return {name for name in dir(kind) if not name.startswith("_")} - {"close", "aclose"}
 
-    assert public(PubSub) - {"run_in_thread"} == public(AwaitablePubSub)
+    assert public(PubSub) - {"run_in_thread"} == public(AsyncPubSub)
 
 
 def test_closing_ends_another_threads_iteration(cluster: TestCluster) -> None:

@@ -74,7 +74,7 @@ class FakeCluster:
             self.exchanges += 1
             assert len({batch.address for batch in effect.batches}) == len(effect.batches)
             for batch in effect.batches:
-                self.answer(batch)
+                self.consume_reply(batch)
         elif isinstance(effect, Sleep):
             self.sleeps.append(effect.duration_ms)
             self.now_ms += effect.duration_ms
@@ -86,7 +86,7 @@ class FakeCluster:
         else:
             assert isinstance(effect, Retain)
 
-    def answer(self, batch: Batch) -> None:
+    def consume_reply(self, batch: Batch) -> None:
         self.timeouts.append(batch.timeout_ms)
         decoder = ReplyDecoder()
         decoder.feed(batch.payload)
@@ -524,7 +524,7 @@ def test_a_changed_watched_key_is_a_watch_error_and_gives_the_connection_back() 
     state, queue = transaction(cluster, ("SET", LOW, "1"))
     cluster.run(state.watch([LOW]))
     assert cluster.leases == 1
-    assert cluster.run(state.immediate(Command([b"GET", LOW]))) is None
+    assert cluster.run(state.execute_now(Command([b"GET", LOW]))) is None
     with pytest.raises(WatchError):
         cluster.run(state.execute(queue))
     assert cluster.leases == 0
@@ -546,7 +546,7 @@ def test_a_slot_that_moves_away_under_a_watch_is_a_watch_error() -> None:
     cluster.run(state.watch([LOW]))
     cluster.rules.append(first_times(1, b"GET", reply_error(f"MOVED {key_slot(LOW)} b:2")))
     with pytest.raises(WatchError):
-        cluster.run(state.immediate(Command([b"GET", LOW])))
+        cluster.run(state.execute_now(Command([b"GET", LOW])))
     assert cluster.leases == 0
 
 

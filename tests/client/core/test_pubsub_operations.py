@@ -28,13 +28,13 @@ LOW, HIGH = key_in(True).decode(), key_in(False).decode()
 class FakeNodes(FakeCluster):
     """Two nodes that know subscriptions. `down` are dead, `frozen` silent; `later` happens while someone listens."""
 
-    def __init__(self, *, tell_confirmations: bool = False, **options: Any) -> None:
+    def __init__(self, *, report_confirmations: bool = False, **options: Any) -> None:
         super().__init__(**options)
         self.down: set[Address] = set()
         self.frozen: set[Address] = set()
         self.links: list[Link] = []
         self.later: list[Callable[[], None]] = []
-        self.listener = Listener(self.operations, tell_confirmations=tell_confirmations)
+        self.listener = Listener(self.operations, report_confirmations=report_confirmations)
 
     def perform(self, effect: Any) -> None:
         if isinstance(effect, Open):
@@ -77,15 +77,15 @@ class FakeNodes(FakeCluster):
                     for name in names:
                         self.push(link, [word.lower(), name, 1])
 
-    def answer(self, batch: Any) -> None:
+    def consume_reply(self, batch: Any) -> None:
         if batch.address in self.down:
             batch.error = ConnectionLostError("can't connect")
         else:
-            super().answer(batch)
+            super().consume_reply(batch)
 
     def push(self, link: Link, reply: Any) -> None:
         link.incoming.append(reply)
-        link.heard = True
+        link.has_activity = True
 
     def subscribe(self, *channels: str, patterns: tuple[str, ...] = (), shard: tuple[str, ...] = ()) -> None:
         topics = to_topics(CHANNEL, channels) + to_topics(PATTERN, patterns) + to_topics(SHARD_CHANNEL, shard)
@@ -149,7 +149,7 @@ def test_shard_channels_are_asked_for_where_their_slots_are() -> None:
 
 
 def test_another_node_takes_over_when_the_connection_is_lost() -> None:
-    nodes = FakeNodes(tell_confirmations=True)
+    nodes = FakeNodes(report_confirmations=True)
     nodes.subscribe("news", patterns=("user:*",))
     first = node_of(nodes)
     nodes.push(nodes.at(first), [b"message", b"news", b"last"])

@@ -134,7 +134,7 @@ def test_transaction_does_not_run_after_its_watch_was_lost() -> None:
     state, queue = transaction(cluster, ("SET", LOW, 1))
     cluster.run(state.watch([LOW]))
     with pytest.raises(ConnectionLostError):
-        cluster.run(state.immediate(Command([b"GET", LOW])))
+        cluster.run(state.execute_now(Command([b"GET", LOW])))
     with pytest.raises(WatchError):
         cluster.run(state.execute(queue))
 
@@ -152,7 +152,7 @@ def check_random_pipeline(rng: Random) -> None:
     commands = [(rng.choice([b"SUNION", b"PFMERGE"]), *rng.sample(keys, rng.randint(1, 2)), n) for n in range(8)]
     ran: list[int] = []
 
-    def answer(_: Address, command: list[bytes]) -> Any:
+    def consume_reply(_: Address, command: list[bytes]) -> Any:
         if not command[-1].isdigit():
             return NotImplemented
         if rng.random() < 0.7:

@@ -35,7 +35,7 @@ def connect(ends: tuple[socket.socket, socket.socket], certificates: Any, versio
     client = TlsSocket(ends[1], client_context, server_side=False, hostname="127.0.0.1")
     done = [False, False]
     while not all(done):
-        done = [client.shake_hands(), server.shake_hands()]
+        done = [client.do_handshake(), server.do_handshake()]
     yield server, client
     client.close()
     server.close()
@@ -126,7 +126,7 @@ def test_a_client_checks_whom_it_talks_to(certificates: Any) -> None:
     client = TlsSocket(ends[1], context, server_side=False, hostname="10.1.1.1")
     with pytest.raises(OSError, match=r"IP address mismatch"):
         for _ in range(5):
-            client.shake_hands()
-            server.shake_hands()
+            client.do_handshake()
+            server.do_handshake()
     server.close()
     client.close()

@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import pytest
-from pyredis_cluster.admin.acl import changes, differences, read_users, user_lines
+from pyredis_cluster.admin.acl import describe_differences, plan_changes, read_users, user_lines
 from pyredis_cluster.errors import OperatorError
 
 
 def test_users_that_are_not_wanted_go_and_our_own_is_changed_last() -> None:
     wanted = read_users(b"user ops on >x +@all\n\nuser zoe on\n")
     present = user_lines([b"user default on nopass", b"user ops on +@all", b"user old off"])
-    assert changes(wanted, present, "ops") == [
+    assert plan_changes(wanted, present, "ops") == [
         ("ACL", "DELUSER", "old"),
         ("ACL", "SETUSER", "zoe", "reset", b"on"),
         ("ACL", "SETUSER", "ops", "reset", b"on", b">x", b"+@all"),
     ]
     with pytest.raises(OperatorError, match="the file lacks the user admin, whom you log in as"):
-        changes(wanted, present, "admin")
+        plan_changes(wanted, present, "admin")
 
 
 @pytest.mark.parametrize("content", [b"user a on\nalice on >hunter2\n", b"user a on\nuser a >hunter2\n"])
@@ -28,4 +28,7 @@ def test_what_is_wrong_with_a_file_is_told_by_its_line(content: bytes) -> None:
 
 def test_nodes_are_told_apart_user_by_user() -> None:
     nodes = {"a:1": {"x": b"1", "y": b"1"}, "b:1": {"x": b"1", "y": b"2"}, "c:1": {"y": b"1"}}
-    assert differences(nodes) == ["x: so on a:1, b:1; missing on c:1", "y: so on a:1, c:1; not as before on b:1"]
+    assert describe_differences(nodes) == [
+        "x: so on a:1, b:1; missing on c:1",
+        "y: so on a:1, c:1; not as before on b:1",
+    ]

@@ -6,10 +6,10 @@ import pytest
 from pyredis_cluster.admin.connections import Access, NodeLink
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.admin.topology import (
-    Absentee,
     Member,
     NodeView,
     Topology,
+    UnreachableNode,
     parse_cluster_nodes,
     parse_info,
     read_member,
@@ -83,7 +83,7 @@ def test_where_two_nodes_claim_a_slot_the_newer_epoch_owns_it() -> None:
 
 def test_a_silent_primary_owns_what_nobody_else_claims() -> None:
     views = parse_cluster_nodes(NODES)
-    topology = Topology({ID_A: member(NODES, 7000)}, {ID_B: Absentee(views[1], "refused")})
+    topology = Topology({ID_A: member(NODES, 7000)}, {ID_B: UnreachableNode(views[1], "refused")})
     assert {slot for slot, owner in topology.owners.items() if owner == ID_B} == {6, 8, 9, 10}
     assert topology.owned == {ID_A: [0, 1, 2, 3, 4, 5, 7]}
 
@@ -96,7 +96,7 @@ def test_a_node_is_found_by_port_address_or_beginning_of_its_id(name: str) -> No
 
 def test_a_name_that_fits_nobody_or_only_a_silent_node_is_refused_in_words() -> None:
     views = parse_cluster_nodes(NODES)
-    topology = Topology({ID_A: member(NODES, 7000)}, {ID_B: Absentee(views[1], "refused")})
+    topology = Topology({ID_A: member(NODES, 7000)}, {ID_B: UnreachableNode(views[1], "refused")})
     with pytest.raises(OperatorError, match="has no node 'x'"):
         topology.find("x")
     with pytest.raises(OperatorError, match="does not answer: refused"):

@@ -19,7 +19,7 @@ from pyredis_cluster.backup.restore import check_files, newest_backup, restore
 from pyredis_cluster.cli.commands.backup import delete_old
 from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.errors import OperatorError
-from pyredis_cluster.local.launcher import LocalCluster, NodeCommand, prepare
+from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand, prepare
 
 from tests.support.processes import Processes, free_port, wait_until
 
@@ -33,7 +33,7 @@ def on_progress(_done: int, _total: int) -> None:
 
 
 @pytest.fixture(scope="module")
-def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LocalCluster, LocalCluster]]:
+def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LaunchedCluster, LaunchedCluster]]:
     """Two shards with a replica each, and four shards without."""
     directory = tmp_path_factory.mktemp("backup")
     made = []
@@ -51,20 +51,20 @@ def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LocalCl
             cluster.destroy()
 
 
-def digest(cluster: LocalCluster) -> int:
+def digest(cluster: LaunchedCluster) -> int:
     """Of all keys: DEBUG DIGEST is the xor of what each gives, and of a constant, which an even number cancels."""
     with read_topology(cluster.addresses, ACCESS) as topology:
         digests = [int(member.link.call("DEBUG", "DIGEST"), 16) for member in topology.primaries]
     return reduce(int.__xor__, digests)
 
 
-def client_of(cluster: LocalCluster) -> ClusterClient:
+def client_of(cluster: LaunchedCluster) -> ClusterClient:
     address = cluster.addresses[0]
     return ClusterClient(address.host, address.port)
 
 
 def test_a_backup_is_of_one_moment_and_fits_another_cluster(
-    clusters: tuple[LocalCluster, LocalCluster], tmp_path: Path
+    clusters: tuple[LaunchedCluster, LaunchedCluster], tmp_path: Path
 ) -> None:
     old, new = clusters
     with client_of(old) as client, client_of(new) as other:
@@ -101,7 +101,7 @@ def test_a_backup_is_of_one_moment_and_fits_another_cluster(
 
 
 def test_a_damaged_file_is_found_before_anything_is_written(
-    clusters: tuple[LocalCluster, LocalCluster], tmp_path: Path
+    clusters: tuple[LaunchedCluster, LaunchedCluster], tmp_path: Path
 ) -> None:
     old, new = clusters
     manifest = take_backup(old.addresses, ACCESS, tmp_path / "b", on_progress)

@@ -8,14 +8,14 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from pyredis_cluster.bench import eviction, memory, operations, reclaiming, stalls
-from pyredis_cluster.bench.cluster import PRIMARIES, reshard, running_cluster
 from pyredis_cluster.bench.measure import Load, Repeats, measure
 from pyredis_cluster.bench.results import Section
-from pyredis_cluster.bench.scripts import measure_scripts
+from pyredis_cluster.bench.sections import eviction, memory, operations, reclaiming, stalls
+from pyredis_cluster.bench.sections.cluster import PRIMARIES, reshard, running_cluster
+from pyredis_cluster.bench.sections.scripts import measure_scripts
+from pyredis_cluster.bench.sections.tls import measure_tls
 from pyredis_cluster.bench.servers import OURS, Cores, Programs
 from pyredis_cluster.bench.site import Scale, Site
-from pyredis_cluster.bench.tls import measure_tls
 from pyredis_cluster.bench.workloads import WORKLOADS
 
 from tests.support.requirements import require

@@ -19,7 +19,7 @@ from pyredis_cluster.cli.options import Operator
 from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.local import processes
-from pyredis_cluster.local.launcher import LocalCluster, NodeCommand
+from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand
 
 from tests.support.processes import free_port, wait_until
 
@@ -138,11 +138,11 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 
 def client_of(directory: Path) -> ClusterClient:
-    return ClusterClient(startup_nodes=[(a.host, a.port) for a in LocalCluster.load(directory).addresses])
+    return ClusterClient(startup_nodes=[(a.host, a.port) for a in LaunchedCluster.load(directory).addresses])
 
 
 def topology_of(directory: Path) -> Topology:
-    return read_topology(LocalCluster.load(directory).addresses, Access())
+    return read_topology(LaunchedCluster.load(directory).addresses, Access())
 
 
 def all_keys_are_there(directory: Path) -> bool:
@@ -169,7 +169,7 @@ def test_the_new_cluster_is_ok_in_every_nodes_eyes(directory: Path) -> None:
 
 
 def test_the_status_shows_nodes_and_slot_map(directory: Path) -> None:
-    port = LocalCluster.load(directory).nodes[0].port
+    port = LaunchedCluster.load(directory).nodes[0].port
     for where in (("--dir", directory), (f"127.0.0.1:{port}",)):
         output = run("status", *where).output
         assert "cluster ok" in output
@@ -225,7 +225,7 @@ def test_a_cluster_is_found_from_any_folder_by_its_ports(
     directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    nodes = LocalCluster.load(directory).nodes
+    nodes = LaunchedCluster.load(directory).nodes
     listed = json.loads(run("list", "--json").output)
     assert [len(each["nodes"]) for each in listed if each["directory"] == str(directory)] == [6]
     assert str(directory) in run("list").output.replace("\n", "")
@@ -236,7 +236,7 @@ def test_a_cluster_is_found_from_any_folder_by_its_ports(
 
 
 def test_logs_of_all_nodes_are_one_by_time(directory: Path) -> None:
-    ports = [node.port for node in LocalCluster.load(directory).nodes]
+    ports = [node.port for node in LaunchedCluster.load(directory).nodes]
     lines = run("logs", "--dir", directory).output.splitlines()
     assert {int(line.split(" |")[0]) for line in lines} == set(ports)
     times = [line.split()[6] for line in lines if "|" in line and line.split()[2].split(":")[0].isdecimal()]
@@ -282,7 +282,7 @@ def test_failover_makes_the_replica_the_primary(directory: Path) -> None:
 
 
 def test_a_killed_node_is_found_by_check_and_started_again(directory: Path) -> None:
-    port = LocalCluster.load(directory).nodes[-1].port
+    port = LaunchedCluster.load(directory).nodes[-1].port
     assert run("kill", port, "--dir", directory).exit_code == 0
     result = run("check", "--dir", directory)
     assert result.exit_code == 1
@@ -322,7 +322,7 @@ def test_fix_closes_open_slots_brings_keys_home_and_covers_what_is_uncovered(dir
 def test_a_node_is_added_filled_emptied_and_removed(directory: Path) -> None:
     result = run("add-node", "--dir", directory)
     assert result.exit_code == 0, result.output
-    port = LocalCluster.load(directory).nodes[-1].port
+    port = LaunchedCluster.load(directory).nodes[-1].port
     assert f"127.0.0.1:{port}" in result.output
     assert run("rebalance", "--use-empty-primaries", "--yes", "--dir", directory).exit_code == 0
     refused = run("del-node", port, "--dir", directory)
@@ -331,20 +331,20 @@ def test_a_node_is_added_filled_emptied_and_removed(directory: Path) -> None:
     assert run("rebalance", "--weight", f"{port}=0", "--yes", "--dir", directory).exit_code == 0
     result = run("del-node", port, "--dir", directory)
     assert result.exit_code == 0, result.output
-    assert len(LocalCluster.load(directory).nodes) == 6
+    assert len(LaunchedCluster.load(directory).nodes) == 6
     assert not (directory / str(port)).exists()
     assert all_keys_are_there(directory)
     wait_until(lambda: is_whole(directory), "the cluster is whole without the node")
 
 
 def test_a_replica_is_added_to_the_primary_that_is_named(directory: Path) -> None:
-    primary = LocalCluster.load(directory).nodes[0].port
+    primary = LaunchedCluster.load(directory).nodes[0].port
     with topology_of(directory) as topology:
         member = topology.find(str(primary))
         primary_id = member.node_id if member.is_primary else member.myself.primary_id
     result = run("add-node", "--replica-of", primary_id, "--dir", directory)
     assert result.exit_code == 0, result.output
-    port = LocalCluster.load(directory).nodes[-1].port
+    port = LaunchedCluster.load(directory).nodes[-1].port
     with topology_of(directory) as topology:
         assert topology.find(str(port)).myself.primary_id == primary_id
     assert run("del-node", port, "--dir", directory).exit_code == 0
@@ -352,7 +352,7 @@ def test_a_replica_is_added_to_the_primary_that_is_named(directory: Path) -> Non
 
 
 def test_stop_ends_all_processes_and_start_brings_the_cluster_back(directory: Path) -> None:
-    handles = [node.process for node in LocalCluster.load(directory).nodes if node.process is not None]
+    handles = [node.process for node in LaunchedCluster.load(directory).nodes if node.process is not None]
     assert "0 of 6 run" in run("stop", "--dir", directory).output
     assert not any(processes.is_alive(handle) for handle in handles)
     assert f"`pyredis-cluster start --dir {directory}` starts it" in run("status", "--dir", directory).output
@@ -369,7 +369,7 @@ def test_destroy_asks_before_it_removes_anything(directory: Path) -> None:
 
 
 def test_no_process_of_the_cluster_belongs_to_this_session(directory: Path) -> None:
-    node = LocalCluster.load(directory).nodes[0]
+    node = LaunchedCluster.load(directory).nodes[0]
     assert node.process is not None
     assert os.getsid(node.process.pid) == node.process.pid
 

@@ -14,7 +14,7 @@ import trio
 from pyredis_cluster.client.aio._asyncio import AsyncioClusterClient
 from pyredis_cluster.client.aio._trio import TrioClusterClient
 from pyredis_cluster.client.sync.client import ClusterClient
-from pyredis_cluster.local.launcher import LocalCluster
+from pyredis_cluster.local.launcher import LaunchedCluster
 
 from tests.support.processes import wait_until
 
@@ -37,11 +37,11 @@ def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 
 @pytest.fixture
-def local(home: Path) -> LocalCluster:
-    return LocalCluster.load(home)
+def local(home: Path) -> LaunchedCluster:
+    return LaunchedCluster.load(home)
 
 
-def options(local: LocalCluster) -> dict[str, Any]:
+def options(local: LaunchedCluster) -> dict[str, Any]:
     assert local.tls_files is not None
     return local.tls_files.client_options
 
@@ -59,7 +59,7 @@ def test_commands_find_the_certificates_by_themselves(home: Path) -> None:
     assert succeed(home, "check").startswith("ok")
 
 
-def test_clients_are_redirected_to_tls_ports(local: LocalCluster) -> None:
+def test_clients_are_redirected_to_tls_ports(local: LaunchedCluster) -> None:
     port = local.nodes[0].port
     with ClusterClient("127.0.0.1", port, **options(local)) as client:
         for number in range(KEYS):
@@ -71,7 +71,7 @@ def test_clients_are_redirected_to_tls_ports(local: LocalCluster) -> None:
 
 
 @pytest.mark.requires("redis-cli")
-def test_redis_cli_follows_redirects_over_tls(local: LocalCluster) -> None:
+def test_redis_cli_follows_redirects_over_tls(local: LaunchedCluster) -> None:
     port = local.nodes[0].port
     with ClusterClient("127.0.0.1", port, **options(local)) as client:
         client.mset({f"key:{number}": number for number in range(KEYS)})
@@ -84,7 +84,7 @@ def test_redis_cli_follows_redirects_over_tls(local: LocalCluster) -> None:
 
 
 @pytest.mark.parametrize(("kind", "loop"), [(TrioClusterClient, trio.run), (AsyncioClusterClient, asyncio.run)])
-def test_awaited_clients_take_a_url(local: LocalCluster, kind: Any, loop: Any) -> None:
+def test_awaited_clients_take_a_url(local: LaunchedCluster, kind: Any, loop: Any) -> None:
     given = "&".join(f"{name}={value}" for name, value in options(local).items() if name != "ssl")
     url = f"rediss://127.0.0.1:{local.nodes[1].port}?{given}"
 
@@ -101,7 +101,7 @@ def test_awaited_clients_take_a_url(local: LocalCluster, kind: Any, loop: Any) -
     loop(talk() if loop is asyncio.run else talk)
 
 
-def test_slots_move_and_nodes_join(home: Path, local: LocalCluster) -> None:
+def test_slots_move_and_nodes_join(home: Path, local: LaunchedCluster) -> None:
     with ClusterClient("127.0.0.1", local.nodes[0].port, **options(local)) as client:
         client.set("moving", "stays")
         large = b"x" * (6 << 20)  # It needs a forked snapshot. The key is in slot 5400, which moves.
@@ -115,7 +115,7 @@ def test_slots_move_and_nodes_join(home: Path, local: LocalCluster) -> None:
     wait_until(lambda: run("check", "--dir", home).exit_code == 0, "all nodes agree")
 
 
-def test_a_backup_is_taken_and_a_replica_takes_over(home: Path, local: LocalCluster, tmp_path: Path) -> None:
+def test_a_backup_is_taken_and_a_replica_takes_over(home: Path, local: LaunchedCluster, tmp_path: Path) -> None:
     succeed(home, "backup", tmp_path / "backup")
     primary = local.nodes[0]
     succeed(home, "kill", primary.port)
@@ -126,7 +126,7 @@ def test_a_backup_is_taken_and_a_replica_takes_over(home: Path, local: LocalClus
     wait_until(lambda: run("check", "--dir", home).exit_code == 0, "all nodes agree")
 
 
-def test_without_its_files_nobody_gets_in(local: LocalCluster) -> None:
+def test_without_its_files_nobody_gets_in(local: LaunchedCluster) -> None:
     port = local.nodes[0].port
     assert run("status", "--cluster", port).exit_code == 1
     refused = run("status", "--cluster", port, "--tls")

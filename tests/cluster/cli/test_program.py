@@ -9,8 +9,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from pyredis_cluster._util.invocation import own_command
-from pyredis_cluster.local.launcher import IGNORE_NAME, LocalCluster
+from pyredis_cluster._util.invocation import format_command
+from pyredis_cluster.local.launcher import IGNORE_NAME, LaunchedCluster
 
 from tests.support.processes import free_port, wait_until
 
@@ -86,7 +86,7 @@ def test_port_0_finds_free_ports_and_a_plain_terminal_gets_plain_signs(tmp_path:
     code, output = finish(start("create", "--port", 0, "--nodes", 1, cwd=tmp_path, PYTHONIOENCODING="ascii"))
     try:
         assert code == 0, output
-        (node,) = LocalCluster.load(tmp_path / ".pyredis-cluster").nodes
+        (node,) = LaunchedCluster.load(tmp_path / ".pyredis-cluster").nodes
         assert f"# 127.0.0.1:{node.port}" in output
         # One shard has nobody to move slots to.
         assert "reshard" not in output
@@ -115,4 +115,4 @@ def test_hints_name_the_program_as_it_can_be_typed(
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PATH", str(on_path.parent))
     monkeypatch.setattr(sys, "argv", [started_as.format(home=tmp_path)])
-    assert own_command("open", "--dir", "a b") == f"{typed} open --dir 'a b'"
+    assert format_command("open", "--dir", "a b") == f"{typed} open --dir 'a b'"

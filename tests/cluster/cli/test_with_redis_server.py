@@ -12,9 +12,9 @@ from pyredis_cluster.admin.topology import Topology, read_topology
 from pyredis_cluster.diagnostics.check import check_cluster
 from pyredis_cluster.errors import MigrationFailed
 from pyredis_cluster.gossip.model.slots import key_slot
-from pyredis_cluster.local.launcher import LocalCluster, NodeCommand, prepare
+from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand, prepare
 from pyredis_cluster.resharding.fix import fix_slots
-from pyredis_cluster.resharding.reshard import Resharder, goals_of
+from pyredis_cluster.resharding.reshard import Resharder, plan_goals
 
 from tests.support.processes import free_port, wait_until
 
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.requires("redis-server")
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LaunchedCluster]:
     """Three primaries with some keys."""
     directory = tmp_path_factory.mktemp("redis") / "cluster"
     ports = [free_port() for _ in range(3)]
@@ -46,25 +46,25 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
         cluster.destroy()
 
 
-def topology_of(cluster: LocalCluster) -> Topology:
+def topology_of(cluster: LaunchedCluster) -> Topology:
     return read_topology(cluster.addresses, Access())
 
 
-def key_total(cluster: LocalCluster) -> int:
+def key_total(cluster: LaunchedCluster) -> int:
     with topology_of(cluster) as topology:
         return sum(primary.link.call("DBSIZE") for primary in topology.primaries)
 
 
-def is_whole(cluster: LocalCluster) -> bool:
+def is_whole(cluster: LaunchedCluster) -> bool:
     with topology_of(cluster) as topology:
         return check_cluster(topology).ok
 
 
-def test_slots_move_key_by_key_and_no_key_is_lost(cluster: LocalCluster) -> None:
+def test_slots_move_key_by_key_and_no_key_is_lost(cluster: LaunchedCluster) -> None:
     with topology_of(cluster) as topology:
         first, second, _ = topology.primaries
         moves = reshard_plan(topology.owned, [first.node_id], second.node_id, 400)
-        goals = goals_of(moves, topology)
+        goals = plan_goals(moves, topology)
     progress = Resharder(cluster.addresses, Access(), goals, lambda _: None).run()
     assert progress.slots_moved == 400
     assert progress.keys_moved > 0
@@ -72,7 +72,7 @@ def test_slots_move_key_by_key_and_no_key_is_lost(cluster: LocalCluster) -> None
     wait_until(lambda: is_whole(cluster), "the cluster is whole after the reshard")
 
 
-def test_a_move_that_was_cut_off_between_two_keys_is_finished_by_fix(cluster: LocalCluster) -> None:
+def test_a_move_that_was_cut_off_between_two_keys_is_finished_by_fix(cluster: LaunchedCluster) -> None:
     with topology_of(cluster) as topology:
         giver, taker = topology.primaries[1:3]
         slot = next(
@@ -92,7 +92,7 @@ def test_a_move_that_was_cut_off_between_two_keys_is_finished_by_fix(cluster: Lo
     wait_until(lambda: is_whole(cluster), "the cluster is whole after the fix")
 
 
-def test_a_key_with_different_values_on_both_sides_is_left_to_the_operator(cluster: LocalCluster) -> None:
+def test_a_key_with_different_values_on_both_sides_is_left_to_the_operator(cluster: LaunchedCluster) -> None:
     with topology_of(cluster) as topology:
         giver, taker = topology.primaries[0], topology.primaries[2]
         slot = next(

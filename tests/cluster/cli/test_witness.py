@@ -10,7 +10,7 @@ from pyredis_cluster.admin.connections import Access, NodeLink
 from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.client.protocol.errors import ClientError
 from pyredis_cluster.errors import NodeRefused
-from pyredis_cluster.local.launcher import LocalCluster
+from pyredis_cluster.local.launcher import LaunchedCluster
 
 from tests.support.processes import wait_until
 
@@ -18,18 +18,18 @@ from .test_cli import free_ports, run, status_of
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
+def cluster(tmp_path: Path) -> Iterator[LaunchedCluster]:
     directory = tmp_path / "cluster"
     result = run(
         "create", "--nodes", 2, "--witnesses", 1, "--port", free_ports(3), "--dir", directory, "--set", "save="
     )
     assert result.exit_code == 0, result.output
-    yield LocalCluster.load(directory)
+    yield LaunchedCluster.load(directory)
     assert run("destroy", "--yes", "--dir", directory).exit_code == 0
 
 
 @pytest.fixture
-def links(cluster: LocalCluster) -> Iterator[list[NodeLink]]:
+def links(cluster: LaunchedCluster) -> Iterator[list[NodeLink]]:
     found = [NodeLink(address, Access()) for address in cluster.addresses]
     yield found
     for link in found:
@@ -42,7 +42,7 @@ def refusal(link: NodeLink, *command: object) -> str:
     return caught.value.message
 
 
-def test_a_witness_votes_and_does_nothing_else(cluster: LocalCluster, links: list[NodeLink]) -> None:
+def test_a_witness_votes_and_does_nothing_else(cluster: LaunchedCluster, links: list[NodeLink]) -> None:
     primary, replica, witness = links
     witness_id = witness.call("CLUSTER", "MYID").decode()
     assert "is a witness" in refusal(replica, "CLUSTER", "REPLICATE", witness_id)
@@ -71,7 +71,7 @@ def test_a_witness_votes_and_does_nothing_else(cluster: LocalCluster, links: lis
     assert b"myself,master,witness" in witness.call("CLUSTER", "NODES")
 
 
-def test_a_node_that_owns_slots_does_not_start_as_a_witness(cluster: LocalCluster) -> None:
+def test_a_node_that_owns_slots_does_not_start_as_a_witness(cluster: LaunchedCluster) -> None:
     node = cluster.nodes[0]
     config = cluster.node_directory(node.port) / "redis.conf"
     config.write_text(config.read_text() + "cluster-witness yes\n")

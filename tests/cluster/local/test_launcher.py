@@ -17,7 +17,7 @@ from pyredis_cluster.gossip.model import nodes_conf as nodesconf
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.member import WITNESS
 from pyredis_cluster.local import processes
-from pyredis_cluster.local.launcher import DESCRIPTION_NAME, LocalCluster, NodeCommand, prepare, quote_argument
+from pyredis_cluster.local.launcher import DESCRIPTION_NAME, LaunchedCluster, NodeCommand, prepare, quote_argument
 from pyredis_cluster.local.ports import GATEWAY_PORT_OFFSET
 from pyredis_cluster.local.processes import ProcessHandle
 
@@ -28,7 +28,7 @@ DYING = NodeCommand((sys.executable, "-c", "print('FATAL: a bad line'); raise Sy
 SLEEPING = NodeCommand((sys.executable, "-c", "import time; time.sleep(30)"))
 
 
-def make(directory: Path, command: NodeCommand, nodes: int = 2, **settings: str) -> LocalCluster:
+def make(directory: Path, command: NodeCommand, nodes: int = 2, **settings: str) -> LaunchedCluster:
     ports = [free_port() for _ in range(nodes)]
     return prepare(directory, ports, "127.0.0.1", list(settings.items()), command)
 
@@ -84,7 +84,7 @@ def test_a_cluster_is_described_so_that_it_can_be_loaded_again(tmp_path: Path) -
     made = make(tmp_path / "c", SLEEPING, appendonly="yes")
     made.nodes[0].process = ProcessHandle(123456789, 5)
     made.save()
-    loaded = LocalCluster.load(tmp_path / "c")
+    loaded = LaunchedCluster.load(tmp_path / "c")
     assert (loaded.nodes, loaded.settings, loaded.bind) == (made.nodes, [("appendonly", "yes")], "127.0.0.1")
     assert not loaded.nodes[0].alive
 
@@ -177,14 +177,14 @@ def test_destroy_removes_what_was_made_and_nothing_else(tmp_path: Path) -> None:
 
 def test_a_directory_without_a_cluster_is_said_in_words(tmp_path: Path) -> None:
     with pytest.raises(LaunchError, match="there is no cluster in"):
-        LocalCluster.load(tmp_path)
+        LaunchedCluster.load(tmp_path)
 
 
 @pytest.mark.parametrize("text", ["[]", "{", '{"version": 2}', json.dumps({"version": 1, "bind": "x"})])
 def test_a_description_that_cannot_be_read_is_refused(tmp_path: Path, text: str) -> None:
     (tmp_path / DESCRIPTION_NAME).write_text(text)
     with pytest.raises(LaunchError, match=DESCRIPTION_NAME):
-        LocalCluster.load(tmp_path)
+        LaunchedCluster.load(tmp_path)
 
 
 @pytest.mark.parametrize(("text", "quoted"), [("/tmp/x", "/tmp/x"), ("a b", '"a b"'), ('a"b', '"a\\"b"'), ("", '""')])
@@ -194,4 +194,4 @@ def test_arguments_are_quoted_as_redis_conf_wants_it(text: str, quoted: str) -> 
 
 @pytest.mark.parametrize(("bind", "host"), [("0.0.0.0", "127.0.0.1"), ("-::1 127.0.0.1", "::1"), ("*", "127.0.0.1")])
 def test_nodes_on_a_wildcard_address_are_reached_over_loopback(bind: str, host: str) -> None:
-    assert LocalCluster(Path(), bind, []).host == host
+    assert LaunchedCluster(Path(), bind, []).host == host

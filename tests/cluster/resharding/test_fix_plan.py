@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
-from pyredis_cluster.resharding.fix_plan import PrimaryEvidence, SlotRepair, plan_fix
+from pyredis_cluster.resharding.fix_plan import PrimaryState, SlotRepair, plan_fix
 
 SLOT = 5
 ALL_BUT_SLOT = frozenset(range(SLOT_COUNT)) - {SLOT}
@@ -19,8 +19,8 @@ def primary(
     keys: int = 0,
     epoch: int = 1,
     rest: frozenset[int] = frozenset(),
-) -> PrimaryEvidence:
-    return PrimaryEvidence(
+) -> PrimaryState:
+    return PrimaryState(
         node_id,
         epoch,
         rest | ({SLOT} if owns else frozenset()),
@@ -30,7 +30,7 @@ def primary(
     )
 
 
-def repair_of(*primaries: PrimaryEvidence) -> SlotRepair | None:
+def repair_of(*primaries: PrimaryState) -> SlotRepair | None:
     """The repair of SLOT; another node owns all the other slots."""
     repairs = plan_fix([*primaries, primary("z", rest=ALL_BUT_SLOT)], frozenset())
     assert len(repairs) <= 1
@@ -124,15 +124,15 @@ _IDS = ("a", "b", "c")
         max_size=3,
     )
 )
-def test_after_any_repair_all_keys_are_with_one_owner_and_nothing_is_open(drawn: list[PrimaryEvidence]) -> None:
-    evidence = [
-        PrimaryEvidence(node_id, e.config_epoch, e.owned, e.migrating, e.importing, e.key_counts)
+def test_after_any_repair_all_keys_are_with_one_owner_and_nothing_is_open(drawn: list[PrimaryState]) -> None:
+    states = [
+        PrimaryState(node_id, e.config_epoch, e.owned, e.migrating, e.importing, e.key_counts)
         for node_id, e in zip(_IDS, drawn, strict=True)
     ]
-    repair = repair_of(*evidence)
-    claimants = {e.node_id for e in evidence if SLOT in e.owned}
-    holders = {e.node_id for e in evidence if SLOT in e.key_counts}
-    open_on = {e.node_id for e in evidence if SLOT in e.migrating or SLOT in e.importing}
+    repair = repair_of(*states)
+    claimants = {e.node_id for e in states if SLOT in e.owned}
+    holders = {e.node_id for e in states if SLOT in e.key_counts}
+    open_on = {e.node_id for e in states if SLOT in e.migrating or SLOT in e.importing}
     if repair is None:
         assert len(claimants) == 1
         assert holders <= claimants

@@ -9,7 +9,7 @@ from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.admin.plan import Address, reshard_plan
 from pyredis_cluster.errors import MigrationFailed
 from pyredis_cluster.resharding import reshard
-from pyredis_cluster.resharding.reshard import Goal, Progress, Resharder, goals_of
+from pyredis_cluster.resharding.reshard import Goal, Progress, Resharder, plan_goals
 
 from tests.support.fake_admin import FakeCluster, FakeNode, job, three_shards
 
@@ -27,7 +27,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
 
 def goals(cluster: FakeCluster, count: int, sources: tuple[str, ...] = (A,), target: str = B) -> list[Goal]:
     topology = cluster.read([], Access())
-    return goals_of(reshard_plan(topology.owned, list(sources), target, count), topology)
+    return plan_goals(reshard_plan(topology.owned, list(sources), target, count), topology)
 
 
 def move(goal_list: list[Goal], tick: Callable[[Progress], None] = lambda _: None) -> Progress:

@@ -13,7 +13,7 @@ from pyredis_cluster.admin.topology import Member, read_member, read_topology
 from pyredis_cluster.cli.main import cli
 from pyredis_cluster.errors import MigrationFailed
 from pyredis_cluster.gossip.model.slots import key_slot
-from pyredis_cluster.local.launcher import LocalCluster
+from pyredis_cluster.local.launcher import LaunchedCluster
 from pyredis_cluster.resharding.reshard import Goal, Resharder
 from pyredis_cluster.resharding.slot_keys import count_keys
 
@@ -33,7 +33,7 @@ def nodes(tmp_path: Path) -> Iterator[tuple[Member, Member]]:
     try:
         added = CliRunner().invoke(cli, ["add-node", "--dir", str(tmp_path / "cluster")])
         assert added.exit_code == 0, added.output
-        with read_topology(LocalCluster.load(tmp_path / "cluster").addresses, Access()) as topology:
+        with read_topology(LaunchedCluster.load(tmp_path / "cluster").addresses, Access()) as topology:
             source, target = topology.primaries
             source.link.pipeline(("SET", key, key) for key in KEYS)
             target.link.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.node_id)
@@ -41,7 +41,7 @@ def nodes(tmp_path: Path) -> Iterator[tuple[Member, Member]]:
             source.link.call("MIGRATE", "127.0.0.1", target.address.port, "", 0, 5000, "KEYS", *KEYS[:5])
             yield source, target
     finally:
-        LocalCluster.load(tmp_path / "cluster").destroy()
+        LaunchedCluster.load(tmp_path / "cluster").destroy()
 
 
 def close_slot(*nodes: Member) -> None:

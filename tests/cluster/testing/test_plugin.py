@@ -108,7 +108,7 @@ def test_nodes_end_with_a_pytest_that_is_killed(project: Path) -> None:
     with subprocess.Popen(arguments, cwd=project, stdout=subprocess.DEVNULL) as hanging:
         try:
             wait_until((project / "pid.whole").exists, "the test has a node", RUN_TIMEOUT_S)
-            node = processes.handle_of(int((project / "pid.whole").read_text()))
+            node = processes.get_handle(int((project / "pid.whole").read_text()))
         finally:
             hanging.send_signal(signal.SIGKILL)
     assert processes.wait_until_gone([node], 10) == []

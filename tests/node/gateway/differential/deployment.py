@@ -16,7 +16,7 @@ from unittest.mock import patch
 from pyredis_cluster.admin.connections import Access, NodeLink
 from pyredis_cluster.admin.plan import plan_layout
 from pyredis_cluster.admin.topology import Member, read_member
-from pyredis_cluster.admin.waiting import unready
+from pyredis_cluster.admin.waiting import describe_unready
 from pyredis_cluster.client.protocol.errors import ClientError
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
@@ -137,7 +137,7 @@ class Cluster(Standalone):
     def _wait_for_agreement(self, is_done: Callable[[], bool]) -> None:
         def has_settled() -> bool:
             self.members = [read_member(link) for link in self.links]
-            return unready(self.members) is None and is_done()
+            return describe_unready(self.members) is None and is_done()
 
         wait_for(has_settled, "the nodes agree on the new topology")
 

@@ -13,10 +13,10 @@ from statistics import median
 from pyredis_cluster.client.protocol.resp import encode_command, encode_commands
 from pyredis_cluster.client.transport.connection import Connection
 
-from .measure import Repeats
-from .results import Figure, Section
-from .servers import CALL_TIMEOUT_MS, HOST, OURS, BenchServer, cpu_time
-from .site import Scale, Site
+from ..measure import Repeats
+from ..results import Figure, Section
+from ..servers import CALL_TIMEOUT_MS, HOST, OURS, BenchServer, cpu_time
+from ..site import Scale, Site
 
 CPU_RATIO_MAX = 2.0
 BYTES_TOTAL = 100_000_000
@@ -207,9 +207,9 @@ def measure_big_requests(site: Site, scale: Scale, repeats: Repeats) -> Section:
     with site.pair(clustered=False) as servers:
         for repeat in range(repeats.count):
             for figure, measure, shape, size in tests:
-                if not repeats.go_on(repeat):
+                if not repeats.should_repeat(repeat):
                     return section
                 for server in servers:
-                    site.tell(f"{figure.what}: {server.name}")
+                    site.report(f"{figure.what}: {server.name}")
                     (figure.ours if server.name == OURS else figure.redis).append(measure(server, shape, size))
     return section

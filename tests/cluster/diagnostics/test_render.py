@@ -7,9 +7,15 @@ from dataclasses import replace
 
 import pytest
 from pyredis_cluster.admin.connections import Access, NodeLink
-from pyredis_cluster.admin.topology import Absentee, Member, Topology, parse_cluster_nodes
-from pyredis_cluster.cli.render import format_bytes, format_count, render_findings, render_slot_map, render_status
+from pyredis_cluster.admin.topology import Member, Topology, UnreachableNode, parse_cluster_nodes
 from pyredis_cluster.diagnostics.check import Findings, format_slots
+from pyredis_cluster.diagnostics.render import (
+    format_bytes,
+    format_count,
+    render_findings,
+    render_slot_map,
+    render_status,
+)
 from pyredis_cluster.diagnostics.status import ClusterStatus, NodeStatus, ShardStatus, gather_status
 from rich.console import Console, RenderableType
 
@@ -69,7 +75,7 @@ def test_a_cluster_with_a_replica_out_of_sync_is_degraded() -> None:
 def test_a_silent_primary_is_shown_with_its_slots_and_the_cluster_fails() -> None:
     view = parse_cluster_nodes(f"{ID_C} 127.0.0.1:7002@17002 master,fail - 0 0 4 connected 0-9")[0]
     other = _member(f"{ID_A} 127.0.0.1:7000@17000 myself,master - 0 0 3 connected 10-16383", {})
-    status = gather_status(Topology({ID_A: other}, {ID_C: Absentee(view, "refused")}))
+    status = gather_status(Topology({ID_A: other}, {ID_C: UnreachableNode(view, "refused")}))
     assert status.state == "fail"
     assert status.slots_covered == 16374
     assert status.shards[1].primary.state == "failed"

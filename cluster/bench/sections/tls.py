@@ -7,14 +7,14 @@ from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 
-from ..admin.connections import Access, NodeLink, TlsFiles
-from ..admin.plan import Address
-from ..local.certificates import Authority
-from .measure import Load, Repeats, measure
-from .results import Figure, Section
-from .servers import CALL_TIMEOUT_MS, HOST, OURS, BenchServer, cpu_time, free_port
-from .site import Scale, Site
-from .workloads import WORKLOADS
+from ...admin.connections import Access, NodeLink, TlsFiles
+from ...admin.plan import Address
+from ...local.certificates import Authority
+from ..measure import Load, Repeats, measure
+from ..results import Figure, Section
+from ..servers import CALL_TIMEOUT_MS, HOST, OURS, BenchServer, cpu_time, free_port
+from ..site import Scale, Site
+from ..workloads import WORKLOADS
 
 CLIENTS = 10
 """Fewer than in other sections, because their handshakes are included in the measurement."""
@@ -88,9 +88,9 @@ def measure_tls(site: Site, scale: Scale, repeats: Repeats) -> Section:
     with _servers(site) as servers:
         for repeat in range(repeats.count):
             for figure, measured in tests:
-                if not repeats.go_on(repeat):
+                if not repeats.should_repeat(repeat):
                     return section
                 for server in servers:
-                    site.tell(f"{figure.what}: {server.name}")
+                    site.report(f"{figure.what}: {server.name}")
                     (figure.ours if server.name == OURS else figure.redis).append(measured(server))
     return section

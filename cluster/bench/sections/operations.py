@@ -7,10 +7,10 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
-from ..errors import OperatorError
-from .results import Figure, Section
-from .servers import OURS, BenchServer, Launch, memory_bytes, spawned, wait_until_ready
-from .site import Scale, Site
+from ...errors import OperatorError
+from ..results import Figure, Section
+from ..servers import OURS, BenchServer, Launch, memory_bytes, spawned, wait_until_ready
+from ..site import Scale, Site
 
 START_REPEATS = 5
 VALUE_BYTES = 64
@@ -83,7 +83,7 @@ def measure_operations(site: Site, scale: Scale) -> Section:
 def _start(site: Site, name: str, record: Callable[[str, float], None]) -> None:
     program = dict(site.programs.servers())[name]
     for _ in range(START_REPEATS):
-        site.tell(f"start: {name}")
+        site.report(f"start: {name}")
         with site.directory(name) as home:
             began = time.monotonic()
             with spawned(Launch(name, program, home, site.cores.server)) as server:
@@ -96,7 +96,7 @@ def _save_load_and_sync(site: Site, name: str, scale: Scale, record: Callable[[s
     with ExitStack() as stack:
         home = stack.enter_context(site.directory(name))
         launch = Launch(name, program, home, site.cores.server, settings=SETTINGS)
-        site.tell(f"BGSAVE: {name}")
+        site.report(f"BGSAVE: {name}")
         with spawned(launch) as server:
             wait_until_ready(server, home)
             populate(server, scale.keys)
@@ -110,7 +110,7 @@ def _save_load_and_sync(site: Site, name: str, scale: Scale, record: Callable[[s
 
             record("bgsave", _wait(saved, f"{name}'s BGSAVE"))
             record("child", child.peak_bytes / 1e6)
-        site.tell(f"loading: {name}")
+        site.report(f"loading: {name}")
         began = time.monotonic()
         primary = stack.enter_context(spawned(launch))
         wait_until_ready(primary, home, OPERATION_TIMEOUT_S)
@@ -118,7 +118,7 @@ def _save_load_and_sync(site: Site, name: str, scale: Scale, record: Callable[[s
         record("peak", memory_bytes(primary.pid, "VmHWM") / 1e6)
         if primary.link.call("DBSIZE") != scale.keys:
             raise OperatorError(f"{name} has not loaded the {scale.keys} keys that it saved")
-        site.tell(f"full synchronization: {name}")
+        site.report(f"full synchronization: {name}")
         replica = stack.enter_context(site.server(name, settings=SETTINGS))
         host, port = primary.link.address.host, primary.port
         replica.link.call("REPLICAOF", host, port)

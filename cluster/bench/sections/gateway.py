@@ -10,13 +10,13 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from ..local.ports import GATEWAY_PORT_OFFSET
-from ..testing import LocalCluster
-from .measure import Repeats, load, run_benchmark
-from .results import Figure, Section
-from .servers import HOST, OURS, Running, cpu_time, free_port
-from .site import Scale, Site
-from .workloads import CLIENTS, find_workloads
+from ...local.ports import GATEWAY_PORT_OFFSET
+from ...testing import LocalCluster
+from ..measure import Repeats, load, run_benchmark
+from ..results import Figure, Section
+from ..servers import HOST, OURS, Running, cpu_time, free_port
+from ..site import Scale, Site
+from ..workloads import CLIENTS, find_workloads
 
 AIMS = {1: 3.0, 16: 3.0}
 """The target CPU ratio for each pipeline depth."""
@@ -106,9 +106,9 @@ def measure_gateway(site: Site, scale: Scale, repeats: Repeats) -> Section:
                     measures.append((figure, _measure(site, scale, test, pipeline), through, direct))
         for repeat in range(repeats.count):
             for figure, measure, through, direct in measures:
-                if not repeats.go_on(repeat):
+                if not repeats.should_repeat(repeat):
                     return section
-                site.tell(figure.what)
+                site.report(figure.what)
                 figure.ours.append(measure(through))
                 figure.redis.append(measure(direct))
     return section

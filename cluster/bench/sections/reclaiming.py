@@ -6,9 +6,9 @@ import time
 from collections.abc import Iterable
 from random import Random
 
-from .results import Figure, Section
-from .servers import OURS, REDIS, BenchServer, cpu_time
-from .site import Scale, Site
+from ..results import Figure, Section
+from ..servers import OURS, REDIS, BenchServer, cpu_time
+from ..site import Scale, Site
 
 DELETED_PERCENT = 80
 AT_REST_S = 10.0
@@ -72,7 +72,7 @@ def measure_reclaiming(site: Site, scale: Scale) -> Section:
         Figure("the longest SET after maxmemory was halved", "ms", ours_max=5),
     ]
     for name in (OURS, REDIS):
-        site.tell(f"reclaiming, {name}")
+        site.report(f"reclaiming, {name}")
         with site.server(name) as server:
             factors = _resident_factors(server, scale.keys)
             evicting_us = _evicting_us(server, range(scale.keys, scale.keys + scale.requests))

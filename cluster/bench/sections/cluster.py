@@ -15,16 +15,16 @@ from pathlib import Path
 
 from pyredis_cluster.gossip.model.slots import key_slot
 
-from ..admin.bootstrap import create_cluster
-from ..admin.connections import Access
-from ..admin.topology import Topology, read_topology
-from ..admin.waiting import unready, wait_until_members
-from ..errors import OperatorError
-from .measure import Load, Repeats, load, measure_loads
-from .results import Figure, Section
-from .servers import OURS, BenchServer, Launch, spawned, wait_until_ready
-from .site import Scale, Site
-from .workloads import VALUE, find_workloads
+from ...admin.bootstrap import create_cluster
+from ...admin.connections import Access
+from ...admin.topology import Topology, read_topology
+from ...admin.waiting import describe_unready, wait_until_members
+from ...errors import OperatorError
+from ..measure import Load, Repeats, load, measure_loads
+from ..results import Figure, Section
+from ..servers import OURS, BenchServer, Launch, spawned, wait_until_ready
+from ..site import Scale, Site
+from ..workloads import VALUE, find_workloads
 
 PRIMARIES = 3
 NODES = 2 * PRIMARIES
@@ -71,7 +71,7 @@ def running_cluster(site: Site, name: str) -> Iterator[tuple[BenchServer, float]
         else:
             argv = [site.programs.cli, "--cluster", "create", *map(str, addresses)]
             _run_tool([*argv, "--cluster-replicas", "1", "--cluster-yes"], "redis-cli --cluster create")
-        members = wait_until_members([node.link for node in nodes], unready)
+        members = wait_until_members([node.link for node in nodes], describe_unready)
         took_s = time.monotonic() - began
         primaries = [node for node, member in zip(nodes, members, strict=True) if member.is_primary]
         replicas = [node for node in nodes if node not in primaries]
@@ -126,7 +126,7 @@ def measure_clusters(site: Site, scale: Scale, repeats: Repeats) -> Section:
     with ExitStack() as stack:
         clusters = []
         for name, _ in site.programs.servers():
-            site.tell(f"making a cluster: {name}")
+            site.report(f"making a cluster: {name}")
             cluster, took_s = stack.enter_context(running_cluster(site, name))
             (create.ours if name == OURS else create.redis).append(took_s)
             clusters.append(cluster)
@@ -136,13 +136,13 @@ def measure_clusters(site: Site, scale: Scale, repeats: Repeats) -> Section:
             for workload in find_workloads(TESTS)
         ]
         ours, redis = clusters
-        tell = site.tell
+        report = site.report
         benchmark = site.programs.benchmark
         fill = Load(loads[0].workload, 64, scale.keyspace, scale.keyspace, cluster=True)
-        measure_loads([fill], (ours, redis), Repeats(1, 0.0), benchmark, False, tell)
-        section.rows = measure_loads(loads, (ours, redis), repeats, benchmark, False, tell)
+        measure_loads([fill], (ours, redis), Repeats(1, 0.0), benchmark, False, report)
+        section.rows = measure_loads(loads, (ours, redis), repeats, benchmark, False, report)
         home = stack.enter_context(site.directory("reshard"))
         for cluster in clusters:
-            tell(f"moving slots: {cluster.name}")
+            report(f"moving slots: {cluster.name}")
             (moving.ours if cluster is ours else moving.redis).append(reshard(site, cluster, scale.keys, home))
     return section

@@ -20,9 +20,9 @@ from ..admin.plan import plan_layout
 from ..admin.waiting import READY_TIMEOUT_S, wait_for
 from ..errors import NodeRefused, OperatorError
 from ..local import processes
-from ..local.launcher import LocalCluster, NodeCommand, prepare
+from ..local.launcher import LaunchedCluster, NodeCommand, prepare
 from ..local.ports import PortClaims
-from .workplace import workplace
+from .workspace import get_workspace
 
 HOST = "127.0.0.1"
 Settings = Mapping[str, str | int]
@@ -44,7 +44,7 @@ _LASTING_COMMANDS = frozenset(
 _NOT_STARTED = OperatorError("not started: use a `with` block or call `start` first")
 
 
-class Ensemble:
+class NodeGroup:
     """A group of nodes on free ports, or on consecutive ports from `port`. `replicas=None` means standalone mode."""
 
     def __init__(self, shards: int, replicas: int | None, settings: Settings | None, port: int | None = None) -> None:
@@ -54,16 +54,16 @@ class Ensemble:
         self._claims = PortClaims(HOST)
         self._first_port = port
         self._ports = range(0)
-        self._started: LocalCluster | None = None
+        self._started: LaunchedCluster | None = None
         self.lock = threading.RLock()
         """Guards `links`."""
         self.links: list[NodeLink] = []
         """A connection to each node, in the order of `local.nodes`."""
-        self.hurt = False
+        self.is_tainted = False
         """Whether a test has changed something that emptying the nodes cannot undo."""
 
     @property
-    def local(self) -> LocalCluster:
+    def local(self) -> LaunchedCluster:
         """The processes and their files. Raises OperatorError before `start`."""
         if self._started is None:
             raise _NOT_STARTED
@@ -90,17 +90,17 @@ class Ensemble:
             raise
 
     def _launch(self) -> None:
-        index, standalone = workplace(), self._replicas is None
+        index, standalone = get_workspace(), self._replicas is None
         local = prepare(index.new_directory(), self._ports, HOST, self._settings, NodeCommand(), standalone=standalone)
         self._started = local
         local.fork_server = index.forks
         self.links = [NodeLink(address, self.access) for address in local.addresses]
-        self.hurt = False
+        self.is_tainted = False
         if self._replicas is not None:
             local.lay_out(plan_layout(local.addresses, self._replicas))
         local.start(local.nodes, self.access)
         if not standalone:
-            local.wait_until_whole(self.access)
+            local.wait_until_ready(self.access)
             wait_for(self._find_unlisted_replicas, READY_TIMEOUT_S)
         self.call_all("DEBUG", "RECORD", RECORDED_MAX)
 
@@ -163,7 +163,7 @@ class Ensemble:
 
     def _try_empty(self) -> bool:
         """Empty the nodes, and return whether that restored their initial state."""
-        if self.hurt or not all(map(self.responsive, range(self.size))):
+        if self.is_tainted or not all(map(self.responsive, range(self.size))):
             return False
         try:
             for link in self.links:
@@ -180,13 +180,13 @@ def _is_clean(ran: object, state: object) -> bool:
     return is_healthy and isinstance(ran, list) and _LASTING_COMMANDS.isdisjoint(ran)
 
 
-class Managed(ABC):
+class Lifecycle(ABC):
     """The lifecycle methods of `LocalCluster` and `LocalNode`.
 
     Use `start` and `stop`, a `with` block, or `async with` under asyncio or Trio.
     """
 
-    _ensemble: Ensemble
+    _group: NodeGroup
 
     @abstractmethod
     def describe(self) -> str:
@@ -201,7 +201,7 @@ class Managed(ABC):
         is
         killed.
         """
-        return self._ensemble.recorded()
+        return self._group.recorded()
 
     def start(self) -> Self:
         """Start the nodes, wait until they serve, and return this object.
@@ -210,12 +210,12 @@ class Managed(ABC):
             LaunchError: If a port is in use or a node exits. The message includes the end of the node's log.
             ClusterUnready: If the cluster is not ready within 60 seconds.
         """
-        self._ensemble.start()
+        self._group.start()
         return self
 
     def stop(self) -> None:
         """Kill the nodes and delete their data. Calling it again does nothing."""
-        self._ensemble.stop()
+        self._group.stop()
 
     def reset(self) -> None:
         """Restore the initial state: no data, functions or faults, and every node running. Addresses stay the same.
@@ -224,7 +224,7 @@ class Managed(ABC):
         cannot be
         undone, or commands such as CONFIG SET, the nodes are replaced, which takes as long as `start`.
         """
-        self._ensemble.reset()
+        self._group.reset()
 
     def elapse(self, seconds: float) -> None:
         """Shorten every TTL as if time had passed. The nodes' clocks do not change.
@@ -232,7 +232,7 @@ class Managed(ABC):
         Args:
             seconds: The time to subtract from each TTL.
         """
-        self._ensemble.call_all("DEBUG", "ELAPSE", round(seconds * 1000))
+        self._group.call_all("DEBUG", "ELAPSE", round(seconds * 1000))
 
     def __enter__(self) -> Self:
         return self.start()
@@ -246,7 +246,7 @@ class Managed(ABC):
         self.stop()
 
     async def __aenter__(self) -> Self:
-        await _in_thread(self._ensemble.start)
+        await _in_thread(self._group.start)
         return self
 
     async def __aexit__(

@@ -13,11 +13,11 @@ from time import perf_counter_ns
 
 from pyredis_cluster.client.protocol.resp import encode_command
 
-from ..errors import OperatorError
-from .inprocess import REQUESTS, STORED_ELEMENTS, VALUE, Request
-from .measure import Repeats, measure_pairs, sample_of
-from .results import Row, Sample
-from .servers import HOST, BenchServer
+from ...errors import OperatorError
+from ..inprocess import REQUESTS, STORED_ELEMENTS, VALUE, Request
+from ..measure import Repeats, measure_pairs, sample_of
+from ..results import Row, Sample
+from ..servers import HOST, BenchServer
 
 TESTS = ("PING", "SET", "GET", "INCR", "LPUSH", "HSET")
 WARM_UP_REQUESTS = 200
@@ -59,11 +59,11 @@ def _figures(times_ns: list[int]) -> tuple[float, float, float]:
 
 
 def measure_lone_client(
-    servers: tuple[BenchServer, BenchServer], requests: int, repeats: Repeats, tell: Callable[[str], None]
+    servers: tuple[BenchServer, BenchServer], requests: int, repeats: Repeats, report: Callable[[str], None]
 ) -> list[Row]:
     """Return one row per test."""
     rows = [Row(name, 1, 1, len(VALUE)) for name in TESTS]
     measure_pairs(
-        rows, servers, repeats, lambda number, server: measure_alone(server, REQUESTS[TESTS[number]], requests), tell
+        rows, servers, repeats, lambda number, server: measure_alone(server, REQUESTS[TESTS[number]], requests), report
     )
     return rows

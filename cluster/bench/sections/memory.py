@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from .results import Figure, Section
-from .servers import BenchServer
-from .site import Scale, Site
+from ..results import Figure, Section
+from ..servers import BenchServer
+from ..site import Scale, Site
 
 ELEMENTS_SMALL = 10
 FILL_BATCH = 500
@@ -115,7 +115,7 @@ def measure_memory(site: Site, scale: Scale, clustered: bool) -> Section:
     empty = Figure("an empty server", "MB")
     section = Section("memory", "Memory", NOTES, figures=[empty])
     for case in _cases(scale):
-        site.tell(f"memory, {case.figure.what}")
+        site.report(f"memory, {case.figure.what}")
         with site.pair(clustered=clustered) as servers:
             if not empty.ours:
                 empty.ours, empty.redis = ([server.rss_bytes() / 1e6] for server in servers)

@@ -16,7 +16,7 @@ _MEMORY = Path("/dev/shm")
 """Nodes fsync before they vote. With their files in memory, a busy disk cannot slow down a failover."""
 
 
-class _Workplace:
+class _Workspace:
     """A fork server and a temporary directory."""
 
     def __init__(self) -> None:
@@ -37,10 +37,10 @@ class _Workplace:
 
 
 _lock = threading.Lock()
-_current: _Workplace | None = None
+_current: _Workspace | None = None
 
 
-def workplace() -> _Workplace:
+def get_workspace() -> _Workspace:
     """Return this process's workspace, creating it on first use.
 
     This returns immediately, but the fork server needs about half a second before it can start nodes.
@@ -49,6 +49,6 @@ def workplace() -> _Workplace:
     with _lock:
         # A forked child needs its own workspace, and so does a process whose fork server was killed.
         if _current is None or _current.pid != os.getpid() or not processes.is_alive(_current.forks.process):
-            _current = _Workplace()
+            _current = _Workspace()
             atexit.register(_current.close)
         return _current

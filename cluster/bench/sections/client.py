@@ -12,10 +12,10 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from ..testing import LocalCluster
-from .measure import Repeats
-from .results import Figure, Section
-from .site import Scale, Site
+from ...testing import LocalCluster
+from ..measure import Repeats
+from ..results import Figure, Section
+from ..site import Scale, Site
 
 RATIO_CPU_MAX = 0.8
 FAILED_MAX = 0
@@ -160,8 +160,8 @@ def measure_client(site: Site, scale: Scale, repeats: Repeats) -> Section:
     from redis.asyncio.cluster import RedisCluster as AsyncioRedisCluster
     from redis.cluster import RedisCluster
 
-    from ..client.aio._asyncio import AsyncioClusterClient
-    from ..client.sync.client import ClusterClient
+    from ...client.aio._asyncio import AsyncioClusterClient
+    from ...client.sync.client import ClusterClient
 
     section = Section("client", "The client library", NOTES.format(threads=THREADS), other="redis-py")
     calls = max(scale.requests // CALLS_DIVISOR, PIPELINE)
@@ -176,9 +176,9 @@ def measure_client(site: Site, scale: Scale, repeats: Repeats) -> Section:
 
     async def measure_async(url: str) -> None:
         ours, theirs = AsyncioClusterClient.from_url(url), AsyncioRedisCluster.from_url(url)
-        for repeat in itertools.takewhile(repeats.go_on, range(repeats.count)):
+        for repeat in itertools.takewhile(repeats.should_repeat, range(repeats.count)):
             for work, figure in awaited.items():
-                site.tell(f"{figure.what}, {repeat + 1}")
+                site.report(f"{figure.what}, {repeat + 1}")
                 figure.ours.append(await _cpu_us_async(work, ours, calls))
                 figure.redis.append(await _cpu_us_async(work, theirs, calls))
         await ours.aclose()
@@ -186,15 +186,15 @@ def measure_client(site: Site, scale: Scale, repeats: Repeats) -> Section:
 
     with LocalCluster(shards=3, replicas=1) as cluster:
         with ClusterClient.from_url(cluster.url) as ours, RedisCluster.from_url(cluster.url) as theirs:
-            for repeat in itertools.takewhile(repeats.go_on, range(repeats.count)):
+            for repeat in itertools.takewhile(repeats.should_repeat, range(repeats.count)):
                 for work, figure in blocking.items():
-                    site.tell(f"{figure.what}, {repeat + 1}")
+                    site.report(f"{figure.what}, {repeat + 1}")
                     figure.ours.append(_cpu_us(work, ours, calls))
                     figure.redis.append(_cpu_us(work, theirs, calls))
         asyncio.run(measure_async(cluster.url))
         section.figures = [*blocking.values(), *awaited.values()]
         for what, disturb in DISTURBANCES.items():
-            site.tell(f"failed calls: {what}")
+            site.report(f"failed calls: {what}")
             with (
                 ClusterClient.from_url(cluster.url, retry_writes=True) as ours,
                 RedisCluster.from_url(cluster.url) as theirs,

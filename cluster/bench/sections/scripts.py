@@ -9,10 +9,10 @@ from functools import partial
 from pyredis_cluster.client.protocol.resp import encode_commands
 from pyredis_cluster.client.transport.connection import Connection
 
-from .measure import Repeats
-from .results import Figure, Section
-from .servers import CALL_TIMEOUT_MS, HOST, BenchServer, cpu_time
-from .site import Scale, Site, measure_in_turn
+from ..measure import Repeats
+from ..results import Figure, Section
+from ..servers import CALL_TIMEOUT_MS, HOST, BenchServer, cpu_time
+from ..site import Scale, Site, measure_in_turn
 
 PIPELINES = {1: 1.2, 16: 2.0}
 """The target CPU ratio for each pipeline depth."""

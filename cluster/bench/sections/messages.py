@@ -13,10 +13,10 @@ from threading import Thread
 from pyredis_cluster.client.protocol.resp import encode_command, encode_commands
 from pyredis_cluster.client.transport.connection import Connection
 
-from .measure import Repeats
-from .results import Figure, Section
-from .servers import CALL_TIMEOUT_MS, HOST, BenchServer, cpu_time
-from .site import Scale, Site, measure_in_turn
+from ..measure import Repeats
+from ..results import Figure, Section
+from ..servers import CALL_TIMEOUT_MS, HOST, BenchServer, cpu_time
+from ..site import Scale, Site, measure_in_turn
 
 PIPELINES = (1, 16)
 RATIO_MAX = 1.2

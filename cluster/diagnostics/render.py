@@ -12,9 +12,9 @@ from rich.text import Text
 
 from .._util.terminal import counted
 from ..admin.plan import ShardLayout
-from ..diagnostics.bus_status import BusStatus
-from ..diagnostics.check import Findings
-from ..diagnostics.status import ClusterStatus, NodeStatus, ShardStatus
+from .bus_status import BusStatus
+from .check import Findings
+from .status import ClusterStatus, NodeStatus, ShardStatus
 
 MAP_ROWS = 4
 MAP_COLUMNS = 64

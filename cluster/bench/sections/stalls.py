@@ -16,12 +16,12 @@ from itertools import islice
 
 from pyredis_cluster.client.protocol.resp import encode_command
 
-from ..errors import OperatorError
-from .measure import Repeats
+from ...errors import OperatorError
+from ..measure import Repeats
+from ..results import Figure, Section
+from ..servers import HOST, OURS, BenchServer
+from ..site import Scale, Site
 from .operations import SETTINGS, populate
-from .results import Figure, Section
-from .servers import HOST, OURS, BenchServer
-from .site import Scale, Site
 
 CADENCE_S = 0.001
 REPLY_TIMEOUT_S = 120.0
@@ -303,9 +303,9 @@ def measure_stalls(site: Site, scale: Scale, repeats: Repeats) -> Section:
     for repeat in range(repeats.count):
         for (case, keys), wait, work in zip(cases, waits, works, strict=True):
             for name, _ in site.programs.servers():
-                if not repeats.go_on(repeat):
+                if not repeats.should_repeat(repeat):
                     return section
-                site.tell(f"{wait.what}: {name}")
+                site.report(f"{wait.what}: {name}")
                 with site.server(name, settings=SETTINGS, anywhere=True) as server:
                     stall = case.measure(server, keys)
                     paused_ms = int(server.info("memory").get("gc_pause_max_usec", "0")) / 1000

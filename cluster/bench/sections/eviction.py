@@ -18,10 +18,10 @@ from random import Random
 import hiredis
 from pyredis_cluster.client.protocol.resp import encode_command
 
-from ..errors import OperatorError
-from .results import Figure, Section
-from .servers import CALL_TIMEOUT_MS, HOST, OURS, REDIS, BenchServer
-from .site import Scale, Site
+from ...errors import OperatorError
+from ..results import Figure, Section
+from ..servers import CALL_TIMEOUT_MS, HOST, OURS, REDIS, BenchServer
+from ..site import Scale, Site
 
 POLICIES = (
     *("allkeys-lru", "allkeys-lfu", "allkeys-random", "allkeys-lrm"),
@@ -178,7 +178,7 @@ def measure_eviction(site: Site, scale: Scale) -> Section:
         modelled = modelled_lrm(trace)
         for policy in POLICIES:
             what = f"{policy}, {trace.name}"
-            site.tell(f"eviction, {what}")
+            site.report(f"eviction, {what}")
             if policy.endswith("lrm"):
                 ours, other = _measure_hits(site, [OURS], policy, trace, requests)[0], modelled
             else:
