@@ -1,4 +1,15 @@
-"""pyredis-cluster: a Redis-Cluster-compatible store in Python. What is public is imported when first used."""
+"""A Redis-Cluster-compatible store in Python.
+
+This package exports the cluster clients. `pyredis_cluster.testing` starts clusters for tests. All other modules are
+internal.
+
+```python
+from pyredis_cluster import ClusterClient
+
+with ClusterClient("127.0.0.1", 7000) as client:
+    client.set("greeting", "hello")
+```
+"""
 
 from __future__ import annotations
 
@@ -6,29 +17,58 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from .client.aio._asyncio import AsyncioClusterClient as AsyncioClusterClient
-    from .client.aio._trio import TrioClusterClient as TrioClusterClient
-    from .client.exceptions import UnansweredError as UnansweredError
-    from .client.sync.client import ClusterClient as ClusterClient
-    from .client.transport.options import ReadFrom as ReadFrom
+    from .client.aio._asyncio import AsyncioClusterClient
+    from .client.aio._trio import TrioClusterClient
+    from .client.aio.client import AsyncClusterClient, AsyncPipeline, AsyncPubSub
+    from .client.api.scripts import AsyncScript, Script
+    from .client.exceptions import UnansweredConnectionError, UnansweredError, UnansweredTimeoutError
+    from .client.sync.client import ClusterClient, Pipeline
+    from .client.sync.pubsub import PubSub
+    from .client.transport.options import ClientOptions, ReadFrom
 
-_HOMES = {
-    "AsyncioClusterClient": "client.aio._asyncio",
-    "ClusterClient": "client.sync.client",
-    "ReadFrom": "client.transport.options",
-    "TrioClusterClient": "client.aio._trio",
-    "UnansweredError": "client.exceptions",
+    __version__: str
+    """The version of this package."""
+
+__all__ = [
+    "AsyncClusterClient",
+    "AsyncPipeline",
+    "AsyncPubSub",
+    "AsyncScript",
+    "AsyncioClusterClient",
+    "ClientOptions",
+    "ClusterClient",
+    "Pipeline",
+    "PubSub",
+    "ReadFrom",
+    "Script",
+    "TrioClusterClient",
+    "UnansweredConnectionError",
+    "UnansweredError",
+    "UnansweredTimeoutError",
+    "__version__",
+]
+
+# Nodes, the CLI and the pytest plugin import this package too, and must not pay for redis-py or Trio.
+_LAZY_EXPORTS = {
+    ".client.aio._asyncio": ["AsyncioClusterClient"],
+    ".client.aio._trio": ["TrioClusterClient"],
+    ".client.aio.client": ["AsyncClusterClient", "AsyncPipeline", "AsyncPubSub"],
+    ".client.api.scripts": ["AsyncScript", "Script"],
+    ".client.exceptions": ["UnansweredConnectionError", "UnansweredError", "UnansweredTimeoutError"],
+    ".client.sync.client": ["ClusterClient", "Pipeline"],
+    ".client.sync.pubsub": ["PubSub"],
+    ".client.transport.options": ["ClientOptions", "ReadFrom"],
 }
-__all__ = ["AsyncioClusterClient", "ClusterClient", "ReadFrom", "TrioClusterClient", "UnansweredError"]
 
 
 def __getattr__(name: str) -> Any:
-    home = _HOMES.get(name)
-    if home is None:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value = getattr(import_module(f".{home}", __name__), name)
-    globals()[name] = value
-    return value
+    if name == "__version__":
+        return import_module(".node.version", __name__).VERSION
+    for module, names in _LAZY_EXPORTS.items():
+        if name in names:
+            value = globals()[name] = getattr(import_module(module, __name__), name)
+            return value
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
 
 def __dir__() -> list[str]:

@@ -25,7 +25,7 @@ from .client import AsyncClusterClient
 class AsyncioWire(Wire):
     """A wire that reads from an event-loop callback while a request is waiting."""
 
-    __slots__ = ("_fd", "_is_read", "_loop", "_waiter")
+    __slots__ = ("_fd", "_is_reading", "_loop", "_waiter")
 
     def __init__(self, sock: socket.socket | TlsSocket, address: Address, *, decode_responses: bool = False) -> None:
         super().__init__(sock, address, decode_responses=decode_responses)

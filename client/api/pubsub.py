@@ -75,7 +75,7 @@ class SubscriberCore:
         return self._subscribe(PATTERN, patterns, handlers)
 
     def ssubscribe(self, *channels: Argument, **handlers: Handler) -> Any:
-        """Subscribe to shard channels (SPUBLISH), which may be in different slots. Otherwise the same as `subscribe`."""
+        """Subscribe to shard channels (SPUBLISH) in any slots. Otherwise the same as `subscribe`."""
         return self._subscribe(SHARD_CHANNEL, channels, handlers)
 
     def _subscribe(self, prefix: bytes, names: tuple[Argument, ...], handlers: dict[str, Handler]) -> Any:

@@ -308,7 +308,7 @@ class Operations:
     def _run_round(
         self, requests: list[Request], begun: tuple[list[Batch], list[list[Request]]] | None = None
     ) -> Operation[None]:
-        """Send and retry until all requests finish or time runs out. `begun` is a first exchange that is already done."""
+        """Send and retry until all requests finish or time runs out. `begun` is a completed first exchange."""
         router, clock_ms = self.router, self.clock_ms
         now_ms = clock_ms()
         allowed_ms = router.options.retry_timeout_ms + sum([request.extra_ms for request in requests])
@@ -389,7 +389,7 @@ class Operations:
     def _dispatch_replies(
         self, batches: list[Batch], groups: list[list[Request]], now_ms: float
     ) -> tuple[list[Request], list[Request]]:
-        """Pass replies to their requests. Return the requests to retry, and those among them that must back off first."""
+        """Pass replies to their requests. Return the requests to retry, and those that must back off first."""
         router = self.router
         retries: list[Request] = []
         later: list[Request] = []

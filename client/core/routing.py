@@ -200,7 +200,7 @@ class Router:
         return target
 
     def _any_primary(self, tried: set[Address], now_ms: float) -> Address:
-        """Return the default node. It is kept while it is healthy, so that keyless commands see each other's effects."""
+        """Return the default node. It is kept while healthy, so that keyless commands see each other's effects."""
         node = self._default
         if node in tried or not self.slots.is_primary(node) or self._suspects.get(node, now_ms) > now_ms:  # type: ignore[arg-type]
             node = self._default = self._pick(self.slots.primaries() or self._seeds, tried, now_ms)

@@ -94,7 +94,7 @@ class TlsSocket:
         return OSError(errno.EPROTO, self.failure)
 
     def _send_control_response(self) -> None:
-        """Send the session's response to a TLS 1.3 key update or a TLS 1.2 renegotiation. A server rejects the latter."""
+        """Respond to a TLS 1.3 key update or a TLS 1.2 renegotiation. A server rejects the latter."""
         self._flush()
         if self.session.server_side and self.session.version() != "TLSv1.3":
             raise self._record_failure("renegotiation is not allowed")

@@ -129,7 +129,7 @@ ShardSnapshot = tuple[Member, SnapshotLink]
 
 
 def _start_snapshots(seeds: Sequence[Address], access: Access, links: ExitStack) -> list[ShardSnapshot]:
-    """Start a snapshot of every shard at the same point in time. Retry while a migration or another fork prevents it."""
+    """Start a snapshot of every shard at the same time. Retry while a migration or another fork prevents it."""
     reason = ""
     for attempt in range(ATTEMPTS_MAX):
         if attempt:

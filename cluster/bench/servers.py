@@ -11,6 +11,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
+import psutil
+
 from ..admin.connections import Access, NodeLink
 from ..admin.plan import Address
 from ..admin.topology import parse_info
@@ -34,10 +36,6 @@ SETTLED_CPU_NS = 500_000
 """A server that uses no more CPU than this per interval is idle, and has freed the previous test's data."""
 
 _LOG_TAIL_LINES = 12
-
-# Fields of /proc/PID/stat, counted from behind the command name.
-_USER_TICKS_FIELD = 11
-_SYSTEM_TICKS_FIELD = 12
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,22 +82,22 @@ class CpuTime:
     """CPU time: a precise total, and its coarse split into user and system time."""
 
     total_ns: int
-    user_ticks: int
-    system_ticks: int
+    user_s: float
+    system_s: float
 
     def since(self, before: CpuTime) -> CpuTime:
         """Return the difference from an earlier reading."""
         return CpuTime(
             self.total_ns - before.total_ns,
-            self.user_ticks - before.user_ticks,
-            self.system_ticks - before.system_ticks,
+            self.user_s - before.user_s,
+            self.system_s - before.system_s,
         )
 
     @property
     def user_share(self) -> float:
         """The fraction of user time, or 1 if the interval was shorter than a clock tick."""
-        ticks = self.user_ticks + self.system_ticks
-        return self.user_ticks / ticks if ticks else 1.0
+        total_s = self.user_s + self.system_s
+        return self.user_s / total_s if total_s else 1.0
 
 
 class Running(Protocol):
@@ -114,27 +112,26 @@ def cpu_time(handles: Iterable[Running]) -> CpuTime:
 
     The total comes from /proc/PID/task/*/schedstat, because psutil's clock ticks are too coarse for a one-second run.
     """
-    total_ns = user_ticks = system_ticks = 0
+    total_ns, user_s, system_s = 0, 0.0, 0.0
     for handle in handles:
-        root = Path("/proc") / str(handle.pid)
         try:
-            for task in (root / "task").iterdir():
+            for task in Path(f"/proc/{handle.pid}/task").iterdir():
                 total_ns += int((task / "schedstat").read_text().split()[0])
-            fields = (root / "stat").read_text().rpartition(")")[2].split()
-        except OSError as error:
-            raise OperatorError(f"the CPU time of process {handle.pid} can't be read: {error}") from error
-        user_ticks += int(fields[_USER_TICKS_FIELD])
-        system_ticks += int(fields[_SYSTEM_TICKS_FIELD])
-    return CpuTime(total_ns, user_ticks, system_ticks)
+            times = psutil.Process(handle.pid).cpu_times()
+        except (OSError, psutil.Error) as error:
+            raise OperatorError(f"cannot read the CPU time of process {handle.pid}: {error}") from error
+        user_s += times.user
+        system_s += times.system
+    return CpuTime(total_ns, user_s, system_s)
 
 
-def memory_bytes(pid: int, name: str) -> int:
-    """Return a process's peak RSS, which psutil does not offer."""
+def peak_rss_bytes(pid: int) -> int:
+    """Return a process's peak RSS, which psutil does not offer, or 0 if it has exited."""
     try:
         lines = Path(f"/proc/{pid}/status").read_text().splitlines()
     except OSError:
         return 0
-    return next((int(line.split()[1]) * 1024 for line in lines if line.startswith(f"{name}:")), 0)
+    return next((int(line.split()[1]) * 1024 for line in lines if line.startswith("VmHWM:")), 0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,7 +153,7 @@ class BenchServer:
 
     def rss_bytes(self) -> int:
         """Return the RSS of the first process."""
-        return memory_bytes(self.pid, "VmRSS")
+        return psutil.Process(self.pid).memory_info().rss
 
     def settle(self) -> None:
         """Wait until the processes are idle, for at most SETTLE_TIMEOUT_S."""

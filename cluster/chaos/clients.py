@@ -16,7 +16,6 @@ from pyredis_cluster.client.core.plans import Command
 from pyredis_cluster.client.core.transactions import TransactionState
 from pyredis_cluster.client.protocol.errors import ClientError, ResponseError, TransportError
 from pyredis_cluster.client.protocol.resp import Argument, encode_commands, to_args
-from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.gossip.model.slots import key_slot
 
@@ -193,6 +192,9 @@ class BundledClient:
     def __init__(
         self, seeds: Sequence[Address], access: Access, *, retry_timeout_ms: float, retry_writes: bool = False
     ) -> None:
+        # Imported here so that the other CLI commands start without redis-py.
+        from pyredis_cluster.client.sync.client import ClusterClient
+
         self._client = ClusterClient(
             startup_nodes=[(address.host, address.port) for address in seeds],
             username=access.username,

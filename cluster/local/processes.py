@@ -11,15 +11,14 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+import psutil
+
 STOP_TIMEOUT_S = 10.0
 KILL_TIMEOUT_S = 5.0
 _POLL_S = 0.01
 _LOG_TAIL_BYTES = 4096
 
-# Fields of /proc/PID/stat, counted from behind the command name, which may itself hold spaces and brackets.
-_STATE_FIELD = 0
-_THREADS_FIELD = 17
-_START_TIME_FIELD = 19
+_TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,12 +29,26 @@ class ProcessHandle:
     start_ticks: int
 
 
-def _stat_fields(pid: int) -> list[str] | None:
+def _read_start_ticks(process: psutil.Process) -> int:
+    # `create_time` alone is wall-clock time, which would stop matching cluster.json after the clock is adjusted.
+    return round((process.create_time() - psutil.boot_time()) * _TICKS_PER_S)
+
+
+def _read_status(handle: ProcessHandle) -> str | None:
+    """Return psutil's status of a process, or None if it has exited or its PID has been reused."""
     try:
-        stat = Path(f"/proc/{pid}/stat").read_text()
-    except OSError:
+        process = psutil.Process(handle.pid)
+        with process.oneshot():
+            if _read_start_ticks(process) != handle.start_ticks:
+                return None
+            status = process.status()
+            if status not in (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD) or process.num_threads() > 1:
+                return status
+    except psutil.Error:
         return None
-    return stat[stat.rindex(")") + 2 :].split()
+    with suppress(ChildProcessError):
+        os.waitpid(handle.pid, os.WNOHANG)  # reap it if it is our child
+    return None
 
 
 def is_alive(process: ProcessHandle) -> bool:
@@ -43,21 +56,12 @@ def is_alive(process: ProcessHandle) -> bool:
 
     A zombie counts as alive while it has other threads, because a thread that waits for the disk keeps its ports open.
     """
-    fields = _stat_fields(process.pid)
-    if fields is None or int(fields[_START_TIME_FIELD]) != process.start_ticks:
-        return False
-    if fields[_STATE_FIELD] not in ("Z", "X") or int(fields[_THREADS_FIELD]) > 1:
-        return True
-    with suppress(ChildProcessError):
-        # Reap it if it is our child.
-        os.waitpid(process.pid, os.WNOHANG)
-    return False
+    return _read_status(process) is not None
 
 
 def is_frozen(process: ProcessHandle) -> bool:
     """Return whether the process is stopped by SIGSTOP."""
-    fields = _stat_fields(process.pid)
-    return fields is not None and fields[_STATE_FIELD] == "T" and int(fields[_START_TIME_FIELD]) == process.start_ticks
+    return _read_status(process) == psutil.STATUS_STOPPED
 
 
 def send_signal(process: ProcessHandle, signal_number: int) -> bool:
@@ -73,9 +77,7 @@ def send_signal(process: ProcessHandle, signal_number: int) -> bool:
 
 def get_handle(pid: int) -> ProcessHandle:
     """Return the handle of a child that has not been reaped."""
-    fields = _stat_fields(pid)
-    assert fields is not None
-    return ProcessHandle(pid, int(fields[_START_TIME_FIELD]))
+    return ProcessHandle(pid, _read_start_ticks(psutil.Process(pid)))
 
 
 def spawn(

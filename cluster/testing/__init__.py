@@ -15,19 +15,29 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from .cluster import LocalCluster as LocalCluster
-    from .node import LocalNode as LocalNode
-    from .node import Node as Node
+    from ..errors import ClusterUnready, LaunchError, NodeRefused, NodeUnreachable, OperatorError
+    from .cluster import LocalCluster
+    from .node import LocalNode, Node
+
+__all__ = [
+    "ClusterUnready",
+    "LaunchError",
+    "LocalCluster",
+    "LocalNode",
+    "Node",
+    "NodeRefused",
+    "NodeUnreachable",
+    "OperatorError",
+]
 
 # pytest imports this package on every run to load the plugin, so the exports are lazy.
-_MODULES = {"LocalCluster": "cluster", "LocalNode": "node", "Node": "node"}
-__all__ = ["LocalCluster", "LocalNode", "Node"]
+_MODULES = dict.fromkeys(__all__, "..errors") | {"LocalCluster": ".cluster", "LocalNode": ".node", "Node": ".node"}
 
 
 def __getattr__(name: str) -> Any:
     if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(f".{_MODULES[name]}", __name__), name)
+    return getattr(import_module(_MODULES[name], __name__), name)
 
 
 def __dir__() -> list[str]:

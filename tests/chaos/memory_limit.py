@@ -15,8 +15,9 @@ from collections.abc import Callable
 from multiprocessing import Process
 from pathlib import Path
 
+import psutil
 import redis
-from pyredis_cluster.bench.servers import memory_bytes
+from pyredis_cluster.bench.servers import peak_rss_bytes
 from pyredis_cluster.testing import LocalNode
 
 MAXMEMORY = "200mb"
@@ -103,15 +104,16 @@ def ping(node: LocalNode, seconds: float) -> bool:
             info = client.info()
             report_at = min(now + REPORT_EVERY_S, ends) if now < ends else math.inf
             print(
-                f"{max(0, ends - now):5.0f} s left: peak {memory_bytes(node.pid, 'VmHWM') / 1e6:.0f} MB, "
-                f"now {memory_bytes(node.pid, 'VmRSS') / 1e6:.0f} MB, used {info['used_memory'] / 1e6:.0f} MB, "
+                f"{max(0, ends - now):5.0f} s left: peak {peak_rss_bytes(node.pid) / 1e6:.0f} MB, "
+                f"now {psutil.Process(node.pid).memory_info().rss / 1e6:.0f} MB, "
+                f"used {info['used_memory'] / 1e6:.0f} MB, "
                 f"{info['evicted_keys']} keys evicted, {info['total_net_input_bytes'] / 1e9:.1f} GB written; "
                 f"{pings} PINGs, the longest {longest_ms:.0f} ms, {longest_own_ms:.0f} ms without the wait for a "
                 f"processor, {late} over {PING_MAX_MS} ms",
                 flush=True,
             )
         time.sleep(PING_EVERY_S)
-    return memory_bytes(node.pid, "VmHWM") <= RESIDENT_MAX_MB * 1e6 and not late
+    return peak_rss_bytes(node.pid) <= RESIDENT_MAX_MB * 1e6 and not late
 
 
 def main() -> None:

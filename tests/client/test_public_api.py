@@ -5,10 +5,13 @@ from __future__ import annotations
 import subprocess
 import sys
 from dataclasses import fields
+from importlib.metadata import version
+from types import FunctionType, ModuleType
 from typing import get_type_hints
 
 import pyredis_cluster
 import pytest
+from pyredis_cluster import testing
 from pyredis_cluster.client.transport.options import ClientOptions, ClientSettings
 
 
@@ -16,6 +19,20 @@ from pyredis_cluster.client.transport.options import ClientOptions, ClientSettin
 def test_every_public_name_can_be_imported(name: str) -> None:
     assert getattr(pyredis_cluster, name) is not None
     assert name in dir(pyredis_cluster)
+
+
+def test_version_matches_the_installed_distribution() -> None:
+    assert pyredis_cluster.__version__ == version("pyredis-cluster")
+
+
+@pytest.mark.parametrize("package", [pyredis_cluster, testing])
+def test_public_classes_and_their_own_methods_have_docstrings(package: ModuleType) -> None:
+    for cls in (getattr(package, name) for name in package.__all__ if name != "__version__"):
+        assert cls.__doc__, cls
+        for base in (base for base in cls.__mro__ if base.__module__.startswith("pyredis_cluster")):
+            for name, member in vars(base).items():
+                if not name.startswith("_") and isinstance(member, FunctionType | property | classmethod):
+                    assert member.__doc__, f"{base.__name__}.{name}"
 
 
 def test_an_unknown_name_is_an_attribute_error() -> None:
@@ -35,7 +52,7 @@ def test_the_blocking_client_does_without_trio() -> None:
 
 def test_nodes_and_the_command_line_do_without_redis_py() -> None:
     """It takes longer to import than a node to start, and 14 MB."""
-    names = "__main__ node.main node.server fork_server testing"
+    names = "cli.main node.main node.server local.fork_server testing.plugin testing.cluster"
     modules = ", ".join(f"pyredis_cluster.{name}" for name in names.split())
     code = f"import sys, {modules}; print('redis' in sys.modules)"
     assert subprocess.check_output([sys.executable, "-c", code], text=True).strip() == "False"

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from contextlib import ExitStack
-from pathlib import Path
+from contextlib import ExitStack, suppress
+
+import psutil
 
 from ...errors import OperatorError
 from ..results import Figure, Section
-from ..servers import OURS, BenchServer, Launch, memory_bytes, spawned, wait_until_ready
+from ..servers import OURS, BenchServer, Launch, peak_rss_bytes, spawned, wait_until_ready
 from ..site import Scale, Site
 
 START_REPEATS = 5
@@ -33,17 +34,13 @@ class _ChildMemory:
     """Tracks the peak private memory of a forked child: the pages that it or its parent wrote after the fork."""
 
     def __init__(self, pid: int) -> None:
-        self._children = Path(f"/proc/{pid}/task/{pid}/children")
+        self._parent = psutil.Process(pid)
         self.peak_bytes = 0
 
     def sample(self) -> None:
-        try:
-            for child in self._children.read_text().split():
-                lines = Path(f"/proc/{child}/smaps_rollup").read_text().splitlines()
-                own = sum(int(line.split()[1]) for line in lines if line.startswith("Private_"))
-                self.peak_bytes = max(self.peak_bytes, own * 1024)
-        except OSError:
-            return  # the child has exited
+        with suppress(psutil.NoSuchProcess):
+            for child in self._parent.children():
+                self.peak_bytes = max(self.peak_bytes, child.memory_full_info().uss)
 
 
 def populate(server: BenchServer, keys: int) -> None:
@@ -115,7 +112,7 @@ def _save_load_and_sync(site: Site, name: str, scale: Scale, record: Callable[[s
         primary = stack.enter_context(spawned(launch))
         wait_until_ready(primary, home, OPERATION_TIMEOUT_S)
         record("load", time.monotonic() - began)
-        record("peak", memory_bytes(primary.pid, "VmHWM") / 1e6)
+        record("peak", peak_rss_bytes(primary.pid) / 1e6)
         if primary.link.call("DBSIZE") != scale.keys:
             raise OperatorError(f"{name} has not loaded the {scale.keys} keys that it saved")
         site.report(f"full synchronization: {name}")

@@ -145,7 +145,7 @@ def _warn_of_no_majority(operator: Operator, created: CreateResult, remedy: str)
     replicated = any(shard.replicas for shard in created.shards or ())
     if replicated and created.voters < FAILOVER_VOTERS_MIN:
         operator.console.print(
-            f"\n{created.voters} nodes cannot fail over automatically, because one survivor is not a majority. {remedy}",
+            f"\n{created.voters} nodes cannot fail over automatically: one survivor is not a majority. {remedy}",
             style="yellow",
         )
 

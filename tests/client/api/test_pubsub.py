@@ -63,7 +63,7 @@ def links(subscriber: Any) -> list[int]:
     return [link.address[1] for link in subscriber.wrapped._listener.links()]
 
 
-def has_activity(kind: str, channel: str, data: Any, pattern: str | None = None) -> dict[str, Any]:
+def heard(kind: str, channel: str, data: Any, pattern: str | None = None) -> dict[str, Any]:
     """heard("message", "news", "1") -> what `get_message` gives for it."""
     return {"type": kind, "pattern": pattern, "channel": channel, "data": data}
 

@@ -74,7 +74,7 @@ class FakeCluster:
             self.exchanges += 1
             assert len({batch.address for batch in effect.batches}) == len(effect.batches)
             for batch in effect.batches:
-                self.consume_reply(batch)
+                self.answer(batch)
         elif isinstance(effect, Sleep):
             self.sleeps.append(effect.duration_ms)
             self.now_ms += effect.duration_ms
@@ -86,7 +86,7 @@ class FakeCluster:
         else:
             assert isinstance(effect, Retain)
 
-    def consume_reply(self, batch: Batch) -> None:
+    def answer(self, batch: Batch) -> None:
         self.timeouts.append(batch.timeout_ms)
         decoder = ReplyDecoder()
         decoder.feed(batch.payload)

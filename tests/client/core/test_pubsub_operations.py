@@ -77,11 +77,11 @@ class FakeNodes(FakeCluster):
                     for name in names:
                         self.push(link, [word.lower(), name, 1])
 
-    def consume_reply(self, batch: Any) -> None:
+    def answer(self, batch: Any) -> None:
         if batch.address in self.down:
             batch.error = ConnectionLostError("can't connect")
         else:
-            super().consume_reply(batch)
+            super().answer(batch)
 
     def push(self, link: Link, reply: Any) -> None:
         link.incoming.append(reply)

@@ -152,7 +152,7 @@ def check_random_pipeline(rng: Random) -> None:
     commands = [(rng.choice([b"SUNION", b"PFMERGE"]), *rng.sample(keys, rng.randint(1, 2)), n) for n in range(8)]
     ran: list[int] = []
 
-    def consume_reply(_: Address, command: list[bytes]) -> Any:
+    def answer(_: Address, command: list[bytes]) -> Any:
         if not command[-1].isdigit():
             return NotImplemented
         if rng.random() < 0.7:

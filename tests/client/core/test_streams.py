@@ -22,7 +22,7 @@ TAIL_READ = (b"XREAD", b"BLOCK", b"0", b"STREAMS", LOW, b"$")
 def test_interrupted_tail_read_raises(error: ClientError, position: str) -> None:
     interrupt = first_times(1, b"XREAD", error)
 
-    def consume_reply(address: Address, command: list[bytes]) -> Any:
+    def answer(address: Address, command: list[bytes]) -> Any:
         return interrupt(address, command) if b"BLOCK" in command else NotImplemented
 
     cluster = failing(retry_writes=True)
