@@ -1,6 +1,6 @@
-"""Kills a node with `appendfsync always` at random moments and counts what it had acknowledged and lost.
+"""Kill a node with `appendfsync always` at random times, and count the acknowledged writes that it loses.
 
-`python -m tests.chaos.aof_kills --rounds 1000 [--power-cut] [--appendfsync no]` does it as long as you like.
+python -m tests.chaos.aof_kills --rounds 1000 [--power-cut] [--appendfsync no]
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from tests.support.processes import ServerProcess, wait_until
 from .aof_load import Load
 
 RUN_MAX_S = 0.4
-"""A node lives so long at most after its first acknowledged write."""
+"""The longest time between a node's first acknowledged write and its kill."""
 
 KEY_DELAY_US = "500"
-"""Rewrites take so long for each key, so that kills hit them."""
+"""A per-key delay in rewrites, so that kills land during them."""
 
 REPORT_ROUNDS = 10
 
@@ -31,10 +31,7 @@ REPORT_ROUNDS = 10
 def kill_rounds(
     directory: Path, rounds: int, random: Random, *, power_cut: bool, rewrites: bool = True, appendfsync: str = "always"
 ) -> Iterator[tuple[int, int]]:
-    """kill_rounds(directory, 10, random, power_cut=False) -> for each kill (steps acknowledged before it, of all lost).
-
-    With `power_cut` the page cache is lost, too.
-    """
+    """Return (steps acknowledged, steps lost) for each kill. With `power_cut`, the page cache is lost too."""
     data, kept = directory.resolve() / "data", directory.resolve() / "kept"
     data.mkdir()
     options = {"dir": str(data), "appendonly": "yes", "appendfsync": appendfsync, "rdb_key_save_delay": KEY_DELAY_US}
@@ -52,7 +49,7 @@ def kill_rounds(
 
 
 def _kill_under_load(node: ServerProcess, load: Load, after_s: float) -> int:
-    """How many steps it had acknowledged."""
+    """Return the number of acknowledged steps."""
     before = load.acknowledged
     threads = load.start(node.port)
     wait_until(lambda: load.acknowledged > before, "a write is acknowledged")

@@ -1,7 +1,7 @@
-"""Writes that can be recognized afterwards: each writer takes numbered steps, whose number alone says what they do.
+"""A verifiable write load: each writer performs numbered steps, and a step's number determines its commands.
 
-Law: what a node has kept of a writer is what its first so many steps make, whole transactions included, and no fewer
-steps than were acknowledged.
+After a crash, a writer's data must equal the result of its first N steps, with whole transactions, for some N that is
+at least the number of acknowledged steps.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from tests.support.processes import POLL_INTERVAL_S
 
 WRITERS = 4
 PIPELINES = (1, 1, 1, 8, 50)
-"""How many steps go out at once."""
+"""Steps per pipeline."""
 
 KINDS = 4
 VALUES = 8
@@ -25,13 +25,13 @@ ITEMS_SHOWN = 20
 TOTAL = "total"
 PAUSE_MAX_S = 0.05
 SWITCHES = 0.3
-"""Of what is done to the append-only file, this part switches it off and on; the rest are rewrites."""
+"""The share of AOF operations that turn it off and on. The others are rewrites."""
 
 Words = tuple[str | int, ...]
 
 
 class Writer:
-    """One connection after another. Of its steps 1 to `sent`, those to `acknowledged` have had their replies."""
+    """A writer that reconnects after each crash. Steps 1 to `sent` were sent, and 1 to `acknowledged` were answered."""
 
     def __init__(self, number: int) -> None:
         self.number = number
@@ -59,7 +59,7 @@ class Writer:
         return f"{step} " * (1 + step % 500)
 
     def write(self, port: int, random: Random) -> None:
-        """write(port, random): steps until the connection ends."""
+        """Perform steps until the connection breaks."""
         try:
             with Connection("127.0.0.1", port) as link:
                 while True:
@@ -81,7 +81,7 @@ class Writer:
                 self.acknowledged += ends <= len(replies)
 
     def _kept_after(self, steps: int) -> list[object]:
-        """What `kept` reads after so many steps."""
+        """Return the data that is expected after `steps` steps."""
         values: list[bytes | None] = [None] * VALUES
         for step in range(max(1, steps - KINDS * VALUES + 1), steps + 1):
             if step % KINDS == 1:
@@ -91,7 +91,7 @@ class Writer:
         return [b"%d" % count if count else None, items[-ITEMS_SHOWN:], values]
 
     def kept(self, link: Connection) -> int:
-        """kept(link) -> after how many steps the node's data is as it is. Raises AssertionError if it never was so."""
+        """Return the number of steps that the node's data reflects, or fail if it matches none."""
         found = link.pipeline([
             ("GET", self._key("count")),
             ("LRANGE", self._key("items"), -ITEMS_SHOWN, -1),
@@ -104,30 +104,30 @@ class Writer:
 
     @staticmethod
     def transactions(steps: int) -> int:
-        """transactions(steps) -> how many of the first so many steps are transactions, each of which adds to TOTAL."""
+        """Return how many of the first `steps` steps are transactions. Each one adds to TOTAL."""
         return (steps + 1) // KINDS
 
 
 class Load:
-    """`start(port)`, and when the node has been killed and started again, `lost(port)`; then anew."""
+    """A set of writers. Call `start`, kill and restart the node, call `lost`, and repeat."""
 
     def __init__(self, random: Random, *, rewrites: bool) -> None:
         self._random = random
         self._rewrites = rewrites
         self._writers = [Writer(number) for number in range(WRITERS)]
         self._promised: list[int] | None = None
-        """While the append-only file is off, and until it is whole again: what had been acknowledged before."""
+        """The steps acknowledged before the AOF was turned off. Set until it has been fully rewritten."""
 
     @property
     def acknowledged(self) -> int:
-        """How many steps must not be lost."""
+        """The number of steps that must survive."""
         return sum(self._promises())
 
     def _promises(self) -> list[int]:
         return self._promised or [writer.acknowledged for writer in self._writers]
 
     def start(self, port: int) -> list[Thread]:
-        """start(port) -> threads that end with the node."""
+        """Start and return threads that end when the node dies."""
         seeds = [Random(self._random.random()) for _ in range(WRITERS + 1)]
         threads = [Thread(target=writer.write, args=(port, seeds[writer.number])) for writer in self._writers]
         if self._rewrites:
@@ -144,12 +144,12 @@ class Load:
                     if random.random() < SWITCHES:
                         self._switch(link, random)
                     else:
-                        link.pipeline([("BGREWRITEAOF",)])  # an error says that one is under way
+                        link.pipeline([("BGREWRITEAOF",)])  # fails harmlessly if one is already running
         except TransportError:
             return
 
     def _switch(self, link: Connection, random: Random) -> None:
-        """The append-only file off and on again."""
+        """Turn the AOF off and on again."""
         self._promised = self._promises()
         link.call("CONFIG", "SET", "appendonly", "no")
         time.sleep(random.uniform(0, PAUSE_MAX_S))
@@ -159,7 +159,7 @@ class Load:
         self._promised = None
 
     def lost(self, port: int) -> int:
-        """lost(port) -> how many acknowledged steps are missing; the load goes on from what there is."""
+        """Return the number of missing acknowledged steps, and resume from the surviving data."""
         lost = 0
         with Connection("127.0.0.1", port) as link:
             for writer, promised in zip(self._writers, self._promises(), strict=True):

@@ -1,6 +1,6 @@
-"""Kills all nodes of a cluster at once under load, starts them again, and counts what was acknowledged and is lost.
+"""Kill all nodes of a cluster at once under load, restart them, and count the acknowledged writes that are lost.
 
-`python -m tests.chaos.cluster_kills --rounds 100 [--appendfsync everysec]`
+python -m tests.chaos.cluster_kills --rounds 100 [--appendfsync everysec]
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ NODES = 6
 WRITERS = 8
 RUN_MAX_S = 1.0
 BACK_MAX_S = 60.0
-"""The cluster takes writes again within this time; a busy machine needs a while to start six nodes."""
+"""The time allowed for accepting writes again. Starting six nodes is slow on a busy machine."""
 
 
 class Writer:
-    """Counts a key of its own up; `acknowledged` is the last value that it was told, and `at` when."""
+    """Increments its own key, and records the last acknowledged value and its time."""
 
     def __init__(self, number: int, cluster: LaunchedCluster) -> None:
         self.key = f"writer{number}"
@@ -44,7 +44,7 @@ class Writer:
         return ClusterClient(startup_nodes=self._nodes)
 
     def write(self) -> None:
-        """Until the cluster is killed."""
+        """Increment until the cluster is killed."""
         try:
             with self.client() as client:
                 while True:
@@ -54,7 +54,7 @@ class Writer:
             return
 
     def lost(self, killed_at: float, allowed_s: float) -> int:
-        """How many steps are missing that were acknowledged `allowed_s` before the kill; counts on from there."""
+        """Return how many increments are missing that were acknowledged at least `allowed_s` before the kill."""
         with self.client() as client:
             kept = int(client.execute_command("GET", self.key) or 0)
         due = max((value for at, value in self.told if at <= killed_at - allowed_s), default=0)
@@ -64,7 +64,7 @@ class Writer:
 
 
 def kill_rounds(directory: Path, rounds: int, random: Random, appendfsync: str) -> Iterator[tuple[int, float]]:
-    """kill_rounds(directory, 10, random, "always") -> for each: steps lost, seconds until all take writes again."""
+    """Return (increments lost, seconds until all shards accept writes) for each round."""
     access = Access()
     settings = [("appendonly", "yes"), ("appendfsync", appendfsync)]
     cluster = prepare(directory / "cluster", [free_port() for _ in range(NODES)], "127.0.0.1", settings, NodeCommand())

@@ -1,4 +1,4 @@
-"""A six-node cluster for the chaos tests: real processes, default settings, no fixed ports."""
+"""A six-node cluster with default settings for the chaos tests."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ RATE_PER_S = 500
 
 @pytest.fixture(scope="module")
 def arena(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Arena]:
-    """Three primaries with a replica each. A test that fails leaves it revived for the next one."""
+    """Yield three primaries with one replica each."""
     directory = tmp_path_factory.mktemp("chaos") / "cluster"
     ports = [free_port() for _ in range(NODES)]
     cluster = prepare(directory, ports, "127.0.0.1", [], NodeCommand())
@@ -40,7 +40,7 @@ def experiment(arena: Arena) -> Experiment:
 
 @pytest.fixture
 def revived(arena: Arena) -> Iterator[None]:
-    """Whatever a test has killed or frozen runs again after it."""
+    """Restart or resume any node that a test has killed or frozen."""
     yield
     arena.revive()
     arena.wait_until_healed()

@@ -1,8 +1,7 @@
-"""Random requests to a node, as fast as it takes them: `python -m tests.chaos.fuzz --requests 100000 --seed 1`.
+"""Send random requests to a node: `python -m tests.chaos.fuzz --requests 100000 --seed 1`.
 
-What commands take is read from their own syntax lines; keys, numbers and texts come from small pools, so that they
-meet. One batch in ten is broken somewhere, as a faulty client or an attacker would send it. The node has to answer the
-next batch as before. Law: the same seed sends the same bytes.
+Arguments are generated from each command's syntax line, and drawn from small pools so that commands interact. One
+batch in ten is corrupted, after which the node must still answer. The same seed sends the same bytes.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ _LEFT_OUT = """
     replconf replicaof reset save shutdown slaveof spublish ssubscribe subscribe sync wait waitaof
 """
 LEFT_OUT = frozenset(_LEFT_OUT.split())
-"""Those that wait, change the connection or the node's role, start a child, or take long."""
+"""Commands that block, change the connection or the node's role, fork, or are slow."""
 
 KEYS = [b"%b%d" % (kind, number) for kind in (b"s", b"h", b"l", b"e", b"z", b"x", b"p", b"g") for number in range(3)]
 NUMBERS = [b"0", b"1", b"2", b"3", b"5", b"10", b"100", b"-1", b"-2", b"9223372036854775807", b"-9223372036854775808"]
@@ -47,7 +46,7 @@ LARGE = [b"y" * 5000, b"z" * 70000]
 
 
 class Requests:
-    """next() -> one request as bytes, whole and clean, but of any sense."""
+    """Generates well-formed requests with arbitrary arguments."""
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
@@ -94,8 +93,8 @@ class Requests:
         return rng.choice(TEXTS) if rng.random() < 0.998 else rng.choice(LARGE)
 
 
-def broken(data: bytes, rng: random.Random) -> bytes:
-    """broken(requests, rng) -> the same with some bytes changed, left out, put in, or cut off at the end."""
+def corrupt(data: bytes, rng: random.Random) -> bytes:
+    """Corrupt requests by changing, deleting, inserting or truncating bytes."""
     found = bytearray(data)
     for _ in range(rng.choice((1, 1, 2, 5))):
         at = rng.randrange(len(found))
@@ -114,7 +113,7 @@ def broken(data: bytes, rng: random.Random) -> bytes:
 
 
 class Node:
-    """A node in a directory of its own, and a connection to it."""
+    """A node in its own directory, with a connection to it."""
 
     def __init__(self, command: Sequence[str], directory: Path) -> None:
         self.port = free_port()
@@ -139,7 +138,7 @@ class Node:
         return socket.create_connection(("127.0.0.1", self.port), ANSWER_TIMEOUT_S)
 
     def send(self, data: bytes, token: bytes) -> None:
-        """send(requests, b"17"): returns when the node has answered all of them, told by the ECHO behind them."""
+        """Send requests followed by an ECHO, and wait for its reply."""
         end = b"*1\r\n$7\r\nDISCARD\r\n*2\r\n$4\r\nECHO\r\n$%d\r\n%b\r\n" % (len(token), token)
         self.connection.sendall(data + end)
         reader = hiredis.Reader(notEnoughData=Ellipsis)
@@ -153,7 +152,7 @@ class Node:
                     return
 
     def send_broken(self, data: bytes) -> None:
-        """send_broken(data) on a connection that nothing is read from for long."""
+        """Send corrupted data on a separate connection, without waiting long for replies."""
         with self.connect() as sock:
             sock.settimeout(0.5)
             try:
@@ -165,7 +164,7 @@ class Node:
                 pass
 
     def state(self) -> str:
-        """state() -> how the process ended, if it did, and the end of its log."""
+        """Return the process's exit status, if any, and the end of its log."""
         lines = self._log.read_text(errors="replace").splitlines()[-LOG_LINES:]
         return "\n".join([f"exit status: {self._process.poll()}", *lines])
 
@@ -178,13 +177,13 @@ class Node:
         return self._process.wait(ANSWER_TIMEOUT_S)
 
 
-def tell(line: str) -> None:
-    """tell(line): it appears at once, in a file too."""
+def report(line: str) -> None:
+    """Print a line and flush it."""
     print(line, flush=True)
 
 
 def fuzz(command: Sequence[str], requests: int, seed: int) -> int:
-    """fuzz([program], 100000, 1) -> 0, or 1 if the node died, hung or reported a fault."""
+    """Return 1 if the node died, hung or logged an internal error, otherwise 0."""
     rng = random.Random(seed)
     source = Requests(rng)
     with tempfile.TemporaryDirectory() as directory:
@@ -194,32 +193,31 @@ def fuzz(command: Sequence[str], requests: int, seed: int) -> int:
             while sent < requests:
                 batch = b"".join(source.next() for _ in range(BATCH))
                 if sent // BATCH % BROKEN_EVERY == 0:
-                    node.send_broken(broken(batch, rng))
+                    node.send_broken(corrupt(batch, rng))
                 else:
                     node.send(batch, b"%d" % sent)
                 sent += BATCH
                 if sent % 100_000 == 0:
-                    tell(f"{sent:,} requests")
+                    report(f"{sent:,} requests")
             status = node.stop()
         except OSError as error:
             saved = Path(tempfile.gettempdir()) / f"fuzz-{seed}-{sent}.bin"
             saved.write_bytes(batch)
-            tell(f"seed {seed}, after {sent:,} requests: {error}. The last batch is in {saved}.\n{node.state()}")
+            report(f"seed {seed}, after {sent:,} requests: {error}. The last batch is in {saved}.\n{node.state()}")
             node.kill()
             return 1
         faulty = status != 0 or "Traceback" in node.state()
         if faulty:
-            tell(node.state())
+            report(node.state())
         return int(faulty)
 
 
 def main() -> int:
-    """The program."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--requests", type=int, default=100_000)
     parser.add_argument("--seed", type=int, default=int.from_bytes(os.urandom(3)))
     options = parser.parse_args()
-    tell(f"seed {options.seed}")
+    report(f"seed {options.seed}")
     return fuzz([sys.executable, "-m", "pyredis_cluster.node"], options.requests, options.seed)
 
 

@@ -1,7 +1,6 @@
-"""A node with `maxmemory` under writes of all types, from a byte to 10 MB: `python -m tests.chaos.memory_limit`.
+"""Write values of all types, up to 10 MB, to a node with `maxmemory`: `python -m tests.chaos.memory_limit`.
 
-It prints the most memory that the process ever had, and the longest that it took for a PING. On a busy machine both
-ends wait for a processor, which isn't the node's doing: that time is told apart.
+It prints the peak RSS and the worst PING latency. Time spent waiting for a CPU is reported separately.
 """
 
 from __future__ import annotations
@@ -30,11 +29,11 @@ WRITERS = 2
 REPORT_EVERY_S = 60.0
 
 Write = Callable[[redis.Redis, str, int], object]
-"""write(client, key, size_bytes)"""
+"""A function of (client, key, size_bytes)."""
 
 
 def _parts(size_bytes: int) -> list[bytes]:
-    """So many bytes in up to 10,000 different elements."""
+    """Split a size into up to 10,000 distinct elements."""
     count = random.randint(1, min(10_000, 1 + size_bytes // 20))
     return [b"%08d" % number + bytes(size_bytes // count) for number in range(count)]
 
@@ -57,7 +56,7 @@ OF_THE_LAST_KEY = ("copy", "delete")
 
 
 def write(port: int, seconds: float, share: float, seed: int) -> None:
-    """write(7000, 60, 0.5, 1): random writes, half of the time."""
+    """Perform random writes for a given share of the time."""
     random.seed(seed)
     client = redis.Redis(port=port, socket_timeout=60)
     refused: Counter[str] = Counter()
@@ -78,12 +77,12 @@ def write(port: int, seconds: float, share: float, seed: int) -> None:
 
 
 def _waited_ms(process: str) -> float:
-    """How long it has been ready to run while others had the processors."""
+    """Return how long a process has waited for a CPU."""
     return int(Path(f"/proc/{process}/schedstat").read_text().split()[1]) / 1e6
 
 
 def ping(node: LocalNode, seconds: float) -> bool:
-    """ping(node, 60) -> whether memory and replies stayed within their limits; prints what there was, each minute."""
+    """Send PINGs, print statistics every minute, and return whether memory and latency stayed within their limits."""
     client = redis.Redis(port=node.port, socket_timeout=60)
     client.ping()
     ends = time.monotonic() + seconds
@@ -117,14 +116,13 @@ def ping(node: LocalNode, seconds: float) -> bool:
 
 
 def main() -> None:
-    """The program."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--seconds", type=float, default=60.0)
     parser.add_argument("--share", type=float, default=0.5, help="of the time that each writer writes")
     parser.add_argument("--policy", default="allkeys-lru")
     options = parser.parse_args()
     with LocalNode(settings={"maxmemory": MAXMEMORY, "maxmemory-policy": options.policy}) as node:
-        node.call("DEBUG", "RECORD", 0)  # a test's list of commands would take a part of that
+        node.call("DEBUG", "RECORD", 0)  # the recorded commands would count towards maxmemory
         arguments = (node.port, options.seconds, options.share)
         writers = [Process(target=write, args=(*arguments, seed), daemon=True) for seed in range(WRITERS)]
         for writer in writers:

@@ -1,4 +1,4 @@
-"""The jobs of task_queues.py, for each queue's worker; QUEUE_URL says where the queue is, QUEUE_DONE what is done."""
+"""The jobs that the workers of task_queues.py run. QUEUE_URL is the broker, and QUEUE_DONE lists finished jobs."""
 
 from __future__ import annotations
 
@@ -24,39 +24,35 @@ channel_layer = RedisChannelLayer(hosts=[URL])
 
 
 def note(number: int) -> None:
-    """note(7): job 7 is done. That is noted in a file, which no failover touches."""
+    """Record a finished job in a file, which a failover cannot affect."""
     with open(os.environ["QUEUE_DONE"], "a") as done:
         done.write(f"{number}\n")
 
 
 @celery_application.task(acks_late=True)
 def celery_note(number: int) -> None:
-    """`note` for celery."""
     note(number)
 
 
 @huey.task(retries=3)
 def huey_note(number: int) -> None:
-    """`note` for huey."""
     note(number)
 
 
 @dramatiq.actor(max_retries=3, min_backoff=100)
 def dramatiq_note(number: int) -> None:
-    """`note` for dramatiq."""
     note(number)
 
 
 async def arq_note(context: dict[str, Any], number: int) -> None:
-    """`note` for arq."""
     note(number)
 
 
 class ArqWorker:
-    """What `arq` runs."""
+    """The settings for arq's worker."""
 
     functions: ClassVar = [arq_note]
-    job_timeout = 5  # a job whose beginning is in doubt waits for that and 10 s
+    job_timeout = 5  # a job that may have started is retried after this plus 10 s
     redis_settings = RedisSettings.from_dsn(URL)
 
 
@@ -65,5 +61,5 @@ async def _application(scope: object, receive: Callable[[], Awaitable[dict[str, 
         note((await receive())["number"])
 
 
-if __name__ == "__main__":  # what `manage.py runworker work` runs, without Django's settings
+if __name__ == "__main__":  # the equivalent of `manage.py runworker work`, without Django's settings
     Worker(_application, [CHANNEL], channel_layer).run()

@@ -1,8 +1,8 @@
-"""Task queues that know no cluster, on its gateway, while primaries die: `python -m tests.chaos.task_queues`.
+"""Run standalone task queues through the gateway while primaries fail: `python -m tests.chaos.task_queues`.
 
-Each queue's own worker runs unchanged in a process of its own, on a database of its own, and gets a few jobs a second.
-Meanwhile a primary is killed every 20 s and started again, and slots move to and fro, those of the databases too. At
-the end each job that was accepted has to be done, but for those that were on their way when their node was killed.
+Each queue's unmodified worker has its own process and database, and gets a few jobs per second. A primary is killed
+and restarted every 20 s, and slots migrate, including those of the databases. Every accepted job must be done in the
+end, unless it was in flight when its node was killed.
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ MOVE_EVERY_S = 2.0
 MOVED_SLOTS = 500
 JOB_EVERY_S = 0.25
 REST_S = 60.0
-"""So long the workers may take for what is left."""
+"""The time that workers get to finish the remaining jobs."""
 ON_ITS_WAY_S = 0.5
-"""Replication is asynchronous: what a node accepted or gave out so shortly before it was killed may be lost."""
+"""Replication is asynchronous, so jobs that were queued or fetched this shortly before a kill may be lost."""
 HERE = Path(__file__).parent
 JOBS = "tests.chaos.task_queue_jobs"
 
 Send = Callable[[int], object]
-"""send(7) puts job 7 into the queue; the worker notes that it is done."""
+"""A function that queues the job with a given number."""
 
 
 def _celery(url: str) -> tuple[list[str], Send]:
@@ -79,7 +79,7 @@ def _arq(url: str) -> tuple[list[str], Send]:
     pool = loop.run_until_complete(create_pool(RedisSettings.from_dsn(url)))
 
     def send(number: int) -> None:
-        # None: the keys that it watched have changed, or may have, for all it knows.
+        # None means that its watched keys may have changed.
         if loop.run_until_complete(pool.enqueue_job("arq_note", number)) is None:
             raise RuntimeError("enqueue_job returned None")
 
@@ -148,7 +148,7 @@ def run_queue(name: str, seconds: float, directory: Path) -> bool:
             try:
                 send(number)
                 accepted[number] = time.time()
-            except Exception as error:  # whatever the package raises
+            except Exception as error:  # each library has its own exceptions
                 refused.append(repr(error))
             worker.restart_if_exited()
             time.sleep(JOB_EVERY_S)
@@ -169,7 +169,7 @@ def run_queue(name: str, seconds: float, directory: Path) -> bool:
 
 
 class Disturbance:
-    """Disturbance(cluster, spared, directory): `run` in a thread. The spared node isn't killed: its gateway is used."""
+    """Kills primaries and migrates slots. The spared node is never killed, because its gateway is in use."""
 
     def __init__(self, cluster: LocalCluster, spared: Node, directory: Path) -> None:
         self.ended = threading.Event()
@@ -179,25 +179,25 @@ class Disturbance:
         self._directory = directory
 
     def run(self) -> None:
-        """run(): until `ended`."""
+        """Inject faults until `ended` is set."""
         names = itertools.cycle(QUEUES)
         kill_at = time.monotonic() + KILL_EVERY_S / 2
         while not self.ended.wait(MOVE_EVERY_S):
             name = next(names)
-            with suppress(OperatorError):  # while slots are between two owners
+            with suppress(OperatorError):  # a slot may briefly have no agreed owner
                 self._move(pinned_slot_of(DATABASES[name]))
                 if time.monotonic() > kill_at:
                     self._kill(self._cluster.primary_for("", DATABASES[name]))
                     kill_at = time.monotonic() + KILL_EVERY_S
 
     def _move(self, slot: int) -> None:
-        """This slot and others, from its owner to another primary."""
+        """Migrate a range around this slot to another primary."""
         rows = self._spared.call("CLUSTER", "SLOTS")
         _, last, (_, port, owner_id, *_), *_ = next(row for row in rows if row[0] <= slot <= row[1])
         target_id = random.choice([row[2][2] for row in rows if row[2][2] != owner_id])
         owner = next(node for node in self._cluster.nodes if node.port == port)
         last = min(last, slot + MOVED_SLOTS)
-        with suppress(OperatorError):  # it moves some already
+        with suppress(OperatorError):  # a migration is already running
             owner.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, last, "NODE", target_id)
             self.moves += 1
 
@@ -220,7 +220,6 @@ class Disturbance:
 
 
 def main() -> None:
-    """The program."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--seconds", type=float, default=60.0)
     parser.add_argument("--queue", choices=QUEUES, help=argparse.SUPPRESS)
@@ -242,7 +241,7 @@ def main() -> None:
             str(directory),
         ]
         queues = []
-        for name in options.queues:  # each in a process of its own: the packages read their address when imported
+        for name in options.queues:  # one process each, because the libraries read their URL on import
             url = f"redis://127.0.0.1:{gateway.port + GATEWAY_PORT_OFFSET}/{DATABASES[name]}"
             queues.append(subprocess.Popen([*command, "--queue", name], env={**os.environ, "QUEUE_URL": url}))
         disturbance = Disturbance(cluster, gateway, directory)

@@ -1,4 +1,4 @@
-"""With `appendfsync always` nothing that was acknowledged is lost, by a kill or a power cut."""
+"""With `appendfsync always`, a kill or power cut loses no acknowledged write."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Faults under a recorded load: the cluster heals, clients see an outage at most, no key is on two primaries.
+"""Under faults the cluster recovers, clients see at most an outage, and no key is on two primaries.
 
-Asynchronous replication may lose writes that a killed primary had not sent yet; these are counted, not forbidden.
+A killed primary may lose writes that it had not replicated yet. These are counted but allowed.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from pyredis_cluster.chaos.runner import Experiment, FaultReport, choose_faults,
 
 pytestmark = pytest.mark.usefixtures("revived")
 
-# Far above what is aimed at (1 s after a kill, 4 s after a freeze): the machine is shared with other tests.
+# Far above the targets (1 s after a kill, 4 s after a freeze), because other tests share the machine.
 KILL_OUTAGE_MAX_S = 6.0
 FREEZE_OUTAGE_MAX_S = 10.0
 HANDOVER_OUTAGE_MAX_S = 3.0
-# Of the writes of one shard, what may be under way to the replica when the primary dies.
+# The share of a shard's writes that may be unreplicated when its primary dies.
 LOST_MAX_PERCENT = 2.0
 
 
@@ -62,7 +62,7 @@ def test_two_of_three_primaries_die_together(experiment: Experiment) -> None:
     assert_little_lost(report)
 
 
-def test_a_frozen_primary_is_replaced_and_becomes_a_replica_when_it_goes_on(experiment: Experiment) -> None:
+def test_frozen_primary_is_replaced_and_resumes_as_a_replica(experiment: Experiment) -> None:
     report = inflict(experiment, "freeze")
     assert report.hit_gap_s < FREEZE_OUTAGE_MAX_S
     assert_little_lost(report)
@@ -81,12 +81,12 @@ def test_a_reshard_under_load_loses_nothing(experiment: Experiment) -> None:
     assert_nothing_lost(report)
 
 
-def test_a_reshard_goes_on_after_the_source_was_killed(experiment: Experiment) -> None:
+def test_reshard_resumes_after_the_source_is_killed(experiment: Experiment) -> None:
     assert_little_lost(inflict(experiment, "reshard-kill-source"))
 
 
 @pytest.mark.long
-def test_a_reshard_goes_on_after_the_target_was_killed(experiment: Experiment) -> None:
+def test_reshard_resumes_after_the_target_is_killed(experiment: Experiment) -> None:
     assert_little_lost(inflict(experiment, "reshard-kill-target"))
 
 

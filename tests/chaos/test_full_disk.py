@@ -1,4 +1,4 @@
-"""A disk that is full for a while: writes are refused, reads go on, and nothing that was acknowledged is lost."""
+"""While the disk is full, writes are rejected, reads work, and no acknowledged write is lost."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ VALUE_BYTES = 30_000
 
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[tuple[int, Path]]:
-    """(pid, path): a small file system at `path`, which only that process sees, and who enters its namespaces."""
+    """Yield (pid, path) for a small file system that is mounted only in that process's namespaces."""
     path = tmp_path / "disk"
     path.mkdir()
     mount = 'mount -t tmpfs -o "$1" tmpfs "$0" && echo mounted && exec cat'
@@ -35,7 +35,7 @@ def disk(tmp_path: Path) -> Iterator[tuple[int, Path]]:
 
 
 def write_until_refused(port: int) -> tuple[list[str], ResponseError]:
-    """write_until_refused(port) -> the keys that were acknowledged, and the error after them."""
+    """Return the acknowledged keys and the error that followed them."""
     acknowledged: list[str] = []
     while True:
         try:
@@ -45,7 +45,7 @@ def write_until_refused(port: int) -> tuple[list[str], ResponseError]:
                     link.call("SET", key, "x" * VALUE_BYTES)
                     acknowledged.append(key)
         except TransportError:
-            continue  # no reply leaves for the write that didn't fit
+            continue  # the write that did not fit gets no reply
         except ResponseError as error:
             return acknowledged, error
 

@@ -1,4 +1,4 @@
-"""Outages measured on real processes, and a calm time in which nothing fails over."""
+"""Outage measurement on real processes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def test_quantiles_are_values_that_occurred() -> None:
     }  # fmt: skip
 
 
-def test_a_kills_outage_is_measured_and_its_failover_is_no_false_one(experiment: Experiment) -> None:
+def test_kill_is_measured_and_its_failover_counts_as_expected(experiment: Experiment) -> None:
     told: list[tuple[str, float]] = []
 
     def tell(fault: str, outage_ms: float, report: FaultReport) -> None:
@@ -42,7 +42,7 @@ def test_a_kills_outage_is_measured_and_its_failover_is_no_false_one(experiment:
 
 
 @pytest.mark.requires("redis-benchmark")
-def test_a_calm_time_under_load_has_no_failover(experiment: Experiment) -> None:
+def test_load_without_faults_causes_no_failover(experiment: Experiment) -> None:
     before = chaos_keys(experiment.arena)
     calm = watch_calm(experiment, 1 / 60, load=True)
     assert calm.writes > 0

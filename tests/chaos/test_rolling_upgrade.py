@@ -1,4 +1,4 @@
-"""A cluster of the last released version gets this one node by node, under load, and goes back."""
+"""A rolling upgrade from the previous release and back, under load."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def released(tmp_path_factory: pytest.TempPathFactory) -> NodeCommand:
 
 @contextmanager
 def started(directory: Path, command: NodeCommand, shards: int, replicas: int) -> Iterator[LaunchedCluster]:
-    """started(directory, command, 3, 1) -> a cluster of these nodes, which ends with the block."""
+    """Yield a running cluster, and destroy it afterwards."""
     ports = [free_port() for _ in range(shards * (1 + replicas))]
     local = prepare(directory, ports, "127.0.0.1", [("appendonly", "yes"), ("enable-debug-command", "local")], command)
     try:
@@ -60,13 +60,13 @@ def started(directory: Path, command: NodeCommand, shards: int, replicas: int) -
         local.wait_until_ready(Access())
         yield local
     finally:
-        for port in ports:  # pytest shows it where the test fails
+        for port in ports:  # pytest shows this output if the test fails
             print(f"the log of {port} ends:", log_tail(local.log_path(port), LOG_LINES), sep="\n")
         local.destroy()
 
 
 def versions(cluster: LaunchedCluster) -> set[str]:
-    """versions(cluster) -> those that its nodes tell."""
+    """Return the versions that the nodes report."""
     with read_topology(cluster.addresses, Access()) as topology:
         texts = [member.link.call("INFO", "server").decode() for member in topology.members.values()]
     return {text.partition("pyredis_version:")[2].partition("\r\n")[0] for text in texts}
@@ -75,7 +75,7 @@ def versions(cluster: LaunchedCluster) -> set[str]:
 @pytest.mark.parametrize(
     ("shards", "replicas"), [(1, 2), pytest.param(3, 1, marks=pytest.mark.long)], ids=["a shard", "three shards"]
 )
-def test_a_rolling_upgrade_and_the_way_back_fail_no_write_and_lose_no_key(
+def test_rolling_upgrade_and_downgrade_fail_no_write_and_lose_no_key(
     released: NodeCommand, tmp_path: Path, shards: int, replicas: int
 ) -> None:
     with started(tmp_path / "cluster", released, shards, replicas) as cluster:
@@ -128,7 +128,7 @@ def test_slots_migrate_between_the_previous_release_and_this_one(released: NodeC
             assert nodes.pipeline(target, reads) == expected
 
 
-def test_a_primary_that_nobody_could_stand_in_for_is_not_restarted(tmp_path: Path) -> None:
+def test_rolling_restart_rejects_a_primary_without_a_replica(tmp_path: Path) -> None:
     with started(tmp_path / "cluster", NodeCommand(), 1, 0) as cluster:
         before = cluster.nodes[0].process
         with pytest.raises(OperatorError, match="has no replica: nobody would serve its slots"):

@@ -1,6 +1,6 @@
-"""A real cluster for the client's tests: three primaries with a replica each, started once.
+"""A shared cluster of three primaries with one replica each.
 
-PYREDIS_CLIENT_TEST_SERVER names the server program to test against (default: redis-server if installed, else ours).
+PYREDIS_CLIENT_TEST_SERVER selects the server program. The default is redis-server if installed, else pyredis-node.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ class TestCluster:
             return False
 
     def wait_until(self, condition: Callable[[], bool], what: str) -> None:
-        """wait_until(condition, what): poll a condition until it holds; fails the test after READY_TIMEOUT_S."""
+        """Poll a condition, and fail the test after READY_TIMEOUT_S."""
         deadline = time.monotonic() + READY_TIMEOUT_S
         while not condition():
             if time.monotonic() > deadline:
@@ -80,7 +80,7 @@ class TestCluster:
             time.sleep(0.02)
 
     def form(self) -> None:
-        """Start the nodes and make them a cluster, as `redis-cli --cluster create` does."""
+        """Start the nodes and form a cluster, as `redis-cli --cluster create` does."""
         for port in self.ports:
             self.start_node(port)
         for port in self.ports:
@@ -119,7 +119,7 @@ class TestCluster:
         return linked == 3
 
     def kill(self, port: int) -> None:
-        """kill(port): as `kill -9` does it; `start_node` brings it back."""
+        """Kill a node with SIGKILL. `start_node` restarts it."""
         self.processes[port].kill()
         self.processes[port].wait(timeout=10)
 
@@ -142,25 +142,25 @@ def _run_cluster(directory: Path, server: str | None = None) -> Iterator[TestClu
 
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
-    """A cluster that tests share and leave healthy."""
+    """Yield a shared cluster, which tests must leave healthy."""
     yield from _run_cluster(tmp_path_factory.mktemp("cluster"))
 
 
 @pytest.fixture(scope="module")
 def our_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
-    """A cluster of our own nodes, which the tests of a module share and leave healthy."""
+    """Yield a module-scoped cluster of pyredis nodes, which tests must leave healthy."""
     yield from _run_cluster(tmp_path_factory.mktemp("cluster"), OUR_SERVER)
 
 
 @pytest.fixture
 def own_cluster(tmp_path: Path) -> Iterator[TestCluster]:
-    """A cluster of the test's own, whose nodes it may kill."""
+    """Yield a private cluster whose nodes the test may kill."""
     yield from _run_cluster(tmp_path)
 
 
 @pytest.fixture(scope="session")
 def asyncio_loop() -> Iterator[asyncio.AbstractEventLoop]:
-    """A loop that runs in a thread of its own."""
+    """Yield an event loop that runs in its own thread."""
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever)
     thread.start()
@@ -174,7 +174,7 @@ def asyncio_loop() -> Iterator[asyncio.AbstractEventLoop]:
 async def driver(
     request: pytest.FixtureRequest, cluster: TestCluster, asyncio_loop: asyncio.AbstractEventLoop
 ) -> AsyncIterator[Driver]:
-    """Each of the clients in turn, on an empty cluster."""
+    """Yield each kind of client, connected to an empty cluster."""
     driver = Driver(request.param, cluster, asyncio_loop)
     await driver.client().flushall()
     yield driver

@@ -1,4 +1,4 @@
-"""What `import pyredis_cluster` offers, and what it costs."""
+"""The package's exports and what importing it loads."""
 
 from __future__ import annotations
 
@@ -45,13 +45,13 @@ def test_importing_the_package_loads_no_dependency() -> None:
     assert subprocess.check_output([sys.executable, "-c", code], text=True).strip() == ""
 
 
-def test_the_blocking_client_does_without_trio() -> None:
+def test_blocking_client_does_not_import_trio() -> None:
     code = "import sys; from pyredis_cluster import ClusterClient; print('trio' in sys.modules)"
     assert subprocess.check_output([sys.executable, "-c", code], text=True).strip() == "False"
 
 
-def test_nodes_and_the_command_line_do_without_redis_py() -> None:
-    """It takes longer to import than a node to start, and 14 MB."""
+def test_nodes_cli_and_plugin_do_not_import_redis_py() -> None:
+    """Importing redis-py takes longer than starting a node, and costs 14 MB."""
     names = "cli.main node.main node.server local.fork_server testing.plugin testing.cluster"
     modules = ", ".join(f"pyredis_cluster.{name}" for name in names.split())
     code = f"import sys, {modules}; print('redis' in sys.modules)"

@@ -1,4 +1,4 @@
-"""A program of a user, for type checkers: `make check` runs mypy on it."""
+"""Sample application code that `make check` type-checks with mypy."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The clients against a real cluster: each test runs with threads, with Trio, and with asyncio."""
+"""The clients against a real cluster. Each test runs with threads, Trio and asyncio."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.processes import wait_until
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-async def test_results_are_those_of_redis_py(driver: Driver, protocol: int) -> None:
+async def test_results_match_redis_py(driver: Driver, protocol: int) -> None:
     client = driver.client(protocol=protocol, decode_responses=True)
     assert await client.set("k", "v") is True
     assert await client.set("k", "w", nx=True) is None
@@ -42,7 +42,7 @@ async def test_results_are_those_of_redis_py(driver: Driver, protocol: int) -> N
     assert set(cursors.values()) == {0}
 
 
-async def test_target_nodes_are_asked_each(driver: Driver) -> None:
+async def test_each_target_node_gets_the_command(driver: Driver) -> None:
     client = driver.client()
     await client.connect()
     node, other = client.wrapped.get_primaries()[:2]
@@ -104,7 +104,7 @@ async def test_pipeline_errors_are_raised_or_left_in_place(driver: Driver) -> No
         await awaited.execute()
 
 
-async def test_a_transaction_is_applied_as_one(driver: Driver) -> None:
+async def test_transaction_is_atomic(driver: Driver) -> None:
     client = driver.client()
     queue, awaited = driver.pipeline(client, transaction=True)
     queue.set("{t}a", 1).hset("{t}h", "f", 1).hgetall("{t}h").lpush("{t}a", 1)
@@ -150,7 +150,7 @@ async def test_watch_notices_a_change(driver: Driver) -> None:
     assert await awaited.execute() == [11]
 
 
-async def test_a_transaction_is_done_again_when_a_key_has_changed(driver: Driver) -> None:
+async def test_transaction_is_retried_when_a_watched_key_changes(driver: Driver) -> None:
     client, other = driver.client(), ClusterClient(startup_nodes=driver.cluster.addresses)
     attempts = []
 
@@ -168,7 +168,7 @@ async def test_a_transaction_is_done_again_when_a_key_has_changed(driver: Driver
     other.close()
 
 
-async def test_a_lock_is_held_by_one(driver: Driver) -> None:
+async def test_lock_is_exclusive(driver: Driver) -> None:
     client = driver.client()
     lock, other = (Awaited(client.wrapped.lock("l", timeout=10), driver.call) for _ in range(2))
     held = await driver.call(_acquire_and_try, lock.wrapped, other.wrapped) if driver.kind == "blocking" else [
@@ -208,7 +208,7 @@ async def test_reads_are_served_by_replicas(driver: Driver, policy: str) -> None
     assert await reader.set("k1", "w") is True
 
 
-async def test_a_slot_on_its_way_is_read_and_written_on_both_sides(driver: Driver) -> None:
+async def test_migrating_slot_is_read_and_written_on_both_nodes(driver: Driver) -> None:
     cluster, client = driver.cluster, driver.client()
     keys = [f"{{moving}}{number}" for number in range(6)]
     await client.mset(dict.fromkeys(keys[:4], "v"))
@@ -221,7 +221,7 @@ async def test_a_slot_on_its_way_is_read_and_written_on_both_sides(driver: Drive
         nodes[target].call("CLUSTER", "SETSLOT", slot, "IMPORTING", ids[source])
         nodes[source].call("CLUSTER", "SETSLOT", slot, "MIGRATING", ids[target])
         nodes[source].call("MIGRATE", "127.0.0.1", target, "", 0, 5000, "KEYS", *keys[:2])
-        # Half of the keys have arrived: single keys are found behind ASK, and new ones are made there.
+        # Half of the keys have moved. ASK leads to them, and new keys are created on the target.
         for key in keys[:4]:
             assert await client.get(key) == b"v"
         assert await client.set(keys[4], "v") is True
@@ -232,7 +232,7 @@ async def test_a_slot_on_its_way_is_read_and_written_on_both_sides(driver: Drive
         queue, awaited = driver.pipeline(client, transaction=True)
         queue.get(keys[0]).set(keys[0], "w")
         assert await awaited.execute() == [b"v", True]
-        # Keys on both sides in one command: TRYAGAIN, until the slot has arrived.
+        # A command with keys on both nodes gets TRYAGAIN until the migration ends.
         async with trio.open_nursery() as nursery:
             found: list[Any] = []
 
@@ -248,7 +248,7 @@ async def test_a_slot_on_its_way_is_read_and_written_on_both_sides(driver: Drive
         assert found == [b"w", b"v", b"v", b"v", b"v"]
         assert await client.get(keys[2]) == b"v"
         assert client_slots(driver)[slot].primary[1] == target
-        # Back again, so that the cluster is as other tests know it.
+        # Move the slot back for the other tests.
         await client.delete(*keys)
         await trio.to_thread.run_sync(wait_for_one_epoch, nodes)
         for port in (source, *nodes):
@@ -261,7 +261,7 @@ async def test_a_slot_on_its_way_is_read_and_written_on_both_sides(driver: Drive
 
 
 def wait_for_one_epoch(nodes: dict[int, Connection]) -> None:
-    """Who claims a slot before he has heard of the last claim takes the same epoch, and may lose the slot again."""
+    """Wait for the epochs to agree. A node that claims a slot too early reuses an epoch and can lose the slot."""
 
     def epochs() -> set[bytes]:
         infos = [node.call("CLUSTER", "INFO") for node in nodes.values()]
@@ -274,13 +274,13 @@ def client_slots(driver: Driver) -> Any:
     return driver.opened[-1].operations.router.slots.shards
 
 
-async def test_a_seed_that_does_not_answer_is_passed_over(driver: Driver) -> None:
+async def test_unreachable_seed_is_skipped(driver: Driver) -> None:
     seeds = ["127.0.0.1:1", f"127.0.0.1:{driver.cluster.ports[5]}"]
     client = driver.client(startup_nodes=seeds)
     assert await client.ping() is True
 
 
-async def test_no_seed_that_answers_is_an_error_at_once(driver: Driver) -> None:
+async def test_unreachable_cluster_fails_immediately(driver: Driver) -> None:
     client = driver.client(startup_nodes=["127.0.0.1:1"])
     with trio.fail_after(5), pytest.raises(exceptions.ConnectionError):
         await client.connect()
@@ -292,7 +292,7 @@ async def test_a_wrong_password_is_an_authentication_error(driver: Driver) -> No
         await client.get("k")
 
 
-async def test_a_node_that_hangs_is_a_timeout_that_leaves_the_fate_open(driver: Driver) -> None:
+async def test_frozen_node_raises_a_timeout_with_maybe_applied(driver: Driver) -> None:
     client = driver.client(socket_timeout=0.1)
     await client.connect()
     address = driver.opened[-1].get_primaries()[0]
@@ -303,7 +303,7 @@ async def test_a_node_that_hangs_is_a_timeout_that_leaves_the_fate_open(driver: 
     assert await driver.client().ping(target_nodes=address) is True
 
 
-async def test_more_requests_than_connections_wait_and_then_fail(driver: Driver) -> None:
+async def test_exhausted_pool_waits_and_then_fails(driver: Driver) -> None:
     client = driver.client(max_connections=1, pool_wait_ms=100)
     await client.connect()
     failures: list[BaseException] = []
@@ -321,7 +321,7 @@ async def test_more_requests_than_connections_wait_and_then_fail(driver: Driver)
     assert await client.set("empty", "no longer") is True
 
 
-async def test_many_users_share_a_client(driver: Driver) -> None:
+async def test_client_can_be_shared_concurrently(driver: Driver) -> None:
     client = driver.client(max_connections=4)
 
     async def work(number: int) -> None:
@@ -347,7 +347,7 @@ async def test_a_connection_that_the_node_closed_is_not_used_again(driver: Drive
         assert await client.incr(f"k{number}") == 1
 
 
-async def test_an_argument_without_a_redis_form_is_refused_before_it_is_sent(driver: Driver) -> None:
+async def test_invalid_argument_type_is_rejected_before_sending(driver: Driver) -> None:
     client = driver.client()
     with pytest.raises(exceptions.DataError):
         await client.set("k", None)
@@ -360,7 +360,7 @@ def test_all_clients_have_the_same_public_methods() -> None:
     assert public(ClusterClient) >= public(TrioClusterClient) == public(AsyncioClusterClient)
 
 
-async def test_a_cancelled_request_does_not_spoil_the_next(cluster: Any) -> None:
+async def test_cancelled_trio_request_does_not_affect_the_next(cluster: Any) -> None:
     async with TrioClusterClient(startup_nodes=cluster.addresses) as client:
         with trio.move_on_after(0.05):
             await client.blpop(["nothing"], timeout=5)
@@ -368,7 +368,7 @@ async def test_a_cancelled_request_does_not_spoil_the_next(cluster: Any) -> None
         assert await client.get("nothing") == b"x"
 
 
-def test_a_cancelled_request_of_asyncio_does_not_spoil_the_next(cluster: Any) -> None:
+def test_cancelled_asyncio_request_does_not_affect_the_next(cluster: Any) -> None:
     async def work() -> None:
         async with AsyncioClusterClient(startup_nodes=cluster.addresses) as client:
             for _ in range(3):

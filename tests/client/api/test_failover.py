@@ -1,4 +1,4 @@
-"""What an application sees while a primary dies: reads and writes that take longer, and nothing else."""
+"""During a failover, an application sees only slower reads and writes."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ WRITERS = 4
 WRITES_AFTER_KILL = 200
 
 
-def test_writes_outlive_the_death_of_a_primary(own_cluster: Any) -> None:
-    """Each write either succeeds or is reported as one whose fate is unknown; at most one for each writer."""
+def test_writes_continue_after_a_primary_is_killed(own_cluster: Any) -> None:
+    """Each write succeeds or is reported as maybe applied, which happens at most once per writer."""
     unknown: list[UnansweredError] = []
     unexpected: list[BaseException] = []
     written = [0] * WRITERS
@@ -46,13 +46,13 @@ def test_writes_outlive_the_death_of_a_primary(own_cluster: Any) -> None:
         assert unexpected == []
         assert len(unknown) <= WRITERS, "one request in flight for each writer"
         assert min(written) > WRITES_AFTER_KILL
-        # Every slot is written again, by the same client, without a restart.
+        # The same client can write to every slot again.
         for number in range(200):
             assert client.set(f"after:{number}", number) is True
         assert own_cluster.ports[0] not in [node.port for node in client.get_primaries()]
 
 
-async def test_reads_outlive_the_freezing_of_a_replica(own_cluster: Any) -> None:
+async def test_reads_continue_while_a_replica_is_frozen(own_cluster: Any) -> None:
     async with TrioClusterClient(
         startup_nodes=own_cluster.addresses, read_from="replica", socket_timeout=0.2
     ) as client:

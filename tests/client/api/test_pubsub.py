@@ -1,4 +1,4 @@
-"""Subscriptions on real clusters: each test runs with the blocking driver and with the Trio driver."""
+"""Pub/sub on real clusters, with the blocking and Trio clients."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ TIMEOUT_S = 10.0
 Subscribe = Callable[..., Awaitable[Any]]
 
 on_two_drivers = pytest.mark.parametrize("driver", ["blocking", "asyncio"], indirect=True)
-"""What the core does when nodes are lost is the same with Trio, and these take their time."""
+"""For slow tests of failure handling, which is in the core and so is the same for all drivers."""
 
 
 @pytest.fixture
 async def subscribe(driver: Driver) -> AsyncIterator[Subscribe]:
-    """await subscribe(cluster, "news", shard=["orders"]) -> the subscriber; its methods are to be awaited."""
+    """Return a subscriber with awaitable methods."""
     opened = []
 
     async def start(nodes: TestCluster, *channels: str, shard: Sequence[str] = (), **options: Any) -> Any:
@@ -48,7 +48,7 @@ async def subscribe(driver: Driver) -> AsyncIterator[Subscribe]:
 
 @pytest.fixture
 def publisher(our_nodes: TestCluster) -> Iterator[ClusterClient]:
-    """A client whose cluster is healthy again afterwards."""
+    """Yield a client, and restore the cluster afterwards."""
     with ClusterClient(startup_nodes=our_nodes.addresses) as client:
         yield client
         for port, process in our_nodes.processes.items():
@@ -59,20 +59,20 @@ def publisher(our_nodes: TestCluster) -> Iterator[ClusterClient]:
 
 
 def links(subscriber: Any) -> list[int]:
-    """links(subscriber) -> the ports that it is connected to."""
+    """Return the ports that a subscriber is connected to."""
     return [link.address[1] for link in subscriber.wrapped._listener.links()]
 
 
-def heard(kind: str, channel: str, data: Any, pattern: str | None = None) -> dict[str, Any]:
-    """heard("message", "news", "1") -> what `get_message` gives for it."""
+def make_message(kind: str, channel: str, data: Any, pattern: str | None = None) -> dict[str, Any]:
+    """Build the dict that `get_message` returns."""
     return {"type": kind, "pattern": pattern, "channel": channel, "data": data}
 
 
-async def hear_again(subscriber: Any, publish: Callable[[], Any]) -> Any:
-    """hear_again(subscriber, publish) -> the data of the first message heard; it's published until then."""
+async def publish_until_received(subscriber: Any, publish: Callable[[], Any]) -> Any:
+    """Publish repeatedly until a message arrives, and return its data."""
     with trio.fail_after(TIMEOUT_S):
         while True:
-            with suppress(RedisError):  # in the middle of a failover
+            with suppress(RedisError):  # a failover is in progress
                 await trio.to_thread.run_sync(publish)
             message = await subscriber.get_message(timeout=0.05)
             if message is not None:
@@ -80,16 +80,16 @@ async def hear_again(subscriber: Any, publish: Callable[[], Any]) -> Any:
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-async def test_messages_of_redis_nodes(subscribe: Subscribe, cluster: TestCluster, protocol: int) -> None:
+async def test_messages_are_received_from_redis(subscribe: Subscribe, cluster: TestCluster, protocol: int) -> None:
     await hears_every_node(subscribe, cluster, protocol)
 
 
-async def test_messages_of_our_nodes(subscribe: Subscribe, our_nodes: TestCluster) -> None:
+async def test_messages_are_received_from_pyredis_nodes(subscribe: Subscribe, our_nodes: TestCluster) -> None:
     await hears_every_node(subscribe, our_nodes, 3)
 
 
-async def hears(messages: Any, publish: Callable[[], Any], expected: dict[str, Any]) -> None:
-    """It is published until it is heard: nodes of redis-server lose messages while they still connect to each other."""
+async def assert_received(messages: Any, publish: Callable[[], Any], expected: dict[str, Any]) -> None:
+    """Publish until the message arrives. Redis nodes drop messages while they are still connecting to each other."""
     with trio.fail_after(TIMEOUT_S):
         message = None
         while message != expected:
@@ -105,22 +105,28 @@ async def hears_every_node(subscribe: Subscribe, nodes: TestCluster, protocol: i
     for port in nodes.ports:
         with nodes.node(port) as node:
             text = str(port)
-            await hears(messages, partial(node.call, "PUBLISH", "news", port), heard("message", "news", text))
-            by_pattern = heard("pmessage", "user:7", text, "user:*")
-            await hears(messages, partial(node.call, "PUBLISH", "user:7", port), by_pattern)
+            await assert_received(
+                messages, partial(node.call, "PUBLISH", "news", port), make_message("message", "news", text)
+            )
+            by_pattern = make_message("pmessage", "user:7", text, "user:*")
+            await assert_received(messages, partial(node.call, "PUBLISH", "user:7", port), by_pattern)
     with ClusterClient(startup_nodes=nodes.addresses) as client:
         for channel in ("orders", "bills", "sales"):
-            await hears(messages, partial(client.spublish, channel, "new"), heard("smessage", channel, "new"))
+            await assert_received(
+                messages, partial(client.spublish, channel, "new"), make_message("smessage", channel, "new")
+            )
         await messages.unsubscribe("news")
         client.publish("news", "unheard")
-        expected = heard("pmessage", "user:8", "heard", "user:*")
-        await hears(messages, partial(client.publish, "user:8", "heard"), expected)
+        expected = make_message("pmessage", "user:8", "heard", "user:*")
+        await assert_received(messages, partial(client.publish, "user:8", "heard"), expected)
     assert messages.wrapped.gaps == 0
 
 
 @on_two_drivers
-async def test_a_killed_primary(subscribe: Subscribe, our_nodes: TestCluster, publisher: ClusterClient) -> None:
-    """Another node takes the channel over at once, and the shard's channel after the failover."""
+async def test_subscriber_recovers_from_a_killed_primary(
+    subscribe: Subscribe, our_nodes: TestCluster, publisher: ClusterClient
+) -> None:
+    """A channel moves to another node immediately, and a shard channel after the failover."""
     messages = await subscribe(our_nodes, "news", shard=["orders"])
     (port,) = links(messages)
     our_nodes.kill(port)
@@ -129,13 +135,15 @@ async def test_a_killed_primary(subscribe: Subscribe, our_nodes: TestCluster, pu
             assert await messages.get_message(timeout=0.05) is None
     assert port not in links(messages)
     publisher.publish("news", "1")
-    assert await messages.get_message(timeout=TIMEOUT_S) == heard("message", "news", "1")
+    assert await messages.get_message(timeout=TIMEOUT_S) == make_message("message", "news", "1")
     publisher.spublish("orders", "2")
-    assert await messages.get_message(timeout=TIMEOUT_S) == heard("smessage", "orders", "2")
+    assert await messages.get_message(timeout=TIMEOUT_S) == make_message("smessage", "orders", "2")
 
 
 @on_two_drivers
-async def test_a_planned_failover(subscribe: Subscribe, our_nodes: TestCluster, publisher: ClusterClient) -> None:
+async def test_subscriber_follows_a_manual_failover(
+    subscribe: Subscribe, our_nodes: TestCluster, publisher: ClusterClient
+) -> None:
     messages = await subscribe(our_nodes, shard=["orders"])
     (port,) = links(messages)
     replica = publisher.get_node_from_key("orders", replica=True)
@@ -144,11 +152,13 @@ async def test_a_planned_failover(subscribe: Subscribe, our_nodes: TestCluster, 
         lambda: publisher.execute_command("ROLE", target_nodes=replica)[0] == b"master", "it is promoted"
     )
     assert port not in [node.port for node in publisher.get_primaries()] or port != replica.port
-    assert await hear_again(messages, lambda: publisher.spublish("orders", "1")) == "1"
+    assert await publish_until_received(messages, lambda: publisher.spublish("orders", "1")) == "1"
 
 
 @on_two_drivers
-async def test_a_slot_that_moves(subscribe: Subscribe, our_nodes: TestCluster, publisher: ClusterClient) -> None:
+async def test_subscriber_follows_a_migrated_slot(
+    subscribe: Subscribe, our_nodes: TestCluster, publisher: ClusterClient
+) -> None:
     messages = await subscribe(our_nodes, shard=["moving"])
     (port,) = links(messages)
     source = publisher.get_node("127.0.0.1", port)
@@ -161,22 +171,24 @@ async def test_a_slot_that_moves(subscribe: Subscribe, our_nodes: TestCluster, p
             await messages.get_message(timeout=0.05)
     assert links(messages) == [target.port]
     publisher.spublish("moving", "here")
-    assert await messages.get_message(timeout=TIMEOUT_S) == heard("smessage", "moving", "here")
+    assert await messages.get_message(timeout=TIMEOUT_S) == make_message("smessage", "moving", "here")
 
 
 @on_two_drivers
-async def test_a_frozen_node_is_left(subscribe: Subscribe, our_nodes: TestCluster, publisher: ClusterClient) -> None:
+async def test_subscriber_leaves_a_frozen_node(
+    subscribe: Subscribe, our_nodes: TestCluster, publisher: ClusterClient
+) -> None:
     messages = await subscribe(our_nodes, "news", socket_timeout=0.3)
     (port,) = links(messages)
     our_nodes.processes[port].send_signal(19)
     try:
-        assert await hear_again(messages, lambda: publisher.publish("news", "1")) == "1"
+        assert await publish_until_received(messages, lambda: publisher.publish("news", "1")) == "1"
     finally:
         our_nodes.processes[port].send_signal(18)
 
 
 @on_two_drivers
-async def test_what_nobody_fetches_stays_with_the_node(
+async def test_unread_messages_stay_on_the_node(
     subscribe: Subscribe, our_nodes: TestCluster, publisher: ClusterClient
 ) -> None:
     messages = await subscribe(our_nodes, "many")

@@ -1,4 +1,4 @@
-"""Registered scripts: sent by their digest, and loaded where a node doesn't know them."""
+"""Registered scripts run by digest, and are loaded on nodes that lack them."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pyredis_cluster import ClusterClient, TrioClusterClient
 from redis.exceptions import ResponseError
 
 ADD = "return redis.call('incrby', KEYS[1], ARGV[1])"
-KEYS = ["a", "b", "c"]  # of three shards
+KEYS = ["a", "b", "c"]  # in three different shards
 
 
 def test_a_script_is_loaded_where_it_is_missing(cluster: Any) -> None:

@@ -1,4 +1,4 @@
-"""The cache on a cluster of dictionaries: when a reply is served from it, and when the node is asked again."""
+"""Client-side caching, on a fake cluster."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from .test_pubsub_operations import FakeNodes
 
 
 class Settings:
-    """What redis-py's CacheConfig says."""
+    """A stand-in for redis-py's CacheConfig."""
 
     def get_max_size(self) -> int:
         return 2
@@ -27,7 +27,7 @@ class Settings:
 
 
 class CachingNodes(FakeNodes):
-    """Nodes whose client has a cache; `reads` counts what they were asked."""
+    """A fake cluster whose client has a cache. `reads` counts the reads that reach a node."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -39,8 +39,8 @@ class CachingNodes(FakeNodes):
     def reads(self) -> int:
         return sum(command[0] == b"GET" for _, command in self.log)
 
-    def tell(self, address: Address, *keys: bytes) -> None:
-        """The node says that these have changed."""
+    def send_invalidation(self, address: Address, *keys: bytes) -> None:
+        """Send an invalidation for these keys."""
         self.push(self.at(address), [b"message", INVALIDATIONS, [*keys]])
 
 
@@ -52,16 +52,16 @@ def nodes(monkeypatch: pytest.MonkeyPatch) -> CachingNodes:
     return nodes
 
 
-def test_a_node_is_asked_once_until_it_says_that_the_key_has_changed(nodes: CachingNodes) -> None:
+def test_reply_is_cached_until_it_is_invalidated(nodes: CachingNodes) -> None:
     assert [nodes.execute("GET", key) for key in (LOW, HIGH) * 3] == [b"1"] * 6
     assert nodes.reads == 2
     nodes.data[LOW] = b"2"
-    nodes.tell(A, LOW)
+    nodes.send_invalidation(A, LOW)
     assert [nodes.execute("GET", key) for key in (LOW, HIGH)] == [b"2", b"1"]
     assert nodes.reads == 3
 
 
-def test_a_reply_that_was_overtaken_is_not_kept(nodes: CachingNodes) -> None:
+def test_reply_invalidated_in_flight_is_not_cached(nodes: CachingNodes) -> None:
     def changed_meanwhile(_: Address, command: list[bytes]) -> Any:
         if command[0] == b"GET":
             nodes.caching.cache.drop_keys([command[1]])
@@ -72,7 +72,7 @@ def test_a_reply_that_was_overtaken_is_not_kept(nodes: CachingNodes) -> None:
     assert nodes.reads == 2
 
 
-def test_a_lost_link_ends_what_its_node_has_told(nodes: CachingNodes) -> None:
+def test_lost_invalidation_link_drops_its_nodes_entries(nodes: CachingNodes) -> None:
     for key in (LOW, HIGH):
         nodes.execute("GET", key)
     nodes.at(A).error = ConnectionLostError("reset")
@@ -88,14 +88,14 @@ def test_a_slot_that_has_moved_is_read_at_its_new_owner(nodes: CachingNodes) -> 
     assert [address for address, command in nodes.log if command[0] == b"GET"] == [A, B]
 
 
-def test_the_least_recently_used_reply_goes(nodes: CachingNodes) -> None:
+def test_least_recently_used_entry_is_evicted(nodes: CachingNodes) -> None:
     for key in (b"x", LOW, b"x", HIGH, b"x"):
         nodes.execute("GET", key)
     assert nodes.caching.cache.size == 2
     assert nodes.reads == 3
 
 
-def test_what_may_not_be_kept_is_asked_each_time(nodes: CachingNodes) -> None:
+def test_uncacheable_command_always_reaches_the_node(nodes: CachingNodes) -> None:
     for _ in range(2):
         nodes.execute("TTL", LOW)
     assert [command[0] for _, command in nodes.sent()] == [b"TTL"] * 2

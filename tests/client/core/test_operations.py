@@ -1,4 +1,4 @@
-"""The operations, performed on a cluster of dictionaries: no sockets, and a clock that moves when they sleep."""
+"""The client's operations, on a fake cluster with a simulated clock."""
 
 from __future__ import annotations
 
@@ -36,10 +36,11 @@ Node = Callable[[list[bytes]], Any]
 
 
 class FakeCluster:
-    """Two nodes, A with the lower half of the slots and B with the upper, which answer by `rules`.
+    """Two fake nodes: A owns the lower half of the slots and B the upper half.
 
-    A rule gets (address, command) and returns a reply, raises a ClientError that the exchange then has, or
-    passes with NotImplemented; the default is GET and SET on dictionaries. `log` has what was sent where.
+    Each of `rules` gets (address, command). It returns a reply, raises a ClientError that fails the exchange, or
+    returns
+    NotImplemented to fall through to a dict-based GET and SET. `log` records each command and its node.
     """
 
     def __init__(self, **options: Any) -> None:
@@ -126,7 +127,7 @@ class FakeCluster:
 
 
 def key_in(low: bool, nth: int = 0) -> bytes:
-    """A key whose slot is in the lower or the upper half."""
+    """Return a key in the lower or upper half of the slots."""
     keys = (b"key%d" % number for number in range(10_000))
     matching = [key for key in keys if (key_slot(key) < HALF) is low]
     return matching[nth]
@@ -136,7 +137,7 @@ LOW, HIGH = key_in(True), key_in(False)
 
 
 def first_times(count: int, name: bytes, answer: Any) -> Callable[[Address, list[bytes]], Any]:
-    """A rule: the first `count` commands called `name` get `answer`, which is raised if it is no reply."""
+    """Return a rule that gives `answer` to the first `count` calls of a command. A transport error is raised."""
     left = [count]
 
     def rule(address: Address, command: list[bytes]) -> Any:
@@ -157,14 +158,14 @@ def test_a_command_goes_to_the_owner_of_its_slot() -> None:
     assert [address for address, _ in cluster.sent()] == [A, B]
 
 
-def test_the_slots_are_asked_for_once() -> None:
+def test_slot_map_is_fetched_once() -> None:
     cluster = FakeCluster()
     for _ in range(3):
         cluster.execute("GET", LOW)
     assert [command for _, command in cluster.log].count([b"CLUSTER", b"SLOTS"]) == 1
 
 
-def test_a_client_that_reaches_no_node_says_so_at_once() -> None:
+def test_unreachable_cluster_fails_immediately() -> None:
     cluster = FakeCluster()
     cluster.rules.append(first_times(99, b"CLUSTER", ConnectionLostError("refused")))
     with pytest.raises(ClusterUnreachableError, match="refused"):
@@ -172,7 +173,7 @@ def test_a_client_that_reaches_no_node_says_so_at_once() -> None:
     assert cluster.sleeps == []
 
 
-def test_a_node_without_cluster_support_is_told_by_its_own_words() -> None:
+def test_standalone_nodes_error_is_passed_on() -> None:
     cluster = FakeCluster()
     cluster.rules.append(first_times(1, b"CLUSTER", ResponseError("ERR This instance has cluster support disabled")))
     with pytest.raises(ResponseError, match="cluster support disabled"):
@@ -194,7 +195,7 @@ def test_moved_is_followed_and_remembered() -> None:
     assert cluster.execute("GET", LOW) == b"v"
     assert cluster.execute("GET", LOW) == b"v"
     assert [address for address, _ in cluster.sent()] == [A, B, B]
-    assert cluster.router.slots.primaries() == [B]  # the slots were asked for again
+    assert cluster.router.slots.primaries() == [B]  # the slot map was refreshed
     assert cluster.sleeps == []
 
 
@@ -213,7 +214,7 @@ def test_ask_is_followed_with_asking_and_not_remembered() -> None:
 
 
 @pytest.mark.parametrize("message", ["TRYAGAIN x", "CLUSTERDOWN x", "LOADING x"])
-def test_a_passing_condition_is_waited_out(message: str) -> None:
+def test_transient_error_is_retried(message: str) -> None:
     cluster = FakeCluster()
     cluster.rules.append(first_times(5, b"SET", reply_error(message)))
     assert cluster.execute("SET", LOW, "1") == b"OK"
@@ -221,7 +222,7 @@ def test_a_passing_condition_is_waited_out(message: str) -> None:
     assert sum(cluster.sleeps) < 500
 
 
-def test_a_condition_that_does_not_pass_ends_in_its_own_error_within_the_time_allowed() -> None:
+def test_persistent_error_is_raised_within_the_retry_timeout() -> None:
     cluster = FakeCluster(retry_timeout_ms=2000)
     cluster.rules.append(first_times(10_000, b"SET", reply_error("CLUSTERDOWN x")))
     with pytest.raises(ClusterDownError):
@@ -229,7 +230,7 @@ def test_a_condition_that_does_not_pass_ends_in_its_own_error_within_the_time_al
     assert 1500 < cluster.now_ms <= 2000
 
 
-def test_attempts_are_bounded_too() -> None:
+def test_attempts_are_limited() -> None:
     cluster = FakeCluster(attempts_max=4)
     cluster.rules.append(first_times(10_000, b"SET", reply_error("TRYAGAIN x")))
     with pytest.raises(ResponseError, match="TRYAGAIN"):
@@ -237,7 +238,7 @@ def test_attempts_are_bounded_too() -> None:
     assert len(cluster.sent()) == 4
 
 
-def test_a_refused_connection_is_retried_after_asking_for_the_slots() -> None:
+def test_refused_connection_is_retried_after_a_slot_refresh() -> None:
     cluster = FakeCluster()
     cluster.execute("PING")
     cluster.now_ms += 1000
@@ -253,7 +254,7 @@ def test_a_refused_connection_is_retried_after_asking_for_the_slots() -> None:
     assert cluster.sent()[-1] == (B, [b"SET", LOW, b"1"])
 
 
-def test_a_node_that_stays_away_ends_in_an_error_that_names_the_cause() -> None:
+def test_unreachable_node_raises_an_error_with_its_cause() -> None:
     cluster = FakeCluster(retry_timeout_ms=1000)
     cluster.rules.append(first_times(10_000, b"SET", ConnectionLostError("refused by a:1")))
     with pytest.raises(ClusterUnreachableError, match="refused by a:1") as caught:
@@ -261,7 +262,7 @@ def test_a_node_that_stays_away_ends_in_an_error_that_names_the_cause() -> None:
     assert isinstance(caught.value.__cause__, ConnectionLostError)
 
 
-def test_a_lost_write_is_raised_and_says_that_it_may_have_been_applied() -> None:
+def test_lost_write_raises_with_maybe_applied() -> None:
     cluster = FakeCluster()
     cluster.rules.append(first_times(1, b"INCR", ConnectionLostError("reset", maybe_applied=True)))
     with pytest.raises(ConnectionLostError) as caught:
@@ -270,7 +271,7 @@ def test_a_lost_write_is_raised_and_says_that_it_may_have_been_applied() -> None
 
 
 @pytest.mark.parametrize(("options", "name"), [({}, "GET"), ({"retry_writes": True}, "SET")])
-def test_a_lost_read_and_on_request_a_lost_write_is_repeated(options: Any, name: str) -> None:
+def test_lost_read_is_retried_and_lost_write_only_with_retry_writes(options: Any, name: str) -> None:
     cluster = FakeCluster(**options)
     cluster.rules.append(first_times(1, name.encode(), RequestTimeoutError("late", maybe_applied=True)))
     args = (name, LOW) if name == "GET" else (name, LOW, "1")
@@ -294,7 +295,7 @@ def test_a_pipeline_is_split_by_node_and_merged_in_order() -> None:
     assert cluster.exchanges == before + 1
 
 
-def test_only_the_redirected_items_of_a_pipeline_go_out_again() -> None:
+def test_only_redirected_pipeline_commands_are_resent() -> None:
     cluster = FakeCluster()
     cluster.execute("PING")
     second = key_in(True, 1)
@@ -318,7 +319,7 @@ def test_errors_of_a_pipeline_stay_with_their_items() -> None:
     assert results[2] == b"1"
 
 
-def test_a_connection_lost_in_a_pipeline_leaves_the_replies_before_it() -> None:
+def test_replies_before_a_lost_connection_are_kept() -> None:
     cluster = FakeCluster()
     cluster.rules.append(first_times(1, b"INCR", ConnectionLostError("reset", maybe_applied=True)))
     results = cluster.pipeline(("SET", LOW, "1"), ("INCR", LOW), ("SET", LOW, "3"), ("GET", LOW), ("SET", HIGH, "1"))
@@ -328,12 +329,12 @@ def test_a_connection_lost_in_a_pipeline_leaves_the_replies_before_it() -> None:
     assert isinstance(results[3], ClusterUnreachableError)  # a retry could overtake the unanswered writes
 
 
-def test_a_long_pipeline_goes_out_in_rounds() -> None:
+def test_long_pipeline_is_sent_in_rounds() -> None:
     cluster = FakeCluster()
     count = ROUND_REQUESTS_MAX + 1
     assert len(cluster.pipeline(*[("SET", LOW, b"%d" % index) for index in range(count)])) == count
     assert cluster.data[LOW] == b"%d" % (count - 1)
-    assert cluster.exchanges == 3  # the slots, and two rounds
+    assert cluster.exchanges == 3  # the slot map and two rounds
 
 
 def test_keys_of_one_command_are_gathered_from_their_slots_in_order() -> None:
@@ -349,7 +350,7 @@ def test_keys_of_one_command_are_gathered_from_their_slots_in_order() -> None:
                if command[0] in (b"MGET", b"DEL"))  # fmt: skip
 
 
-def test_a_wrong_number_of_arguments_is_for_the_node_to_refuse() -> None:
+def test_wrong_argument_count_is_left_to_the_node() -> None:
     cluster = FakeCluster()
     cluster.rules.append(first_times(2, b"MSET", reply_error("ERR wrong number of arguments for 'mset' command")))
     for args in (("MSET",), ("MSET", LOW, "1", HIGH)):
@@ -358,7 +359,7 @@ def test_a_wrong_number_of_arguments_is_for_the_node_to_refuse() -> None:
     assert len(cluster.sent()) == 2
 
 
-def test_a_failed_part_fails_the_whole() -> None:
+def test_failed_part_fails_a_split_command() -> None:
     cluster = FakeCluster()
     cluster.rules.append(
         lambda address, command: reply_error("OOM x") if address == B and command[0] == b"MSET" else NotImplemented
@@ -381,14 +382,14 @@ def test_a_failed_part_fails_the_whole() -> None:
         (("ACL", "SETUSER", "ada", "on"), {A: b"OK", B: b"OK"}, b"OK"),
     ],
 )
-def test_a_command_for_all_is_answered_by_all(command: Any, replies: Any, result: Any) -> None:
+def test_broadcast_command_merges_all_replies(command: Any, replies: Any, result: Any) -> None:
     cluster = FakeCluster()
     cluster.rules.append(lambda address, command: NotImplemented if command[0] == b"CLUSTER" else replies[address])
     assert cluster.execute(*command) == result
     assert {address for address, _ in cluster.sent()} == {A, B}
 
 
-def test_a_node_that_is_named_gets_the_command() -> None:
+def test_explicit_target_gets_the_command() -> None:
     cluster = FakeCluster()
     cluster.execute("PING", node=B)
     cluster.execute("GET", LOW, node=B)
@@ -397,7 +398,7 @@ def test_a_node_that_is_named_gets_the_command() -> None:
 
 
 @pytest.mark.parametrize("name", ["MULTI", "WATCH", "SUBSCRIBE", "monitor", "SELECT", "CLIENT REPLY", "SCAN"])
-def test_what_changes_its_connection_is_refused(name: str) -> None:
+def test_command_that_changes_connection_state_is_rejected(name: str) -> None:
     with pytest.raises(NotRoutableError):
         FakeCluster().execute(*name.split(), "x")
 
@@ -411,7 +412,7 @@ def test_an_unknown_command_is_learned_from_a_node_once() -> None:
     assert [(address, command[0]) for address, command in cluster.sent()][1:] == [(B, b"FANCY"), (A, b"fancy")]
 
 
-def test_movable_keys_are_asked_for() -> None:
+def test_movable_keys_are_resolved_by_a_node() -> None:
     cluster = FakeCluster()
 
     def rule(_: Address, command: list[bytes]) -> Any:
@@ -426,7 +427,7 @@ def test_movable_keys_are_asked_for() -> None:
     assert cluster.sent()[-1] == (B, [b"ODD", b"1", HIGH])
 
 
-def test_what_no_node_knows_is_sent_for_a_node_to_refuse() -> None:
+def test_unknown_command_is_left_to_the_node() -> None:
     cluster = FakeCluster()
     cluster.rules.append(first_times(1, b"COMMAND", [None]))
     cluster.rules.append(first_times(1, b"NOSUCH", reply_error("ERR unknown command 'NOSUCH'")))
@@ -444,7 +445,7 @@ def test_what_no_node_knows_is_sent_for_a_node_to_refuse() -> None:
         (("GET", LOW), 0),
     ],
 )
-def test_a_blocking_command_gets_its_own_time_on_top(command: Any, extra_ms: float) -> None:
+def test_blocking_timeout_extends_the_request_timeout(command: Any, extra_ms: float) -> None:
     cluster = FakeCluster(socket_timeout=0.1)
     cluster.execute(*command)
     assert cluster.timeouts[-1] == 100 + extra_ms
@@ -461,7 +462,7 @@ def transaction(cluster: FakeCluster, *commands: Any) -> tuple[TransactionState,
 
 
 def multi_rule(exec_reply: Any) -> Callable[[Address, list[bytes]], Any]:
-    """Answer commands as within MULTI; EXEC gets `exec_reply`."""
+    """Return a rule that queues commands as in MULTI, and answers EXEC with `exec_reply`."""
 
     def rule(_: Address, command: list[bytes]) -> Any:
         if command[0] == b"EXEC":
@@ -479,7 +480,7 @@ def test_a_transaction_is_one_request_to_the_owner_of_its_slot() -> None:
     assert cluster.run(state.execute(queue)) == [b"OK", b"OK"]
     assert [command[0] for _, command in cluster.sent()] == [b"MULTI", b"SET", b"SET", b"EXEC"]
     assert {address for address, _ in cluster.sent()} == {B}
-    assert cluster.exchanges == before + 2  # one for the slots
+    assert cluster.exchanges == before + 2  # one is for the slot map
 
 
 def test_a_transaction_over_two_slots_is_refused_when_it_is_queued() -> None:
@@ -491,7 +492,7 @@ def test_a_transaction_over_two_slots_is_refused_when_it_is_queued() -> None:
     assert cluster.log == []
 
 
-def test_a_redirected_transaction_goes_out_again_as_a_whole() -> None:
+def test_redirected_transaction_is_resent_whole() -> None:
     cluster = FakeCluster()
     slot = key_slot(LOW)
 
@@ -518,7 +519,7 @@ def test_a_command_refused_when_queued_is_raised_with_its_own_error() -> None:
         cluster.run(state.execute(queue))
 
 
-def test_a_changed_watched_key_is_a_watch_error_and_gives_the_connection_back() -> None:
+def test_changed_watched_key_raises_and_releases_the_connection() -> None:
     cluster = FakeCluster()
     cluster.rules.append(multi_rule(None))
     state, queue = transaction(cluster, ("SET", LOW, "1"))
@@ -530,7 +531,7 @@ def test_a_changed_watched_key_is_a_watch_error_and_gives_the_connection_back() 
     assert cluster.leases == 0
 
 
-def test_a_watch_is_placed_where_the_slot_has_moved_to() -> None:
+def test_watch_follows_moved() -> None:
     cluster = FakeCluster()
     cluster.rules.append(first_times(1, b"WATCH", reply_error(f"MOVED {key_slot(LOW)} b:2")))
     state, _ = transaction(cluster)
@@ -540,7 +541,7 @@ def test_a_watch_is_placed_where_the_slot_has_moved_to() -> None:
     assert cluster.leases == 0
 
 
-def test_a_slot_that_moves_away_under_a_watch_is_a_watch_error() -> None:
+def test_slot_migration_during_watch_raises_watch_error() -> None:
     cluster = FakeCluster()
     state, _ = transaction(cluster)
     cluster.run(state.watch([LOW]))
@@ -560,7 +561,7 @@ def test_a_watched_transaction_that_is_lost_may_have_been_applied() -> None:
     assert caught.value.maybe_applied
 
 
-def test_a_scan_visits_all_primaries_to_their_ends() -> None:
+def test_scan_covers_all_primaries() -> None:
     cluster = FakeCluster()
     pages = {
         (A, b"0"): [b"7", [b"a1"]],
@@ -592,7 +593,7 @@ def test_a_scan_of_a_shard_starts_again_when_its_primary_has_changed() -> None:
     assert set(keys) == {b"k1", b"k2"}
 
 
-def test_the_messages_of_a_channel_go_to_one_node_and_so_stay_in_order() -> None:
+def test_publishes_to_one_channel_go_to_one_node() -> None:
     cluster = FakeCluster()
     for number in range(20):
         cluster.execute("PUBLISH", key_in(False), number)

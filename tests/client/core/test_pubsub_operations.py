@@ -1,4 +1,4 @@
-"""Subscribers on a cluster of dictionaries: no sockets, and a clock that moves while they wait."""
+"""Subscribers, on a fake cluster with a simulated clock."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ LOW, HIGH = key_in(True).decode(), key_in(False).decode()
 
 
 class FakeNodes(FakeCluster):
-    """Two nodes that know subscriptions. `down` are dead, `frozen` silent; `later` happens while someone listens."""
+    """Two fake nodes with pub/sub. `down` nodes are dead, `frozen` ones are silent, and `later` runs during a wait."""
 
     def __init__(self, *, report_confirmations: bool = False, **options: Any) -> None:
         super().__init__(**options)
@@ -54,7 +54,7 @@ class FakeNodes(FakeCluster):
                 if self.later:
                     self.later.pop(0)()
                 else:
-                    assert effect.timeout_ms < float("inf"), "it would wait for ever"
+                    assert effect.timeout_ms < float("inf"), "the wait would never end"
                     self.now_ms += effect.timeout_ms
         else:
             super().perform(effect)
@@ -99,7 +99,7 @@ class FakeNodes(FakeCluster):
         return message
 
     def at(self, address: Address) -> Link:
-        """at(A) -> the one link to that node."""
+        """Return the only link to a node."""
         (link,) = [link for link in self.links if link.address == address]
         return link
 
@@ -129,13 +129,13 @@ def test_channels_and_patterns_share_a_connection() -> None:
     assert nodes.now_ms == 50
 
 
-def test_many_channels_are_asked_for_in_parts() -> None:
+def test_many_channels_are_subscribed_in_batches() -> None:
     nodes = FakeNodes()
     nodes.subscribe(*[str(number) for number in range(2500)])
     assert [len(command) - 1 for _, command in nodes.commands()] == [1000, 1000, 500]
 
 
-def test_shard_channels_are_asked_for_where_their_slots_are() -> None:
+def test_shard_channels_are_subscribed_on_their_slots_nodes() -> None:
     nodes = FakeNodes()
     nodes.subscribe("news", shard=(LOW, HIGH, f"{{{LOW}}}2"))
     by_node = {address: command for address, command in nodes.commands() if command[0] == b"SSUBSCRIBE"}
@@ -183,7 +183,7 @@ def test_a_shard_channel_waits_for_the_failover() -> None:
     assert nodes.listener.state.gaps == 1
 
 
-def test_a_slot_that_moves_takes_its_channels_along() -> None:
+def test_shard_channels_follow_a_migrated_slot() -> None:
     nodes = FakeNodes()
     channels = (LOW, f"{{{LOW}}}2")
     nodes.subscribe(shard=channels)
@@ -200,11 +200,11 @@ def test_a_slot_that_moves_takes_its_channels_along() -> None:
     assert nodes.next(100) is None
     names = [channel.encode() for channel in channels]
     assert nodes.commands() == [(A, [b"SSUBSCRIBE", *names]), (B, [b"SSUBSCRIBE", *names])]
-    assert node_of(nodes) == B, "the other connection has no use any more"
+    assert node_of(nodes) == B, "the unused connection is closed"
     assert nodes.listener.state.gaps == 2
 
 
-def test_a_node_that_is_silent_is_asked_and_then_left() -> None:
+def test_silent_node_is_pinged_and_then_dropped() -> None:
     nodes = FakeNodes(socket_timeout=0.1)
     nodes.subscribe("news")
     first = node_of(nodes)
@@ -217,7 +217,7 @@ def test_a_node_that_is_silent_is_asked_and_then_left() -> None:
     assert nodes.listener.state.gaps == 1
 
 
-def test_a_command_after_a_silence_has_its_whole_time() -> None:
+def test_command_after_an_idle_period_gets_a_full_timeout() -> None:
     nodes = FakeNodes(socket_timeout=0.1)
     nodes.subscribe("news")
     (link,) = nodes.links
@@ -231,14 +231,14 @@ def test_a_command_after_a_silence_has_its_whole_time() -> None:
     assert nodes.links == [link]
 
 
-def test_nobody_subscribes_with_a_closed_subscriber() -> None:
+def test_closed_subscriber_cannot_subscribe() -> None:
     nodes = FakeNodes()
     nodes.listener.closed = True
     with pytest.raises(ClientError, match="closed"):
         nodes.subscribe("news")
 
 
-def test_a_node_that_was_removed_is_left() -> None:
+def test_removed_node_is_dropped() -> None:
     nodes = FakeNodes()
     nodes.subscribe("news")
     first = node_of(nodes)
@@ -249,23 +249,23 @@ def test_a_node_that_was_removed_is_left() -> None:
     assert nodes.listener.state.gaps == 1
 
 
-def test_who_comes_back_after_a_long_time_finds_the_answer_and_goes_on() -> None:
+def test_pong_that_is_read_late_keeps_the_connection() -> None:
     nodes = FakeNodes(socket_timeout=0.1)
     nodes.subscribe("news")
     (link,) = nodes.links
     nodes.next(100)
-    assert nodes.next(1) is None  # it has asked
+    assert nodes.next(1) is None  # it has sent a PING
     nodes.now_ms += 10_000
     nodes.push(link, [b"message", b"news", b"1"])
     assert nodes.next(1) == Message("message", b"news", b"1")
     assert nodes.links == [link]
 
 
-def test_no_node_at_all_is_an_error_and_the_next_call_tries_again() -> None:
+def test_unreachable_cluster_raises_and_the_next_call_retries() -> None:
     nodes = FakeNodes(retry_timeout_ms=2000)
     nodes.subscribe("news", shard=(LOW,))
     nodes.down |= {A, B}
-    assert nodes.next(500) is None, "it goes on with it later"
+    assert nodes.next(500) is None, "the subscription is kept for the next call"
     with pytest.raises(ClusterUnreachableError):
         nodes.next(10_000)
     assert 1000 < nodes.now_ms < 3000
@@ -274,7 +274,7 @@ def test_no_node_at_all_is_an_error_and_the_next_call_tries_again() -> None:
     assert nodes.listener.state.gaps == 2
 
 
-def test_what_can_t_be_subscribed_to_is_not_wanted() -> None:
+def test_failed_subscription_is_dropped() -> None:
     nodes = FakeNodes(retry_timeout_ms=100)
     nodes.run(nodes.operations.connect())
     nodes.down |= {A, B}
@@ -283,7 +283,7 @@ def test_what_can_t_be_subscribed_to_is_not_wanted() -> None:
     assert nodes.next(float("inf")) is None
 
 
-def test_a_refused_channel_leaves_the_others_alone() -> None:
+def test_rejected_channel_does_not_affect_the_others() -> None:
     nodes = FakeNodes()
     nodes.rules.append(lambda _, command: reply_error("NOPERM no") if b"secret" in command else NotImplemented)
     nodes.subscribe("news")
@@ -309,7 +309,7 @@ def test_unsubscribing_ends_the_messages_at_once() -> None:
     assert nodes.next() == Message("message", b"news", b"3")
 
 
-def test_subscribing_to_more_keeps_what_comes_meanwhile() -> None:
+def test_messages_received_during_subscribe_are_kept() -> None:
     nodes = FakeNodes()
     nodes.subscribe("news")
     (link,) = nodes.links
@@ -318,7 +318,7 @@ def test_subscribing_to_more_keeps_what_comes_meanwhile() -> None:
     assert nodes.next() == Message("message", b"news", b"1")
 
 
-def test_subscribing_to_more_does_not_pile_messages_up() -> None:
+def test_subscribe_buffers_a_bounded_number_of_messages() -> None:
     nodes = FakeNodes()
     nodes.subscribe("news")
     (link,) = nodes.links
@@ -331,7 +331,7 @@ def test_subscribing_to_more_does_not_pile_messages_up() -> None:
     assert nodes.listener.state.waiting == MESSAGES_WAITING_MAX
 
 
-def test_a_closed_subscriber_waits_for_nothing() -> None:
+def test_closed_subscriber_returns_immediately() -> None:
     nodes = FakeNodes()
     nodes.subscribe("news")
     nodes.later = [lambda: setattr(nodes.listener, "closed", True)]

@@ -1,4 +1,4 @@
-"""The routing core, without a network: which node a request goes to, and what each answer means."""
+"""The router's choice of nodes and its handling of replies."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from pyredis_cluster.client.core.routing import REDIRECTS_AT_ONCE_MAX, SUSPECT_MS, Next, Request, Router
+from pyredis_cluster.client.core.routing import IMMEDIATE_REDIRECTS_MAX, SUSPECT_MS, Next, Request, Router
 from pyredis_cluster.client.core.slot_map import Shard
 from pyredis_cluster.client.protocol.errors import (
     ConnectionLostError,
@@ -46,18 +46,18 @@ def test_requests_without_a_slot_stay_with_one_primary_while_it_serves() -> None
     assert {first, *(router.choose(make_request(), NOW_MS) for _ in range(50))} == {A, B}
 
 
-def test_a_slot_that_nobody_serves_is_asked_about_at_any_primary() -> None:
+def test_unassigned_slot_is_routed_to_any_primary() -> None:
     assert make_router().choose(make_request(slot=500), NOW_MS) in {A, B}
 
 
 @pytest.mark.parametrize(("policy", "nodes"), [("primary", {A}), ("replica", {A1, A2}), ("any", {A, A1, A2})])
-def test_reads_go_where_the_policy_says(policy: str, nodes: set[Any]) -> None:
+def test_reads_follow_read_from(policy: str, nodes: set[Any]) -> None:
     router = make_router(read_from=policy)
     assert {router.choose(make_request(slot=1, replica=True), NOW_MS) for _ in range(80)} == nodes
     assert router.choose(make_request(slot=1), NOW_MS) == A
 
 
-def test_moved_corrects_the_slot_and_goes_out_again_at_once() -> None:
+def test_moved_updates_the_slot_and_retries_immediately() -> None:
     router = make_router()
     request = make_request(slot=3)
     router.choose(request, NOW_MS)
@@ -69,7 +69,7 @@ def test_moved_corrects_the_slot_and_goes_out_again_at_once() -> None:
     assert router.refresh_due(NOW_MS)
 
 
-def test_ask_sends_this_request_elsewhere_and_changes_nothing_else() -> None:
+def test_ask_redirects_only_this_request() -> None:
     router = make_router()
     request = make_request(slot=3)
     router.choose(request, NOW_MS)
@@ -87,7 +87,7 @@ def test_a_redirect_without_a_host_means_the_host_that_answered() -> None:
     assert request.target == ("a", 77)
 
 
-def test_redirects_in_a_circle_slow_down_and_end() -> None:
+def test_redirect_loop_backs_off_and_ends() -> None:
     router = make_router(attempts_max=7)
     request = make_request(slot=3)
     router.choose(request, NOW_MS)
@@ -95,7 +95,7 @@ def test_redirects_in_a_circle_slow_down_and_end() -> None:
     while not verdicts or verdicts[-1] is not Next.DONE:
         verdicts.append(router.on_reply(request, reply_error(f"MOVED 3 n{len(verdicts) % 2}:1"), NOW_MS))
         assert len(verdicts) < 100
-    assert verdicts == [Next.NOW] * REDIRECTS_AT_ONCE_MAX + [Next.LATER] * 6 + [Next.DONE]
+    assert verdicts == [Next.NOW] * IMMEDIATE_REDIRECTS_MAX + [Next.LATER] * 6 + [Next.DONE]
 
 
 @pytest.mark.parametrize(
@@ -107,7 +107,7 @@ def test_redirects_in_a_circle_slow_down_and_end() -> None:
         ("READONLY You can't write against a read only replica.", True),
     ],
 )
-def test_a_passing_condition_is_waited_for(message: str, stale: bool) -> None:
+def test_transient_error_is_retried_later(message: str, stale: bool) -> None:
     router = make_router()
     request = make_request(slot=3)
     router.choose(request, NOW_MS)
@@ -139,7 +139,7 @@ def test_a_read_that_a_replica_cannot_serve_goes_to_another_node_at_once(message
 
 
 @pytest.mark.parametrize("reply", [b"value", None, 5, [], reply_error("ERR x"), reply_error("WRONGTYPE x")])
-def test_any_other_reply_is_the_answer(reply: Any) -> None:
+def test_any_other_reply_finishes_the_request(reply: Any) -> None:
     router = make_router()
     request = make_request(slot=3)
     router.choose(request, NOW_MS)
@@ -162,7 +162,7 @@ def test_a_write_that_may_have_been_applied_is_not_repeated() -> None:
     [({}, {}, False), ({"retry_writes": True}, {}, True), ({}, {"repeatable": True}, True)],
 )
 @pytest.mark.parametrize("kind", [ConnectionLostError, RequestTimeoutError])
-def test_what_does_no_harm_is_repeated(kind: Any, options: Any, fields: Any, maybe_applied: bool) -> None:
+def test_safe_request_is_retried(kind: Any, options: Any, fields: Any, maybe_applied: bool) -> None:
     router = make_router(**options)
     request = make_request(slot=3, **fields)
     router.choose(request, NOW_MS)
@@ -184,7 +184,7 @@ def test_a_lost_read_goes_to_another_replica_and_then_to_the_primary_at_once() -
     assert asked[2] == A
 
 
-def test_a_request_for_one_node_is_asked_once() -> None:
+def test_request_with_a_fixed_target_is_not_retried() -> None:
     router = make_router()
     request = make_request(fixed=X)
     assert router.choose(request, NOW_MS) == X
@@ -193,14 +193,14 @@ def test_a_request_for_one_node_is_asked_once() -> None:
     assert router.on_reply(request, reply_error("LOADING x"), NOW_MS) is Next.DONE
 
 
-def test_a_protocol_violation_is_the_callers_to_see() -> None:
+def test_protocol_violation_is_not_retried() -> None:
     router = make_router()
     request = make_request(slot=3, repeatable=True)
     router.choose(request, NOW_MS)
     assert router.on_failure(request, ProtocolViolationError("x"), NOW_MS) is Next.DONE
 
 
-def test_a_refused_handshake_is_judged_like_a_reply() -> None:
+def test_rejected_handshake_is_handled_like_a_reply() -> None:
     router = make_router()
     request = make_request(slot=3)
     router.choose(request, NOW_MS)
@@ -208,7 +208,7 @@ def test_a_refused_handshake_is_judged_like_a_reply() -> None:
     assert router.on_failure(request, reply_error("LOADING x"), NOW_MS) is Next.LATER
 
 
-def test_a_suspect_comes_last_until_its_time_is_over() -> None:
+def test_suspect_node_is_avoided_until_the_suspicion_expires() -> None:
     router = make_router()
     router.suspect(A, NOW_MS)
     assert {router.choose(make_request(), NOW_MS) for _ in range(50)} == {B}
@@ -229,7 +229,7 @@ def test_one_caller_in_each_interval_refreshes() -> None:
     assert router.refresh_due(NOW_MS + 100)
 
 
-def test_while_a_dead_primary_has_no_successor_the_slots_are_asked_for_sooner_at_first() -> None:
+def test_refresh_interval_starts_short_during_a_failover() -> None:
     router = make_router(refresh_interval_ms=20, backoff_base_ms=8)
     now_ms = NOW_MS
     for wait_ms in (0, 8, 16, 20, 20):
@@ -245,7 +245,7 @@ def test_while_a_dead_primary_has_no_successor_the_slots_are_asked_for_sooner_at
     assert not router.refresh_due(now_ms + 19)
 
 
-def test_the_node_that_moved_named_is_asked_first_for_the_slots() -> None:
+def test_target_of_moved_is_the_first_refresh_candidate() -> None:
     router = make_router()
     request = make_request(slot=3)
     router.choose(request, NOW_MS)

@@ -1,4 +1,4 @@
-"""The slot cache and the forms of CLUSTER SLOTS that it understands."""
+"""Parsing CLUSTER SLOTS and updating the slot map."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_primaries_and_replicas_are_read_from_the_reply() -> None:
         ([b"10.0.0.1", 7001], ("10.0.0.1", 7001)),
     ],
 )
-def test_a_node_without_a_usable_host_is_found_all_the_same(node: Any, address: Any) -> None:
+def test_missing_host_falls_back_to_the_ip_or_the_replying_host(node: Any, address: Any) -> None:
     assert parse_slots([[0, 0, node]], SEED) == [(0, 0, Shard(address))]
 
 
@@ -47,7 +47,7 @@ def test_addresses_are_remapped_for_clients_behind_nat() -> None:
 @pytest.mark.parametrize(
     "reply", [None, 5, b"x", [[0]], [[0, 16384, [b"h", 1]]], [[5, 4, [b"h", 1]]], [[0, 1, [b"h", b"port"]]]]
 )
-def test_a_reply_that_makes_no_sense_is_a_protocol_violation(reply: Any) -> None:
+def test_malformed_reply_is_a_protocol_violation(reply: Any) -> None:
     with pytest.raises(ProtocolViolationError):
         parse_slots(reply, SEED)
 

@@ -1,4 +1,4 @@
-"""The static command table: what it says of keys, held against what a real node says of the same commands."""
+"""The static command table, checked against a real node's COMMAND reply."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_the_first_key_is_found(command: Any, key: bytes | None) -> None:
     assert key_of(*command) == key
 
 
-def test_a_command_that_is_not_in_the_table_has_no_row() -> None:
+def test_unlisted_command_has_no_spec() -> None:
     assert find_spec([b"NOSUCH", b"k"], COMMAND_TABLE) is None
 
 
@@ -72,14 +72,14 @@ def test_a_command_that_is_not_in_the_table_has_no_row() -> None:
         (("GET", "k"), 0),
     ],
 )
-def test_how_long_a_command_may_block(command: Any, expected_ms: float) -> None:
+def test_block_ms_reads_the_timeout_argument(command: Any, expected_ms: float) -> None:
     args = to_args(command)
     spec = find_spec(args, COMMAND_TABLE)
     assert spec is not None
     assert block_ms(spec, args) == expected_ms
 
 
-def test_command_info_gives_a_row() -> None:
+def test_spec_is_built_from_command_info() -> None:
     readonly = spec_from_info([b"x", 2, [b"readonly", b"fast"], 1, 1, 1])
     assert readonly is not None
     assert (readonly.keys, readonly.position, readonly.replica, readonly.repeatable) == (Keys.AT, 1, True, True)
@@ -90,7 +90,7 @@ def test_command_info_gives_a_row() -> None:
 
 
 def rows_of(reply: Any) -> Any:
-    """All commands and subcommands of a COMMAND reply, by the table's names."""
+    """Index a COMMAND reply's commands and subcommands by their names in the table."""
     for entry in reply:
         name = entry[0].decode().upper()
         subcommands = entry[9] if len(entry) > 9 else []
@@ -113,7 +113,7 @@ def test_the_table_agrees_with_a_real_node(cluster: Any) -> None:
             continue
         if spec.target in (Target.OWN_CONNECTION, Target.CONTAINER):
             continue
-        # The node gives the first key's position for COUNTED commands as well where it is a fixed one.
+        # For a COUNTED command the node reports the first key's position only if it is fixed.
         expected = row[3]
         if spec.keys is Keys.AT and spec.position != expected:
             wrong.append((name, spec.position, expected))

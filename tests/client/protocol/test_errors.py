@@ -1,4 +1,4 @@
-"""Error replies by their code word."""
+"""Error replies map to exception types by their code."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from pyredis_cluster.client.protocol.errors import (
 
 
 @pytest.mark.parametrize("code", sorted(set(ERROR_BY_CODE) - {"MOVED", "ASK"}))
-def test_the_code_word_gives_the_type(code: str) -> None:
+def test_error_code_selects_the_type(code: str) -> None:
     error = reply_error(f"{code} some text")
     assert type(error) is ERROR_BY_CODE[code]
     assert error.code == code
@@ -39,7 +39,7 @@ def test_a_redirect_names_slot_and_node(message: str, kind: type[RedirectError],
 
 
 @pytest.mark.parametrize("message", ["MOVED", "MOVED x y:1", "ASK 1", "MOVED 1 host", "", "something else"])
-def test_what_does_not_parse_is_a_plain_response_error(message: str) -> None:
+def test_malformed_redirect_is_a_generic_response_error(message: str) -> None:
     assert type(reply_error(message)) is ResponseError
 
 

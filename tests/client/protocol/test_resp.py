@@ -1,4 +1,4 @@
-"""The codec: what is encoded decodes to itself, in any fragmentation, and arguments are coerced as redis-py does."""
+"""RESP encoding and decoding, and argument conversion."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_an_argument_becomes_bytes(value: Any, expected: bytes) -> None:
 
 
 @pytest.mark.parametrize("value", [None, True, [1], object()])
-def test_what_has_no_redis_form_is_a_type_error(value: Any) -> None:
+def test_unsupported_argument_type_is_a_type_error(value: Any) -> None:
     with pytest.raises(TypeError):
         to_bytes(value)
 
@@ -109,13 +109,13 @@ def test_an_error_reply_is_a_typed_value_also_inside_of_an_array() -> None:
     assert nested[1].message == "ERR bad"
 
 
-def test_a_push_can_be_told_from_a_reply() -> None:
+def test_push_is_distinguishable_from_a_reply() -> None:
     (push,) = decode_all(b">2\r\n+message\r\n+x\r\n")
     assert type(push) is PushNotification
 
 
 @pytest.mark.parametrize("wire", [b"HTTP/1.1 400\r\n", b"%1\r\n*1\r\n:1\r\n:2\r\n", b":x\r\n"])
-def test_what_is_no_reply_is_a_protocol_violation(wire: bytes) -> None:
+def test_invalid_resp_is_a_protocol_violation(wire: bytes) -> None:
     with pytest.raises(ProtocolViolationError):
         decode_all(wire)
 

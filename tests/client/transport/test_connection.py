@@ -24,7 +24,7 @@ def node(cluster: Any) -> Iterator[Connection]:
 
 @pytest.fixture
 def silent() -> Iterator[socket.socket]:
-    """A server that accepts into its backlog and says only what the test says."""
+    """Yield a listening socket that replies only when the test makes it."""
     with socket.create_server(("127.0.0.1", 0)) as server:
         yield server
 
@@ -57,7 +57,7 @@ def test_send_and_receive_serve_a_stream_of_messages(cluster: Any, node: Connect
         assert b'"ECHO" "seen"' in monitor.receive()
 
 
-def test_resp3_is_agreed_on_request(cluster: Any) -> None:
+def test_resp3_is_negotiated_on_request(cluster: Any) -> None:
     with Connection("127.0.0.1", cluster.ports[0], resp=3, decode_responses=True) as node:
         assert node.call("CONFIG", "GET", "port") == {"port": str(cluster.ports[0])}
 
@@ -67,7 +67,7 @@ def test_a_refused_password_is_an_authentication_error(cluster: Any) -> None:
         Connection("127.0.0.1", cluster.ports[0], username="nobody", password="x")
 
 
-def test_nobody_listening_is_a_lost_connection_that_applied_nothing() -> None:
+def test_refused_connection_is_not_maybe_applied() -> None:
     with pytest.raises(ConnectionLostError) as caught:
         Connection("127.0.0.1", 1)
     assert not caught.value.maybe_applied
@@ -82,7 +82,7 @@ def test_no_reply_in_time_closes_the_connection(silent: socket.socket) -> None:
             node.call("PING")
 
 
-def test_a_reply_that_stops_half_way_is_lost(silent: socket.socket) -> None:
+def test_truncated_reply_is_a_lost_connection(silent: socket.socket) -> None:
     with Connection("127.0.0.1", silent.getsockname()[1]) as node:
         peer, _ = silent.accept()
         peer.sendall(b"$10\r\nhalf")
@@ -93,7 +93,7 @@ def test_a_reply_that_stops_half_way_is_lost(silent: socket.socket) -> None:
         peer.close()
 
 
-def test_what_is_not_resp_closes_the_connection(silent: socket.socket) -> None:
+def test_invalid_resp_closes_the_connection(silent: socket.socket) -> None:
     with Connection("127.0.0.1", silent.getsockname()[1]) as node:
         peer, _ = silent.accept()
         peer.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")

@@ -1,4 +1,4 @@
-"""TlsSocket against itself, over a socket pair: what goes in comes out, however the bytes are cut."""
+"""Two TlsSockets on a socket pair deliver all data, however it is fragmented."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from pyredis_cluster.client.transport.tls import make_context
 from pyredis_cluster.client.transport.tls_socket import TlsSocket
-from pyredis_cluster.node import server as _bound  # noqa: F401 - the compiled methods stand in from then on
+from pyredis_cluster.node import server as _bound  # noqa: F401 - binds the C extension's overrides
 
 BUFFER_BYTES = 4096
 Pair = tuple[TlsSocket, TlsSocket]
@@ -43,7 +43,7 @@ def connect(ends: tuple[socket.socket, socket.socket], certificates: Any, versio
 
 @pytest.fixture(params=[ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3], ids=["1.2", "1.3"])
 def pair(request: pytest.FixtureRequest, certificates: Any) -> Iterator[Pair]:
-    """(server's, client's), connected, with small buffers in the kernel."""
+    """Yield connected (server, client) sockets with small kernel buffers."""
     ends = socket.socketpair()
     for end in ends:
         end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, BUFFER_BYTES)
@@ -73,7 +73,7 @@ def attempted(step: Callable[[], int]) -> int:
 
 
 @pytest.mark.parametrize("size", [1, 16 * 1024, 16 * 1024 + 1, 1_000_000])
-def test_all_that_is_sent_arrives_while_the_socket_takes_it_in_parts(pair: Pair, size: int) -> None:
+def test_partial_sends_deliver_all_data(pair: Pair, size: int) -> None:
     rng = random.Random(size)
     for sender, receiver in (pair, pair[::-1]):
         data = bytearray(rng.randbytes(size))
@@ -101,7 +101,7 @@ def test_requests_of_all_lengths_come_back(pair: Pair) -> None:
         server.recv(16 * 1024)
 
 
-def test_the_end_comes_after_what_was_sent_before_it(pair: Pair) -> None:
+def test_eof_follows_the_last_data(pair: Pair) -> None:
     server, client = pair
     server.send(b"last words")
     server.close()
@@ -117,7 +117,7 @@ def test_garbage_is_an_error_with_its_reason(pair: Pair) -> None:
     assert server.failure.startswith("TLS: ")
 
 
-def test_a_client_checks_whom_it_talks_to(certificates: Any) -> None:
+def test_client_verifies_the_servers_certificate(certificates: Any) -> None:
     ends = socket.socketpair()
     for end in ends:
         end.setblocking(False)

@@ -1,4 +1,4 @@
-"""ACL files for a whole cluster: how they are read, what makes a node follow them, and how nodes are compared."""
+"""Parsing ACL files, applying them and comparing nodes."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pyredis_cluster.admin.acl import describe_differences, plan_changes, read_u
 from pyredis_cluster.errors import OperatorError
 
 
-def test_users_that_are_not_wanted_go_and_our_own_is_changed_last() -> None:
+def test_unlisted_users_are_deleted_and_the_current_user_is_changed_last() -> None:
     wanted = read_users(b"user ops on >x +@all\n\nuser zoe on\n")
     present = user_lines([b"user default on nopass", b"user ops on +@all", b"user old off"])
     assert plan_changes(wanted, present, "ops") == [
@@ -20,13 +20,13 @@ def test_users_that_are_not_wanted_go_and_our_own_is_changed_last() -> None:
 
 
 @pytest.mark.parametrize("content", [b"user a on\nalice on >hunter2\n", b"user a on\nuser a >hunter2\n"])
-def test_what_is_wrong_with_a_file_is_told_by_its_line(content: bytes) -> None:
+def test_file_errors_name_their_line(content: bytes) -> None:
     with pytest.raises(OperatorError, match="line 2") as caught:
         read_users(content)
     assert "hunter2" not in str(caught.value)
 
 
-def test_nodes_are_told_apart_user_by_user() -> None:
+def test_differences_are_reported_per_user() -> None:
     nodes = {"a:1": {"x": b"1", "y": b"1"}, "b:1": {"x": b"1", "y": b"2"}, "c:1": {"y": b"1"}}
     assert describe_differences(nodes) == [
         "x: so on a:1, b:1; missing on c:1",

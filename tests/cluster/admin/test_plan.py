@@ -1,4 +1,4 @@
-"""The plans: every slot owned once, shares within one, no needless move, replicas away from primaries."""
+"""Planning layouts, rebalances and reshards."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 @st.composite
 def ownerships(draw: st.DrawFn) -> dict[str, list[int]]:
-    """Slots dealt to up to six nodes in runs, some of the nodes possibly empty."""
+    """Generate runs of slots for up to six nodes, some of which may be empty."""
     node_count = draw(st.integers(1, 6))
     cuts = sorted(draw(st.lists(st.integers(0, SLOT_COUNT), max_size=12)))
     owned: dict[str, list[int]] = {f"node-{index}": [] for index in range(node_count)}
@@ -97,7 +97,7 @@ def test_local_nodes_become_primaries_first_and_replicas_after() -> None:
         (3, -1, "--replicas must not be negative"),
     ],
 )
-def test_too_few_nodes_are_refused_in_words(nodes: int, replicas: int, text: str) -> None:
+def test_too_few_nodes_are_rejected(nodes: int, replicas: int, text: str) -> None:
     with pytest.raises(PlanError, match=text):
         plan_layout([Address("127.0.0.1", 7000 + index) for index in range(nodes)], replicas)
 
@@ -144,7 +144,7 @@ def test_a_rebalance_fills_a_new_empty_node() -> None:
     assert sum(len(move.slots) for move in moves) == SLOT_COUNT // 3
 
 
-def test_a_weight_for_a_stranger_is_refused() -> None:
+def test_weight_for_an_unknown_node_is_rejected() -> None:
     with pytest.raises(PlanError, match="weight is given for x, which is no primary"):
         rebalance_plan({"a": range(SLOT_COUNT)}, {"x": 1.0})
 
@@ -182,15 +182,13 @@ def test_a_reshard_takes_from_each_source_in_proportion() -> None:
         (["a"], "b", 20000, "the source owns 16384 slots, fewer than the 20000"),
     ],
 )
-def test_a_reshard_that_makes_no_sense_is_refused_in_words(
-    sources: list[str], target: str, count: int, text: str
-) -> None:
+def test_invalid_reshard_is_rejected(sources: list[str], target: str, count: int, text: str) -> None:
     with pytest.raises(PlanError, match=text):
         reshard_plan({"a": range(SLOT_COUNT), "b": range(0)}, sources, target, count)
 
 
 @pytest.mark.parametrize("text", ["7000", "host:", ":7000", "host:x", "host:0", "host:65536"])
-def test_what_is_no_address_is_refused(text: str) -> None:
+def test_invalid_address_is_rejected(text: str) -> None:
     with pytest.raises(PlanError):
         Address.parse(text)
 

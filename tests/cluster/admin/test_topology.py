@@ -1,4 +1,4 @@
-"""Reading CLUSTER NODES: lines, addresses, who owns what, and who is meant by a name."""
+"""Parsing CLUSTER NODES, resolving slot owners and finding nodes by name."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def test_a_node_without_address_has_none() -> None:
     assert not replica.connected
 
 
-def test_a_line_that_is_cut_short_is_refused() -> None:
+def test_truncated_line_is_rejected() -> None:
     with pytest.raises(OperatorError, match="can't be read"):
         parse_cluster_nodes(f"{ID_A} 127.0.0.1:7000@17000 master -")
 
@@ -74,14 +74,14 @@ def test_info_is_read_field_by_field() -> None:
     assert parse_info(text) == {"redis_version": "7.2.4", "db0": "keys=3,expires=0,avg_ttl=0"}
 
 
-def test_where_two_nodes_claim_a_slot_the_newer_epoch_owns_it() -> None:
+def test_higher_epoch_wins_a_contested_slot() -> None:
     older = f"{ID_A} 127.0.0.1:7000@17000 myself,master - 0 0 3 connected 0-10\n"
     newer = f"{ID_B} 127.0.0.1:7001@17001 myself,master - 0 0 4 connected 5-12\n"
     topology = Topology({ID_A: member(older, 7000), ID_B: member(newer, 7001)})
     assert topology.owned == {ID_A: list(range(5)), ID_B: list(range(5, 13))}
 
 
-def test_a_silent_primary_owns_what_nobody_else_claims() -> None:
+def test_unreachable_primary_keeps_unclaimed_slots() -> None:
     views = parse_cluster_nodes(NODES)
     topology = Topology({ID_A: member(NODES, 7000)}, {ID_B: UnreachableNode(views[1], "refused")})
     assert {slot for slot, owner in topology.owners.items() if owner == ID_B} == {6, 8, 9, 10}
@@ -89,12 +89,12 @@ def test_a_silent_primary_owns_what_nobody_else_claims() -> None:
 
 
 @pytest.mark.parametrize("name", ["7000", "127.0.0.1:7000", ID_A, ID_A[:8], ID_A[:8].upper()])
-def test_a_node_is_found_by_port_address_or_beginning_of_its_id(name: str) -> None:
+def test_node_is_found_by_port_address_or_id_prefix(name: str) -> None:
     topology = Topology({ID_A: member(NODES, 7000)})
     assert topology.find(name).node_id == ID_A
 
 
-def test_a_name_that_fits_nobody_or_only_a_silent_node_is_refused_in_words() -> None:
+def test_unknown_or_unreachable_node_name_is_rejected() -> None:
     views = parse_cluster_nodes(NODES)
     topology = Topology({ID_A: member(NODES, 7000)}, {ID_B: UnreachableNode(views[1], "refused")})
     with pytest.raises(OperatorError, match="has no node 'x'"):
@@ -104,7 +104,7 @@ def test_a_name_that_fits_nobody_or_only_a_silent_node_is_refused_in_words() -> 
     assert topology.find_id("7001") == ID_B
 
 
-def test_where_no_seed_answers_each_refusal_is_named() -> None:
+def test_error_lists_every_unreachable_seed() -> None:
     unused_port = free_port()
     with pytest.raises(OperatorError, match=f"no node of the cluster is reachable: .*{unused_port}"):
         read_topology([Address("127.0.0.1", unused_port)], Access())

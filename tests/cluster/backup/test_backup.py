@@ -1,4 +1,4 @@
-"""backup and restore: one moment for all shards, checksums, and a cluster of another shape."""
+"""Backups are consistent, are verified by checksum, and restore into a cluster with other shards."""
 
 from __future__ import annotations
 
@@ -25,16 +25,16 @@ from tests.support.processes import Processes, free_port, wait_until
 
 ACCESS = Access()
 FIRST, SECOND = "{a}", "{b}"
-"""Keys of two shards in either cluster."""
+"""Keys in different shards of both clusters."""
 
 
 def on_progress(_done: int, _total: int) -> None:
-    """Nobody looks at the progress."""
+    """Ignore progress updates."""
 
 
 @pytest.fixture(scope="module")
 def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LaunchedCluster, LaunchedCluster]]:
-    """Two shards with a replica each, and four shards without."""
+    """Yield a cluster of two shards with replicas, and one of four shards without."""
     directory = tmp_path_factory.mktemp("backup")
     made = []
     try:
@@ -52,7 +52,7 @@ def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Launche
 
 
 def digest(cluster: LaunchedCluster) -> int:
-    """Of all keys: DEBUG DIGEST is the xor of what each gives, and of a constant, which an even number cancels."""
+    """XOR the primaries' DEBUG DIGEST values. Each includes a constant, which cancels out over an even number."""
     with read_topology(cluster.addresses, ACCESS) as topology:
         digests = [int(member.link.call("DEBUG", "DIGEST"), 16) for member in topology.primaries]
     return reduce(int.__xor__, digests)
@@ -63,7 +63,7 @@ def client_of(cluster: LaunchedCluster) -> ClusterClient:
     return ClusterClient(address.host, address.port)
 
 
-def test_a_backup_is_of_one_moment_and_fits_another_cluster(
+def test_backup_is_consistent_and_restores_into_another_layout(
     clusters: tuple[LaunchedCluster, LaunchedCluster], tmp_path: Path
 ) -> None:
     old, new = clusters
@@ -91,7 +91,7 @@ def test_a_backup_is_of_one_moment_and_fits_another_cluster(
         for number in range(3):
             restore(new.addresses, ACCESS, tmp_path / str(number), replace=True, on_progress=on_progress)
             first, second = (int(other.execute_command("GET", key)) for key in (FIRST, SECOND))
-            assert first - second in (0, 1), "what was written later isn't there without what was written before"
+            assert first - second in (0, 1), "the backup has a later write without an earlier one"
         with pytest.raises(OperatorError, match="the cluster has keys"):
             restore(new.addresses, ACCESS, tmp_path / "0", replace=False, on_progress=on_progress)
         take_backup(old.addresses, ACCESS, tmp_path / "last", on_progress)
@@ -116,7 +116,7 @@ def test_a_damaged_file_is_found_before_anything_is_written(
         restore(new.addresses, ACCESS, tmp_path / "b", replace=True, on_progress=on_progress)
 
 
-def test_of_backups_by_their_time_the_newest_are_kept_and_the_last_one_is_restored(tmp_path: Path) -> None:
+def test_newest_backups_are_kept_and_the_latest_is_restored(tmp_path: Path) -> None:
     names = [f"2026-12-{day:02}T000000Z" for day in range(1, 6)]
     for name in [*names, "other"]:
         (tmp_path / name).mkdir()

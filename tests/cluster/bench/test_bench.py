@@ -1,4 +1,4 @@
-"""`make bench`: figures out of real runs, the report, and that nothing is left running."""
+"""`make bench` produces a report and leaves no process running."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def environment(home: Path) -> dict[str, str]:
 
 
 def running_in(home: Path) -> list[int]:
-    """The processes whose working directory is below `home`, removed or not."""
+    """Return the processes whose working directory is under `home`, even if it has been deleted."""
     found = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdecimal():
@@ -81,7 +81,7 @@ def test_a_run_compares_both_servers_and_leaves_nothing(tmp_path: Path) -> None:
     assert not [*home.iterdir()]
 
 
-def test_a_server_that_does_not_start_is_a_message_and_leaves_nothing(tmp_path: Path) -> None:
+def test_server_that_fails_to_start_is_reported_and_leaves_nothing(tmp_path: Path) -> None:
     done = subprocess.run(
         [*PROGRAM, *COMMANDS, *SMALL, "--redis-server", "false"],
         env=environment(tmp_path),

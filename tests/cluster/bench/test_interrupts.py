@@ -1,4 +1,4 @@
-"""A signal that comes while a server is being started leaves nothing running, and is not lost."""
+"""A signal during a server's start is delivered and leaves no process running."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def has_ended(pid: int) -> bool:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
-def test_a_signal_between_a_start_and_its_note_leaves_no_process(tmp_path: Path, number: signal.Signals) -> None:
+def test_signal_before_a_process_is_recorded_leaves_no_process(tmp_path: Path, number: signal.Signals) -> None:
     noted = tmp_path / "pid"
     argv = [sys.executable, "-c", PROGRAM, str(number.value), str(noted)]
     done = subprocess.run(argv, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)

@@ -1,4 +1,4 @@
-"""`make profile`: every stage gets a figure, and the functions are listed."""
+"""`make profile` times every stage and lists functions."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_unknown_commands_are_refused() -> None:
 
 @pytest.mark.parametrize("name", REQUESTS)
 def test_the_stages_of_a_round_all_take_time(name: str) -> None:
-    """Some are differences of medians: three rounds are too few for these on a busy machine."""
+    """Some stages are differences of medians, which need more than three iterations on a busy machine."""
     with in_process_node() as node:
         stages = Profiler(node, name, 4, 200).stages()
     assert min(stages.whole, stages.syscalls, stages.parse, stages.function) > 0

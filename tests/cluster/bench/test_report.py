@@ -1,4 +1,4 @@
-"""The benchmark's parts that need no server: its tests, redis-benchmark's output, pairs, aims, and the report."""
+"""The parts of the benchmark that need no server: workloads, CSV parsing, targets and the report."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def rows_of(tests: str, repeats: Repeats) -> list[Row]:
     return measure_loads(loads, (server("ours"), server("redis")), repeats, "redis-benchmark", False, lambda what: None)
 
 
-def test_a_name_stands_for_all_tests_that_begin_with_it() -> None:
+def test_name_prefix_selects_all_variants() -> None:
     assert [workload.name for workload in find_workloads("lrange,set")] == [
         "SET",
         "LRANGE_100",
@@ -127,7 +127,7 @@ def test_servers_take_turns_and_every_row_gets_a_pair(monkeypatch: pytest.Monkey
     assert [found.cpu_ratio for found in rows] == [2.0, 2.0]
 
 
-def test_nothing_is_repeated_after_the_time_limit_but_the_first_pairs_are_whole(
+def test_time_limit_stops_repeats_but_not_the_first_pair(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("pyredis_cluster.bench.measure.measure", lambda *_: sample(1.0))
@@ -139,7 +139,7 @@ def test_the_ratio_is_the_median_over_the_pairs() -> None:
     assert mean_ratio([row("SET", 1, [4.0], [1.0]), row("GET", 1, [1.0], [1.0])]) == pytest.approx(2.0)
 
 
-def test_a_figure_of_which_more_is_better_has_the_inverse_ratio() -> None:
+def test_higher_is_better_figure_has_the_inverse_ratio() -> None:
     assert Figure("start", "ms", [30.0], [10.0]).ratio == 3.0
     assert Figure("reshard", "keys/s", [30.0], [10.0], less_is_better=False).ratio == pytest.approx(1 / 3)
 
@@ -154,7 +154,7 @@ def test_a_figure_of_which_more_is_better_has_the_inverse_ratio() -> None:
         ("LRANGE_100", 16, 1.55, True),
     ],
 )
-def test_each_test_has_its_aim(test: str, pipeline: int, ratio: float, is_over: bool) -> None:
+def test_each_test_has_a_target(test: str, pipeline: int, ratio: float, is_over: bool) -> None:
     assert bool(row(test, pipeline, [ratio], [1.0]).over()) is is_over
 
 
@@ -200,7 +200,7 @@ def test_a_narrow_terminal_shows_the_whole_names_of_tests() -> None:
     assert "LRANGE_100" in console.file.getvalue()
 
 
-def test_sections_come_back_from_json_as_they_were() -> None:
+def test_sections_round_trip_through_json() -> None:
     rows = [row("SET", 1, [2.0, 3.0], [1.0, 1.0])]
     section = Section("stalls", "Stalls", "How.", rows, [Figure("DEL", "ms", [2.0], [1.0], ours_max=5.0)], ENVIRONMENT)
     found = json.loads(json.dumps(section_as_json(section)))
@@ -208,7 +208,7 @@ def test_sections_come_back_from_json_as_they_were() -> None:
     assert section_from_json(found) == section
 
 
-def test_sections_that_were_not_run_stay_as_they_were(tmp_path: Path) -> None:
+def test_sections_that_were_not_run_are_kept(tmp_path: Path) -> None:
     figures = [Figure("string", "bytes", [2.0], [1.0])]
     memory = Section("memory", "Memory", "", [], figures, ENVIRONMENT | {"repeats": 1})
     write(tmp_path, memory)
@@ -222,7 +222,7 @@ def test_sections_that_were_not_run_stay_as_they_were(tmp_path: Path) -> None:
     assert [*SECTIONS].index("commands") < [*SECTIONS].index("memory")
 
 
-def test_the_chart_has_a_bar_for_each_row_and_marks_those_over_their_aim() -> None:
+def test_chart_has_one_bar_per_row_and_marks_missed_targets() -> None:
     rows = [row("SET", 1, [0.9], [1.0]), row("GET", 1, [9.0], [1.0]), row("SET", 16, [3.0], [2.0])]
     root = ElementTree.fromstring(chart(rows))
     bars = [element.attrib for element in root.iter() if element.tag.endswith("rect")]
@@ -238,7 +238,7 @@ def test_servers_and_clients_share_no_core_where_there_are_two() -> None:
     assert cores.clients.isdisjoint(cores.server) or cores.clients == cores.server
 
 
-def test_the_cpu_time_is_split_as_the_ticks_are() -> None:
+def test_user_share_follows_the_user_and_system_times() -> None:
     used = CpuTime(5_000, 30, 20).since(CpuTime(1_000, 0, 10))
     assert (used.total_ns, used.user_share) == (4_000, 0.75)
     assert CpuTime(1_000, 0, 0).user_share == 1.0

@@ -1,4 +1,4 @@
-"""The sections of `make bench` that start servers of their own, each with as little as gives a figure."""
+"""The benchmark sections that start their own servers, at minimal scale."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ def test_stalls_are_measured_for_each_case(site: Site, monkeypatch: pytest.Monke
     assert len(section.figures) == 2 * len(chosen) + 1
 
 
-def test_a_server_that_sleeps_stalls_the_pings_as_long(site: Site) -> None:
+def test_sleeping_server_stalls_pings_for_its_duration(site: Site) -> None:
     with site.server(OURS, settings=operations.SETTINGS) as server:
         going_on = stalls.until_answered(0.0)
         assert stalls.ping_while(server, going_on, [b"DEBUG", b"SLEEP", b"0.2"]).wait_ms > 100

@@ -1,4 +1,4 @@
-"""The bookkeeping of `chaos`: hash tags, gaps between successes, writes that are gone."""
+"""The bookkeeping of `chaos`: hash tags, outage gaps and lost writes."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class HoldingLink(NodeLink):
         return [self._values.get(command[1]) for command in commands]
 
 
-def test_a_write_is_lost_where_its_slots_primary_does_not_have_it_or_has_another_value() -> None:
+def test_write_is_lost_if_its_key_is_missing_or_different() -> None:
     writes = [
         Acknowledged("a", b"v", 1, 0.0),
         Acknowledged("b", b"v", 2, 0.0),

@@ -1,4 +1,4 @@
-"""The command line as an operator meets it: messages, exit codes, and a real cluster from create to destroy."""
+"""The CLI's messages and exit codes, and a real cluster from `create` to `destroy`."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def run(*args: object, command: NodeCommand | None = None, answer: str | None = 
 
 
 def free_ports(count: int) -> int:
-    """The first of `count` ports in a row that are free, with their bus ports."""
+    """Return the first of `count` consecutive ports that are free together with their bus ports."""
     while True:
         first = free_port()
         try:
@@ -45,7 +45,7 @@ def free_ports(count: int) -> int:
         return first
 
 
-# --- without a cluster
+# Without a cluster
 
 
 def test_without_a_cluster_the_message_says_how_to_make_one(tmp_path: Path) -> None:
@@ -99,27 +99,27 @@ def test_a_node_that_dies_at_start_shows_its_log_and_leaves_nothing(tmp_path: Pa
     assert not directory.exists()
 
 
-def test_a_setting_that_the_node_refuses_is_shown_in_its_own_words(tmp_path: Path) -> None:
+def test_invalid_setting_shows_the_nodes_error(tmp_path: Path) -> None:
     result = run("create", "--port", free_ports(6), "--dir", tmp_path / "c", "--set", "no-such-directive=1")
     assert result.exit_code == 1
     assert "no-such-directive" in result.output
     assert not (tmp_path / "c").exists()
 
 
-def test_running_nodes_that_do_not_answer_are_named(tmp_path: Path) -> None:
+def test_unreachable_nodes_are_named(tmp_path: Path) -> None:
     port = free_port()
     result = run("create", f"127.0.0.1:{port}", "--replicas", 0)
     assert result.exit_code == 1
     assert f"can't connect to 127.0.0.1:{port}" in result.output
 
 
-def test_help_lists_the_commands_in_the_order_of_their_life() -> None:
+def test_help_lists_the_commands_in_lifecycle_order() -> None:
     output = run("--help").output
     positions = [output.index(f"\n  {name} ") for name in ("create", "status", "reshard", "stop", "destroy", "chaos")]
     assert positions == sorted(positions)
 
 
-# --- with one cluster of six nodes, which each test leaves whole
+# With a shared six-node cluster, which each test leaves healthy
 
 
 @pytest.fixture(scope="module")
@@ -160,7 +160,7 @@ def status_of(directory: Path) -> dict[str, Any]:
     return status
 
 
-def test_the_new_cluster_is_ok_in_every_nodes_eyes(directory: Path) -> None:
+def test_every_node_of_a_new_cluster_reports_ok(directory: Path) -> None:
     status = status_of(directory)
     assert (status["state"], status["slots_covered"], len(status["shards"])) == ("ok", 16384, 3)
     assert [shard["ranges"] for shard in status["shards"]] == [[[0, 5460]], [[5461, 10922]], [[10923, 16383]]]
@@ -190,7 +190,7 @@ def test_call_asks_the_node_that_has_the_key(directory: Path) -> None:
     assert run("call", "--dir", directory, "no-such-command").exit_code == 1
 
 
-def test_call_runs_a_command_on_every_node_where_it_is_told_to(directory: Path) -> None:
+def test_call_runs_a_command_on_the_selected_nodes(directory: Path) -> None:
     assert run("call", "--dir", directory, "--all", "ping").output.count("PONG") == 6
     assert run("call", "--dir", directory, "--primaries", "ping").output.count("PONG") == 3
     refused = run("call", "--dir", directory, "--replicas", "get", "key:1")
@@ -198,7 +198,7 @@ def test_call_runs_a_command_on_every_node_where_it_is_told_to(directory: Path) 
     assert refused.output.count("(error) MOVED") == 3
 
 
-def test_a_file_of_users_holds_on_every_node_or_changes_none(directory: Path) -> None:
+def test_acl_apply_changes_every_node_or_none(directory: Path) -> None:
     where = ("--dir", directory)
     lines = "user alice on >secret ~a* +@all\nuser default on nopass ~* &* +@all\n"
     with topology_of(directory) as topology:
@@ -215,7 +215,7 @@ def test_a_file_of_users_holds_on_every_node_or_changes_none(directory: Path) ->
         assert f"missing on {members[0].address}" in result.output.replace("\n", " ")
 
 
-def test_open_runs_what_comes_through_a_pipe(directory: Path) -> None:
+def test_open_runs_piped_commands(directory: Path) -> None:
     result = run("open", "--dir", directory, answer="get key:1\nmget key:1 {key:1}x\n\nexit\nget key:2\n")
     assert (result.output, result.exit_code) == ("1\n1\n\n", 0)
     assert run("open", "--dir", directory, answer="get\nping\n").exit_code == 1
@@ -235,7 +235,7 @@ def test_a_cluster_is_found_from_any_folder_by_its_ports(
     assert "no local cluster has a node 1" in run("stop", "1").output
 
 
-def test_logs_of_all_nodes_are_one_by_time(directory: Path) -> None:
+def test_logs_are_merged_by_time(directory: Path) -> None:
     ports = [node.port for node in LaunchedCluster.load(directory).nodes]
     lines = run("logs", "--dir", directory).output.splitlines()
     assert {int(line.split(" |")[0]) for line in lines} == set(ports)
@@ -293,19 +293,19 @@ def test_a_killed_node_is_found_by_check_and_started_again(directory: Path) -> N
     wait_until(lambda: is_whole(directory), "the cluster is whole after the start")
 
 
-def test_fix_closes_open_slots_brings_keys_home_and_covers_what_is_uncovered(directory: Path) -> None:
+def test_fix_repairs_open_slots_stray_keys_and_uncovered_slots(directory: Path) -> None:
     with topology_of(directory) as topology:
         giver, taker = topology.primaries[0], topology.primaries[1]
         owned = topology.owned[giver.node_id]
         loaded = next(slot for slot in (key_slot(b"key:%d" % number) for number in range(KEY_COUNT)) if slot in owned)
-        # As redis-cli leaves it when it is killed in the middle of a slot.
+        # The state that redis-cli leaves if it is killed in the middle of a slot.
         taker.link.call("CLUSTER", "SETSLOT", loaded, "IMPORTING", giver.node_id)
         giver.link.call("CLUSTER", "SETSLOT", loaded, "MIGRATING", taker.node_id)
         half_open = next(slot for slot in owned if slot != loaded)
         giver.link.call("CLUSTER", "SETSLOT", half_open, "MIGRATING", taker.node_id)
         uncovered = next(slot for slot in reversed(owned) if slot != loaded)
         for primary in topology.primaries:
-            # Refused by those who have heard of it before they are asked.
+            # Nodes that have already learned it by gossip reject the command.
             primary.link.pipeline([("CLUSTER", "DELSLOTS", uncovered)])
     result = run("check", "--dir", directory)
     assert result.exit_code == 1
@@ -382,7 +382,7 @@ def test_no_process_of_the_cluster_belongs_to_this_session(directory: Path) -> N
         (("--runs", "1", "--calm-minutes", "1"), "don't go together"),
     ],
 )
-def test_options_of_chaos_that_do_not_go_together(directory: Path, options: tuple[str, ...], text: str) -> None:
+def test_chaos_rejects_incompatible_options(directory: Path, options: tuple[str, ...], text: str) -> None:
     result = run("chaos", "--dir", directory, *options)
     assert result.exit_code == 2
     assert text in result.output

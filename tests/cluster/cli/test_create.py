@@ -1,4 +1,4 @@
-"""`create HOST:PORT ...` again and again, as compose files and Kubernetes jobs run it."""
+"""`create HOST:PORT ...` is idempotent, as compose files and Kubernetes jobs require."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNodes]:
 
 @pytest.fixture
 def nodes(running: RunningNodes) -> RunningNodes:
-    """Four nodes that hold nothing and know nobody."""
+    """Yield four empty, unconnected nodes."""
     for port in running.ports:
         running.pipeline(port, [("FLUSHALL",), ("CLUSTER", "RESET", "HARD")])
     return running
@@ -37,7 +37,7 @@ def layout(nodes: RunningNodes) -> list[int]:
     return [nodes.slot_count(port) for port in nodes.ports]
 
 
-def test_the_second_run_finds_the_cluster_whole_and_changes_nothing(nodes: RunningNodes) -> None:
+def test_second_run_changes_nothing(nodes: RunningNodes) -> None:
     assert create(nodes).exit_code == 0
     assert layout(nodes) == [8192, 8192, 0, 0]
     nodes.call(nodes.replica_of(nodes.ports[0]), "CLUSTER", "FAILOVER", "TAKEOVER")
@@ -48,7 +48,7 @@ def test_the_second_run_finds_the_cluster_whole_and_changes_nothing(nodes: Runni
     assert nodes.owners(nodes.port) == before
 
 
-def test_a_cluster_that_is_half_made_is_finished(nodes: RunningNodes) -> None:
+def test_partly_created_cluster_is_completed(nodes: RunningNodes) -> None:
     first, second, third, _ = nodes.ports
     nodes.call(first, "CLUSTER", "ADDSLOTSRANGE", 0, 8191)
     nodes.call(second, "CLUSTER", "ADDSLOTSRANGE", 8192, 9000)
@@ -78,5 +78,5 @@ def test_a_node_with_keys_is_refused(nodes: RunningNodes) -> None:
     assert nodes.call(last, "GET", "precious") == b"1"
 
 
-def test_two_nodes_are_told_that_they_cannot_fail_over(nodes: RunningNodes) -> None:
+def test_two_node_cluster_gets_a_failover_warning(nodes: RunningNodes) -> None:
     assert "2 nodes can't fail over" in create(nodes, *nodes.ports[:2]).output

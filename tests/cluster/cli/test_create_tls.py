@@ -1,4 +1,4 @@
-"""`create --tls`, and an operator's work on such a cluster: no command needs to be told of the certificates."""
+"""`create --tls`, after which all commands find the certificates automatically."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ TIMEOUT_S = 30.0
 
 @pytest.fixture(scope="module")
 def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """Three primaries with a replica each."""
+    """Yield the directory of a TLS cluster with three primaries and three replicas."""
     directory = tmp_path_factory.mktemp("tls") / "cluster"
     created = run("create", "--tls", "--dir", directory, "--port", free_ports(8), "--nodes", 6)
     assert created.exit_code == 0, created.output
@@ -79,12 +79,12 @@ def test_redis_cli_follows_redirects_over_tls(local: LaunchedCluster) -> None:
     command = ["redis-cli", "-c", "-p", str(port), *local.tls_files.arguments]
     script = "".join(f"GET key:{number}\n" for number in range(KEYS))
     done = subprocess.run(command, input=script, capture_output=True, text=True, timeout=TIMEOUT_S, check=True)
-    replies = [line for line in done.stdout.splitlines() if not line.startswith("->")]  # where it was redirected
+    replies = [line for line in done.stdout.splitlines() if not line.startswith("->")]  # skip the redirect notices
     assert replies == [str(number) for number in range(KEYS)]
 
 
 @pytest.mark.parametrize(("kind", "loop"), [(TrioClusterClient, trio.run), (AsyncioClusterClient, asyncio.run)])
-def test_awaited_clients_take_a_url(local: LaunchedCluster, kind: Any, loop: Any) -> None:
+def test_async_clients_connect_by_url(local: LaunchedCluster, kind: Any, loop: Any) -> None:
     given = "&".join(f"{name}={value}" for name, value in options(local).items() if name != "ssl")
     url = f"rediss://127.0.0.1:{local.nodes[1].port}?{given}"
 
@@ -126,7 +126,7 @@ def test_a_backup_is_taken_and_a_replica_takes_over(home: Path, local: LaunchedC
     wait_until(lambda: run("check", "--dir", home).exit_code == 0, "all nodes agree")
 
 
-def test_without_its_files_nobody_gets_in(local: LaunchedCluster) -> None:
+def test_connecting_without_the_certificates_fails(local: LaunchedCluster) -> None:
     port = local.nodes[0].port
     assert run("status", "--cluster", port).exit_code == 1
     refused = run("status", "--cluster", port, "--tls")

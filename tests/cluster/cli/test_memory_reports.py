@@ -1,4 +1,4 @@
-"""What the operator is told of hot keys, and of the memory that a plan moves, on real nodes."""
+"""Reports of hot keys and of the memory that a reshard moves, on real nodes."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def told(cluster: LocalCluster, command: str, *options: object) -> str:
     return " ".join(done.stdout.decode().split())
 
 
-def test_status_names_the_hottest_key_and_leaves_sessions_as_it_found_them(cluster: LocalCluster) -> None:
+def test_status_shows_the_hottest_key_and_preserves_existing_sessions(cluster: LocalCluster) -> None:
     node, ended = cluster.primary_for("hot"), threading.Event()
 
     def read() -> None:
@@ -49,7 +49,7 @@ def test_status_names_the_hottest_key_and_leaves_sessions_as_it_found_them(clust
 
 
 @pytest.mark.parametrize("slot_stats", ["no", "yes"])
-def test_a_plan_tells_its_memory_and_warns_where_that_does_not_fit(cluster: LocalCluster, slot_stats: str) -> None:
+def test_plan_shows_its_memory_and_warns_if_it_does_not_fit(cluster: LocalCluster, slot_stats: str) -> None:
     source = cluster.primary_for("large")
     (target,) = (node for node in cluster.nodes if node.port != source.port)
     source.call("SETRANGE", "large", 50 << 20, "x")

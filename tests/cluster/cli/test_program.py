@@ -1,4 +1,4 @@
-"""The program as a shell starts it: Ctrl-C, terminals without Unicode, two of them at once."""
+"""The CLI as a subprocess: Ctrl-C, ASCII terminals and concurrent runs."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ def start(*args: object, cwd: Path, **environment: str) -> subprocess.Popen[str]
 
 
 def finish(program: subprocess.Popen[str]) -> tuple[int, str]:
-    """finish(program) -> its exit code and what it printed."""
+    """Wait for the process, and return its exit code and output."""
     output, _ = program.communicate(timeout=TIMEOUT_S)
     return program.returncode, output
 
 
-def test_ctrl_c_while_nodes_start_leaves_one_line_and_nothing_else(tmp_path: Path) -> None:
+def test_ctrl_c_during_start_prints_one_line_and_cleans_up(tmp_path: Path) -> None:
     program = start("create", "--port", free_port(), "--nodes", 1, cwd=tmp_path)
     log = wait_until(lambda: list(tmp_path.glob(".pyredis-cluster/*/node.log")), "the node is started")
     program.send_signal(signal.SIGINT)
@@ -44,7 +44,7 @@ def test_ctrl_c_while_nodes_start_leaves_one_line_and_nothing_else(tmp_path: Pat
     assert list(tmp_path.iterdir()) == []
 
 
-def test_ctrl_c_before_any_command_runs_is_one_line_too(tmp_path: Path) -> None:
+def test_ctrl_c_during_imports_prints_one_line(tmp_path: Path) -> None:
     code = "from pyredis_cluster import interrupts; interrupts.install(); print('ready', flush=True); input()"
     with subprocess.Popen(
         [sys.executable, "-c", code],
@@ -61,7 +61,7 @@ def test_ctrl_c_before_any_command_runs_is_one_line_too(tmp_path: Path) -> None:
         assert program.stderr.read() == "\nInterrupted\n"
 
 
-def test_of_two_creates_on_one_port_one_succeeds_and_the_other_says_why(tmp_path: Path) -> None:
+def test_only_one_of_two_concurrent_creates_gets_a_port(tmp_path: Path) -> None:
     port = free_port()
     places = [tmp_path / "a", tmp_path / "b"]
     for place in places:
@@ -75,20 +75,20 @@ def test_of_two_creates_on_one_port_one_succeeds_and_the_other_says_why(tmp_path
         assert "`--port 0` finds free ports" in loser[0][1]
         assert loser[0][1].count("\n") == 1
         assert list(loser[1].iterdir()) == []
-        # What Git must not see: the whole folder.
+        # Git must ignore the whole directory.
         assert (winner[1] / ".pyredis-cluster" / IGNORE_NAME).read_text().endswith("\n*\n")
     finally:
         assert finish(start("destroy", "--yes", cwd=winner[1]))[0] == 0
     assert list(winner[1].iterdir()) == []
 
 
-def test_port_0_finds_free_ports_and_a_plain_terminal_gets_plain_signs(tmp_path: Path) -> None:
+def test_port_0_finds_free_ports_and_ascii_terminal_gets_ascii(tmp_path: Path) -> None:
     code, output = finish(start("create", "--port", 0, "--nodes", 1, cwd=tmp_path, PYTHONIOENCODING="ascii"))
     try:
         assert code == 0, output
         (node,) = LaunchedCluster.load(tmp_path / ".pyredis-cluster").nodes
         assert f"# 127.0.0.1:{node.port}" in output
-        # One shard has nobody to move slots to.
+        # With one shard, no reshard is suggested.
         assert "reshard" not in output
         code, output = finish(start("status", cwd=tmp_path, PYTHONIOENCODING="ascii"))
         assert (code, "####" in output) == (0, True)
@@ -106,7 +106,7 @@ def test_port_0_finds_free_ports_and_a_plain_terminal_gets_plain_signs(tmp_path:
         ("/usr/bin/pytest", "pyredis-cluster"),
     ],
 )
-def test_hints_name_the_program_as_it_can_be_typed(
+def test_suggested_commands_can_be_pasted(
     started_as: str, typed: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     on_path = tmp_path / "on path" / "pyredis-cluster"

@@ -1,4 +1,4 @@
-"""The same commands on Debian's redis-server: its slots move key by key, as it has no atomic migration."""
+"""The CLI against redis-server 7, which has no atomic migration, so slots move key by key."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.requires("redis-server")
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LaunchedCluster]:
-    """Three primaries with some keys."""
+    """Yield three primaries with some keys."""
     directory = tmp_path_factory.mktemp("redis") / "cluster"
     ports = [free_port() for _ in range(3)]
     cluster = prepare(
@@ -72,7 +72,7 @@ def test_slots_move_key_by_key_and_no_key_is_lost(cluster: LaunchedCluster) -> N
     wait_until(lambda: is_whole(cluster), "the cluster is whole after the reshard")
 
 
-def test_a_move_that_was_cut_off_between_two_keys_is_finished_by_fix(cluster: LaunchedCluster) -> None:
+def test_fix_finishes_an_interrupted_migration(cluster: LaunchedCluster) -> None:
     with topology_of(cluster) as topology:
         giver, taker = topology.primaries[1:3]
         slot = next(
@@ -81,7 +81,7 @@ def test_a_move_that_was_cut_off_between_two_keys_is_finished_by_fix(cluster: La
         taker.link.call("CLUSTER", "SETSLOT", slot, "IMPORTING", giver.node_id)
         giver.link.call("CLUSTER", "SETSLOT", slot, "MIGRATING", taker.node_id)
         key = giver.link.call("CLUSTER", "GETKEYSINSLOT", slot, 1)[0]
-        # COPY leaves the key on both sides, as a node does that dies between the answer and the deletion.
+        # COPY leaves the key on both nodes, like a source that dies before deleting it.
         giver.link.call("MIGRATE", taker.address.host, taker.address.port, key, 0, 1000, "COPY")
     with topology_of(cluster) as topology:
         repairs = check_cluster(topology).repairs
@@ -92,7 +92,7 @@ def test_a_move_that_was_cut_off_between_two_keys_is_finished_by_fix(cluster: La
     wait_until(lambda: is_whole(cluster), "the cluster is whole after the fix")
 
 
-def test_a_key_with_different_values_on_both_sides_is_left_to_the_operator(cluster: LaunchedCluster) -> None:
+def test_conflicting_values_are_left_to_the_operator(cluster: LaunchedCluster) -> None:
     with topology_of(cluster) as topology:
         giver, taker = topology.primaries[0], topology.primaries[2]
         slot = next(

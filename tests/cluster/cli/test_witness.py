@@ -1,4 +1,4 @@
-"""A cluster of one primary, one replica and a witness: refused where it has no say, and enough to fail over."""
+"""A cluster of one primary, one replica and a witness."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the operator sees: the status table, the slot map, findings, sizes."""
+"""Rendering the status table, slot map, findings and sizes."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def _cluster(replica_info: dict[str, str]) -> Topology:
     return Topology({ID_A: _member(primary_line, primary_info), ID_B: _member(replica_line, replica_info)})
 
 
-def test_a_replicas_lag_is_what_it_is_behind_its_primary() -> None:
+def test_replica_lag_is_the_offset_difference() -> None:
     status = gather_status(_cluster({"master_link_status": "up", "slave_repl_offset": "440"}))
     assert status.state == "ok"
     assert status.shards[0].replicas[0].lag_bytes == 60
@@ -72,7 +72,7 @@ def test_a_cluster_with_a_replica_out_of_sync_is_degraded() -> None:
     assert status.shards[0].replicas[0].state == "not in sync"
 
 
-def test_a_silent_primary_is_shown_with_its_slots_and_the_cluster_fails() -> None:
+def test_unreachable_primary_is_shown_with_its_slots_and_fails_the_cluster() -> None:
     view = parse_cluster_nodes(f"{ID_C} 127.0.0.1:7002@17002 master,fail - 0 0 4 connected 0-9")[0]
     other = _member(f"{ID_A} 127.0.0.1:7000@17000 myself,master - 0 0 3 connected 10-16383", {})
     status = gather_status(Topology({ID_A: other}, {ID_C: UnreachableNode(view, "refused")}))
@@ -98,11 +98,11 @@ def test_findings_name_problems_and_warnings() -> None:
     assert "warning  no replica" in text
 
 
-def test_no_findings_are_said_in_words() -> None:
+def test_healthy_cluster_is_reported_as_ok() -> None:
     assert "all slots covered" in printed(render_findings(Findings()))
 
 
-def test_long_lists_of_slots_are_cut_short() -> None:
+def test_long_slot_lists_are_truncated() -> None:
     assert format_slots([1, 2, 3, 7]) == "1-3 7"
     assert format_slots(list(range(0, 40, 2))) == "0 2 4 6 8 10 12 14 and 12 more"
 
@@ -118,7 +118,7 @@ def test_counts_have_separators() -> None:
     assert format_count(1234567) == "1,234,567"
 
 
-def test_the_bus_is_summed_up_and_its_trouble_named() -> None:
+def test_bus_summary_names_its_problems() -> None:
     topology = _cluster({"master_link_status": "up", "slave_repl_offset": "440"})
     base = {"cluster_state": "ok", "cluster_stats_promotions": "1", "cluster_stats_messages_dropped_tag": "3"}
     failover = f"kind=automatic,primary={ID_C},epoch=7,votes=4"
@@ -158,7 +158,7 @@ def test_the_hottest_slots_and_nodes_with_slow_commands_are_named() -> None:
     assert "slow commands   127.0.0.1:7001 (2): see SLOWLOG GET" in text
 
 
-def test_status_says_how_near_a_node_is_to_the_limit_that_leaves_it_less_room() -> None:
+def test_status_shows_use_of_the_tightest_memory_limit() -> None:
     info = {"container_memory_limit": "1000", "used_memory_rss": "900", "maxmemory": "0", "used_memory": "450"}
     for maxmemory, told in (("0", "90 % of its container limit of 1000B"), ("500", "90 % of its maxmemory of 500B")):
         text = printed(render_status(gather_status(_cluster(info | {"maxmemory": maxmemory}))))

@@ -1,4 +1,4 @@
-"""Nodes that are forked from a process which has imported them: they are as others, and end when they should."""
+"""Nodes started by the fork server behave like spawned ones, and exit when they should."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def answers(port: int) -> bool:
         return False
 
 
-def test_a_forked_node_is_a_program_of_its_own(tmp_path: Path) -> None:
+def test_forked_node_is_an_independent_process(tmp_path: Path) -> None:
     port = free_port()
     with ForkServer() as forks:
         node = forks.spawn(["--port", str(port), "--dir", str(tmp_path)], tmp_path / "log")
@@ -64,7 +64,7 @@ def test_a_forked_node_is_a_program_of_its_own(tmp_path: Path) -> None:
         assert processes.stop([node]) == []
 
 
-def test_the_exit_of_a_node_that_cannot_start_is_seen_and_its_log_says_why(tmp_path: Path) -> None:
+def test_failed_start_is_detected_and_logged(tmp_path: Path) -> None:
     with ForkServer() as forks:
         node = forks.spawn(["--no-such-directive", "1"], tmp_path / "log")
         assert processes.wait_until_gone([node], 10) == []
@@ -83,7 +83,7 @@ def test_bound_nodes_end_with_the_process_that_forks_them(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
-def test_nothing_is_left_of_a_killed_owner_whose_thread_and_children_used_it(tmp_path: Path, number: int) -> None:
+def test_killed_owner_leaves_no_node_even_with_threads_and_children(tmp_path: Path, number: int) -> None:
     directory = tmp_path / "data"
     directory.mkdir()
     program = [sys.executable, "-c", OWNER, str(free_port()), str(directory)]

@@ -1,4 +1,4 @@
-"""Local processes: they are known by more than a pid, and whatever fails to start leaves nothing behind."""
+"""Managing local processes and clusters. A failed start leaves nothing running."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from pyredis_cluster.local.processes import ProcessHandle
 from tests.support.processes import free_port, wait_until
 
 DYING = NodeCommand((sys.executable, "-c", "print('FATAL: a bad line'); raise SystemExit(1)"))
-# Ends with a few seconds' delay should a test fail to end it.
+# Exits by itself after a few seconds, in case a test fails to stop it.
 SLEEPING = NodeCommand((sys.executable, "-c", "import time; time.sleep(30)"))
 
 
@@ -80,7 +80,7 @@ def test_the_log_tail_is_its_last_lines(tmp_path: Path) -> None:
     assert processes.log_tail(tmp_path / "none", 2) == ""
 
 
-def test_a_cluster_is_described_so_that_it_can_be_loaded_again(tmp_path: Path) -> None:
+def test_cluster_description_round_trips(tmp_path: Path) -> None:
     made = make(tmp_path / "c", SLEEPING, appendonly="yes")
     made.nodes[0].process = ProcessHandle(123456789, 5)
     made.save()
@@ -148,7 +148,7 @@ def test_a_directory_with_a_nodes_files_but_no_description_is_not_overwritten(tm
 
 
 @pytest.mark.parametrize("name", ["port", "dir", "Cluster-Enabled", "bad name", "x\ny"])
-def test_settings_that_are_ours_or_no_directive_are_refused(tmp_path: Path, name: str) -> None:
+def test_reserved_or_malformed_settings_are_rejected(tmp_path: Path, name: str) -> None:
     with pytest.raises(LaunchError):
         prepare(tmp_path / "c", [free_port()], "127.0.0.1", [(name, "1")], SLEEPING)
     assert not (tmp_path / "c").exists()
@@ -167,7 +167,7 @@ def test_a_program_that_is_missing_is_named(tmp_path: Path) -> None:
         cluster.start(cluster.nodes, Access())
 
 
-def test_destroy_removes_what_was_made_and_nothing_else(tmp_path: Path) -> None:
+def test_destroy_removes_only_its_own_files(tmp_path: Path) -> None:
     directory = tmp_path / "c"
     cluster = make(directory, SLEEPING)
     (directory / "mine.txt").write_text("kept")
@@ -175,7 +175,7 @@ def test_destroy_removes_what_was_made_and_nothing_else(tmp_path: Path) -> None:
     assert [path.name for path in directory.iterdir()] == ["mine.txt"]
 
 
-def test_a_directory_without_a_cluster_is_said_in_words(tmp_path: Path) -> None:
+def test_directory_without_a_cluster_is_reported(tmp_path: Path) -> None:
     with pytest.raises(LaunchError, match="there is no cluster in"):
         LaunchedCluster.load(tmp_path)
 
@@ -188,7 +188,7 @@ def test_a_description_that_cannot_be_read_is_refused(tmp_path: Path, text: str)
 
 
 @pytest.mark.parametrize(("text", "quoted"), [("/tmp/x", "/tmp/x"), ("a b", '"a b"'), ('a"b', '"a\\"b"'), ("", '""')])
-def test_arguments_are_quoted_as_redis_conf_wants_it(text: str, quoted: str) -> None:
+def test_arguments_are_quoted_for_redis_conf(text: str, quoted: str) -> None:
     assert quote_argument(text) == quoted
 
 

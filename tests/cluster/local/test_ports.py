@@ -1,4 +1,4 @@
-"""Ports for local nodes: what can be listened on, and what somebody else is about to."""
+"""Checking and claiming ports for local nodes."""
 
 from __future__ import annotations
 
@@ -28,25 +28,25 @@ def test_a_port_without_room_for_the_bus_is_refused(port: int) -> None:
         require_free_ports(HOST, port)
 
 
-def test_an_optional_address_that_this_machine_lacks_is_no_obstacle() -> None:
+def test_missing_optional_bind_address_is_ignored() -> None:
     require_free_ports("127.0.0.1 -192.0.2.1", free_port())
     with pytest.raises(LaunchError, match=r"192\.0\.2\.1"):
         require_free_ports("127.0.0.1 192.0.2.1", free_port())
 
 
-def test_of_two_who_want_the_same_ports_one_gets_them() -> None:
+def test_only_one_of_two_claims_on_the_same_ports_succeeds() -> None:
     one, other = free_port(), free_port()
     with PortClaims(HOST) as first, PortClaims(HOST) as second:
         first.claim([one])
         with pytest.raises(PortTaken, match=f"another `pyredis-cluster` is starting a node on port {one}"):
             second.claim([other, one])
-        # What the loser had claimed on the way is free again.
+        # The failed claim has released its other ports.
         first.claim([other])
     with PortClaims(HOST) as third:
         third.claim([one, other])
 
 
-def test_a_nodes_bus_port_is_nobody_elses_port() -> None:
+def test_bus_port_cannot_be_claimed_as_a_client_port() -> None:
     port = free_port()
     with PortClaims(HOST) as one, PortClaims(HOST) as other:
         one.claim([port])
@@ -54,7 +54,7 @@ def test_a_nodes_bus_port_is_nobody_elses_port() -> None:
             other.claim([port + BUS_PORT_OFFSET])
 
 
-def test_chosen_ports_are_in_a_row_free_and_claimed() -> None:
+def test_chosen_ports_are_consecutive_free_and_claimed() -> None:
     with PortClaims(HOST) as claims, PortClaims(HOST) as others:
         ports = claims.choose(6)
         assert len(ports) == 6

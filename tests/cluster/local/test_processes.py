@@ -1,4 +1,4 @@
-"""Detached processes: what they get from whoever starts them."""
+"""What a detached process inherits."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pyredis_cluster.local import processes
 WAIT_S = 10.0
 
 
-def test_a_spawned_process_keeps_no_descriptor_of_ours(tmp_path: Path) -> None:
+def test_spawned_process_inherits_no_descriptors(tmp_path: Path) -> None:
     log = tmp_path / "log"
     descriptor = os.open(tmp_path / "lock", os.O_CREAT | os.O_RDWR)
     os.set_inheritable(descriptor, True)

@@ -1,4 +1,4 @@
-"""Slot repairs: whatever the primaries say, each slot ends with one owner, closed, its keys on the owner."""
+"""After the planned repairs, every slot is closed and has one owner with all of its keys."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def primary(
 
 
 def repair_of(*primaries: PrimaryState) -> SlotRepair | None:
-    """The repair of SLOT; another node owns all the other slots."""
+    """Return the repair of SLOT, with all other slots on another node."""
     repairs = plan_fix([*primaries, primary("z", rest=ALL_BUT_SLOT)], frozenset())
     assert len(repairs) <= 1
     return repairs[0] if repairs else None
@@ -85,12 +85,12 @@ def test_an_uncovered_empty_slot_goes_to_the_node_with_the_fewest_slots() -> Non
     assert repairs == [SlotRepair(SLOT, "has no owner", "b", assign=True)]
 
 
-def test_of_two_owners_the_one_with_more_keys_stays() -> None:
+def test_claimant_with_more_keys_keeps_the_slot() -> None:
     repair = repair_of(primary("a", owns=True, keys=2, epoch=9), primary("b", owns=True, keys=5))
     assert repair == SlotRepair(SLOT, "is claimed by 2 nodes", "b", assign=True, collect_from=("a",))
 
 
-def test_of_two_empty_owners_the_one_with_the_newer_epoch_stays() -> None:
+def test_empty_claimant_with_the_higher_epoch_keeps_the_slot() -> None:
     repair = repair_of(primary("a", owns=True, epoch=9), primary("b", owns=True, epoch=3))
     assert repair is not None
     assert repair.owner == "a"

@@ -1,4 +1,4 @@
-"""CLUSTER GETSLOTMIGRATIONS as nodes answer it, in RESP2 and RESP3."""
+"""The atomic migration commands and their replies in RESP2 and RESP3."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The resharder: what was asked for ends where it should, whatever fails on the way, or it says why not."""
+"""The resharder reaches its goals despite failures, or reports why it cannot."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def test_jobs_that_always_fail_end_the_reshard_after_a_bounded_number(cluster: F
     assert len(cluster.migrations) == reshard.FAILED_BATCHES_MAX
 
 
-def test_after_the_source_died_its_replica_gives_the_rest(cluster: FakeCluster) -> None:
+def test_promoted_replica_of_a_dead_source_migrates_the_rest(cluster: FakeCluster) -> None:
     def die_with_the_second_batch(source: FakeNode, slots: list[int], target: str) -> str:
         if len(cluster.migrations) == 2:
             source.alive = False
@@ -95,7 +95,7 @@ def test_after_the_source_died_its_replica_gives_the_rest(cluster: FakeCluster) 
     assert [source for source, _, _ in cluster.migrations] == [A, A, D]
 
 
-def test_after_the_target_died_its_replica_gets_the_rest(cluster: FakeCluster) -> None:
+def test_promoted_replica_of_a_dead_target_receives_the_rest(cluster: FakeCluster) -> None:
     def target_dies_with_the_second_batch(source: FakeNode, slots: list[int], target: str) -> str:
         if len(cluster.migrations) == 2:
             dead, heir = cluster.nodes[B], cluster.nodes["e" * 40]
@@ -121,7 +121,7 @@ def test_a_shard_without_a_primary_is_waited_for_and_the_wait_is_bounded(
         move(wanted)
 
 
-def test_other_sources_go_on_while_one_has_no_primary(cluster: FakeCluster) -> None:
+def test_other_sources_continue_while_one_has_no_primary(cluster: FakeCluster) -> None:
     wanted = goals(cluster, 100, sources=(A, C))
     dead = cluster.nodes[A]
     dead.alive = False
@@ -135,7 +135,7 @@ def test_other_sources_go_on_while_one_has_no_primary(cluster: FakeCluster) -> N
     assert [source for source, _, _ in cluster.migrations] == [C, A]
 
 
-def test_a_job_that_runs_already_is_waited_for_instead_of_starting_another(cluster: FakeCluster) -> None:
+def test_running_job_is_awaited_instead_of_starting_another(cluster: FakeCluster) -> None:
     wanted = goals(cluster, 100)
     source = cluster.nodes[A]
     slots = list(wanted[0].slots)
@@ -161,7 +161,7 @@ def test_without_atomic_migration_slots_are_moved_key_by_key(cluster: FakeCluste
     assert progress.slots_moved == 5
 
 
-def test_progress_never_falls_and_ends_at_the_total(cluster: FakeCluster) -> None:
+def test_progress_is_monotonic_and_ends_at_the_total(cluster: FakeCluster) -> None:
     seen: list[int] = []
     move(goals(cluster, 1500, sources=(A, C)), lambda progress: seen.append(progress.slots_moved))
     assert seen == sorted(seen)

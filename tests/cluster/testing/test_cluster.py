@@ -1,4 +1,4 @@
-"""What a test can do to a cluster, seen by an application's client: redis-py."""
+"""The faults of `pyredis_cluster.testing`, as a redis-py client sees them."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def test_a_frozen_primary_is_replaced(cluster: LocalCluster, client: redis.Redis
     assert cluster.replicas_of(cluster.primary_for("cart:7")) == [old]
 
 
-def test_an_orderly_failover_loses_nothing(cluster: LocalCluster, client: redis.RedisCluster) -> None:
+def test_manual_failover_loses_nothing(cluster: LocalCluster, client: redis.RedisCluster) -> None:
     old = cluster.primary_for("cart:7")
     client.set("cart:7", "apple")
     new = cluster.failover("cart:7")
@@ -79,7 +79,7 @@ def test_an_orderly_failover_loses_nothing(cluster: LocalCluster, client: redis.
     assert client.get("cart:7") == "apple"
 
 
-def test_the_side_of_the_majority_takes_over_and_the_other_one_refuses_writes(cluster: LocalCluster) -> None:
+def test_partition_promotes_the_majority_side_and_the_minority_rejects_writes(cluster: LocalCluster) -> None:
     lonely = cluster.primary_for("cart:7")
     cluster.partition([lonely])
     with redis.Redis.from_url(lonely.url) as client:
@@ -100,9 +100,7 @@ def test_the_side_of_the_majority_takes_over_and_the_other_one_refuses_writes(cl
     assert cluster.replicas_of(heir) == [lonely]
 
 
-def test_while_a_slot_moves_clients_are_asked_to_follow_and_to_try_again(
-    cluster: LocalCluster, client: redis.RedisCluster
-) -> None:
+def test_moving_slot_causes_ask_and_tryagain(cluster: LocalCluster, client: redis.RedisCluster) -> None:
     client.mset({"{cart:7}": "apple", "{cart:7}:note": "ripe"})
     old = cluster.primary_for("{cart:7}")
     new = next(node for node in cluster.nodes[:3] if node is not old)
@@ -118,7 +116,7 @@ def test_while_a_slot_moves_clients_are_asked_to_follow_and_to_try_again(
     assert client.mget("{cart:7}", "{cart:7}:note") == ["apple", "ripe"]
 
 
-def test_a_slot_moves_at_once(cluster: LocalCluster, client: redis.RedisCluster) -> None:
+def test_move_slot_changes_the_owner(cluster: LocalCluster, client: redis.RedisCluster) -> None:
     client.set("cart:7", "apple")
     new = next(node for node in cluster.nodes[:3] if node is not cluster.primary_for("cart:7"))
     cluster.move_slot("cart:7", new)
@@ -128,9 +126,7 @@ def test_a_slot_moves_at_once(cluster: LocalCluster, client: redis.RedisCluster)
         cluster.move_slot("cart:7", new)
 
 
-def test_commands_are_seen_in_order_and_without_what_clients_ask_for_themselves(
-    cluster: LocalCluster, client: redis.RedisCluster
-) -> None:
+def test_commands_seen_is_ordered_and_omits_housekeeping(cluster: LocalCluster, client: redis.RedisCluster) -> None:
     for number in range(5):
         client.set(f"cart:{number}", number)
     cluster.nodes[0].call("PING")
@@ -139,7 +135,7 @@ def test_commands_are_seen_in_order_and_without_what_clients_ask_for_themselves(
     assert cluster.commands_seen == []
 
 
-def test_each_node_tells_what_it_was_asked(cluster: LocalCluster) -> None:
+def test_each_node_records_its_own_commands(cluster: LocalCluster) -> None:
     replicas = LoadBalancingStrategy.RANDOM_REPLICA
     with redis.RedisCluster.from_url(cluster.url, load_balancing_strategy=replicas) as client:
         client.set("cart:7", "apple")
@@ -150,7 +146,7 @@ def test_each_node_tells_what_it_was_asked(cluster: LocalCluster) -> None:
     assert replica.commands_seen == [["GET", "cart:7"]]
 
 
-def test_the_next_command_fails_and_only_that(cluster: LocalCluster, client: redis.RedisCluster) -> None:
+def test_fail_next_fails_only_the_next_call(cluster: LocalCluster, client: redis.RedisCluster) -> None:
     cluster.primary_for("hits").fail_next("INCRBY", "OOM no room", count=2)
     for _ in range(2):
         with pytest.raises(OutOfMemoryError, match="no room"):
@@ -160,7 +156,7 @@ def test_the_next_command_fails_and_only_that(cluster: LocalCluster, client: red
         cluster.nodes[0].fail_next("NONSENSE", "ERR")
 
 
-def test_times_to_live_can_be_let_pass(cluster: LocalCluster, client: redis.RedisCluster) -> None:
+def test_elapse_and_expire_now_expire_keys(cluster: LocalCluster, client: redis.RedisCluster) -> None:
     client.set("session:7", "x", ex=3600)
     client.set("session:8", "x", ex=7200)
     client.set("session:9", "x")
@@ -174,9 +170,7 @@ def test_times_to_live_can_be_let_pass(cluster: LocalCluster, client: redis.Redi
     assert client.exists("session:8") == client.exists("session:9") == 0
 
 
-def test_emptying_a_cluster_leaves_nothing_of_the_test_before(
-    cluster: LocalCluster, client: redis.RedisCluster
-) -> None:
+def test_reset_removes_all_state(cluster: LocalCluster, client: redis.RedisCluster) -> None:
     pids = [node.pid for node in cluster.nodes]
     client.set("cart:7", "apple")
     client.function_load("#!lua name=mine\nredis.register_function('one', function() return 1 end)")
@@ -189,11 +183,11 @@ def test_emptying_a_cluster_leaves_nothing_of_the_test_before(
     assert not any(client.function_list().values())
     for node in cluster.nodes:
         assert node.call("DBSIZE") == 0
-    assert [node.pid for node in cluster.nodes] == pids, "nobody had to be replaced"
+    assert [node.pid for node in cluster.nodes] == pids, "no node was replaced"
 
 
 @pytest.mark.parametrize(
-    "hurt",
+    "inject_fault",
     [
         lambda cluster: cluster.nodes[0].kill(),
         lambda cluster: cluster.nodes[4].freeze(),
@@ -201,12 +195,12 @@ def test_emptying_a_cluster_leaves_nothing_of_the_test_before(
     ],
     ids=["killed", "frozen", "configured"],
 )
-def test_a_cluster_that_was_hurt_is_replaced_in_its_place(
-    cluster: LocalCluster, client: redis.RedisCluster, hurt: Callable[[LocalCluster], None]
+def test_reset_replaces_faulted_nodes_at_the_same_addresses(
+    cluster: LocalCluster, client: redis.RedisCluster, inject_fault: Callable[[LocalCluster], None]
 ) -> None:
     ports = [node.port for node in cluster.nodes]
     client.set("cart:7", "apple")
-    hurt(cluster)
+    inject_fault(cluster)
     cluster.reset()
     assert [node.port for node in cluster.nodes] == ports
     assert all(node.responsive for node in cluster.nodes)
@@ -215,9 +209,7 @@ def test_a_cluster_that_was_hurt_is_replaced_in_its_place(
     client.set("cart:7", "pear")
 
 
-def test_the_description_tells_who_is_missing_what_was_asked_and_what_was_logged(
-    cluster: LocalCluster, client: redis.RedisCluster
-) -> None:
+def test_describe_shows_status_commands_and_logs(cluster: LocalCluster, client: redis.RedisCluster) -> None:
     client.set("cart:7", "apple")
     cluster.nodes[0].kill()
     text = cluster.describe()
@@ -226,14 +218,14 @@ def test_the_description_tells_who_is_missing_what_was_asked_and_what_was_logged
     assert str(cluster.nodes[0].port) in text
 
 
-def test_a_node_alone_is_a_server_without_a_cluster() -> None:
+def test_local_node_is_a_standalone_server() -> None:
     with LocalNode(settings={"requirepass": "secret"}) as node, redis.Redis.from_url(node.url) as client:
         assert client.info("server")["redis_mode"] == "standalone"
         client.select(3)
         client.set("cart:7", "apple")
         node.restart()
         client.select(3)
-        assert client.get("cart:7") == b"apple", "an orderly stop saves"
+        assert client.get("cart:7") == b"apple", "SIGTERM saves the data"
         node.kill()
         node.restart()
         assert client.ping()
@@ -241,7 +233,7 @@ def test_a_node_alone_is_a_server_without_a_cluster() -> None:
         assert "doesn't run" not in node.describe()
 
 
-def test_a_slow_node_serves_its_clients_side_by_side() -> None:
+def test_slow_node_delays_clients_independently() -> None:
     with LocalNode() as node, redis.Redis.from_url(node.url) as client:
         client.ping()
         node.slow(200)
@@ -283,7 +275,7 @@ async def test_nodes_start_under_trio() -> None:
         assert await trio.to_thread.run_sync(node.call, "PING") == b"PONG"
 
 
-def test_what_is_not_started_says_so() -> None:
+def test_use_before_start_is_an_error() -> None:
     with pytest.raises(OperatorError, match="with"):
         _ = LocalCluster().url
     node = LocalNode()
@@ -292,12 +284,12 @@ def test_what_is_not_started_says_so() -> None:
     node.stop()
 
 
-def test_a_wrong_setting_is_reported_with_the_nodes_own_words() -> None:
+def test_invalid_setting_shows_the_nodes_error() -> None:
     with pytest.raises(OperatorError, match="no-such-thing"):
         LocalNode(settings={"no-such-thing": 1}).start()
 
 
-def test_an_error_reply_is_an_error() -> None:
+def test_call_raises_on_an_error_reply() -> None:
     with LocalNode() as node, redis.Redis.from_url(node.url) as client:
         client.set("a", "x")
         with pytest.raises(ResponseError):
@@ -306,7 +298,7 @@ def test_an_error_reply_is_an_error() -> None:
             node.call("INCR", "a")
 
 
-def test_a_node_can_have_the_port_that_an_application_expects() -> None:
+def test_node_can_use_a_fixed_port() -> None:
     port = free_port()
     with LocalNode(port=port) as node, redis.Redis(port=port) as client:
         assert (node.port, client.ping()) == (port, True)

@@ -1,4 +1,4 @@
-"""The fixtures, in pytest runs of their own: as new for each test, under xdist, too, and nothing is left afterwards."""
+"""The fixtures, in separate pytest runs with and without xdist."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def project(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("arguments", [(), ("-n", "3")], ids=["alone", "xdist"])
-def test_each_test_has_what_is_as_new_and_nothing_is_left(project: Path, arguments: tuple[str, ...]) -> None:
+def test_each_test_gets_reset_nodes_and_nothing_is_left(project: Path, arguments: tuple[str, ...]) -> None:
     done = run(project, *arguments)
     assert (done.returncode, done.stderr) == (0, ""), done.stdout
     assert "7 passed" in done.stdout
@@ -114,7 +114,7 @@ def test_nodes_end_with_a_pytest_that_is_killed(project: Path) -> None:
     assert processes.wait_until_gone([node], 10) == []
 
 
-def test_what_is_not_used_is_not_started(project: Path) -> None:
+def test_unused_fixtures_start_nothing(project: Path) -> None:
     (project / "test_plain.py").write_text(
         "import sys\ndef test_nothing(): assert 'pyredis_cluster.local.launcher' not in sys.modules"
     )

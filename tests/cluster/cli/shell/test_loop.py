@@ -1,4 +1,4 @@
-"""The shell as its user meets it: prompt, help, hints, completion, Ctrl-C."""
+"""The shell's prompt, help, hints, completion and Ctrl-C handling."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def docs(session: Session) -> dict[str, CommandDoc]:
 
 @pytest.fixture
 def keys() -> Iterator[PipeInput]:
-    """What is typed into the terminal."""
+    """Yield a pipe that simulates terminal input."""
     with create_pipe_input() as typed, create_app_session(input=typed, output=DummyOutput()):
         yield typed
 
@@ -60,7 +60,7 @@ def test_lines_are_run_repeated_and_refused(session: Session, capsys: pytest.Cap
     assert shell.failures == 1
 
 
-def test_syntax_lines_are_redis_own(docs: dict[str, CommandDoc]) -> None:
+def test_syntax_lines_match_redis(docs: dict[str, CommandDoc]) -> None:
     assert docs["ZADD"].syntax == "key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]"
     assert docs["CONFIG GET"].syntax == "parameter [parameter ...]"
     assert "CONFIG" not in docs
@@ -78,7 +78,7 @@ def test_syntax_lines_are_redis_own(docs: dict[str, CommandDoc]) -> None:
         ("", ""),
     ],
 )
-def test_the_hint_is_what_may_still_follow(docs: dict[str, CommandDoc], line: str, rest: str) -> None:
+def test_hint_shows_the_remaining_arguments(docs: dict[str, CommandDoc], line: str, rest: str) -> None:
     assert hint(docs, line) == rest
 
 
@@ -103,7 +103,7 @@ def test_help_explains_a_command_and_lists_a_group(
         assert text in output
 
 
-def test_ctrl_c_drops_the_line_and_on_an_empty_one_leaves(docs: dict[str, CommandDoc], keys: PipeInput) -> None:
+def test_ctrl_c_clears_the_line_or_exits_on_an_empty_one(docs: dict[str, CommandDoc], keys: PipeInput) -> None:
     editor = LineEditor(docs, InMemoryHistory())
     keys.send_text("set a\x03get\tx\r")
     assert editor.read("> ").endswith("x")
@@ -112,7 +112,7 @@ def test_ctrl_c_drops_the_line_and_on_an_empty_one_leaves(docs: dict[str, Comman
         editor.read("> ")
 
 
-def test_ctrl_c_ends_a_command_that_waits_and_not_the_shell(
+def test_ctrl_c_interrupts_a_blocked_command_but_not_the_shell(
     session: Session, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     lines = iter(["blpop nobody 0", "ping", "exit"])
@@ -128,7 +128,7 @@ def test_ctrl_c_ends_a_command_that_waits_and_not_the_shell(
     assert capsys.readouterr().out.split() == ["PONG"]
 
 
-def test_lines_with_passwords_are_not_written_down(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lines_with_passwords_are_not_saved(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     history = open_history()
     for line in ("get a", "AUTH secret", "hello 3 auth me secret", "config set requirepass secret", "config get port"):

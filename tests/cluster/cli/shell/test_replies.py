@@ -1,4 +1,4 @@
-"""Replies from the wire to the screen, as redis-cli shows them."""
+"""Replies are parsed and formatted as in redis-cli."""
 
 from __future__ import annotations
 
@@ -52,19 +52,19 @@ def test_numbers_are_aligned_in_a_long_list() -> None:
 
 
 @pytest.mark.parametrize("wire", [b"", b"+O", b"$5\r\nab", b"HTTP/1.1 400\r\n", b"$x\r\n", b"*1\r\n" * 100])
-def test_what_is_no_whole_reply_is_an_error(wire: bytes) -> None:
+def test_incomplete_or_invalid_reply_is_an_error(wire: bytes) -> None:
     with pytest.raises(ReplyError):
         read_reply(io.BytesIO(wire))
 
 
-def test_replies_made_for_reading_have_no_quotes() -> None:
+def test_text_replies_are_not_quoted() -> None:
     assert is_text_command([b"info", b"server"])
     assert is_text_command([b"Cluster", b"nodes"])
     assert not is_text_command([b"cluster", b"myid"])
     assert format_reply(read_reply(io.BytesIO(b"$4\r\na:1\n\r\n")), as_text=True) == "a:1"
 
 
-def test_the_screen_is_that_of_redis_cli(processes: Processes) -> None:
+def test_output_matches_redis_cli(processes: Processes) -> None:
     cli = require("redis-cli")
     node = processes.node()
     node.call("RPUSH", "list", "a", "b\n", "ü")

@@ -1,4 +1,4 @@
-"""A conversation that goes from node to node: redirects, transactions, what is told to the next connection, faults."""
+"""A shell session across redirects, transactions and node failures."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from pyredis_cluster.errors import NodeRefused, NodeUnreachable
 from tests.support.clusters import RunningNodes, start_nodes_in
 from tests.support.processes import Processes, free_port
 
-# Their slots, 15495 and 3300, are on different halves of the cluster.
+# Slots 15495 and 3300, which are in different shards.
 HIGH, LOW = b"a", b"b"
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNodes]:
-    """Two primaries; the first has the low slots."""
+    """Yield two primaries. The first owns the lower slots."""
     nodes = start_nodes_in(tmp_path_factory.mktemp("session") / "nodes", [("save", '""')], 2)
     create_cluster(nodes.local.addresses, 0, Access(), lambda _: None)
     yield nodes
@@ -38,26 +38,26 @@ def session(cluster: RunningNodes, moves: list[Address]) -> Iterator[Session]:
         yield made
 
 
-def test_a_redirect_is_followed_and_told(cluster: RunningNodes, session: Session, moves: list[Address]) -> None:
+def test_redirect_is_followed_and_reported(cluster: RunningNodes, session: Session, moves: list[Address]) -> None:
     assert session.run([b"SET", HIGH, b"1"]).data == b"OK"
     assert moves == [cluster.local.addresses[1]]
     assert session.run([b"GET", HIGH]).data == b"1"
     assert len(moves) == 1
 
 
-def test_a_redirect_is_a_reply_where_none_is_to_be_followed(cluster: RunningNodes) -> None:
+def test_redirect_is_returned_when_follow_is_off(cluster: RunningNodes) -> None:
     with Session(cluster.local.addresses, Access(), follow=False) as session:
         assert session.run([b"GET", HIGH]).text.startswith("MOVED 15495 ")
 
 
-def test_a_transaction_begins_where_its_first_key_is(session: Session, moves: list[Address]) -> None:
+def test_transaction_runs_on_the_node_of_its_first_key(session: Session, moves: list[Address]) -> None:
     session.run([b"DEL", HIGH])
     session.run([b"GET", LOW])
     moves.clear()
     session.run([b"MULTI"])
     assert session.run([b"INCR", HIGH]).data == b"QUEUED"
     assert (len(moves), session.queued) == (1, 1)
-    # One with a key of another node is refused by the node, as it must be.
+    # The node rejects a transaction that includes another node's key.
     assert session.run([b"INCR", LOW]).text.startswith("MOVED")
     assert session.run([b"EXEC"]).text.startswith("EXECABORT")
     assert session.queued is None
@@ -91,7 +91,7 @@ def test_the_next_connection_has_the_same_login_resp_version_and_database(proces
         session.run([b"PING"])
 
 
-def test_a_node_that_was_started_again_is_asked_again(processes: Processes) -> None:
+def test_session_reconnects_to_a_restarted_node(processes: Processes) -> None:
     node = processes.node()
     with Session([Address("127.0.0.1", node.port)], Access()) as session:
         session.run([b"PING"])
@@ -100,7 +100,7 @@ def test_a_node_that_was_started_again_is_asked_again(processes: Processes) -> N
         assert session.run([b"PING"]).data == b"PONG"
 
 
-def test_where_a_node_is_gone_another_one_is_asked(cluster: RunningNodes) -> None:
+def test_session_switches_to_another_node_when_one_dies(cluster: RunningNodes) -> None:
     seeds = [Address("127.0.0.1", free_port()), *cluster.local.addresses]
     with Session(seeds, Access()) as session:
         assert session.run([b"PING"]).data == b"PONG"
