@@ -21,7 +21,7 @@ from ..admin.connections import Access, NodeLink, in_parallel
 from ..admin.plan import Address
 from ..admin.topology import Member, Topology, read_member, read_topology
 from ..errors import OperatorError
-from ..resharding.slot_keys import find_stray_slots, unsharded_databases
+from ..resharding.slot_keys import describe_stray_keys, unsharded_databases
 from .fetch_rdb import SnapshotLink
 
 MANIFEST = "manifest.json"
@@ -138,10 +138,9 @@ def _start_snapshots(seeds: Sequence[Address], access: Access, links: ExitStack)
             previous_reason, reason = reason, _find_obstacle(topology)
             if reason:
                 continue
-            # Keys are stray for a moment at the end of a migration, so only a repeated finding is final.
-            reason = _describe_stray_keys(topology)
+            reason = _find_stray_keys(topology)
             if reason and reason == previous_reason:
-                raise OperatorError(f"{reason}, and a backup would miss them. Run `fix`, then try again.")
+                raise OperatorError(f"{reason}. A backup would miss these keys. Run `fix`, then try again.")
             if reason:
                 continue
             started, reason = _try_start_snapshots(topology, attempt_links)
@@ -161,13 +160,9 @@ def _find_obstacle(topology: Topology) -> str:
     return ""
 
 
-def _describe_stray_keys(topology: Topology) -> str:
-    primaries = topology.primaries
-    found = in_parallel(lambda primary: find_stray_slots(primary, range(SLOT_COUNT)), primaries)
-    for primary, slots in zip(primaries, found, strict=True):
-        if slots:
-            return f"{primary.address} holds keys of slot {slots[0]}, which it does not own"
-    return ""
+def _find_stray_keys(topology: Topology) -> str:
+    found = in_parallel(lambda primary: describe_stray_keys(primary, range(SLOT_COUNT)), topology.primaries)
+    return "; ".join(filter(None, found))
 
 
 def _try_start_snapshots(topology: Topology, links: ExitStack) -> tuple[list[ShardSnapshot], str]:

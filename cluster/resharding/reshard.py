@@ -18,7 +18,7 @@ from ..admin.waiting import describe_disagreement, wait_for
 from ..errors import ClusterUnready, MigrationFailed, NodeRefused, NodeUnreachable
 from .migrate_keys import move_slot
 from .migrate_slots import MigrationJob, cancel_jobs, list_jobs, start_job, supports_atomic
-from .slot_keys import count_keys, find_stray_slots
+from .slot_keys import count_keys, describe_stray_keys
 
 # An interruption repeats at most one batch.
 BATCH_SLOTS_MAX = 512
@@ -28,8 +28,7 @@ FAILED_BATCHES_MAX = 10
 # The longest time without progress. It must be long enough for a failover.
 STALL_TIMEOUT_S = 60.0
 AGREEMENT_TIMEOUT_S = 10.0
-# A node needs a moment to drop the keys of a migration that has just failed or finished.
-STRAY_KEYS_TIMEOUT_S = 2.0
+_STRAY_KEYS_RECHECK_S = 1.0
 _RETRY_PAUSE_S = 0.25
 _POLL_S = 0.02
 
@@ -192,16 +191,12 @@ class Resharder:
         if not supports_atomic(target.link):
             # An interrupted key-by-key migration resumes with the keys that it has already moved.
             slots.difference_update(*(primary.myself.migrating for primary in topology.primaries))
-
-        def describe_stray_keys() -> str | None:
-            stray = find_stray_slots(target, slots)
-            return f"{target.address} holds keys of slot {stray[0]}, which it does not own" if stray else None
-
-        if problem := describe_stray_keys():
-            try:
-                wait_for(describe_stray_keys, STRAY_KEYS_TIMEOUT_S)
-            except ClusterUnready:
-                raise MigrationFailed(self._summary(f"{problem}. Run `fix`, then try again.")) from None
+        previous = None
+        while problem := describe_stray_keys(target, slots):
+            if problem == previous:
+                raise MigrationFailed(self._summary(f"{problem}. Run `fix`, then try again."))
+            previous = problem
+            time.sleep(_STRAY_KEYS_RECHECK_S)
         self._checked_targets.add(target.node_id)
 
     def _choose_batch(self, topology: Topology, source: Member, target: Member, goal: Goal) -> Batch:

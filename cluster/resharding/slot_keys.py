@@ -9,6 +9,7 @@ from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
 from pyredis_cluster.node.config.special import Databases
 
+from .._util.terminal import counted
 from ..admin.connections import NodeLink
 from ..admin.topology import Member
 from ..errors import NodeRefused
@@ -56,15 +57,20 @@ def count_keys(link: NodeLink, slots: Sequence[int]) -> list[int]:
     return totals
 
 
-def find_stray_slots(primary: Member, slots: Iterable[int]) -> list[int]:
-    """Return those of `slots` in which a primary holds keys without owning the slot.
+def describe_stray_keys(primary: Member, slots: Iterable[int]) -> str | None:
+    """Describe the keys that a primary holds in those of `slots` that it does not own, or return None.
 
-    Slots in a running atomic migration are ignored, because their owner still has every key.
+    Slots in a running atomic migration are ignored, because their owner still has every key. A node deletes the
+    leftovers of such a migration in the background, so keys are stranded only if the description stops changing.
     """
     if not primary.key_count:
-        return []
+        return None
     foreign = sorted(set(slots).difference(primary.myself.slots))
-    stray = {slot for slot, count in zip(foreign, count_keys(primary.link, foreign), strict=True) if count}
-    if stray and supports_atomic(primary.link):
-        stray.difference_update(*(job.slots for job in list_jobs(primary.link) if job.active))
-    return sorted(stray)
+    counts = {slot: count for slot, count in zip(foreign, count_keys(primary.link, foreign), strict=True) if count}
+    if counts and supports_atomic(primary.link):
+        importing = {slot for job in list_jobs(primary.link) if job.active for slot in job.slots}
+        counts = {slot: count for slot, count in counts.items() if slot not in importing}
+    if not counts:
+        return None
+    keys = counted(sum(counts.values()), "key")
+    return f"{primary.address} holds {keys} in slots that it does not own, such as {min(counts)}"
