@@ -131,6 +131,6 @@ def test_slots_migrate_between_the_previous_release_and_this_one(released: NodeC
 def test_rolling_restart_rejects_a_primary_without_a_replica(tmp_path: Path) -> None:
     with started(tmp_path / "cluster", NodeCommand(), 1, 0) as cluster:
         before = cluster.nodes[0].process
-        with pytest.raises(OperatorError, match="has no replica: nobody would serve its slots"):
+        with pytest.raises(OperatorError, match="has no replica to serve its slots"):
             rolling_restart(cluster, Access(), print)
         assert cluster.nodes[0].process == before

@@ -15,7 +15,7 @@ def test_unlisted_users_are_deleted_and_the_current_user_is_changed_last() -> No
         ("ACL", "SETUSER", "zoe", "reset", b"on"),
         ("ACL", "SETUSER", "ops", "reset", b"on", b">x", b"+@all"),
     ]
-    with pytest.raises(OperatorError, match="the file lacks the user admin, whom you log in as"):
+    with pytest.raises(OperatorError, match="the file must include admin, the user that you are logged in as"):
         plan_changes(wanted, present, "admin")
 
 
@@ -29,6 +29,6 @@ def test_file_errors_name_their_line(content: bytes) -> None:
 def test_differences_are_reported_per_user() -> None:
     nodes = {"a:1": {"x": b"1", "y": b"1"}, "b:1": {"x": b"1", "y": b"2"}, "c:1": {"y": b"1"}}
     assert describe_differences(nodes) == [
-        "x: so on a:1, b:1; missing on c:1",
-        "y: so on a:1, c:1; not as before on b:1",
+        "x: variant 1 on a:1, b:1; missing on c:1",
+        "y: variant 1 on a:1, c:1; variant 2 on b:1",
     ]

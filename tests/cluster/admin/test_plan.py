@@ -92,8 +92,8 @@ def test_local_nodes_become_primaries_first_and_replicas_after() -> None:
 @pytest.mark.parametrize(
     ("nodes", "replicas", "text"),
     [
-        (1, 1, "1 node can't hold a primary with 1 replica: 2 nodes are needed for each shard"),
-        (2, 3, "2 nodes can't hold a primary with 3 replicas: 4 nodes are needed for each shard"),
+        (1, 1, "1 node cannot form a shard with 1 replica: each shard needs 2 nodes"),
+        (2, 3, "2 nodes cannot form a shard with 3 replicas: each shard needs 4 nodes"),
         (3, -1, "--replicas must not be negative"),
     ],
 )
@@ -145,7 +145,7 @@ def test_a_rebalance_fills_a_new_empty_node() -> None:
 
 
 def test_weight_for_an_unknown_node_is_rejected() -> None:
-    with pytest.raises(PlanError, match="weight is given for x, which is no primary"):
+    with pytest.raises(PlanError, match="weight is given for x, which is not a primary"):
         rebalance_plan({"a": range(SLOT_COUNT)}, {"x": 1.0})
 
 
@@ -175,9 +175,9 @@ def test_a_reshard_takes_from_each_source_in_proportion() -> None:
 @pytest.mark.parametrize(
     ("sources", "target", "count", "text"),
     [
-        (["a"], "a", 1, "can't be among the sources"),
-        (["a"], "x", 1, "x is no primary"),
-        (["x"], "a", 1, "x is no primary"),
+        (["a"], "a", 1, "cannot also be a source"),
+        (["a"], "x", 1, "x is not a primary"),
+        (["x"], "a", 1, "x is not a primary"),
         (["a"], "b", 0, "at least 1"),
         (["a"], "b", 20000, "the source owns 16384 slots, fewer than the 20000"),
     ],

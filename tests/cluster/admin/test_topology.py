@@ -65,7 +65,7 @@ def test_a_node_without_address_has_none() -> None:
 
 
 def test_truncated_line_is_rejected() -> None:
-    with pytest.raises(OperatorError, match="can't be read"):
+    with pytest.raises(OperatorError, match="malformed line"):
         parse_cluster_nodes(f"{ID_A} 127.0.0.1:7000@17000 master -")
 
 
@@ -99,7 +99,7 @@ def test_unknown_or_unreachable_node_name_is_rejected() -> None:
     topology = Topology({ID_A: member(NODES, 7000)}, {ID_B: UnreachableNode(views[1], "refused")})
     with pytest.raises(OperatorError, match="has no node 'x'"):
         topology.find("x")
-    with pytest.raises(OperatorError, match="does not answer: refused"):
+    with pytest.raises(OperatorError, match="is unreachable: refused"):
         topology.find(ID_B)
     assert topology.find_id("7001") == ID_B
 

@@ -91,7 +91,7 @@ def test_server_that_fails_to_start_is_reported_and_leaves_nothing(tmp_path: Pat
         check=False,
     )
     assert done.returncode == 1
-    assert "redis-server ended at its start" in done.stderr
+    assert "redis-server exited during start-up" in done.stderr
     assert "Traceback" not in done.stderr
     assert not running_in(tmp_path)
 

@@ -14,7 +14,7 @@ import pytest
 PROGRAM = """
 import os, signal, sys
 from pathlib import Path
-from pyredis_cluster import processes
+from pyredis_cluster.local import processes
 from pyredis_cluster.bench.interrupts import INTERRUPTS
 number, path = int(sys.argv[1]), Path(sys.argv[2])
 signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)

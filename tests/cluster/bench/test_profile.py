@@ -28,7 +28,7 @@ def test_functions_are_listed_by_name() -> None:
 def test_unknown_commands_are_refused() -> None:
     done = CliRunner().invoke(profile, ["--tests", "get,nonsense"])
     assert done.exit_code == 2
-    assert "no NONSENSE; there are PING, GET" in done.output
+    assert "unknown command NONSENSE. Choose from PING, GET" in done.output
 
 
 @pytest.mark.parametrize("name", REQUESTS)

@@ -101,7 +101,7 @@ def test_the_last_test_of_the_csv_output_counts() -> None:
 
 @pytest.mark.parametrize("output", ["", f"{HEADER}\n", '"test","rps"\n"SET","1"\n'])
 def test_output_without_the_figures_is_an_error(output: str) -> None:
-    with pytest.raises(OperatorError, match="no table"):
+    with pytest.raises(OperatorError, match="no CSV table"):
         parse_csv(output)
 
 

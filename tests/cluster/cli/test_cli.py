@@ -51,18 +51,18 @@ def free_ports(count: int) -> int:
 def test_without_a_cluster_the_message_says_how_to_make_one(tmp_path: Path) -> None:
     result = run("status", "--dir", tmp_path)
     assert result.exit_code == 1
-    assert f"there is no cluster in {tmp_path}: `pyredis-cluster create` makes one" in result.output
+    assert f"there is no cluster in {tmp_path}. Run `pyredis-cluster create` to create one" in result.output
 
 
 @pytest.mark.parametrize(
     ("args", "text"),
     [
         (("create", "nowhere"), "'nowhere' is not an address of the form HOST:PORT"),
-        (("create", "127.0.0.1:7000", "--nodes", "3"), "no local nodes are started"),
-        (("create", "--wait", "3"), "--wait is for running nodes"),
+        (("create", "127.0.0.1:7000", "--nodes", "3"), "cannot be combined with HOST:PORT"),
+        (("create", "--wait", "3"), "--wait requires the HOST:PORT"),
         (("create", "--set", "appendonly"), "'appendonly' is not of the form NAME=VALUE"),
         (("create", "--nodes", "0"), "0 is not in the range"),
-        (("status", "--watch", "--json", "--cluster", "7000"), "don't go together"),
+        (("status", "--watch", "--json", "--cluster", "7000"), "cannot be combined"),
         (("reshard", "--slots", "5"), "Missing option '--to'"),
         (("rebalance", "--weight", "7000"), "not of the form NODE=WEIGHT"),
         (("add-node", "7000", "--port", "7001", "--cluster", "7002"), "--port is for a new local node"),
@@ -77,7 +77,7 @@ def test_wrong_usage_is_explained_with_exit_code_2(args: tuple[str, ...], text: 
 def test_too_few_nodes_start_nothing(tmp_path: Path) -> None:
     result = run("create", "--nodes", 1, "--replicas", 1, "--dir", tmp_path / "c")
     assert result.exit_code == 1
-    assert "2 nodes are needed for each shard" in result.output
+    assert "each shard needs 2 nodes" in result.output
     assert not (tmp_path / "c").exists()
 
 
@@ -86,7 +86,7 @@ def test_a_taken_port_starts_nothing(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", port + 1)):
         result = run("create", "--nodes", 2, "--replicas", 0, "--port", port, "--dir", tmp_path / "c")
     assert result.exit_code == 1
-    assert f"port {port + 1} on 127.0.0.1 can't be used" in result.output
+    assert f"cannot use port {port + 1} on 127.0.0.1" in result.output
     assert not (tmp_path / "c").exists()
 
 
@@ -127,7 +127,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     directory = tmp_path_factory.mktemp("cli") / "cluster"
     result = run("create", "--port", free_ports(6), "--dir", directory, "--set", "save=")
     assert result.exit_code == 0, result.output
-    assert "6 nodes run" in result.output
+    assert "Started 6 nodes" in result.output
     with client_of(directory) as client:
         pipeline = client.pipeline()
         for number in range(KEY_COUNT):
@@ -276,7 +276,7 @@ def test_failover_makes_the_replica_the_primary(directory: Path) -> None:
         replica = topology.replicas_of(primary.node_id)[0]
     result = run("failover", primary.address.port, "--dir", directory)
     assert result.exit_code == 0, result.output
-    assert f"{replica.address} ({replica.node_id[:8]}) is the primary" in result.output
+    assert f"{replica.address} ({replica.node_id[:8]}) is now the primary" in result.output
     wait_until(lambda: is_whole(directory), "the cluster is whole after the failover")
     assert all_keys_are_there(directory)
 
@@ -286,8 +286,8 @@ def test_a_killed_node_is_found_by_check_and_started_again(directory: Path) -> N
     assert run("kill", port, "--dir", directory).exit_code == 0
     result = run("check", "--dir", directory)
     assert result.exit_code == 1
-    assert f"127.0.0.1:{port} does not answer" in result.output
-    assert "does not run" in run("kill", port, "--dir", directory).output
+    assert f"127.0.0.1:{port} is unreachable" in result.output
+    assert "is not running" in run("kill", port, "--dir", directory).output
     result = run("start", "--dir", directory)
     assert "1 node started, 6 of 6 run" in result.output
     wait_until(lambda: is_whole(directory), "the cluster is whole after the start")
@@ -309,7 +309,7 @@ def test_fix_repairs_open_slots_stray_keys_and_uncovered_slots(directory: Path) 
             primary.link.pipeline([("CLUSTER", "DELSLOTS", uncovered)])
     result = run("check", "--dir", directory)
     assert result.exit_code == 1
-    assert f"slots {loaded}: each was being moved" in result.output
+    assert f"slots {loaded}: each has an unfinished migration" in result.output
     result = run("fix", "--yes", "--dir", directory)
     assert result.exit_code == 0, result.output
     assert "3 slots repaired" in result.output
@@ -355,7 +355,7 @@ def test_stop_ends_all_processes_and_start_brings_the_cluster_back(directory: Pa
     handles = [node.process for node in LaunchedCluster.load(directory).nodes if node.process is not None]
     assert "0 of 6 run" in run("stop", "--dir", directory).output
     assert not any(processes.is_alive(handle) for handle in handles)
-    assert f"`pyredis-cluster start --dir {directory}` starts it" in run("status", "--dir", directory).output
+    assert f"`pyredis-cluster start --dir {directory}` to start it" in run("status", "--dir", directory).output
     result = run("start", "--dir", directory)
     assert result.exit_code == 0, result.output
     assert status_of(directory)["state"] == "ok"
@@ -364,7 +364,7 @@ def test_stop_ends_all_processes_and_start_brings_the_cluster_back(directory: Pa
 def test_destroy_asks_before_it_removes_anything(directory: Path) -> None:
     assert run("destroy", "--dir", directory, answer="n\n").exit_code == 1
     unanswered = run("destroy", "--dir", directory, answer="")
-    assert (unanswered.exit_code, "--yes goes without asking" in unanswered.output) == (1, True)
+    assert (unanswered.exit_code, "Use --yes to skip it" in unanswered.output) == (1, True)
     assert is_whole(directory)
 
 
@@ -379,7 +379,7 @@ def test_no_process_of_the_cluster_belongs_to_this_session(directory: Path) -> N
     [
         (("--load",), "need --runs or --calm-minutes"),
         (("--json",), "need --runs or --calm-minutes"),
-        (("--runs", "1", "--calm-minutes", "1"), "don't go together"),
+        (("--runs", "1", "--calm-minutes", "1"), "cannot be combined"),
     ],
 )
 def test_chaos_rejects_incompatible_options(directory: Path, options: tuple[str, ...], text: str) -> None:

@@ -44,7 +44,7 @@ def test_second_run_changes_nothing(nodes: RunningNodes) -> None:
     nodes.wait_until_agreed()
     before = nodes.owners(nodes.port)
     again = create(nodes)
-    assert (again.exit_code, "4 nodes, which are a whole cluster already" in again.output) == (0, True)
+    assert (again.exit_code, "the cluster of 4 nodes is already complete" in again.output) == (0, True)
     assert nodes.owners(nodes.port) == before
 
 
@@ -79,4 +79,4 @@ def test_a_node_with_keys_is_refused(nodes: RunningNodes) -> None:
 
 
 def test_two_node_cluster_gets_a_failover_warning(nodes: RunningNodes) -> None:
-    assert "2 nodes can't fail over" in create(nodes, *nodes.ports[:2]).output
+    assert "2 nodes cannot fail over" in create(nodes, *nodes.ports[:2]).output

@@ -110,7 +110,7 @@ def test_slots_move_and_nodes_join(home: Path, local: LaunchedCluster) -> None:
         assert client.get("t3886") == large
         assert client.get_node_from_key("t3886").port == local.nodes[2].port
         assert client.get("moving") == b"stays"
-    assert "is an empty primary of the cluster now" in succeed(home, "add-node")
+    assert "joined the cluster as an empty primary" in succeed(home, "add-node")
     succeed(home, "rebalance", "--use-empty-primaries", "--yes")
     wait_until(lambda: run("check", "--dir", home).exit_code == 0, "all nodes agree")
 

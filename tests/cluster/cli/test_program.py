@@ -72,7 +72,7 @@ def test_only_one_of_two_concurrent_creates_gets_a_port(tmp_path: Path) -> None:
     try:
         assert (winner[0][0], loser[0][0]) == (0, 1), results
         assert f"port {port}" in loser[0][1]
-        assert "`--port 0` finds free ports" in loser[0][1]
+        assert "`--port 0` to find free ports" in loser[0][1]
         assert loser[0][1].count("\n") == 1
         assert list(loser[1].iterdir()) == []
         # Git must ignore the whole directory.

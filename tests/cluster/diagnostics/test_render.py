@@ -82,8 +82,8 @@ def test_unreachable_primary_is_shown_with_its_slots_and_fails_the_cluster() -> 
     assert status.shards[1].ranges == ((0, 9),)
     text = printed(render_status(status))
     assert "16374 of 16384 slots served by 1 shard " in text
-    assert "127.0.0.1:7002 does not answer, and its 10 slots with it" in text
-    assert "1 of 2 nodes answer, which is no majority" in text
+    assert "127.0.0.1:7002 is unreachable and owns 10 slots" in text
+    assert "1 of 2 nodes are reachable: a failover needs a majority" in text
     assert " 0 ·" in text
 
 

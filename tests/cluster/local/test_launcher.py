@@ -142,7 +142,7 @@ def test_a_directory_with_a_nodes_files_but_no_description_is_not_overwritten(tm
     port = free_port()
     (tmp_path / str(port)).mkdir()
     (tmp_path / str(port) / "dump.rdb").write_text("precious")
-    with pytest.raises(LaunchError, match=f"{port} exists already"):
+    with pytest.raises(LaunchError, match=f"{port} already exists"):
         prepare(tmp_path, [port], "127.0.0.1", [], SLEEPING)
     assert (tmp_path / str(port) / "dump.rdb").read_text() == "precious"
 
@@ -156,14 +156,14 @@ def test_reserved_or_malformed_settings_are_rejected(tmp_path: Path, name: str) 
 
 def test_a_node_that_dies_at_start_is_reported_with_its_log_and_the_others_are_ended(tmp_path: Path) -> None:
     cluster = make(tmp_path / "c", DYING, nodes=3)
-    with pytest.raises(LaunchError, match="ended while it was starting; its log ends:\nFATAL: a bad line"):
+    with pytest.raises(LaunchError, match=r"exited during start-up\. End of its log:\nFATAL: a bad line"):
         cluster.start(cluster.nodes, Access())
     assert not any(node.alive for node in cluster.nodes)
 
 
 def test_a_program_that_is_missing_is_named(tmp_path: Path) -> None:
     cluster = make(tmp_path / "c", NodeCommand(("/nonexistent/node",)), nodes=1)
-    with pytest.raises(LaunchError, match="/nonexistent/node can't be executed: No such file"):
+    with pytest.raises(LaunchError, match="cannot run /nonexistent/node: No such file"):
         cluster.start(cluster.nodes, Access())
 
 

@@ -24,7 +24,7 @@ def test_a_taken_port_or_bus_port_is_named(offset: int) -> None:
 
 @pytest.mark.parametrize("port", [0, PORT_MAX + 1, 70_000])
 def test_a_port_without_room_for_the_bus_is_refused(port: int) -> None:
-    with pytest.raises(LaunchError, match="needs a port between 1 and 55535"):
+    with pytest.raises(LaunchError, match="must be between 1 and 55535"):
         require_free_ports(HOST, port)
 
 

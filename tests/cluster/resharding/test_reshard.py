@@ -117,7 +117,7 @@ def test_a_shard_without_a_primary_is_waited_for_and_the_wait_is_bounded(
     monkeypatch.setattr(reshard, "STALL_TIMEOUT_S", 0.02)
     wanted = goals(cluster, 10)
     cluster.nodes[A].alive = False
-    with pytest.raises(MigrationFailed, match=r"nothing moved for .* has no owner that answers"):
+    with pytest.raises(MigrationFailed, match=r"no progress for .* has no reachable owner"):
         move(wanted)
 
 
@@ -149,7 +149,7 @@ def test_running_job_is_awaited_instead_of_starting_another(cluster: FakeCluster
     progress = move(wanted, finish)
     assert cluster.migrations == []
     assert progress.slots_moved == 100
-    assert "is moving 100 slots already" in progress.events[0]
+    assert "is already migrating 100 slots" in progress.events[0]
 
 
 def test_without_atomic_migration_slots_are_moved_key_by_key(cluster: FakeCluster) -> None:

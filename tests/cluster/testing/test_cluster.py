@@ -230,7 +230,7 @@ def test_local_node_is_a_standalone_server() -> None:
         node.restart()
         assert client.ping()
         node.expire_now("nothing")
-        assert "doesn't run" not in node.describe()
+        assert "is not running" not in node.describe()
 
 
 def test_slow_node_delays_clients_independently() -> None:
@@ -279,7 +279,7 @@ def test_use_before_start_is_an_error() -> None:
     with pytest.raises(OperatorError, match="with"):
         _ = LocalCluster().url
     node = LocalNode()
-    with node, pytest.raises(OperatorError, match="started already"):
+    with node, pytest.raises(OperatorError, match="already started"):
         node.start()
     node.stop()
 

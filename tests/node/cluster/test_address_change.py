@@ -13,7 +13,7 @@ from click.testing import CliRunner
 from pyredis_cluster.admin.bootstrap import create_cluster
 from pyredis_cluster.admin.connections import Access, NodeLink
 from pyredis_cluster.admin.plan import Address
-from pyredis_cluster.admin.waiting import unready, wait_until_members
+from pyredis_cluster.admin.waiting import describe_unready, wait_until_members
 from pyredis_cluster.cli.main import cli
 from pyredis_cluster.cli.options import Operator
 from pyredis_cluster.client.sync.client import ClusterClient
@@ -77,7 +77,7 @@ def test_cluster_recovers_when_all_addresses_change(tmp_path: Path) -> None:
     with run_nodes(tmp_path, ports, "127.0.3", dns_subnet="127.0.3") as addresses:
         links = [NodeLink(address, Access()) for address in addresses]
         try:
-            members = wait_until_members(links, unready, START_TIMEOUT_S)
+            members = wait_until_members(links, describe_unready, START_TIMEOUT_S)
         finally:
             for link in links:
                 link.close()

@@ -99,7 +99,7 @@ def test_help_explains_a_command_and_lists_a_group(
     shell = Shell(session, formatted=True, docs=docs)
     shell.run_lines([b"help getrange", b"help @transactions", b"help nonsense", b"help"])
     output = capsys.readouterr().out
-    for text in ("GETRANGE key start end", "summary: ", "WATCH key [key ...]", "no help on 'nonsense'", "@string"):
+    for text in ("GETRANGE key start end", "summary: ", "WATCH key [key ...]", "No help for 'nonsense'", "@string"):
         assert text in output
 
 
