@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-UNKNOWN = "no reason is known: look at the samples in the JSON file, and measure again"
+UNKNOWN = "unknown. Check the samples in the JSON file and measure again"
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,24 +18,23 @@ class Reason:
 
 
 SOCKETS = (
-    "without pipelining nearly all of it is the kernel's work on the sockets, for both (with 16 requests in one go it "
-    "is a small part of that); what is left over is a round of the reactor and the call of a Python function"
+    "without pipelining, most of the time is the kernel's socket work for both servers. The difference is one "
+    "event-loop iteration and one Python function call"
 )
 BLOCKS = (
-    "a list that grows long puts its inside into compact blocks, which is part of each push; that is why it takes "
-    "about as much memory as Redis's"
+    "each push to a long list also packs its middle into compact blocks, which keeps its memory use close to Redis's"
 )
 SHARED = (
-    "six nodes share a core and its caches, and redis-benchmark puts all keys of a cluster into a few slots: a profile "
-    "of a primary shows a third of its time in looking up keys, most of which waits for memory"
+    "six nodes share one core and its caches, and redis-benchmark puts all keys into a few slots. A primary "
+    "spends a third of its time on key lookups, mostly in cache misses"
 )
 FREEING = (
-    "what the test before it left, a set or hash of a million entries, is still being freed beside it, in steps of a "
-    "quarter of a millisecond: redis-server stood still for that before"
+    "the previous test's million-entry collection is still being freed in 0.25 ms steps, whereas redis-server "
+    "blocked to free it before the test"
 )
-CALLED = "the functions of the commands that a script calls are Python, and at -P 1 the kernel's work comes on top"
+CALLED = "the commands that a script calls are implemented in Python, and at -P 1 socket costs add to that"
 REASONS = (
-    Reason("tls", "", "", "each request passes Python's ssl in six calls; what that takes was not measured apart"),
+    Reason("tls", "", "", "each request makes six calls into Python's ssl module (not measured separately)"),
     Reason("scripts", "", "", CALLED),
     Reason("commands", "P=1, HSET", "p99", FREEING),
     Reason("commands", "P=1, SPOP", "p99", FREEING),
@@ -45,19 +44,19 @@ REASONS = (
     Reason("commands", "P=16, RPUSH", "CPU", BLOCKS),
     Reason("commands", "P=64, LPUSH", "CPU", BLOCKS),
     Reason("commands", "P=64, RPUSH", "CPU", BLOCKS),
-    Reason("commands", "", "CPU", "the command's function is Python"),
+    Reason("commands", "", "CPU", "the command is implemented in Python"),
     Reason("expiring", "P=1,", "CPU", SOCKETS),
-    Reason("expiring", "", "CPU", "the command's function is Python"),
+    Reason("expiring", "", "CPU", "the command is implemented in Python"),
     Reason("append-only", "P=1,", "CPU", SOCKETS),
-    Reason("append-only", "", "CPU", "the file is written once a round of the reactor, by Python"),
+    Reason("append-only", "", "CPU", "Python code writes the file once per event-loop iteration"),
     Reason("lone", "", "CPU", SOCKETS),
     Reason("clients", "P=1,", "CPU", SOCKETS),
     Reason("values", "P=1,", "CPU", SOCKETS),
     Reason("cluster", "P=1,", "CPU", SHARED),
-    Reason("cluster", "", "CPU", SHARED + "; the command's function is Python"),
-    Reason("lone", "", "p50", "it is the CPU time of one request, which nothing hides from a lone client"),
-    Reason("", "", "p99", "on a machine that others use too a p99 is theirs as much: see how far the samples spread"),
-    Reason("memory", "list", "", "the 512 elements at each end of a long list are objects, with 33 bytes of header"),
+    Reason("cluster", "", "CPU", SHARED + "; the command is implemented in Python"),
+    Reason("lone", "", "p50", "a single client waits for the full CPU time of each request"),
+    Reason("", "", "p99", "p99 is noisy on a shared machine: check the spread of the samples"),
+    Reason("memory", "list", "", "the 512 elements at each end of a long list are objects with 33-byte headers"),
 )
 
 

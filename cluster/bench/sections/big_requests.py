@@ -28,9 +28,8 @@ CROWD_S = 2.0
 PING_INTERVAL_S = 0.001
 WAIT_RATIO_MAX = 2.0
 NOTES = (
-    "CPU time of the server for one request, whose elements are 16 bytes long and whose values 10, if nothing else is "
-    f"said. Then how long a PING waits, in the median, beside {CROWD} clients that repeat a request without a pause. "
-    "Standalone servers."
+    "Server CPU time per request on standalone servers, with 16-byte elements and 10-byte values unless stated "
+    f"otherwise. The last rows are the median PING latency while {CROWD} clients repeat a request without pausing."
 )
 
 Command = list[bytes]

@@ -30,9 +30,9 @@ MOVED_KEYS = 20
 SETTLE_S = 0.5
 
 NOTES = (
-    "Our client beside redis-py's RedisCluster, on one cluster of ours: three shards with a replica each. CPU time is "
-    "the client's, for each call. Calls that fail are those of {threads} threads each, which read and write while "
-    "something happens to the cluster."
+    "The bundled client and redis-py's RedisCluster, on one pyredis cluster of three shards with one replica "
+    "each. CPU time is the client's, per call. Failures are counted over {threads} threads per client that read "
+    "and write during each fault."
 )
 
 

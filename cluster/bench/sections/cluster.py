@@ -34,11 +34,10 @@ RESHARD_SLOTS = 1_000
 RESHARD_PIPELINE = 100
 TOOL_TIMEOUT_S = 120.0
 NOTES = (
-    "Three primaries and three replicas each, all on one core, and `redis-benchmark --cluster`. CPU is that of the "
-    "primaries for each operation; the last ratio is that of all six processes. Creating: `pyredis-cluster`'s own way "
-    "and `redis-cli --cluster create`, from the first process's start until all nodes agree and all replicas are in "
-    f"sync. Moving {RESHARD_SLOTS:,} slots: `pyredis-cluster reshard` and `redis-cli --cluster reshard "
-    f"--cluster-pipeline {RESHARD_PIPELINE}`."
+    "Three primaries and three replicas on one core, under `redis-benchmark --cluster`. CPU time is the "
+    "primaries' per operation, and the last ratio includes the replicas. Creation is timed from the first process"
+    f" start until all nodes agree and all replicas are in sync. Moving {RESHARD_SLOTS:,} slots compares "
+    f"`pyredis-cluster reshard` with `redis-cli --cluster reshard --cluster-pipeline {RESHARD_PIPELINE}`."
 )
 
 

@@ -41,12 +41,10 @@ TTL_MIN_S, TTL_MAX_S = 10_000, 10_600
 SEED = 1
 POINTS_BEHIND_MAX = 0.5
 NOTES = (
-    "{reads:,} reads of {keys:,} keys by Zipf's law; the second half counts. Each line names the exponent, and how "
-    "many of the keys there is room for: `maxmemory` is adjusted until each server holds so many. A key that isn't "
-    "there is written, under the volatile policies with a time to live. "
-    f"With a scan, every {SCAN_EVERY}th read is of the next "
-    f"key in order. Under the lrm policies every {UPDATE_EVERY}th key that is read is also written, and the second "
-    "figure is that of an exact model."
+    f"{{reads:,}} Zipf-distributed reads of {{keys:,}} keys, of which the first half is warm-up. Each row gives "
+    "the exponent and the share of the keys that fits in `maxmemory`. A miss is followed by a write, with a TTL "
+    f"under the volatile policies. With a scan, every {SCAN_EVERY}th read is of the next key in order. Under the "
+    f"lrm policies, every {UPDATE_EVERY}th read is also a write, and the baseline is an exact model."
 )
 
 

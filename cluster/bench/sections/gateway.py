@@ -24,10 +24,10 @@ IDLE_S = 1.0
 TWEMPROXY = "nutcracker"
 START_S = 0.5
 NOTES = (
-    f"{CLIENTS} clients, and the CPU time of all six nodes for each operation: the first value is through the gateway "
-    "of a node that doesn't have the keys, the second is sent to the node that has them. Sharded: a database that all "
-    "shards share, and `redis-benchmark --cluster` for the second. twemproxy, where it is installed: redis-server "
-    "behind it, and alone."
+    f"CPU time of all six nodes per operation, with {CLIENTS} clients. The first value is through the gateway of a"
+    " node that does not own the keys, and the second is direct to their owner. The sharded rows use database 0, "
+    "with `redis-benchmark --cluster` as the baseline. The twemproxy rows, if it is installed, compare "
+    "redis-server with and without the proxy."
 )
 
 

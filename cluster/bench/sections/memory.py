@@ -18,10 +18,9 @@ FIRST_INTEGER = 1_000_000
 STRING_RATIO_MAX = 1.0
 COLLECTION_RATIO_MAX = 1.6
 NOTES = (
-    "How much the resident memory of each server grew when the same data were written to it; fresh servers for each "
-    "line. Strings have 16-byte keys and 64-byte values, "
-    "small collections 10 elements, elements 16 bytes. In cluster mode Redis links the keys of each slot, which takes "
-    "16 bytes a key."
+    "Growth in RSS when the same data is written to freshly started servers. Strings have 16-byte keys and "
+    "64-byte values. Small collections have 10 elements of 16 bytes. In cluster mode, Redis needs 16 more bytes "
+    "per key to index it by slot."
 )
 
 Command = list[bytes]

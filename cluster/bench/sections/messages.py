@@ -24,8 +24,8 @@ MESSAGE = b"x" * 64
 READ_BYTES = 1 << 20
 
 NOTES = (
-    "CPU time of the server for one request, on a standalone server; the subscribers read all the time. The aim is "
-    f"{RATIO_MAX} times redis-server's time."
+    f"Server CPU time per request on standalone servers, with subscribers that keep up. The target is {RATIO_MAX} "
+    "times redis-server's."
 )
 
 

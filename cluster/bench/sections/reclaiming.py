@@ -16,9 +16,9 @@ RESIDENT_FACTOR_MAX = 1.5
 EVICTING_TIMEOUT_S = 60.0
 SEED = 1
 NOTES = (
-    f"Strings of 64 bytes. {DELETED_PERCENT} % of them are deleted at random; {AT_REST_S:g} s later the growth of "
-    "resident memory is divided by that of `used_memory`. Redis's `activedefrag` is off by default, ours is on. "
-    "Then `maxmemory` is set to what is left, with allkeys-lru, for pipelined SETs of new keys. At last it is halved."
+    f"{DELETED_PERCENT}% of a set of 64-byte strings are deleted at random. After {AT_REST_S:g} s, the growth in "
+    "RSS is divided by the growth in `used_memory`. `activedefrag` is at each server's default. Then `maxmemory` "
+    "is set to the current use, with allkeys-lru, for pipelined SETs of new keys. Finally it is halved."
 )
 
 

@@ -45,8 +45,8 @@ redis.register_function('increment', function(keys) return redis.call('incr', ke
 """
 
 NOTES = (
-    "CPU time of the server for one request, on a standalone server. The aims are 1.2 times redis-server's time with "
-    "one request at a time, and 2 times with 16."
+    "Server CPU time per request on standalone servers. The target is 1.2 times redis-server's without "
+    "pipelining, and 2 times at depth 16."
 )
 
 

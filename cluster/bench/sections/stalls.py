@@ -49,10 +49,9 @@ STALL_MAX_MS = 5.0
 KEYS_RATIO_MAX = 3.0
 MARK = b"the end of it"
 NOTES = (
-    "The longest that one of the PINGs had to wait which were sent every millisecond while that went on, and until "
-    "what it left was freed; and the most CPU time that the server's main thread used while one of them waited: what "
-    "a machine that others use too adds to a wait is not in it. Standalone servers, not pinned to a core, since a "
-    "forked child has one of its own in real life too."
+    "The worst latency of a PING sent every millisecond during each operation and its cleanup, and the most CPU "
+    "time that the server's main thread used during one PING. The second figure excludes noise from other "
+    "processes. Standalone servers, not pinned, so that a forked child can use another core."
 )
 
 Command = list[bytes]

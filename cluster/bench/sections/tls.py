@@ -25,8 +25,8 @@ RATIO_MAX = 1.3
 HANDSHAKES_DIVISOR = 2_000
 
 NOTES = (
-    f"CPU time of the server for one request of {CLIENTS} clients, and for a connection with its handshake. Both are "
-    f"standalone, with the same certificate (P-256) and cipher. The aim is {RATIO_MAX} times redis-server's time."
+    f"Server CPU time per request with {CLIENTS} clients, and per connection including the handshake. Both servers"
+    f" are standalone, with the same P-256 certificate and cipher. The target is {RATIO_MAX} times redis-server's."
 )
 
 Measure = Callable[[BenchServer], float]
