@@ -45,7 +45,7 @@ def test_ctrl_c_during_start_prints_one_line_and_cleans_up(tmp_path: Path) -> No
 
 
 def test_ctrl_c_during_imports_prints_one_line(tmp_path: Path) -> None:
-    code = "from pyredis_cluster import interrupts; interrupts.install(); print('ready', flush=True); input()"
+    code = "from pyredis_cluster._util import interrupts; interrupts.install(); print('ready', flush=True); input()"
     with subprocess.Popen(
         [sys.executable, "-c", code],
         stdin=subprocess.PIPE,

@@ -21,7 +21,7 @@ from tests.support.processes import free_port, wait_until
 OWNER = """
 import os, sys, threading
 from pathlib import Path
-from pyredis_cluster.fork_server import ForkServer
+from pyredis_cluster.local.fork_server import ForkServer
 
 port, directory = sys.argv[1], Path(sys.argv[2])
 def start():

@@ -16,7 +16,7 @@ HOST = "127.0.0.1"
 @pytest.mark.parametrize("offset", [0, BUS_PORT_OFFSET])
 def test_a_taken_port_or_bus_port_is_named(offset: int) -> None:
     port = free_port()
-    text = f"port {port + offset} on 127.0.0.1 can't be used: Address already"
+    text = f"port {port + offset} on 127.0.0.1: Address already"
     with socket.create_server((HOST, port + offset)), pytest.raises(PortTaken, match=text) as caught:
         require_free_ports(HOST, port)
     assert caught.value.port == port
