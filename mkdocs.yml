@@ -1,0 +1,57 @@
+site_name: pyredis-cluster
+site_dir: build/site
+theme:
+  name: material
+  font: false
+exclude_docs: |
+  requirements.txt
+validation:
+  anchors: warn
+  omitted_files: warn
+hooks:
+  - scripts/docs_hooks.py
+plugins:
+  - search
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [build/typing]
+          options:
+            show_root_heading: true
+            show_source: false
+            docstring_options:
+              warnings: false
+markdown_extensions:
+  - attr_list
+  - mkdocs-click
+  - pymdownx.superfences
+nav:
+  - index.md
+  - Guides:
+      - testing.md
+      - client.md
+      - gateway.md
+      - sentinel.md
+      - operating.md
+      - consistency.md
+      - memory.md
+      - security.md
+      - verify.md
+  - troubleshooting.md
+  - Reference:
+      - reference/api.md
+      - reference/cli.md
+      - reference/directives.md
+      - reference/commands.md
+      - compatibility.md
+      - CHANGELOG.md
+  - Measurements:
+      - benchmarks.md
+      - figures.md
+      - failure-detection.md
+      - suites.md
+  - Development:
+      - ARCHITECTURE.md
+      - internals.md
+      - protocol.md
+      - CONTRIBUTING.md
