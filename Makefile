@@ -53,7 +53,7 @@ sanitize: $(BIN)/.installed ## Test the C extension under ASan and UBSan [TESTS=
 	scripts/sanitize $(or $(REQUESTS),200000) $(or $(TESTS),tests/node/native)
 
 docs: $(BIN)/.docs $(PACKAGE_LINKS) ## Build the documentation into build/site
-	$(BIN)/mkdocs build --strict
+	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 
 redis-8: build/redis-8/bin/redis-server ## Install Redis 8 from conda-forge, for the tests that compare with it
 
