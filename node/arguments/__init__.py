@@ -1,1 +1,1 @@
-"""How commands read their arguments: numbers, patterns, options."""
+"""Parsing of command arguments: numbers, glob patterns and options."""

@@ -1,7 +1,7 @@
-"""Glob patterns as Redis matches them (util.c, stringmatchlen): KEYS, SCAN MATCH, CONFIG GET, COMMAND LIST.
+"""Glob matching for KEYS, SCAN, CONFIG GET and others (Redis: stringmatchlen in util.c).
 
-Law: matching costs O(pattern * text) at most, whatever the pattern. Between two stars every atom takes
-exactly one byte, so the leftmost place of such a segment is never wrong and an atomic group may keep it.
+Matching is O(pattern * text) in the worst case. Every atom between two stars consumes exactly one byte, so the
+leftmost match of such a segment is always correct, and an atomic group can prevent backtracking into it.
 """
 
 from __future__ import annotations
@@ -13,24 +13,24 @@ from functools import lru_cache
 from ..errors import CommandError
 
 PATTERN_MAX_BYTES = 256 * 1024
-"""A longer pattern is refused: it would have to be compiled, and matches no key of a sane length."""
+"""Longer patterns are rejected because they are too expensive to compile."""
 
 CACHED_PATTERN_MAX_BYTES = 1024
 CACHED_PATTERNS_MAX = 256
 
 Matcher = Callable[[bytes], object]
-"""Takes a text; the result is true if it matches."""
+"""Returns a true value if its argument matches."""
 
 _TOKEN = re.compile(rb"[^*?\[\\]+|[*?]+|\[|\\.?", re.DOTALL)
 _SPECIAL = re.compile(rb"[*?\[\\]")
 
 
 def matcher(pattern: bytes, nocase: bool = False) -> Matcher:
-    """matcher(b"user:*") -> a function that tells whether a text matches; short patterns are cached.
+    r"""Compile a glob pattern. Short patterns are cached.
 
-    `*` any run, `?` any byte, `[a-z]`, `[^a-z]`, `\\x` the byte x. As in Redis, an empty text matches only
-    the empty pattern (callers that take `*` for everything say so themselves), an unclosed class ends with
-    the pattern, and bytes over 127 count as negative in ranges. With `nocase`, ASCII letters match any case.
+    The syntax is `*`, `?`, `[a-z]`, `[^a-z]` and `\x` for a literal x. As in Redis, the empty string matches only the
+    empty pattern (not even `*`), an unclosed class ends with the pattern, and bytes above 127 are negative in ranges.
+    `nocase` ignores the case of ASCII letters.
     """
     if len(pattern) > PATTERN_MAX_BYTES:
         raise CommandError("pattern is too long")
@@ -40,7 +40,7 @@ def matcher(pattern: bytes, nocase: bool = False) -> Matcher:
 
 
 def matches(pattern: bytes, text: bytes, nocase: bool = False) -> bool:
-    """matches(b"a*", b"abc") -> True. O(len(pattern) * len(text))."""
+    """Return whether `text` matches a glob pattern."""
     return bool(matcher(pattern, nocase)(text))
 
 
@@ -57,11 +57,9 @@ _cached = lru_cache(CACHED_PATTERNS_MAX)(_compile)
 
 
 def _translate(pattern: bytes, nocase: bool) -> bytes:
-    """The regular expression: the segments before the first star and after the last one are anchored, each
-    segment in the middle is an atomic group that takes the leftmost place.
-    """
+    """Translate a glob to a regular expression with anchored outer segments and atomic inner ones."""
     segments: list[tuple[int, list[bytes]]] = [(-1, [])]
-    """(bytes to skip at least, or -1 for an anchored start; atoms)"""
+    """Each segment is (minimum bytes to skip before it or -1 if anchored, atoms)."""
     position = 0
     while position < len(pattern):
         found = _TOKEN.match(pattern, position)
@@ -89,16 +87,16 @@ def _translate(pattern: bytes, nocase: bool) -> bytes:
     return b"".join(parts)
 
 
-def _folded(byte: int) -> int:
+def _to_lower(byte: int) -> int:
     return byte + 32 if 65 <= byte <= 90 else byte
 
 
-def _signed(byte: int) -> int:
+def _to_signed(byte: int) -> int:
     return byte - 256 if byte > 127 else byte
 
 
 def _character_class(pattern: bytes, position: int, nocase: bool) -> tuple[bytes, int]:
-    """The class that starts after `[` at `position` -> (its expression, the position after its `]`)."""
+    """Translate the class whose body starts at `position`. Return the expression and the position after `]`."""
     end = len(pattern)
     negated = pattern[position : position + 1] == b"^"
     position += negated
@@ -111,13 +109,13 @@ def _character_class(pattern: bytes, position: int, nocase: bool) -> tuple[bytes
         elif byte == 0x5D:
             break
         elif end - position >= 3 and pattern[position + 1] == 0x2D:
-            low, high = sorted((_signed(byte), _signed(pattern[position + 2])))
+            low, high = sorted((_to_signed(byte), _to_signed(pattern[position + 2])))
             if nocase:
-                low, high = _folded(low), _folded(high)
-            members.update(b for b in range(256) if low <= _signed(_folded(b) if nocase else b) <= high)
+                low, high = _to_lower(low), _to_lower(high)
+            members.update(b for b in range(256) if low <= _to_signed(_to_lower(b) if nocase else b) <= high)
             position += 2
         elif nocase:
-            members.update(b for b in range(256) if _folded(b) == _folded(byte))
+            members.update(b for b in range(256) if _to_lower(b) == _to_lower(byte))
         else:
             members.add(byte)
         position += 1

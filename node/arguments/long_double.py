@@ -1,7 +1,6 @@
-"""Redis's long double arithmetic (INCRBYFLOAT, HINCRBYFLOAT): x86's 64-bit mantissa, exact rounding.
+"""Emulation of x86 long double arithmetic for INCRBYFLOAT and HINCRBYFLOAT.
 
-Law: a value is `mantissa * 2**exponent` with |mantissa| < 2**64; results are rounded half to even, once. So
-sums print as redis-server prints them, which doubles would not.
+Values have a 64-bit mantissa and are rounded once, half to even. Doubles would print differently from Redis.
 """
 
 from __future__ import annotations
@@ -14,15 +13,15 @@ from .numbers import DOUBLE_MAX_CHARS, float_or_none
 
 MANTISSA_BITS = 64
 DECIMAL_EXPONENT_MAX = 4290
-"""Larger numbers are refused. x86 goes to 4932, but Python converts no integer of over 4300 digits."""
+"""Larger numbers are rejected. x86 reaches 4932, but Python does not convert integers of more than 4300 digits."""
 
 DECIMAL_EXPONENT_MIN = -4951
-"""Smaller numbers are an underflow, as C's strtold says."""
+"""Smaller numbers underflow, as in strtold."""
 
 DIGITS_MAX = 4300
 EXPONENT_MAX_CHARS = 8
 BITS_MAX = 14_251
-"""A sum of more bits is beyond ten to the DECIMAL_EXPONENT_MAX and counts as infinite."""
+"""A sum with more bits exceeds 10**DECIMAL_EXPONENT_MAX and is treated as infinite."""
 
 FRACTION_DIGITS = 17
 """Printed with %.17Lf, then without trailing zeros (Redis: LD_STR_HUMAN)."""
@@ -35,9 +34,10 @@ LongDouble = tuple[int, int]
 
 
 def parse_long_double(text: bytes | bytearray, message: str | None = None) -> LongDouble | None:
-    """parse_long_double(b"3.0e3") -> (mantissa, exponent), or None for an infinity.
+    """Parse a long double. Return None for an infinity.
 
-    NotFloatError (with `message` if given) where Redis's string2ld refuses.
+    Raises:
+        NotFloatError: If Redis's string2ld would reject the text. `message` overrides the error text.
     """
     found = _DECIMAL.fullmatch(text)
     if found is None or len(text) >= DOUBLE_MAX_CHARS:
@@ -61,29 +61,29 @@ def parse_long_double(text: bytes | bytearray, message: str | None = None) -> Lo
     if sign == b"-":
         number = -number
     if exponent >= 0:
-        return rounded(number * 10**exponent, 1)
-    return rounded(number, 10**-exponent)
+        return from_ratio(number * 10**exponent, 1)
+    return from_ratio(number, 10**-exponent)
 
 
 def add(first: LongDouble, second: LongDouble) -> LongDouble:
-    """add(a, b) -> the sum, rounded as x86's extended precision does."""
+    """Return the sum, rounded to extended precision."""
     exponent = min(first[1], second[1])
     total = (first[0] << (first[1] - exponent)) + (second[0] << (second[1] - exponent))
-    mantissa, shift = rounded(total, 1)
+    mantissa, shift = from_ratio(total, 1)
     return mantissa, shift + exponent
 
 
 def overflows(value: LongDouble) -> bool:
-    """overflows(value) -> whether it is beyond the range and counts as an infinity."""
+    """Return whether the value is too large to be finite."""
     return value[0].bit_length() + value[1] > BITS_MAX
 
 
 def format_long_double(value: LongDouble) -> bytes:
-    """format_long_double(value) -> b"3000.5": 17 decimals, rounded half to even, trailing zeros dropped."""
+    """Format a value with 17 decimals, rounded half to even, without trailing zeros."""
     mantissa, exponent = value
     if exponent >= 0:
         return b"%d" % (mantissa << exponent)
-    scaled = _divided(abs(mantissa) * _SCALE, 1 << -exponent)
+    scaled = _divide(abs(mantissa) * _SCALE, 1 << -exponent)
     whole, fraction = divmod(scaled, _SCALE)
     if not scaled:
         return b"0"
@@ -94,19 +94,19 @@ def format_long_double(value: LongDouble) -> bytes:
 
 def _from_float(value: float) -> LongDouble:
     numerator, denominator = value.as_integer_ratio()
-    return rounded(numerator, denominator)
+    return from_ratio(numerator, denominator)
 
 
-def _divided(numerator: int, denominator: int) -> int:
-    """Non-negative numerator / denominator, rounded half to even."""
+def _divide(numerator: int, denominator: int) -> int:
+    """Divide non-negative integers, rounding half to even."""
     quotient, rest = divmod(numerator, denominator)
     if rest * 2 > denominator or (rest * 2 == denominator and quotient & 1):
         quotient += 1
     return quotient
 
 
-def rounded(numerator: int, denominator: int) -> LongDouble:
-    """rounded(1, 3) -> numerator / denominator as a value of MANTISSA_BITS."""
+def from_ratio(numerator: int, denominator: int) -> LongDouble:
+    """Return the long double nearest to `numerator / denominator`."""
     size = abs(numerator)
     if denominator == 1 and size.bit_length() <= MANTISSA_BITS:
         return numerator, 0
@@ -118,5 +118,5 @@ def rounded(numerator: int, denominator: int) -> LongDouble:
     if size >= denominator << MANTISSA_BITS:
         exponent += 1
         denominator <<= 1
-    mantissa = _divided(size, denominator)
+    mantissa = _divide(size, denominator)
     return (-mantissa if numerator < 0 else mantissa), exponent

@@ -1,7 +1,4 @@
-"""Parsing of command arguments: integers, floats, cursors, timeouts; each accepts exactly what Redis does.
-
-Law: a parser returns a value or raises the `CommandError` with Redis's text; it never changes anything.
-"""
+"""Parsers for integers, floats, cursors and timeouts. Each accepts exactly what Redis does and raises its errors."""
 
 from __future__ import annotations
 
@@ -17,17 +14,17 @@ INT64_MAX = (1 << 63) - 1
 UINT64_MAX = (1 << 64) - 1
 
 INT64_MAX_CHARS = 20
-INT64_SURE_DIGITS = 18
-"""Any number of so many digits fits."""
+INT64_SAFE_DIGITS = 18
+"""Any number with this many digits fits in 64 bits."""
 
 DOUBLE_MAX_CHARS = 5 * 1024
-"""Redis: MAX_LONG_DOUBLE_CHARS; no longer text is taken for a number."""
+"""Redis: MAX_LONG_DOUBLE_CHARS."""
 
-PLAIN_DECIMAL_MAX_CHARS = 300
-"""Digits with a point somewhere, no longer than this, neither overflow nor underflow a double."""
+SIMPLE_DECIMAL_MAX_CHARS = 300
+"""An unsigned decimal of this length without an exponent can neither overflow nor underflow a double."""
 
 EXACT_DIGITS_MAX = 15
-"""A double holds any integer of so many digits."""
+"""A double represents any integer with this many digits exactly."""
 
 _DECIMAL = re.compile(rb"([+-]?)(\d*)\.?(\d*)(?:[eE][+-]?\d+)?")
 _HEXADECIMAL = re.compile(rb"[+-]?0[xX](?=\.?[0-9a-fA-F])[0-9a-fA-F]*\.?[0-9a-fA-F]*(?:[pP][+-]?\d+)?")
@@ -37,11 +34,11 @@ _CURSOR = re.compile(rb"(?:[+-]?\d+)?")
 
 @overridden_in_c("int64")
 def integer_or_none(text: bytes | bytearray) -> int | None:
-    """integer_or_none(b"-7") -> -7, or None if `text` is no canonical 64-bit integer (Redis: string2ll).
+    """Parse a canonical 64-bit integer, or return None (Redis: string2ll).
 
-    Canonical: no sign but `-`, no leading zeros, no spaces, no `-0`.
+    Canonical means no `+`, no leading zeros, no spaces and no `-0`.
     """
-    if text.isdigit() and len(text) <= INT64_SURE_DIGITS and (text[0] != 48 or len(text) == 1):
+    if text.isdigit() and len(text) <= INT64_SAFE_DIGITS and (text[0] != 48 or len(text) == 1):
         return int(text)
     if len(text) <= INT64_MAX_CHARS:
         try:
@@ -55,12 +52,12 @@ def integer_or_none(text: bytes | bytearray) -> int | None:
 
 @overridden_in_c("plain_float")
 def plain_float(text: bytes) -> float | None:
-    """plain_float(b"07.5") -> 7.5 for a short unsigned decimal, else None: then ask `float_or_none`."""
+    """Parse a short unsigned decimal. This is a fast path: if it returns None, use `float_or_none`."""
     return float(text) if len(text) <= EXACT_DIGITS_MAX and text.replace(b".", b"", 1).isdigit() else None
 
 
 def parse_integer(text: bytes | bytearray, message: str | None = None) -> int:
-    """parse_integer(b"-7") -> -7; NotIntegerError (with `message` if given) unless canonical and 64-bit."""
+    """Parse a canonical 64-bit integer, or raise NotIntegerError with an optional custom message."""
     value = integer_or_none(text)
     if value is None:
         raise NotIntegerError(message)
@@ -68,10 +65,7 @@ def parse_integer(text: bytes | bytearray, message: str | None = None) -> int:
 
 
 def parse_integer_between(text: bytes, low: int, high: int, message: str | None = None) -> int:
-    """parse_integer_between(b"3", 0, 9) -> 3; the error names the range unless `message` is given.
-
-    Redis: getRangeLongFromObjectOrReply.
-    """
+    """Parse an integer in an inclusive range (Redis: getRangeLongFromObjectOrReply)."""
     value = parse_integer(text, message)
     if not low <= value <= high:
         raise CommandError(message or f"value is out of range, value must between {low} and {high}")
@@ -79,23 +73,19 @@ def parse_integer_between(text: bytes, low: int, high: int, message: str | None 
 
 
 def parse_non_negative(text: bytes, message: str | None = None) -> int:
-    """parse_non_negative(b"3") -> 3; "value is out of range, must be positive" if negative.
-
-    Redis: getPositiveLongFromObjectOrReply, which takes 0 for positive.
-    """
+    """Parse an integer that is zero or more (Redis: getPositiveLongFromObjectOrReply)."""
     return parse_integer_between(text, 0, INT64_MAX, message or "value is out of range, must be positive")
 
 
 def float_or_none(text: bytes | bytearray) -> float | None:
-    """float_or_none(b"1.5e3") -> 1500.0, or None where Redis's string2d refuses.
+    """Parse a double, or return None (Redis: string2d).
 
-    Takes what C's strtod takes whole: decimals, hexadecimal floats, inf and infinity. Refused: spaces, nan,
-    an overflow, an underflow to zero.
+    Decimals, hexadecimal floats, `inf` and `infinity` are valid. Spaces, NaN, overflow and underflow to zero are not.
     """
     whole_number = integer_or_none(text)
     if whole_number is not None and whole_number:
         return float(whole_number)
-    if len(text) <= PLAIN_DECIMAL_MAX_CHARS and text.replace(b".", b"", 1).isdigit():
+    if len(text) <= SIMPLE_DECIMAL_MAX_CHARS and text.replace(b".", b"", 1).isdigit():
         return float(text)
     if not text or len(text) >= DOUBLE_MAX_CHARS:
         return None
@@ -122,7 +112,7 @@ def float_or_none(text: bytes | bytearray) -> float | None:
 
 
 def parse_float(text: bytes | bytearray, message: str | None = None) -> float:
-    """parse_float(b"1.5") -> 1.5; NotFloatError (with `message` if given) where `float_or_none` refuses."""
+    """Parse a double, or raise NotFloatError with an optional custom message."""
     value = float_or_none(text)
     if value is None:
         raise NotFloatError(message)
@@ -130,13 +120,13 @@ def parse_float(text: bytes | bytearray, message: str | None = None) -> float:
 
 
 def parse_floats(texts: list[bytes]) -> list[float]:
-    """parse_floats([b"1", b"2.5"]) -> [1.0, 2.5]; NotFloatError if one is none. O(n)."""
+    """Parse a list of doubles, or raise NotFloatError."""
     plain = [*map(plain_float, texts)]
     return [*map(parse_float, texts)] if None in plain else plain  # type: ignore[return-value]
 
 
 def parse_timeout_ms(text: bytes, now_ms: int) -> int:
-    """parse_timeout_ms(b"0.5", now_ms) -> 500: a blocking command's timeout, rounded up; 0 is forever.
+    """Convert a blocking command's timeout from seconds to milliseconds, rounding up. Zero means no timeout.
 
     Redis: getTimeoutFromObjectOrReply with UNIT_SECONDS.
     """

@@ -1,15 +1,15 @@
-"""The one parser of commands' options: a class names a command's options, an instance holds what was given.
+"""Declarative parsing of command options: a class declares the options, and an instance holds the parsed values.
 
     class _SortOptions(Options):
         by: bytes | None = option("BY", bytes, None)
-        limit: tuple[int, int] = option("LIMIT", _limit, (0, -1), takes=2)
+        limit: tuple[int, int] = option("LIMIT", _parse_limit, (0, -1), takes=2)
         descending: bool = choice({"ASC": False, "DESC": True}, default=False)
         patterns: Sequence[bytes] = repeated("GET", bytes)
 
     options = _SortOptions.parse(args, 2)
 
-Law: arguments are read from left to right, and the first that is wrong is the error, as in Redis's loops. A command
-that got no options doesn't come here: `_SortOptions()` holds the defaults.
+As in Redis, arguments are read from left to right and the first invalid one determines the error. `_SortOptions()`
+holds the defaults, so a call without options can skip parsing.
 """
 
 from __future__ import annotations
@@ -25,25 +25,25 @@ T = TypeVar("T")
 D = TypeVar("D")
 
 Takes = int | Callable[[list[bytes], int], int]
-"""How many arguments belong to an option's word, or what tells it: (all arguments, position of the first) -> number."""
+"""The number of arguments after a keyword, or a function of (args, position of the first) that computes it."""
 
 
 def everything(args: list[bytes], first: int) -> int:
-    """takes=everything: all arguments that follow, if there are any (XREADGROUP's STREAMS, MIGRATE's KEYS)."""
+    """Consume all remaining arguments. Use as `takes`, as for XREADGROUP's STREAMS."""
     return len(args) - first
 
 
 def as_given(*arguments: bytes) -> Sequence[bytes]:
-    """option("AUTH2", as_given, (), takes=2): the arguments as they are."""
+    """Return the arguments unparsed. Use as `parse`."""
     return arguments
 
 
 @dataclass(frozen=True, slots=True)
 class _Declaration:
-    """An attribute of an `Options` class, until `__init_subclass__` puts its default in the place."""
+    """An option as declared. `Options.__init_subclass__` replaces it with its default."""
 
     words: Mapping[str, Any]
-    """Each with what it stands for if it takes no argument."""
+    """Maps each keyword to the value that it sets if it takes no arguments."""
     default: Any
     parse: Callable[..., Any] = bytes
     takes: Takes = 0
@@ -52,77 +52,78 @@ class _Declaration:
     once: bool = False
 
 
-_Word = tuple[str, Any, Callable[..., Any], Takes, bool, int, int]
-"""What one word means: the attribute that it sets; to what, if it takes no argument; `parse`, `takes` and `repeats` as
-declared; the attribute's bit in the set of those that were given; the bits of those after which the word is no option.
+_Keyword = tuple[str, Any, Callable[..., Any], Takes, bool, int, int]
+"""(attribute, value, parse, takes, repeats, the option's bit, the bits of conflicting options).
 
-A plain tuple, for each option of each command is taken apart.
+It is a tuple for speed: one is unpacked for every option of every call.
 """
 
 
 def flag(word: str, *, group: str = "", once: bool = False) -> bool:
-    """nx: bool = flag("NX", group="condition"): True if the word was given.
+    """Declare a keyword without arguments, which is True if present.
 
-    Options of one `group` refuse each other; one that may be given `once` refuses itself.
+    Options in the same `group` are mutually exclusive. `once` forbids repeating the option.
     """
     return cast(bool, _Declaration({word: True}, False, group=group, once=once))
 
 
 def choice(words: Mapping[str, T], default: D, *, group: str = "", once: bool = False) -> T | D:
-    """descending: bool = choice({"ASC": False, "DESC": True}, default=False): what the last word given stands for."""
+    """Declare alternative keywords and their values. The last one given wins."""
     return cast("T | D", _Declaration(words, default, group=group, once=once))
 
 
 def option(
     word: str, parse: Callable[..., T], default: D, *, takes: Takes = 1, group: str = "", once: bool = False
 ) -> T | D:
-    """count: int = option("COUNT", parse_integer, 10): `parse` of the arguments after the word.
+    """Declare a keyword that is followed by `takes` arguments.
 
-    `parse` gets `takes` arguments; `bytes` leaves one as it is. What it raises is the command's error.
+    They are passed to `parse`, which may raise CommandError. Use `bytes` to keep a single argument unchanged.
     """
     return cast("T | D", _Declaration({word: None}, default, parse, takes, group=group, once=once))
 
 
 def repeated(word: str, parse: Callable[..., T], *, takes: Takes = 1) -> Sequence[T]:
-    """patterns: Sequence[bytes] = repeated("GET", bytes): one element for each time that the word was given."""
+    """Declare an option that collects one value each time it is given."""
     return cast("Sequence[T]", _Declaration({word: None}, (), parse, takes, repeats=True))
 
 
 class Options:
-    """The base of a command's options. An attribute that wasn't given has its default."""
+    """The base class for a command's options. Options that are not given keep their defaults."""
 
     _declared: ClassVar[dict[str, _Declaration]] = {}
-    _words: ClassVar[dict[bytes, _Word]] = {}
-    """Each word in upper and in lower case."""
-    _alone: ClassVar[dict[bytes, Any]] = {}
-    """What each word gives that takes no argument, if it is the only option: calls with one flag are hot paths."""
+    _words: ClassVar[dict[bytes, _Keyword]] = {}
+    """Each keyword in upper and lower case."""
+    _single_flag: ClassVar[dict[bytes, Any]] = {}
+    """Precomputed, shared results for calls with exactly one flag."""
 
     def __init_subclass__(cls) -> None:
         own = {name: each for name, each in vars(cls).items() if isinstance(each, _Declaration)}
         inherited = [base._declared for base in reversed(cls.__mro__[1:]) if issubclass(base, Options)]
         cls._declared = {name: each for declared in (*inherited, own) for name, each in declared.items()}
         for name, each in own.items():
-            # A function would be bound to the instance as its method.
+            # Without staticmethod, a function default would be bound as a method.
             setattr(cls, name, staticmethod(each.default) if isfunction(each.default) else each.default)
-        bits = {name: 1 << place for place, name in enumerate(cls._declared)}
+        bits = {name: 1 << index for index, name in enumerate(cls._declared)}
         cls._words = {}
-        cls._alone = {}
+        cls._single_flag = {}
         for name, each in cls._declared.items():
-            rivals = {other for other, its in cls._declared.items() if each.group and its.group == each.group}
-            rivals = rivals | {name} if each.once else rivals - {name}
-            refused_after = sum(bits[rival] for rival in rivals)
+            exclusive = {
+                other for other, declaration in cls._declared.items() if each.group and declaration.group == each.group
+            }
+            exclusive = exclusive | {name} if each.once else exclusive - {name}
+            conflicts = sum(bits[other] for other in exclusive)
             for word, value in each.words.items():
-                meaning = (name, value, each.parse, each.takes, each.repeats, bits[name], refused_after)
-                for written in (word.upper().encode(), word.lower().encode()):
-                    cls._words[written] = meaning
+                keyword = (name, value, each.parse, each.takes, each.repeats, bits[name], conflicts)
+                for spelling in (word.upper().encode(), word.lower().encode()):
+                    cls._words[spelling] = keyword
                     if not each.takes:
-                        cls._alone[written], _ = cls.leading([written], 0)
+                        cls._single_flag[spelling], _ = cls.leading([spelling], 0)
 
     @classmethod
     def parse(cls, args: list[bytes], first: int) -> Self:
-        """parse(args, 3) -> the options from the fourth argument on; `rejection` for what is none."""
-        if len(args) == first + 1 and (alone := cls._alone.get(args[first])) is not None:
-            return cast(Self, alone)
+        """Parse all of `args[first:]`. Raise the result of `rejection` at the first argument that is not an option."""
+        if len(args) == first + 1 and (single := cls._single_flag.get(args[first])) is not None:
+            return cast(Self, single)
         found, stopped = cls.leading(args, first)
         if stopped < len(args):
             raise cls.rejection(args[stopped])
@@ -130,9 +131,9 @@ class Options:
 
     @classmethod
     def leading(cls, args: list[bytes], first: int) -> tuple[Self, int]:
-        """leading(args, 2) -> (options, position of the first argument that is none), for XADD, ZADD and their like.
+        """Parse as many options as possible. Return them and the position of the first unparsed argument.
 
-        An option's word that isn't followed by enough arguments, or is refused by an earlier option, is none.
+        Parsing also stops at a keyword that lacks arguments or conflicts with an earlier option.
         """
         words = cls._words
         found = cls()
@@ -143,8 +144,8 @@ class Options:
             word = words.get(args[at]) or words.get(args[at].upper())
             if word is None:
                 break
-            attribute, value, parse, takes, repeats, bit, refused_after = word
-            if given & refused_after:
+            attribute, value, parse, takes, repeats, bit, conflicts = word
+            if given & conflicts:
                 break
             stop = at + 1
             if takes == 1:
@@ -165,5 +166,5 @@ class Options:
 
     @classmethod
     def rejection(cls, word: bytes) -> CommandError:
-        """rejection(b"FOO") -> the error for an argument that is no option; some commands name it."""
+        """Return the error for an unexpected argument. Subclasses may override it."""
         return SyntaxError_()

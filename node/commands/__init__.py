@@ -1,1 +1,5 @@
-"""The commands, one module for each data type or subject. Every module here is discovered and registered."""
+"""Command handlers, grouped as in Redis's documentation. Every module here is imported and registered at startup.
+
+A handler's docstring supplies COMMAND DOCS and HELP: the first line is the syntax and the reply, the next paragraph is
+the summary, and `Complexity:` introduces the time complexity.
+"""

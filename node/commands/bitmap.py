@@ -1,11 +1,7 @@
-"""Strings as arrays of bits: GETBIT, SETBIT, BITCOUNT, BITPOS, BITOP (Redis: bitops.c). BITFIELD: `bitfields`.
+"""Bitmap commands: GETBIT, SETBIT, BITCOUNT, BITPOS, BITOP and BITFIELD (Redis: bitops.c).
 
-Law: bit 0 is the highest bit of the first byte. A string that grows or changes here becomes a `bytearray` once, and is
-changed in place from then on.
-
-BITFIELD and BITFIELD_RO: integers of 1 to 64 bits anywhere in a string (Redis: bitops.c).
-
-Law: all operations are parsed before the first is carried out, and a string grows only when something is written.
+Bit 0 is the most significant bit of the first byte. A string becomes a `bytearray` on its first change and is then
+modified in place. BITFIELD parses all its operations before it runs any, and only grows the string when it writes.
 """
 
 from __future__ import annotations
@@ -24,12 +20,12 @@ from ..values.bits import OPERATIONS, combine_bits, count_ones, find_bit
 BAD_OFFSET = "bit offset is not an integer or out of range"
 BAD_BIT = "bit is not an integer or out of range"
 
-ALWAYS_FITS = 1 << 23
-"""A string may be at least so many bits long: that is the least proto-max-bulk-len."""
+SAFE_OFFSET_BITS = 1 << 23
+"""Offsets below this fit in a string under the smallest allowed proto-max-bulk-len."""
 
 
 def read_string(client: Client, name: bytes) -> bytes | bytearray | None:
-    """read_string(client, key) -> the string, for a reading command, or None; WrongTypeError."""
+    """Look up a string for reading. Return None if the key is missing, or raise WrongTypeError."""
     value = client.db.lookup_read(name)
     if value is None or type(value) is bytes or type(value) is bytearray:
         return value
@@ -37,9 +33,9 @@ def read_string(client: Client, name: bytes) -> bytes | bytearray | None:
 
 
 def parse_offset(client: Client, text: bytes, width: int = 1) -> int:
-    """parse_offset(client, b"7") -> 7, the place of a bit; `width` multiplies it. Redis: getBitOffsetFromArgument.
+    """Parse a bit offset in units of `width` bits (Redis: getBitOffsetFromArgument).
 
-    CommandError where a string can't be so long; a primary's stream is believed.
+    The offset must fit in proto-max-bulk-len, unless the command is replicated or replayed.
     """
     offset = integer_or_none(text)
     if offset is not None:
@@ -51,10 +47,11 @@ def parse_offset(client: Client, text: bytes, width: int = 1) -> int:
     raise CommandError(BAD_OFFSET)
 
 
-def writable(client: Client, value: bytes | bytearray | None, size: int) -> bytearray:
-    """writable(client, value, 3) -> the string of a key (None: there is none) as a bytearray of at least 3 bytes.
+def make_writable(client: Client, value: bytes | bytearray | None, size: int) -> bytearray:
+    """Return the value as a `bytearray` of at least `size` bytes, growing it in place if it already is one.
 
-    The value itself if it is one already: then it has grown in place. CommandError (OOM). Amortized O(bytes added).
+    Raises:
+        CommandError: If growing it would exceed maxmemory.
     """
     if (more := size - len(value or b"")) > 0:
         client.server.eviction.admit(client, size, more)
@@ -80,14 +77,14 @@ def getbit(client: Client, args: list[bytes]) -> bytes:
 
 @command("setbit", arity=4, flags="write denyoom", keys=key("RW access update"), since="2.2.0", group="bitmap")
 def setbit(client: Client, args: list[bytes]) -> bytes:
-    """SETBIT key offset value -> the bit that was there: 1 | 0
+    """SETBIT key offset value -> the previous bit
 
     Sets or clears the bit at offset of the string value. Creates the key if it doesn't exist.
     Complexity: O(1)
     """
     name = args[1]
     offset = integer_or_none(args[2])
-    if offset is None or not 0 <= offset < ALWAYS_FITS:
+    if offset is None or not 0 <= offset < SAFE_OFFSET_BITS:
         offset = parse_offset(client, args[2])
     on = args[3] == b"1"
     if not on and args[3] != b"0":
@@ -103,7 +100,7 @@ def setbit(client: Client, args: list[bytes]) -> bytes:
         before = ONE if found[at] & mask else ZERO
         if on is (before is ONE):
             return before
-    value = found if type(found) is bytearray and at < len(found) else writable(client, found, at + 1)
+    value = found if type(found) is bytearray and at < len(found) else make_writable(client, found, at + 1)
     if on:
         value[at] |= mask
     else:
@@ -115,7 +112,7 @@ def setbit(client: Client, args: list[bytes]) -> bytes:
     return before
 
 
-# -- BITCOUNT and BITPOS
+# BITCOUNT and BITPOS
 
 
 def _unit_is_bit(text: bytes) -> bool:
@@ -125,8 +122,8 @@ def _unit_is_bit(text: bytes) -> bool:
     return unit == b"bit"
 
 
-def _bits(start: int, end: int, size: int, *, in_bits: bool) -> tuple[int, int]:
-    """The range as bits from the first to before the second; `start` and `end` count from the end if negative."""
+def _bit_range(start: int, end: int, size: int, *, in_bits: bool) -> tuple[int, int]:
+    """Convert an inclusive range, in which negative indexes count from the end, to a half-open range of bits."""
     total = size * 8 if in_bits else size
     start = max(0, start + total) if start < 0 else start
     end = max(0, end + total) if end < 0 else end
@@ -136,7 +133,7 @@ def _bits(start: int, end: int, size: int, *, in_bits: bool) -> tuple[int, int]:
 
 @command("bitcount", arity=-2, flags="readonly", keys=key("RO access"), since="2.6.0", group="bitmap")
 def bitcount(client: Client, args: list[bytes]) -> bytes:
-    """BITCOUNT key [start end [BYTE | BIT]] -> how many bits are set
+    """BITCOUNT key [start end [BYTE | BIT]] -> number of set bits
 
     Counts the number of set bits (population counting) in a string.
     Complexity: O(N)
@@ -153,7 +150,7 @@ def bitcount(client: Client, args: list[bytes]) -> bytes:
         return ZERO
     if start < 0 and end < 0 and start > end:
         return ZERO
-    start, stop = _bits(start, end, len(value), in_bits=in_bits)
+    start, stop = _bit_range(start, end, len(value), in_bits=in_bits)
     if start >= stop:
         return ZERO
     count = count_ones(memoryview(value)[start >> 3 : (stop + 7) >> 3])
@@ -166,7 +163,7 @@ def bitcount(client: Client, args: list[bytes]) -> bytes:
 
 @command("bitpos", arity=-3, flags="readonly", keys=key("RO access"), since="2.8.7", group="bitmap")
 def bitpos(client: Client, args: list[bytes]) -> bytes:
-    """BITPOS key bit [start [end [BYTE | BIT]]] -> the place of the first such bit, or -1
+    """BITPOS key bit [start [end [BYTE | BIT]]] -> position of the first matching bit, or -1
 
     Finds the first set (1) or clear (0) bit in a string.
     Complexity: O(N)
@@ -182,19 +179,19 @@ def bitpos(client: Client, args: list[bytes]) -> bytes:
     value = read_string(client, args[1])
     if value is None:
         return MINUS_ONE if bit else ZERO
-    start, stop = _bits(start, len(value) if end is None else end, len(value), in_bits=in_bits)
+    start, stop = _bit_range(start, len(value) if end is None else end, len(value), in_bits=in_bits)
     if start >= stop:
         return MINUS_ONE
     found = find_bit(value, bit, start, stop)
     if found < 0 and not bit and end is None:
-        return integer(stop)  # without an end, zeros follow the string
+        return integer(stop)  # without an explicit end, the string is treated as padded with zeros
     return integer(found)
 
 
-# -- BITOP
+# BITOP
 
 
-_OF_TWO = (b"diff", b"diff1", b"andor")
+_MULTI_SOURCE_OPERATIONS = (b"diff", b"diff1", b"andor")
 
 
 @command(
@@ -209,10 +206,9 @@ _OF_TWO = (b"diff", b"diff1", b"andor")
 def bitop(client: Client, args: list[bytes]) -> bytes:
     """BITOP <AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE> destkey key [key ...] -> the length of the result
 
-    Performs bitwise operations on multiple strings, and stores the result.
-
-    DIFF: bits of the first key that no other has. DIFF1: bits of others that the first hasn't. ANDOR: bits of the first
-    that another has, too. ONE: bits that exactly one key has.
+    Performs bitwise operations on multiple strings, and stores the result. A bit is set by DIFF if it is only in the
+    first key, by DIFF1 if it is in another key but not the first, by ANDOR if it is in the first key and another, and
+    by ONE if it is in exactly one key.
     Complexity: O(N)
     """
     operation = args[1].lower()
@@ -220,7 +216,7 @@ def bitop(client: Client, args: list[bytes]) -> bytes:
         raise SyntaxError_
     if operation == b"not" and len(args) != 4:
         raise CommandError("BITOP NOT must be called with a single source key.")
-    if operation in _OF_TWO and len(args) < 5:
+    if operation in _MULTI_SOURCE_OPERATIONS and len(args) < 5:
         raise CommandError(f"BITOP {operation.decode().upper()} must be called with at least two source keys.")
     values = [read_string(client, name) or b"" for name in args[3:]]
     size = max(map(len, values))
@@ -235,18 +231,18 @@ def bitop(client: Client, args: list[bytes]) -> bytes:
 
 BAD_TYPE = "Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."
 _WINDOW_BYTES = 9
-"""64 bits that don't begin with a byte reach into so many."""
+"""An unaligned 64-bit field spans this many bytes."""
 
-TYPES = 127
-"""So many there are: i1 to i64, u1 to u63."""
+_FIELD_TYPE_COUNT = 127
+"""i1 to i64, and u1 to u63."""
 
 _OVERFLOWS = (b"wrap", b"sat", b"fail")
-_ARGUMENTS = {b"get": 2, b"set": 3, b"incrby": 3}
+_ARGUMENT_COUNTS = {b"get": 2, b"set": 3, b"incrby": 3}
 
 
 @dataclass(slots=True)
 class _Operation:
-    """GET, SET or INCRBY of one integer; `number` is what to set or to add."""
+    """One GET, SET or INCRBY of a BITFIELD call. `number` is the value to set or add."""
 
     name: bytes
     signed: bool
@@ -256,14 +252,14 @@ class _Operation:
     overflow: bytes
 
     def read(self, data: bytes | bytearray) -> int:
-        """read(data) -> the integer there; behind the string are zeros."""
+        """Read the field, treating the string as padded with zeros."""
         at = self.offset >> 3
         window = int.from_bytes(data[at : at + _WINDOW_BYTES].ljust(_WINDOW_BYTES, b"\0"), "big")
         found = window >> _WINDOW_BYTES * 8 - (self.offset & 7) - self.bits & (1 << self.bits) - 1
         return found - (1 << self.bits) if self.signed and found >> self.bits - 1 else found
 
     def write(self, data: bytearray, number: int) -> None:
-        """write(data, number) stores its lowest `bits`; the string is long enough for them."""
+        """Write the lowest `bits` bits of a number. The string must be long enough."""
         at = self.offset >> 3
         size = ((self.offset & 7) + self.bits + 7) >> 3
         shift = size * 8 - (self.offset & 7) - self.bits
@@ -272,10 +268,10 @@ class _Operation:
         data[at : at + size] = (window | (number & mask) << shift).to_bytes(size, "big")
 
     def result(self, before: int) -> int | None:
-        """result(before) -> what is to be stored in its place; None if it overflows and that fails."""
+        """Return the field's new value, or None if it overflows in FAIL mode."""
         number = before + self.number if self.name == b"incrby" else self.number
         if self.name == b"set" and not self.signed:
-            number &= UINT64_MAX  # a negative one is a huge one
+            number &= UINT64_MAX  # Redis casts a negative value to unsigned
         least = -(1 << self.bits - 1) if self.signed else 0
         most = least + (1 << self.bits) - 1
         if least <= number <= most:
@@ -285,9 +281,9 @@ class _Operation:
         return (number - least) % (1 << self.bits) + least if self.overflow == b"wrap" else None
 
 
-@lru_cache(TYPES)
-def _type(text: bytes) -> tuple[bool, int]:
-    """_type(b"i16") -> (signed, bits)."""
+@lru_cache(_FIELD_TYPE_COUNT)
+def _parse_type(text: bytes) -> tuple[bool, int]:
+    """Parse a type such as `i16` into (signed, bits)."""
     signed = text.startswith(b"i")
     bits = integer_or_none(text[1:]) if text[:1] in (b"i", b"u") else None
     if bits is None or not 1 <= bits <= (64 if signed else 63):
@@ -295,7 +291,7 @@ def _type(text: bytes) -> tuple[bool, int]:
     return signed, bits
 
 
-def _operations(client: Client, args: list[bytes]) -> list[_Operation]:
+def _parse_operations(client: Client, args: list[bytes]) -> list[_Operation]:
     found = []
     overflow = b"wrap"
     at = 2
@@ -308,20 +304,22 @@ def _operations(client: Client, args: list[bytes]) -> list[_Operation]:
                 raise CommandError("Invalid OVERFLOW type specified")
             at += 2
             continue
-        taken = _ARGUMENTS.get(name)
-        if taken is None or left < taken:
+        argument_count = _ARGUMENT_COUNTS.get(name)
+        if argument_count is None or left < argument_count:
             raise SyntaxError_
-        signed, bits = _type(args[at + 1])
-        place = args[at + 2]
-        offset = parse_offset(client, place[1:], bits) if place.startswith(b"#") else parse_offset(client, place)
-        number = parse_integer(args[at + 3]) if taken == 3 else 0
+        signed, bits = _parse_type(args[at + 1])
+        position = args[at + 2]
+        offset = (
+            parse_offset(client, position[1:], bits) if position.startswith(b"#") else parse_offset(client, position)
+        )
+        number = parse_integer(args[at + 3]) if argument_count == 3 else 0
         found.append(_Operation(name, signed, bits, offset, number, overflow))
-        at += taken + 1
+        at += argument_count + 1
     return found
 
 
-def _flags(args: Sequence[bytes]) -> str:
-    """What BITFIELD does to its key in this call (Redis: bitfieldGetKeys)."""
+def _key_flags(args: Sequence[bytes]) -> str:
+    """Return the key's access flags for this call (Redis: bitfieldGetKeys)."""
     at = 2
     while at < len(args):
         name = args[at].lower()
@@ -335,7 +333,7 @@ def _flags(args: Sequence[bytes]) -> str:
     "bitfield",
     arity=-2,
     flags="write denyoom",
-    keys=(KeySpec("RW access update variable_flags", flags_of=_flags),),
+    keys=(KeySpec("RW access update variable_flags", flags_of=_key_flags),),
     since="3.2.0",
     group="bitmap",
     event="setbit",
@@ -345,17 +343,17 @@ def bitfield(client: Client, args: list[bytes]) -> bytes:
 
     Performs arbitrary bitfield integer operations on strings.
     Complexity: O(1) for each subcommand specified
-    """  # noqa: E501 - the first line is the syntax that COMMAND DOCS shows
-    operations = _operations(client, args)
+    """  # noqa: E501
+    operations = _parse_operations(client, args)
     writes = [operation for operation in operations if operation.name != b"get"]
     if not writes:
-        return _read(client, args[1], operations)
+        return _read_fields(client, args[1], operations)
     db = client.db
     found = db.lookup_write(args[1])
     size = max((operation.offset + operation.bits + 7) >> 3 for operation in writes)
     if found is not None and type(found) is not bytes and type(found) is not bytearray:
         raise WrongTypeError
-    longer = found is None or len(found) < size
+    grows = found is None or len(found) < size
     value = found if found is not None else b""
     replies = []
     changes = 0
@@ -369,8 +367,8 @@ def bitfield(client: Client, args: list[bytes]) -> bytes:
             replies.append(client.resp.null)
             continue
         replies.append(integer(before if operation.name == b"set" else number))
-        if longer or number != before:
-            value = writable(client, value, size)
+        if grows or number != before:
+            value = make_writable(client, value, size)
             operation.write(value, number)
             changes += 1
     if changes:
@@ -382,7 +380,7 @@ def bitfield(client: Client, args: list[bytes]) -> bytes:
     return array(replies)
 
 
-def _read(client: Client, name: bytes, operations: list[_Operation]) -> bytes:
+def _read_fields(client: Client, name: bytes, operations: list[_Operation]) -> bytes:
     value = read_string(client, name) or b""
     return array([integer(operation.read(value)) for operation in operations])
 
@@ -394,7 +392,7 @@ def bitfield_ro(client: Client, args: list[bytes]) -> bytes:
     Performs arbitrary read-only bitfield integer operations on strings.
     Complexity: O(1) for each subcommand specified
     """
-    operations = _operations(client, args)
+    operations = _parse_operations(client, args)
     if any(operation.name != b"get" for operation in operations):
         raise CommandError("BITFIELD_RO only supports the GET subcommand")
-    return _read(client, args[1], operations)
+    return _read_fields(client, args[1], operations)

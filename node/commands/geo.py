@@ -1,10 +1,7 @@
-"""Places in sorted sets: GEOADD, GEOPOS, GEODIST, GEOHASH (Redis: geo.c). Searches: `geo_search`.
+"""Geospatial commands (Redis: geo.c).
 
-Law: a place is a member whose score is its geohash of 52 bits; the set is a sorted set like any other.
-
-Places near a place: GEOSEARCH, GEOSEARCHSTORE and the older GEORADIUS family (Redis: geo.c).
-
-Law: a search reads the scores of at most nine cells out of the set's index, never all members.
+A geospatial index is an ordinary sorted set whose scores are 52-bit geohashes. A search reads the score ranges of at
+most nine geohash cells, not the whole set.
 """
 
 from __future__ import annotations
@@ -28,13 +25,13 @@ _UNITS_M = {b"m": 1.0, b"km": 1000.0, b"ft": 0.3048, b"mi": 1609.34}
 _ALPHABET = "0123456789bcdefghjkmnpqrstuvwxyz"
 _HASH_CHARS = 11
 _DISTANCE_SCALE = 10_000
-"""Distances have four digits behind the point."""
+"""Distances are reported with four decimals."""
 
 _ROUNDED_MAX = float(1 << 63)
 
 
-def parse_place(longitude: bytes, latitude: bytes) -> tuple[float, float]:
-    """parse_place(b"13.36", b"38.11") -> (13.36, 38.11); CommandError where the earth has no such place."""
+def parse_coordinates(longitude: bytes, latitude: bytes) -> tuple[float, float]:
+    """Parse a longitude and a latitude, or raise CommandError if they are out of range."""
     x, y = parse_float(longitude), parse_float(latitude)
     if not (abs(x) <= LONGITUDE_MAX and abs(y) <= LATITUDE_MAX):
         raise CommandError(f"invalid longitude,latitude pair {x:f},{y:f}")
@@ -42,28 +39,28 @@ def parse_place(longitude: bytes, latitude: bytes) -> tuple[float, float]:
 
 
 def parse_unit(text: bytes) -> float:
-    """parse_unit(b"km") -> 1000.0: how many metres it has."""
-    metres = _UNITS_M.get(text.lower())
-    if metres is None:
+    """Return the length of a distance unit in meters."""
+    meters = _UNITS_M.get(text.lower())
+    if meters is None:
         raise CommandError("unsupported unit provided. please use M, KM, FT, MI")
-    return metres
+    return meters
 
 
 def distance_reply(distance: float) -> bytes:
-    """distance_reply(1.5) -> b"$6\\r\\n1.5000\\r\\n" in either protocol (Redis: addReplyDoubleDistance)."""
+    """Encode a distance as a bulk string in either protocol (Redis: addReplyDoubleDistance)."""
     scaled = distance * _DISTANCE_SCALE
     units = round(scaled) if scaled < _ROUNDED_MAX else 1 << 63
     return bulk(b"%d.%04d" % divmod(units, _DISTANCE_SCALE))
 
 
-def place_reply(client: Client, score: float) -> bytes:
-    """place_reply(client, score) -> an array of longitude and latitude (Redis: addReplyHumanLongDouble)."""
+def coordinates_reply(client: Client, score: float) -> bytes:
+    """Encode a geohash score as [longitude, latitude] (Redis: addReplyHumanLongDouble)."""
     texts = [(f"{value:.17f}".rstrip("0").rstrip(".") or "0").encode() for value in decode(score)]
     return array([bulk(text) if client.resp.version == 2 else b",%b\r\n" % text for text in texts])
 
 
 class _AddOptions(Options):
-    """GEOADD's; ZADD, which gets them, says whether they fit."""
+    """The options of GEOADD, which are passed on to ZADD."""
 
     nx: bool = flag("NX")
     xx: bool = flag("XX")
@@ -72,7 +69,7 @@ class _AddOptions(Options):
 
 @command("geoadd", arity=-5, flags="write denyoom", keys=key("RW update"), since="3.2.0", group="geo", event="zadd")
 def geoadd(client: Client, args: list[bytes]) -> bytes:
-    """GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...] -> how many were added
+    """GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...] -> number of members added
 
     Adds one or more members to a geospatial index. The key is created if it doesn't exist.
 
@@ -98,7 +95,7 @@ def _as_zadd(args: list[bytes]) -> list[bytes]:
         raise SyntaxError_
     replaced = [b"ZADD", *args[1:first]]
     for at in range(first, len(args), 3):
-        replaced += [b"%d" % encode(*parse_place(args[at], args[at + 1])), args[at + 2]]
+        replaced += [b"%d" % encode(*parse_coordinates(args[at], args[at + 1])), args[at + 2]]
     return replaced
 
 
@@ -112,7 +109,7 @@ def geopos(client: Client, args: list[bytes]) -> bytes:
     """
     zset = read_sorted_set(client, args[1])
     scores = [None if zset is None else zset.scores.get(member) for member in args[2:]]
-    return array([client.resp.null_array if score is None else place_reply(client, score) for score in scores])
+    return array([client.resp.null_array if score is None else coordinates_reply(client, score) for score in scores])
 
 
 @command("geodist", arity=-4, flags="readonly", keys=key("RO access"), since="3.2.0", group="geo")
@@ -147,33 +144,33 @@ def geohash(client: Client, args: list[bytes]) -> bytes:
 
 
 def _standard_geohash(score: float) -> bytes:
-    """The place in the notation of geohash.org, where latitudes go to 90: eleven characters, the last one always 0."""
+    """Return the 11-character geohash.org string, which uses latitudes up to 90. The last character is always 0."""
     bits = encode(*decode(score), latitude_max=90.0)
     characters = [_ALPHABET[bits >> 47 - 5 * at & 31] for at in range(_HASH_CHARS - 1)]
     return ("".join(characters) + _ALPHABET[0]).encode()
 
 
-def _size(text: bytes, name: str) -> float:
+def _parse_size(text: bytes, name: str) -> float:
     return parse_float(text, f"need numeric {name}")
 
 
-def _radius(radius: bytes, unit: bytes) -> tuple[float, float]:
-    """(radius, metres in its unit)"""
-    found = _size(radius, "radius")
+def _parse_radius(radius: bytes, unit: bytes) -> tuple[float, float]:
+    """Return (radius, meters per unit)."""
+    found = _parse_size(radius, "radius")
     if found < 0:
         raise CommandError("radius cannot be negative")
     return found, parse_unit(unit)
 
 
-def _box(width: bytes, height: bytes, unit: bytes) -> tuple[float, float, float]:
-    """(width, height, metres in their unit)"""
-    found = _size(width, "width"), _size(height, "height")
+def _parse_box(width: bytes, height: bytes, unit: bytes) -> tuple[float, float, float]:
+    """Return (width, height, meters per unit)."""
+    found = _parse_size(width, "width"), _parse_size(height, "height")
     if min(found) < 0:
         raise CommandError("height or width cannot be negative")
     return *found, parse_unit(unit)
 
 
-def _count(text: bytes) -> int:
+def _parse_count(text: bytes) -> int:
     count = parse_integer(text)
     if count <= 0:
         raise CommandError("COUNT must be > 0")
@@ -181,22 +178,22 @@ def _count(text: bytes) -> int:
 
 
 class _Options(Options):
-    """What all of them take."""
+    """The options common to all search commands."""
 
     with_distance: bool = flag("WITHDIST")
     with_hash: bool = flag("WITHHASH")
-    with_place: bool = flag("WITHCOORD")
+    with_coordinates: bool = flag("WITHCOORD")
     any: bool = flag("ANY")
-    count: int = option("COUNT", _count, 0)
+    count: int = option("COUNT", _parse_count, 0)
     descending: bool | None = choice({"ASC": False, "DESC": True}, default=None)
 
     def check_storing(self, stores: str) -> None:
-        """check_storing("GEOSEARCHSTORE") raises CommandError if more than scores is asked for; "" stores nothing."""
-        if stores and (self.with_distance or self.with_hash or self.with_place):
+        """Reject WITH options if the result is stored. `stores` names the storing command or option, or is empty."""
+        if stores and (self.with_distance or self.with_hash or self.with_coordinates):
             raise CommandError(f"{stores} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
 
     def check_any(self) -> None:
-        """check_any() raises CommandError for ANY without COUNT."""
+        """Reject ANY without COUNT."""
         if self.any and not self.count:
             raise CommandError("the ANY argument requires COUNT argument")
 
@@ -208,9 +205,9 @@ class _RadiusOptions(_Options):
 
 class _SearchOptions(_Options):
     member: bytes | None = option("FROMMEMBER", bytes, None, group="from")
-    place: tuple[float, float] | None = option("FROMLONLAT", parse_place, None, takes=2, group="from")
-    radius: tuple[float, float] | None = option("BYRADIUS", _radius, None, takes=2, group="by")
-    box: tuple[float, float, float] | None = option("BYBOX", _box, None, takes=3, group="by")
+    center: tuple[float, float] | None = option("FROMLONLAT", parse_coordinates, None, takes=2, group="from")
+    radius: tuple[float, float] | None = option("BYRADIUS", _parse_radius, None, takes=2, group="by")
+    box: tuple[float, float, float] | None = option("BYBOX", _parse_box, None, takes=3, group="by")
 
 
 class _SearchStoreOptions(_SearchOptions):
@@ -220,10 +217,10 @@ class _SearchStoreOptions(_SearchOptions):
 _AnySearch = TypeVar("_AnySearch", bound=_SearchOptions)
 
 
-# -- searching
+# Searching
 
 
-def _place_of(zset: SortedSet, member: bytes) -> tuple[float, float]:
+def _member_coordinates(zset: SortedSet, member: bytes) -> tuple[float, float]:
     score = zset.scores.get(member)
     if score is None:
         raise CommandError("could not decode requested zset member")
@@ -231,7 +228,7 @@ def _place_of(zset: SortedSet, member: bytes) -> tuple[float, float]:
 
 
 def _search(zset: SortedSet, shape: Circle | Box, options: _Options) -> list[Found]:
-    """What lies inside, as many as COUNT allows: the nearest ones, unless ANY will do. O(n + m log m)."""
+    """Return the members inside a shape. COUNT keeps the nearest ones unless ANY is given. O(n + m log m)."""
     found = inside(zset.index, shape, options.count if options.any else 0)
     descending = options.descending
     if descending is None and options.count and not options.any:
@@ -242,7 +239,7 @@ def _search(zset: SortedSet, shape: Circle | Box, options: _Options) -> list[Fou
 
 
 def _reply(client: Client, found: list[Found], options: _Options, unit_m: float) -> bytes:
-    if not (options.with_distance or options.with_hash or options.with_place):
+    if not (options.with_distance or options.with_hash or options.with_coordinates):
         return bulk_array([member for _, member, _ in found])
     rows = []
     for meters, member, score in found:
@@ -251,14 +248,14 @@ def _reply(client: Client, found: list[Found], options: _Options, unit_m: float)
             row.append(distance_reply(meters / unit_m))
         if options.with_hash:
             row.append(integer(int(score)))
-        if options.with_place:
-            row.append(place_reply(client, score))
+        if options.with_coordinates:
+            row.append(coordinates_reply(client, score))
         rows.append(array(row))
     return array(rows)
 
 
-def _stored(client: Client, name: bytes, found: list[Found], unit_m: float | None) -> bytes:
-    """Store what was found, with distances as scores if they have a unit."""
+def _store_results(client: Client, name: bytes, found: list[Found], unit_m: float | None) -> bytes:
+    """Store the results. If `unit_m` is given, the scores are distances in that unit."""
     scores = {member: score if unit_m is None else distance / unit_m for distance, member, score in found}
     reply = store(client, name, scores)
     if scores:
@@ -266,37 +263,37 @@ def _stored(client: Client, name: bytes, found: list[Found], unit_m: float | Non
     return reply
 
 
-# -- GEOSEARCH
+# GEOSEARCH
 
 
-def _shape(zset: SortedSet, options: _SearchOptions) -> tuple[Circle | Box, float]:
-    """The shape, and how many metres its unit has."""
-    assert options.place is not None or options.member is not None
-    place = options.place or _place_of(zset, options.member or b"")
+def _search_area(zset: SortedSet, options: _SearchOptions) -> tuple[Circle | Box, float]:
+    """Return the search area and the meters per unit."""
+    assert options.center is not None or options.member is not None
+    center = options.center or _member_coordinates(zset, options.member or b"")
     if options.box is not None:
         width, height, unit_m = options.box
-        return Box(*place, width * unit_m, height * unit_m), unit_m
+        return Box(*center, width * unit_m, height * unit_m), unit_m
     assert options.radius is not None
     radius, unit_m = options.radius
-    return Circle(*place, radius * unit_m), unit_m
+    return Circle(*center, radius * unit_m), unit_m
 
 
-def _parsed(kind: type[_AnySearch], args: list[bytes], first: int, zset: SortedSet | None) -> _AnySearch:
-    """The options. Redis looks the member up while it parses: that it is missing is told before what comes later."""
+def _parse_search(kind: type[_AnySearch], args: list[bytes], first: int, zset: SortedSet | None) -> _AnySearch:
+    """Parse the options. As in Redis, a missing FROMMEMBER is reported before errors in later options."""
     try:
         return kind.parse(args, first)
     except CommandError:
         words = [arg.lower() for arg in args[first:-1]]
         origin = next((at for at, word in enumerate(words) if word in (b"frommember", b"fromlonlat")), None)
         if zset is not None and origin is not None and words[origin] == b"frommember":
-            _place_of(zset, args[first + origin + 1])
+            _member_coordinates(zset, args[first + origin + 1])
         raise
 
 
 def _check_search(args: list[bytes], options: _SearchOptions, stores: str) -> None:
     name = as_text(args[0])
     options.check_storing(stores)
-    if options.member is None and options.place is None:
+    if options.member is None and options.center is None:
         raise CommandError(f"exactly one of FROMMEMBER or FROMLONLAT can be specified for {name}")
     if options.radius is None and options.box is None:
         raise CommandError(f"exactly one of BYRADIUS and BYBOX can be specified for {name}")
@@ -305,18 +302,18 @@ def _check_search(args: list[bytes], options: _SearchOptions, stores: str) -> No
 
 @command("geosearch", arity=-7, flags="readonly", keys=key("RO access"), since="6.2.0", group="geo")
 def geosearch(client: Client, args: list[bytes]) -> bytes:
-    """GEOSEARCH key <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI>> [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH] -> an array of members, or of what was asked for with each
+    """GEOSEARCH key <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI>> [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH] -> array of members, each with the requested details
 
     Queries a geospatial index for members inside an area of a box or a circle.
 
     Complexity: O(N+log(M)) where N is the number of elements in the grid-aligned bounding box area around the shape provided as the filter and M is the number of items inside the shape
-    """  # noqa: E501 - lines that COMMAND DOCS shows
+    """  # noqa: E501
     zset = read_sorted_set(client, args[1])
-    options = _parsed(_SearchOptions, args, 2, zset)
+    options = _parse_search(_SearchOptions, args, 2, zset)
     _check_search(args, options, "")
     if zset is None:
         return EMPTY_ARRAY
-    shape, unit_m = _shape(zset, options)
+    shape, unit_m = _search_area(zset, options)
     return _reply(client, _search(zset, shape, options), options, unit_m)
 
 
@@ -334,21 +331,21 @@ def geosearchstore(client: Client, args: list[bytes]) -> bytes:
     Queries a geospatial index for members inside an area of a box or a circle, optionally stores the result.
 
     Complexity: O(N+log(M)) where N is the number of elements in the grid-aligned bounding box area around the shape provided as the filter and M is the number of items inside the shape
-    """  # noqa: E501 - lines that COMMAND DOCS shows
+    """  # noqa: E501
     zset = read_sorted_set(client, args[2])
-    options = _parsed(_SearchStoreOptions, args, 3, zset)
+    options = _parse_search(_SearchStoreOptions, args, 3, zset)
     _check_search(args, options, "GEOSEARCHSTORE")
     if zset is None:
-        return _stored(client, args[1], [], None)
-    shape, unit_m = _shape(zset, options)
-    return _stored(client, args[1], _search(zset, shape, options), unit_m if options.distances else None)
+        return _store_results(client, args[1], [], None)
+    shape, unit_m = _search_area(zset, options)
+    return _store_results(client, args[1], _search(zset, shape, options), unit_m if options.distances else None)
 
 
-# -- GEORADIUS and GEORADIUSBYMEMBER
+# GEORADIUS and GEORADIUSBYMEMBER
 
 
 def _store_position(args: Sequence[bytes]) -> int:
-    """Where the last STORE or STOREDIST has its key, or 0 (Redis: georadiusGetKeys)."""
+    """Return the position of the last STORE or STOREDIST key, or 0 (Redis: georadiusGetKeys)."""
     found = 0
     at = 5
     while at + 1 < len(args):
@@ -368,25 +365,25 @@ def _radius_keys(start: int) -> tuple[KeySpec, ...]:
     return (*key("RO access"), *targets)
 
 
-def _near(client: Client, args: list[bytes], first: int, kind: type[_Options]) -> bytes:
-    """All four of them: `first` is where the options begin; the radius and its unit stand before them."""
+def _georadius(client: Client, args: list[bytes], first: int, kind: type[_Options]) -> bytes:
+    """Run any GEORADIUS variant. The options start at `first`, after the radius and its unit."""
     zset = read_sorted_set(client, args[1])
-    place = (0.0, 0.0)
+    center = (0.0, 0.0)
     radius, unit_m = 0.0, 1.0
     if first == 6:
-        place = parse_place(args[2], args[3])
+        center = parse_coordinates(args[2], args[3])
     elif zset is not None:
-        place = _place_of(zset, args[2])
+        center = _member_coordinates(zset, args[2])
     if first == 6 or zset is not None:
-        radius, unit_m = _radius(args[first - 2], args[first - 1])
+        radius, unit_m = _parse_radius(args[first - 2], args[first - 1])
     options = kind.parse(args, first) if len(args) > first else kind()
     target = _store_position(args) if isinstance(options, _RadiusOptions) else 0
     options.check_storing("STORE option in GEORADIUS" if target else "")
     options.check_any()
-    found = [] if zset is None else _search(zset, Circle(*place, radius * unit_m), options)
+    found = [] if zset is None else _search(zset, Circle(*center, radius * unit_m), options)
     if not target:
         return _reply(client, found, options, unit_m) if found else EMPTY_ARRAY
-    return _stored(client, args[target], found, unit_m if args[target - 1].lower() == b"storedist" else None)
+    return _store_results(client, args[target], found, unit_m if args[target - 1].lower() == b"storedist" else None)
 
 
 @command(
@@ -405,8 +402,8 @@ def georadius(client: Client, args: list[bytes]) -> bytes:
     Queries a geospatial index for members within a distance from a coordinate, optionally stores the result.
 
     Complexity: O(N+log(M)) where N is the number of elements inside the bounding box of the circular area delimited by center and radius and M is the number of items inside the index.
-    """  # noqa: E501 - lines that COMMAND DOCS shows
-    return _near(client, args, 6, _RadiusOptions)
+    """  # noqa: E501
+    return _georadius(client, args, 6, _RadiusOptions)
 
 
 @command(
@@ -425,8 +422,8 @@ def georadiusbymember(client: Client, args: list[bytes]) -> bytes:
     Queries a geospatial index for members within a distance from a member, optionally stores the result.
 
     Complexity: O(N+log(M)) where N is the number of elements inside the bounding box of the circular area delimited by center and radius and M is the number of items inside the index.
-    """  # noqa: E501 - lines that COMMAND DOCS shows
-    return _near(client, args, 5, _RadiusOptions)
+    """  # noqa: E501
+    return _georadius(client, args, 5, _RadiusOptions)
 
 
 @command("georadius_ro", arity=-6, flags="readonly", keys=key("RO access"), since="3.2.10", group="geo")
@@ -436,8 +433,8 @@ def georadius_ro(client: Client, args: list[bytes]) -> bytes:
     Returns members from a geospatial index that are within a distance from a coordinate.
 
     Complexity: O(N+log(M)) where N is the number of elements inside the bounding box of the circular area delimited by center and radius and M is the number of items inside the index.
-    """  # noqa: E501 - lines that COMMAND DOCS shows
-    return _near(client, args, 6, _Options)
+    """  # noqa: E501
+    return _georadius(client, args, 6, _Options)
 
 
 @command("georadiusbymember_ro", arity=-5, flags="readonly", keys=key("RO access"), since="3.2.10", group="geo")
@@ -447,5 +444,5 @@ def georadiusbymember_ro(client: Client, args: list[bytes]) -> bytes:
     Returns members from a geospatial index that are within a distance from a member.
 
     Complexity: O(N+log(M)) where N is the number of elements inside the bounding box of the circular area delimited by center and radius and M is the number of items inside the index.
-    """  # noqa: E501 - lines that COMMAND DOCS shows
-    return _near(client, args, 5, _Options)
+    """  # noqa: E501
+    return _georadius(client, args, 5, _Options)

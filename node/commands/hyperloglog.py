@@ -1,6 +1,6 @@
-"""HyperLogLog: PFADD, PFCOUNT, PFMERGE, and what Redis has to test them (Redis: hyperloglog.c).
+"""HyperLogLog commands (Redis: hyperloglog.c).
 
-Law: the value is a string, and its bytes are Redis's; what they mean is known to `values.hyperloglog` alone.
+A HyperLogLog is a string in Redis's format, which `values.hyperloglog` implements.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from ..values import hyperloglog as hll
 
 _SELF_TEST_ELEMENTS = 100_000
 _SELF_TEST_ERRORS = 6
-"""The estimate may be wrong by so many times the standard error."""
+"""The tolerated error, as a multiple of the standard error."""
 
 
-def _checked(value: object) -> bytes | bytearray:
-    """The value if it is a HyperLogLog."""
+def _require_hll(value: object) -> bytes | bytearray:
+    """Return the value, or raise an error if it is not a HyperLogLog."""
     if type(value) is not bytes and type(value) is not bytearray:
         raise WrongTypeError
     if not hll.is_valid(value):
@@ -27,7 +27,7 @@ def _checked(value: object) -> bytes | bytearray:
     return value
 
 
-def _corrupted() -> CommandError:
+def _corruption_error() -> CommandError:
     return CommandError("Corrupted HLL object detected", "INVALIDOBJ")
 
 
@@ -51,8 +51,8 @@ def pfadd(client: Client, args: list[bytes]) -> bytes:
         value = bytearray(hll.EMPTY)
         changes = 1
     else:
-        _checked(found)
-        # A sparse one may turn out to be corrupted at the second element: then nothing must have been changed.
+        _require_hll(found)
+        # A sparse value may prove corrupt after the first element was added, so work on a copy.
         in_place = type(found) is bytearray and (len(args) == 3 or hll.is_dense(found))
         value = found if in_place else bytearray(found)
     sparse_max_bytes = client.server.config.hll_sparse_max_bytes
@@ -64,20 +64,20 @@ def pfadd(client: Client, args: list[bytes]) -> bytes:
         try:
             larger = hll.raise_register(value, *hll.register_of(element), sparse_max_bytes)
         except hll.CorruptedError:
-            raise _corrupted() from None
+            raise _corruption_error() from None
         if larger is not None:
             value = larger
             changes += 1
     if not changes:
         return ZERO
     hll.touch(value)
-    _changed(client, args[1], found, value)
+    _commit(client, args[1], found, value)
     db.keyspace.dirty += changes - 1
     return ONE
 
 
-def _changed(client: Client, name: bytes, found: object, value: bytearray, event: bytes | None = None) -> None:
-    """The key holds the value now, which may be the one that it held."""
+def _commit(client: Client, name: bytes, found: object, value: bytearray, event: bytes | None = None) -> None:
+    """Record a change, storing the value unless it was modified in place."""
     if value is found:
         client.db.mark_modified(name, event)
     else:
@@ -88,20 +88,20 @@ def _registers(value: bytes | bytearray) -> bytes:
     try:
         return hll.registers(value)
     except hll.CorruptedError:
-        raise _corrupted() from None
+        raise _corruption_error() from None
 
 
-def _united(client: Client, names: list[bytes]) -> tuple[bytes, bool]:
-    """The largest of each register, and whether one of the values is dense."""
-    united = bytes(hll.REGISTERS)
+def _merge_registers(client: Client, names: list[bytes]) -> tuple[bytes, bool]:
+    """Return the maximum of each register over the keys, and whether any of them is dense."""
+    merged = bytes(hll.REGISTERS)
     dense = False
     for name in names:
         found = client.db.lookup_read(name)
         if found is not None:
-            value = _checked(found)
+            value = _require_hll(found)
             dense = dense or hll.is_dense(value)
-            united = hll.union(united, _registers(value))
-    return united, dense
+            merged = hll.union(merged, _registers(value))
+    return merged, dense
 
 
 @command(
@@ -114,28 +114,29 @@ def _united(client: Client, names: list[bytes]) -> tuple[bytes, bool]:
     event="",
 )
 def pfcount(client: Client, args: list[bytes]) -> bytes:
-    """PFCOUNT key [key ...] -> about how many different elements were added to them all
+    """PFCOUNT key [key ...] -> estimated number of distinct elements
 
-    Returns the approximated cardinality of the set(s) observed by the HyperLogLog key(s).
+    Returns the approximated cardinality of the set(s) observed by the HyperLogLog key(s). The count is cached in the
+    value, so the command may be replicated.
 
     A count is kept in the value until something is added, and replicas are told to do the same.
     Complexity: O(1) with a very small average constant time when called with a single key. O(N) with N being the number of keys, and much bigger constant times, when called with multiple keys.
-    """  # noqa: E501 - lines that COMMAND DOCS shows
+    """  # noqa: E501
     if len(args) > 2:
-        return integer(hll.estimate(_united(client, args[1:])[0]))
+        return integer(hll.estimate(_merge_registers(client, args[1:])[0]))
     found = client.db.lookup_read(args[1])
     if found is None:
         return ZERO
-    value = _checked(found)
+    value = _require_hll(found)
     count = hll.cached_count(value)
     if count is None:
         count = hll.estimate(_registers(value))
         if client.flags & CLIENT_PRIMARY or not client.server.replication.is_replica:
             kept = value if type(value) is bytearray else bytearray(value)
             hll.cache_count(kept, count)
-            _changed(client, args[1], found, kept, b"")
+            _commit(client, args[1], found, kept, b"")
         elif type(value) is bytearray:
-            hll.cache_count(value, count)  # of no interest to anybody else
+            hll.cache_count(value, count)  # a replica's local cache does not count as a change
     return integer(count)
 
 
@@ -154,16 +155,16 @@ def pfmerge(client: Client, args: list[bytes]) -> bytes:
     Merges one or more HyperLogLog values into a single key.
     Complexity: O(N) to merge N HyperLogLogs, but with high constant times.
     """
-    united, dense = _united(client, args[1:])
+    merged, dense = _merge_registers(client, args[1:])
     found = client.db.lookup_write(args[1])
-    present = hll.EMPTY if found is None else _checked(found)
-    value = hll.raised(present, united, client.server.config.hll_sparse_max_bytes, dense=dense)
+    present = hll.EMPTY if found is None else _require_hll(found)
+    value = hll.raised(present, merged, client.server.config.hll_sparse_max_bytes, dense=dense)
     hll.touch(value)
     client.db.put(args[1], value)
     return OK
 
 
-# -- for tests
+# Debugging commands
 
 
 def _get_registers(client: Client, name: bytes, value: bytes | bytearray) -> bytes:
@@ -178,7 +179,7 @@ def _decode(client: Client, name: bytes, value: bytes | bytearray) -> bytes:
     try:
         runs = [*hll.runs(value)]
     except hll.CorruptedError:
-        raise _corrupted() from None
+        raise _corruption_error() from None
     texts = [f"v:{number},{length}" if number else f"{'zZ'[size - 1]}:{length}" for number, length, size in runs]
     return bulk(" ".join(texts).encode())
 
@@ -191,14 +192,14 @@ def _to_dense(client: Client, name: bytes, value: bytes | bytearray) -> bytes:
     if hll.is_dense(value):
         return ZERO
     try:
-        made = hll.dense(value)
+        converted = hll.dense(value)
     except hll.CorruptedError:
-        raise _corrupted() from None
+        raise _corruption_error() from None
     if type(value) is bytearray:
-        value[:] = made  # nothing that anybody watches has changed
+        value[:] = converted  # converting in place does not fail WATCH
         client.db.keyspace.dirty += 1
     else:
-        client.db.put(name, made, b"")
+        client.db.put(name, converted, b"")
     return ONE
 
 
@@ -220,15 +221,15 @@ _DEBUG: dict[bytes, Callable[[Client, bytes, bytes | bytearray], bytes]] = {
     event="",
 )
 def pfdebug(client: Client, args: list[bytes]) -> bytes:
-    """PFDEBUG <GETREG | DECODE | ENCODING | TODENSE> key -> all registers, the runs, "dense" or "sparse", or 1 if it is dense now
+    """PFDEBUG <GETREG | DECODE | ENCODING | TODENSE> key -> the registers, the runs, the encoding, or 1 if it was converted
 
     Internal commands for debugging HyperLogLog values.
     Complexity: N/A
-    """  # noqa: E501 - the first line is the syntax that COMMAND DOCS shows
+    """  # noqa: E501
     found = client.db.lookup_write(args[2])
     if found is None:
         raise CommandError("The specified key does not exist")
-    value = _checked(found)
+    value = _require_hll(found)
     run = _DEBUG.get(args[1].lower())
     if run is None:
         raise CommandError(f"Unknown PFDEBUG subcommand '{as_text(args[1])}'")
@@ -239,7 +240,8 @@ def pfdebug(client: Client, args: list[bytes]) -> bytes:
 def pfselftest(client: Client, args: list[bytes]) -> bytes:
     """PFSELFTEST -> OK
 
-    An internal command for testing HyperLogLog values.
+    An internal command for testing HyperLogLog values. It uses a hundredth as many elements as Redis does, because it
+    blocks other clients.
 
     With a hundredth of the elements that redis-server takes, for other clients wait meanwhile.
     Complexity: N/A
@@ -249,7 +251,7 @@ def pfselftest(client: Client, args: list[bytes]) -> bytes:
     dense = bytearray(hll.dense(hll.EMPTY))
     dense[hll.HEADER_BYTES :] = hll.packed_registers(numbers)
     if hll.registers(dense) != numbers:
-        raise CommandError("TESTFAILED registers are not what they were set to")
+        raise CommandError("TESTFAILED register round trip mismatch")
     dense, sparse = hll.dense(hll.EMPTY), bytearray(hll.EMPTY)
     seed = rng.getrandbits(64)
     checkpoint = 1

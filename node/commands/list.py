@@ -1,14 +1,7 @@
-"""Commands of a single list (Redis: t_list.c); see also `lists_moving` and `lists_blocking`.
+"""List commands (Redis: t_list.c).
 
-Law: a list is never empty: the command that takes its last element deletes the key.
-
-List commands of several keys: LMPOP, LMOVE, RPOPLPUSH, and what their blocking forms share.
-
-Law: the first key that holds a list is the one that is used, in the order of the arguments.
-
-List commands that wait for an element: BLPOP, BRPOP, BLMPOP, BLMOVE, BRPOPLPUSH (Redis: t_list.c).
-
-Law: each is propagated as its non-blocking form; inside a transaction none waits.
+Removing a list's last element deletes its key. Commands that pop from several keys use the first one that exists.
+Blocking commands are propagated as their non-blocking forms and never block inside a transaction.
 """
 
 from __future__ import annotations
@@ -25,7 +18,7 @@ from ..values.list.list import List
 
 
 def find_list(client: Client, name: bytes) -> List | None:
-    """find_list(client, key) -> the list for a writing command, or None; WrongTypeError for another type."""
+    """Look up a list for writing. Return None if the key is missing, or raise WrongTypeError."""
     value = client.db.lookup_write(name)
     if value is None or type(value) is List:
         return value
@@ -33,14 +26,14 @@ def find_list(client: Client, name: bytes) -> List | None:
 
 
 def read_list(client: Client, name: bytes) -> List | None:
-    """read_list(client, key) -> the list for a reading command, or None; WrongTypeError for another type."""
+    """Look up a list for reading. Return None if the key is missing, or raise WrongTypeError."""
     value = client.db.lookup_read(name)
     if value is None or type(value) is List:
         return value
     return client.db.unpack_for_read(name, value, List)
 
 
-# -- pushing
+# Pushing
 
 
 @command(
@@ -128,7 +121,7 @@ def rpush(client: Client, args: list[bytes]) -> bytes:
     categories="list",
 )
 def lpushx(client: Client, args: list[bytes]) -> bytes:
-    """LPUSHX key element [element ...] -> the length of the list, 0 if there is none
+    """LPUSHX key element [element ...] -> the length of the list, or 0 if the key is missing
 
     Prepends one or more elements to a list only when the list exists.
     Complexity: O(1) for each element added
@@ -147,7 +140,7 @@ def lpushx(client: Client, args: list[bytes]) -> bytes:
     categories="list",
 )
 def rpushx(client: Client, args: list[bytes]) -> bytes:
-    """RPUSHX key element [element ...] -> the length of the list, 0 if there is none
+    """RPUSHX key element [element ...] -> the length of the list, or 0 if the key is missing
 
     Appends one or more elements to a list only when the list exists.
     Complexity: O(1) for each element added
@@ -165,7 +158,7 @@ def rpushx(client: Client, args: list[bytes]) -> bytes:
     categories="list",
 )
 def linsert(client: Client, args: list[bytes]) -> bytes:
-    """LINSERT key <BEFORE | AFTER> pivot element -> the length of the list, 0 without list, -1 without pivot
+    """LINSERT key <BEFORE | AFTER> pivot element -> the new length, 0 if the key is missing, -1 if the pivot is
 
     Inserts an element before or after another element in a list.
     Complexity: O(N) where N is the number of elements to traverse before seeing the value pivot
@@ -183,7 +176,7 @@ def linsert(client: Client, args: list[bytes]) -> bytes:
     return integer(len(value))
 
 
-# -- popping
+# Popping
 
 
 @command(
@@ -262,19 +255,19 @@ def _pop_count(client: Client, args: list[bytes], *, left: bool) -> bytes:
 
 
 def take(client: Client, name: bytes, value: List, count: int, *, left: bool) -> list[bytes]:
-    """take(client, key, list, 3, left=True) -> up to 3 elements taken off; an empty list's key goes."""
+    """Pop up to `count` elements, and delete the key if the list becomes empty."""
     taken = value.take(count, client.server.config.list_max_listpack_size, left=left)
     client.db.mark_shrunk(name, value, b"lpop" if left else b"rpop")
     client.db.keyspace.dirty += len(taken) - 1
     return taken
 
 
-# -- reading
+# Reading
 
 
 @command("llen", arity=2, flags="readonly fast", keys=key("RO"), since="1.0.0", group="list", categories="list")
 def llen(client: Client, args: list[bytes]) -> bytes:
-    """LLEN key -> the length of the list, 0 without key
+    """LLEN key -> the length of the list, or 0 if the key is missing
 
     Returns the length of a list.
     Complexity: O(1)
@@ -316,14 +309,14 @@ def lrange(client: Client, args: list[bytes]) -> bytes:
 
 
 def _bounds(start: int, stop: int, length: int) -> tuple[int, int]:
-    """_bounds(0, -1, 5) -> (0, 5): Redis's inclusive range, negative from the end, as a half-open one."""
+    """Convert an inclusive range, in which negative indexes count from the end, to a half-open range."""
     if start < 0:
         start = max(start + length, 0)
     stop = stop + length + 1 if stop < 0 else min(stop + 1, length)
     return (start, stop) if start < stop else (0, 0)
 
 
-def _rank(text: bytes) -> int:
+def _parse_rank(text: bytes) -> int:
     rank = parse_integer_between(text, -INT64_MAX, INT64_MAX)
     if rank == 0:
         raise CommandError(
@@ -334,7 +327,7 @@ def _rank(text: bytes) -> int:
 
 
 class _PositionOptions(Options):
-    rank: int = option("RANK", _rank, 1)
+    rank: int = option("RANK", _parse_rank, 1)
     count: int | None = option("COUNT", partial(parse_non_negative, message="COUNT can't be negative"), None)
     limit: int = option("MAXLEN", partial(parse_non_negative, message="MAXLEN can't be negative"), 0)
 
@@ -363,7 +356,7 @@ def lpos(client: Client, args: list[bytes]) -> bytes:
     return integer(found[0]) if found else client.resp.null
 
 
-# -- changing in place
+# Changing in place
 
 
 @command(
@@ -395,7 +388,7 @@ def lset(client: Client, args: list[bytes]) -> bytes:
 
 @command("lrem", arity=4, flags="write", keys=key("RW delete"), since="1.0.0", group="list", categories="list")
 def lrem(client: Client, args: list[bytes]) -> bytes:
-    """LREM key count element -> how many were removed
+    """LREM key count element -> number of elements removed
 
     Removes elements from a list. Deletes the list if the last element was removed.
     Complexity: O(N) where N is the length of the list
@@ -415,7 +408,7 @@ def lrem(client: Client, args: list[bytes]) -> bytes:
 def ltrim(client: Client, args: list[bytes]) -> bytes:
     """LTRIM key start stop -> OK
 
-    Removes elements from both ends a list. Deletes the list if all elements were trimmed.
+    Removes elements from both ends of a list. Deletes the list if all elements were trimmed.
     Complexity: O(N) where N is the number of elements to be removed by the operation
     """
     start, stop = parse_integer(args[2]), parse_integer(args[3])
@@ -425,7 +418,7 @@ def ltrim(client: Client, args: list[bytes]) -> bytes:
     start, stop = _bounds(start, stop, len(value))
     removed = value.trim(start, stop, client.server.config.list_max_listpack_size)
     client.db.mark_shrunk(args[1], value)
-    client.db.keyspace.dirty += removed - 1  # none removed: WATCH fails all the same
+    client.db.keyspace.dirty += removed - 1  # WATCH fails even if nothing was removed
     return OK
 
 
@@ -440,7 +433,7 @@ class _PopOptions(Options):
 
 
 def first_list(client: Client, names: list[bytes]) -> tuple[bytes, List] | None:
-    """first_list(client, keys) -> the first key that holds a list, and the list; None if none exists."""
+    """Return the first existing key and its list, or None."""
     for name in names:
         value = find_list(client, name)
         if value is not None:
@@ -473,7 +466,7 @@ def parse_side(text: bytes, sides: tuple[bytes, bytes] = LEFT_RIGHT) -> bool:
 
 
 def pop_with_key(client: Client, found: tuple[bytes, List], count: int, *, left: bool) -> bytes:
-    """pop_with_key(...) -> LMPOP's reply, [key, [elements]]; propagated as LPOP or RPOP."""
+    """Pop elements and return LMPOP's reply. Propagate as LPOP or RPOP."""
     name, value = found
     taken = take(client, name, value, count, left=left)
     client.propagate_as([b"LPOP" if left else b"RPOP", name, b"%d" % len(taken)])
@@ -502,7 +495,7 @@ def lmpop(client: Client, args: list[bytes]) -> bytes:
 
 
 def move(client: Client, source: bytes, destination: bytes, *, from_left: bool, to_left: bool) -> bytes | None:
-    """move(...) -> the element moved from one list's end to another's, or None without source."""
+    """Move one element between lists and return it, or None if the source is missing."""
     origin = find_list(client, source)
     if origin is None:
         return None
@@ -565,16 +558,16 @@ def _timed_out(client: Client) -> bytes:
     return client.resp.null_array
 
 
-def _wait(client: Client, args: list[bytes], names: list[bytes], timeout_ms: int) -> bytes:
+def _block(client: Client, args: list[bytes], names: list[bytes], timeout_ms: int) -> bytes:
     return client.server.blocking.block(client, args, names, timeout_ms, _timed_out, value_type=List)
 
 
-def _pop(client: Client, args: list[bytes], *, left: bool) -> bytes:
+def _blocking_pop(client: Client, args: list[bytes], *, left: bool) -> bytes:
     timeout_ms = parse_timeout_ms(args[-1], client.server.clock.now_ms)
     names = args[1:-1]
     found = first_list(client, names)
     if found is None:
-        return _wait(client, args, names, timeout_ms) if client.may_block else client.resp.null_array
+        return _block(client, args, names, timeout_ms) if client.may_block else client.resp.null_array
     name, value = found
     fill = client.server.config.list_max_listpack_size
     element = value.popleft(fill) if left else value.pop(fill)
@@ -599,7 +592,7 @@ def blpop(client: Client, args: list[bytes]) -> bytes:
     Removes and returns the first element in a list. Blocks until an element is available otherwise.
     Complexity: O(N) where N is the number of provided keys
     """
-    return _pop(client, args, left=True)
+    return _blocking_pop(client, args, left=True)
 
 
 @command(
@@ -618,7 +611,7 @@ def brpop(client: Client, args: list[bytes]) -> bytes:
     Removes and returns the last element in a list. Blocks until an element is available otherwise.
     Complexity: O(N) where N is the number of provided keys
     """
-    return _pop(client, args, left=False)
+    return _blocking_pop(client, args, left=False)
 
 
 @command(
@@ -641,7 +634,7 @@ def blmpop(client: Client, args: list[bytes]) -> bytes:
     timeout_ms = parse_timeout_ms(args[1], client.server.clock.now_ms)
     found = first_list(client, names)
     if found is None:
-        return _wait(client, args, names, timeout_ms) if client.may_block else client.resp.null_array
+        return _block(client, args, names, timeout_ms) if client.may_block else client.resp.null_array
     return pop_with_key(client, found, count, left=left)
 
 
@@ -662,7 +655,7 @@ def blmove(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     from_left, to_left = parse_side(args[3]), parse_side(args[4])
-    return _move(client, args, [b"LMOVE", *args[1:5]], from_left=from_left, to_left=to_left)
+    return _blocking_move(client, args, [b"LMOVE", *args[1:5]], from_left=from_left, to_left=to_left)
 
 
 @command(
@@ -681,13 +674,15 @@ def brpoplpush(client: Client, args: list[bytes]) -> bytes:
     Pops an element from a list, pushes it to another list and returns it. Blocks until there is one.
     Complexity: O(1)
     """
-    return _move(client, args, [b"RPOPLPUSH", *args[1:3]], from_left=False, to_left=True)
+    return _blocking_move(client, args, [b"RPOPLPUSH", *args[1:3]], from_left=False, to_left=True)
 
 
-def _move(client: Client, args: list[bytes], propagated: list[bytes], *, from_left: bool, to_left: bool) -> bytes:
+def _blocking_move(
+    client: Client, args: list[bytes], propagated: list[bytes], *, from_left: bool, to_left: bool
+) -> bytes:
     timeout_ms = parse_timeout_ms(args[-1], client.server.clock.now_ms)
     if find_list(client, args[1]) is None:
-        return _wait(client, args, [args[1]], timeout_ms) if client.may_block else client.resp.null
+        return _block(client, args, [args[1]], timeout_ms) if client.may_block else client.resp.null
     element = move(client, args[1], args[2], from_left=from_left, to_left=to_left)
     assert element is not None
     client.propagate_as(propagated)

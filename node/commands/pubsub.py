@@ -1,4 +1,4 @@
-"""Messages between clients: SUBSCRIBE, PUBLISH, PUBSUB and their kin (Redis: pubsub.c)."""
+"""Pub/sub commands (Redis: pubsub.c)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ CHANNELS = keys("not_key")
 
 
 def _subscribe(client: Client, args: list[bytes], topic: Topic) -> bytes:
-    # In MULTI only the commands of a single node may: it always was so, and clients rely on it.
+    # For backward compatibility, Redis allows SUBSCRIBE and PSUBSCRIBE inside MULTI, but not SSUBSCRIBE.
     if client.flags & CLIENT_SCRIPT or (client.transaction is not None and topic is client.pubsub.shard_channels):
         raise CommandError(f"{as_text(args[0]).upper()} isn't allowed for a DENY BLOCKING client")
     pubsub = client.pubsub
@@ -92,18 +92,18 @@ def sunsubscribe(client: Client, args: list[bytes]) -> bytes:
     return _unsubscribe(client, args, client.server.pubsub.shard_channels)
 
 
-def _pass_on(client: Client, args: list[bytes], *, in_shard: bool) -> None:
-    """To who is subscribed elsewhere: other nodes, or outside of a cluster replicas, which read it in the stream."""
+def _forward(client: Client, args: list[bytes], *, in_shard: bool) -> None:
+    """Forward a message to other cluster nodes or, outside a cluster, to replicas through the journal."""
     peers = client.server.pubsub.peers
     if peers is not None:
         peers.publish(args[1], args[2], in_shard=in_shard)
-    elif not client.flags & CLIENT_PRIMARY:  # that stream goes on by itself
+    elif not client.flags & CLIENT_PRIMARY:  # the primary's stream is forwarded as it is
         client.server.journal.append(client.db.index, args)
 
 
 @command("publish", arity=3, flags=PUBLISHER, since="2.0.0", group=GROUP)
 def publish(client: Client, args: list[bytes]) -> bytes:
-    """PUBLISH channel message -> how many clients of this node got it
+    """PUBLISH channel message -> number of clients on this node that received it
 
     Posts a message to a channel.
     Complexity: O(N+M) where N is the number of subscribers and M the number of patterns subscribed to by any client.
@@ -111,29 +111,29 @@ def publish(client: Client, args: list[bytes]) -> bytes:
     server = client.server
     count = server.pubsub.publish(args[1], args[2])
     if server.journal.active or server.pubsub.peers is not None:
-        _pass_on(client, args, in_shard=False)
+        _forward(client, args, in_shard=False)
     return integer(count) if count else ZERO
 
 
 @command("spublish", arity=3, flags=PUBLISHER, keys=keys("not_key", 1, 1), since="7.0.0", group=GROUP)
 def spublish(client: Client, args: list[bytes]) -> bytes:
-    """SPUBLISH shardchannel message -> how many clients of this node got it
+    """SPUBLISH shardchannel message -> number of clients on this node that received it
 
     Posts a message to a shard channel.
     Complexity: O(N) where N is the number of subscribers.
     """
     server = client.server
     count = server.pubsub.publish_in_shard(args[1], args[2])
-    _pass_on(client, args, in_shard=True)
+    _forward(client, args, in_shard=True)
     return integer(count)
 
 
-def _active(args: list[bytes], topic: Topic) -> bytes:
+def _active_channels(args: list[bytes], topic: Topic) -> bytes:
     names = [*topic.subscribers]
     return bulk_array([*filter(matcher(args[2]), names)] if len(args) > 2 else names)
 
 
-def _counts(args: list[bytes], topic: Topic) -> bytes:
+def _subscriber_counts(args: list[bytes], topic: Topic) -> bytes:
     return array([part for name in args[2:] for part in (bulk(name), integer(topic.count(name)))])
 
 
@@ -144,7 +144,7 @@ def pubsub_channels(client: Client, args: list[bytes]) -> bytes:
     Returns the active channels.
     Complexity: O(N) where N is the number of active channels.
     """
-    return _active(args, client.server.pubsub.channels)
+    return _active_channels(args, client.server.pubsub.channels)
 
 
 @command("pubsub|numsub", arity=-2, flags=QUERY, since="2.8.0", group=GROUP)
@@ -154,7 +154,7 @@ def pubsub_numsub(client: Client, args: list[bytes]) -> bytes:
     Returns a count of subscribers to channels; patterns don't count.
     Complexity: O(N) for the NUMSUB subcommand, where N is the number of requested channels
     """
-    return _counts(args, client.server.pubsub.channels)
+    return _subscriber_counts(args, client.server.pubsub.channels)
 
 
 @command("pubsub|numpat", arity=2, flags=QUERY, since="2.8.0", group=GROUP)
@@ -174,7 +174,7 @@ def pubsub_shardchannels(client: Client, args: list[bytes]) -> bytes:
     Returns the active shard channels.
     Complexity: O(N) where N is the number of active shard channels.
     """
-    return _active(args, client.server.pubsub.shard_channels)
+    return _active_channels(args, client.server.pubsub.shard_channels)
 
 
 @command("pubsub|shardnumsub", arity=-2, flags=QUERY, since="7.0.0", group=GROUP)
@@ -184,14 +184,14 @@ def pubsub_shardnumsub(client: Client, args: list[bytes]) -> bytes:
     Returns the count of subscribers of shard channels.
     Complexity: O(N) for the SHARDNUMSUB subcommand, where N is the number of requested shard channels
     """
-    return _counts(args, client.server.pubsub.shard_channels)
+    return _subscriber_counts(args, client.server.pubsub.shard_channels)
 
 
 @command("pubsub|help", arity=2, flags="loading stale", since="6.2.0", group=GROUP)
 def pubsub_help(client: Client, args: list[bytes]) -> bytes:
     """PUBSUB HELP -> array
 
-    Returns a text about the subcommands.
+    Returns helpful text about the different subcommands.
     Complexity: O(1)
     """
     return container_help(client)
@@ -201,7 +201,7 @@ def pubsub_help(client: Client, args: list[bytes]) -> bytes:
 def cluster_syncchannels(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SYNCCHANNELS node-id run-id slots received -> 0
 
-    What a node with subscribers says to another one: it wants the messages of all channels in these slots.
+    An internal command that subscribes another node to the messages of all channels in the given slots.
     Complexity: O(N) where N is the number of slots
     """
     peers = client.server.pubsub.peers

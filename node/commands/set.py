@@ -1,10 +1,7 @@
-"""Set commands on members: adding, removing, testing, random choice, iteration (Redis: t_set.c).
+"""Set commands (Redis: t_set.c).
 
-Law: a set is never empty: the command that takes its last member deletes the key.
-
-Set commands on several sets: intersection, union, difference, replied or stored (Redis: t_set.c).
-
-Law: a key that does not exist is an empty set; one of another type is an error, wherever it stands.
+Removing a set's last member deletes its key. In commands on several sets, a missing key is an empty set and a key of
+another type is always an error.
 """
 
 from __future__ import annotations
@@ -29,7 +26,7 @@ POP_BATCH_MEMBERS = 1024
 
 
 def find_set(client: Client, name: bytes) -> Set | None:
-    """find_set(client, key) -> the set for a writing command, or None; WrongTypeError for another type."""
+    """Look up a set for writing. Return None if the key is missing, or raise WrongTypeError."""
     value = client.db.lookup_write(name)
     if value is None or type(value) is Set:
         return value
@@ -37,7 +34,7 @@ def find_set(client: Client, name: bytes) -> Set | None:
 
 
 def read_set(client: Client, name: bytes) -> Set | None:
-    """read_set(client, key) -> the set for a reading command, or None; WrongTypeError for another type."""
+    """Look up a set for reading. Return None if the key is missing, or raise WrongTypeError."""
     value = client.db.lookup_read(name)
     if value is None or type(value) is Set:
         return value
@@ -54,7 +51,7 @@ def read_set(client: Client, name: bytes) -> Set | None:
     categories="set",
 )
 def sadd(client: Client, args: list[bytes]) -> bytes:
-    """SADD key member [member ...] -> how many are new
+    """SADD key member [member ...] -> number of members added
 
     Adds one or more members to a set. Creates the key if it doesn't exist.
     Complexity: O(1) for each element added
@@ -92,7 +89,7 @@ def sadd(client: Client, args: list[bytes]) -> bytes:
 
 @command("srem", arity=-3, flags="write fast", keys=key("RW delete"), since="1.0.0", group="set", categories="set")
 def srem(client: Client, args: list[bytes]) -> bytes:
-    """SREM key member [member ...] -> how many were removed
+    """SREM key member [member ...] -> number of members removed
 
     Removes one or more members from a set. Deletes the set if the last member was removed.
     Complexity: O(N) where N is the number of members to be removed
@@ -185,7 +182,7 @@ def smismember(client: Client, args: list[bytes]) -> bytes:
 
 @command("scard", arity=2, flags="readonly fast", keys=key("RO"), since="1.0.0", group="set", categories="set")
 def scard(client: Client, args: list[bytes]) -> bytes:
-    """SCARD key -> how many members the set has
+    """SCARD key -> number of members
 
     Returns the number of members in a set.
     Complexity: O(1)
@@ -282,9 +279,9 @@ def _pop_count(client: Client, args: list[bytes]) -> bytes:
     tips=("nondeterministic_output",),
 )
 def srandmember(client: Client, args: list[bytes]) -> bytes:
-    """SRANDMEMBER key [count] -> bulk or null; with a count, an array of bulks, which repeats if negative
+    """SRANDMEMBER key [count] -> bulk or null; with a count, an array of bulks
 
-    Get one or multiple random members from a set.
+    Returns one or more random members from a set. A negative count allows repeated members.
     Complexity: Without the count argument O(1), otherwise O(N) where N is its absolute value
     """
     rng = client.db.keyspace.rng
@@ -331,17 +328,17 @@ def sscan(client: Client, args: list[bytes]) -> bytes:
     return scan_reply(cursor, members if options.match is None else [*filter(options.match, members)])
 
 
-_TIPS = ("nondeterministic_output_order",)
+_UNORDERED_TIPS = ("nondeterministic_output_order",)
 _STORE_KEYS = key("RW update") + keys("RO access", 2)
 _STORE_OVERWRITES = key("OW update") + keys("RO access", 2)
 
 
-def _sets(client: Client, names: list[bytes]) -> list[Set | None]:
+def _read_sets(client: Client, names: list[bytes]) -> list[Set | None]:
     return [read_set(client, name) for name in names]
 
 
 def _intersection(found: list[Set | None]) -> list[bytes]:
-    """The members of all sets, in the order of the smallest one. O(N*M), N being its size."""
+    """Return the common members in the order of the smallest set. O(N*M) for M sets, the smallest of size N."""
     present = [value for value in found if value is not None]
     if len(present) < len(found):
         return []
@@ -362,7 +359,7 @@ def _union(found: list[Set | None]) -> dict[bytes, None]:
 
 
 def _difference(found: list[Set | None]) -> dict[bytes, None]:
-    """The first set without the members of the others. Each costs the lesser of its size and what is left."""
+    """Subtract the other sets from the first. Each step iterates over the smaller operand."""
     first = found[0]
     members: dict[bytes, None] = dict.fromkeys(first or ())
     for other in found[1:]:
@@ -378,7 +375,7 @@ def _difference(found: list[Set | None]) -> dict[bytes, None]:
 
 
 def _store(client: Client, name: bytes, members: Iterable[bytes]) -> bytes:
-    """Store the result, whatever was there; an empty one deletes the key."""
+    """Overwrite a key with the result, or delete it if the result is empty."""
     value = Set.of(members, client.server.config)
     if not len(value):
         if client.db.get_raw(name) is not None:
@@ -396,15 +393,15 @@ def _store(client: Client, name: bytes, members: Iterable[bytes]) -> bytes:
     since="1.0.0",
     group="set",
     categories="set",
-    tips=_TIPS,
+    tips=_UNORDERED_TIPS,
 )
 def sinter(client: Client, args: list[bytes]) -> bytes:
     """SINTER key [key ...] -> set of bulks
 
-    Returns the intersect of multiple sets.
+    Returns the intersection of multiple sets.
     Complexity: O(N*M) where N is the cardinality of the smallest set and M is the number of sets
     """
-    return client.resp.bulk_set(_intersection(_sets(client, args[1:])))
+    return client.resp.bulk_set(_intersection(_read_sets(client, args[1:])))
 
 
 @command(
@@ -417,12 +414,12 @@ def sinter(client: Client, args: list[bytes]) -> bytes:
     categories="set",
 )
 def sinterstore(client: Client, args: list[bytes]) -> bytes:
-    """SINTERSTORE destination key [key ...] -> how many members the result has
+    """SINTERSTORE destination key [key ...] -> number of members stored
 
-    Stores the intersect of multiple sets in a key.
+    Stores the intersection of multiple sets in a key.
     Complexity: O(N*M) where N is the cardinality of the smallest set and M is the number of sets
     """
-    return _store(client, args[1], _intersection(_sets(client, args[2:])))
+    return _store(client, args[1], _intersection(_read_sets(client, args[2:])))
 
 
 class CardinalityOptions(Options):
@@ -441,16 +438,16 @@ class CardinalityOptions(Options):
     categories="set",
 )
 def sintercard(client: Client, args: list[bytes]) -> bytes:
-    """SINTERCARD numkeys key [key ...] [LIMIT limit] -> how many members the intersect has, at most the limit
+    """SINTERCARD numkeys key [key ...] [LIMIT limit] -> size of the intersection, at most the limit
 
-    Returns the number of members of the intersect of multiple sets.
+    Returns the number of members of the intersection of multiple sets.
     Complexity: O(N*M) where N is the cardinality of the smallest set and M is the number of sets
     """
     number = parse_integer_between(args[1], 1, INT64_MAX, "numkeys should be greater than 0")
     if number > len(args) - 2:
         raise CommandError("Number of keys can't be greater than number of args")
     limit = CardinalityOptions.parse(args, 2 + number).limit if len(args) > 2 + number else 0
-    found = _sets(client, args[2 : 2 + number])
+    found = _read_sets(client, args[2 : 2 + number])
     if not limit:
         return integer(len(_intersection(found)))
     present = sorted((value for value in found if value is not None), key=len)
@@ -469,7 +466,7 @@ def sintercard(client: Client, args: list[bytes]) -> bytes:
     since="1.0.0",
     group="set",
     categories="set",
-    tips=_TIPS,
+    tips=_UNORDERED_TIPS,
 )
 def sunion(client: Client, args: list[bytes]) -> bytes:
     """SUNION key [key ...] -> set of bulks
@@ -477,7 +474,7 @@ def sunion(client: Client, args: list[bytes]) -> bytes:
     Returns the union of multiple sets.
     Complexity: O(N) where N is the total number of elements in all given sets
     """
-    return client.resp.bulk_set([*_union(_sets(client, args[1:]))])
+    return client.resp.bulk_set([*_union(_read_sets(client, args[1:]))])
 
 
 @command(
@@ -490,12 +487,12 @@ def sunion(client: Client, args: list[bytes]) -> bytes:
     categories="set",
 )
 def sunionstore(client: Client, args: list[bytes]) -> bytes:
-    """SUNIONSTORE destination key [key ...] -> how many members the result has
+    """SUNIONSTORE destination key [key ...] -> number of members stored
 
     Stores the union of multiple sets in a key.
     Complexity: O(N) where N is the total number of elements in all given sets
     """
-    return _store(client, args[1], _union(_sets(client, args[2:])))
+    return _store(client, args[1], _union(_read_sets(client, args[2:])))
 
 
 @command(
@@ -506,7 +503,7 @@ def sunionstore(client: Client, args: list[bytes]) -> bytes:
     since="1.0.0",
     group="set",
     categories="set",
-    tips=_TIPS,
+    tips=_UNORDERED_TIPS,
 )
 def sdiff(client: Client, args: list[bytes]) -> bytes:
     """SDIFF key [key ...] -> set of bulks
@@ -514,7 +511,7 @@ def sdiff(client: Client, args: list[bytes]) -> bytes:
     Returns the difference of multiple sets.
     Complexity: O(N) where N is the total number of elements in all given sets
     """
-    return client.resp.bulk_set([*_difference(_sets(client, args[1:]))])
+    return client.resp.bulk_set([*_difference(_read_sets(client, args[1:]))])
 
 
 @command(
@@ -527,9 +524,9 @@ def sdiff(client: Client, args: list[bytes]) -> bytes:
     categories="set",
 )
 def sdiffstore(client: Client, args: list[bytes]) -> bytes:
-    """SDIFFSTORE destination key [key ...] -> how many members the result has
+    """SDIFFSTORE destination key [key ...] -> number of members stored
 
     Stores the difference of multiple sets in a key.
     Complexity: O(N) where N is the total number of elements in all given sets
     """
-    return _store(client, args[1], _difference(_sets(client, args[2:])))
+    return _store(client, args[1], _difference(_read_sets(client, args[2:])))

@@ -34,8 +34,8 @@ def discard(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-def _reply_to(client: Client, queued: Command, args: list[bytes]) -> bytes:
-    """What a queued command answers; its user may have been changed since it was queued."""
+def _run_queued(client: Client, queued: Command, args: list[bytes]) -> bytes:
+    """Run a queued command. Permissions are checked again because they may have changed since it was queued."""
     dispatcher = client.server.dispatcher
     denial = dispatcher.check_permissions(client, queued, args, queued=True)
     return dispatcher.call(client, queued, args) if denial is None else dispatcher.failed(queued, denial)
@@ -60,7 +60,7 @@ def exec_(client: Client, args: list[bytes]) -> bytes:
             return client.resp.null_array
         dispatcher = client.server.dispatcher
         with dispatcher.transaction(client):
-            replies = [_reply_to(client, queued, its_args) for queued, its_args in transaction.commands]
+            replies = [_run_queued(client, queued, queued_args) for queued, queued_args in transaction.commands]
         return array(replies)
     finally:
         client.end_transaction()

@@ -1,1 +1,1 @@
-"""redis.conf: the table of directives, their kinds, reading and rewriting."""
+"""Configuration: the table of redis.conf directives, parsing and rewriting."""

@@ -1,7 +1,7 @@
-"""The node's configuration: redis.conf and the command line in, typed attributes out, CONFIG GET and SET.
+"""The node's configuration: loading from redis.conf and the command line, CONFIG GET and CONFIG SET.
 
-Law: every directive's value lives here, parsed (`config.port`, `config.cluster_node_timeout`), and changes in
-one place; a refused change leaves all of them as they were.
+Each directive's parsed value is an attribute, such as `config.cluster_node_timeout`. CONFIG SET is atomic: if one
+value is rejected, none changes.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from ..errors import CommandError, SyntaxError_, as_text
 from ..resp.quoting import split_args
 from ..version import REDIS_VERSION
 from .kinds import ConfigError, Directive, Flags
-from .table import DEPRECATED, DIRECTIVES, REFUSED_LINES, SECRET_LINES, by_name
+from .table import DEPRECATED, DIRECTIVES, REJECTED_LINES, SECRET_LINES, by_name
 from .text import argv_to_lines
 
 log = logging.getLogger("pyredis")
@@ -27,22 +27,22 @@ log = logging.getLogger("pyredis")
 HZ_MIN, HZ_MAX = 1, 500
 INCLUDE_DEPTH_MAX = 16
 UNSUPPORTED = (
-    "this version doesn't support '{0}', and whoever sets it relies on it. "
-    "To go on without it, name it in ignore-warnings: ignore-warnings {0}"
+    "'{0}' is not supported, and ignoring it could be unsafe. "
+    "Remove it, or add 'ignore-warnings {0}' to run without it."
 )
 
-_INEFFECTIVE = [directive for directive in DIRECTIVES if directive.flags & (Flags.IGNORED | Flags.REFUSED)]
+_INEFFECTIVE = [directive for directive in DIRECTIVES if directive.flags & (Flags.IGNORED | Flags.REJECTED)]
 
 Listener = Callable[[], None]
-"""Told after a CONFIG SET changed a directive; raises ConfigError to refuse the change."""
+"""Called after CONFIG SET changes a directive. It may raise ConfigError to reject the change."""
 
 
 class ConfigFileError(Exception):
-    """The configuration can't be used; the text is what Redis prints before it exits with status 1."""
+    """The configuration is invalid. The message is what Redis prints before it exits with status 1."""
 
 
 class Config:
-    """All directives, each an attribute with `_` for `-`. Text is str, non-UTF-8 bytes surrogate-escaped."""
+    """Has one attribute for each directive, with `_` for `-`. Strings use surrogate escapes for non-UTF-8 bytes."""
 
     if TYPE_CHECKING:
 
@@ -51,20 +51,20 @@ class Config:
         def __setattr__(self, name: str, value: Any) -> None: ...
 
     def __init__(self, **values: str) -> None:
-        """Config(port="7000") starts from the defaults and the directives given, spelled with `_`."""
+        """Start from the defaults and apply the given directives, as in `Config(port="7000")`."""
         self.table = by_name()
         self.path: Path | None = None
-        """The config file in use, absolute; CONFIG REWRITE needs one."""
+        """The absolute path of the config file. CONFIG REWRITE requires one."""
         self.renames: list[tuple[str, str]] = []
         """rename-command lines: (command, new name or "" to remove it)."""
         self.users: dict[bytes, list[bytes]] = {}
-        """user lines: the rules by name."""
+        """The rules of each `user` line, by user name."""
         self._listeners: dict[str, list[Listener]] = {}
         self._save_given = False
-        self._places: dict[str, tuple[int, bytes]] = {}
-        """Where a directive was read last: the line's number, and the line."""
+        self._source_lines: dict[str, tuple[int, bytes]] = {}
+        """The number and text of the line that last set each directive."""
         self._warned: set[str] = set()
-        """The directives that a warning has told of."""
+        """The ignored directives that have already been logged."""
         for directive in self.table.values():
             setattr(self, directive.attribute, directive.default)
         self._set_values(values)
@@ -72,15 +72,15 @@ class Config:
     # Loading
 
     def load_file(self, path: str | Path) -> None:
-        """load_file("redis.conf"): its directives over what is set. ConfigFileError as Redis words it."""
+        """Apply a config file on top of the current values, or raise ConfigFileError."""
         self.path = Path(path).absolute()
         self._load(self._read(str(path)).split(b"\n"))
 
     def load_args(self, args: Sequence[str]) -> None:
-        """load_args(["redis.conf", "--port", "7000", "--save", ""]): what redis-server takes after its name.
+        """Apply redis-server's command-line arguments, or raise ConfigFileError.
 
-        The config file, if any, is first; `-` as first or last argument reads more of it from standard
-        input; options come last and win. ConfigFileError as Redis words it.
+        An optional config file comes first. `-` as the first or last argument reads more from standard input.
+        Options such as `--port 7000` override both.
         """
         content = b""
         if args and not args[0].startswith("-"):
@@ -111,7 +111,7 @@ class Config:
         if self.cluster_enabled:
             self.databases = 1
         self._clamp_hz()
-        self._refuse_unsupported()
+        self._reject_unsupported()
         self.table["locale-collate"].effect(self.locale_collate)
         if self.logfile:
             try:
@@ -130,7 +130,7 @@ class Config:
             except ConfigError as error:
                 raise _file_error(str(error), number, line) from None
             name = as_text(line.split(maxsplit=1)[0]).lower()
-            self._places[self.table[name].name if name in self.table else name] = (number, line)
+            self._source_lines[self.table[name].name if name in self.table else name] = (number, line)
 
     def _apply_line(self, line: bytes, depth: int) -> None:
         split = split_args(line)
@@ -151,7 +151,7 @@ class Config:
                 raise ConfigError("wrong number of arguments")
             value = self._parse(directive, args)
             if name == "save":
-                # Save lines add up; the first one of a configuration replaces the default points.
+                # `save` lines accumulate, but the first one replaces the defaults.
                 value = (*self.save, *value) if self._save_given and value else value
                 self._save_given = True
             setattr(self, directive.attribute, directive.effect(value))
@@ -165,7 +165,7 @@ class Config:
             if split[1] in self.users:
                 raise ConfigError("Duplicate user found. A user can only be defined once in config files")
             self.users[split[1]] = split[2:]
-        elif name not in REFUSED_LINES and not (name in DEPRECATED and len(args) == 1):
+        elif name not in REJECTED_LINES and not (name in DEPRECATED and len(args) == 1):
             raise ConfigError("Bad directive or wrong number of arguments")
 
     def _parse(self, directive: Directive, args: Sequence[str]) -> Any:
@@ -177,22 +177,22 @@ class Config:
     def _clamp_hz(self) -> None:
         self.hz: int = min(max(self.hz, HZ_MIN), HZ_MAX)
 
-    # What the node doesn't carry out
+    # Unsupported directives
 
-    def _is_refused(self, name: str) -> bool:
-        """Whether nobody may rely on this directive or line, and nobody has said that they don't."""
+    def _is_rejected(self, name: str) -> bool:
+        """Return whether an unsupported directive is set without being listed in `ignore-warnings`."""
         directive = self.table.get(name)
         is_set = directive is None or getattr(self, directive.attribute) != directive.default
-        refused = name in REFUSED_LINES if directive is None else Flags.REFUSED in directive.flags
-        return refused and is_set and name not in self.ignore_warnings.lower().split()
+        rejected = name in REJECTED_LINES if directive is None else Flags.REJECTED in directive.flags
+        return rejected and is_set and name not in self.ignore_warnings.lower().split()
 
-    def _refuse_unsupported(self) -> None:
-        for name, (number, line) in self._places.items():
-            if self._is_refused(name):
+    def _reject_unsupported(self) -> None:
+        for name, (number, line) in self._source_lines.items():
+            if self._is_rejected(name):
                 raise _file_error(UNSUPPORTED.format(name), number, line)
 
     def warn_of_ignored(self) -> None:
-        """warn_of_ignored(): the log names what is set without any effect, each directive once."""
+        """Log the directives that are set but have no effect, each only once."""
         names = [
             directive.name
             for directive in _INEFFECTIVE
@@ -200,17 +200,17 @@ class Config:
         ]
         if names:
             self._warned.update(names)
-            log.warning("Set, but without effect in this version: %s", ", ".join(names))
+            log.warning("These directives have no effect in this version and can be removed: %s", ", ".join(names))
 
     # CONFIG GET and SET
 
     def text(self, name: str) -> str:
-        """text("maxmemory") -> the value as CONFIG GET shows it. KeyError for an unknown name."""
+        """Return a value as CONFIG GET shows it. Raise KeyError for an unknown name."""
         directive = self.table[name]
         return directive.text(getattr(self, directive.attribute))
 
     def get(self, *patterns: str) -> dict[str, str]:
-        """get("max*", "port") -> {name: text}. Patterns match names and aliases, hidden ones excepted."""
+        """Return the values whose name or alias matches a pattern. Hidden directives require their exact name."""
         found: dict[str, str] = {}
         for pattern in patterns:
             folded = pattern.lower()
@@ -223,17 +223,17 @@ class Config:
                     Flags.HIDDEN not in directive.flags
                     and not (Flags.ALIAS_HIDDEN in directive.flags and name == directive.alias)
                     and name not in found
-                    and matches(_bytes(pattern), name.encode(), nocase=True)
+                    and matches(_encode(pattern), name.encode(), nocase=True)
                 ):
                     found[name] = self.text(name)
         return found
 
     def set(self, values: Mapping[str, str], *, protected: bool = True, loading: bool = False) -> None:
-        """set({"maxmemory": "1gb", "hz": "20"}): all of them or, with CommandError in Redis's words, none.
+        """Set all the values, or raise CommandError and set none.
 
-        `protected`: whether enable-protected-configs lets this caller change the protected ones.
+        `protected` says whether enable-protected-configs allows the caller to change protected directives.
         """
-        chosen: dict[Directive, str] = {}
+        changes: dict[Directive, str] = {}
         for name, value in values.items():
             directive = self.table.get(name.lower())
             if directive is None:
@@ -244,13 +244,13 @@ class Config:
                 raise _set_error(name, "can't set protected config")
             if Flags.DENY_LOADING in directive.flags and loading:
                 raise CommandError("Redis is loading the dataset in memory", "LOADING")
-            if directive in chosen:
+            if directive in changes:
                 raise _set_error(name, "duplicate parameter")
-            chosen[directive] = value
-        self._change(chosen)
+            changes[directive] = value
+        self._change(changes)
 
     def set_pairs(self, args: Sequence[str], *, protected: bool = True, loading: bool = False) -> None:
-        """set_pairs(["maxmemory", "1gb"]): `set` of CONFIG SET's arguments, duplicates refused."""
+        """Like `set`, but take alternating names and values, and reject duplicates."""
         if len(args) % 2:
             raise SyntaxError_
         values: dict[str, str] = {}
@@ -261,10 +261,7 @@ class Config:
         self.set(values, protected=protected, loading=loading)
 
     def on_change(self, name: str, listener: Listener) -> None:
-        """on_change("port", rebind): called after CONFIG SET changed `port`; refuses with ConfigError.
-
-        A listener of several directives is called once for a CONFIG SET of several of them.
-        """
+        """Call `listener` after CONFIG SET changes a directive, once even if several of its directives change."""
         self._listeners.setdefault(self.table[name].name, []).append(listener)
 
     def _set_values(self, values: Mapping[str, str]) -> None:
@@ -274,10 +271,10 @@ class Config:
             args = value.split(" ") if directive.takes_many else [value]
             setattr(self, directive.attribute, directive.effect(self._parse(directive, args)))
 
-    def _change(self, chosen: Mapping[Directive, str]) -> None:
-        old = {directive: getattr(self, directive.attribute) for directive in chosen}
-        told: dict[Listener, str] = {}
-        for directive, text in chosen.items():
+    def _change(self, changes: Mapping[Directive, str]) -> None:
+        old = {directive: getattr(self, directive.attribute) for directive in changes}
+        listeners: dict[Listener, str] = {}
+        for directive, text in changes.items():
             args = text.split(" ") if directive.takes_many else [text]
             try:
                 value = directive.effect(self._parse(directive, args))
@@ -285,23 +282,23 @@ class Config:
                 self._restore(old)
                 raise _set_error(directive.name, str(error)) from None
             setattr(self, directive.attribute, value)
-            if value != old[directive] and self._is_refused(directive.name):
+            if value != old[directive] and self._is_rejected(directive.name):
                 self._restore(old)
                 raise _set_error(directive.name, UNSUPPORTED.format(directive.name))
             if value != old[directive] or Flags.VOLATILE in directive.flags:
                 for listener in self._listeners.get(directive.name, ()):
-                    told.setdefault(listener, directive.name)
+                    listeners.setdefault(listener, directive.name)
         self._clamp_hz()
-        self._tell(told, old)
+        self._notify(listeners, old)
         self.warn_of_ignored()
 
-    def _tell(self, told: Mapping[Listener, str], old: Mapping[Directive, Any]) -> None:
-        for count, (listener, name) in enumerate(told.items(), 1):
+    def _notify(self, listeners: Mapping[Listener, str], old: Mapping[Directive, Any]) -> None:
+        for count, (listener, name) in enumerate(listeners.items(), 1):
             try:
                 listener()
             except ConfigError as error:
                 self._restore(old)
-                for earlier in list(told)[:count]:
+                for earlier in list(listeners)[:count]:
                     with contextlib.suppress(ConfigError):
                         earlier()
                 raise _set_error(name, str(error)) from None
@@ -312,7 +309,7 @@ class Config:
                 setattr(self, directive.attribute, directive.effect(value))
 
 
-def _bytes(text: str) -> bytes:
+def _encode(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")
 
 

@@ -1,6 +1,6 @@
-"""The kinds of redis.conf directives: how each one's arguments are parsed, shown by CONFIG GET and rewritten.
+"""The kinds of directives: how their values are parsed, shown by CONFIG GET and written by CONFIG REWRITE.
 
-Law: a directive has no state; the value it parses is immutable, so that keeping the old one is a rollback.
+Directives are stateless and their values are never mutated, so restoring the old value is a complete rollback.
 """
 
 from __future__ import annotations
@@ -22,15 +22,15 @@ _UNITS = {"": 1, "b": 1, "k": 1000, "kb": 1 << 10, "m": 10**6, "mb": 1 << 20, "g
 
 
 class ConfigError(Exception):
-    """A value is refused; the text says why, as Redis would."""
+    """A directive's value is invalid."""
 
 
 class Flags(Flag):
-    """What may be done with a directive at run time, and how it is shown."""
+    """How a directive can be changed and how it is shown."""
 
     NONE = 0
     IMMUTABLE = auto()
-    """Only at start: CONFIG SET refuses it."""
+    """It can only be set at startup."""
     SENSITIVE = auto()
     """Its value is redacted wherever commands are shown."""
     PROTECTED = auto()
@@ -38,26 +38,25 @@ class Flags(Flag):
     HIDDEN = auto()
     """CONFIG GET shows it by its exact name only."""
     ALIAS_HIDDEN = auto()
-    """CONFIG GET shows it by its alias only if that is given exactly: no tool is to carry it to a Redis."""
+    """CONFIG GET patterns do not match its alias, so that tools do not copy the alias to a Redis server."""
     DENY_LOADING = auto()
-    """CONFIG SET refuses it while the data set is loaded."""
+    """CONFIG SET rejects it while the dataset is loading."""
     MULTI_ARG = auto()
     """It takes any number of arguments."""
     VOLATILE = auto()
-    """Listeners are told even if the text is the same: what it names (a file) may have changed."""
+    """Listeners run even if the value is unchanged, because the file that it names may have changed."""
     IGNORED = auto()
-    """The node doesn't carry it out. Another value than the default is taken all the same, and the log says so."""
-    REFUSED = auto()
-    """The node doesn't carry it out, and who sets it relies on it: another value than the default is refused, at the
-    start and by CONFIG SET, unless `ignore-warnings` names the directive."""
+    """It has no effect. A non-default value is accepted and logged."""
+    REJECTED = auto()
+    """It is not implemented and unsafe to ignore. A non-default value is an error unless `ignore-warnings` lists it."""
 
 
 Check = Callable[[Any], object]
-"""Raises ConfigError for a value that parses but makes no sense."""
+"""Validates a parsed value, raising ConfigError if it is invalid."""
 
 
 def parse_memory(text: str) -> int | None:
-    """parse_memory("1gb") -> 1073741824; None if it is no memory value. Source: memtoull."""
+    """Parse a size such as `1gb` into bytes, or return None (Redis: memtoull)."""
     match = _MEMORY.fullmatch(text)
     if match is None or len(match[1]) >= 128:
         return None
@@ -66,7 +65,7 @@ def parse_memory(text: str) -> int | None:
 
 
 def parse_integer(text: str) -> int | None:
-    """parse_integer("-3") -> -3; None for what isn't a canonical 64-bit integer. Source: string2ll."""
+    """Parse a canonical 64-bit integer, or return None (Redis: string2ll)."""
     if _INTEGER.fullmatch(text) is None or len(text) > 20:
         return None
     value = int(text)
@@ -74,18 +73,18 @@ def parse_integer(text: str) -> int | None:
 
 
 def parse_cpu_list(text: str) -> set[int]:
-    """parse_cpu_list("0,4-8:2") -> {0, 4, 6, 8}, as taskset takes it; "" is none. ConfigError for anything else."""
+    """Parse a CPU list in taskset's format, such as `0,4-8:2`, or raise ConfigError."""
     processors: set[int] = set()
     for part in text.split(",") if text else ():
         match = _CPU_RANGE.fullmatch(part)
         if match is None or int(match[1]) > int(match[2] or match[1]):
-            raise ConfigError("Invalid list of processors, expected one like 0,2,4-8:2")
+            raise ConfigError("Invalid CPU list: expected a list such as 0,2,4-8:2")
         processors.update(range(int(match[1]), int(match[2] or match[1]) + 1, int(match[3] or 1)))
     return processors
 
 
 def format_memory(value: int) -> str:
-    """format_memory(1048576) -> "1mb": the largest unit that divides it, as CONFIG REWRITE writes."""
+    """Format a size in the largest unit that divides it, such as `1mb`."""
     for unit in ("gb", "mb", "kb"):
         if value and value % _UNITS[unit] == 0:
             return f"{value // _UNITS[unit]}{unit}"
@@ -93,12 +92,12 @@ def format_memory(value: int) -> str:
 
 
 def quote_text(text: str) -> str:
-    """quote_text("a b") -> '"a b"', in the quoting of redis.conf."""
+    """Quote a string for redis.conf."""
     return quote(text.encode("utf-8", "surrogateescape")).decode("ascii")
 
 
 class Directive:
-    """One directive. `default` is the parsed value; `check` refuses values beyond what the kind knows."""
+    """The base class of directives. `default` is a parsed value, and `check` adds validation."""
 
     def __init__(
         self,
@@ -122,28 +121,28 @@ class Directive:
         return Flags.MULTI_ARG in self.flags
 
     def parse(self, args: Sequence[str], current: Any) -> Any:
-        """parse(["yes"], old value) -> the new value; ConfigError with Redis's text."""
+        """Return the new value, or raise ConfigError."""
         raise NotImplementedError
 
     def text(self, value: Any) -> str:
-        """text(value) -> what CONFIG GET shows, and CONFIG SET reads."""
+        """Format a value for CONFIG GET."""
         return str(value)
 
     def lines(self, value: Any) -> list[tuple[str, bool]]:
-        """lines(value) -> its lines in a config file, each with whether it must be written (not default)."""
+        """Return the config file's lines for a value, each with whether it must be added if the file lacks it."""
         return [(f"{self.name} {self.file_text(value)}", value != self.default)]
 
     def file_text(self, value: Any) -> str:
-        """file_text(value) -> its arguments as CONFIG REWRITE writes them."""
+        """Format a value for CONFIG REWRITE."""
         return self.text(value)
 
     def effect(self, value: Any) -> Any:
-        """effect(value) -> the value to keep, after what setting it does by itself."""
+        """Apply the directive's own side effect, if any, and return the value to store."""
         return value
 
 
 class Bool(Directive):
-    """`name yes|no` -> bool."""
+    """`yes` or `no`."""
 
     def parse(self, args: Sequence[str], current: Any) -> bool:
         word = args[0].lower()
@@ -156,9 +155,9 @@ class Bool(Directive):
 
 
 class Int(Directive):
-    """`name N` in a range -> int."""
+    """An integer in an inclusive range."""
 
-    form = "argument couldn't be parsed into an integer"
+    format_error = "argument couldn't be parsed into an integer"
 
     def __init__(
         self,
@@ -176,22 +175,22 @@ class Int(Directive):
         self.high = high
 
     def read(self, text: str) -> int | None:
-        """read(text) -> the number, None if it isn't one."""
+        """Parse the number, or return None if it is malformed."""
         return parse_integer(text)
 
     def parse(self, args: Sequence[str], current: Any) -> int:
         value = self.read(args[0])
         if value is None:
-            raise ConfigError(self.form)
+            raise ConfigError(self.format_error)
         if not self.low <= value <= self.high:
             raise ConfigError(f"argument must be between {self.text(self.low)} and {self.text(self.high)} inclusive")
         return value
 
 
 class Octal(Int):
-    """`unixsocketperm 700` -> int."""
+    """An octal integer, as in `unixsocketperm 700`."""
 
-    form = "argument couldn't be parsed as an octal number"
+    format_error = "argument couldn't be parsed as an octal number"
 
     def read(self, text: str) -> int | None:
         return int(text, 8) if re.fullmatch(r"-?[0-7]+", text) else None
@@ -201,9 +200,9 @@ class Octal(Int):
 
 
 class Memory(Int):
-    """`name 100mb` -> bytes, as int."""
+    """A size such as `100mb`, stored in bytes."""
 
-    form = "argument must be a memory value"
+    format_error = "argument must be a memory value"
 
     def read(self, text: str) -> int | None:
         return parse_memory(text)
@@ -213,9 +212,9 @@ class Memory(Int):
 
 
 class MemoryOrPercent(Memory):
-    """`maxmemory-clients 5%` -> bytes, or the negated percentage."""
+    """A size, or a percentage such as `5%`, which is stored negated."""
 
-    form = "argument must be a memory or percent value"
+    format_error = "argument must be a memory or percent value"
 
     def read(self, text: str) -> int | None:
         value = parse_memory(text)
@@ -235,7 +234,7 @@ class MemoryOrPercent(Memory):
 
 
 class String(Directive):
-    """`name text` -> str. `nullable`: the empty string means that it isn't set; no line is written for it."""
+    """A string. If it is `nullable`, the empty string means unset and is not written to the config file."""
 
     def __init__(
         self,
@@ -261,7 +260,7 @@ class String(Directive):
 
 
 class Enum(Directive):
-    """`name word` -> the word, from `choices`; `synonyms` maps further words to a choice."""
+    """One of `choices`. `synonyms` maps additional words to choices."""
 
     def __init__(
         self,
@@ -277,8 +276,8 @@ class Enum(Directive):
         self.choices = choices
         self.synonyms = synonyms or {}
 
-    def refusal(self) -> ConfigError:
-        """refusal() -> the error that lists the choices."""
+    def choice_error(self) -> ConfigError:
+        """Return the error that lists the valid choices."""
         words = ", ".join([*self.choices, *self.synonyms])
         return ConfigError(f"argument(s) must be one of the following: {words}")
 
@@ -287,17 +286,17 @@ class Enum(Directive):
         word = self.synonyms.get(word, word)
         choice = next((choice for choice in self.choices if choice.lower() == word), None)
         if choice is None:
-            raise self.refusal()
+            raise self.choice_error()
         return choice
 
 
 class WordSet(Enum):
-    """`shutdown-on-sigterm nosave force` -> the words, a tuple in table order; `default` is the empty one."""
+    """Any number of `choices`, stored as a tuple in that order. The first choice stands for the empty tuple."""
 
     def parse(self, args: Sequence[str], current: Any) -> tuple[str, ...]:
         words = {arg.lower() for arg in args}
         if not words or not words <= set(self.choices):
-            raise self.refusal()
+            raise self.choice_error()
         return tuple(word for word in self.choices[1:] if word in words)
 
     def text(self, value: Any) -> str:
@@ -305,7 +304,7 @@ class WordSet(Enum):
 
 
 class BufferLimit(NamedTuple):
-    """One class of client-output-buffer-limit; 0 is no limit."""
+    """The client-output-buffer-limit of one client class. Zero means no limit."""
 
     hard_bytes: int
     soft_bytes: int

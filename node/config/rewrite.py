@@ -1,7 +1,7 @@
-"""CONFIG REWRITE: the present configuration into the config file, with its comments, order and includes kept.
+"""CONFIG REWRITE: save the current configuration, preserving the file's comments, order and includes.
 
-Law: the file is replaced atomically and synced, or left as it was. Lines of directives at their defaults are
-written only where the file has them already; lines nobody understands become comments.
+The file is replaced atomically. Default values are only written if the file already has the directive, and
+unrecognized lines are commented out.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ _KEPT = frozenset({b"include", b"rename-command"})
 _USER = b"user"
 
 
-class _File:
-    """The old file's lines, and where in it each directive is mentioned."""
+class _ConfigFile:
+    """A config file's lines, and the positions at which each directive occurs."""
 
     def __init__(self, content: bytes, table: dict[str, Directive]) -> None:
         self.lines: list[bytes] = []
-        self.mentions: dict[str, list[int]] = {}
+        self.positions: dict[str, list[int]] = {}
         self.signed = False
         for raw in content.split(b"\n") if content else []:
             line = raw.strip(b"\r\n\t ")
@@ -43,42 +43,42 @@ class _File:
         if name in _KEPT:
             return line
         if name == _USER:
-            self.mentions.setdefault(name.decode(), []).append(len(self.lines))
+            self.positions.setdefault(name.decode(), []).append(len(self.lines))
             return line
         directive = table.get(name.decode("utf-8", "surrogateescape"))
         if directive is None:
             return b"# ??? " + line
-        self.mentions.setdefault(directive.name, []).append(len(self.lines))
+        self.positions.setdefault(directive.name, []).append(len(self.lines))
         return line
 
     def put(self, name: str, lines: Iterable[tuple[str, bool]], everything: bool) -> None:
-        """put("port", lines): they take the places of the old ones; what is left over goes, or is appended."""
-        places = self.mentions.pop(name, [])
-        for text, must_be_there in lines:
+        """Overwrite a directive's lines in place. Remove surplus old lines and append surplus new ones."""
+        positions = self.positions.pop(name, [])
+        for text, required in lines:
             line = text.encode("utf-8", "surrogateescape")
-            if places:
-                self.lines[places.pop(0)] = line
-            elif must_be_there or everything:
+            if positions:
+                self.lines[positions.pop(0)] = line
+            elif required or everything:
                 if not self.signed:
                     self.lines.append(SIGNATURE)
                     self.signed = True
                 self.lines.append(line)
-        for place in places:
-            self.lines[place] = b""
+        for position in positions:
+            self.lines[position] = b""
 
     def content(self) -> bytes:
-        """content() -> the new file; runs of empty lines become one."""
+        """Return the new file, with consecutive empty lines collapsed."""
         kept = [line for at, line in enumerate(self.lines) if line or at == 0 or self.lines[at - 1]]
         return b"".join(line + b"\n" for line in kept)
 
 
 def rewrite(config: Config, path: Path, users: Iterable[bytes] = (), *, everything: bool = False) -> None:
-    """rewrite(config, path, the lines of its users), with `everything` directives at their defaults too.
+    """Rewrite the config file, or raise OSError.
 
-    OSError if the old file can't be read or the new one not be written.
+    `users` are the ACL `user` lines. With `everything`, directives at their default values are written too.
     """
     content = path.read_bytes() if path.exists() else b""
-    file = _File(content, config.table)
+    file = _ConfigFile(content, config.table)
     seen: set[str] = set()
     for directive in config.table.values():
         if directive.name not in seen:

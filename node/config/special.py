@@ -1,7 +1,4 @@
-"""The redis.conf directives with a syntax of their own: save, bind, dir, replicaof, output buffer limits ...
-
-Law: as in config_kinds: no state here; values are immutable.
-"""
+"""Directives with their own syntax, such as save, bind, dir and replicaof."""
 
 from __future__ import annotations
 
@@ -36,7 +33,7 @@ _BUFFER_CLASSES = {"normal": "normal", "slave": "replica", "replica": "replica",
 
 
 class Dir(Directive):
-    """`dir path`: the working directory; setting it changes the process's, as in Redis."""
+    """`dir path`. As in Redis, setting it changes the process's working directory."""
 
     def parse(self, args: Sequence[str], current: Any) -> str:
         return args[0]
@@ -56,7 +53,7 @@ class Dir(Directive):
 
 
 class Collation(Directive):
-    """`locale-collate name`: how the process orders text; setting it changes that at once. "" is the environment's."""
+    """`locale-collate name`. It takes effect immediately. The empty string selects the environment's locale."""
 
     def parse(self, args: Sequence[str], current: Any) -> str:
         return args[0]
@@ -65,7 +62,7 @@ class Collation(Directive):
         try:
             locale.setlocale(locale.LC_COLLATE, value)
         except locale.Error:
-            if value:  # an environment may name what isn't installed, as that of many containers does
+            if value:  # many containers set a locale that is not installed
                 raise ConfigError("Invalid locale name") from None
         return str(value)
 
@@ -74,7 +71,7 @@ class Collation(Directive):
 
 
 class Save(Directive):
-    """`save seconds changes ...` -> ((seconds, changes), ...). Repeated lines of one config file add up."""
+    """`save seconds changes ...`, stored as (seconds, changes) pairs."""
 
     def parse(self, args: Sequence[str], current: Any) -> tuple[tuple[int, int], ...]:
         if list(args) == [""]:
@@ -97,7 +94,7 @@ class Save(Directive):
 
 
 class OutputBufferLimits(Directive):
-    """`client-output-buffer-limit class hard soft seconds ...` -> BufferLimit for each class in a dict."""
+    """`client-output-buffer-limit class hard soft seconds ...`, stored as a `BufferLimit` for each class."""
 
     def parse(self, args: Sequence[str], current: Any) -> dict[str, BufferLimit]:
         if len(args) % 4:
@@ -126,7 +123,7 @@ class OutputBufferLimits(Directive):
 
 
 class OomScoreValues(Directive):
-    """`oom-score-adj-values primary replica child` -> three ints."""
+    """`oom-score-adj-values primary replica child`."""
 
     def parse(self, args: Sequence[str], current: Any) -> tuple[int, ...]:
         if len(args) != 3:
@@ -140,7 +137,10 @@ class OomScoreValues(Directive):
 
 
 class NotifyEvents(Directive):
-    """`notify-keyspace-events KEA` -> the classes, normalised: A for all but n and m. Shown, A hides n, as in Redis."""
+    """`notify-keyspace-events KEA`, normalized so that A stands for all classes but n and m.
+
+    As in Redis, CONFIG GET omits n when A is set.
+    """
 
     def parse(self, args: Sequence[str], current: Any) -> str:
         if len(args) != 1:
@@ -160,7 +160,7 @@ class NotifyEvents(Directive):
 
 
 class Bind(Directive):
-    """`bind address ...` -> the addresses; one with a leading `-` may be missing on this host."""
+    """`bind address ...`. An address with a leading `-` is skipped if it is unavailable."""
 
     def parse(self, args: Sequence[str], current: Any) -> tuple[str, ...]:
         if len(args) > BIND_ADDRESSES_MAX:
@@ -175,7 +175,7 @@ class Bind(Directive):
 
 
 class ReplicaOf(Directive):
-    """`replicaof host port` -> (host, port) or None."""
+    """`replicaof host port`, stored as (host, port) or None."""
 
     def parse(self, args: Sequence[str], current: Any) -> tuple[str, int] | None:
         if len(args) != 2:
@@ -195,14 +195,14 @@ class ReplicaOf(Directive):
 
 
 class Addresses(Directive):
-    """`gateway-nodes 10.0.0.1:7000 10.0.0.2:7000` -> (host, port) pairs."""
+    """A list of `HOST:PORT` addresses, stored as (host, port) pairs."""
 
     def parse(self, args: Sequence[str], current: Any) -> tuple[tuple[str, int], ...]:
         found = []
         for text in args:
             host, _, port = text.rpartition(":")
             if text and not (host and port.isdecimal() and 0 < int(port) <= PORT_MAX):
-                raise ConfigError(f"{self.name} takes addresses of the form HOST:PORT")
+                raise ConfigError(f"{self.name} expects addresses of the form HOST:PORT")
             found += [(host, int(port))] if text else []
         return (*found,)
 
@@ -214,17 +214,17 @@ class Addresses(Directive):
 
 
 class Databases(Directive):
-    """`cluster-unsharded-databases 1-15` -> their numbers, ascending; several ranges are separated by commas."""
+    """Comma-separated database numbers and ranges, such as `1-15`, stored as a sorted tuple."""
 
     def parse(self, args: Sequence[str], current: Any) -> tuple[int, ...]:
         found: set[int] = set()
         for part in args[0].split(",") if args[0] else ():
             first, _, last = part.partition("-")
             if not (first.isdecimal() and (last or first).isdecimal() and int(first) <= int(last or first) <= INT_MAX):
-                raise ConfigError(f"{self.name} takes database numbers, such as 1-15")
+                raise ConfigError(f"{self.name} expects database numbers or ranges, such as 1-15")
             found.update(range(int(first), int(last or first) + 1))
             if len(found) > UNSHARDED_DATABASES_MAX:
-                raise ConfigError(f"{self.name} takes {UNSHARDED_DATABASES_MAX} databases at most")
+                raise ConfigError(f"{self.name} allows at most {UNSHARDED_DATABASES_MAX} databases")
         return (*sorted(found),)
 
     def text(self, value: Any) -> str:
@@ -235,7 +235,7 @@ class Databases(Directive):
 
 
 class Percentiles(Directive):
-    """`latency-tracking-info-percentiles 50 99 99.9` -> floats."""
+    """`latency-tracking-info-percentiles 50 99 99.9`."""
 
     def parse(self, args: Sequence[str], current: Any) -> tuple[float, ...]:
         if list(args) == [""]:

@@ -1,9 +1,10 @@
-"""The registry of redis.conf directives: name, kind, default, range and flags, in one place, by subject.
+"""The table of redis.conf directives, with the kind, default, range and flags of each.
 
-Laws: names and defaults are Redis 7.2's, apart from OURS, cluster-node-timeout (2 s, not 15), activedefrag (on
-with the C extension) and active-defrag-ignore-bytes (4 MB, not 100).
-Each directive is carried out, or says here that it isn't: IGNORED or REFUSED (see `Flags`). Who teaches the node
-what a directive asks for deletes the word. `tests/style/test_directives.py` looks for the code that reads each.
+Names and defaults are those of Redis 7.2, except for EXTENSIONS, cluster-node-timeout (2 s instead of 15),
+activedefrag (on with the C extension) and active-defrag-ignore-bytes (4 MB instead of 100).
+
+A directive that is not implemented is flagged IGNORED or REJECTED. `tests/style/test_directives.py` checks that some
+code reads each of the others.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from .special import SPECIAL, Addresses, Databases
 
 IMMUTABLE, SENSITIVE, PROTECTED = Flags.IMMUTABLE, Flags.SENSITIVE, Flags.PROTECTED
 HIDDEN, DENY_LOADING, MULTI_ARG, VOLATILE = Flags.HIDDEN, Flags.DENY_LOADING, Flags.MULTI_ARG, Flags.VOLATILE
-IGNORED, REFUSED, ALIAS_HIDDEN = Flags.IGNORED, Flags.REFUSED, Flags.ALIAS_HIDDEN
+IGNORED, REJECTED, ALIAS_HIDDEN = Flags.IGNORED, Flags.REJECTED, Flags.ALIAS_HIDDEN
 INT_MIN, UINT_MAX, PORT_MAX = -INT_MAX - 1, (1 << 32) - 1, 65535
 HOST_NAME_MAX = 256
 
@@ -48,7 +49,7 @@ EVICTION_POLICIES = (
 _TITLE_FIELDS = ("title", "listen-addr", "server-mode", "port", "tls-port", "unixsocket", "config-file")
 
 
-def _file_name(directive: str, noun: str, *, may_be_empty: bool = False) -> Callable[[str], None]:
+def _file_name_check(directive: str, noun: str, *, may_be_empty: bool = False) -> Callable[[str], None]:
     def check(value: str) -> None:
         if not value and not may_be_empty:
             raise ConfigError(f"{directive} can't be empty")
@@ -58,29 +59,29 @@ def _file_name(directive: str, noun: str, *, may_be_empty: bool = False) -> Call
     return check
 
 
-def _one_signal_action(value: tuple[str, ...]) -> None:
+def _check_signal_actions(value: tuple[str, ...]) -> None:
     if "save" in value and "nosave" in value:
         raise ConfigError("shutdown options SAVE and NOSAVE can't be used simultaneously")
 
 
-def _host_name(value: str) -> None:
+def _check_host_name(value: str) -> None:
     if len(value) >= HOST_NAME_MAX:
         raise ConfigError(f"Hostnames must be less than {HOST_NAME_MAX} characters")
     if not re.fullmatch(r"[A-Za-z0-9.-]*", value):
         raise ConfigError("Hostnames may only contain alphanumeric characters, hyphens or dots")
 
 
-def _node_name(value: str) -> None:
+def _check_node_name(value: str) -> None:
     if set(value) & set("!#$%&()*+:;<>?@[]^{|}~"):
         raise ConfigError("Announced human node name contained invalid character")
 
 
-def _zone_name(value: str) -> None:
+def _check_zone_name(value: str) -> None:
     if not re.fullmatch(r"[A-Za-z0-9._:/-]{0,63}", value):
-        raise ConfigError("An availability zone has at most 63 letters, digits and characters of '._:/-'")
+        raise ConfigError("An availability zone must be at most 63 characters: letters, digits and '._:/-'")
 
 
-def _title_template(value: str) -> None:
+def _check_title_template(value: str) -> None:
     without_fields = re.sub("|".join(rf"\{{{field}\}}" for field in _TITLE_FIELDS), "", value)
     if not value.strip() or "{" in without_fields or "}" in without_fields:
         raise ConfigError("template format is invalid or contains unknown variables")
@@ -102,7 +103,7 @@ GENERAL: tuple[Directive, ...] = (
     Int("databases", 16, 1, INT_MAX, IMMUTABLE),
     Bool("always-show-logo", False, IMMUTABLE),
     Bool("set-proc-title", True, IMMUTABLE),
-    String("proc-title-template", "{title} {listen-addr} {server-mode}", nullable=False, check=_title_template),
+    String("proc-title-template", "{title} {listen-addr} {server-mode}", nullable=False, check=_check_title_template),
     String("ignore-warnings", "", nullable=False),
     Int("hz", 10, 0, INT_MAX),
     Bool("dynamic-hz", True, IGNORED),
@@ -110,8 +111,8 @@ GENERAL: tuple[Directive, ...] = (
     Int("active-expire-effort", 1, 1, 10),
     Int("watchdog-period", 0, 0, INT_MAX, HIDDEN),
     Int("shutdown-timeout", 10, 0, INT_MAX),
-    WordSet("shutdown-on-sigint", (), SIGNAL_ACTIONS, MULTI_ARG, check=_one_signal_action),
-    WordSet("shutdown-on-sigterm", (), SIGNAL_ACTIONS, MULTI_ARG, check=_one_signal_action),
+    WordSet("shutdown-on-sigint", (), SIGNAL_ACTIONS, MULTI_ARG, check=_check_signal_actions),
+    WordSet("shutdown-on-sigterm", (), SIGNAL_ACTIONS, MULTI_ARG, check=_check_signal_actions),
     Int("io-threads", 1, 1, 128, IMMUTABLE | IGNORED),
     Bool("io-threads-do-reads", False, IMMUTABLE | IGNORED),
     *(String(f"{name}_cpulist", "", IMMUTABLE, check=parse_cpu_list) for name in ("server", "bgsave")),
@@ -142,13 +143,13 @@ TLS: tuple[Directive, ...] = (
     Bool("tls-cluster", False),
     Bool("tls-replication", False),
     Enum("tls-auth-clients", "yes", ("no", "yes", "optional")),
-    # Valkey's; hidden, as OURS are.
+    # From Valkey. Hidden for the same reason as EXTENSIONS.
     Enum("tls-auth-clients-user", "off", ("CN", "URI", "off"), HIDDEN),
     Bool("tls-prefer-server-ciphers", False),
     Bool("tls-session-caching", True),
-    # OpenSSL's own: Python's ssl can't set them.
-    Int("tls-session-cache-size", 20 << 10, 0, INT_MAX, REFUSED),
-    Int("tls-session-cache-timeout", 7200, 0, INT_MAX, REFUSED),
+    # Python's ssl module cannot change these OpenSSL defaults.
+    Int("tls-session-cache-size", 20 << 10, 0, INT_MAX, REJECTED),
+    Int("tls-session-cache-timeout", 7200, 0, INT_MAX, REJECTED),
     *(String(f"tls-{name}", "", VOLATILE) for name in ("cert-file", "key-file")),
     *(String(f"tls-{name}", "", VOLATILE) for name in ("client-cert-file", "client-key-file")),
     *(String(f"tls-{name}", "", VOLATILE) for name in ("dh-params-file", "ca-cert-file", "ca-cert-dir")),
@@ -185,7 +186,7 @@ PERSISTENCE: tuple[Directive, ...] = (
         "dump.rdb",
         PROTECTED,
         nullable=False,
-        check=_file_name("dbfilename", "filename", may_be_empty=True),
+        check=_file_name_check("dbfilename", "filename", may_be_empty=True),
     ),
     Bool("rdbchecksum", True, IMMUTABLE),
     Bool("rdbcompression", True),
@@ -202,14 +203,14 @@ PERSISTENCE: tuple[Directive, ...] = (
         "appendonly.aof",
         IMMUTABLE,
         nullable=False,
-        check=_file_name("appendfilename", "filename"),
+        check=_file_name_check("appendfilename", "filename"),
     ),
     String(
         "appenddirname",
         "appendonlydir",
         IMMUTABLE,
         nullable=False,
-        check=_file_name("appenddirname", "dirname"),
+        check=_file_name_check("appenddirname", "dirname"),
     ),
     Enum("appendfsync", "everysec", ("everysec", "always", "no")),
     Bool("no-appendfsync-on-rewrite", False),
@@ -259,9 +260,9 @@ CLUSTER: tuple[Directive, ...] = (
     Int("cluster-announce-port", 0, 0, PORT_MAX),
     Int("cluster-announce-bus-port", 0, 0, PORT_MAX),
     Int("cluster-announce-tls-port", 0, 0, PORT_MAX),
-    String("cluster-announce-hostname", "", check=_host_name),
-    String("cluster-announce-human-nodename", "", check=_node_name),
-    String("availability-zone", "", check=_zone_name),
+    String("cluster-announce-hostname", "", check=_check_host_name),
+    String("cluster-announce-human-nodename", "", check=_check_node_name),
+    String("availability-zone", "", check=_check_zone_name),
     Enum("cluster-preferred-endpoint-type", "ip", ("ip", "hostname", "unknown-endpoint")),
     Bool("cluster-require-full-coverage", True),
     Bool("cluster-allow-reads-when-down", False),
@@ -272,8 +273,8 @@ CLUSTER: tuple[Directive, ...] = (
     Int("cluster-replica-validity-factor", 10, 0, INT_MAX, alias="cluster-slave-validity-factor"),
     Memory("cluster-link-sendbuf-limit", 0, 0, ULONG_MAX, IGNORED),
 )
-OURS: tuple[Directive, ...] = (
-    # Hidden from CONFIG GET *: tools that carry one server's configuration to another mustn't meet them.
+EXTENSIONS: tuple[Directive, ...] = (
+    # Hidden from CONFIG GET *, so that tools do not copy them to a Redis server.
     String("cluster-secret", "", SENSITIVE | IMMUTABLE | HIDDEN),
     # Volatile, so that setting it to the same path reads the file again.
     String("cluster-secret-file", "", VOLATILE | HIDDEN),
@@ -298,14 +299,14 @@ ENCODINGS: tuple[Directive, ...] = (
     Memory("hll-sparse-max-bytes", 3000, 0, LONG_MAX),
     Memory("stream-node-max-bytes", 4096, 0, LONG_MAX),
     Int("stream-node-max-entries", 100, 0, LONG_MAX),
-    # Redis 8.6's; hidden, as OURS are.
+    # From Redis 8.6. Hidden for the same reason as EXTENSIONS.
     Int("stream-idmp-duration", 100, 1, 86_400, HIDDEN),
     Int("stream-idmp-maxsize", 100, 1, 10_000, HIDDEN),
 )
 OBSERVABILITY: tuple[Directive, ...] = (
     Int("slowlog-log-slower-than", 10000, -1, LONG_MAX, ALIAS_HIDDEN, alias="commandlog-execution-slower-than"),
     Int("slowlog-max-len", 128, 0, LONG_MAX, ALIAS_HIDDEN, alias="commandlog-slow-execution-max-len"),
-    # Valkey's; hidden, as OURS are.
+    # From Valkey. Hidden for the same reason as EXTENSIONS.
     Int("commandlog-request-larger-than", 1 << 20, -1, LONG_MAX, HIDDEN),
     Int("commandlog-large-request-max-len", 128, 0, LONG_MAX, HIDDEN),
     Int("commandlog-reply-larger-than", 1 << 20, -1, LONG_MAX, HIDDEN),
@@ -319,20 +320,20 @@ OBSERVABILITY: tuple[Directive, ...] = (
 
 DIRECTIVES: tuple[Directive, ...] = (
     *(*GENERAL, *NETWORK, *TLS, *SECURITY, *MEMORY, *PERSISTENCE, *REPLICATION),
-    *(*CLUSTER, *OURS, *ENCODINGS, *OBSERVABILITY, *SPECIAL),
+    *(*CLUSTER, *EXTENSIONS, *ENCODINGS, *OBSERVABILITY, *SPECIAL),
 )
-REFUSED_LINES = ("loadmodule",)
-"""Lines of a config file that are no directive with a value. They are REFUSED as such a directive is."""
+REJECTED_LINES = ("loadmodule",)
+"""Config file keywords that have no stored value and are treated like REJECTED directives."""
 
 SECRET_LINES = frozenset({"user", *(each.name for each in DIRECTIVES if SENSITIVE in each.flags)})
-"""Lines that may hold a password: no error repeats them."""
+"""Lines that may contain a password. Error messages redact them."""
 
 DEPRECATED = ("list-max-ziplist-entries", "list-max-ziplist-value", "lua-replicate-commands")
 """Accepted in a config file with one argument, and ignored, as Redis does."""
 
 
 def by_name() -> dict[str, Directive]:
-    """by_name() -> the directive for each name and alias, in table order."""
+    """Map each name and alias to its directive, in table order."""
     table: dict[str, Directive] = {}
     for directive in DIRECTIVES:
         for name in filter(None, (directive.name, directive.alias)):

@@ -1,7 +1,4 @@
-"""redis-server's command line as config lines.
-
-Law: options are what a config file's last lines would say; nothing is interpreted here.
-"""
+"""Conversion of redis-server's command-line options to config file lines."""
 
 from __future__ import annotations
 
@@ -11,9 +8,10 @@ from ..resp.quoting import quote, split_args
 
 
 def argv_to_lines(args: Sequence[str]) -> tuple[list[bytes], bool]:
-    """argv_to_lines(["--port", "7000", "--save", ""]) -> ([b'port "7000"', b'save ""'], from stdin?).
+    """Return the options as config lines, and whether to read more from standard input.
 
-    An argument with `--` starts a directive if the one before has its argument; a lone `--save` is `save ""`.
+    An argument that starts with `--` begins a new directive, unless the previous directive still lacks a value.
+    A bare `--save` means `save ""`.
     """
     lines: list[bytearray] = []
     from_stdin = False

@@ -1,1 +1,1 @@
-"""The protocol's text: requests parsed, replies encoded, strings quoted."""
+"""The RESP protocol: request parsing, reply encoding and string quoting."""

@@ -1,9 +1,9 @@
-"""The request parser: RESP commands and inline commands out of a byte stream, with Redis's limits and errors.
+"""Incremental parsing of RESP and inline requests, with Redis's limits and error messages.
 
-Laws: hiredis only ever sees a chunk from a command boundary on, and its result is used only for commands
-that are complete in it and hold nothing but bulk strings; everything else goes through the strict parser
-below, an incremental state machine that checks each header before it keeps anything (Redis: networking.c,
-processInlineBuffer and processMultibulkBuffer). It hands over to hiredis again at the next boundary.
+hiredis is the fast path. It is only fed chunks that start at a command boundary, and its result is only used for
+complete commands that consist of bulk strings. Everything else goes to the strict parser, a state machine that
+validates each header (Redis: processInlineBuffer and processMultibulkBuffer in networking.c). The strict parser hands
+back to hiredis at the next command boundary.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ from .quoting import split_args
 
 INLINE_MAX_BYTES = 64 * 1024
 MULTIBULK_MAX_ARGUMENTS = (1 << 31) - 1
-LONE_COMMAND_MAX_BYTES = 512
+SINGLE_COMMAND_MAX_BYTES = 512
 ARGUMENT_OVERHEAD_BYTES = 56
 UNAUTHENTICATED_MAX_ARGUMENTS = 10
 UNAUTHENTICATED_MAX_BULK_BYTES = 16384
 
-# hiredis reserves 8 bytes for each announced element; counts of five digits and more go the strict way.
+# hiredis allocates 8 bytes for each declared element, so counts of five or more digits go to the strict parser.
 _LARGE_COUNT = re.compile(rb"\*\d{5}")
 _ARRAY_MARK = 42
 _ANNOTATION_MARK = 35
 
-# A bulk string that no client can guess. If hiredis returns it from the top level, then the chunk that was
-# fed before it ended at a command boundary.
+# An unguessable sentinel that is fed after each chunk. If hiredis returns it at the top level, the chunk ended at a
+# command boundary.
 _BOUNDARY = os.urandom(16)
 _BOUNDARY_BULK = b"$16\r\n" + _BOUNDARY + b"\r\n"
 _ONLY_BYTES = {bytes}
@@ -45,11 +45,14 @@ class _LoginRequired(ProtocolError):
 
 
 class RequestParser:
-    """feed(chunk) -> the commands that are complete now. `error` is set once the stream is broken.
+    """Parses one connection's byte stream into commands.
 
-    The commands before the broken one are still returned; after an error nothing more is parsed.
-    `bulk_max_bytes` is proto-max-bulk-len. `authenticated` False narrows the limits, as Redis does. `takes_lines` False
-    is for an append-only file: a line that is no part of a command is an error there, or an annotation (`#...`).
+    After a protocol error, the preceding commands are still returned, `error` is set and nothing more is parsed.
+
+    Attributes:
+        bulk_max_bytes: The value of proto-max-bulk-len.
+        authenticated: If False, Redis's tighter limits for unauthenticated clients apply.
+        allows_inline: False for append-only files, in which a line outside a command must be a `#` annotation.
     """
 
     __slots__ = (
@@ -62,21 +65,21 @@ class RequestParser:
         "_large_bytes",
         "_reader",
         "_remaining",
+        "allows_inline",
         "annotations",
         "authenticated",
         "bulk_max_bytes",
         "error",
         "pending_bytes",
         "tail_bytes",
-        "takes_lines",
     )  # fmt: skip
 
     def __init__(self, bulk_max_bytes: int) -> None:
         self.bulk_max_bytes = bulk_max_bytes
         self.authenticated = True
-        self.takes_lines = True
+        self.allows_inline = True
         self.annotations: list[tuple[bytes, int]] = []
-        """Those that came, each with how many of the bytes fed so far came after it. The caller empties the list."""
+        """Each annotation with the number of bytes fed after it. The caller clears the list."""
         self.error: ProtocolError | None = None
         self._reader = hiredis.Reader()
         self._gets = self._reader.gets
@@ -86,44 +89,44 @@ class RequestParser:
         self._remaining = 0
         self._bulk_bytes = -1
         self._large: bytes | None = None
-        """The argument that the C extension receives (big_arg.c), the rest of it not yet written."""
+        """A partly received large argument, which the C extension fills in place (big_arg.c)."""
         self._large_bytes = 0
-        """How much of it there is."""
+        """How much of `_large` has been received."""
         self.pending_bytes = 0
-        """How many bytes of an incomplete command are held."""
+        """The number of buffered bytes of an incomplete command."""
         self.tail_bytes = 0
-        """How many of the bytes fed came after the last complete command: the replica's offset ends before them."""
+        """The number of bytes fed after the last complete command. A replica's offset excludes them."""
 
     @property
     def wanted_bytes(self) -> int:
-        """How many bytes the arguments of the incomplete command have, as far as that is known."""
+        """The total size of the incomplete command's arguments whose headers have arrived."""
         return self._args_bytes + max(0, self._bulk_bytes)
 
     @property
     def expected_bytes(self) -> int:
-        """The same with those that have yet to come, if they are like the others."""
+        """The estimated size of the whole command, extrapolated from the arguments received so far."""
         return max(self.wanted_bytes, self._args_bytes + self._remaining * self._args_bytes // max(1, len(self._args)))
 
     @property
     def held_max_bytes(self) -> int:
-        """How much memory the incomplete command takes, at most: buffers and blocks have up to an eighth to spare."""
+        """An upper bound on the incomplete command's memory, allowing one eighth for over-allocation."""
         return (self.pending_bytes + len(self._large or b"") + ARGUMENT_OVERHEAD_BYTES * len(self._args)) * 9 // 8
 
     @overridden_in_c("parser_feed")
     def feed(self, data: bytes) -> list[list[bytes]]:
-        """feed(data) -> complete commands, each a non-empty list of bytes. O(len(data))."""
+        """Consume a chunk and return the commands that it completes, each a non-empty list. O(len(data))."""
         if self._remaining or self._buffer or not self.authenticated:
             return self._feed_strict(data, may_hand_over=self.authenticated)
         if data[0] == _ARRAY_MARK:
-            if len(data) <= LONE_COMMAND_MAX_BYTES and data.find(b"\n*") < 0:
-                # What splitting gives is the command if its encoding is the chunk: a third of hiredis's time.
+            if len(data) <= SINGLE_COMMAND_MAX_BYTES and data.find(b"\n*") < 0:
+                # The split is correct if it encodes back to the chunk. This takes a third of hiredis's time.
                 args = data.split(b"\r\n")[2::2]
                 if args and encode_command(args) == data:
                     return [args]
             commands = self._feed_hiredis(data)
             if commands is not None:
                 return commands
-        elif self.takes_lines and b"\n*" not in data and len(data) <= INLINE_MAX_BYTES:
+        elif self.allows_inline and b"\n*" not in data and len(data) <= INLINE_MAX_BYTES:
             return self._feed_inline(data)
         return self._feed_strict(data, may_hand_over=False)
 
@@ -139,13 +142,13 @@ class RequestParser:
         return self._feed_strict(b"", may_hand_over=False)
 
     def _feed_hiredis(self, data: bytes) -> list[list[bytes]] | None:
-        """What hiredis makes of it; None where it may hold anything but commands of bulk strings.
+        """Parse a chunk with hiredis. Return None if it may contain anything but arrays of bulk strings.
 
-        hiredis returns statuses, big numbers and verbatim strings (`+`, `(`, `=`) as it does bulk strings.
+        hiredis does not distinguish simple strings, big numbers and verbatim strings (`+`, `(`, `=`) from bulks.
         """
         if (
             _LARGE_COUNT.search(data)
-            or (43 in data and b"\n+" in data)  # to look for the number first takes a tenth of the time
+            or (43 in data and b"\n+" in data)  # searching for one byte first is ten times as fast
             or (40 in data and b"\n(" in data)
             or (61 in data and b"\n=" in data)
         ):
@@ -156,10 +159,10 @@ class RequestParser:
         commands: list[Any] = []
         try:
             commands.extend(iter(self._gets, False))
-            whole = commands[-1:] == [_BOUNDARY]
-        except (hiredis.HiredisError, TypeError):  # TypeError: a map with a key that can't be hashed
-            whole = False  # the strict parser says what is wrong behind the commands that came before it
-        if whole:
+            at_boundary = commands[-1:] == [_BOUNDARY]
+        except (hiredis.HiredisError, TypeError):  # TypeError: a map with an unhashable key
+            at_boundary = False  # the strict parser reports the error after the valid commands
+        if at_boundary:
             commands.pop()
         else:
             self._reader = hiredis.Reader()
@@ -170,13 +173,13 @@ class RequestParser:
             or [] in commands
         ):
             return None
-        if not whole:
+        if not at_boundary:
             end = _keep_complete(commands, len(data))
             commands += self._feed_strict(data[end:], may_hand_over=False)
         return commands
 
     def _feed_inline(self, data: bytes) -> list[list[bytes]]:
-        """Lines that are all inline commands, as far as they are simple; the strict parser takes the rest."""
+        """Parse complete inline commands without quotes, or fall back to the strict parser."""
         lines = data.split(b"\n")
         if b'"' in data or b"'" in data or b"\0" in data or lines[-1]:
             return self._feed_strict(data, may_hand_over=False)
@@ -198,9 +201,9 @@ class RequestParser:
         try:
             while position < len(view):
                 if not self._remaining:
-                    after = self._start(view, position, commands)
+                    after = self._parse_first_line(view, position, commands)
                 else:
-                    after = self._argument(view, position)
+                    after = self._parse_argument(view, position)
                     if after >= 0 and not self._remaining:
                         commands.append(self._args)
                         self._args = []
@@ -215,15 +218,15 @@ class RequestParser:
                         self.tail_bytes = self.pending_bytes = 0
                         return commands + self.feed(view[position:])
         except ProtocolError as error:
-            self.error = error.with_traceback(None)  # whose frames would refer to this parser
+            self.error = error.with_traceback(None)  # the traceback would form a reference cycle
         del buffer[:position]
         self.pending_bytes = len(buffer) + self._args_bytes
         return commands
 
-    def _start(self, view: bytes, position: int, commands: list[list[bytes]]) -> int:
-        """A command's first line; the position after it, or -1 if it isn't complete."""
+    def _parse_first_line(self, view: bytes, position: int, commands: list[list[bytes]]) -> int:
+        """Parse a command's first line. Return the position after it, or -1 if it is incomplete."""
         if view[position] != _ARRAY_MARK:
-            return self._inline(view, position, commands)
+            return self._parse_inline(view, position, commands)
         end = view.find(b"\r", position)
         if end < 0:
             if len(view) - position > INLINE_MAX_BYTES:
@@ -231,7 +234,7 @@ class RequestParser:
             return -1
         if end + 1 >= len(view):
             return -1
-        count = _number(view[position + 1 : end])
+        count = _parse_length(view[position + 1 : end])
         if count is None or count > MULTIBULK_MAX_ARGUMENTS:
             raise ProtocolError("invalid multibulk length")
         if count > UNAUTHENTICATED_MAX_ARGUMENTS and not self.authenticated:
@@ -240,15 +243,15 @@ class RequestParser:
             self._remaining = count
         return end + 2
 
-    def _inline(self, view: bytes, position: int, commands: list[list[bytes]]) -> int:
-        if not self.takes_lines and view[position] != _ANNOTATION_MARK:
+    def _parse_inline(self, view: bytes, position: int, commands: list[list[bytes]]) -> int:
+        if not self.allows_inline and view[position] != _ANNOTATION_MARK:
             raise ProtocolError(f"expected '*', got '{chr(view[position])}'")
         end = view.find(b"\n", position)
         if end < 0:
             if len(view) - position > INLINE_MAX_BYTES:
                 raise ProtocolError("too big inline request")
             return -1
-        if not self.takes_lines:
+        if not self.allows_inline:
             self.annotations.append((view[position:end].removesuffix(b"\r"), len(view) - end - 1))
             return end + 1
         words = split_args(view[position:end].removesuffix(b"\r"))
@@ -258,8 +261,8 @@ class RequestParser:
             commands.append(words)
         return end + 1
 
-    def _argument(self, view: bytes, position: int) -> int:
-        """One bulk string, or only its header; the position after it, or -1 if it isn't complete."""
+    def _parse_argument(self, view: bytes, position: int) -> int:
+        """Parse a bulk string's header or body. Return the position after it, or -1 if it is incomplete."""
         if self._bulk_bytes < 0:
             end = view.find(b"\r", position)
             if end < 0:
@@ -270,7 +273,7 @@ class RequestParser:
                 return -1
             if view[position] != 36:
                 raise ProtocolError(f"expected '$', got '{chr(view[position])}'")
-            size = _number(view[position + 1 : end])
+            size = _parse_length(view[position + 1 : end])
             if size is None or size < 0 or size > self.bulk_max_bytes:
                 raise ProtocolError("invalid bulk length")
             if size > UNAUTHENTICATED_MAX_BULK_BYTES and not self.authenticated:
@@ -288,9 +291,9 @@ class RequestParser:
 
 
 def _keep_complete(commands: list[list[bytes]], size: int) -> int:
-    """Drop the command that took in what was fed behind the chunk of `size` bytes; where the others end.
+    """Drop the commands that extend beyond the first `size` bytes, and return where the rest end.
 
-    hiredis takes canonical lengths only, so a command is as long as its encoding.
+    hiredis only accepts canonical lengths, so each command is exactly as long as its encoding.
     """
     end = 0
     for count, args in enumerate(commands):
@@ -302,8 +305,8 @@ def _keep_complete(commands: list[list[bytes]], size: int) -> int:
     return end
 
 
-def _number(text: bytes) -> int | None:
-    """A canonical 64-bit decimal (Redis: string2ll): no sign but '-', no leading zero, no space."""
+def _parse_length(text: bytes) -> int | None:
+    """Parse a canonical 64-bit integer, or return None (Redis: string2ll)."""
     if not re.fullmatch(rb"0|-?[1-9]\d{0,18}", text):
         return None
     value = int(text)

@@ -1,24 +1,26 @@
-"""Splitting a line into arguments and quoting a value back, as redis.conf and inline commands do.
+"""Argument splitting and quoting for redis.conf and inline commands.
 
-Law: `split_args(quote(value)) == [value]` for any bytes.
+For any bytes, `split_args(quote(value)) == [value]`.
 """
 
 from __future__ import annotations
 
 _ESCAPES = {ord("n"): 10, ord("r"): 13, ord("t"): 9, ord("b"): 8, ord("a"): 7}
-_SHORT = {10: b"\\n", 13: b"\\r", 9: b"\\t", 8: b"\\b", 7: b"\\a", 34: b'\\"', 92: b"\\\\"}
-_PLAIN = bytes(byte for byte in range(32, 127) if byte not in _SHORT)
-_QUOTED = [_SHORT.get(byte) or (b"%c" % byte if byte in _PLAIN else b"\\x%02x" % byte) for byte in range(256)]
+_SHORT_ESCAPES = {10: b"\\n", 13: b"\\r", 9: b"\\t", 8: b"\\b", 7: b"\\a", 34: b'\\"', 92: b"\\\\"}
+_UNESCAPED = bytes(byte for byte in range(32, 127) if byte not in _SHORT_ESCAPES)
+_QUOTED = [
+    _SHORT_ESCAPES.get(byte) or (b"%c" % byte if byte in _UNESCAPED else b"\\x%02x" % byte) for byte in range(256)
+]
 _BLANKS = b" \t\n\v\f\r"
-_PLAIN_ENDS = b" \n\r\t\0"
+_UNQUOTED_ENDS = b" \n\r\t\0"
 _HEX = b"0123456789abcdefABCDEF"
 _DOUBLE, _SINGLE, _BACKSLASH = b"\"'\\"
 
 
 def split_args(line: bytes) -> list[bytes] | None:
-    r"""split_args(b'set k "a\x00b"') -> [b"set", b"k", b"a\0b"]; None if quotes are unbalanced.
+    r"""Split a line into arguments, or return None if its quotes are unbalanced (Redis: sdssplitargs).
 
-    Double quotes take \n \r \t \b \a \xHH; single quotes only \'. Source: sdssplitargs. O(len(line)).
+    Double quotes support \n, \r, \t, \b, \a and \xHH. Single quotes support only \'.
     """
     if not (b'"' in line or b"'" in line or b"\0" in line):
         return line.split()
@@ -30,9 +32,9 @@ def split_args(line: bytes) -> list[bytes] | None:
         if at >= end or line[at] == 0:
             return args
         current = bytearray()
-        while at < end and line[at] not in _PLAIN_ENDS:
+        while at < end and line[at] not in _UNQUOTED_ENDS:
             if line[at] in b"\"'":
-                closing = _quoted(line, at, current)
+                closing = _read_quoted(line, at, current)
                 if closing is None:
                     return None
                 at = closing
@@ -42,8 +44,8 @@ def split_args(line: bytes) -> list[bytes] | None:
         args.append(bytes(current))
 
 
-def _quoted(line: bytes, start: int, into: bytearray) -> int | None:
-    """The index after the quoted text at `start`; None if it isn't closed right before a blank or the end."""
+def _read_quoted(line: bytes, start: int, into: bytearray) -> int | None:
+    """Unescape the quoted string at `start` and return the position after it, or None if it is malformed."""
     quote_mark, end = line[start], len(line)
     at = start + 1
     while at < end and line[at]:
@@ -69,7 +71,7 @@ def _quoted(line: bytes, start: int, into: bytearray) -> int | None:
 
 
 def quote(value: bytes) -> bytes:
-    r"""quote(b'a"b\0') -> b'"a\"b\x00"': printable, and read back by split_args. Source: sdscatrepr."""
-    if not value.translate(None, _PLAIN):
+    """Return a printable, double-quoted form of the value (Redis: sdscatrepr)."""
+    if not value.translate(None, _UNESCAPED):
         return b'"%b"' % value
     return b'"%b"' % b"".join(map(_QUOTED.__getitem__, value))

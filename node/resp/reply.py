@@ -1,7 +1,6 @@
-"""The one encoder of replies: explicit constructors for each RESP type, returning encoded bytes.
+"""Reply encoding, with one function for each RESP type. Command handlers return the encoded bytes.
 
-A command function returns what these build. Types that RESP2 and RESP3 spell differently are methods of
-`Resp2`/`Resp3`, reached as `client.resp`.
+Types that differ between RESP2 and RESP3 are methods of `Resp2` and `Resp3`, available as `client.resp`.
 """
 
 from __future__ import annotations
@@ -21,43 +20,43 @@ MINUS_TWO = b":-2\r\n"
 EMPTY_BULK = b"$0\r\n\r\n"
 EMPTY_ARRAY = b"*0\r\n"
 NO_REPLY = b""
-"""Nothing is sent now: the client was parked, or the command answers in another way."""
+"""Send nothing now, because the client is blocked or the command replies by other means."""
 
 INTEGRAL_DOUBLE_MAX = float((1 << 63) // 2)
 """Integral doubles up to this are written as integers (Redis: double2ll)."""
 
-FRACTION_DIGITS_PLAIN = 7
-"""A number with fewer digits after its point is never written with an exponent."""
+FIXED_NOTATION_DECIMALS = 7
+"""A number with fewer decimals is never written with an exponent."""
 
 UNIFORM_MIN_BULKS = 8
-"""From so many bulks on it pays to see whether all have one length: a single join then formats them."""
+"""From this many elements, it pays to check for equal lengths, which allow encoding with a single join."""
 
 
 @overridden_in_c("integer")
 def integer(value: int) -> bytes:
-    """integer(7) -> b":7\\r\\n"."""
+    """Encode an integer."""
     return b":%d\r\n" % value
 
 
 @overridden_in_c("bulk")
 def bulk(value: bytes | bytearray) -> bytes:
-    """bulk(b"ab") -> b"$2\\r\\nab\\r\\n"."""
+    """Encode a bulk string."""
     return b"$%d\r\n%b\r\n" % (len(value), value)
 
 
 def simple(text: bytes) -> bytes:
-    """simple(b"OK") -> b"+OK\\r\\n". `text` has no line break."""
+    """Encode a simple string, which must not contain a line break."""
     return b"+%b\r\n" % text
 
 
 def array(items: Sequence[bytes]) -> bytes:
-    """array([encoded, ...]) -> the array of already encoded replies."""
+    """Encode an array of already encoded replies."""
     return b"*%d\r\n%b" % (len(items), b"".join(items))
 
 
 @overridden_in_c("bulk_array")
 def bulk_array(values: Sequence[bytes | bytearray]) -> bytes:
-    """bulk_array([b"a", b"b"]) -> an array of bulk strings; no nulls in it (see `Resp2.bulks`)."""
+    """Encode an array of bulk strings. Use `Resp2.bulks` if it may contain nulls."""
     count = len(values)
     if count >= UNIFORM_MIN_BULKS and len(lengths := {*map(len, values)}) == 1:
         (length,) = lengths
@@ -67,14 +66,14 @@ def bulk_array(values: Sequence[bytes | bytearray]) -> bytes:
 
 @overridden_in_c("nullable_array")
 def nullable_array(values: Sequence[object], null: bytes) -> bytes:
-    """nullable_array([b"a", None], b"_\r\n") -> an array of bulk strings, with `null` for what is none."""
+    """Encode an array of bulk strings, with `null` for each value that is not a string."""
     strings = (bytes, bytearray)
     return array([b"$%d\r\n%b\r\n" % (len(v), v) if isinstance(v, strings) else null for v in values])
 
 
 @overridden_in_c("format_integral")
 def format_integral(value: float) -> bytes | None:
-    """format_integral(2.0) -> b"2"; None for a number with a fraction, or out of the range of integers."""
+    """Format a double as an integer, or return None if it has a fraction or is too large."""
     if value.is_integer() and -INTEGRAL_DOUBLE_MAX <= value <= INTEGRAL_DOUBLE_MAX:
         return b"%d" % value if value else (b"0" if copysign(1.0, value) > 0 else b"-0")
     return None
@@ -82,26 +81,23 @@ def format_integral(value: float) -> bytes | None:
 
 @overridden_in_c("scored_integral")
 def scored_integral(member: bytes, score: float) -> bytes | None:
-    """scored_integral(b"a", 2.0) -> an array of both as bulks; None where `format_integral` is."""
+    """Encode [member, score] as bulk strings, or return None if the score is not integral."""
     text = format_integral(score)
     return None if text is None else bulk_array([member, text])
 
 
 def format_double(value: float) -> bytes:
-    """format_double(0.1) -> b"0.1": the shortest text that reads back as `value`, laid out as Redis does.
-
-    Redis: d2string for the integral values, fpconv_dtoa's emit_digits for the others.
-    """
+    """Format a double as the shortest string that round-trips, in Redis's notation (d2string)."""
     text = format_integral(value)
     return format_shortest(value) if text is None else text
 
 
 def format_shortest(value: float) -> bytes:
-    """format_shortest(1e8) -> b"1e+8": a finite double's shortest digits in fpconv_dtoa's notation."""
+    """Format a double in the notation of fpconv_dtoa, such as `1e+8`."""
     text = repr(value)
     mantissa, _, exponent = text.partition("e")
     whole, _, fraction = mantissa.partition(".")
-    if not exponent and len(fraction) < FRACTION_DIGITS_PLAIN and fraction != "0":
+    if not exponent and len(fraction) < FIXED_NOTATION_DECIMALS and fraction != "0":
         return text.encode()
     sign = "-" if text.startswith("-") else ""
     digits = (whole.removeprefix("-") + fraction).lstrip("0")
@@ -113,7 +109,7 @@ def format_shortest(value: float) -> bytes:
     exponent_10 = shift + len(digits) - 1
     if shift >= 0 and abs(exponent_10) < len(digits) + 7:
         body = digits + "0" * shift
-    elif shift < 0 and (shift > -FRACTION_DIGITS_PLAIN or abs(exponent_10) < 4):
+    elif shift < 0 and (shift > -FIXED_NOTATION_DECIMALS or abs(exponent_10) < 4):
         padded = digits.zfill(1 - shift)
         body = f"{padded[:shift]}.{padded[shift:]}"
     else:
@@ -122,7 +118,7 @@ def format_shortest(value: float) -> bytes:
 
 
 class Resp2:
-    """RESP2: maps and sets are arrays, doubles and booleans are bulks and integers."""
+    """The RESP2 encoder. Maps, sets and pushes become arrays; booleans integers; other types bulk strings."""
 
     version = 2
     null = b"$-1\r\n"
@@ -131,60 +127,60 @@ class Resp2:
     false = ZERO
 
     def bulk_or_null(self, value: bytes | bytearray | None) -> bytes:
-        """bulk_or_null(None) -> the null bulk."""
+        """Encode a bulk string, or null for None."""
         return self.null if value is None else b"$%d\r\n%b\r\n" % (len(value), value)
 
     def bulks(self, values: Sequence[object]) -> bytes:
-        """bulks([b"a", None]) -> an array of bulks, as MGET answers: what is no string is a null."""
+        """Encode an array of bulk strings, with null for each value that is not a string, as MGET does."""
         return nullable_array(values, self.null)
 
     def map(self, items: Sequence[bytes]) -> bytes:
-        """map([k1, v1, k2, v2]) -> a map of encoded keys and values (a flat array in RESP2)."""
+        """Encode a map from alternating, already encoded keys and values."""
         return array(items)
 
     def bulk_map(self, items: Sequence[bytes | bytearray]) -> bytes:
-        """bulk_map([k1, v1, ...]) -> a map whose keys and values are bulks."""
+        """Encode a map from alternating keys and values as bulk strings."""
         return bulk_array(items)
 
     def set(self, items: Sequence[bytes]) -> bytes:
-        """set([encoded, ...]) -> a set (an array in RESP2)."""
+        """Encode a set of already encoded replies."""
         return array(items)
 
     def bulk_set(self, values: Sequence[bytes | bytearray]) -> bytes:
-        """bulk_set([b"a", ...]) -> a set of bulks."""
+        """Encode a set of bulk strings."""
         return bulk_array(values)
 
     def push(self, items: Sequence[bytes]) -> bytes:
-        """push([encoded, ...]) -> an out-of-band message (an array in RESP2)."""
+        """Encode an out-of-band message of already encoded elements."""
         return array(items)
 
     def double(self, value: float) -> bytes:
-        """double(1.5) -> a score or float (a bulk in RESP2)."""
+        """Encode a double."""
         return bulk(format_double(value))
 
     def decimal(self, digits: bytes) -> bytes:
-        """decimal(b"0.1") -> a number of more digits than a float holds (a bulk in RESP2)."""
+        """Encode an already formatted double, which may have more precision than a float."""
         return bulk(digits)
 
     def scored(self, member: bytes, score: float) -> bytes:
-        """scored(b"a", 1.5) -> a member and its score as an array."""
+        """Encode a [member, score] pair."""
         return scored_integral(member, score) or bulk_array([member, format_shortest(score)])
 
     def boolean(self, value: bool) -> bytes:
-        """boolean(True) -> `:1` in RESP2, `#t` in RESP3."""
+        """Encode a boolean."""
         return self.true if value else self.false
 
     def big_number(self, digits: bytes) -> bytes:
-        """big_number(b"123") -> an integer of any size (a bulk in RESP2)."""
+        """Encode an integer of any size."""
         return bulk(digits)
 
     def verbatim(self, text: bytes, kind: bytes = b"txt") -> bytes:
-        """verbatim(b"...") -> text for people (a bulk in RESP2); `kind` is txt or mkd."""
+        """Encode human-readable text. `kind` is `txt` or `mkd`."""
         return bulk(text)
 
 
 class Resp3(Resp2):
-    """RESP3: each type has its own marker."""
+    """The RESP3 encoder."""
 
     version = 3
     null = b"_\r\n"
@@ -228,5 +224,5 @@ RESP3 = Resp3()
 
 
 def help_lines(lines: Iterable[str]) -> bytes:
-    """help_lines([...]) -> the reply of a container's HELP: an array of simple strings."""
+    """Encode the reply of a HELP subcommand."""
     return array([simple(line.encode()) for line in lines])

@@ -12,7 +12,7 @@ from pyredis_cluster.node.config.table import DIRECTIVES, OBSERVABILITY
 
 NODE = Path(__file__).parents[2] / "node"
 TABLE = ("kinds.py", "special.py", "table.py")
-UNSUPPORTED = Flags.IGNORED | Flags.REFUSED
+UNSUPPORTED = Flags.IGNORED | Flags.REJECTED
 SHOWING = "observability"
 """What only shows a directive doesn't carry it out, unless that is all it asks for."""
 
@@ -50,4 +50,4 @@ def test_a_directive_is_carried_out_or_marked(directive: Directive) -> None:
         assert not rooms, f"{directive.name} is read in {rooms}: delete the mark if it's carried out now"
         assert directive.flags & UNSUPPORTED != UNSUPPORTED, "one mark is enough"
     else:
-        assert rooms or takes_effect_itself, f"nothing reads {directive.name}: mark it IGNORED or REFUSED"
+        assert rooms or takes_effect_itself, f"nothing reads {directive.name}: mark it IGNORED or REJECTED"

@@ -1,7 +1,6 @@
-"""CLUSTER subcommands that change the cluster, and ASKING, READONLY, READWRITE (Redis: clusterCommand in cluster.c).
+"""CLUSTER subcommands for administration and slots, and ASKING, READONLY and READWRITE (Redis: cluster.c).
 
-Law: arguments are read here, the rules and their texts are the core's (gossip/admin.py); a change is on the
-disk before its reply leaves.
+The handlers only parse arguments; `gossip.admin` implements the rules. Changes are persisted before the reply is sent.
 """
 
 from __future__ import annotations
@@ -20,34 +19,34 @@ from ...networking.client import CLIENT_ASKING, CLIENT_READONLY, Client
 from ...resp.reply import OK, bulk_array, integer, simple
 
 GROUP = "cluster"
-CHANGES = "no_async_loading admin stale"
+ADMIN = "no_async_loading admin stale"
 
 
 def require_cluster(client: Client) -> Cluster:
-    """require_cluster(client) -> the cluster. CommandError where cluster-enabled is no."""
+    """Return the cluster, or raise CommandError if cluster mode is disabled."""
     return client.server.cluster
 
 
-def slot_number(word: bytes) -> int:
-    """slot_number(b"5") -> 5; CommandError for what is no slot."""
+def parse_slot(word: bytes) -> int:
+    """Parse a slot number, or raise CommandError."""
     slot = integer_or_none(word)
     if slot is None or not 0 <= slot < SLOT_COUNT:
         raise CommandError("Invalid or out of range slot")
     return slot
 
 
-def _slots(words: list[bytes]) -> list[int]:
-    return [slot_number(word) for word in words]
+def _parse_slots(words: list[bytes]) -> list[int]:
+    return [parse_slot(word) for word in words]
 
 
-def _slots_of_ranges(args: list[bytes]) -> list[int]:
+def _parse_slot_ranges(args: list[bytes]) -> list[int]:
     words = args[2:]
     if len(words) % 2:
         name = f"{as_text(args[0]).lower()}|{as_text(args[1]).lower()}"
         raise CommandError(f"wrong number of arguments for '{name}' command")
     slots: list[int] = []
     for first_word, last_word in zip(words[::2], words[1::2], strict=True):
-        first, last = slot_number(first_word), slot_number(last_word)
+        first, last = parse_slot(first_word), parse_slot(last_word)
         if first > last:
             raise CommandError(f"start slot number {first} is greater than end slot number {last}")
         slots.extend(range(first, last + 1))
@@ -58,7 +57,7 @@ def _has_keys(client: Client) -> bool:
     return any(map(len, client.server.keyspace.databases))
 
 
-@command("cluster|meet", arity=-4, flags=CHANGES, since="3.0.0", group=GROUP)
+@command("cluster|meet", arity=-4, flags=ADMIN, since="3.0.0", group=GROUP)
 def meet(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER MEET ip port [cluster-bus-port] -> OK
 
@@ -81,7 +80,7 @@ def meet(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("cluster|forget", arity=3, flags=CHANGES, since="3.0.0", group=GROUP)
+@command("cluster|forget", arity=3, flags=ADMIN, since="3.0.0", group=GROUP)
 def forget(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER FORGET node-id -> OK
 
@@ -93,7 +92,7 @@ def forget(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("cluster|replicate", arity=3, flags=CHANGES, since="3.0.0", group=GROUP)
+@command("cluster|replicate", arity=3, flags=ADMIN, since="3.0.0", group=GROUP)
 def replicate(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER REPLICATE node-id -> OK
 
@@ -106,7 +105,7 @@ def replicate(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("cluster|failover", arity=-2, flags=CHANGES, since="3.0.0", group=GROUP)
+@command("cluster|failover", arity=-2, flags=ADMIN, since="3.0.0", group=GROUP)
 def failover(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER FAILOVER [FORCE | TAKEOVER] -> OK
 
@@ -141,7 +140,7 @@ def reset(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("cluster|bumpepoch", arity=2, flags=CHANGES, since="3.0.0", group=GROUP, tips=("nondeterministic_output",))
+@command("cluster|bumpepoch", arity=2, flags=ADMIN, since="3.0.0", group=GROUP, tips=("nondeterministic_output",))
 def bump_epoch(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER BUMPEPOCH -> BUMPED epoch | STILL epoch
 
@@ -153,7 +152,7 @@ def bump_epoch(client: Client, args: list[bytes]) -> bytes:
     return simple(b"%b %d" % (b"BUMPED" if bumped else b"STILL", cluster.core.myself.config_epoch))
 
 
-@command("cluster|set-config-epoch", arity=3, flags=CHANGES, since="3.0.0", group=GROUP)
+@command("cluster|set-config-epoch", arity=3, flags=ADMIN, since="3.0.0", group=GROUP)
 def set_config_epoch(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SET-CONFIG-EPOCH config-epoch -> OK
 
@@ -166,7 +165,7 @@ def set_config_epoch(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("cluster|saveconfig", arity=2, flags=CHANGES, since="3.0.0", group=GROUP)
+@command("cluster|saveconfig", arity=2, flags=ADMIN, since="3.0.0", group=GROUP)
 def save_config(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SAVECONFIG -> OK
 
@@ -193,47 +192,47 @@ def _delete(cluster: Cluster, slots: list[int]) -> bytes:
     return OK
 
 
-@command("cluster|addslots", arity=-3, flags=CHANGES, since="3.0.0", group=GROUP)
+@command("cluster|addslots", arity=-3, flags=ADMIN, since="3.0.0", group=GROUP)
 def add_slots(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER ADDSLOTS slot [slot ...] -> OK
 
     Assigns new hash slots to a node.
     Complexity: O(N) where N is the total number of hash slot arguments
     """
-    return _add(client.server.cluster, _slots(args[2:]))
+    return _add(client.server.cluster, _parse_slots(args[2:]))
 
 
-@command("cluster|addslotsrange", arity=-4, flags=CHANGES, since="7.0.0", group=GROUP)
+@command("cluster|addslotsrange", arity=-4, flags=ADMIN, since="7.0.0", group=GROUP)
 def add_slots_range(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER ADDSLOTSRANGE start-slot end-slot [start-slot end-slot ...] -> OK
 
     Assigns new hash slot ranges to a node.
     Complexity: O(N) where N is the total number of the slots between the start slot and end slot arguments.
     """
-    return _add(client.server.cluster, _slots_of_ranges(args))
+    return _add(client.server.cluster, _parse_slot_ranges(args))
 
 
-@command("cluster|delslots", arity=-3, flags=CHANGES, since="3.0.0", group=GROUP)
+@command("cluster|delslots", arity=-3, flags=ADMIN, since="3.0.0", group=GROUP)
 def del_slots(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER DELSLOTS slot [slot ...] -> OK
 
     Sets hash slots as unbound for a node.
     Complexity: O(N) where N is the total number of hash slot arguments
     """
-    return _delete(client.server.cluster, _slots(args[2:]))
+    return _delete(client.server.cluster, _parse_slots(args[2:]))
 
 
-@command("cluster|delslotsrange", arity=-4, flags=CHANGES, since="7.0.0", group=GROUP)
+@command("cluster|delslotsrange", arity=-4, flags=ADMIN, since="7.0.0", group=GROUP)
 def del_slots_range(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER DELSLOTSRANGE start-slot end-slot [start-slot end-slot ...] -> OK
 
     Sets hash slot ranges as unbound for a node.
     Complexity: O(N) where N is the total number of the slots between the start slot and end slot arguments.
     """
-    return _delete(client.server.cluster, _slots_of_ranges(args))
+    return _delete(client.server.cluster, _parse_slot_ranges(args))
 
 
-@command("cluster|flushslots", arity=2, flags=CHANGES, since="3.0.0", group=GROUP)
+@command("cluster|flushslots", arity=2, flags=ADMIN, since="3.0.0", group=GROUP)
 def flush_slots(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER FLUSHSLOTS -> OK
 
@@ -246,7 +245,7 @@ def flush_slots(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("cluster|setslot", arity=-4, flags=CHANGES, since="3.0.0", group=GROUP)
+@command("cluster|setslot", arity=-4, flags=ADMIN, since="3.0.0", group=GROUP)
 def set_slot(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SETSLOT slot <IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE> -> OK
 
@@ -256,7 +255,7 @@ def set_slot(client: Client, args: list[bytes]) -> bytes:
     cluster = client.server.cluster
     core = cluster.core
     cluster.run(lambda: admin.require_primary(core))
-    slot = slot_number(args[2])
+    slot = parse_slot(args[2])
     action = args[3].lower()
     node_id = as_text(args[4]) if len(args) == 5 else ""
     if action == b"stable" and len(args) == 4:
@@ -277,7 +276,7 @@ def set_slot(client: Client, args: list[bytes]) -> bytes:
 def keyslot(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER KEYSLOT key -> integer
 
-    Returns the hash slot for a key, in the database that is selected.
+    Returns the hash slot of a key in the selected database.
     Complexity: O(N) where N is the number of bytes in the key
     """
     require_cluster(client)
@@ -288,7 +287,7 @@ def keyslot(client: Client, args: list[bytes]) -> bytes:
 def count_keys_in_slot(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER COUNTKEYSINSLOT slot -> integer
 
-    Returns the number of keys in a hash slot, in the database that is selected.
+    Returns the number of keys in a hash slot of the selected database.
     Complexity: O(1)
     """
     require_cluster(client)
@@ -309,7 +308,7 @@ def count_keys_in_slot(client: Client, args: list[bytes]) -> bytes:
 def get_keys_in_slot(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER GETKEYSINSLOT slot count -> array of keys
 
-    Returns the key names in a hash slot, in the database that is selected.
+    Returns the key names in a hash slot of the selected database.
     Complexity: O(N) where N is the number of requested keys
     """
     require_cluster(client)
@@ -329,7 +328,7 @@ def cluster_help(client: Client, args: list[bytes]) -> bytes:
     return container_help(client)
 
 
-# A client's own state
+# Connection state
 
 
 @command("asking", arity=1, flags="fast", categories="connection", since="3.0.0", group=GROUP)

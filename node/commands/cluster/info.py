@@ -1,7 +1,4 @@
-"""CLUSTER subcommands that only look: NODES, SLOTS, SHARDS, INFO, LINKS, REPLICAS ... (Redis: cluster.c).
-
-Law: what they show is what this node believes now, in Redis's formats.
-"""
+"""Read-only CLUSTER subcommands, which report this node's view in Redis's formats (Redis: cluster.c)."""
 
 from __future__ import annotations
 
@@ -20,7 +17,7 @@ from ...networking.client import Client
 from ...resp.reply import array, bulk, bulk_array, integer
 
 GROUP = "cluster"
-VARIES = ("nondeterministic_output",)
+NONDETERMINISTIC = ("nondeterministic_output",)
 
 
 @command("cluster|myid", arity=2, flags="stale", since="3.0.0", group=GROUP)
@@ -33,7 +30,7 @@ def my_id(client: Client, args: list[bytes]) -> bytes:
     return bulk(client.server.cluster.my_id.encode())
 
 
-@command("cluster|myshardid", arity=2, flags="stale", since="7.2.0", group=GROUP, tips=VARIES)
+@command("cluster|myshardid", arity=2, flags="stale", since="7.2.0", group=GROUP, tips=NONDETERMINISTIC)
 def my_shard_id(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER MYSHARDID -> bulk
 
@@ -43,7 +40,7 @@ def my_shard_id(client: Client, args: list[bytes]) -> bytes:
     return bulk(client.server.cluster.core.myself.record.shard_id.encode())
 
 
-@command("cluster|nodes", arity=2, flags="stale", since="3.0.0", group=GROUP, tips=VARIES)
+@command("cluster|nodes", arity=2, flags="stale", since="3.0.0", group=GROUP, tips=NONDETERMINISTIC)
 def nodes(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER NODES -> verbatim text
 
@@ -65,7 +62,7 @@ def _replicas(client: Client, args: list[bytes]) -> bytes:
     return bulk_array([describe(cluster.core, other, cluster.bus.wall_ms, tls=tls).encode() for other in replicas])
 
 
-@command("cluster|replicas", arity=3, flags="admin stale", since="5.0.0", group=GROUP, tips=VARIES)
+@command("cluster|replicas", arity=3, flags="admin stale", since="5.0.0", group=GROUP, tips=NONDETERMINISTIC)
 def replicas(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER REPLICAS node-id -> array
 
@@ -75,7 +72,7 @@ def replicas(client: Client, args: list[bytes]) -> bytes:
     return _replicas(client, args)
 
 
-@command("cluster|slaves", arity=3, flags="admin stale", since="3.0.0", group=GROUP, tips=VARIES)
+@command("cluster|slaves", arity=3, flags="admin stale", since="3.0.0", group=GROUP, tips=NONDETERMINISTIC)
 def slaves(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SLAVES node-id -> array
 
@@ -85,11 +82,13 @@ def slaves(client: Client, args: list[bytes]) -> bytes:
     return _replicas(client, args)
 
 
-@command("cluster|count-failure-reports", arity=3, flags="admin stale", since="3.0.0", group=GROUP, tips=VARIES)
+@command(
+    "cluster|count-failure-reports", arity=3, flags="admin stale", since="3.0.0", group=GROUP, tips=NONDETERMINISTIC
+)
 def count_failure_reports(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER COUNT-FAILURE-REPORTS node-id -> integer
 
-    Returns the number of active failure reports active for a node.
+    Returns the number of active failure reports for a node.
     Complexity: O(N) where N is the number of failure reports
     """
     cluster = client.server.cluster
@@ -105,23 +104,23 @@ def _offset(cluster: Cluster, node: Node) -> int:
 
 
 def _endpoint(client: Client, node: Node) -> bytes:
-    """One node in CLUSTER SLOTS: preferred endpoint, port, id, and what else is known of where it is."""
+    """Encode a node for CLUSTER SLOTS: its preferred endpoint, port, ID and additional metadata."""
     cluster = client.server.cluster
     kind = client.server.config.cluster_preferred_endpoint_type
     ip, hostname = cluster.router.ip(node).encode(), node.record.hostname.encode()
     endpoint = client.resp.null if kind == "unknown-endpoint" else bulk(cluster.router.endpoint(node).encode())
-    more: list[bytes] = []
+    metadata: list[bytes] = []
     if kind != "ip":
-        more += [b"ip", ip]
+        metadata += [b"ip", ip]
     if kind != "hostname" and hostname:
-        more += [b"hostname", hostname]
+        metadata += [b"hostname", hostname]
     if node.record.zone:
-        more += [b"availability-zone", node.record.zone.encode()]
+        metadata += [b"availability-zone", node.record.zone.encode()]
     port = node.record.client_port(cluster.router.uses_tls(client))
-    return array([endpoint, integer(port), bulk(node.id.encode()), client.resp.bulk_map(more)])
+    return array([endpoint, integer(port), bulk(node.id.encode()), client.resp.bulk_map(metadata)])
 
 
-@command("cluster|slots", arity=2, flags="loading stale", since="3.0.0", group=GROUP, tips=VARIES)
+@command("cluster|slots", arity=2, flags="loading stale", since="3.0.0", group=GROUP, tips=NONDETERMINISTIC)
 def slots(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SLOTS -> array of slot ranges with their nodes
 
@@ -138,7 +137,7 @@ def slots(client: Client, args: list[bytes]) -> bytes:
             for other in cluster.core.member_index.replicas_of(node.id)
             if not other.failed and _offset(cluster, other)
         ]
-        available.sort(key=lambda other: other.id)  # all nodes answer the same
+        available.sort(key=lambda other: other.id)  # the same order on every node
         served_by = [_endpoint(client, other) for other in (node, *available)]
         for first, last in slot_set.ranges(node.owned):
             entries.append((first, array([integer(first), integer(last), *served_by])))
@@ -176,7 +175,7 @@ def _shards(members: Sequence[Node]) -> list[list[Node]]:
     return [*shards.values()]
 
 
-@command("cluster|shards", arity=2, flags="loading stale", since="7.0.0", group=GROUP, tips=VARIES)
+@command("cluster|shards", arity=2, flags="loading stale", since="7.0.0", group=GROUP, tips=NONDETERMINISTIC)
 def shards(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SHARDS -> array of maps with slots and nodes
 
@@ -195,11 +194,12 @@ def shards(client: Client, args: list[bytes]) -> bytes:
     return array(replies)
 
 
-@command("cluster|links", arity=2, flags="stale", since="7.0.0", group=GROUP, tips=VARIES)
+@command("cluster|links", arity=2, flags="stale", since="7.0.0", group=GROUP, tips=NONDETERMINISTIC)
 def links(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER LINKS -> array of maps
 
-    Returns a list of all links to and from peer nodes: on this bus, two for each node that has answered.
+    Returns the links to and from peer nodes. The bus is connectionless, so two are listed for each node that has
+    responded.
     Complexity: O(N) where N is the total number of Cluster nodes
     """
     cluster = client.server.cluster
@@ -224,7 +224,7 @@ def links(client: Client, args: list[bytes]) -> bytes:
 # INFO
 
 
-@command("cluster|info", arity=2, flags="stale", since="3.0.0", group=GROUP, tips=VARIES)
+@command("cluster|info", arity=2, flags="stale", since="3.0.0", group=GROUP, tips=NONDETERMINISTIC)
 def info(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER INFO -> verbatim text
 

@@ -1,7 +1,7 @@
-"""CLUSTERSCAN: the keys of a whole cluster, slot by slot (Valkey 9.1: cluster.c).
+"""CLUSTERSCAN: iterate over the keys of the whole cluster, slot by slot (Valkey 9.1: cluster.c).
 
-Law: a cursor names its slot by a hash tag, so that any client and any node routes it like a key; where it stands
-within the slot counts only for a node that hashes alike.
+A cursor contains a hash tag for its slot, so clients and nodes route it like a key. Its position within the slot is
+only valid on a node with the same hash seed; other nodes restart the slot.
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ from ...errors import CommandError
 from ...networking.client import Client
 from ...resp.reply import array, bulk, bulk_array
 from ..server.databases import KeyScanOptions
-from .admin import require_cluster, slot_number
+from .admin import parse_slot, require_cluster
 
 START: Final = b"0"
-"""The cursor that begins a scan, and that ends it."""
+"""The cursor at the start and at the end of a scan."""
 
 FINGERPRINT: Final = b"%x" % (hash(b"slots") & 0xFFFFFF)
-"""Tells how this process hashes: the cursor of another one may mean another place in the slot."""
+"""Identifies this process's hash seed."""
 
 _CURSOR: Final = re.compile(rb"(\w+)-(\{[^{}]+\})-(\d{1,20})")
 _tags: Final = SlotTags()
 
 
 class _Options(KeyScanOptions):
-    slot: int | None = option("SLOT", slot_number, None)
+    slot: int | None = option("SLOT", parse_slot, None)
 
 
 def _cursor(slot: int, position: int = 0) -> bytes:
@@ -41,8 +41,8 @@ def _reply(cursor: bytes, names: list[bytes]) -> bytes:
     return array([bulk(cursor), bulk_array(names)])
 
 
-def _position(args: list[bytes]) -> list[int]:
-    """Where the key to route by stands: any node may begin a scan."""
+def _find_keys(args: list[bytes]) -> list[int]:
+    """Return the cursor's position as the routing key, or none for the start cursor, which any node accepts."""
     return [] if args[1] == START else [1]
 
 
@@ -55,7 +55,7 @@ def _position(args: list[bytes]) -> list[int]:
     since="9.1.0",
     group="cluster",
     tips=("nondeterministic_output", "request_policy:special", "response_policy:special"),
-    find_keys=_position,
+    find_keys=_find_keys,
 )
 def cluster_scan(client: Client, args: list[bytes]) -> bytes:
     """CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot] -> [cursor, [key, ...]]

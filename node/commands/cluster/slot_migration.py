@@ -1,6 +1,7 @@
-"""CLUSTER MIGRATESLOTS, GETSLOTMIGRATIONS, CANCELSLOTMIGRATIONS and SYNCSLOTS: atomic slot migration.
+"""Commands for atomic slot migration.
 
-The first three are Valkey 9's; SYNCSLOTS is what the two nodes of a migration say to each other.
+MIGRATESLOTS, GETSLOTMIGRATIONS and CANCELSLOTMIGRATIONS follow Valkey 9. SYNCSLOTS is the internal protocol between
+the source and the target.
 """
 
 from __future__ import annotations
@@ -21,8 +22,8 @@ from .admin import require_cluster
 FLAGS = "admin stale no_async_loading noscript"
 
 
-def _ranges(words: Sequence[bytes]) -> list[int]:
-    """Slots of `start end [start end ...]`; CommandError for what is none."""
+def _parse_ranges(words: Sequence[bytes]) -> list[int]:
+    """Parse `start end [start end ...]` into a list of distinct slots."""
     if not words or len(words) % 2:
         raise SyntaxError_
     slots: dict[int, None] = {}
@@ -40,24 +41,24 @@ def _ranges(words: Sequence[bytes]) -> list[int]:
 
 
 def _plan_length(args: list[bytes], first: int) -> int:
-    """Slots up to NODE and its ID."""
+    """Return the number of arguments up to and including `NODE node-id`."""
     words = [word.upper() for word in args[first:]]
     return words.index(b"NODE") + 2 if b"NODE" in words else len(args)
 
 
-def _plan(*words: bytes) -> tuple[list[int], str]:
-    return _ranges(words[:-2]), words[-1].decode("ascii", "replace")
+def _parse_plan(*words: bytes) -> tuple[list[int], str]:
+    return _parse_ranges(words[:-2]), words[-1].decode("ascii", "replace")
 
 
 class _MigrateOptions(Options):
-    plans: Sequence[tuple[list[int], str]] = repeated("SLOTSRANGE", _plan, takes=_plan_length)
+    plans: Sequence[tuple[list[int], str]] = repeated("SLOTSRANGE", _parse_plan, takes=_plan_length)
 
 
 @command("cluster|migrateslots", arity=-7, flags=FLAGS, since="9.0.0", group="cluster", categories="dangerous")
 def migrate_slots(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER MIGRATESLOTS SLOTSRANGE start-slot end-slot [start-slot end-slot ...] NODE node-id -> OK
 
-    Begins to move slots of this node to another primary, with their keys, all at once at the end.
+    Starts migrating slots and their keys to another primary. Ownership changes atomically at the end.
     Complexity: O(N) where N is the number of slots; the transfer runs in the background
     """
     require_cluster(client)
@@ -70,7 +71,7 @@ def migrate_slots(client: Client, args: list[bytes]) -> bytes:
 def cancel_slot_migrations(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER CANCELSLOTMIGRATIONS -> OK
 
-    Ends the slot migrations that leave this node; the slots stay.
+    Cancels this node's outgoing slot migrations. The node keeps the slots.
     Complexity: O(N) where N is the number of migrations
     """
     require_cluster(client)
@@ -99,7 +100,7 @@ def _describe(client: Client, job: Job) -> bytes:
 def get_slot_migrations(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER GETSLOTMIGRATIONS -> array of maps
 
-    Lists the running and the recent slot migrations of this node, the newest first.
+    Lists this node's running and recent slot migrations, newest first.
     Complexity: O(N) where N is the number of migrations
     """
     require_cluster(client)
@@ -110,7 +111,8 @@ def get_slot_migrations(client: Client, args: list[bytes]) -> bytes:
 def sync_slots(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SYNCSLOTS <ESTABLISH id name SLOTSRANGE start end [start end ...] | FINISH name epoch | CEDED node> -> OK
 
-    An internal command: the source of a slot migration speaks to its target, which answers FINISH with its record.
+    An internal command that the source of a slot migration sends to the target. The reply to FINISH is the target's
+    node record.
     Complexity: O(N) where N is the number of slots
     """
     cluster = require_cluster(client)
@@ -125,5 +127,5 @@ def sync_slots(client: Client, args: list[bytes]) -> bytes:
         raise SyntaxError_
     source_id, name = (word.decode("ascii", "replace") for word in args[3:5])
     now_ms = client.server.clock.now_ms
-    job = Job(name, False, tuple(sorted(_ranges(args[6:]))), source_id, cluster.my_id, now_ms, now_ms)
+    job = Job(name, False, tuple(sorted(_parse_ranges(args[6:]))), source_id, cluster.my_id, now_ms, now_ms)
     return migrations.establish(client, args, job)

@@ -1,4 +1,4 @@
-"""CLUSTER SLOT-STATS: what the slots of this node's shard hold and cost (Valkey 8: cluster_slot_stats.c)."""
+"""CLUSTER SLOT-STATS: key counts and resource usage for each slot of this shard (Valkey 8: cluster_slot_stats.c)."""
 
 from __future__ import annotations
 
@@ -16,28 +16,28 @@ from ...keyspace.sizes import slot_bytes
 from ...networking.client import Client
 from ...observability.slot_stats import SlotCost
 from ...resp.reply import array, bulk, integer
-from .admin import slot_number
+from .admin import parse_slot
 
 Measure = Callable[[int], int]
 _UNUSED = SlotCost()
 
-SAMPLES_ALL = 1024
+SAMPLES_TOTAL = 1024
 SAMPLES_MAX = 64
-"""What a slot takes is estimated from up to so many of its keys, fewer where many slots are asked about."""
+"""The most keys sampled per slot to estimate its memory. SAMPLES_TOTAL is divided among the requested slots."""
 
 
-def _limit(word: bytes) -> int:
+def _parse_limit(word: bytes) -> int:
     error = f"Limit has to lie in between 1 and {SLOT_COUNT} (maximum number of slots)."
     return parse_integer_between(word, 1, SLOT_COUNT, error)
 
 
 class _Order(Options):
-    limit: int = option("LIMIT", _limit, SLOT_COUNT, once=True)
+    limit: int = option("LIMIT", _parse_limit, SLOT_COUNT, once=True)
     ascending: bool = choice({"ASC": True, "DESC": False}, default=False, once=True)
 
 
-def _order(args: list[bytes]) -> _Order:
-    """The options of ORDERBY; Valkey has words of its own for one that was given twice."""
+def _parse_order(args: list[bytes]) -> _Order:
+    """Parse the options of ORDERBY, with Valkey's error message for a repeated option."""
     try:
         return _Order.parse(args, 4)
     except SyntaxError_:
@@ -47,16 +47,16 @@ def _order(args: list[bytes]) -> _Order:
         raise
 
 
-def _shards_slots(client: Client) -> list[int]:
+def _shard_slots(client: Client) -> list[int]:
     core = client.server.cluster.core
     primary = core.myself if core.myself.is_primary else core.nodes.get(core.myself.primary_id)
     return [*slot_set.slots_of(primary.owned if primary is not None else 0)]
 
 
 def _measures(client: Client, slots: int) -> dict[bytes, Measure]:
-    """What there is to tell of each of so many slots, by name."""
+    """Return a function for each available metric, by name. `slots` is the number of slots to be measured."""
     server = client.server
-    samples = min(SAMPLES_MAX, max(1, SAMPLES_ALL // max(1, slots)))
+    samples = min(SAMPLES_MAX, max(1, SAMPLES_TOTAL // max(1, slots)))
     databases = server.keyspace.databases
 
     @cache
@@ -84,14 +84,14 @@ def _measures(client: Client, slots: int) -> dict[bytes, Measure]:
 def slot_stats(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SLOT-STATS <SLOTSRANGE start-slot end-slot | ORDERBY metric [LIMIT limit] [ASC | DESC]> -> array
 
-    Returns how many keys each slot of the shard has; with cluster-slot-stats-enabled also what its commands cost.
+    Returns the key count of each slot in the shard, and its resource usage if cluster-slot-stats-enabled is set.
     Complexity: O(N) where N is the number of slots; O(N*log(N)) with ORDERBY
     """
-    owned = _shards_slots(client)
+    owned = _shard_slots(client)
     client.server.observation.slot_stats.keep(owned)
     word = args[2].upper()
     if word == b"SLOTSRANGE" and len(args) == 5:
-        first, last = slot_number(args[3]), slot_number(args[4])
+        first, last = parse_slot(args[3]), parse_slot(args[4])
         if first > last:
             raise CommandError(f"Start slot number {first} is greater than end slot number {last}")
         chosen = [slot for slot in owned if first <= slot <= last]
@@ -101,14 +101,14 @@ def slot_stats(client: Client, args: list[bytes]) -> bytes:
         measure = measures.get(args[3].lower())
         if measure is None:
             raise CommandError("Unrecognized sort metric for ORDERBY.")
-        order = _order(args)
+        order = _parse_order(args)
         sign = 1 if order.ascending else -1
         chosen = sorted(owned, key=lambda slot: (sign * measure(slot), slot))[: order.limit]
     else:
         raise subcommand_error(args)
-    return array([_described(client, slot, measures) for slot in chosen])
+    return array([_encode_slot(client, slot, measures) for slot in chosen])
 
 
-def _described(client: Client, slot: int, measures: dict[bytes, Measure]) -> bytes:
+def _encode_slot(client: Client, slot: int, measures: dict[bytes, Measure]) -> bytes:
     fields = [part for name, measure in measures.items() for part in (bulk(name), integer(measure(slot)))]
     return array([integer(slot), client.resp.map(fields)])

@@ -28,7 +28,7 @@ CONNECTION = "connection"
 def ping(client: Client, args: list[bytes]) -> bytes:
     """PING [message] -> PONG | message
 
-    Tells that the server answers.
+    Returns PONG, or the given message.
     Complexity: O(1)
     """
     if len(args) == 1 and not client.flags:
@@ -36,7 +36,7 @@ def ping(client: Client, args: list[bytes]) -> bytes:
     if len(args) > 2:
         raise CommandError("wrong number of arguments for 'ping' command")
     if client.flags & CLIENT_PUBSUB and client.resp is RESP2:
-        return bulk_array([b"pong", args[-1] if len(args) > 1 else b""])  # in the form of a message
+        return bulk_array([b"pong", args[-1] if len(args) > 1 else b""])  # formatted like a pub/sub message
     return bulk(args[1]) if len(args) > 1 else PONG
 
 
@@ -54,7 +54,7 @@ def echo(client: Client, args: list[bytes]) -> bytes:
 def select(client: Client, args: list[bytes]) -> bytes:
     """SELECT index -> OK
 
-    Chooses the database of the commands that follow.
+    Changes the selected database.
     Complexity: O(1)
     """
     index = parse_integer_between(args[1], -INT_MAX - 1, INT_MAX)
@@ -63,7 +63,7 @@ def select(client: Client, args: list[bytes]) -> bytes:
     if not 0 <= index < len(client.server.keyspace.databases):
         raise CommandError("DB index is out of range")
     client.select(index)
-    client.waiting_offset = client.server.journal.offset  # as in Redis after any command
+    client.waiting_offset = client.server.journal.offset  # Redis updates this after every command
     return OK
 
 
@@ -71,7 +71,7 @@ def select(client: Client, args: list[bytes]) -> bytes:
 def quit_(client: Client, args: list[bytes]) -> bytes:
     """QUIT -> OK
 
-    Closes the connection after the replies that are due.
+    Closes the connection after sending all pending replies.
     Complexity: O(1)
     """
     if client.connection is not None:
@@ -83,7 +83,7 @@ def quit_(client: Client, args: list[bytes]) -> bytes:
 def reset(client: Client, args: list[bytes]) -> bytes:
     """RESET -> RESET
 
-    Puts the connection into the state of a new one: database, protocol, user, name, MULTI, WATCH and modes.
+    Resets the connection's database, protocol, user, name, transaction, subscriptions and modes.
     Complexity: O(1)
     """
     client.end_transaction()
@@ -121,22 +121,22 @@ def auth(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-def _login(username: bytes, password: bytes) -> tuple[bytes, bytes]:
+def _parse_login(username: bytes, password: bytes) -> tuple[bytes, bytes]:
     return username, password
 
 
-def _client_name(name: bytes) -> bytes:
+def _parse_client_name(name: bytes) -> bytes:
     check_client_name(name)
     return name
 
 
 class _HelloOptions(Options):
-    login: tuple[bytes, bytes] | None = option("AUTH", _login, None, takes=2)
-    name: bytes | None = option("SETNAME", _client_name, None)
+    login: tuple[bytes, bytes] | None = option("AUTH", _parse_login, None, takes=2)
+    name: bytes | None = option("SETNAME", _parse_client_name, None)
 
     @classmethod
     def rejection(cls, word: bytes) -> CommandError:
-        """As `Options.rejection`, with the word."""
+        """Return an error that names the argument."""
         return CommandError(f"Syntax error in HELLO option '{as_text(word)}'")
 
 
@@ -144,7 +144,7 @@ class _HelloOptions(Options):
 def hello(client: Client, args: list[bytes]) -> bytes:
     """HELLO [protover [AUTH username password] [SETNAME clientname]] -> map
 
-    Agrees on the protocol, logs in and names the connection in one step, and tells about the server.
+    Selects the protocol version, optionally authenticates and names the connection, and returns server information.
     Complexity: O(1)
     """
     version = 0
@@ -174,7 +174,7 @@ def hello(client: Client, args: list[bytes]) -> bytes:
     role = [(b"role", bulk(b"replica" if server.replication.is_replica and is_direct else b"master"))]
     if client.sentinel is not None:
         mode, role = b"sentinel", []
-    facts = [
+    fields = [
         (b"server", bulk(b"redis")),
         (b"version", bulk(REDIS_VERSION.encode())),
         (b"proto", integer(client.resp.version)),
@@ -184,5 +184,5 @@ def hello(client: Client, args: list[bytes]) -> bytes:
         (b"modules", EMPTY_ARRAY),
     ]
     if server.config.availability_zone:
-        facts.append((b"availability_zone", bulk(server.config.availability_zone.encode())))
-    return client.resp.map([part for field, value in facts for part in (bulk(field), value)])
+        fields.append((b"availability_zone", bulk(server.config.availability_zone.encode())))
+    return client.resp.map([part for field, value in fields for part in (bulk(field), value)])

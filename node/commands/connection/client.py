@@ -1,4 +1,4 @@
-"""The CLIENT container: who is connected, and what may be done about it (Redis: networking.c, clientCommand)."""
+"""CLIENT subcommands, except those for tracking (Redis: clientCommand in networking.c)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ QUERY = "noscript loading stale"
 ADMIN = "admin noscript loading stale"
 GROUP = "connection"
 ALL_NODES = ("request_policy:all_nodes", "response_policy:all_succeeded")
-UNSTABLE = ("nondeterministic_output",)
+NONDETERMINISTIC = ("nondeterministic_output",)
 
 
 @command("client|id", arity=2, flags=QUERY, since="5.0.0", group=GROUP)
@@ -29,7 +29,7 @@ def client_id(client: Client, args: list[bytes]) -> bytes:
     return integer(client.id)
 
 
-@command("client|info", arity=2, flags=QUERY, since="6.2.0", group=GROUP, tips=UNSTABLE)
+@command("client|info", arity=2, flags=QUERY, since="6.2.0", group=GROUP, tips=NONDETERMINISTIC)
 def client_info(client: Client, args: list[bytes]) -> bytes:
     """CLIENT INFO -> text
 
@@ -39,14 +39,14 @@ def client_info(client: Client, args: list[bytes]) -> bytes:
     return client.resp.verbatim(info_line(client, args) + b"\n")
 
 
-@command("client|list", arity=-2, flags=ADMIN, since="2.4.0", group=GROUP, tips=UNSTABLE)
+@command("client|list", arity=-2, flags=ADMIN, since="2.4.0", group=GROUP, tips=NONDETERMINISTIC)
 def client_list(client: Client, args: list[bytes]) -> bytes:
     """CLIENT LIST [TYPE <NORMAL | MASTER | REPLICA | PUBSUB>] [ID client-id [client-id ...]] [USER username] [ADDR ip:port] [LADDR ip:port] [IP ip] [SKIPME <YES | NO>] [MAXAGE maxage] [IDLE idle] [FLAGS flags] [NAME client-name] [LIB-NAME lib-name] [LIB-VER lib-ver] [DB db-id] -> text
 
-    Lists connections, one line each. Each filter but SKIPME, MAXAGE and IDLE has an opposite: NOT-TYPE, NOT-ID ...
+    Lists open connections, one per line. All filters except SKIPME, MAXAGE and IDLE can be negated, as in NOT-TYPE.
     Complexity: O(N) where N is the number of connections
-    """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
-    client.server.client_eviction.measure()  # who has come over maxmemory-clients in this round isn't listed
+    """  # noqa: E501
+    client.server.client_eviction.measure()  # first evict clients that have just exceeded maxmemory-clients
     chosen = ClientFilters.parse(args, 2).chosen(client)
     lines = [info_line(other, args if other is client else None) + b"\n" for other in chosen]
     return client.resp.verbatim(b"".join(lines))
@@ -72,7 +72,8 @@ def _kill(caller: Client, chosen: list[Client]) -> int:
 def client_kill(client: Client, args: list[bytes]) -> bytes:
     """CLIENT KILL <ip:port | filter value [filter value ...]> -> OK | integer
 
-    Closes the connections at an address, or those that pass all filters, which are CLIENT LIST's; SKIPME is YES.
+    Closes the connection at an address, or all connections that match the filters of CLIENT LIST. SKIPME defaults to
+    YES.
     Complexity: O(N) where N is the number of connections
     """
     if len(args) == 3:
@@ -86,7 +87,7 @@ def client_kill(client: Client, args: list[bytes]) -> bytes:
 def client_setname(client: Client, args: list[bytes]) -> bytes:
     """CLIENT SETNAME connection-name -> OK
 
-    Names the connection; an empty name removes it.
+    Sets the connection's name. An empty name clears it.
     Complexity: O(1)
     """
     check_client_name(args[2])
@@ -108,7 +109,7 @@ def client_getname(client: Client, args: list[bytes]) -> bytes:
 def client_setinfo(client: Client, args: list[bytes]) -> bytes:
     """CLIENT SETINFO <LIB-NAME libname | LIB-VER libver> -> OK
 
-    Tells which client library speaks, for CLIENT LIST.
+    Sets the client library's name or version, as shown by CLIENT LIST.
     Complexity: O(1)
     """
     attribute, value = args[2].lower(), args[3]
@@ -143,7 +144,7 @@ def client_reply(client: Client, args: list[bytes]) -> bytes:
     return NO_REPLY
 
 
-def _switch(word: bytes) -> bool:
+def _parse_on_off(word: bytes) -> bool:
     if word.lower() not in (b"on", b"off"):
         raise SyntaxError_
     return word.lower() == b"on"
@@ -153,10 +154,10 @@ def _switch(word: bytes) -> bool:
 def client_no_evict(client: Client, args: list[bytes]) -> bytes:
     """CLIENT NO-EVICT <ON | OFF> -> OK
 
-    Exempts the connection from being closed because of maxmemory-clients.
+    Exempts the connection from client eviction under maxmemory-clients.
     Complexity: O(1)
     """
-    client.no_evict = _switch(args[2])
+    client.no_evict = _parse_on_off(args[2])
     return OK
 
 
@@ -164,10 +165,10 @@ def client_no_evict(client: Client, args: list[bytes]) -> bytes:
 def client_no_touch(client: Client, args: list[bytes]) -> bytes:
     """CLIENT NO-TOUCH <ON | OFF> -> OK
 
-    Keeps the connection's commands from counting as a use of the keys they access.
+    Controls whether the connection's commands update the LRU or LFU metadata of keys.
     Complexity: O(1)
     """
-    if _switch(args[2]):
+    if _parse_on_off(args[2]):
         client.flags |= CLIENT_NO_TOUCH
     else:
         client.flags &= ~CLIENT_NO_TOUCH
@@ -178,7 +179,7 @@ def client_no_touch(client: Client, args: list[bytes]) -> bytes:
 def client_pause(client: Client, args: list[bytes]) -> bytes:
     """CLIENT PAUSE timeout [WRITE | ALL] -> OK
 
-    Holds back the commands of all clients, or those that write, for `timeout` milliseconds.
+    Suspends all commands, or only writes, for `timeout` milliseconds.
     Complexity: O(1)
     """
     if len(args) > 4:
@@ -200,8 +201,8 @@ def client_pause(client: Client, args: list[bytes]) -> bytes:
 def client_unpause(client: Client, args: list[bytes]) -> bytes:
     """CLIENT UNPAUSE -> OK
 
-    Ends CLIENT PAUSE; the commands that were held back run.
-    Complexity: O(N) where N is the number of clients held back
+    Resumes the clients suspended by CLIENT PAUSE.
+    Complexity: O(N) where N is the number of paused clients
     """
     client.server.blocking.unpause(PausePurpose.CLIENT)
     return OK
@@ -229,7 +230,7 @@ def client_unblock(client: Client, args: list[bytes]) -> bytes:
 def client_help(client: Client, args: list[bytes]) -> bytes:
     """CLIENT HELP -> array
 
-    Returns a text about the subcommands.
+    Returns helpful text about the different subcommands.
     Complexity: O(1)
     """
     return container_help(client)

@@ -1,4 +1,4 @@
-"""CLIENT TRACKING and its kin: client-side caching with the server's help (Redis: networking.c, tracking.c)."""
+"""CLIENT TRACKING and related subcommands for client-side caching (Redis: networking.c, tracking.c)."""
 
 from __future__ import annotations
 
@@ -25,21 +25,21 @@ class _TrackingOptions(Options):
     no_loop: bool = flag("NOLOOP")
 
 
-def _check(options: _TrackingOptions, present: Tracked | None) -> None:
-    """CommandError where the options don't go with each other, or with what the client has."""
+def _check_options(options: _TrackingOptions, current: Tracked | None) -> None:
+    """Reject options that conflict with each other or with the client's current tracking mode."""
     if options.prefixes and not options.is_broadcast:
         raise CommandError("PREFIX option requires BCAST mode to be enabled")
-    again = "before disabling tracking for this client, and then re-enabling it with a different mode."
-    if present is not None and present.is_broadcast != options.is_broadcast:
-        raise CommandError(f"You can't switch BCAST mode on/off {again}")
+    advice = "before disabling tracking for this client, and then re-enabling it with a different mode."
+    if current is not None and current.is_broadcast != options.is_broadcast:
+        raise CommandError(f"You can't switch BCAST mode on/off {advice}")
     if options.is_broadcast and (options.opt_in or options.opt_out):
         raise CommandError("OPTIN and OPTOUT are not compatible with BCAST")
     if options.opt_in and options.opt_out:
         raise CommandError("You can't specify both OPTIN mode and OPTOUT mode")
-    if present is not None and ((options.opt_in and present.opt_out) or (options.opt_out and present.opt_in)):
-        raise CommandError(f"You can't switch OPTIN/OPTOUT mode {again}")
+    if current is not None and ((options.opt_in and current.opt_out) or (options.opt_out and current.opt_in)):
+        raise CommandError(f"You can't switch OPTIN/OPTOUT mode {advice}")
     if options.is_broadcast:
-        check_prefixes(present.prefixes if present is not None else (), options.prefixes)
+        check_prefixes(current.prefixes if current is not None else (), options.prefixes)
 
 
 @command("client|tracking", arity=-3, flags=QUERY, since="6.0.0", group=GROUP)
@@ -48,7 +48,7 @@ def client_tracking(client: Client, args: list[bytes]) -> bytes:
 
     Controls server-assisted client-side caching for the connection.
     Complexity: O(1). Some options may introduce additional complexity.
-    """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
+    """  # noqa: E501
     options = _TrackingOptions.parse(args, 3) if len(args) > 3 else _TrackingOptions()
     if len(options.redirects) > 1:
         raise CommandError("A client can only redirect to a single other client")
@@ -61,13 +61,13 @@ def client_tracking(client: Client, args: list[bytes]) -> bytes:
         return OK
     if mode != b"on":
         raise SyntaxError_
-    _check(options, client.tracking)
-    wanted = Tracked(client)
-    wanted.redirect_id = options.redirects[0] if options.redirects else 0
-    wanted.is_broadcast, wanted.no_loop = options.is_broadcast, options.no_loop
-    wanted.opt_in, wanted.opt_out = options.opt_in, options.opt_out
-    wanted.prefixes = dict.fromkeys(options.prefixes or [b""]) if options.is_broadcast else {}
-    client.server.tracking.enable(wanted)
+    _check_options(options, client.tracking)
+    tracked = Tracked(client)
+    tracked.redirect_id = options.redirects[0] if options.redirects else 0
+    tracked.is_broadcast, tracked.no_loop = options.is_broadcast, options.no_loop
+    tracked.opt_in, tracked.opt_out = options.opt_in, options.opt_out
+    tracked.prefixes = dict.fromkeys(options.prefixes or [b""]) if options.is_broadcast else {}
+    client.server.tracking.enable(tracked)
     return OK
 
 
@@ -113,9 +113,9 @@ def client_trackinginfo(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     tracked, resp = client.tracking, client.resp
-    facts = [
+    fields = [
         (b"flags", resp.bulk_set(tracked.flags if tracked is not None else [b"off"])),
         (b"redirect", client_getredir(client, args)),
         (b"prefixes", bulk_array([*tracked.prefixes] if tracked is not None else [])),
     ]
-    return resp.map([part for name, value in facts for part in (bulk(name), value)])
+    return resp.map([part for name, value in fields for part in (bulk(name), value)])

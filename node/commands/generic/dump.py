@@ -1,4 +1,4 @@
-"""DUMP, RESTORE and RESTORE-ASKING: one key's value as a payload that any Redis node takes."""
+"""DUMP, RESTORE and RESTORE-ASKING, with payloads that are compatible with Redis."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ from ...values.packed import packed
 log = logging.getLogger("pyredis")
 
 _FREQUENCY_MAX = 255
-SAMPLES = 256
-"""A restored collection's size is taken from so many of its elements."""
+SIZE_SAMPLES = 256
+"""The number of elements sampled to estimate a restored collection's size."""
 
 
 @command(
@@ -39,7 +39,7 @@ SAMPLES = 256
 def dump(client: Client, args: list[bytes]) -> bytes:
     """DUMP key -> bulk or null
 
-    Returns the value in a form that RESTORE takes, with a version and a checksum.
+    Returns a serialized representation of the value stored at a key.
 
     Complexity: O(n) in the size of the value.
     """
@@ -47,14 +47,14 @@ def dump(client: Client, args: list[bytes]) -> bytes:
     return client.resp.null if value is None else bulk(dump_value(value))
 
 
-def _idle_seconds(text: bytes) -> int:
+def _parse_idle_seconds(text: bytes) -> int:
     seconds = parse_integer(text)
     if seconds < 0:
         raise CommandError("Invalid IDLETIME value, must be >= 0")
     return seconds
 
 
-def _frequency(text: bytes) -> int:
+def _parse_frequency(text: bytes) -> int:
     frequency = parse_integer(text)
     if not 0 <= frequency <= _FREQUENCY_MAX:
         raise CommandError("Invalid FREQ value, must be >= 0 and <= 255")
@@ -62,22 +62,22 @@ def _frequency(text: bytes) -> int:
 
 
 class _RestoreOptions(Options):
-    """Idle time and frequency are kept if the policy goes by them, or somebody asked."""
+    """The options of RESTORE. IDLETIME and FREQ only apply under a matching eviction policy."""
 
     replace: bool = flag("REPLACE")
     absolute: bool = flag("ABSTTL")
-    idle_seconds: int | None = option("IDLETIME", _idle_seconds, None, group="access")
-    frequency: int | None = option("FREQ", _frequency, None, group="access")
+    idle_seconds: int | None = option("IDLETIME", _parse_idle_seconds, None, group="access")
+    frequency: int | None = option("FREQ", _parse_frequency, None, group="access")
 
 
-def _note_uses(client: Client, name: bytes, options: _RestoreOptions) -> None:
+def _set_access_metadata(client: Client, name: bytes, options: _RestoreOptions) -> None:
     if options.idle_seconds is None and options.frequency is None:
         return
-    uses = client.server.eviction.access_metadata()
-    if uses.metric is AccessMetric.FREQUENCY and options.frequency is not None:
-        uses.set_frequency(client.db, name, options.frequency)
-    elif uses.metric is not AccessMetric.FREQUENCY and options.idle_seconds is not None:
-        uses.set_idle(client.db, name, options.idle_seconds * 1000)
+    accesses = client.server.eviction.access_metadata()
+    if accesses.metric is AccessMetric.FREQUENCY and options.frequency is not None:
+        accesses.set_frequency(client.db, name, options.frequency)
+    elif accesses.metric is not AccessMetric.FREQUENCY and options.idle_seconds is not None:
+        accesses.set_idle(client.db, name, options.idle_seconds * 1000)
 
 
 def _restore(client: Client, args: list[bytes]) -> bytes:
@@ -98,12 +98,12 @@ def _restore(client: Client, args: list[bytes]) -> bytes:
         encoding = ENCODING_NAMES.get(args[3][0], "Value")
         log.log(VERBOSE, "RESTORE: %s integrity check failed: %s", encoding, error)
         raise CommandError("Bad data format") from None
-    if server.config.maxmemory:  # the payload is compressed
-        size_bytes = value_bytes(name, value, SAMPLES)
+    if server.config.maxmemory:  # the value may be much larger than its compressed payload
+        size_bytes = value_bytes(name, value, SIZE_SAMPLES)
         server.eviction.admit(client, size_bytes, 0)
     if not ttl_ms:
         database.replace(name, packed(value))
-        _note_uses(client, name, options)
+        _set_access_metadata(client, name, options)
         return OK
     now_ms = client.server.clock.now_ms
     when_ms = ttl_ms if options.absolute else min(ttl_ms + now_ms, INT64_MAX)
@@ -114,7 +114,7 @@ def _restore(client: Client, args: list[bytes]) -> bytes:
         return OK
     database.replace(name, packed(value))
     database.set_expiry(name, when_ms)
-    _note_uses(client, name, options)
+    _set_access_metadata(client, name, options)
     if not options.absolute:
         client.propagate_as([*args[:2], b"%d" % when_ms, *args[3:], b"ABSTTL"])
     return OK
@@ -132,8 +132,8 @@ def _restore(client: Client, args: list[bytes]) -> bytes:
 def restore(client: Client, args: list[bytes]) -> bytes:
     """RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency] -> OK
 
-    Creates a key from what DUMP returned. `ttl` is in milliseconds, or with ABSTTL the Unix time of its end; 0 is
-    none.
+    Creates a key from the serialized representation of a value. `ttl` is in milliseconds, or a Unix time with ABSTTL.
+    Zero means no expiration.
 
     Complexity: O(n) in the size of the value, O(n log n) for sorted sets.
     """
@@ -153,7 +153,7 @@ def restore(client: Client, args: list[bytes]) -> bytes:
 def restore_asking(client: Client, args: list[bytes]) -> bytes:
     """RESTORE-ASKING key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency] -> OK
 
-    RESTORE into a slot that is being imported: what MIGRATE sends between the nodes of a cluster.
+    An internal command that MIGRATE uses to restore a key into a slot that is being imported.
 
     Complexity: O(n) in the size of the value, O(n log n) for sorted sets.
     """

@@ -1,6 +1,6 @@
-"""The time-to-live commands: the EXPIRE and TTL families and PERSIST (Redis: expire.c).
+"""Commands for key TTLs: the EXPIRE and TTL families and PERSIST (Redis: expire.c).
 
-Law: times are propagated as absolute (PEXPIREAT), and a time that has passed as the deletion that it is.
+Expiry times are propagated as PEXPIREAT, or as a deletion if they are in the past.
 """
 
 from __future__ import annotations
@@ -20,10 +20,7 @@ def _invalid_time(client: Client) -> CommandError:
 
 
 def expiry_ms(client: Client, text: bytes, unit_ms: int, relative: bool) -> int:
-    """expiry_ms(client, b"10", 1000, relative=True) -> the Unix time in ms; an error names the command.
-
-    For SET and its kin, which take no time of zero or less (Redis: getExpireMillisecondsOrReply).
-    """
+    """Parse the positive time of SET and related commands into Unix ms (Redis: getExpireMillisecondsOrReply)."""
     when = integer_or_none(text)
     if when is None:
         raise NotIntegerError
@@ -37,7 +34,7 @@ def expiry_ms(client: Client, text: bytes, unit_ms: int, relative: bool) -> int:
 
 
 class TimeOptions(Options):
-    """One of EX, PX, EXAT and PXAT, which SET, GETEX and their kin have in common; given twice, the last counts."""
+    """One of EX, PX, EXAT and PXAT. If it is repeated, the last value wins."""
 
     ex: bytes | None = option("EX", bytes, None, group="time")
     px: bytes | None = option("PX", bytes, None, group="time")
@@ -45,7 +42,7 @@ class TimeOptions(Options):
     pxat: bytes | None = option("PXAT", bytes, None, group="time")
 
     def when_ms(self, client: Client) -> int | None:
-        """when_ms(client) -> the Unix time in ms that was given, or None; `expiry_ms`'s errors."""
+        """Parse the given expiry time into Unix milliseconds, or return None if there is none."""
         if self.px is not None:
             return expiry_ms(client, self.px, 1, relative=True)
         if self.ex is not None:
@@ -56,10 +53,10 @@ class TimeOptions(Options):
 
 
 def expire_at(client: Client, name: bytes, when_ms: int) -> None:
-    """expire_at(client, key, when_ms) sets an existing key's time, or deletes it if that has passed.
+    """Set an existing key's expiry time, or delete the key if that time has passed.
 
-    Only a primary that serves deletes; a replica and a loading node keep the key and wait for the DEL
-    (Redis: checkAlreadyExpired). Propagated as PEXPIREAT, DEL or UNLINK.
+    Replicas and loading nodes keep the key and wait for a DEL (Redis: checkAlreadyExpired). The change is propagated
+    as PEXPIREAT, DEL or UNLINK.
     """
     db = client.db
     if when_ms <= client.server.clock.now_ms and db.keyspace.expiry_policy is ExpiryPolicy.DELETE:
@@ -72,7 +69,7 @@ def expire_at(client: Client, name: bytes, when_ms: int) -> None:
 
 
 class Conditions(Options):
-    """NX, XX, GT and LT: when the new time may take the place of the old one."""
+    """The NX, XX, GT and LT conditions for replacing an expiry time."""
 
     nx: bool = flag("NX")
     xx: bool = flag("XX")
@@ -81,18 +78,18 @@ class Conditions(Options):
 
     @classmethod
     def rejection(cls, word: bytes) -> CommandError:
-        """As `Options.rejection`, with the word."""
+        """Return an error that names the argument."""
         return CommandError(f"Unsupported option {as_text(word)}")
 
     def check(self) -> None:
-        """check() raises CommandError for conditions that don't go together."""
+        """Reject incompatible conditions."""
         if self.nx and (self.xx or self.gt or self.lt):
             raise CommandError("NX and XX, GT or LT options at the same time are not compatible")
         if self.gt and self.lt:
             raise CommandError("GT and LT options at the same time are not compatible")
 
-    def permit(self, current_ms: int | None, when_ms: int) -> bool:
-        """permit(current_ms, when_ms) -> whether the key gets the new time; no time is the longest of all."""
+    def allows(self, current_ms: int | None, when_ms: int) -> bool:
+        """Return whether the new expiry time may be set. No TTL compares as infinite."""
         if current_ms is None:
             return not (self.xx or self.gt)
         return not (self.nx or (self.gt and when_ms <= current_ms) or (self.lt and when_ms >= current_ms))
@@ -103,7 +100,7 @@ def _expire(client: Client, args: list[bytes], unit_ms: int, base_ms: int) -> by
     if len(args) > 3:
         conditions = Conditions.parse(args, 3)
         conditions.check()
-    when = integer_or_none(args[2])  # not parse_integer: a call less on a hot path
+    when = integer_or_none(args[2])  # saves a call to parse_integer on this hot path
     if when is None:
         raise NotIntegerError
     when_ms = when * unit_ms
@@ -114,7 +111,7 @@ def _expire(client: Client, args: list[bytes], unit_ms: int, base_ms: int) -> by
     db = client.db
     if db.lookup_write(name) is None:
         return ZERO
-    if conditions is not None and not conditions.permit(db.expiry_ms(name), when_ms):
+    if conditions is not None and not conditions.allows(db.expiry_ms(name), when_ms):
         return ZERO
     expire_at(client, name, when_ms)
     return ONE
@@ -195,7 +192,7 @@ def pexpireat(client: Client, args: list[bytes]) -> bytes:
     return _expire(client, args, 1, 0)
 
 
-def _time_left(client: Client, name: bytes, unit_ms: int, since_ms: int) -> bytes:
+def _ttl(client: Client, name: bytes, unit_ms: int, since_ms: int) -> bytes:
     db = client.db
     if db.lookup_notouch(name) is None:
         return MINUS_TWO
@@ -222,7 +219,7 @@ def ttl(client: Client, args: list[bytes]) -> bytes:
     Returns the expiration time in seconds of a key.
     Complexity: O(1)
     """
-    return _time_left(client, args[1], 1000, client.server.clock.now_ms)
+    return _ttl(client, args[1], 1000, client.server.clock.now_ms)
 
 
 @command(
@@ -241,7 +238,7 @@ def pttl(client: Client, args: list[bytes]) -> bytes:
     Returns the expiration time in milliseconds of a key.
     Complexity: O(1)
     """
-    return _time_left(client, args[1], 1, client.server.clock.now_ms)
+    return _ttl(client, args[1], 1, client.server.clock.now_ms)
 
 
 @command(
@@ -259,7 +256,7 @@ def expiretime(client: Client, args: list[bytes]) -> bytes:
     Returns the expiration time of a key as a Unix timestamp.
     Complexity: O(1)
     """
-    return _time_left(client, args[1], 1000, 0)
+    return _ttl(client, args[1], 1000, 0)
 
 
 @command(
@@ -277,7 +274,7 @@ def pexpiretime(client: Client, args: list[bytes]) -> bytes:
     Returns the expiration time of a key as a Unix milliseconds timestamp.
     Complexity: O(1)
     """
-    return _time_left(client, args[1], 1, 0)
+    return _ttl(client, args[1], 1, 0)
 
 
 @command(

@@ -1,7 +1,6 @@
-"""Commands on keys of any type: DEL, EXISTS, TYPE, RENAME, COPY, MOVE and their kin (Redis: db.c).
+"""Commands on keys of any type: DEL, EXISTS, TYPE, RENAME, COPY, MOVE and others (Redis: db.c).
 
-Law: a value moves or is copied with its time to live; large values that go are freed in small steps if the
-command or a lazyfree directive says so.
+Moved and copied values keep their TTL. UNLINK and the lazyfree directives free large values incrementally.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from ...networking.client import Client
 from ...resp.reply import OK, ONE, ZERO, bulk, integer, simple
 
 RANDOM_KEY_TRIES_MAX = 100
-"""RANDOMKEY draws again when it met an expired key, so many times at most (Redis: dbRandomKey)."""
+"""The limit on retries after RANDOMKEY draws an expired key (Redis: dbRandomKey)."""
 
 _TWO_KEYS = (KeySpec("RW access delete", 1), KeySpec("OW update", 2))
 
@@ -80,15 +79,15 @@ def unlink(client: Client, args: list[bytes]) -> bytes:
     tips=("request_policy:multi_shard", "response_policy:agg_sum"),
 )
 def exists(client: Client, args: list[bytes]) -> bytes:
-    """EXISTS key [key ...] -> number of keys that exist, a key named twice counted twice
+    """EXISTS key [key ...] -> number of keys that exist, counting duplicates
 
     Determines whether one or more keys exist.
     Complexity: O(N) where N is the number of keys to check.
     """
-    look = client.db.lookup_notouch
+    lookup = client.db.lookup_notouch
     found = 0
     for name in args[1:]:
-        found += look(name) is not None
+        found += lookup(name) is not None
     return integer(found)
 
 
@@ -122,7 +121,7 @@ def touch(client: Client, args: list[bytes]) -> bytes:
     group="generic",
 )
 def type_(client: Client, args: list[bytes]) -> bytes:
-    """TYPE key -> string | list | set | zset | hash | none
+    """TYPE key -> string | list | set | zset | hash | stream | none
 
     Determines the type of value stored at a key.
     Complexity: O(1)
@@ -156,11 +155,8 @@ def randomkey(client: Client, args: list[bytes]) -> bytes:
     return client.resp.null
 
 
-def _move(source: Database, name: bytes, target: Database, new_name: bytes, word: bytes) -> None:
-    """Move an existing key's value and time to live, in place of what the target held. Counts as one change.
-
-    The events are word_from and word_to.
-    """
+def _move(source: Database, name: bytes, target: Database, new_name: bytes, event: bytes) -> None:
+    """Move a value and its TTL, overwriting the target. Count one change and emit `<event>_from` and `<event>_to`."""
     keyspace = source.keyspace
     before = keyspace.dirty
     when_ms = source.expiry_ms(name)
@@ -168,8 +164,8 @@ def _move(source: Database, name: bytes, target: Database, new_name: bytes, word
     target.replace(new_name, value)
     if when_ms is not None:
         target.set_expiry(new_name, when_ms)
-    source.notify(name, word + b"_from")
-    target.notify(new_name, word + b"_to")
+    source.notify(name, event + b"_from")
+    target.notify(new_name, event + b"_to")
     keyspace.dirty = before + 1
 
 
@@ -193,7 +189,7 @@ def rename(client: Client, args: list[bytes]) -> bytes:
     if db.lookup_write(args[1]) is None:
         raise NoSuchKeyError
     if args[1] != args[2]:
-        db.lookup_write(args[2])  # if it has expired, that is told first
+        db.lookup_write(args[2])  # an expired destination emits its event first
         _move(db, args[1], db, args[2], b"rename")
     return OK
 
@@ -223,11 +219,10 @@ def renamenx(client: Client, args: list[bytes]) -> bytes:
     return ONE
 
 
-_index = partial(parse_integer_between, low=-INT_MAX - 1, high=INT_MAX)
+_parse_index = partial(parse_integer_between, low=-INT_MAX - 1, high=INT_MAX)
 
 
 def _database(client: Client, index: int) -> Database:
-    """The database of that number."""
     databases = client.db.keyspace.databases
     if not 0 <= index < len(databases):
         raise CommandError("DB index is out of range")
@@ -235,7 +230,7 @@ def _database(client: Client, index: int) -> Database:
 
 
 def _check_slot(database: Database, name: bytes, target: Database, new_name: bytes) -> None:
-    """In a cluster a key of an unsharded database lives elsewhere than one of that name in another database."""
+    """Reject a move between slots, which is possible in a cluster if one of the databases is unsharded."""
     if database.served is not None and database.slot_of(name) != target.slot_of(new_name):
         raise RedirectError("Keys in request don't hash to the same slot", "CROSSSLOT")
 
@@ -258,7 +253,7 @@ def move(client: Client, args: list[bytes]) -> bytes:
     """
     if client.server.config.cluster_enabled and client.server.config.cluster_databases == 1:
         raise CommandError("MOVE is not allowed in cluster mode")
-    target = _database(client, _index(args[2]))
+    target = _database(client, _parse_index(args[2]))
     if target is client.db:
         raise CommandError("source and destination objects are the same")
     _check_slot(client.db, args[1], target, args[1])
@@ -269,7 +264,7 @@ def move(client: Client, args: list[bytes]) -> bytes:
 
 
 class _CopyOptions(Options):
-    database: int | None = option("DB", _index, None)
+    database: int | None = option("DB", _parse_index, None)
     replace: bool = flag("REPLACE")
 
 

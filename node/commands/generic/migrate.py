@@ -1,4 +1,4 @@
-"""MIGRATE: keys to another node, atomically for each key, in one round trip for all of them."""
+"""MIGRATE: transfer keys to another node in one round trip, atomically for each key."""
 
 from __future__ import annotations
 
@@ -44,15 +44,12 @@ class _MigrateOptions(Options):
 
 
 def find_keys(args: list[bytes]) -> list[int]:
-    """find_keys(args) -> the positions of MIGRATE's keys: the third argument, or those after KEYS.
-
-    Redis: migrateGetKeys.
-    """
+    """Return the positions of the keys: the third argument, or those after KEYS (Redis: migrateGetKeys)."""
     options, _ = _MigrateOptions.leading(args, _FIRST_OPTION)
     if options.keys is None:
         return [_KEY]
     if args[_KEY]:
-        return []  # it will be a syntax error
+        return []  # the command will fail with a syntax error
     return [*range(len(args) - len(options.keys), len(args))]
 
 
@@ -93,11 +90,11 @@ def _parse(args: list[bytes]) -> _Request:
 def migrate(client: Client, args: list[bytes]) -> bytes:
     """MIGRATE host port key|"" destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2 username password] [KEYS key [key ...]] -> OK or NOKEY
 
-    Moves keys to another node. A key is deleted here once the other node has acknowledged it; all clients
-    wait meanwhile, at most `timeout` milliseconds for each step of the communication.
+    Transfers keys to another node and deletes each one once it is acknowledged. Blocks all clients meanwhile, for up to
+    `timeout` milliseconds for each I/O operation.
 
     Complexity: that of DUMP, RESTORE and DEL for each key, and the transfer.
-    """  # noqa: E501 - the first line is the syntax that COMMAND DOCS shows
+    """  # noqa: E501
     request = _parse(args)
     database = client.db
     found: list[tuple[bytes, Value]] = []
@@ -118,13 +115,13 @@ def migrate(client: Client, args: list[bytes]) -> bytes:
         client.propagate_as([b"DEL", *acknowledged])
     if rejection is None:
         return OK
-    # Not raised: some keys may have gone, and a raised error stands for no effect at all.
+    # Return the error instead of raising it: a raised error implies no effect, but keys may have been deleted.
     assert client.command is not None
     return client.server.dispatcher.failed(client.command, rejection)
 
 
 def _encode(client: Client, request: _Request, found: list[tuple[bytes, Value]]) -> tuple[list[bytes], bytes]:
-    """The keys that are still alive, and RESTORE commands for them."""
+    """Return the key names and the encoded RESTORE commands."""
     server = client.server
     verb = b"RESTORE-ASKING" if server.config.cluster_enabled else b"RESTORE"
     options = [b"REPLACE"] if request.replace else []
@@ -142,7 +139,7 @@ def _encode(client: Client, request: _Request, found: list[tuple[bytes, Value]])
 
 
 class _TransferError(CommandError):
-    """The connection failed; `acknowledged` are the keys that the target has confirmed before."""
+    """The connection failed after the target confirmed the `acknowledged` keys."""
 
     code = "IOERR"
 
@@ -154,9 +151,13 @@ class _TransferError(CommandError):
 def _transfer(
     client: Client, request: _Request, names: list[bytes], payload: bytes
 ) -> tuple[list[bytes], CommandError | None]:
-    """Send, retrying once over a new connection if the cached one turned out to be dead.
+    """Send the payload, retrying once on a new connection if the cached one is dead.
 
-    -> (the keys that the target took, its first error or None). Raises _TransferError.
+    Returns:
+        The keys that the target accepted, and its first error or None.
+
+    Raises:
+        _TransferError: If the connection fails.
     """
     server = client.server
     may_retry = True
@@ -165,41 +166,43 @@ def _transfer(
             link = server.migrate_links.get(request.target, request.timeout_ms)
         except LinkError:
             raise _TransferError("error or timeout connecting to the client", []) from None
-        greeting = _greeting(link, request)
+        handshake = _handshake(link, request)
         try:
-            replies = link.exchange(b"".join((*greeting, payload)), len(greeting) + len(names), request.timeout_ms)
+            replies = link.exchange(b"".join((*handshake, payload)), len(handshake) + len(names), request.timeout_ms)
         except LinkError as error:
             server.migrate_links.drop(request.target)
-            taken, rejection = _judge(link.replies, len(greeting), names)
+            accepted, rejection = _check_replies(link.replies, len(handshake), names)
             if may_retry and not link.replies and error.why is not Lost.SILENT:
                 may_retry = False
                 continue
             if rejection is not None:
-                return taken, rejection
+                return accepted, rejection
             text = "writing" if link.connection.unsent_bytes else "reading"
-            raise _TransferError(f"error or timeout {text} to target instance", taken) from None
-        taken, rejection = _judge(replies, len(greeting), names)
+            raise _TransferError(f"error or timeout {text} to target instance", accepted) from None
+        accepted, rejection = _check_replies(replies, len(handshake), names)
         link.database = request.database if rejection is None else -1
-        return taken, rejection
+        return accepted, rejection
 
 
-def _greeting(link: Link, request: _Request) -> list[bytes]:
-    greeting = []
+def _handshake(link: Link, request: _Request) -> list[bytes]:
+    handshake = []
     if request.credentials:
-        greeting.append(encode_command([b"AUTH", *request.credentials]))
+        handshake.append(encode_command([b"AUTH", *request.credentials]))
     if link.database != request.database:
-        greeting.append(encode_command([b"SELECT", b"%d" % request.database]))
-    return greeting
+        handshake.append(encode_command([b"SELECT", b"%d" % request.database]))
+    return handshake
 
 
-def _judge(replies: list[object], greeting_count: int, names: list[bytes]) -> tuple[list[bytes], CommandError | None]:
-    """Which keys were taken, and the first error. If AUTH or SELECT failed, no key counts as taken."""
+def _check_replies(
+    replies: list[object], handshake_count: int, names: list[bytes]
+) -> tuple[list[bytes], CommandError | None]:
+    """Return the accepted keys and the first error. If AUTH or SELECT failed, no key counts as accepted."""
     rejection = None
     for reply in replies:
         if isinstance(reply, hiredis.ReplyError):
             rejection = CommandError(f"Target instance replied with error: {reply}")
             break
-    if any(isinstance(reply, hiredis.ReplyError) for reply in replies[:greeting_count]):
+    if any(isinstance(reply, hiredis.ReplyError) for reply in replies[:handshake_count]):
         return [], rejection
-    answers = zip(names, replies[greeting_count:], strict=False)
+    answers = zip(names, replies[handshake_count:], strict=False)
     return [name for name, reply in answers if not isinstance(reply, hiredis.ReplyError)], rejection

@@ -1,7 +1,4 @@
-"""OBJECT: how a value is represented (Redis: objectCommand in object.c).
-
-Law: it tells what is true of this node, and none of it is a use of the key.
-"""
+"""OBJECT: inspect a value without updating its LRU or LFU metadata (Redis: objectCommand in object.c)."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ from ...networking.client import Client
 from ...resp.reply import bulk, integer
 
 
-def _value(client: Client, args: list[bytes]) -> Any:
+def _lookup(client: Client, args: list[bytes]) -> Any:
     return client.db.lookup_notouch(args[2])
 
 
@@ -47,7 +44,7 @@ def object_encoding(client: Client, args: list[bytes]) -> bytes:
     Returns the internal encoding of a Redis object.
     Complexity: O(1)
     """
-    value = _value(client, args)
+    value = _lookup(client, args)
     return client.resp.null if value is None else bulk(encoding(value))
 
 
@@ -64,11 +61,11 @@ def object_encoding(client: Client, args: list[bytes]) -> bytes:
 def object_refcount(client: Client, args: list[bytes]) -> bytes:
     """OBJECT REFCOUNT key -> integer | null
 
-    Returns the reference count of a value of a key. It is 1, or 2147483647 for a small integer that keys
-    share. While maxmemory goes by the uses of each key, they don't share any as far as clients can tell.
+    Returns the reference count of a value: 2147483647 for a shared small integer, otherwise 1. Integers are not
+    reported as shared while an LRU or LFU policy is active.
     Complexity: O(1)
     """
-    value = _value(client, args)
+    value = _lookup(client, args)
     if value is None:
         return client.resp.null
     return integer(refcount(value) if client.server.eviction.shares_integers else 1)
@@ -87,20 +84,19 @@ def object_refcount(client: Client, args: list[bytes]) -> bytes:
 def object_idletime(client: Client, args: list[bytes]) -> bytes:
     """OBJECT IDLETIME key -> integer | null
 
-    Returns the seconds since the last access to a Redis object; with an lrm policy, since it was modified. Uses are
-    noted from the first time on that somebody asks, or that a policy does: the time since the server's start stands
-    for what was before.
+    Returns the seconds since a key was last accessed, or modified under an LRM policy. Tracking starts when an eviction
+    policy or this command first needs it; keys not accessed since then report the server's uptime.
     Complexity: O(1)
     """
-    if _value(client, args) is None:
+    if _lookup(client, args) is None:
         return client.resp.null
-    uses = client.server.eviction.access_metadata()
-    if uses.metric is AccessMetric.FREQUENCY:
+    accesses = client.server.eviction.access_metadata()
+    if accesses.metric is AccessMetric.FREQUENCY:
         raise CommandError(
             "An LFU maxmemory policy is selected, idle time not tracked. Please note that when switching between "
             "policies at runtime LRU and LFU data will take some time to adjust."
         )
-    return integer(uses.idle_ms(client.db, args[2]) // 1000)
+    return integer(accesses.idle_ms(client.db, args[2]) // 1000)
 
 
 @command(
@@ -119,7 +115,7 @@ def object_freq(client: Client, args: list[bytes]) -> bytes:
     Returns the logarithmic access frequency counter of a Redis object, from 0 to 255. Only with an LFU policy.
     Complexity: O(1)
     """
-    if _value(client, args) is None:
+    if _lookup(client, args) is None:
         return client.resp.null
     accesses = client.server.eviction.accesses
     if accesses is not None and accesses.metric is AccessMetric.FREQUENCY:

@@ -1,7 +1,4 @@
-"""SORT and SORT_RO: the elements of a list, set or sorted set, ordered by themselves or by other keys (Redis: sort.c).
-
-Law: the order is total wherever Redis's is: elements of equal weight follow by their bytes.
-"""
+"""SORT and SORT_RO (Redis: sort.c). As in Redis, elements of equal numeric weight are ordered by their bytes."""
 
 from __future__ import annotations
 
@@ -25,28 +22,28 @@ from ...values.set import Set
 from ...values.sorted_set import SortedSet
 
 _ITSELF = b"#"
-"""GET # is the element."""
+"""The GET pattern for the element itself."""
 
 _WILDCARDS = b"*?[\\"
 _C_SPACES = b" \t\n\v\f\r"
 _BYTE_ORDERS = ("C", "POSIX")
-"""Locales, and the beginnings of their names, in which text is ordered by its bytes."""
+"""Prefixes of the locale names that collate by byte value."""
 
 
-def _limit(offset: bytes, count: bytes) -> tuple[int, int]:
+def _parse_limit(offset: bytes, count: bytes) -> tuple[int, int]:
     return parse_integer(offset), parse_integer(count)
 
 
 class _Options(Options):
     descending: bool = choice({"ASC": False, "DESC": True}, default=False)
     alpha: bool = flag("ALPHA")
-    limit: tuple[int, int] = option("LIMIT", _limit, (0, -1), takes=2)
+    limit: tuple[int, int] = option("LIMIT", _parse_limit, (0, -1), takes=2)
     by: bytes | None = option("BY", bytes, None)
     get: Sequence[bytes] = repeated("GET", bytes)
 
 
 class _StoreOptions(_Options):
-    """SORT's, which may write."""
+    """The options of SORT, which unlike SORT_RO can store its result."""
 
     store: bytes | None = option("STORE", bytes, None)
 
@@ -55,7 +52,7 @@ _OPTION_ARGUMENTS = {b"limit": 2, b"get": 1, b"by": 1}
 
 
 def _store_position(args: Sequence[bytes]) -> Sequence[int]:
-    """Where the last STORE has its key, as Redis's sortGetKeys finds it: it knows no syntax errors."""
+    """Return the position of the last STORE key, ignoring syntax errors (Redis: sortGetKeys)."""
     found: tuple[int, ...] = ()
     at = 2
     while at < len(args):
@@ -66,16 +63,16 @@ def _store_position(args: Sequence[bytes]) -> Sequence[int]:
     return found
 
 
-_SORTED = key("RO access")
+_SOURCE_KEY = key("RO access")
 _BY_PATTERN = KeySpec("RO access", unknown=lambda args: ())
-"""What BY and GET name depends on the elements."""
+"""The keys that BY and GET read depend on the elements, so they are unknown in advance."""
 
 
 @command(
     "sort",
     arity=-2,
     flags="write denyoom movablekeys",
-    keys=(*_SORTED, _BY_PATTERN, KeySpec("OW update", unknown=_store_position)),
+    keys=(*_SOURCE_KEY, _BY_PATTERN, KeySpec("OW update", unknown=_store_position)),
     categories="set sortedset list dangerous",
     since="1.0.0",
     group="generic",
@@ -86,9 +83,9 @@ def sort(client: Client, args: list[bytes]) -> bytes:
 
     Sorts the elements in a list, a set, or a sorted set, optionally storing the result.
     Complexity: O(N+M*log(M)) where N is the number of elements in the list or set to sort, and M the number of returned elements. When the elements are not sorted, complexity is O(N).
-    """  # noqa: E501 - lines that COMMAND DOCS shows
+    """  # noqa: E501
     options = _StoreOptions.parse(args, 2) if len(args) > 2 else _StoreOptions()
-    found = _sorted(client, args, options, storing=options.store is not None)
+    found = _run_sort(client, args, options, storing=options.store is not None)
     if options.store is None:
         return client.resp.bulks(found) if options.get else bulk_array(found)  # type: ignore[arg-type]
     db = client.db
@@ -105,7 +102,7 @@ def sort(client: Client, args: list[bytes]) -> bytes:
     "sort_ro",
     arity=-2,
     flags="readonly movablekeys",
-    keys=(*_SORTED, _BY_PATTERN),
+    keys=(*_SOURCE_KEY, _BY_PATTERN),
     categories="set sortedset list dangerous",
     since="7.0.0",
     group="generic",
@@ -115,15 +112,15 @@ def sort_ro(client: Client, args: list[bytes]) -> bytes:
 
     Returns the sorted elements of a list, a set, or a sorted set.
     Complexity: O(N+M*log(M)) where N is the number of elements in the list or set to sort, and M the number of returned elements. When the elements are not sorted, complexity is O(N).
-    """  # noqa: E501 - lines that COMMAND DOCS shows
+    """  # noqa: E501
     options = _Options.parse(args, 2) if len(args) > 2 else _Options()
-    return client.resp.bulks(_sorted(client, args, options, storing=False))
+    return client.resp.bulks(_run_sort(client, args, options, storing=False))
 
 
-def _sorted(
+def _run_sort(
     client: Client, args: list[bytes], options: _Options, *, storing: bool
 ) -> Sequence[bytes | bytearray | None]:
-    """What SORT answers or stores: the elements of the range in order, or what each GET finds for them."""
+    """Return the selected elements in order, or the values of the GET patterns for them."""
     name = args[1]
     if client.server.config.cluster_enabled and client.db.pinned_slot is None:
         _check_slots(name, options)
@@ -136,23 +133,23 @@ def _sorted(
     start, stop = _range(options.limit, len(value))
     unordered = options.by is not None and b"*" not in options.by
     if unordered and type(value) is Set and (storing or client.flags & CLIENT_SCRIPT):
-        # What replicas and scripts see must not depend on how a set is laid out.
+        # Replicas and scripts must not depend on a set's internal order.
         elements = sorted(value, reverse=options.descending)[start:stop]
     elif unordered:
-        elements = _as_they_are(value, start, stop, options.descending)
+        elements = _unsorted_range(value, start, stop, options.descending)
     else:
         elements = _elements(value)
         if storing and options.alpha and options.by is not None and type(value) is not List:
             elements.sort()  # Ties keep their input order, which must be the same wherever the command is replayed.
-        elements = _ordered(client.db, elements, options, storing=storing)[start:stop]
+        elements = _sort_elements(client.db, elements, options, storing=storing)[start:stop]
     if not options.get:
         return elements
-    columns = [_looked_up(client.db, pattern, elements) for pattern in options.get]
+    columns = [_lookup_pattern(client.db, pattern, elements) for pattern in options.get]
     return [found for row in zip(*columns, strict=True) for found in row]
 
 
 def _check_permission(client: Client, args: list[bytes], options: _Options) -> None:
-    """What BY and GET name may be any key: the user has to have the right to read all of them."""
+    """Require read access to all keys if BY or GET is used, because a pattern can name any key."""
     reads = {"BY": _reads_by(options), "GET": {*options.get} - {_ITSELF}}
     words = [word for word, found in reads.items() if found]
     if not words or client.user.commands is client.server.dispatcher.by_name:
@@ -164,7 +161,7 @@ def _check_permission(client: Client, args: list[bytes], options: _Options) -> N
 
 
 def _reads_by(options: _Options) -> bool:
-    """Whether BY names keys; without a star it says that nothing is to be ordered."""
+    """Return whether BY reads other keys. A pattern without `*` disables sorting instead."""
     return options.by is not None and b"*" in options.by
 
 
@@ -178,8 +175,8 @@ def _elements(value: List | Set | SortedSet) -> list[bytes]:
     return [*value.scores] if isinstance(value, SortedSet) else [*value]
 
 
-def _as_they_are(value: List | Set | SortedSet, start: int, stop: int, descending: bool) -> list[bytes]:
-    """The range in the value's own order; a list and a sorted set can be read from their end."""
+def _unsorted_range(value: List | Set | SortedSet, start: int, stop: int, descending: bool) -> list[bytes]:
+    """Return a range in the value's own order, which `descending` reverses for lists and sorted sets."""
     if isinstance(value, Set):
         return [*value][start:stop]
     if descending:
@@ -188,11 +185,11 @@ def _as_they_are(value: List | Set | SortedSet, start: int, stop: int, descendin
     return found[::-1] if descending else found
 
 
-# -- other keys
+# BY and GET patterns
 
 
 def _check_slots(name: bytes, options: _Options) -> None:
-    """In a cluster a pattern needs a hash tag that keeps its keys with the sorted one (Redis 7.4)."""
+    """Require each pattern to have a hash tag for the sorted key's slot, as Redis 7.4 does in a cluster."""
     slot = key_slot(name)
     patterns = [("BY", options.by)] if options.by is not None and _reads_by(options) else []
     patterns += [("GET", pattern) for pattern in options.get if pattern != _ITSELF]
@@ -205,14 +202,14 @@ def _check_slots(name: bytes, options: _Options) -> None:
 
 
 def _pattern_slot(pattern: bytes) -> int | None:
-    """The one slot of all keys that the pattern can name, or None (Redis: patternHashSlot)."""
+    """Return the slot of all keys that match a pattern, or None if it varies (Redis: patternHashSlot)."""
     tag = hash_tag(pattern)
     stable = pattern if tag is pattern else pattern[: pattern.index(b"{") + len(tag) + 1]
     return None if any(char in _WILDCARDS for char in stable) else key_slot(pattern)
 
 
-def _looked_up(db: Database, pattern: bytes, elements: list[bytes]) -> Sequence[bytes | bytearray | None]:
-    """What the pattern names with each element in the place of its `*` (Redis: lookupKeyByPattern)."""
+def _lookup_pattern(db: Database, pattern: bytes, elements: list[bytes]) -> Sequence[bytes | bytearray | None]:
+    """Look up the pattern with each element substituted for its `*` (Redis: lookupKeyByPattern)."""
     if pattern == _ITSELF:
         return elements
     before, star, after = pattern.partition(b"*")
@@ -223,11 +220,11 @@ def _looked_up(db: Database, pattern: bytes, elements: list[bytes]) -> Sequence[
         after += arrow
     found = [db.lookup_read(before + element + after) for element in elements]
     if not field:
-        return [_text(value) for value in found]
+        return [_string_or_none(value) for value in found]
     return [_field(db, before + element + after, value, field) for element, value in zip(elements, found, strict=True)]
 
 
-def _text(value: Value | None) -> bytes | bytearray | None:
+def _string_or_none(value: Value | None) -> bytes | bytearray | None:
     return value if isinstance(value, (bytes, bytearray)) else None
 
 
@@ -236,39 +233,39 @@ def _field(db: Database, key: bytes, value: Value | None, field: bytes) -> bytes
     return value.fields.get(field) if isinstance(value, Hash) else None
 
 
-# -- order
+# Ordering
 
 
-def _ordered(db: Database, elements: list[bytes], options: _Options, *, storing: bool) -> list[bytes]:
-    """All elements in the order that BY, ALPHA and DESC ask for. O(n log n)."""
-    keys = elements if options.by is None else _looked_up(db, options.by, elements)
+def _sort_elements(db: Database, elements: list[bytes], options: _Options, *, storing: bool) -> list[bytes]:
+    """Sort the elements according to BY, ALPHA and DESC. O(n log n)."""
+    keys = elements if options.by is None else _lookup_pattern(db, options.by, elements)
     if not options.alpha:
-        return _by_number(elements, keys, options.descending)
+        return _sort_numerically(elements, keys, options.descending)
     collated = not storing and not (locale.setlocale(locale.LC_COLLATE) or "C").startswith(_BYTE_ORDERS)
     if options.by is None and not collated:
         return sorted(elements, reverse=options.descending)
-    # What has no text comes first; equal ones stay as they are.
-    ranks = [(key is not None, _collation(key or b"") if collated else bytes(key or b"")) for key in keys]
-    places = sorted(range(len(elements)), key=ranks.__getitem__, reverse=options.descending)
-    return [elements[place] for place in places]
+    # Missing values sort first, and the sort is stable.
+    ranks = [(key is not None, _collation_key(key or b"") if collated else bytes(key or b"")) for key in keys]
+    order = sorted(range(len(elements)), key=ranks.__getitem__, reverse=options.descending)
+    return [elements[index] for index in order]
 
 
-def _collation(text: bytes | bytearray) -> str:
-    """What is compared by characters where `text` is by the locale (C's strcoll, which ends at a zero byte)."""
+def _collation_key(text: bytes | bytearray) -> str:
+    """Return the locale's sort key. As with strcoll, the string ends at a zero byte."""
     return locale.strxfrm(text.partition(b"\0")[0].decode("utf-8", "surrogateescape"))
 
 
-def _by_number(elements: list[bytes], keys: Sequence[bytes | bytearray | None], descending: bool) -> list[bytes]:
+def _sort_numerically(elements: list[bytes], keys: Sequence[bytes | bytearray | None], descending: bool) -> list[bytes]:
     if native is not None:
-        plain: list[bytes] | None = native.sorted_by_number(elements, keys, descending)
-        if plain is not None:
-            return plain
-    weights = [0.0 if key is None else _weight(bytes(key)) for key in keys]
+        result: list[bytes] | None = native.sorted_by_number(elements, keys, descending)
+        if result is not None:
+            return result
+    weights = [0.0 if key is None else _parse_weight(bytes(key)) for key in keys]
     return [element for _, element in sorted(zip(weights, elements, strict=True), reverse=descending)]
 
 
-def _weight(text: bytes) -> float:
-    """As C's strtod: spaces may lead, a zero byte ends it, nothing is 0."""
+def _parse_weight(text: bytes) -> float:
+    """Parse a weight as strtod does: leading spaces are skipped, a zero byte ends it, and empty means 0."""
     text = text.partition(b"\0")[0]
     number = float_or_none(text.lstrip(_C_SPACES)) if text else 0.0
     if number is None:

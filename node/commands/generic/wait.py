@@ -1,4 +1,4 @@
-"""WAIT and WAITAOF: until replicas have a client's writes, or the disks do (Redis: replication.c)."""
+"""WAIT and WAITAOF: block until a client's writes are replicated or fsynced (Redis: replication.c)."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from ...resp.reply import NO_REPLY, array, integer
 _WAIT_TIMEOUT_MAX_MS = 1 << 53
 
 
-def _wait(client: Client, args: list[bytes], enough: Callable[[], bool], reply: Callable[[], bytes]) -> bytes:
-    """The reply when there is enough, or when the time is over; at once to a client that can't wait."""
+def _wait(client: Client, args: list[bytes], is_done: Callable[[], bool], reply: Callable[[], bytes]) -> bytes:
+    """Reply once `is_done` or at the timeout. Reply immediately if the client cannot block."""
     timeout_ms = parse_wait_timeout_ms(args[-1])
-    if enough() or not client.may_block:
+    if is_done() or not client.may_block:
         return reply()
     server = client.server
     server.blocking.block_until(
-        client, args, timeout_ms, lambda: reply() if enough() else None, on_timeout=lambda _: reply()
+        client, args, timeout_ms, lambda: reply() if is_done() else None, on_timeout=lambda _: reply()
     )
     server.replication.primary.request_acks()
     return NO_REPLY
@@ -41,19 +41,19 @@ def wait(client: Client, args: list[bytes]) -> bytes:
             "configured to be writable (which is not the default) writes to replicas are just local and are not "
             "propagated."
         )
-    wanted = parse_integer(args[1])
+    num_replicas = parse_integer(args[1])
     offset = client.waiting_offset
 
     def count() -> int:
         return replication.primary.count_acknowledged(offset)
 
-    return _wait(client, args, lambda: count() >= wanted, lambda: integer(count()))
+    return _wait(client, args, lambda: count() >= num_replicas, lambda: integer(count()))
 
 
 @command("waitaof", arity=4, flags="", since="7.2.0", group="generic",
          tips=("request_policy:all_shards", "response_policy:agg_min"))  # fmt: skip
 def wait_aof(client: Client, args: list[bytes]) -> bytes:
-    """WAITAOF numlocal numreplicas timeout -> [whether it is on the disk here, replicas that have it on theirs]
+    """WAITAOF numlocal numreplicas timeout -> [number of local fsyncs, number of replicas that fsynced]
 
     Blocks until all of the preceding write commands sent by the connection are written to the append-only file of the
     master and/or replicas.
@@ -61,34 +61,36 @@ def wait_aof(client: Client, args: list[bytes]) -> bytes:
     """
     server = client.server
     replication, file = server.replication, server.append_only
-    wanted_here = parse_integer_between(args[1], 0, 1)
-    wanted = parse_non_negative(args[2])
+    num_local = parse_integer_between(args[1], 0, 1)
+    num_replicas = parse_non_negative(args[2])
     parse_wait_timeout_ms(args[3])
     if replication.is_replica:
         raise CommandError(
             "WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local "
             "and are not propagated."
         )
-    off = CommandError("WAITAOF cannot be used when numlocal is set but appendonly is disabled.")
-    if wanted_here and not server.config.appendonly:
-        raise off
+    disabled_error = CommandError("WAITAOF cannot be used when numlocal is set but appendonly is disabled.")
+    if num_local and not server.config.appendonly:
+        raise disabled_error
     offset = client.waiting_offset
 
     def counts() -> tuple[int, int]:
         return int(file.synced_offset >= offset), replication.primary.count_synced(offset)
 
-    def enough() -> bool:
-        here, there = counts()
-        return (here >= wanted_here and there >= wanted) or (wanted_here > 0 and not server.config.appendonly)
+    def is_done() -> bool:
+        local, replicas = counts()
+        return (local >= num_local and replicas >= num_replicas) or (num_local > 0 and not server.config.appendonly)
 
     def reply() -> bytes:
-        return off.encode() if wanted_here and not server.config.appendonly else array([*map(integer, counts())])
+        return (
+            disabled_error.encode() if num_local and not server.config.appendonly else array([*map(integer, counts())])
+        )
 
-    return _wait(client, args, enough, reply)
+    return _wait(client, args, is_done, reply)
 
 
 def parse_wait_timeout_ms(text: bytes) -> int:
-    """parse_wait_timeout_ms(b"100") -> 100; Redis's errors for WAIT's time-out, an integer of milliseconds."""
+    """Parse WAIT's timeout, an integer number of milliseconds."""
     timeout_ms = integer_or_none(text)
     if timeout_ms is None:
         raise CommandError("timeout is not an integer or out of range")

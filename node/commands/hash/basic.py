@@ -1,11 +1,7 @@
-"""Hash commands (Redis: t_hash.c).
+"""Hash commands, except those for field TTLs (Redis: t_hash.c).
 
-Law: a hash that lost its last field is gone; HINCRBYFLOAT is propagated as its result. Fields that expire look like any
-others here (`ExpiringHash`), but what changes a number keeps its time.
-
-HRANDFIELD: random fields of a hash (Redis: t_hash.c).
-
-Law: every field is as likely as any other, whatever the hash's size; the randomness is the keyspace's.
+Removing a hash's last field deletes its key. HSET clears a field's TTL, whereas HINCRBY and HINCRBYFLOAT keep it.
+HINCRBYFLOAT is propagated as its result. HRANDFIELD picks fields uniformly.
 """
 
 from __future__ import annotations
@@ -37,7 +33,7 @@ from ...values.table import Mapping, random_key, scan_step
 
 
 def read_hash(client: Client, name: bytes) -> Hash | None:
-    """read_hash(client, key) -> the hash, for a reading command, or None; WrongTypeError."""
+    """Look up a hash for reading. Return None if the key is missing, or raise WrongTypeError."""
     value = client.db.lookup_read(name)
     if value is None or type(value) is Hash:
         return value
@@ -45,7 +41,7 @@ def read_hash(client: Client, name: bytes) -> Hash | None:
 
 
 def writable_hash(client: Client, name: bytes) -> Hash:
-    """writable_hash(client, key) -> the hash to write to; a new one, not stored, if there is none; WrongTypeError."""
+    """Look up a hash for writing, or raise WrongTypeError. If the key is missing, return a new, unstored hash."""
     value = client.db.lookup_write(name)
     if value is None:
         return Hash()
@@ -54,8 +50,8 @@ def writable_hash(client: Client, name: bytes) -> Hash:
     return value
 
 
-def _in_value(client: Client, name: bytes, value: Value | None, field: bytes) -> bytes | None:
-    """The field's value in what `read` or `find` gave; a small hash stays packed."""
+def _get_field(client: Client, name: bytes, value: Value | None, field: bytes) -> bytes | None:
+    """Return a field of a value that was already looked up, without unpacking it if possible."""
     if value is None or type(value) is Hash:
         return None if value is None else value.fields.get(field)
     if type(value) is Packed and kind_of(value) is Hash and not has_field_ttls(value):
@@ -64,13 +60,13 @@ def _in_value(client: Client, name: bytes, value: Value | None, field: bytes) ->
     return client.db.unpack_for_write(name, value, Hash).fields.get(field)
 
 
-def _field(client: Client, name: bytes, field: bytes) -> bytes | None:
-    """The value of one field, for a reading command."""
-    return _in_value(client, name, client.db.lookup_read(name), field)
+def _read_field(client: Client, name: bytes, field: bytes) -> bytes | None:
+    """Look up one field for reading."""
+    return _get_field(client, name, client.db.lookup_read(name), field)
 
 
-def _set_one(client: Client, name: bytes, field: bytes, text: bytes, *, keeps_time: bool = False) -> bool:
-    """Set one field of the key's hash -> whether the field is new. If it has a time, that goes or is kept."""
+def _set_one(client: Client, name: bytes, field: bytes, text: bytes, *, keep_ttl: bool = False) -> bool:
+    """Set one field and return whether it is new."""
     db = client.db
     value = db.lookup_write(name)
     config = client.server.config
@@ -83,7 +79,7 @@ def _set_one(client: Client, name: bytes, field: bytes, text: bytes, *, keeps_ti
         return bool(added)
     if value is not None:
         value = db.unpack_for_write(name, value, Hash)
-        put = value.update if keeps_time and type(value) is ExpiringHash else value.set
+        put = value.update if keep_ttl and type(value) is ExpiringHash else value.set
         created = put(field, text, entries_max, value_max_bytes)
         db.mark_modified(name)
         return created
@@ -94,7 +90,7 @@ def _set_one(client: Client, name: bytes, field: bytes, text: bytes, *, keeps_ti
 
 
 def _set_pairs(client: Client, args: list[bytes]) -> int:
-    """HSET and HMSET -> how many fields are new."""
+    """Run HSET or HMSET and return the number of new fields."""
     count = len(args)
     name = args[1]
     if count % 2:
@@ -183,14 +179,14 @@ def hincrby(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     delta = parse_integer(args[3])
-    before = _in_value(client, args[1], client.db.lookup_write(args[1]), args[2])
+    before = _get_field(client, args[1], client.db.lookup_write(args[1]), args[2])
     number = 0 if before is None else integer_or_none(before)
     if number is None:
         raise CommandError("hash value is not an integer")
     number += delta
     if not INT64_MIN <= number <= INT64_MAX:
         raise CommandError("increment or decrement would overflow")
-    _set_one(client, args[1], args[2], b"%d" % number, keeps_time=True)
+    _set_one(client, args[1], args[2], b"%d" % number, keep_ttl=True)
     return integer(number)
 
 
@@ -218,9 +214,9 @@ def hincrbyfloat(client: Client, args: list[bytes]) -> bytes:
     if before is None or overflows(total := add(before, delta)):
         raise CommandError("increment would produce NaN or Infinity")
     text = format_long_double(total)
-    has_time = type(value) is ExpiringHash and field in value.fields.times
-    _set_one(client, name, field, text, keeps_time=True)
-    if has_time:
+    has_ttl = type(value) is ExpiringHash and field in value.fields.times
+    _set_one(client, name, field, text, keep_ttl=True)
+    if has_ttl:
         client.propagate_as([b"HSETEX", name, b"KEEPTTL", b"FIELDS", b"1", field, text])
     else:
         client.propagate_as([b"HSET", name, field, text])
@@ -234,7 +230,7 @@ def hget(client: Client, args: list[bytes]) -> bytes:
     Returns the value of a field in a hash.
     Complexity: O(1)
     """
-    text = _field(client, args[1], args[2])
+    text = _read_field(client, args[1], args[2])
     if text is None:
         return client.resp.null
     return bulk(text)
@@ -244,7 +240,7 @@ def hget(client: Client, args: list[bytes]) -> bytes:
 def hmget(client: Client, args: list[bytes]) -> bytes:
     """HMGET key field [field ...] -> array of bulk | null
 
-    Returns the values of all fields in a hash.
+    Returns the values of multiple fields in a hash.
     Complexity: O(N) where N is the number of fields being requested.
     """
     value = read_hash(client, args[1])
@@ -293,7 +289,7 @@ def hstrlen(client: Client, args: list[bytes]) -> bytes:
     Returns the length of the value of a field.
     Complexity: O(1)
     """
-    return integer(len(_field(client, args[1], args[2]) or b""))
+    return integer(len(_read_field(client, args[1], args[2]) or b""))
 
 
 @command("hexists", arity=3, flags="readonly fast", keys=key("RO"), since="2.0.0", group="hash")
@@ -303,7 +299,7 @@ def hexists(client: Client, args: list[bytes]) -> bytes:
     Determines whether a field exists in a hash.
     Complexity: O(1)
     """
-    return ZERO if _field(client, args[1], args[2]) is None else ONE
+    return ZERO if _read_field(client, args[1], args[2]) is None else ONE
 
 
 @command(
@@ -398,35 +394,35 @@ def hscan(client: Client, args: list[bytes]) -> bytes:
 
 
 SAMPLE_ALL_FACTOR = 3
-"""Asked for more than a third of the fields, a sample of all is drawn instead of one after the other."""
+"""If HRANDFIELD asks for more than a third of the fields, it samples a list of them instead of drawing one by one."""
 
 DRAWS_MAX = 64
-"""Of a large hash of which so many fields have expired at once that this doesn't do, fewer are given for a moment."""
+"""The limit on retries after drawing expired fields. If most fields just expired, HRANDFIELD may return too few."""
 
 
-def _drawn(value: Hash, count: int, rng: Random) -> list[bytes]:
-    """|count| fields, as `_chosen` takes them, of those that haven't expired."""
+def _sample_unexpired(value: Hash, count: int, rng: Random) -> list[bytes]:
+    """Like `_sample`, but skip expired fields."""
     if type(value) is not ExpiringHash:
-        return _chosen(value.fields, count, rng)
+        return _sample(value.fields, count, rng)
     fields = value.fields
     fields.delete_due()
     entries = fields.entries
     if entries and not fields.may_have_expired():
-        return _chosen(entries, count, rng)
+        return _sample(entries, count, rng)
     if type(entries) is dict or abs(count) * SAMPLE_ALL_FACTOR > len(entries):
-        living = dict(fields.items())
-        return _chosen(living, count, rng) if living else []
+        unexpired = dict(fields.items())
+        return _sample(unexpired, count, rng) if unexpired else []
     found: list[bytes] = []
     for _ in range(DRAWS_MAX):
-        found += [name for name in _chosen(entries, count, rng) if not fields.is_expired(name)]
+        found += [name for name in _sample(entries, count, rng) if not fields.is_expired(name)]
         found = [*dict.fromkeys(found)] if count > 0 else found
         if len(found) >= abs(count):
             break
     return found[: abs(count)]
 
 
-def _chosen(fields: Mapping[bytes], count: int, rng: Random) -> list[bytes]:
-    """|count| fields: distinct ones if positive (all, if there are fewer), with repetition if negative."""
+def _sample(fields: Mapping[bytes], count: int, rng: Random) -> list[bytes]:
+    """Pick `abs(count)` fields: distinct ones if `count` is positive, with repetition if it is negative."""
     size = len(fields)
     if count < 0:
         if -count * SAMPLE_ALL_FACTOR > size:
@@ -463,7 +459,7 @@ def hrandfield(client: Client, args: list[bytes]) -> bytes:
             return client.resp.null
         if type(value) is Hash:
             return bulk(random_key(value.fields, client.server.keyspace.rng))
-        names = _drawn(value, 1, client.server.keyspace.rng)
+        names = _sample_unexpired(value, 1, client.server.keyspace.rng)
         return bulk(names[0]) if names else client.resp.null
     count = parse_integer_between(args[2], -INT64_MAX, INT64_MAX)
     with_values = len(args) == 4
@@ -475,7 +471,7 @@ def hrandfield(client: Client, args: list[bytes]) -> bytes:
     if value is None or count == 0:
         return EMPTY_ARRAY
     client.server.output_limits.admit_repeats(client, -count)
-    names = _drawn(value, count, client.server.keyspace.rng)
+    names = _sample_unexpired(value, count, client.server.keyspace.rng)
     if not with_values:
         return bulk_array(names)
     fields = value.fields

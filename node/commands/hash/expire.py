@@ -1,11 +1,7 @@
-"""The times to live of a hash's fields: the HEXPIRE and HTTL families and HPERSIST (Redis: t_hash.c).
+"""Commands for hash field TTLs: the HEXPIRE and HTTL families, HPERSIST, HGETEX, HSETEX and HGETDEL (Redis: t_hash.c).
 
-Law: times are propagated as absolute (HPEXPIREAT), without the condition that was met, and one that has passed as the
-deletion that it is (HDEL).
-
-HGETEX, HSETEX and HGETDEL: fields of a hash read or written together with their times to live (Redis: t_hash.c).
-
-Law: what is propagated names absolute times and no condition; what Redis 7 has a command for goes as that one.
+They are propagated with absolute times and without conditions. An expiry time in the past is propagated as HDEL, and
+writes that involve no TTL as HSET or HDEL, which Redis 7 also understands.
 """
 
 from __future__ import annotations
@@ -27,16 +23,16 @@ from ..generic.expire import Conditions
 from .basic import read_hash, writable_hash
 
 TIME_MAX_MS = (1 << 46) - 1
-"""No field gets a later time (Redis: HFE_MAX_ABS_TIME_MSEC)."""
+"""The latest allowed expiry time (Redis: HFE_MAX_ABS_TIME_MSEC)."""
 
 NO_FIELD = -2
-NO_TIME = -1
+NO_TTL = -1
 NOT_MET, EXPIRES, DELETED = 0, 1, 2
-"""What HEXPIRE and its kin answer for a field that exists."""
+"""The replies of the HEXPIRE family for an existing field."""
 
 
-def named_fields(args: list[bytes], first: int) -> list[bytes]:
-    """named_fields(args, 2) -> the fields of `FIELDS numfields field ...`, which must be all that follows."""
+def parse_fields(args: list[bytes], first: int) -> list[bytes]:
+    """Parse `FIELDS numfields field ...`, which must end the command."""
     if args[first].upper() != b"FIELDS":
         raise CommandError("Mandatory argument FIELDS is missing or not at the right position")
     count = integer_or_none(args[first + 1])
@@ -48,18 +44,15 @@ def named_fields(args: list[bytes], first: int) -> list[bytes]:
     return fields
 
 
-def fields_option(no_number: str, arguments_each: int = 1) -> Sequence[bytes]:
-    """fields: Sequence[bytes] = fields_option("invalid number of fields", 2): FIELDS numfields field value ..., once.
-
-    It may stand before other options and behind them. `no_number` is the error for a number that is none.
-    """
+def fields_option(count_error: str, arguments_each: int = 1) -> Sequence[bytes]:
+    """Declare a `FIELDS numfields ...` option. `count_error` is the message for an invalid numfields."""
 
     def takes(args: list[bytes], first: int) -> int:
         if first + 1 >= len(args):
             raise CommandError("FIELDS requires at least numfields and one field argument")
         count = integer_or_none(args[first])
         if count is None or not 0 < count <= INT_MAX:
-            raise CommandError(no_number)
+            raise CommandError(count_error)
         if first + 1 + count * arguments_each > len(args):
             raise CommandError("wrong number of arguments")
         return 1 + count * arguments_each
@@ -67,25 +60,25 @@ def fields_option(no_number: str, arguments_each: int = 1) -> Sequence[bytes]:
     return option("FIELDS", lambda _, *fields: [*fields], (), takes=takes, once=True)
 
 
-def refused(word: bytes) -> CommandError:
-    """refused(b"FOO") -> the error for an argument that is no option, or FIELDS once more."""
+def _option_error(word: bytes) -> CommandError:
+    """Return the error for an unknown argument or a repeated FIELDS."""
     if word.upper() == b"FIELDS":
         return CommandError("FIELDS keyword specified multiple times")
     return CommandError(f"unknown argument: {as_text(word)}")
 
 
 class _ExpireOptions(Conditions):
-    """Of HEXPIRE and its kin."""
+    """The options of the HEXPIRE family."""
 
     fields: Sequence[bytes] = fields_option("Parameter `numFields` should be greater than 0")
 
     @classmethod
     def rejection(cls, word: bytes) -> CommandError:
-        """As `Options.rejection`, with the word."""
-        return refused(word)
+        """Return an error that names the argument."""
+        return _option_error(word)
 
     def check(self) -> None:
-        """check() raises CommandError for two conditions, and without fields."""
+        """Require FIELDS and at most one condition."""
         if self.nx + self.xx + self.gt + self.lt > 1:
             raise CommandError("Multiple condition flags specified")
         if not self.fields:
@@ -93,7 +86,7 @@ class _ExpireOptions(Conditions):
 
 
 def parse_time(text: bytes) -> int:
-    """parse_time(b"10") -> 10: a time of a field, in any unit, which isn't negative."""
+    """Parse a non-negative time in any unit."""
     when = parse_integer(text)
     if when < 0:
         raise CommandError("invalid expire time, must be >= 0")
@@ -101,7 +94,7 @@ def parse_time(text: bytes) -> int:
 
 
 def field_expiry_ms(client: Client, when: int, unit_ms: int, *, relative: bool) -> int:
-    """field_expiry_ms(client, 10, 1000, relative=True) -> the Unix time in ms; an error names the command."""
+    """Convert a time to Unix milliseconds, or raise CommandError if it is too large."""
     when_ms = when * unit_ms + (client.server.clock.now_ms if relative else 0)
     if when_ms > TIME_MAX_MS:
         assert client.command is not None
@@ -110,12 +103,12 @@ def field_expiry_ms(client: Client, when: int, unit_ms: int, *, relative: bool) 
 
 
 def has_passed(client: Client, when_ms: int) -> bool:
-    """has_passed(client, when_ms) -> whether a field that gets that time is deleted; only a serving primary does it."""
+    """Return whether this expiry time deletes a field immediately. Replicas and loading nodes wait for an HDEL."""
     return when_ms <= client.server.clock.now_ms and client.db.keyspace.expiry_policy is ExpiryPolicy.DELETE
 
 
 def expire_fields_at(client: Client, name: bytes, value: Hash, fields: list[bytes], when_ms: int) -> None:
-    """expire_fields_at(client, key, hash, fields, when_ms): they exist; they get that time, or go if it has passed."""
+    """Set the expiry time of existing fields, or delete them if it has passed."""
     if not fields:
         return
     if has_passed(client, when_ms):
@@ -131,7 +124,7 @@ def expire_fields_at(client: Client, name: bytes, value: Hash, fields: list[byte
 
 
 def persist_fields(client: Client, name: bytes, value: Hash, fields: list[bytes]) -> list[bytes]:
-    """persist_fields(client, key, hash, fields) -> those that had a time; they have none now."""
+    """Clear the TTLs of fields and return the fields that had one."""
     persisted = [field for field in fields if type(value) is ExpiringHash and value.fields.persist(field)]
     if persisted:
         client.db.mark_modified(name, b"hpersist")
@@ -139,8 +132,8 @@ def persist_fields(client: Client, name: bytes, value: Hash, fields: list[bytes]
     return persisted
 
 
-def time_of(value: Hash, field: bytes) -> int | None:
-    """time_of(hash, field) -> when the field dies, in Unix ms, or None."""
+def field_expiry(value: Hash, field: bytes) -> int | None:
+    """Return a field's expiry time in Unix milliseconds, or None."""
     return value.fields.times.get(field) if type(value) is ExpiringHash else None
 
 
@@ -152,17 +145,17 @@ def _expire(client: Client, args: list[bytes], unit_ms: int, *, relative: bool) 
     options.check()
     passed = has_passed(client, when_ms)
     chosen: dict[bytes, None] = {}
-    answers = []
+    replies = []
     for field in options.fields:
         if field not in value.fields or (passed and field in chosen):
-            answers.append(NO_FIELD)
-        elif options.permit(when_ms if field in chosen else time_of(value, field), when_ms):
+            replies.append(NO_FIELD)
+        elif options.allows(when_ms if field in chosen else field_expiry(value, field), when_ms):
             chosen[field] = None
-            answers.append(DELETED if passed else EXPIRES)
+            replies.append(DELETED if passed else EXPIRES)
         else:
-            answers.append(NOT_MET)
+            replies.append(NOT_MET)
     expire_fields_at(client, name, value, [*chosen], when_ms)
-    return array([*map(integer, answers)])
+    return array([*map(integer, replies)])
 
 
 @command("hexpire", arity=-6, flags="write fast", keys=key("RW update"), since="7.4.0", group="hash")
@@ -213,17 +206,17 @@ def hpexpireat(client: Client, args: list[bytes]) -> bytes:
     return _expire(client, args, 1, relative=False)
 
 
-def _times_left(client: Client, args: list[bytes], unit_ms: int, since_ms: int) -> bytes:
+def _field_ttls(client: Client, args: list[bytes], unit_ms: int, since_ms: int) -> bytes:
     value = read_hash(client, args[1])
-    answers = []
-    for field in named_fields(args, 2):
+    replies = []
+    for field in parse_fields(args, 2):
         if value is None or field not in value.fields:
-            answers.append(NO_FIELD)
-        elif (when_ms := time_of(value, field)) is None:
-            answers.append(NO_TIME)
+            replies.append(NO_FIELD)
+        elif (when_ms := field_expiry(value, field)) is None:
+            replies.append(NO_TTL)
         else:
-            answers.append((when_ms - since_ms + unit_ms - 1) // unit_ms)
-    return array([*map(integer, answers)])
+            replies.append((when_ms - since_ms + unit_ms - 1) // unit_ms)
+    return array([*map(integer, replies)])
 
 
 @command(
@@ -241,7 +234,7 @@ def httl(client: Client, args: list[bytes]) -> bytes:
     Returns the time to live of hash fields in seconds.
     Complexity: O(N) where N is the number of specified fields
     """
-    return _times_left(client, args, 1000, client.server.clock.now_ms)
+    return _field_ttls(client, args, 1000, client.server.clock.now_ms)
 
 
 @command(
@@ -259,7 +252,7 @@ def hpttl(client: Client, args: list[bytes]) -> bytes:
     Returns the time to live of hash fields in milliseconds.
     Complexity: O(N) where N is the number of specified fields
     """
-    return _times_left(client, args, 1, client.server.clock.now_ms)
+    return _field_ttls(client, args, 1, client.server.clock.now_ms)
 
 
 @command("hexpiretime", arity=-5, flags="readonly fast", keys=key("RO access"), since="7.4.0", group="hash")
@@ -269,7 +262,7 @@ def hexpiretime(client: Client, args: list[bytes]) -> bytes:
     Returns when hash fields expire, as a Unix timestamp in seconds.
     Complexity: O(N) where N is the number of specified fields
     """
-    return _times_left(client, args, 1000, 0)
+    return _field_ttls(client, args, 1000, 0)
 
 
 @command("hpexpiretime", arity=-5, flags="readonly fast", keys=key("RO access"), since="7.4.0", group="hash")
@@ -279,7 +272,7 @@ def hpexpiretime(client: Client, args: list[bytes]) -> bytes:
     Returns when hash fields expire, as a Unix timestamp in milliseconds.
     Complexity: O(N) where N is the number of specified fields
     """
-    return _times_left(client, args, 1, 0)
+    return _field_ttls(client, args, 1, 0)
 
 
 @command("hpersist", arity=-5, flags="write fast", keys=key("RW update"), since="7.4.0", group="hash")
@@ -290,49 +283,49 @@ def hpersist(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N) where N is the number of specified fields
     """
     value = writable_hash(client, args[1])
-    fields = named_fields(args, 2)
+    fields = parse_fields(args, 2)
     present = {field: None for field in fields if field in value.fields}
     persisted = {*persist_fields(client, args[1], value, [*present])}
-    answers = []
+    replies = []
     for field in fields:
-        answers.append(1 if field in persisted else NO_TIME if field in present else NO_FIELD)
+        replies.append(1 if field in persisted else NO_TTL if field in present else NO_FIELD)
         persisted.discard(field)
-    return array([*map(integer, answers)])
+    return array([*map(integer, replies)])
 
 
 _Time = tuple[int, int, bool]
-"""(time, milliseconds in its unit, whether it is relative)."""
+"""(time, unit in ms, is relative)."""
 
 
-def _in(unit_ms: int, relative: bool) -> Callable[[bytes], _Time]:
+def _time_parser(unit_ms: int, relative: bool) -> Callable[[bytes], _Time]:
     return lambda text: (parse_time(text), unit_ms, relative)
 
 
 _CONDITIONS = frozenset((b"FNX", b"FXX"))
-_TIMES = frozenset((b"EX", b"PX", b"EXAT", b"PXAT"))
+_TTL_KEYWORDS = frozenset((b"EX", b"PX", b"EXAT", b"PXAT"))
 
 
 class _TimeOptions(Options):
-    """One of EX, PX, EXAT and PXAT, once, or what a subclass has in their place."""
+    """At most one of EX, PX, EXAT, PXAT and the subclass's `alternative` keyword."""
 
-    instead: ClassVar[str]
+    alternative: ClassVar[str]
 
-    ex: _Time | None = option("EX", _in(1000, True), None, group="time", once=True)
-    px: _Time | None = option("PX", _in(1, True), None, group="time", once=True)
-    exat: _Time | None = option("EXAT", _in(1000, False), None, group="time", once=True)
-    pxat: _Time | None = option("PXAT", _in(1, False), None, group="time", once=True)
+    ex: _Time | None = option("EX", _time_parser(1000, True), None, group="time", once=True)
+    px: _Time | None = option("PX", _time_parser(1, True), None, group="time", once=True)
+    exat: _Time | None = option("EXAT", _time_parser(1000, False), None, group="time", once=True)
+    pxat: _Time | None = option("PXAT", _time_parser(1, False), None, group="time", once=True)
 
     @classmethod
     def rejection(cls, word: bytes) -> CommandError:
-        """Why the command takes no such option, or not any more."""
+        """Return the error for an unknown or conflicting option."""
         if word.upper() in _CONDITIONS & cls._words.keys():
             return CommandError("Only one of FXX or FNX arguments can be specified")
-        if word.upper() in _TIMES or word.upper() == cls.instead.encode():
-            return CommandError(f"Only one of EX, PX, EXAT, PXAT or {cls.instead} arguments can be specified")
-        return refused(word)
+        if word.upper() in _TTL_KEYWORDS or word.upper() == cls.alternative.encode():
+            return CommandError(f"Only one of EX, PX, EXAT, PXAT or {cls.alternative} arguments can be specified")
+        return _option_error(word)
 
     def when_ms(self, client: Client) -> int | None:
-        """when_ms(client) -> the Unix time in ms that was given, or None."""
+        """Return the given expiry time in Unix milliseconds, or None."""
         given = self.ex or self.px or self.exat or self.pxat
         if given is None:
             return None
@@ -341,18 +334,18 @@ class _TimeOptions(Options):
 
 
 class _GetOptions(_TimeOptions):
-    instead = "PERSIST"
+    alternative = "PERSIST"
     persist: bool = flag("PERSIST", group="time", once=True)
     fields: Sequence[bytes] = fields_option("invalid number of fields")
 
 
 class _SetOptions(_TimeOptions):
-    instead = "KEEPTTL"
+    alternative = "KEEPTTL"
     keep_ttl: bool = flag("KEEPTTL", group="time", once=True)
     present: bool | None = choice({"FNX": False, "FXX": True}, None, group="condition", once=True)
-    """Whether all fields must be there, or none."""
+    """True if all fields must exist, False if none may."""
     fields: Sequence[bytes] = fields_option("invalid number of fields", 2)
-    """Each with its value behind it."""
+    """Alternating fields and values."""
 
 
 @command(
@@ -369,7 +362,7 @@ def hgetex(client: Client, args: list[bytes]) -> bytes:
 
     Returns the values of hash fields, and sets or removes their time to live.
     Complexity: O(N) where N is the number of specified fields
-    """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
+    """  # noqa: E501
     name = args[1]
     value = writable_hash(client, name)
     options = _GetOptions.parse(args, 2)
@@ -377,20 +370,20 @@ def hgetex(client: Client, args: list[bytes]) -> bytes:
     fields = options.fields
     if not fields:
         raise CommandError("missing FIELDS argument")
-    texts = [value.fields.get(field) for field in fields]
-    present = [*dict.fromkeys(field for field, text in zip(fields, texts, strict=True) if text is not None)]
+    values = [value.fields.get(field) for field in fields]
+    present = [*dict.fromkeys(field for field, text in zip(fields, values, strict=True) if text is not None)]
     if when_ms is not None:
         if has_passed(client, when_ms):
-            texts = _each_once(fields, texts)
+            values = _null_repeats(fields, values)
         expire_fields_at(client, name, value, present, when_ms)
     elif options.persist:
         persist_fields(client, name, value, present)
-    return client.resp.bulks(texts)
+    return client.resp.bulks(values)
 
 
-def _each_once(fields: Sequence[bytes], texts: list[bytes | None]) -> list[bytes | None]:
-    """The fields' texts, for fields that go when they are read: one that is named again isn't there any more."""
-    left = dict(zip(fields, texts, strict=True))
+def _null_repeats(fields: Sequence[bytes], values: list[bytes | None]) -> list[bytes | None]:
+    """Replace the values of repeated fields with None, because the first occurrence deletes the field."""
+    left = dict(zip(fields, values, strict=True))
     return [left.pop(field, None) for field in fields]
 
 
@@ -410,16 +403,16 @@ def hgetdel(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N) where N is the number of specified fields
     """
     value = writable_hash(client, args[1])
-    fields = named_fields(args, 2)
-    texts = _each_once(fields, [value.fields.get(field) for field in fields])
-    deleted = [field for field, text in zip(fields, texts, strict=True) if text is not None]
+    fields = parse_fields(args, 2)
+    values = _null_repeats(fields, [value.fields.get(field) for field in fields])
+    deleted = [field for field, text in zip(fields, values, strict=True) if text is not None]
     for field in deleted:
         value.fields.pop(field)
     if deleted:
         client.db.mark_shrunk(args[1], value)
         client.db.keyspace.dirty += len(deleted) - 1
         client.propagate_as([b"HDEL", args[1], *deleted])
-    return client.resp.bulks(texts)
+    return client.resp.bulks(values)
 
 
 @command(
@@ -434,9 +427,10 @@ def hgetdel(client: Client, args: list[bytes]) -> bytes:
 def hsetex(client: Client, args: list[bytes]) -> bytes:
     """HSETEX key [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL] FIELDS numfields field value [field value ...] -> 1 | 0
 
-    Sets hash fields with a time to live, if all of them exist (FXX) or none (FNX). 0: they weren't set.
+    Sets hash fields and their time to live. Sets nothing if FXX is given and a field is missing, or if FNX is given and
+    a field exists.
     Complexity: O(N) where N is the number of fields being set.
-    """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
+    """  # noqa: E501
     options = _SetOptions.parse(args, 2)
     when_ms = options.when_ms(client)
     pairs = options.fields
@@ -447,7 +441,7 @@ def hsetex(client: Client, args: list[bytes]) -> bytes:
     if options.present is not None and any((field in value.fields) is not options.present for field in fields):
         return ZERO
     dirty = client.db.keyspace.dirty
-    _set(client, args[1], pairs, keeps_times=options.keep_ttl or when_ms is not None)
+    _set(client, args[1], pairs, keep_ttls=options.keep_ttl or when_ms is not None)
     if when_ms is not None:
         value = writable_hash(client, args[1])
         if has_passed(client, when_ms):
@@ -460,20 +454,20 @@ def hsetex(client: Client, args: list[bytes]) -> bytes:
     return ONE
 
 
-def _set(client: Client, name: bytes, pairs: Sequence[bytes], *, keeps_times: bool) -> None:
-    """Set the fields as HSET does; it is propagated as that, unless their times are kept."""
+def _set(client: Client, name: bytes, pairs: Sequence[bytes], *, keep_ttls: bool) -> None:
+    """Set fields. Propagate as HSET, or as HSETEX KEEPTTL if TTLs are kept."""
     value: Hash = writable_hash(client, name)
     is_new_key = not value.fields
-    keeps_times = keeps_times and type(value) is ExpiringHash
+    keep_ttls = keep_ttls and type(value) is ExpiringHash
     config = client.server.config
     for field, text in zip(pairs[::2], pairs[1::2], strict=True):
-        put = value.update if keeps_times and type(value) is ExpiringHash else value.set
+        put = value.update if keep_ttls and type(value) is ExpiringHash else value.set
         put(field, text, config.hash_max_listpack_entries, config.hash_max_listpack_value)
     if is_new_key:
         client.db.put(name, value)
     else:
         client.db.mark_modified(name)
-    if keeps_times:
+    if keep_ttls:
         client.propagate_as([b"HSETEX", name, b"KEEPTTL", b"FIELDS", b"%d" % (len(pairs) // 2), *pairs])
     else:
         client.propagate_as([b"HSET", name, *pairs])

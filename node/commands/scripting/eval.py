@@ -1,4 +1,4 @@
-"""Lua scripts: EVAL and its like, and the SCRIPT container (Redis: eval.c)."""
+"""EVAL, its variants and the SCRIPT subcommands (Redis: eval.c)."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from ...resp.reply import OK, ONE, ZERO, array, bulk
 GROUP = "scripting"
 FLAGS = "noscript stale skip_monitor no_mandatory_keys"
 KEYS = numkeys("RW access update", 2)
-KEYS_READ = numkeys("RO access", 2)
-EVERYWHERE = ("request_policy:all_nodes", "response_policy:all_succeeded")
+READ_ONLY_KEYS = numkeys("RO access", 2)
+ALL_NODES = ("request_policy:all_nodes", "response_policy:all_succeeded")
 
 
-def _judge(client: Client, command: Command, args: list[bytes]) -> Command:
+def _effective_flags(client: Client, command: Command, args: list[bytes]) -> Command:
     scripting = client.server.scripting
     return scripting.with_effective_flags(command, scripting.scripts.flags_of(args[1]))
 
@@ -33,7 +33,7 @@ def _evalsha(client: Client, args: list[bytes], *, read_only: bool = False) -> b
 
 
 @command("eval", arity=-3, flags=f"{FLAGS} may_replicate", keys=KEYS, since="2.6.0", group=GROUP,
-         effective_flags=_judge)  # fmt: skip
+         effective_flags=_effective_flags)  # fmt: skip
 def eval_(client: Client, args: list[bytes]) -> bytes:
     """EVAL script numkeys [key [key ...]] [arg [arg ...]] -> what the script returns
 
@@ -43,8 +43,8 @@ def eval_(client: Client, args: list[bytes]) -> bytes:
     return _eval(client, args)
 
 
-@command("eval_ro", arity=-3, flags=f"{FLAGS} readonly", keys=KEYS_READ, since="7.0.0", group=GROUP,
-         effective_flags=_judge)  # fmt: skip
+@command("eval_ro", arity=-3, flags=f"{FLAGS} readonly", keys=READ_ONLY_KEYS, since="7.0.0", group=GROUP,
+         effective_flags=_effective_flags)  # fmt: skip
 def eval_ro(client: Client, args: list[bytes]) -> bytes:
     """EVAL_RO script numkeys [key [key ...]] [arg [arg ...]] -> what the script returns
 
@@ -55,7 +55,7 @@ def eval_ro(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("evalsha", arity=-3, flags=f"{FLAGS} may_replicate", keys=KEYS, since="2.6.0", group=GROUP,
-         effective_flags=_judge)  # fmt: skip
+         effective_flags=_effective_flags)  # fmt: skip
 def evalsha(client: Client, args: list[bytes]) -> bytes:
     """EVALSHA sha1 numkeys [key [key ...]] [arg [arg ...]] -> what the script returns
 
@@ -65,8 +65,8 @@ def evalsha(client: Client, args: list[bytes]) -> bytes:
     return _evalsha(client, args)
 
 
-@command("evalsha_ro", arity=-3, flags=f"{FLAGS} readonly", keys=KEYS_READ, since="7.0.0", group=GROUP,
-         effective_flags=_judge)  # fmt: skip
+@command("evalsha_ro", arity=-3, flags=f"{FLAGS} readonly", keys=READ_ONLY_KEYS, since="7.0.0", group=GROUP,
+         effective_flags=_effective_flags)  # fmt: skip
 def evalsha_ro(client: Client, args: list[bytes]) -> bytes:
     """EVALSHA_RO sha1 numkeys [key [key ...]] [arg [arg ...]] -> what the script returns
 
@@ -76,7 +76,7 @@ def evalsha_ro(client: Client, args: list[bytes]) -> bytes:
     return _evalsha(client, args, read_only=True)
 
 
-@command("script|load", arity=3, flags="noscript stale", since="2.6.0", group=GROUP, tips=EVERYWHERE)
+@command("script|load", arity=3, flags="noscript stale", since="2.6.0", group=GROUP, tips=ALL_NODES)
 def script_load(client: Client, args: list[bytes]) -> bytes:
     """SCRIPT LOAD script -> its SHA1 digest
 
@@ -114,7 +114,7 @@ def script_show(client: Client, args: list[bytes]) -> bytes:
     return bulk(client.server.scripting.scripts.by_sha1(args[2]).body)
 
 
-@command("script|flush", arity=-2, flags="noscript", since="2.6.0", group=GROUP, tips=EVERYWHERE)
+@command("script|flush", arity=-2, flags="noscript", since="2.6.0", group=GROUP, tips=ALL_NODES)
 def script_flush(client: Client, args: list[bytes]) -> bytes:
     """SCRIPT FLUSH [ASYNC | SYNC] -> OK
 
@@ -150,21 +150,21 @@ def script_kill(client: Client, args: list[bytes]) -> bytes:
 def script_debug(client: Client, args: list[bytes]) -> bytes:
     """SCRIPT DEBUG <YES | SYNC | NO> -> OK for NO
 
-    Sets the debug mode of server-side Lua scripts. There is no debugger here, so it can only be off.
+    Sets the debug mode of server-side Lua scripts. The Lua debugger is not supported, so only NO is accepted.
     Complexity: O(1)
     """
     if args[2].lower() == b"no":
         return OK
     if args[2].lower() not in (b"yes", b"sync"):
         raise CommandError("Use SCRIPT DEBUG YES/SYNC/NO")
-    raise CommandError("this server has no Lua debugger")
+    raise CommandError("The Lua debugger is not supported")
 
 
 @command("script|help", arity=2, flags="loading stale", since="5.0.0", group=GROUP)
 def script_help(client: Client, args: list[bytes]) -> bytes:
     """SCRIPT HELP -> array
 
-    Returns a text about the subcommands.
+    Returns helpful text about the different subcommands.
     Complexity: O(1)
     """
     return container_help(client)

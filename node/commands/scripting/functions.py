@@ -1,4 +1,4 @@
-"""Functions: FCALL and the FUNCTION container (Redis: functions.c)."""
+"""FCALL and the FUNCTION subcommands (Redis: functions.c)."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from ...scripting.functions import ENGINE, Function, Library, Policy
 
 GROUP = "scripting"
 FLAGS = "noscript stale skip_monitor no_mandatory_keys"
-EVERYWHERE = ("request_policy:all_shards", "response_policy:all_succeeded")
+ALL_SHARDS = ("request_policy:all_shards", "response_policy:all_succeeded")
 FROM_EACH_SHARD = ("nondeterministic_output", "request_policy:all_shards", "response_policy:special")
 
 
-def _judge(client: Client, command: Command, args: list[bytes]) -> Command:
+def _effective_flags(client: Client, command: Command, args: list[bytes]) -> Command:
     scripting = client.server.scripting
     try:
         return scripting.with_effective_flags(command, scripting.functions.get(args[1]).flags)
     except CommandError:
-        return command  # it will be the command's error
+        return command  # the handler reports the error
 
 
 def _fcall(client: Client, args: list[bytes], *, read_only: bool = False) -> bytes:
@@ -32,7 +32,7 @@ def _fcall(client: Client, args: list[bytes], *, read_only: bool = False) -> byt
 
 
 @command("fcall", arity=-3, flags=f"{FLAGS} may_replicate", keys=numkeys("RW access update", 2), since="7.0.0",
-         group=GROUP, effective_flags=_judge)  # fmt: skip
+         group=GROUP, effective_flags=_effective_flags)  # fmt: skip
 def fcall(client: Client, args: list[bytes]) -> bytes:
     """FCALL function numkeys [key [key ...]] [arg [arg ...]] -> what the function returns
 
@@ -43,7 +43,7 @@ def fcall(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("fcall_ro", arity=-3, flags=f"{FLAGS} readonly", keys=numkeys("RO access", 2), since="7.0.0",
-         group=GROUP, effective_flags=_judge)  # fmt: skip
+         group=GROUP, effective_flags=_effective_flags)  # fmt: skip
 def fcall_ro(client: Client, args: list[bytes]) -> bytes:
     """FCALL_RO function numkeys [key [key ...]] [arg [arg ...]] -> what the function returns
 
@@ -53,7 +53,7 @@ def fcall_ro(client: Client, args: list[bytes]) -> bytes:
     return _fcall(client, args, read_only=True)
 
 
-@command("function|load", arity=-3, flags="noscript write denyoom", since="7.0.0", group=GROUP, tips=EVERYWHERE)
+@command("function|load", arity=-3, flags="noscript write denyoom", since="7.0.0", group=GROUP, tips=ALL_SHARDS)
 def function_load(client: Client, args: list[bytes]) -> bytes:
     """FUNCTION LOAD [REPLACE] function-code -> the library's name
 
@@ -72,7 +72,7 @@ def function_load(client: Client, args: list[bytes]) -> bytes:
     return bulk(name)
 
 
-def _described(client: Client, function: Function) -> bytes:
+def _encode_function(client: Client, function: Function) -> bytes:
     resp = client.resp
     return resp.map(
         [
@@ -86,26 +86,26 @@ def _described(client: Client, function: Function) -> bytes:
     )
 
 
-def _listed(client: Client, library: Library, *, with_code: bool) -> bytes:
-    functions = [_described(client, function) for function in library.functions.values()]
+def _encode_library(client: Client, library: Library, *, with_code: bool) -> bytes:
+    functions = [_encode_function(client, function) for function in library.functions.values()]
     fields = [bulk(b"library_name"), bulk(library.name), bulk(b"engine"), bulk(ENGINE), bulk(b"functions")]
     code = [bulk(b"library_code"), bulk(library.code)] if with_code else []
     return client.resp.map([*fields, array(functions), *code])
 
 
-def _library_name(args: list[bytes], first: int) -> int:
+def _require_library_name(args: list[bytes], first: int) -> int:
     if first == len(args):
         raise CommandError("library name argument was not given")
     return 1
 
 
 class _ListOptions(Options):
-    library: bytes | None = option("LIBRARYNAME", bytes, None, takes=_library_name, once=True)
+    library: bytes | None = option("LIBRARYNAME", bytes, None, takes=_require_library_name, once=True)
     with_code: bool = flag("WITHCODE", once=True)
 
     @classmethod
     def rejection(cls, word: bytes) -> CommandError:
-        """As `Options.rejection`, with the word."""
+        """Return an error that names the argument."""
         return CommandError(f"Unknown argument {as_text(word)}")
 
 
@@ -121,7 +121,7 @@ def function_list(client: Client, args: list[bytes]) -> bytes:
     options = _ListOptions.parse(args, 2) if len(args) > 2 else _ListOptions()
     return array(
         [
-            _listed(client, library, with_code=options.with_code)
+            _encode_library(client, library, with_code=options.with_code)
             for library in client.server.scripting.functions.libraries.values()
             if options.library is None or matches(options.library, library.name, nocase=True)
         ]
@@ -138,7 +138,7 @@ def function_dump(client: Client, args: list[bytes]) -> bytes:
     return bulk(client.server.scripting.functions.dump())
 
 
-@command("function|restore", arity=-3, flags="noscript write denyoom", since="7.0.0", group=GROUP, tips=EVERYWHERE)
+@command("function|restore", arity=-3, flags="noscript write denyoom", since="7.0.0", group=GROUP, tips=ALL_SHARDS)
 def function_restore(client: Client, args: list[bytes]) -> bytes:
     """FUNCTION RESTORE serialized-value [FLUSH | APPEND | REPLACE] -> OK
 
@@ -156,7 +156,7 @@ def function_restore(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("function|delete", arity=3, flags="noscript write", since="7.0.0", group=GROUP, tips=EVERYWHERE)
+@command("function|delete", arity=3, flags="noscript write", since="7.0.0", group=GROUP, tips=ALL_SHARDS)
 def function_delete(client: Client, args: list[bytes]) -> bytes:
     """FUNCTION DELETE library-name -> OK
 
@@ -168,7 +168,7 @@ def function_delete(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("function|flush", arity=-2, flags="noscript write", since="7.0.0", group=GROUP, tips=EVERYWHERE)
+@command("function|flush", arity=-2, flags="noscript write", since="7.0.0", group=GROUP, tips=ALL_SHARDS)
 def function_flush(client: Client, args: list[bytes]) -> bytes:
     """FUNCTION FLUSH [ASYNC | SYNC] -> OK
 
@@ -228,7 +228,7 @@ def function_stats(client: Client, args: list[bytes]) -> bytes:
 def function_help(client: Client, args: list[bytes]) -> bytes:
     """FUNCTION HELP -> array
 
-    Returns a text about the subcommands.
+    Returns helpful text about the different subcommands.
     Complexity: O(1)
     """
     return container_help(client)

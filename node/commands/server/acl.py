@@ -1,4 +1,4 @@
-"""The ACL container: users and what they may do (Redis: acl.c, aclCommand)."""
+"""ACL subcommands (Redis: aclCommand in acl.c)."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ from ...security.rules import Reason, Selector
 from ...security.users import Users
 
 ADMIN = "admin noscript loading stale"
-ANYBODY = "noscript loading stale"
+UNPRIVILEGED = "noscript loading stale"
 GROUP = "server"
 
 GENPASS_BITS = 256
 GENPASS_MAX_BITS = 4096
-LOG_ENTRIES = 10
+LOG_DEFAULT_COUNT = 10
 
 
-def _with_file(client: Client) -> Users:
+def _require_acl_file(client: Client) -> Users:
     if not client.server.config.aclfile:
         raise CommandError(
             "This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL"
@@ -49,7 +49,7 @@ def acl_setuser(client: Client, args: list[bytes]) -> bytes:
 @command("acl|deluser", arity=-3, flags=ADMIN, since="6.0.0", group=GROUP,
          tips=("request_policy:all_nodes", "response_policy:all_succeeded"))  # fmt: skip
 def acl_deluser(client: Client, args: list[bytes]) -> bytes:
-    """ACL DELUSER username [username ...] -> how many there were
+    """ACL DELUSER username [username ...] -> number of users deleted
 
     Deletes ACL users, and terminates their connections.
     Complexity: O(1) amortized time considering the typical user.
@@ -57,8 +57,8 @@ def acl_deluser(client: Client, args: list[bytes]) -> bytes:
     return integer(client.server.users.delete(args[2:]))
 
 
-def _fields(selector: Selector) -> list[bytes]:
-    """What ACL GETUSER says of one selector; databases only if it restricts them, for Redis 7.2 has no such field."""
+def _selector_fields(selector: Selector) -> list[bytes]:
+    """Encode a selector for ACL GETUSER. Redis 7.2 has no `databases` field, so it only appears if restricted."""
     fields = {b"commands": selector.commands_text, b"keys": selector.keys_text, b"channels": selector.channels_text}
     if selector.databases is not None:
         fields[b"databases"] = selector.databases_text
@@ -76,12 +76,12 @@ def acl_getuser(client: Client, args: list[bytes]) -> bytes:
     if user is None:
         return client.resp.null
     first, *others = user.selectors
-    selectors = [client.resp.map(_fields(selector)) for selector in others]
+    selectors = [client.resp.map(_selector_fields(selector)) for selector in others]
     return client.resp.map(
         [
             *(bulk(b"flags"), client.resp.bulk_set(user.flags)),
             *(bulk(b"passwords"), bulk_array([*user.passwords])),
-            *_fields(first),
+            *_selector_fields(first),
             *(bulk(b"selectors"), array(selectors)),
         ]
     )
@@ -107,7 +107,7 @@ def acl_users(client: Client, args: list[bytes]) -> bytes:
     return bulk_array([user.name for user in client.server.users])
 
 
-@command("acl|whoami", arity=2, flags=ANYBODY, since="6.0.0", group=GROUP)
+@command("acl|whoami", arity=2, flags=UNPRIVILEGED, since="6.0.0", group=GROUP)
 def acl_whoami(client: Client, args: list[bytes]) -> bytes:
     """ACL WHOAMI -> the user's name
 
@@ -124,7 +124,7 @@ def acl_load(client: Client, args: list[bytes]) -> bytes:
     Reloads the rules from the configured ACL file.
     Complexity: O(N). Where N is the number of configured users.
     """
-    _with_file(client).load()
+    _require_acl_file(client).load()
     return OK
 
 
@@ -136,11 +136,11 @@ def acl_save(client: Client, args: list[bytes]) -> bytes:
     Saves the effective ACL rules in the configured ACL file.
     Complexity: O(N). Where N is the number of configured users.
     """
-    _with_file(client).save()
+    _require_acl_file(client).save()
     return OK
 
 
-@command("acl|cat", arity=-2, flags=ANYBODY, since="6.0.0", group=GROUP)
+@command("acl|cat", arity=-2, flags=UNPRIVILEGED, since="6.0.0", group=GROUP)
 def acl_cat(client: Client, args: list[bytes]) -> bytes:
     """ACL CAT [category] -> array
 
@@ -160,7 +160,7 @@ def acl_cat(client: Client, args: list[bytes]) -> bytes:
     return bulk_array([name for name, each in commands.items() if category in acl_categories(each)])
 
 
-@command("acl|genpass", arity=-2, flags=ANYBODY, since="6.0.0", group=GROUP)
+@command("acl|genpass", arity=-2, flags=UNPRIVILEGED, since="6.0.0", group=GROUP)
 def acl_genpass(client: Client, args: list[bytes]) -> bytes:
     """ACL GENPASS [bits] -> hexadecimal digits
 
@@ -180,12 +180,12 @@ def acl_genpass(client: Client, args: list[bytes]) -> bytes:
 
 
 def _log_entry(client: Client, entry: Entry) -> bytes:
-    reason, context, about, user = entry.what
+    reason, context, subject, user = entry.what
     fields = {
         b"count": integer(entry.count),
         b"reason": bulk(reason.name.lower().replace("_", "-").encode()),
         b"context": bulk(context),
-        b"object": bulk(about),
+        b"object": bulk(subject),
         b"username": bulk(user),
         b"age-seconds": client.resp.double((client.server.clock.now_ms - entry.updated_ms) / 1000),
         b"client-info": bulk(entry.client_info),
@@ -209,13 +209,13 @@ def acl_log(client: Client, args: list[bytes]) -> bytes:
     if len(args) > 2 and args[2].lower() == b"reset":
         events.clear()
         return OK
-    count = max(0, parse_integer(args[2])) if len(args) > 2 else LOG_ENTRIES
+    count = max(0, parse_integer(args[2])) if len(args) > 2 else LOG_DEFAULT_COUNT
     return array([_log_entry(client, entry) for entry in events.newest(count)])
 
 
 @command("acl|dryrun", arity=-4, flags=ADMIN, since="7.0.0", group=GROUP)
 def acl_dryrun(client: Client, args: list[bytes]) -> bytes:
-    """ACL DRYRUN username command [arg [arg ...]] -> OK, or why not
+    """ACL DRYRUN username command [arg [arg ...]] -> OK, or the reason for denial
 
     Simulates the execution of a command by a user, without executing the command.
     Complexity: O(1).

@@ -1,4 +1,4 @@
-"""The COMMAND container: what commands there are and how they are called (Redis: server.c, commandCommand)."""
+"""COMMAND subcommands (Redis: commandCommand in server.c)."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from ...resp.reply import array, bulk, bulk_array, integer
 FLAGS = "loading stale"
 GROUP = "server"
 CATEGORY = "connection"
-ANY_ORDER = ("nondeterministic_output_order",)
+UNORDERED_TIPS = ("nondeterministic_output_order",)
 
 
 def _lookup(table: CommandTable, name: bytes) -> Command | None:
-    """The command called `get`, or `config|get`."""
+    """Find a command by its full name, such as `get` or `config|get`."""
     container, _, sub = name.lower().partition(b"|")
     found = table.get(container)
     if found is None or not sub:
@@ -25,35 +25,35 @@ def _lookup(table: CommandTable, name: bytes) -> Command | None:
     return found.subcommands.get(sub)
 
 
-def _everything(client: Client) -> list[Command]:
+def _all_commands(client: Client) -> list[Command]:
     return [*client.server.dispatcher.table]
 
 
-@command("command", arity=-1, flags=FLAGS, since="2.8.13", group=GROUP, categories=CATEGORY, tips=ANY_ORDER)
+@command("command", arity=-1, flags=FLAGS, since="2.8.13", group=GROUP, categories=CATEGORY, tips=UNORDERED_TIPS)
 def command_(client: Client, args: list[bytes]) -> bytes:
     """COMMAND -> array
 
     Returns the details of all commands.
     Complexity: O(N) where N is the number of commands
     """
-    return array([info_entry(client.resp, each) for each in _everything(client)])
+    return array([info_entry(client.resp, each) for each in _all_commands(client)])
 
 
 @command("command|count", arity=2, flags=FLAGS, since="2.8.13", group=GROUP, categories=CATEGORY)
 def command_count(client: Client, args: list[bytes]) -> bytes:
     """COMMAND COUNT -> integer
 
-    Returns how many commands there are.
+    Returns the number of commands.
     Complexity: O(1)
     """
-    return integer(len(_everything(client)))
+    return integer(len(_all_commands(client)))
 
 
-@command("command|info", arity=-2, flags=FLAGS, since="2.8.13", group=GROUP, categories=CATEGORY, tips=ANY_ORDER)
+@command("command|info", arity=-2, flags=FLAGS, since="2.8.13", group=GROUP, categories=CATEGORY, tips=UNORDERED_TIPS)
 def command_info(client: Client, args: list[bytes]) -> bytes:
     """COMMAND INFO [command-name [command-name ...]] -> array
 
-    Returns the details of the commands named, or of all.
+    Returns information about the given commands, or about all commands.
     Complexity: O(N) where N is the number of commands to look up
     """
     if len(args) == 2:
@@ -62,20 +62,20 @@ def command_info(client: Client, args: list[bytes]) -> bytes:
     return array([client.resp.null_array if each is None else info_entry(client.resp, each) for each in found])
 
 
-@command("command|docs", arity=-2, flags=FLAGS, since="7.0.0", group=GROUP, categories=CATEGORY, tips=ANY_ORDER)
+@command("command|docs", arity=-2, flags=FLAGS, since="7.0.0", group=GROUP, categories=CATEGORY, tips=UNORDERED_TIPS)
 def command_docs(client: Client, args: list[bytes]) -> bytes:
     """COMMAND DOCS [command-name [command-name ...]] -> map
 
-    Returns summary, syntax and history of the commands named, or of all.
+    Returns the documentation of the given commands, or of all commands.
     Complexity: O(N) where N is the number of commands to look up
     """
     table = client.server.dispatcher.table
-    found = [_lookup(table, name) for name in args[2:]] if len(args) > 2 else _everything(client)
+    found = [_lookup(table, name) for name in args[2:]] if len(args) > 2 else _all_commands(client)
     entries = [(bulk(each.full_name.encode()), docs_entry(client.resp, each)) for each in found if each is not None]
     return client.resp.map([part for entry in entries for part in entry])
 
 
-@command("command|list", arity=-2, flags=FLAGS, since="7.0.0", group=GROUP, categories=CATEGORY, tips=ANY_ORDER)
+@command("command|list", arity=-2, flags=FLAGS, since="7.0.0", group=GROUP, categories=CATEGORY, tips=UNORDERED_TIPS)
 def command_list(client: Client, args: list[bytes]) -> bytes:
     """COMMAND LIST [FILTERBY <MODULE module-name | ACLCAT category | PATTERN pattern>] -> array
 
@@ -88,7 +88,7 @@ def command_list(client: Client, args: list[bytes]) -> bytes:
     if kind not in (b"", b"module", b"aclcat", b"pattern"):
         raise SyntaxError_
     names = []
-    for parent in _everything(client):
+    for parent in _all_commands(client):
         for each in (parent, *subcommands_of(parent)):
             name = each.full_name.encode()
             if (
@@ -101,7 +101,7 @@ def command_list(client: Client, args: list[bytes]) -> bytes:
 
 
 def _resolve(client: Client, args: list[bytes]) -> Command:
-    """The command that GETKEYS is asked about, if it has keys and takes that many arguments."""
+    """Find the command that GETKEYS asks about. Raise CommandError if it has no keys or its arguments are invalid."""
     try:
         found = client.server.dispatcher.table.resolve(args)
     except CommandError:
@@ -119,7 +119,7 @@ def _resolve(client: Client, args: list[bytes]) -> Command:
 
 
 def _key_positions(found: Command, called: list[bytes]) -> list[int]:
-    """Where its keys are. CommandError if there are none and it can't do without (Redis: getKeysSubcommandImpl)."""
+    """Return the key positions, or raise CommandError if required keys are missing (Redis: getKeysSubcommandImpl)."""
     positions = found.key_positions(called)
     if not positions and "no_mandatory_keys" not in found.flags:
         raise CommandError("Invalid arguments specified for command")
@@ -130,7 +130,7 @@ def _key_positions(found: Command, called: list[bytes]) -> list[int]:
 def command_getkeys(client: Client, args: list[bytes]) -> bytes:
     """COMMAND GETKEYS command [arg [arg ...]] -> array
 
-    Returns the keys among the arguments of a command.
+    Extracts the key names from an arbitrary command.
     Complexity: O(N) where N is the number of arguments
     """
     called = args[2:]
@@ -142,7 +142,7 @@ def command_getkeys(client: Client, args: list[bytes]) -> bytes:
 def command_getkeysandflags(client: Client, args: list[bytes]) -> bytes:
     """COMMAND GETKEYSANDFLAGS command [arg [arg ...]] -> array
 
-    Returns the keys among the arguments of a command, each with how it is accessed.
+    Extracts the key names and access flags from an arbitrary command.
     Complexity: O(N) where N is the number of arguments
     """
     called = args[2:]
@@ -158,7 +158,7 @@ def command_getkeysandflags(client: Client, args: list[bytes]) -> bytes:
 def command_help(client: Client, args: list[bytes]) -> bytes:
     """COMMAND HELP -> array
 
-    Returns a text about the subcommands.
+    Returns helpful text about the different subcommands.
     Complexity: O(1)
     """
     return container_help(client)

@@ -1,4 +1,4 @@
-"""SLOWLOG and COMMANDLOG: the commands that stood out (Redis: slowlog.c; Valkey: commandlog.c)."""
+"""SLOWLOG and COMMANDLOG: logs of slow commands, large requests and large replies (Valkey: commandlog.c)."""
 
 from __future__ import annotations
 
@@ -12,32 +12,32 @@ from ...resp.reply import OK, array, bulk, bulk_array, integer
 
 ADMIN = "admin loading stale"
 GROUP = "server"
-SHOWN_UNLESS_ASKED = 10
+DEFAULT_COUNT = 10
 GET_TIPS = ("request_policy:all_nodes", "nondeterministic_output")
 LEN_TIPS = ("request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output")
 RESET_TIPS = ("request_policy:all_nodes", "response_policy:all_succeeded")
 
 
-def _encoded(entry: Entry) -> bytes:
+def _encode_entry(entry: Entry) -> bytes:
     numbers = [integer(entry.id), integer(entry.time_s), integer(entry.value)]
     return array([*numbers, bulk_array(entry.args), bulk(entry.peer), bulk(entry.client_name)])
 
 
 def _newest(log: CommandLog, count: bytes) -> bytes:
     wanted = parse_integer_between(count, -1, INT64_MAX, "count should be greater than or equal to -1")
-    return array([_encoded(entry) for entry in log.newest(wanted)])
+    return array([_encode_entry(entry) for entry in log.newest(wanted)])
 
 
 @command("slowlog|get", arity=-2, flags=ADMIN, since="2.2.12", group=GROUP, tips=GET_TIPS)
 def slowlog_get(client: Client, args: list[bytes]) -> bytes:
     """SLOWLOG GET [count] -> array
 
-    Returns the newest entries of the slow log, 10 unless told otherwise; -1 is all.
+    Returns the newest entries of the slow log. The default count is 10, and -1 returns all entries.
     Complexity: O(N) where N is the number of entries returned
     """
     if len(args) > 3:
         raise subcommand_error(args)
-    return _newest(client.server.observation.slow, args[2] if len(args) == 3 else b"%d" % SHOWN_UNLESS_ASKED)
+    return _newest(client.server.observation.slow, args[2] if len(args) == 3 else b"%d" % DEFAULT_COUNT)
 
 
 @command("slowlog|len", arity=2, flags=ADMIN, since="2.2.12", group=GROUP, tips=LEN_TIPS)
@@ -65,13 +65,13 @@ def slowlog_reset(client: Client, args: list[bytes]) -> bytes:
 def slowlog_help(client: Client, args: list[bytes]) -> bytes:
     """SLOWLOG HELP -> array
 
-    Returns a text about the subcommands.
+    Returns helpful text about the different subcommands.
     Complexity: O(1)
     """
     return container_help(client)
 
 
-def _log_named(client: Client, kind: bytes) -> CommandLog:
+def _find_log(client: Client, kind: bytes) -> CommandLog:
     observation = client.server.observation
     logs = {
         b"slow": observation.slow,
@@ -88,10 +88,10 @@ def _log_named(client: Client, kind: bytes) -> CommandLog:
 def commandlog_get(client: Client, args: list[bytes]) -> bytes:
     """COMMANDLOG GET count <SLOW | LARGE-REQUEST | LARGE-REPLY> -> array
 
-    Returns the newest entries of a command log; a count of -1 is all.
+    Returns the newest entries of a command log. A count of -1 returns all entries.
     Complexity: O(N) where N is the number of entries returned
     """
-    return _newest(_log_named(client, args[3]), args[2])
+    return _newest(_find_log(client, args[3]), args[2])
 
 
 @command("commandlog|len", arity=3, flags=ADMIN, since="8.1.0", group=GROUP, tips=LEN_TIPS)
@@ -101,7 +101,7 @@ def commandlog_len(client: Client, args: list[bytes]) -> bytes:
     Returns the number of entries in a command log.
     Complexity: O(1)
     """
-    return integer(len(_log_named(client, args[2])))
+    return integer(len(_find_log(client, args[2])))
 
 
 @command("commandlog|reset", arity=3, flags=ADMIN, since="8.1.0", group=GROUP, tips=RESET_TIPS)
@@ -111,7 +111,7 @@ def commandlog_reset(client: Client, args: list[bytes]) -> bytes:
     Clears all entries from a command log.
     Complexity: O(N) where N is the number of entries in the log
     """
-    _log_named(client, args[2]).clear()
+    _find_log(client, args[2]).clear()
     return OK
 
 
@@ -119,7 +119,7 @@ def commandlog_reset(client: Client, args: list[bytes]) -> bytes:
 def commandlog_help(client: Client, args: list[bytes]) -> bytes:
     """COMMANDLOG HELP -> array
 
-    Returns a text about the subcommands.
+    Returns helpful text about the different subcommands.
     Complexity: O(1)
     """
     return container_help(client)

@@ -1,4 +1,4 @@
-"""The CONFIG container: GET, SET, REWRITE, RESETSTAT over the one registry (Redis: config.c)."""
+"""CONFIG subcommands (Redis: config.c)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ GROUP = "server"
 ALL_NODES = ("request_policy:all_nodes", "response_policy:all_succeeded")
 
 
-def _bytes(value: str) -> bytes:
+def _encode(value: str) -> bytes:
     return value.encode("utf-8", "surrogateescape")
 
 
@@ -28,18 +28,18 @@ def _bytes(value: str) -> bytes:
 def config_get(client: Client, args: list[bytes]) -> bytes:
     """CONFIG GET parameter [parameter ...] -> map
 
-    Returns the values of the directives whose names match; parameters may be glob patterns.
+    Returns the values of the configuration parameters that match the given names or glob patterns.
     Complexity: O(N) where N is the number of parameters
     """
     found = client.server.config.get(*map(as_text, args[2:]))
-    return client.resp.bulk_map([_bytes(part) for pair in found.items() for part in pair])
+    return client.resp.bulk_map([_encode(part) for pair in found.items() for part in pair])
 
 
 @command("config|set", arity=-4, flags=ADMIN, since="2.0.0", group=GROUP, tips=ALL_NODES)
 def config_set(client: Client, args: list[bytes]) -> bytes:
     """CONFIG SET parameter value [parameter value ...] -> OK
 
-    Changes directives at run time; all of them or none.
+    Atomically sets configuration parameters at run time.
     Complexity: O(N) where N is the number of parameters
     """
     config = client.server.config
@@ -61,7 +61,7 @@ def config_set(client: Client, args: list[bytes]) -> bytes:
 def config_rewrite(client: Client, args: list[bytes]) -> bytes:
     """CONFIG REWRITE -> OK
 
-    Writes the present configuration into the config file, keeping its comments and order.
+    Saves the current configuration to the config file, preserving its comments and order.
     Complexity: O(1)
     """
     config, users = client.server.config, client.server.users
@@ -80,7 +80,7 @@ def config_rewrite(client: Client, args: list[bytes]) -> bytes:
 def config_resetstat(client: Client, args: list[bytes]) -> bytes:
     """CONFIG RESETSTAT -> OK
 
-    Sets the counters that INFO shows to zero.
+    Resets the server's statistics.
     Complexity: O(1)
     """
     client.server.info.reset()
@@ -91,7 +91,7 @@ def config_resetstat(client: Client, args: list[bytes]) -> bytes:
 def config_help(client: Client, args: list[bytes]) -> bytes:
     """CONFIG HELP -> array
 
-    Returns a text about the subcommands.
+    Returns helpful text about the different subcommands.
     Complexity: O(1)
     """
     return container_help(client)

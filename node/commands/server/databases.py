@@ -1,7 +1,7 @@
-"""Commands on whole databases: KEYS, SCAN, DBSIZE, FLUSHDB, FLUSHALL, SWAPDB (Redis: db.c).
+"""Commands on whole databases: KEYS, SCAN, DBSIZE, FLUSHDB, FLUSHALL and SWAPDB (Redis: db.c).
 
-Law: SCAN does bounded work a call and never misses a key that was there all the time; FLUSHDB and FLUSHALL
-are always propagated, even when they met no key.
+Each SCAN call does bounded work, and a full iteration returns every key that existed throughout. FLUSHDB and FLUSHALL
+are always propagated, even if there were no keys.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class KeyScanOptions(ScanOptions):
     type: bytes | None = option("TYPE", bytes.lower, None)
 
     def names(self, db: Database, items: list[tuple[bytes, Value]]) -> list[bytes]:
-        """names(db, [(key, value), ...]) -> the keys that are wanted, without those that have expired."""
+        """Return the keys that match the filters and have not expired."""
         if self.match is not None:
             items = [item for item in items if self.match(item[0])]
         if db.expires.count:
@@ -103,9 +103,9 @@ def scan(client: Client, args: list[bytes]) -> bytes:
 
 
 def _counts_as_lazy(client: Client, args: list[bytes]) -> bool:
-    """Whether what FLUSHDB or FLUSHALL removes counts as lazily freed: its option, or the lazyfree directive.
+    """Return whether a flush counts as lazy in the statistics, according to its option or the lazyfree directive.
 
-    It is freed in small steps anyway: SYNC must not stop a node for the time that a million keys take.
+    Memory is freed incrementally even with SYNC, so that a large flush does not stall the node.
     """
     if len(args) == 1:
         lazily: bool = client.server.config.lazyfree_lazy_user_flush
@@ -128,12 +128,12 @@ def _counts_as_lazy(client: Client, args: list[bytes]) -> bool:
 def flushdb(client: Client, args: list[bytes]) -> bytes:
     """FLUSHDB [ASYNC | SYNC] -> OK
 
-    Remove all keys from the current database.
+    Removes all keys from the current database.
     Complexity: O(N) where N is the number of keys in the selected database
     """
     check_script_scope(client, client.db.pinned_slot)
     if not client.db.flush(lazily=True, counted=_counts_as_lazy(client, args)):
-        client.db.keyspace.dirty += 1  # replicas may hold more than we do
+        client.db.keyspace.dirty += 1  # propagate anyway: a replica may still have keys
     return OK
 
 
@@ -154,7 +154,7 @@ def flushall(client: Client, args: list[bytes]) -> bytes:
     """
     check_script_scope(client, None)
     if not client.db.keyspace.flush(lazily=True, counted=_counts_as_lazy(client, args)):
-        client.db.keyspace.dirty += 1  # replicas may hold more than we do
+        client.db.keyspace.dirty += 1  # propagate anyway: a replica may still have keys
     client.server.persistence.flushed_all()
     return OK
 

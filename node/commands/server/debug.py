@@ -1,11 +1,7 @@
-"""DEBUG: looking into the node and provoking what tests need (Redis: debug.c). Gated by enable-debug-command.
+"""DEBUG subcommands for inspection and testing, enabled by enable-debug-command (Redis: debug.c).
 
-Law: one function for each subcommand, registered with the numbers of arguments it takes; none can crash the node but
-SEGFAULT, which is there for that.
-
-DEBUG's subcommands for tests of applications: a node fails, dawdles, is cut off, forgets. Redis has none of them.
-
-pyredis_cluster.testing gives them names that a test's author understands.
+Each subcommand is a function whose one-line docstring appears in DEBUG HELP. The fault injection subcommands do not
+exist in Redis; `pyredis_cluster.testing` is built on them.
 """
 
 from __future__ import annotations
@@ -59,16 +55,16 @@ _PACKET_TYPES = {
     7: frozenset({Kind.GOSSIP}),
     8: frozenset({Kind.MF_START}),
 }
-"""The numbers of Redis's packet types (CLUSTERMSG_TYPE_PING and so on), and the datagrams that do the same here."""
+"""Maps Redis's cluster packet types (CLUSTERMSG_TYPE_*) to the equivalent messages on our bus."""
 _PROTOCOL_TYPES = "string|integer|double|bignum|null|array|set|map|attrib|push|verbatim|true|false"
 
 
-def subcommand(syntax: str, least: int, most: int | None = None) -> Callable[[Function], Function]:
-    """@subcommand("SLEEP seconds", 3): with DEBUG and the subcommand, it takes `least` to `most` arguments."""
+def subcommand(syntax: str, min_args: int, max_args: int | None = None) -> Callable[[Function], Function]:
+    """Register a subcommand. The argument counts include DEBUG and the subcommand's name."""
 
     def register(function: Function) -> Function:
         name = syntax.split(" ", 1)[0].lower().encode()
-        subcommands[name] = (least, least if most is None else most, syntax, function)
+        subcommands[name] = (min_args, min_args if max_args is None else max_args, syntax, function)
         return function
 
     return register
@@ -78,7 +74,7 @@ def subcommand(syntax: str, least: int, most: int | None = None) -> Callable[[Fu
 def debug(client: Client, args: list[bytes]) -> bytes:
     """DEBUG subcommand [arg [arg ...]] -> depends on the subcommand
 
-    Looks into the server; see DEBUG HELP.
+    A container for debugging commands. See DEBUG HELP.
     Complexity: Depends on subcommand.
     """
     if not is_allowed(client, client.server.config.enable_debug_command):
@@ -99,35 +95,35 @@ def _help(client: Client, args: list[bytes]) -> bytes:
     return help_lines([*lines, "HELP", f"    {_help.__doc__}"])
 
 
-# -- the data set
+# Dataset
 
 
 @subcommand("DIGEST", 2)
 def _digest(client: Client, args: list[bytes]) -> bytes:
-    """Return a signature of the whole data set."""
+    """Return a digest of the whole dataset."""
     return simple(hexadecimal(dataset_digest(client.server.keyspace)))
 
 
 @subcommand("DIGEST-VALUE key [key ...]", 2, ARGUMENTS_MAX)
 def _digest_value(client: Client, args: list[bytes]) -> bytes:
-    """Return signatures of the values of the keys."""
+    """Return a digest of each key's value."""
     return array([simple(hexadecimal(value_digest(client.db, name))) for name in args[2:]])
 
 
 @subcommand("OBJECT key", 3)
 def _object(client: Client, args: list[bytes]) -> bytes:
-    """Show what is known about a key's value."""
+    """Show low-level information about a key and its value."""
     value = client.db.get_raw(args[2])
     if value is None:
         raise NoSuchKeyError
     name = encoding(value).decode()
     length = len(dump_value(value)) - FOOTER_AND_TYPE_BYTES
-    uses = client.server.eviction.access_metadata()
-    if uses.metric is AccessMetric.FREQUENCY:
-        used = f"lfu_freq:{uses.frequency(client.db, args[2])}"
+    accesses = client.server.eviction.access_metadata()
+    if accesses.metric is AccessMetric.FREQUENCY:
+        used = f"lfu_freq:{accesses.frequency(client.db, args[2])}"
     else:
-        last_s = uses.last_ms(client.db, args[2]) // 1000
-        used = f"lru:{last_s & LRU_CLOCK_MASK} lru_seconds_idle:{uses.idle_ms(client.db, args[2]) // 1000}"
+        last_s = accesses.last_ms(client.db, args[2]) // 1000
+        used = f"lru:{last_s & LRU_CLOCK_MASK} lru_seconds_idle:{accesses.idle_ms(client.db, args[2]) // 1000}"
     return simple(f"Value at:{id(value):#x} refcount:1 encoding:{name} serializedlength:{length} {used}".encode())
 
 
@@ -167,7 +163,7 @@ def _htstats(client: Client, args: list[bytes]) -> bytes:
 
 @subcommand("POPULATE count [prefix] [size]", 3, 5)
 def _populate(client: Client, args: list[bytes]) -> bytes:
-    """Create count string keys prefix:0, prefix:1 ... where there are none; they aren't propagated."""
+    """Create <count> string keys named <prefix>:<n>, skipping existing ones. They are not propagated."""
     count = parse_non_negative(args[2])
     prefix = args[3] if len(args) > 3 else b"key"
     size = parse_non_negative(args[4]) if len(args) > 4 else 0
@@ -189,13 +185,13 @@ class _ReloadOptions(Options):
 
     @classmethod
     def rejection(cls, word: bytes) -> CommandError:
-        """As `Options.rejection`, with what there is."""
+        """Return an error that lists the valid options."""
         return CommandError("DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options.")
 
 
 @subcommand("RELOAD [option ...]", 2, ARGUMENTS_MAX)
 def _reload(client: Client, args: list[bytes]) -> bytes:
-    """Save the data set and load it again. Options: MERGE, NOFLUSH, NOSAVE."""
+    """Save the dataset and reload it. Options: MERGE, NOFLUSH, NOSAVE."""
     options = _ReloadOptions.parse(args, 2)
     before = client.server.keyspace.dirty
     loaded = client.server.loader.reload(save=not options.no_save, flush=not options.no_flush, merge=options.merge)
@@ -208,7 +204,7 @@ def _reload(client: Client, args: list[bytes]) -> bytes:
 
 @subcommand("LOADAOF", 2)
 def _load_aof(client: Client, args: list[bytes]) -> bytes:
-    """Put all writes into the append-only file, empty the data set and load it again from there."""
+    """Flush the AOF buffer, empty the dataset and reload it from the append-only file."""
     if not client.server.loader.reload_append_only():
         raise CommandError("Error trying to load the AOF files, check server logs.")
     client.propagate_as()
@@ -217,35 +213,35 @@ def _load_aof(client: Client, args: list[bytes]) -> bytes:
 
 @subcommand("AOF-FLUSH-SLEEP microseconds", 3)
 def _aof_flush_sleep(client: Client, args: list[bytes]) -> bytes:
-    """Hold each write to the append-only file up for so long."""
+    """Delay each write to the append-only file."""
     client.server.append_only.flush_sleep_us = parse_non_negative(args[2])
     return OK
 
 
 @subcommand("SET-ACTIVE-EXPIRE <0|1>", 3)
 def _set_active_expire(client: Client, args: list[bytes]) -> bytes:
-    """Switch the background deletion of expired keys off and on."""
+    """Disable or enable the background deletion of expired keys."""
     client.server.reclaimer.active_expiry = parse_flag(args[2])
     return OK
 
 
 @subcommand("SET-DISABLE-DENY-SCRIPTS <0|1>", 3)
 def _set_disable_deny_scripts(client: Client, args: list[bytes]) -> bytes:
-    """Let scripts call what they may not."""
+    """Allow scripts to call noscript commands."""
     client.server.scripting.allow_noscript = parse_flag(args[2])
     return OK
 
 
 @subcommand("SET-SKIP-CHECKSUM-VALIDATION <0|1>", 3)
 def _set_skip_checksum_validation(client: Client, args: list[bytes]) -> bytes:
-    """Load RDB files and RESTORE payloads whatever their checksums are."""
+    """Skip checksum validation for RDB files and RESTORE payloads."""
     client.server.loader.verify_checksums = not parse_flag(args[2])
     return OK
 
 
 @subcommand("QUICKLIST-PACKED-THRESHOLD size", 3)
 def _quicklist_packed_threshold(client: Client, args: list[bytes]) -> bytes:
-    """Check a size as Redis does for its plain list nodes; lists here have none, so that nothing changes."""
+    """Accepted for compatibility. The size is validated but has no effect."""
     size = parse_memory(args[2].decode("utf-8", "surrogateescape"))
     if size is None or size > QUICKLIST_PACKED_THRESHOLD_MAX:
         raise CommandError("argument must be a memory value bigger than 1 and smaller than 4gb")
@@ -254,7 +250,7 @@ def _quicklist_packed_threshold(client: Client, args: list[bytes]) -> bytes:
 
 @subcommand("REPLYBUFFER <PEAK-RESET-TIME <NEVER|RESET|milliseconds>|RESIZING <0|1>>", 4)
 def _reply_buffer(client: Client, args: list[bytes]) -> bytes:
-    """Say how Redis's reply buffers adapt; clients have none of a fixed size here, so that nothing changes."""
+    """Accepted for compatibility. It has no effect."""
     if args[2].lower() not in (b"peak-reset-time", b"resizing"):
         raise subcommand_error(args)
     return OK
@@ -262,64 +258,64 @@ def _reply_buffer(client: Client, args: list[bytes]) -> bytes:
 
 @subcommand("STRINGMATCH-LEN count pattern", 4)
 def _stringmatch_len(client: Client, args: list[bytes]) -> bytes:
-    """Match a text of count times "a" against a glob pattern."""
+    """Match a string of <count> "a" characters against a glob pattern."""
     return integer(int(matches(args[3], b"a" * parse_non_negative(args[2]))))
 
 
-# -- the process
+# Process
 
 
 @subcommand("SLEEP seconds", 3)
 def _sleep(client: Client, args: list[bytes]) -> bytes:
-    """Stop the server for that long; fractions are allowed."""
+    """Block the server for <seconds>, which may be fractional."""
     try:
         seconds = float(args[2])
     except ValueError:
         seconds = 0.0
-    # Nothing else is served meanwhile: that is what this is for.
+    # Blocking the event loop is intended.
     time.sleep(max(0.0, seconds))
-    if not client.flags & CLIENT_SCRIPT:  # time stands still for a script
+    if not client.flags & CLIENT_SCRIPT:  # the clock is frozen during a script
         client.server.clock.update()
     return OK
 
 
 @subcommand("SEGFAULT", 2)
 def _segfault(client: Client, args: list[bytes]) -> bytes:
-    """Crash the server, to see what its log says then."""
+    """Crash the server with SIGSEGV."""
     signal.raise_signal(signal.SIGSEGV)
     return OK
 
 
 @subcommand("PAUSE-CRON <0|1>", 3)
 def _pause_cron(client: Client, args: list[bytes]) -> bytes:
-    """Stop the periodic jobs, and let them run again."""
+    """Pause or resume the periodic jobs."""
     client.server.cron_paused = parse_flag(args[2])
     return OK
 
 
 @subcommand("DROP-CLUSTER-PACKET-FILTER packet-type", 3)
 def _drop_cluster_packet_filter(client: Client, args: list[bytes]) -> bytes:
-    """Lose what comes on the cluster bus and answers to this type of Redis's packets (0: PING); -1: nothing."""
+    """Drop incoming cluster bus messages that correspond to a Redis packet type (0 is PING). -1 drops none."""
     client.server.cluster.bus.filtered = _PACKET_TYPES.get(parse_integer(args[2]), frozenset())
     return OK
 
 
 @subcommand("REPLICATE command [arg ...]", 3, ARGUMENTS_MAX)
 def _replicate(client: Client, args: list[bytes]) -> bytes:
-    """Put a command into the replication stream that isn't executed here."""
+    """Append a command to the replication stream without executing it."""
     client.server.journal.append(client.db.index, args[2:])
     return OK
 
 
 @subcommand("COLLECT-GARBAGE", 2)
 def _collect_garbage(client: Client, args: list[bytes]) -> bytes:
-    """Look for objects that only refer to each other, and return how many were found; the node stops meanwhile."""
+    """Run the cycle collector, blocking the server, and return the number of unreachable objects."""
     return integer(client.server.garbage.collect())
 
 
 @subcommand("CHANGE-REPL-ID", 2)
 def _change_repl_id(client: Client, args: list[bytes]) -> bytes:
-    """Take a new replication ID; replicas need a full synchronization then."""
+    """Change the replication ID, which forces replicas to do a full synchronization."""
     log.info("Changing replication IDs after receiving DEBUG change-repl-id")
     client.server.replication.identity.renew()
     return OK
@@ -327,7 +323,7 @@ def _change_repl_id(client: Client, args: list[bytes]) -> bytes:
 
 @subcommand("JMAP", 2)
 def _jmap(client: Client, args: list[bytes]) -> bytes:
-    """Return how many keys of each type and encoding there are."""
+    """Return the number of keys with each encoding."""
     counts: dict[bytes, int] = {}
     for database in client.server.keyspace.databases:
         for name in database.keys():  # noqa: SIM118 - a database isn't a mapping
@@ -339,7 +335,7 @@ def _jmap(client: Client, args: list[bytes]) -> bytes:
 
 @subcommand("CONFIG-REWRITE-FORCE-ALL", 2)
 def _config_rewrite_force_all(client: Client, args: list[bytes]) -> bytes:
-    """Write all directives into the config file, those at their defaults too."""
+    """Like CONFIG REWRITE, but also write directives that have their default values."""
     config = client.server.config
     if config.path is None:
         raise CommandError("The server is running without a config file")
@@ -357,18 +353,18 @@ def _log(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-# -- replies
+# Replies
 
 
 @subcommand("ERROR text", 3)
 def _error(client: Client, args: list[bytes]) -> bytes:
-    """Return an error reply with that text."""
+    """Return an error reply with the given text."""
     return b"-%b\r\n" % args[2].replace(b"\r", b" ").replace(b"\n", b" ")
 
 
 @subcommand(f"PROTOCOL <{_PROTOCOL_TYPES}>", 3)
 def _protocol(client: Client, args: list[bytes]) -> bytes:
-    """Return an example of that reply type."""
+    """Return an example of the given reply type."""
     resp = client.resp
     numbers = [integer(number) for number in range(3)]
     kind = args[2].lower()
@@ -399,22 +395,22 @@ def _protocol(client: Client, args: list[bytes]) -> bytes:
 
 
 def parse_flag(text: bytes) -> bool:
-    """parse_flag(b"1") -> True, of b"0" and b"1"."""
+    """Parse `0` or `1`."""
     if text not in (b"0", b"1"):
         raise SyntaxError_
     return text == b"1"
 
 
-ERROR_CODE = "ERR"
+DEFAULT_ERROR_CODE = "ERR"
 
 
 @subcommand("FAIL-NEXT command error [count]", 4, 5)
 def _fail_next(client: Client, args: list[bytes]) -> bytes:
-    """Answer the next count calls of the command, or of `command|subcommand`, with that error; they aren't run."""
+    """Fail the next <count> calls of a command or `command|subcommand` with <error>, without running them."""
     command = client.server.dispatcher.table.resolve(args[2].split(b"|"))
     code, _, message = as_text(args[3]).partition(" ")
     if not (code.isupper() and message):
-        code, message = ERROR_CODE, as_text(args[3])
+        code, message = DEFAULT_ERROR_CODE, as_text(args[3])
     count = parse_non_negative(args[4]) if len(args) > 4 else 1
     client.server.faults.fail_next(command, CommandError(message, code), count)
     return OK
@@ -422,14 +418,14 @@ def _fail_next(client: Client, args: list[bytes]) -> bytes:
 
 @subcommand("FULL-MEMORY <0|1>", 3)
 def _full_memory(client: Client, args: list[bytes]) -> bytes:
-    """Refuse commands that may need memory, as if maxmemory were reached and nothing could be evicted."""
+    """Reject commands that may allocate memory, as if maxmemory were reached and nothing could be evicted."""
     client.server.faults.fill_memory(full=parse_flag(args[2]))
     return OK
 
 
 @subcommand("DELAY milliseconds", 3)
 def _delay(client: Client, args: list[bytes]) -> bytes:
-    """Let each command on data wait so long before it runs, while other clients are served; 0 ends that."""
+    """Delay each data command without blocking other clients. 0 turns the delay off."""
     client.server.faults.delay(parse_non_negative(args[2]))
     return OK
 
@@ -446,7 +442,7 @@ def _cut_off(client: Client, args: list[bytes]) -> bytes:
 
 @subcommand("ELAPSE milliseconds", 3)
 def _elapse(client: Client, args: list[bytes]) -> bytes:
-    """Shorten every time to live, as if so much time had passed. It isn't propagated: replicas need it, too."""
+    """Shorten all TTLs as if the time had passed. This is not propagated, so run it on replicas too."""
     elapsed_ms = parse_non_negative(args[2])
     for database in client.server.keyspace.databases:
         shift_expiry_times(database, -elapsed_ms)
@@ -455,7 +451,7 @@ def _elapse(client: Client, args: list[bytes]) -> bytes:
 
 @subcommand("EXPIRE key [key ...]", 3, ARGUMENTS_MAX)
 def _expire(client: Client, args: list[bytes]) -> bytes:
-    """Delete keys as if their time to live had just ended, and return how many there were."""
+    """Expire keys immediately and return the number that existed."""
     found = [key for key in args[2:] if client.db.get_raw(key) is not None]
     for key in found:
         client.db.expire(key)
@@ -464,21 +460,21 @@ def _expire(client: Client, args: list[bytes]) -> bytes:
 
 @subcommand("RECORD count", 3)
 def _record(client: Client, args: list[bytes]) -> bytes:
-    """Keep the last count commands of the other clients for DEBUG RECORDED, and forget earlier ones; 0 ends that."""
+    """Start a new recording of other clients' last <count> commands for DEBUG RECORDED. 0 stops recording."""
     client.server.observation.recorder.record(parse_non_negative(args[2]), client)
     return OK
 
 
 @subcommand("RECORDED", 2)
 def _recorded(client: Client, args: list[bytes]) -> bytes:
-    """Return what DEBUG RECORD has kept: for each command the time in microseconds, and its arguments."""
+    """Return each recorded command's time in microseconds and its arguments."""
     entries = client.server.observation.recorder.entries
     return array([array([integer(at_us), *map(bulk, words)]) for at_us, words in entries])
 
 
 @subcommand("EMPTY", 2)
 def _empty(client: Client, args: list[bytes]) -> bytes:
-    """Remove data, functions, scripts, faults and counts, and return the names of the commands that have run."""
+    """Reset data, functions, scripts, faults and statistics. Return the names of the commands that had been run."""
     server = client.server
     keyspace, scripting = server.keyspace, server.scripting
     ran = [command.full_name.encode() for command in server.dispatcher.table.original.values() if command.calls]

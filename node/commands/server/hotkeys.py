@@ -1,4 +1,4 @@
-"""The HOTKEYS container: a session that finds the keys which cost the most (Redis 8.6: hotkeys.c)."""
+"""HOTKEYS subcommands: find the keys that use the most CPU time or network traffic (Redis 8.6: hotkeys.c)."""
 
 from __future__ import annotations
 
@@ -25,18 +25,18 @@ DURATION_MAX_S = 1_000_000
 _FIRST_METRIC = 4
 
 
-def _between(low: int, high: int, error: str) -> Callable[[bytes], int]:
+def _range_parser(low: int, high: int, error: str) -> Callable[[bytes], int]:
     return lambda text: parse_integer_between(text, low, high, error)
 
 
-def _slots_follow(args: list[bytes], first: int) -> int:
+def _slot_argument_count(args: list[bytes], first: int) -> int:
     count = parse_integer_between(args[first], 1, SLOT_COUNT, f"SLOTS count must be between 1 and {SLOT_COUNT}")
     if first + count >= len(args):
         raise CommandError("not enough slot numbers provided")
     return count + 1
 
 
-def _slots(count: bytes, *words: bytes) -> frozenset[int]:
+def _parse_slots(count: bytes, *words: bytes) -> frozenset[int]:
     numbers = [integer_or_none(word) for word in words]
     slots = frozenset(number for number in numbers if number is not None and 0 <= number < SLOT_COUNT)
     if None in numbers or any(number not in slots for number in numbers):
@@ -47,16 +47,16 @@ def _slots(count: bytes, *words: bytes) -> frozenset[int]:
 
 
 class _Options(Options):
-    count: int = option("COUNT", _between(1, COUNT_MAX, f"COUNT must be between 1 and {COUNT_MAX}"), 10)
+    count: int = option("COUNT", _range_parser(1, COUNT_MAX, f"COUNT must be between 1 and {COUNT_MAX}"), 10)
     duration_s: int = option(
-        "DURATION", _between(0, DURATION_MAX_S, f"DURATION must be between 0 and {DURATION_MAX_S}"), 0
+        "DURATION", _range_parser(0, DURATION_MAX_S, f"DURATION must be between 0 and {DURATION_MAX_S}"), 0
     )
-    sample_ratio: int = option("SAMPLE", _between(1, (1 << 31) - 1, "SAMPLE ratio must be positive"), 1)
-    slots: Sequence[frozenset[int]] = repeated("SLOTS", _slots, takes=_slots_follow)
+    sample_ratio: int = option("SAMPLE", _range_parser(1, (1 << 31) - 1, "SAMPLE ratio must be positive"), 1)
+    slots: Sequence[frozenset[int]] = repeated("SLOTS", _parse_slots, takes=_slot_argument_count)
 
 
-def _metrics(args: list[bytes]) -> list[bytes]:
-    """The metrics that START names behind METRICS and their number."""
+def _parse_metrics(args: list[bytes]) -> list[bytes]:
+    """Parse the `METRICS count metric ...` arguments of HOTKEYS START."""
     if len(args) < _FIRST_METRIC or args[2].upper() != b"METRICS":
         raise CommandError("METRICS parameter is required")
     count = parse_integer_between(args[3], 1, len(METRICS), f"METRICS count must be > 0 and <= {len(METRICS)}")
@@ -75,14 +75,14 @@ def _metrics(args: list[bytes]) -> list[bytes]:
 def hotkeys_start(client: Client, args: list[bytes]) -> bytes:
     """HOTKEYS START METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS count slot [slot ...]] -> OK
 
-    Begins to follow which keys take the most processor time, or network traffic.
+    Starts tracking the keys that use the most CPU time or network traffic.
     Complexity: O(1)
-    """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
+    """  # noqa: E501
     server = client.server
     session = server.observation.hot_keys
     if session is not None and session.active:
         raise CommandError("hotkey tracking session already in progress")
-    metrics = _metrics(args)
+    metrics = _parse_metrics(args)
     options = _Options.parse(args, _FIRST_METRIC + len(metrics))
     if options.slots and not server.config.cluster_enabled:
         raise CommandError("SLOTS parameter cannot be used in non-cluster mode")
@@ -108,7 +108,7 @@ def hotkeys_start(client: Client, args: list[bytes]) -> bytes:
 def hotkeys_stop(client: Client, args: list[bytes]) -> bytes:
     """HOTKEYS STOP -> OK | null
 
-    Ends the session; its results stay.
+    Stops tracking and keeps the results.
     Complexity: O(1)
     """
     return OK if client.server.observation.stop_following_keys() else client.resp.null
@@ -118,7 +118,7 @@ def hotkeys_stop(client: Client, args: list[bytes]) -> bytes:
 def hotkeys_reset(client: Client, args: list[bytes]) -> bytes:
     """HOTKEYS RESET -> OK
 
-    Forgets the results of the session, which must have ended.
+    Discards the results. Tracking must be stopped first.
     Complexity: O(1)
     """
     observation = client.server.observation
@@ -129,7 +129,7 @@ def hotkeys_reset(client: Client, args: list[bytes]) -> bytes:
 
 
 def _selected_slots(client: Client, session: HotKeys) -> bytes:
-    """Ranges of slots, each with its first and last one, or the only one."""
+    """Encode the tracked slot ranges, each as [first, last] or [slot]."""
     mask = slot_set.ALL_SLOTS
     if session.plan.slots is not None:
         mask = slot_set.mask_of(session.plan.slots)
@@ -138,7 +138,7 @@ def _selected_slots(client: Client, session: HotKeys) -> bytes:
     return array([array([*map(integer, dict.fromkeys(each))]) for each in slot_set.ranges(mask)])
 
 
-def _heaviest(found: HeavyHitters, session: HotKeys, unit: int) -> bytes:
+def _top_keys(found: HeavyHitters, session: HotKeys, unit: int) -> bytes:
     ratio = session.plan.sample_ratio
     top = [(key, weight * ratio // unit) for key, weight in found.top(session.plan.count)]
     return array([part for key, weight in top for part in (bulk(key), integer(weight))])
@@ -148,7 +148,7 @@ def _heaviest(found: HeavyHitters, session: HotKeys, unit: int) -> bytes:
 def hotkeys_get(client: Client, args: list[bytes]) -> bytes:
     """HOTKEYS GET -> array with a map | null
 
-    Returns the keys that took the most processor time and network traffic, with totals of the session.
+    Returns the keys that used the most CPU time and network traffic, and the session's totals.
     Complexity: O(K) where K is the number of hotkeys returned.
     """
     session = client.server.observation.hot_keys
@@ -171,9 +171,9 @@ def hotkeys_get(client: Client, args: list[bytes]) -> bytes:
     if plan.net:
         fields["total-net-bytes"] = integer(session.by_net.total * plan.sample_ratio)
     if plan.cpu:
-        fields["by-cpu-time-us"] = _heaviest(session.by_cpu, session, 1000)
+        fields["by-cpu-time-us"] = _top_keys(session.by_cpu, session, 1000)
     if plan.net:
-        fields["by-net-bytes"] = _heaviest(session.by_net, session, 1)
+        fields["by-net-bytes"] = _top_keys(session.by_net, session, 1)
     return array([client.resp.map([part for name, value in fields.items() for part in (bulk(name.encode()), value)])])
 
 
@@ -181,7 +181,7 @@ def hotkeys_get(client: Client, args: list[bytes]) -> bytes:
 def hotkeys_help(client: Client, args: list[bytes]) -> bytes:
     """HOTKEYS HELP -> array
 
-    Returns a text about the subcommands.
+    Returns helpful text about the different subcommands.
     Complexity: O(1)
     """
     return container_help(client)

@@ -1,4 +1,4 @@
-"""INFO, TIME and SHUTDOWN: the server's state, its clock and its end (Redis: server.c, db.c)."""
+"""INFO, TIME and SHUTDOWN (Redis: server.c, db.c)."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ GROUP = "server"
 def info(client: Client, args: list[bytes]) -> bytes:
     """INFO [section [section ...]] -> text
 
-    Returns facts and statistics about the server, by section; `all` and `everything` are all sections.
+    Returns information and statistics about the server. `all` and `everything` select all sections.
     Complexity: O(1)
     """
     names = [arg.decode("utf-8", "surrogateescape") for arg in args[1:]]
@@ -38,7 +38,7 @@ def info(client: Client, args: list[bytes]) -> bytes:
 def time(client: Client, args: list[bytes]) -> bytes:
     """TIME -> array
 
-    Returns the server's Unix time: seconds, and microseconds within the second. It stands still for a script.
+    Returns the server's Unix time as seconds and microseconds. Inside a script, returns the script's start time.
     Complexity: O(1)
     """
     server = client.server
@@ -51,15 +51,16 @@ def time(client: Client, args: list[bytes]) -> bytes:
 def shutdown(client: Client, args: list[bytes]) -> bytes:
     """SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [FAILOVER] [ABORT] -> nothing, or an error
 
-    Stops the server: fails over if asked to, waits for replicas, saves if save points are set or SAVE is given.
+    Shuts down the server. It first fails over if FAILOVER is given, waits for replicas, and saves if save points are
+    configured or SAVE is given.
     Complexity: O(N) when saving, where N is the number of keys, else O(1)
     """
     options = ShutdownOptions.parse(args, 1)
-    ending = client.server.shutdown
+    controller = client.server.shutdown
     if options.abort:
         if options.save or options.no_save or options.now or options.force or options.failover:
             raise SyntaxError_
-        if not ending.abort():
+        if not controller.abort():
             raise CommandError("No shutdown in progress.")
         return OK
     if options.failover and not client.server.config.cluster_enabled:
@@ -67,6 +68,6 @@ def shutdown(client: Client, args: list[bytes]) -> bytes:
     busy = client.server.scripting.running
     if busy is not None and not options.no_save:
         raise busy.busy_error
-    if not ending.request(options):
+    if not controller.request(options):
         raise FAILED
-    return ending.wait(client)
+    return controller.wait(client)

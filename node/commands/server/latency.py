@@ -1,4 +1,4 @@
-"""The LATENCY container: what held the server up, and how long commands take (Redis: latency.c)."""
+"""LATENCY subcommands (Redis: latency.c)."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from ...resp.reply import array, bulk, integer
 
 ADMIN = "admin noscript loading stale"
 GROUP = "server"
-SUMMED = ("request_policy:all_nodes", "response_policy:agg_sum")
-SPECIAL = ("nondeterministic_output", "request_policy:all_nodes", "response_policy:special")
+SUM_TIPS = ("request_policy:all_nodes", "response_policy:agg_sum")
+PER_NODE_TIPS = ("nondeterministic_output", "request_policy:all_nodes", "response_policy:special")
 
 
 def _now_s(client: Client) -> int:
     return client.server.clock.present_us() // 1_000_000
 
 
-@command("latency|latest", arity=2, flags=ADMIN, since="2.8.13", group=GROUP, tips=SPECIAL)
+@command("latency|latest", arity=2, flags=ADMIN, since="2.8.13", group=GROUP, tips=PER_NODE_TIPS)
 def latency_latest(client: Client, args: list[bytes]) -> bytes:
     """LATENCY LATEST -> array
 
-    Returns the newest sample of each latency event, and its worst one.
+    Returns the latest and the maximum latency of each event.
     Complexity: O(1)
     """
     events = client.server.observation.latency.events
@@ -36,32 +36,32 @@ def latency_latest(client: Client, args: list[bytes]) -> bytes:
     )
 
 
-@command("latency|history", arity=3, flags=ADMIN, since="2.8.13", group=GROUP, tips=SPECIAL)
+@command("latency|history", arity=3, flags=ADMIN, since="2.8.13", group=GROUP, tips=PER_NODE_TIPS)
 def latency_history(client: Client, args: list[bytes]) -> bytes:
     """LATENCY HISTORY event -> array
 
-    Returns the samples of a latency event: Unix time and milliseconds.
+    Returns the timestamp and latency samples of an event.
     Complexity: O(1)
     """
     event = client.server.observation.latency.events.get(as_text(args[2]))
     return array([array([*map(integer, sample)]) for sample in event.samples] if event is not None else [])
 
 
-@command("latency|reset", arity=-2, flags=ADMIN, since="2.8.13", group=GROUP, tips=SUMMED)
+@command("latency|reset", arity=-2, flags=ADMIN, since="2.8.13", group=GROUP, tips=SUM_TIPS)
 def latency_reset(client: Client, args: list[bytes]) -> bytes:
     """LATENCY RESET [event [event ...]] -> integer
 
-    Forgets the samples of one or more latency events, or of all.
+    Resets the latency data of the given events, or of all events.
     Complexity: O(1)
     """
     return integer(client.server.observation.latency.reset([*map(as_text, args[2:])]))
 
 
-@command("latency|graph", arity=3, flags=ADMIN, since="2.8.13", group=GROUP, tips=SPECIAL)
+@command("latency|graph", arity=3, flags=ADMIN, since="2.8.13", group=GROUP, tips=PER_NODE_TIPS)
 def latency_graph(client: Client, args: list[bytes]) -> bytes:
     """LATENCY GRAPH event -> text
 
-    Draws the samples of a latency event.
+    Returns a latency graph for an event.
     Complexity: O(1)
     """
     name = as_text(args[2])
@@ -71,11 +71,11 @@ def latency_graph(client: Client, args: list[bytes]) -> bytes:
     return client.resp.verbatim(graph(name, event, _now_s(client)).encode())
 
 
-@command("latency|doctor", arity=2, flags=ADMIN, since="2.8.13", group=GROUP, tips=SPECIAL)
+@command("latency|doctor", arity=2, flags=ADMIN, since="2.8.13", group=GROUP, tips=PER_NODE_TIPS)
 def latency_doctor(client: Client, args: list[bytes]) -> bytes:
     """LATENCY DOCTOR -> text
 
-    Returns a report on the latency events, with advice.
+    Returns a human-readable latency analysis report.
     Complexity: O(1)
     """
     server = client.server
@@ -85,7 +85,7 @@ def latency_doctor(client: Client, args: list[bytes]) -> bytes:
 
 
 def _distribution(client: Client, found: Command) -> list[bytes]:
-    """A command's name and what is known of its times, if anything is."""
+    """Encode a command's name and latency histogram, or nothing if it has no samples."""
     latencies = found.tracked
     if latencies is None:
         return []
@@ -94,8 +94,8 @@ def _distribution(client: Client, found: Command) -> list[bytes]:
     return [bulk(found.full_name.encode()), client.resp.map(fields)]
 
 
-def _named(client: Client, name: bytes) -> list[Command]:
-    """The command and its subcommands, or the one subcommand of `config|get`; none if there is none."""
+def _find_commands(client: Client, name: bytes) -> list[Command]:
+    """Return the command with this full name and its subcommands, or an empty list."""
     container, _, sub = name.partition(b"|")
     try:
         found = client.server.dispatcher.table.resolve([container, sub] if sub else [container])
@@ -104,15 +104,15 @@ def _named(client: Client, name: bytes) -> list[Command]:
     return [found, *subcommands_of(found)]
 
 
-@command("latency|histogram", arity=-2, flags=ADMIN, since="7.0.0", group=GROUP, tips=SPECIAL)
+@command("latency|histogram", arity=-2, flags=ADMIN, since="7.0.0", group=GROUP, tips=PER_NODE_TIPS)
 def latency_histogram(client: Client, args: list[bytes]) -> bytes:
     """LATENCY HISTOGRAM [command [command ...]] -> map
 
-    Returns how many calls of each command took no longer than 1, 2, 4, 8 ... microseconds.
+    Returns the cumulative latency distribution of commands, in power-of-two microsecond buckets.
     Complexity: O(N) where N is the number of commands with latency information being retrieved.
     """
     table = client.server.dispatcher.table
-    chosen = [found for name in args[2:] for found in _named(client, name)] if len(args) > 2 else table.each()
+    chosen = [found for name in args[2:] for found in _find_commands(client, name)] if len(args) > 2 else table.each()
     return client.resp.map([part for found in chosen for part in _distribution(client, found)])
 
 
@@ -120,7 +120,7 @@ def latency_histogram(client: Client, args: list[bytes]) -> bytes:
 def latency_help(client: Client, args: list[bytes]) -> bytes:
     """LATENCY HELP -> array
 
-    Returns a text about the subcommands.
+    Returns helpful text about the different subcommands.
     Complexity: O(1)
     """
     return container_help(client)

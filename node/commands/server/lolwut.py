@@ -1,4 +1,4 @@
-"""LOLWUT: a picture, and the server's version (Redis: lolwut.c). Ours is the cellular automaton Rule 30."""
+"""LOLWUT: draw the Rule 30 cellular automaton and report the server's version (Redis: lolwut.c)."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ def _size(limit: int, default: int, texts: list[bytes]) -> int:
     return parse_integer_between(texts[0], 1, limit) if texts else default
 
 
-def picture(width: int, height: int) -> str:
-    """picture(61, 30) -> so many lines of that many characters: one cell, and what the rule makes of it."""
+def draw(width: int, height: int) -> str:
+    """Draw `height` generations of the automaton, starting from a single cell."""
     cells = 1 << width // 2
     lines = []
     for _ in range(height):
         lines.append(f"{cells:0{width}b}".replace("0", " ").replace("1", "█").rstrip())
         wide = cells << 1
-        cells = sum((RULE >> (wide >> place & 7) & 1) << place for place in range(width))
+        cells = sum((RULE >> (wide >> column & 7) & 1) << column for column in range(width))
     return "\n".join(lines)
 
 
@@ -35,6 +35,6 @@ def lolwut(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N) where N is the number of characters
     """
     sizes = args[3:] if len(args) > 1 and args[1].upper() == b"VERSION" else args[1:]
-    text = picture(_size(WIDTH_MAX, 61, sizes), _size(HEIGHT_MAX, 24, sizes[1:]))
+    text = draw(_size(WIDTH_MAX, 61, sizes), _size(HEIGHT_MAX, 24, sizes[1:]))
     versions = f"Redis ver. {REDIS_VERSION} (pyredis-cluster {VERSION})"
     return client.resp.verbatim(f"{text}\n\n{versions}\n".encode())

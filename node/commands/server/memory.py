@@ -1,4 +1,4 @@
-"""The MEMORY container: USAGE, STATS and DOCTOR (Redis: object.c, memoryCommand)."""
+"""MEMORY subcommands (Redis: memoryCommand in object.c)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ ALL_SHARDS = ("request_policy:all_shards", "response_policy:all_succeeded")
 FROM_EACH_SHARD = ("nondeterministic_output", "request_policy:all_shards", "response_policy:special")
 
 
-def _samples(text: bytes) -> int:
+def _parse_samples(text: bytes) -> int:
     samples = parse_integer(text)
     if samples < 0:
         raise SyntaxError_
@@ -32,14 +32,14 @@ def _samples(text: bytes) -> int:
 
 
 class _UsageOptions(Options):
-    samples: int = option("SAMPLES", _samples, SAMPLES_DEFAULT)
+    samples: int = option("SAMPLES", _parse_samples, SAMPLES_DEFAULT)
 
 
 @command("memory|usage", arity=-3, flags="readonly", keys=key("RO", 2), categories="read", since="4.0.0", group=GROUP)
 def memory_usage(client: Client, args: list[bytes]) -> bytes:
     """MEMORY USAGE key [SAMPLES count] -> integer | null
 
-    Estimates the bytes that a key and its value occupy; elements of a collection are sampled, all of them for 0.
+    Estimates the memory usage of a key in bytes. Collections are sampled; SAMPLES 0 measures all elements.
     Complexity: O(N) where N is the number of samples
     """
     samples = _UsageOptions.parse(args, 3).samples if len(args) > 3 else SAMPLES_DEFAULT
@@ -53,7 +53,7 @@ def memory_usage(client: Client, args: list[bytes]) -> bytes:
 def memory_stats(client: Client, args: list[bytes]) -> bytes:
     """MEMORY STATS -> map
 
-    Returns where the server's memory goes.
+    Returns details about memory usage.
     Complexity: O(N) where N is the number of connections
     """
     server, resp = client.server, client.resp
@@ -89,7 +89,7 @@ def memory_stats(client: Client, args: list[bytes]) -> bytes:
 def memory_purge(client: Client, args: list[bytes]) -> bytes:
     """MEMORY PURGE -> OK
 
-    Gives the memory that is free back to the system, now. Without it that happens by and by.
+    Returns free memory to the operating system immediately instead of gradually.
     Complexity: O(N) where N is the memory to give back
     """
     client.server.heap.purge()
@@ -107,7 +107,7 @@ def memory_purge(client: Client, args: list[bytes]) -> bytes:
 def memory_malloc_stats(client: Client, args: list[bytes]) -> bytes:
     """MEMORY MALLOC-STATS -> text
 
-    Returns what the allocator tells of itself.
+    Returns the allocator's statistics.
     Complexity: O(N) where N is the memory in use
     """
     allocated = client.server.allocated
@@ -123,7 +123,7 @@ def memory_malloc_stats(client: Client, args: list[bytes]) -> bytes:
 def memory_doctor(client: Client, args: list[bytes]) -> bytes:
     """MEMORY DOCTOR -> text
 
-    Reports what is unusual about the server's memory, and what can be done.
+    Returns a report on memory problems, with advice.
     Complexity: O(N) where N is the number of connections
     """
     return client.resp.verbatim(doctors_report(client.server).encode())
@@ -133,7 +133,7 @@ def memory_doctor(client: Client, args: list[bytes]) -> bytes:
 def memory_help(client: Client, args: list[bytes]) -> bytes:
     """MEMORY HELP -> array
 
-    Returns a text about the subcommands.
+    Returns helpful text about the different subcommands.
     Complexity: O(1)
     """
     return container_help(client)

@@ -1,4 +1,4 @@
-"""The MODULE container: there are no modules here, which MODULE LIST says and the others refuse (Redis: module.c)."""
+"""MODULE subcommands. Modules are not supported, so the list is always empty and loading fails (Redis: module.c)."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ LOADING = "admin noscript no_async_loading"
 
 @command("module|list", arity=2, flags="admin noscript", since="4.0.0", group="server")
 def module_list(client: Client, args: list[bytes]) -> bytes:
-    """MODULE LIST -> array, which is empty
+    """MODULE LIST -> an empty array
 
     Returns all loaded modules.
     Complexity: O(1)
@@ -21,28 +21,28 @@ def module_list(client: Client, args: list[bytes]) -> bytes:
     return array([])
 
 
-def _refused() -> CommandError:
-    return CommandError("modules can't be loaded here. A new command is a function in Python.")
+def _unsupported_error() -> CommandError:
+    return CommandError("Redis modules are not supported. Implement new commands in Python instead.")
 
 
 @command("module|load", arity=-3, flags=LOADING, since="4.0.0", group="server")
 def module_load(client: Client, args: list[bytes]) -> bytes:
     """MODULE LOAD path [arg [arg ...]] -> error
 
-    Loads a module, which this server can't.
+    Not supported. Always returns an error.
     Complexity: O(1)
     """
-    raise _refused()
+    raise _unsupported_error()
 
 
 @command("module|loadex", arity=-3, flags=LOADING, since="7.0.0", group="server")
 def module_loadex(client: Client, args: list[bytes]) -> bytes:
     """MODULE LOADEX path [CONFIG name value [CONFIG name value ...]] [ARGS arg [arg ...]] -> error
 
-    Loads a module with extended parameters, which this server can't.
+    Not supported. Always returns an error.
     Complexity: O(1)
     """
-    raise _refused()
+    raise _unsupported_error()
 
 
 @command("module|unload", arity=3, flags=LOADING, since="4.0.0", group="server")
@@ -59,7 +59,7 @@ def module_unload(client: Client, args: list[bytes]) -> bytes:
 def module_help(client: Client, args: list[bytes]) -> bytes:
     """MODULE HELP -> array
 
-    Returns a text about the subcommands.
+    Returns helpful text about the different subcommands.
     Complexity: O(1)
     """
     return container_help(client)

@@ -1,4 +1,4 @@
-"""MONITOR: everything that happens, as it happens (Redis: replication.c, monitorCommand)."""
+"""MONITOR (Redis: monitorCommand)."""
 
 from __future__ import annotations
 

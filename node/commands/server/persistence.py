@@ -9,14 +9,14 @@ from ...persistence.snapshots import ChildActiveError
 from ...resp.reply import OK, integer, simple
 
 _IN_PROGRESS = CommandError("Background save already in progress")
-_FAILED = CommandError("the RDB file can't be written, see the server's log")
+_FAILED = CommandError("Failed to write the RDB file. Check the server log for details.")
 
 
 @command("save", arity=1, flags="admin noscript no_async_loading no_multi", since="1.0.0", group="server")
 def save(client: Client, args: list[bytes]) -> bytes:
     """SAVE -> OK
 
-    Writes the RDB file while all clients wait.
+    Synchronously saves the dataset to the RDB file, blocking all clients.
 
     Complexity: O(n) in the number of keys of all databases.
     """
@@ -32,7 +32,7 @@ def save(client: Client, args: list[bytes]) -> bytes:
 def bgsave(client: Client, args: list[bytes]) -> bytes:
     """BGSAVE [SCHEDULE] -> simple string
 
-    Writes the RDB file in a forked process. SCHEDULE, and BGSAVE in a transaction, wait for a running child.
+    Saves the dataset to the RDB file in a forked process. Inside a transaction, the save is scheduled for later.
 
     Complexity: O(1).
     """
@@ -57,7 +57,7 @@ def bgsave(client: Client, args: list[bytes]) -> bytes:
 def bgrewriteaof(client: Client, args: list[bytes]) -> bytes:
     """BGREWRITEAOF -> simple string
 
-    Rewrites the append-only file in a forked process: it becomes as small as the data set.
+    Compacts the append-only file by rewriting it in a forked process.
 
     Complexity: O(1).
     """
@@ -80,7 +80,7 @@ def bgrewriteaof(client: Client, args: list[bytes]) -> bytes:
 def lastsave(client: Client, args: list[bytes]) -> bytes:
     """LASTSAVE -> integer
 
-    Unix time in seconds of the last save that succeeded, or of the start.
+    Returns the Unix time of the last successful save, or of startup if there was none.
 
     Complexity: O(1).
     """

@@ -1,4 +1,4 @@
-"""Replication's commands: REPLICAOF, FAILOVER, PSYNC, SYNC, REPLCONF, ROLE, WAIT (Redis: replication.c)."""
+"""Replication commands: REPLICAOF, FAILOVER, PSYNC, SYNC, REPLCONF and ROLE (Redis: replication.c)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ log = logging.getLogger("pyredis")
 
 _PORT_MAX = 65535
 _ADDRESS_BYTES_MAX = 255
-"""Redis: NET_HOST_STR_LEN, less the byte that ends it."""
+"""Redis: NET_HOST_STR_LEN without the terminating zero."""
 ACK_DIGITS_MAX = 19
 
 
@@ -70,20 +70,20 @@ def slaveof(client: Client, args: list[bytes]) -> bytes:
     return _replicaof(client, args)
 
 
-def _timeout_ms(text: bytes) -> int:
+def _parse_timeout_ms(text: bytes) -> int:
     timeout_ms = parse_integer(text)
     if timeout_ms <= 0:
         raise CommandError("FAILOVER timeout must be greater than 0")
     return timeout_ms
 
 
-def _address(host: bytes, port: bytes) -> tuple[str, int]:
+def _parse_address(host: bytes, port: bytes) -> tuple[str, int]:
     return host.decode("utf-8", "surrogateescape"), parse_integer(port)
 
 
 class _FailoverOptions(Options):
-    timeout_ms: int = option("TIMEOUT", _timeout_ms, 0, once=True)
-    target: tuple[str, int] | None = option("TO", _address, None, takes=2, once=True)
+    timeout_ms: int = option("TIMEOUT", _parse_timeout_ms, 0, once=True)
+    target: tuple[str, int] | None = option("TO", _parse_address, None, takes=2, once=True)
     force: bool = flag("FORCE", once=True)
 
 
@@ -109,7 +109,7 @@ def failover(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-def _refuse_sync(client: Client) -> None:
+def _check_can_sync(client: Client) -> None:
     replication = client.server.replication
     if replication.failover.state is not FailoverState.NONE:
         raise CommandError("Can't SYNC while failing over", "NOMASTERLINK")
@@ -120,7 +120,7 @@ def _refuse_sync(client: Client) -> None:
 
 
 def _take_over(client: Client, replid: str) -> None:
-    """Our primary asks us to take its place, and to be its primary from now on."""
+    """Handle PSYNC FAILOVER, with which this node's primary asks to swap roles."""
     server = client.server
     log.info("Failover request received from %s for replid %s.", client.peer.decode(), replid)
     if not server.is_replica:
@@ -144,7 +144,7 @@ def psync(client: Client, args: list[bytes]) -> bytes:
         return NO_REPLY
     if len(args) > 3 and args[3].lower() == b"failover":
         _take_over(client, args[1].decode("ascii", "replace"))
-    _refuse_sync(client)
+    _check_can_sync(client)
     try:
         offset = parse_integer(args[2])
     except CommandError:
@@ -164,18 +164,18 @@ def sync(client: Client, args: list[bytes]) -> bytes:
     """
     if client.connection is None or client.flags & CLIENT_PRIMARY:
         return NO_REPLY
-    _refuse_sync(client)
+    _check_can_sync(client)
     log.info("Replica %s asks for synchronization", client.peer.decode())
     return client.server.replication.primary.sync(client)
 
 
-def _announced_ip(address: bytes) -> bytes:
+def _parse_announced_ip(address: bytes) -> bytes:
     if len(address) > _ADDRESS_BYTES_MAX:
         raise CommandError(f"REPLCONF ip-address provided by replica instance is too long: {len(address)} bytes")
     return address
 
 
-def _parts(words: bytes) -> frozenset[bytes]:
+def _parse_rdb_filter(words: bytes) -> frozenset[bytes]:
     parts = split_args(words)
     if parts is None:
         raise CommandError("Missing rdb-filter-only values")
@@ -186,23 +186,23 @@ def _parts(words: bytes) -> frozenset[bytes]:
 
 
 class _ReplconfOptions(Options):
-    """What a replica tells of itself. ACK and GETACK are messages of their own: nothing after them is looked at."""
+    """A replica's description of itself. ACK and GETACK are separate messages and consume all remaining arguments."""
 
     listening_port: int | None = option("LISTENING-PORT", parse_integer, None)
-    ip_address: bytes | None = option("IP-ADDRESS", _announced_ip, None)
+    ip_address: bytes | None = option("IP-ADDRESS", _parse_announced_ip, None)
     capabilities: Sequence[bytes] = repeated("CAPA", bytes.lower)
     snapshot_only: int | None = option("RDB-ONLY", partial(parse_integer_between, low=0, high=1), None)
-    snapshot_parts: frozenset[bytes] | None = option("RDB-FILTER-ONLY", _parts, None)
+    snapshot_parts: frozenset[bytes] | None = option("RDB-FILTER-ONLY", _parse_rdb_filter, None)
     version: bytes | None = option("VERSION", bytes, None)
     node_id: bytes | None = option("CLUSTER-NODE-ID", bytes, None)
-    """Whom a replica in our cluster takes this node for."""
+    """The node ID that a cluster replica expects its primary to have."""
     acknowledged: Sequence[bytes] = option("ACK", as_given, (), takes=everything)
-    """The offset that it has, and after FACK, if it has an append-only file, the one that is on its disk."""
-    asks: Sequence[bytes] = option("GETACK", as_given, (), takes=everything)
+    """The replica's offset, optionally followed by FACK and the offset that it has fsynced."""
+    getack: Sequence[bytes] = option("GETACK", as_given, (), takes=everything)
 
     @classmethod
     def rejection(cls, word: bytes) -> CommandError:
-        """As `Options.rejection`, with the word."""
+        """Return an error that names the argument."""
         return CommandError(f"Unrecognized REPLCONF option: {word.decode(errors='replace')}")
 
 
@@ -230,7 +230,7 @@ def replconf(client: Client, args: list[bytes]) -> bytes:
             client.server.migrations.release_replies()
             client.server.replication.failover.check()
         return NO_REPLY
-    if options.asks:
+    if options.getack:
         return NO_REPLY
     if options.node_id is not None:
         _require_node(client, options.node_id)
@@ -251,9 +251,9 @@ def replconf(client: Client, args: list[bytes]) -> bytes:
 
 def _require_node(client: Client, node_id: bytes) -> None:
     server = client.server
-    mine = server.cluster.my_id.encode() if server.config.cluster_enabled else b""
-    if node_id != mine:
-        raise CommandError(f"I am node {mine.decode()}")
+    my_id = server.cluster.my_id.encode() if server.config.cluster_enabled else b""
+    if node_id != my_id:
+        raise CommandError(f"Node ID mismatch: this node is '{my_id.decode()}'")
 
 
 @command("role", arity=1, flags="noscript loading stale fast", since="2.8.12", group="server",

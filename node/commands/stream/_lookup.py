@@ -1,4 +1,4 @@
-"""What the commands of streams share: the stream under a key, and what is told of its changes."""
+"""Lookup, notification and reply helpers shared by the stream commands."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from ...values.stream.block import Entries
 from ...values.stream.ids import format_entries
 from ...values.stream.stream import Stream
 
-StreamOfKey = Callable[[Client, bytes], Stream | None]
+StreamLookup = Callable[[Client, bytes], Stream | None]
 """`find_stream` or `read_stream`."""
 
 
 def find_stream(client: Client, name: bytes) -> Stream | None:
-    """find_stream(client, key) -> the stream for a writing command, or None; WrongTypeError for another type."""
+    """Look up a stream for writing. Return None if the key is missing, or raise WrongTypeError."""
     value = client.db.lookup_write(name)
     if value is None or type(value) is Stream:
         return value
@@ -25,17 +25,17 @@ def find_stream(client: Client, name: bytes) -> Stream | None:
 
 
 def read_stream(client: Client, name: bytes) -> Stream | None:
-    """read_stream(client, key) -> the stream for a reading command, or None; WrongTypeError for another type."""
+    """Look up a stream for reading. Return None if the key is missing, or raise WrongTypeError."""
     value = client.db.lookup_read(name)
     if value is None or type(value) is Stream:
         return value
     raise WrongTypeError
 
 
-def tell(client: Client, name: bytes, event: Event) -> None:
-    """tell(client, key, b"xsetid") for what counts as a change, but not for who watches the key or caches it.
+def mark_metadata_modified(client: Client, name: bytes, event: Event) -> None:
+    """Count a change and publish its event, without failing WATCH or invalidating client-side caches.
 
-    Redis calls notifyKeyspaceEvent, but not signalModifiedKey, for what concerns groups only.
+    For changes to consumer groups, Redis calls notifyKeyspaceEvent but not signalModifiedKey.
     """
     database: Database = client.db
     database.keyspace.dirty += 1
@@ -44,5 +44,5 @@ def tell(client: Client, name: bytes, event: Event) -> None:
 
 
 def entries_array(entries: Entries) -> bytes:
-    """entries_array((ids, entries)) -> the array of them, each as [ID, [field, value, ...]]. O(n)."""
+    """Encode entries as an array of [ID, [field, value, ...]]. O(n)."""
     return b"*%d\r\n%b" % (len(entries[0]), format_entries(*entries))

@@ -1,7 +1,6 @@
-"""Commands of a stream's entries (Redis: t_stream.c); see also `stream_deletion`, `streams_reading`, `stream_groups`.
+"""XADD, XSETID, XLEN, XRANGE and XREVRANGE (Redis: t_stream.c).
 
-Law: the journal gets what leads to the same stream elsewhere and later: the ID that an entry got, and what trimming
-came to.
+XADD is propagated deterministically, with the ID that it generated and the exact result of trimming.
 """
 
 from __future__ import annotations
@@ -18,23 +17,23 @@ from ...resp.reply import OK, ZERO, bulk, integer
 from ...values.stream.block import ID_MAX, SEQUENCE_BITS, TEXT_MAX_BYTES, UINT64_MAX
 from ...values.stream.ids import format_id, parse_end, parse_id, parse_start
 from ...values.stream.stream import Stream
-from ._lookup import entries_array, find_stream, read_stream, tell
+from ._lookup import entries_array, find_stream, mark_metadata_modified, read_stream
 from .delete import Trimming
 from .idempotency import Idempotence, idempotence_end, record
 
-REMEMBERED_OPTIONS: Final = 256
-REMEMBERED_MAX_BYTES: Final = 256
-REMEMBERED_MAX_ARGUMENTS: Final = 12
-"""So many XADDs' options, if there are no more, are kept as they were read."""
+CACHE_MAX_ENTRIES: Final = 256
+CACHED_MAX_BYTES: Final = 256
+CACHED_MAX_ARGUMENTS: Final = 12
+"""Limits for the cache of parsed XADD options."""
 
 
-# -- adding
+# Adding
 
 
-class _Addition:
+class _AddOptions:
     """XADD's options, up to the ID."""
 
-    __slots__ = ("creates", "id", "id_at", "idempotence", "is_plain", "next_in_ms", "trimming")
+    __slots__ = ("auto_sequence", "creates", "id", "id_at", "idempotence", "is_basic", "trimming")
 
     def __init__(self, args: Sequence[bytes], client: Client | None = None) -> None:
         self.trimming = Trimming()
@@ -42,7 +41,7 @@ class _Addition:
         self.creates = True
         self.id: int | None = None
         """None for `*`."""
-        self.next_in_ms = False
+        self.auto_sequence = False
         """Whether the ID is `ms-*`."""
         at = 2
         while at < len(args) and args[at] != b"*":
@@ -59,54 +58,54 @@ class _Addition:
                 at = after
             else:
                 ms = args[at].removesuffix(b"-*")
-                self.next_in_ms = ms != args[at] and b"-" not in ms
-                self.id = parse_id(ms if self.next_in_ms else args[at])
+                self.auto_sequence = ms != args[at] and b"-" not in ms
+                self.id = parse_id(ms if self.auto_sequence else args[at])
                 if self.idempotence is not None and client is not None and not client.flags & CLIENT_TRUSTED:
                     raise CommandError("syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs")
                 break
         self.id_at = at
         self.trimming.check(client)
-        self.is_plain = self.idempotence is None and self.trimming.references is None
-        """Whether there is no option that Redis 7 doesn't know."""
+        self.is_basic = self.idempotence is None and self.trimming.references is None
+        """Whether all options are supported by Redis 7."""
 
 
-_remembered: dict[Sequence[bytes], _Addition] = {}
-_PLAIN = _Addition((b"XADD", b"", b"*"))
+_options_cache: dict[Sequence[bytes], _AddOptions] = {}
+_NO_OPTIONS = _AddOptions((b"XADD", b"", b"*"))
 
 
-def _addition(client: Client, args: list[bytes]) -> _Addition:
-    """The options of one that has any. With `*` for an ID they are the same again and again."""
+def _parse_add_options(client: Client, args: list[bytes]) -> _AddOptions:
+    """Parse XADD's options. With `*` as the ID they tend to repeat, so they are cached."""
     try:
-        words = (b"", b"", *args[2 : args.index(b"*", 3, REMEMBERED_MAX_ARGUMENTS) + 1])
+        words = (b"", b"", *args[2 : args.index(b"*", 3, CACHED_MAX_ARGUMENTS) + 1])
     except ValueError:
-        return _Addition(args, client)
-    options = _remembered.get(words)
+        return _AddOptions(args, client)
+    options = _options_cache.get(words)
     if options is None:
-        options = _Addition(args)
-        if options.idempotence is None and sum(map(len, words)) <= REMEMBERED_MAX_BYTES:
-            if len(_remembered) == REMEMBERED_OPTIONS:
-                _remembered.clear()
-            _remembered[words] = options
+        options = _AddOptions(args)
+        if options.idempotence is None and sum(map(len, words)) <= CACHED_MAX_BYTES:
+            if len(_options_cache) == CACHE_MAX_ENTRIES:
+                _options_cache.clear()
+            _options_cache[words] = options
     return options
 
 
-def _next_id(last_id: int, options: _Addition, now_ms: int) -> int:
-    """The ID of a stream's next entry; CommandError if there is none as wanted."""
-    wanted = options.id
+def _next_id(last_id: int, options: _AddOptions, now_ms: int) -> int:
+    """Return the new entry's ID, or raise CommandError if the requested one is too small."""
+    requested = options.id
     if last_id == ID_MAX:
         raise CommandError("The stream has exhausted the last possible ID, unable to add more items")
-    if wanted is None:
+    if requested is None:
         return max(now_ms << SEQUENCE_BITS, last_id + 1)
-    same_ms = options.next_in_ms and wanted >> SEQUENCE_BITS == last_id >> SEQUENCE_BITS
+    same_ms = options.auto_sequence and requested >> SEQUENCE_BITS == last_id >> SEQUENCE_BITS
     if same_ms and last_id & UINT64_MAX != UINT64_MAX:
         return last_id + 1
-    if wanted <= last_id:
+    if requested <= last_id:
         raise CommandError("The ID specified in XADD is equal or smaller than the target stream top item")
-    return wanted
+    return requested
 
 
-def _add(client: Client, stream: Stream, args: list[bytes], options: _Addition) -> int:
-    """Append the entry, whatever it takes -> its ID."""
+def _add(client: Client, stream: Stream, args: list[bytes], options: _AddOptions) -> int:
+    """Append an entry in the general case and return its ID."""
     entry_id = _next_id(stream.last_id, options, client.server.clock.now_ms)
     entry = (*args[options.id_at + 1 :],)
     text_bytes = sum(map(len, entry))
@@ -118,8 +117,8 @@ def _add(client: Client, stream: Stream, args: list[bytes], options: _Addition) 
     return entry_id
 
 
-def _add_with_care(client: Client, args: list[bytes], options: _Addition) -> bytes:
-    """XADD that adds nothing twice, or trims with regard to groups. The journal gets each effect by itself."""
+def _add_extended(client: Client, args: list[bytes], options: _AddOptions) -> bytes:
+    """Run XADD with idempotence or group-aware trimming. Each effect is propagated as a separate command."""
     name, now_ms = args[1], client.server.clock.now_ms
     idempotence = options.idempotence
     stream = find_stream(client, name)
@@ -145,8 +144,8 @@ def _add_with_care(client: Client, args: list[bytes], options: _Addition) -> byt
     else:
         client.db.mark_modified(name)
     if options.trimming.threshold_at:
-        trimmed, its_effects = options.trimming.trim_referenced(client, name, stream)
-        effects += its_effects
+        trimmed, trim_effects = options.trimming.trim_referenced(client, name, stream)
+        effects += trim_effects
         if trimmed:
             client.db.notify(name, b"xtrim")
     client.propagate_as(*effects)
@@ -168,15 +167,15 @@ def xadd(client: Client, args: list[bytes]) -> bytes:
 
     Appends a new message to a stream. Creates the key if it doesn't exist.
     Complexity: O(1) when adding a new entry, O(N) when trimming where N being the number of entries evicted.
-    """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
-    options = _PLAIN if args[2] == b"*" else _addition(client, args)
+    """  # noqa: E501
+    options = _NO_OPTIONS if args[2] == b"*" else _parse_add_options(client, args)
     first = options.id_at + 1
     if len(args) - first < 2 or (len(args) - first) % 2:
         raise CommandError("wrong number of arguments for 'xadd' command")
-    if options.id == 0 and not options.next_in_ms:
+    if options.id == 0 and not options.auto_sequence:
         raise CommandError("The ID specified in XADD must be greater than 0-0")
-    if not options.is_plain:
-        return _add_with_care(client, args, options)
+    if not options.is_basic:
+        return _add_extended(client, args, options)
     name = args[1]
     db, server = client.db, client.server
     stream = db.lookup_write(name)
@@ -207,7 +206,7 @@ def xadd(client: Client, args: list[bytes]) -> bytes:
     return bulk(text)
 
 
-def _entries_added(text: bytes) -> int:
+def _parse_entries_added(text: bytes) -> int:
     value = parse_integer(text)
     if value < 0:
         raise CommandError("entries_added must be positive")
@@ -215,7 +214,7 @@ def _entries_added(text: bytes) -> int:
 
 
 class _SetIdOptions(Options):
-    entries_added: int | None = option("ENTRIESADDED", _entries_added, None)
+    entries_added: int | None = option("ENTRIESADDED", _parse_entries_added, None)
     max_deleted_id: int = option("MAXDELETEDID", parse_id, 0)
 
 
@@ -253,11 +252,11 @@ def xsetid(client: Client, args: list[bytes]) -> bytes:
     if entries_added is not None:
         stream.entries_added = entries_added
     stream.max_deleted_id = options.max_deleted_id or stream.max_deleted_id
-    tell(client, args[1], b"xsetid")
+    mark_metadata_modified(client, args[1], b"xsetid")
     return OK
 
 
-# -- reading
+# Reading
 
 
 @command(
@@ -270,9 +269,9 @@ def xsetid(client: Client, args: list[bytes]) -> bytes:
     categories="stream",
 )
 def xlen(client: Client, args: list[bytes]) -> bytes:
-    """XLEN key -> how many entries the stream has
+    """XLEN key -> number of entries
 
-    Return the number of messages in a stream.
+    Returns the number of messages in a stream.
     Complexity: O(1)
     """
     stream = read_stream(client, args[1])

@@ -1,7 +1,6 @@
-"""XCLAIM and XAUTOCLAIM: a consumer takes over what another one didn't acknowledge; XNACK: it gives back what it can't
-use (Redis: t_stream.c).
+"""XCLAIM, XAUTOCLAIM and XNACK: transfer or release pending entries (Redis: t_stream.c).
 
-Law: claims are propagated entry by entry, each as what it came to.
+Each claimed entry is propagated as its own XCLAIM with the resulting state.
 """
 
 from __future__ import annotations
@@ -18,19 +17,19 @@ from ...networking.client import CLIENT_TRUSTED, Client
 from ...resp.reply import array, bulk, integer
 from ...values.stream.groups import DELIVERIES_MAX
 from ...values.stream.ids import claim_command, format_entries, format_id, id_or_none, parse_id, parse_start
-from ._lookup import find_stream, tell
-from .delete import with_ids
+from ._lookup import find_stream, mark_metadata_modified
+from .delete import batch_ids
 from .groups import read_group
-from .read import consumer_of, group_moved, with_new_consumer
+from .read import ensure_consumer, setid_command, with_new_consumer
 
-CLAIMED_DEFAULT: Final = 100
+AUTOCLAIM_DEFAULT_COUNT: Final = 100
 INT_MAX: Final = (1 << 31) - 1
 ATTEMPTS_PER_CLAIM: Final = 10
-"""XAUTOCLAIM looks at so many pending entries for each that it may claim."""
+"""XAUTOCLAIM scans at most COUNT times this many pending entries."""
 
 
 class _Claims:
-    """What one command claims for a consumer: the replies, and what the journal gets."""
+    """Claims entries for one consumer, collecting the replies and the commands to propagate."""
 
     __slots__ = (
         "_active_ms",
@@ -51,7 +50,7 @@ class _Claims:
         self._client = client
         self._names = args[1], args[2]
         self._stream, self._group = read_group(client, args)
-        self._consumer, self._is_new = consumer_of(client, args[1], self._group, args[3], active_ms)
+        self._consumer, self._is_new = ensure_consumer(client, args[1], self._group, args[3], active_ms)
         self._active_ms = active_ms
         self._idle_ms = idle_ms
         self._just_ids = just_ids
@@ -74,8 +73,8 @@ class _Claims:
         elif self._client.server.journal.active:
             self.propagated.append(claim_command(*self._names, group, entry_id, group.last_id))
 
-    def dropped(self, entry_id: int) -> bool:
-        """dropped(id) -> whether it isn't in the stream; then it isn't pending any more either."""
+    def drop_if_deleted(self, entry_id: int) -> bool:
+        """Return whether an entry was deleted from the stream. If so, also remove it from the pending entries."""
         if self._stream.get(entry_id) is not None:
             return False
         if entry_id in self._group.pending:
@@ -84,15 +83,16 @@ class _Claims:
         return True
 
     def claim(self, entry_id: int, when_ms: int, deliveries: int | None = None, *, force: bool = False) -> bool:
-        """claim(id, when_ms) -> whether the consumer has the entry now, delivered at that time.
+        """Transfer an entry to the consumer with delivery time `when_ms`, and return whether that succeeded.
 
-        Not if it isn't pending, unless `force`, or was delivered too recently. Without `deliveries`, they are one more.
+        It fails if the entry has not been idle long enough, or is not pending and `force` is false. The delivery
+        count is set to `deliveries` if given, and otherwise incremented (except with JUSTID).
         """
         before = self._group.pending.get(entry_id)
         if before is None:
             if not force:
                 return False
-            # A pending entry made by force begins with one delivery (Redis: streamCreateNACK).
+            # FORCE creates a pending entry with one delivery (Redis: streamCreateNACK).
             count = 1
         else:
             if self._idle_ms and self._client.server.clock.now_ms - before[1] < self._idle_ms:
@@ -143,10 +143,9 @@ class _ClaimOptions(Options):
 def xclaim(client: Client, args: list[bytes]) -> bytes:
     """XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid] -> the claimed entries, or their IDs
 
-    Changes, or acquires, ownership of a message in a consumer group, as if the message was delivered a consumer group
-    member.
+    Changes, or acquires, ownership of a message in a consumer group, as if it had been delivered to the given consumer.
     Complexity: O(log N) with N being the number of messages in the PEL of the consumer group.
-    """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
+    """  # noqa: E501
     stream, group = read_group(client, args)
     min_idle_ms = parse_integer(args[4], "Invalid min-idle-time argument for XCLAIM")
     ids = []
@@ -172,11 +171,11 @@ def xclaim(client: Client, args: list[bytes]) -> bytes:
     claims = _Claims(client, args, max(0, min_idle_ms), when_ms if is_replayed else now_ms, just_ids=options.just_ids)
     deliveries = options.deliveries if options.deliveries >= 0 else None
     for entry_id in ids:
-        if not claims.dropped(entry_id):
+        if not claims.drop_if_deleted(entry_id):
             claims.claim(entry_id, when_ms, deliveries, force=options.force)
     if moved and not claims.changed:
         client.db.keyspace.dirty += 1
-        claims.propagated.append(group_moved(args[1], args[2], group))
+        claims.propagated.append(setid_command(args[1], args[2], group))
     if client.db.keyspace.dirty != before:
         client.propagate_as(*claims.journal_entries())
     return array(claims.replies)
@@ -186,7 +185,7 @@ class _AutoClaimOptions(Options):
     count: int = option(
         "COUNT",
         lambda text: parse_integer_between(text, 1, INT64_MAX // 16, "COUNT must be > 0"),
-        CLAIMED_DEFAULT,
+        AUTOCLAIM_DEFAULT_COUNT,
     )
     just_ids: bool = flag("JUSTID")
 
@@ -205,8 +204,8 @@ class _AutoClaimOptions(Options):
 def xautoclaim(client: Client, args: list[bytes]) -> bytes:
     """XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID] -> [next start, entries, deleted IDs]
 
-    Changes, or acquires, ownership of messages in a consumer group, as if the messages were delivered to as consumer
-    group member.
+    Changes, or acquires, ownership of idle messages in a consumer group, as if they had been delivered to the given
+    consumer.
     Complexity: O(1) if COUNT is small.
     """
     min_idle_ms = parse_integer(args[4], "Invalid min-idle-time argument for XAUTOCLAIM")
@@ -225,7 +224,7 @@ def xautoclaim(client: Client, args: list[bytes]) -> bytes:
             next_id = entry_id
             break
         attempts -= 1
-        if claims.dropped(entry_id):
+        if claims.drop_if_deleted(entry_id):
             deleted.append(bulk(format_id(entry_id)))
             rest -= 1
         elif claims.claim(entry_id, now_ms):
@@ -239,8 +238,8 @@ _FATAL: Final = b"FATAL"
 _MODES: Final = (b"SILENT", b"FAIL", _FATAL)
 
 
-def _ids_follow(args: list[bytes], first: int) -> int:
-    """How many arguments belong to XNACK's IDS: the number, and so many IDs."""
+def _id_argument_count(args: list[bytes], first: int) -> int:
+    """Return the number of arguments in `numids id ...`."""
     if first == len(args):
         raise CommandError("syntax error, missing numids after IDS")
     count = parse_integer_between(args[first], 1, INT_MAX, "numids must be a positive integer")
@@ -249,7 +248,7 @@ def _ids_follow(args: list[bytes], first: int) -> int:
     return 1 + count
 
 
-def _retry_count(text: bytes) -> int:
+def _parse_retry_count(text: bytes) -> int:
     value = parse_integer(text)
     if value < 0:
         raise CommandError("Invalid RETRYCOUNT value, must be >= 0")
@@ -257,8 +256,8 @@ def _retry_count(text: bytes) -> int:
 
 
 class _ReleaseOptions(Options):
-    ids: Sequence[bytes] = option("IDS", as_given, (), takes=_ids_follow)
-    deliveries: int | None = option("RETRYCOUNT", _retry_count, None)
+    ids: Sequence[bytes] = option("IDS", as_given, (), takes=_id_argument_count)
+    deliveries: int | None = option("RETRYCOUNT", _parse_retry_count, None)
     force: bool = flag("FORCE")
 
     @classmethod
@@ -279,11 +278,11 @@ class _ReleaseOptions(Options):
     categories="stream",
 )
 def xnack(client: Client, args: list[bytes]) -> bytes:
-    """XNACK key group <SILENT | FAIL | FATAL> IDS numids id [id ...] [RETRYCOUNT count] [FORCE] -> how many were released
+    """XNACK key group <SILENT | FAIL | FATAL> IDS numids id [id ...] [RETRYCOUNT count] [FORCE] -> number of entries released
 
     Releases pending messages back to the group's PEL without acknowledging them, making them available for re-delivery.
     Complexity: O(1) for each message ID processed.
-    """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
+    """  # noqa: E501
     stream, group = read_group(client, args, find_stream)
     mode = args[3].upper()
     if mode not in _MODES:
@@ -306,9 +305,9 @@ def xnack(client: Client, args: list[bytes]) -> bytes:
         group.release(entry_id, deliveries)
         released.append(entry_id)
     if released:
-        tell(client, args[1], b"")
+        mark_metadata_modified(client, args[1], b"")
         keyspace = client.db.keyspace
-        keyspace.ready[client.db.index, args[1]] = None  # for who waits with CLAIM
+        keyspace.ready[client.db.index, args[1]] = None  # wake clients blocked in XREADGROUP with CLAIM
         keyspace.dirty += len(released) - 1
         rest = [b"FORCE"] if options.force else []
         if options.deliveries is not None:
@@ -316,7 +315,7 @@ def xnack(client: Client, args: list[bytes]) -> bytes:
         client.propagate_as(
             *(
                 wrap_optional(args[1], *args[:4], b"IDS", b"%d" % len(texts), *texts, *rest)
-                for texts in with_ids([], released)
+                for texts in batch_ids([], released)
             )
         )
     return integer(len(released))

@@ -1,8 +1,6 @@
-"""Deleting entries of streams, and what becomes of the groups' references to them: XDEL, XDELEX, XACKDEL, XTRIM and the
-trimming of XADD (Redis: t_stream.c).
+"""XDEL, XDELEX, XACKDEL, XTRIM and the trimming options of XADD (Redis: t_stream.c).
 
-Law: the journal gets what Redis 5 knows: which entries were deleted and acknowledged, and the length or the ID that a
-stream was trimmed to.
+Effects are propagated as commands that older Redis versions understand: XDEL, XACK, XSETID and exact XTRIM.
 """
 
 from __future__ import annotations
@@ -22,29 +20,29 @@ from ...values.stream.stream import Stream
 from ._lookup import find_stream, read_stream
 
 BLOCKS_TRIMMED_MAX: Final = 100
-"""Approximate trimming stops after so many blocks unless LIMIT says otherwise."""
+"""Without LIMIT, approximate trimming stops after this many blocks."""
 LIMIT_IF_UNBOUNDED: Final = 10_000
 LIMIT_MAX: Final = 1_000_000
 
 PROPAGATED_MAX_IDS: Final = 1000
-"""The journal gets so many IDs in a command."""
+"""The most IDs in one propagated command."""
 
 KEEPREF, DELREF, ACKED = REFERENCES = (b"KEEPREF", b"DELREF", b"ACKED")
-"""An entry is deleted: whatever groups say of it; and they forget it; or only if all have acknowledged it."""
+"""How deletion treats consumer groups: keep their references, remove them, or only delete acknowledged entries."""
 
-NOT_THERE, DELETED, REFERENCED = -1, 1, 2
-"""What XDELEX and XACKDEL say of an ID."""
+NOT_FOUND, DELETED, REFERENCED = -1, 1, 2
+"""The replies of XDELEX and XACKDEL for each ID."""
 
 
-def with_ids(words: list[bytes], ids: Iterable[int]) -> Iterator[list[bytes]]:
-    """with_ids([b"XDEL", key], ids) -> the command for these IDs, or several, for the journal."""
+def batch_ids(words: list[bytes], ids: Iterable[int]) -> Iterator[list[bytes]]:
+    """Yield commands made of `words` and a batch of the IDs."""
     texts = [*map(format_id, ids)]
     for first in range(0, len(texts), PROPAGATED_MAX_IDS):
         yield [*words, *texts[first : first + PROPAGATED_MAX_IDS]]
 
 
 class Deletion:
-    """Deletion(b"DELREF", key, stream): one command's; `effects` is what the journal gets."""
+    """Deletes entries under a reference policy and collects the commands to propagate in `effects`."""
 
     __slots__ = ("_name", "_references", "_stream", "effects")
 
@@ -55,7 +53,7 @@ class Deletion:
         self.effects: list[list[bytes]] = []
 
     def choose(self, ids: list[int], count: int) -> list[int]:
-        """choose(ids, 10) -> the first ten of them, at most, that may be deleted; with DELREF groups forget those."""
+        """Return up to `count` of the IDs that may be deleted. With DELREF, also remove them from all groups."""
         if self._references == ACKED:
             return self._stream.unreferenced(ids)[:count]
         chosen = ids[:count]
@@ -63,41 +61,41 @@ class Deletion:
             for group_name, group in self._stream.groups.items():
                 if not group.pending.keys().isdisjoint(chosen):
                     known = [entry_id for entry_id in chosen if group.acknowledge(entry_id)]
-                    self.effects += with_ids([b"XACK", self._name, group_name], known)
+                    self.effects += batch_ids([b"XACK", self._name, group_name], known)
         return chosen
 
     def delete(self, ids: list[int]) -> set[int]:
-        """delete(ids) -> those that were there."""
+        """Delete entries and return the IDs that existed."""
         deleted = self._stream.delete(ids)
-        self.effects += with_ids([b"XDEL", self._name], sorted(deleted))
+        self.effects += batch_ids([b"XDEL", self._name], sorted(deleted))
         return deleted
 
     def trim(self, length: int | None, first_id: int, limit: int) -> int:
-        """trim(1000, 0, 0) -> how many entries were deleted, so that 1000 are left if those may go."""
+        """Trim to `length` entries, or to `first_id` if that is None, as the policy allows. Return the count deleted."""
         stream = self._stream
-        # Most of what goes concerns no group any more, and goes in whole blocks.
+        # Entries before the first referenced one can be removed in whole blocks.
         free_id = stream.first_referenced(unread=self._references == ACKED)
         free_id = min(free_id, first_id) if length is None else free_id
         deleted = stream.trim(length, free_id, whole_blocks=True, limit=limit)
-        apart: list[int] = []
+        scattered: list[int] = []
         if not limit or deleted < limit:
-            more, apart = stream.trim_chosen(length, first_id, limit and limit - deleted, self.choose)
+            more, scattered = stream.trim_chosen(length, first_id, limit and limit - deleted, self.choose)
             deleted += more
-        if apart:
-            # XDEL notes the highest ID, trimming doesn't; 0-0 would say that nothing is to be set.
-            self.effects += with_ids([b"XDEL", self._name], apart)
+        if scattered:
+            # XDEL updates the maximum deleted ID but trimming does not, so restore it. XSETID would ignore 0-0.
+            self.effects += batch_ids([b"XDEL", self._name], scattered)
             highest = format_id(max(1, stream.max_deleted_id))
             self.effects.append([b"XSETID", self._name, format_id(stream.last_id), b"MAXDELETEDID", highest])
-        if deleted > len(apart):
+        if deleted > len(scattered):
             self.effects.append([b"XTRIM", self._name, b"MAXLEN", b"=", b"%d" % stream.length])
         return deleted
 
 
-# -- trimming
+# Trimming
 
 
 class Trimming:
-    """MAXLEN, MINID, LIMIT and what is said of references, as XADD and XTRIM have them."""
+    """The trimming options shared by XADD and XTRIM: MAXLEN, MINID, LIMIT and the reference policy."""
 
     __slots__ = ("approximate", "first_id", "length", "limit", "references", "threshold_at")
 
@@ -108,10 +106,10 @@ class Trimming:
         self.limit: int | None = None
         self.references: bytes | None = None
         self.threshold_at = 0
-        """The argument that is the length or the ID; 0 if nothing is trimmed."""
+        """The position of the threshold argument, or 0 if there is no trimming."""
 
     def parse(self, args: Sequence[bytes], at: int) -> int:
-        """parse(args, at) -> the position after the option that begins there; `at` itself if none does."""
+        """Parse the option at position `at` and return the position after it, or `at` if there is none."""
         word = args[at].upper()
         rest = len(args) - at - 1
         if word in (b"MAXLEN", b"MINID") and rest:
@@ -138,7 +136,7 @@ class Trimming:
         return at
 
     def check(self, client: Client | None = None) -> None:
-        """check(client): whether the options fit each other. A primary's exact trimming may still have its LIMIT."""
+        """Reject incompatible options. A replicated exact trim may still carry its original LIMIT."""
         if self.limit and not self.threshold_at:
             raise CommandError("syntax error, LIMIT cannot be used without specifying a trimming strategy")
         is_trusted = client is not None and client.flags & CLIENT_TRUSTED
@@ -146,7 +144,7 @@ class Trimming:
             raise CommandError("syntax error, LIMIT cannot be used without the special ~ option")
 
     def _limit(self, client: Client) -> int:
-        """How many entries may be deleted at a time; 0: any number. What a primary did is done whole."""
+        """Return the most entries to delete, or 0 for no limit. Replicated commands are never limited."""
         if not self.approximate or client.flags & CLIENT_TRUSTED:
             return 0
         if self.limit is not None:
@@ -155,13 +153,13 @@ class Trimming:
         return min(limit, LIMIT_MAX) if limit else LIMIT_IF_UNBOUNDED
 
     def trim(self, client: Client, stream: Stream) -> int:
-        """trim(client, stream) -> how many entries were deleted, whatever groups say of them."""
+        """Trim without regard to consumer groups, and return the number of entries deleted."""
         if self.length is not None and stream.length <= self.length:
             return 0
         return stream.trim(self.length, self.first_id or 0, whole_blocks=self.approximate, limit=self._limit(client))
 
     def trim_referenced(self, client: Client, name: bytes, stream: Stream) -> tuple[int, list[list[bytes]]]:
-        """trim_referenced(client, key, stream) -> how many entries were deleted, and what the journal gets of it."""
+        """Trim under the reference policy. Return the number of entries deleted and the commands to propagate."""
         if self.references in (None, KEEPREF):
             deleted = self.trim(client, stream)
             return deleted, [[b"XTRIM", name, b"MAXLEN", b"=", b"%d" % stream.length]] if deleted else []
@@ -171,7 +169,7 @@ class Trimming:
         return deleted, deletion.effects
 
     def propagated(self, args: list[bytes], stream: Stream) -> list[bytes]:
-        """propagated(args, stream) -> the arguments with what an approximate trimming came to, exactly."""
+        """Return the arguments with an approximate threshold replaced by its exact result."""
         if not self.approximate:
             return args
         changed = [*args]
@@ -194,11 +192,11 @@ class Trimming:
     tips=("nondeterministic_output",),
 )
 def xtrim(client: Client, args: list[bytes]) -> bytes:
-    """XTRIM key <MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED] -> how many entries were deleted
+    """XTRIM key <MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED] -> number of entries deleted
 
     Deletes messages from the beginning of a stream.
-    Complexity: O(N), with N being the number of evicted entries; a hundred at a time, as they are stored.
-    """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
+    Complexity: O(N), with N being the number of evicted entries. Whole blocks are removed at once.
+    """  # noqa: E501
     trimming = Trimming()
     at = 2
     while at < len(args):
@@ -218,15 +216,15 @@ def xtrim(client: Client, args: list[bytes]) -> bytes:
     else:
         deleted, effects = trimming.trim_referenced(client, args[1], stream)
     if deleted:
-        _deleted(client, args[1], deleted)
+        _mark_deleted(client, args[1], deleted)
         client.propagate_as(*effects)
     return integer(deleted)
 
 
-# -- deleting
+# Deleting
 
 
-def _deleted(client: Client, name: bytes, count: int) -> None:
+def _mark_deleted(client: Client, name: bytes, count: int) -> None:
     client.db.mark_modified(name)
     client.db.keyspace.dirty += count - 1
     client.db.unpacked.recent[name] = None
@@ -242,7 +240,7 @@ def _deleted(client: Client, name: bytes, count: int) -> None:
     categories="stream",
 )
 def xdel(client: Client, args: list[bytes]) -> bytes:
-    """XDEL key id [id ...] -> how many of them were there
+    """XDEL key id [id ...] -> number of entries deleted
 
     Returns the number of messages after removing them from a stream.
     Complexity: O(1) for each single item to delete in the stream, regardless of the stream size.
@@ -252,12 +250,12 @@ def xdel(client: Client, args: list[bytes]) -> bytes:
         return ZERO
     deleted = stream.delete([*map(parse_id, args[2:])])
     if deleted:
-        _deleted(client, args[1], len(deleted))
+        _mark_deleted(client, args[1], len(deleted))
     return integer(len(deleted))
 
 
-def _ids_follow(args: list[bytes], first: int) -> int:
-    """How many arguments belong to IDS: the number, and so many IDs."""
+def _id_argument_count(args: list[bytes], first: int) -> int:
+    """Return the number of arguments in `numids id ...`."""
     if first == len(args):
         return 1
     count = parse_integer_between(args[first], 1, INT64_MAX, "Number of IDs must be a positive integer")
@@ -268,21 +266,21 @@ def _ids_follow(args: list[bytes], first: int) -> int:
 
 class _DeletionOptions(Options):
     references: bytes = choice({word.decode(): word for word in REFERENCES}, KEEPREF, once=True)
-    ids: Sequence[bytes] = option("IDS", as_given, (), takes=_ids_follow)
+    ids: Sequence[bytes] = option("IDS", as_given, (), takes=_id_argument_count)
 
 
-def _deletion_options(args: list[bytes], first: int) -> tuple[bytes, Sequence[bytes]]:
-    """What is to become of references, and the IDs."""
+def _parse_deletion_options(args: list[bytes], first: int) -> tuple[bytes, Sequence[bytes]]:
+    """Parse the reference policy and the IDs."""
     options = _DeletionOptions.parse(args, first)
     if not options.ids:
         raise CommandError("IDS option is required")
     return options.references, options.ids[1:]
 
 
-def _told(client: Client, name: bytes, deletion: Deletion, deleted: set[int]) -> None:
-    """After a command that deleted or acknowledged something, or nothing."""
+def _commit(client: Client, name: bytes, deletion: Deletion, deleted: set[int]) -> None:
+    """Record and propagate the effects of XDELEX or XACKDEL, if any."""
     if deleted:
-        _deleted(client, name, len(deleted))
+        _mark_deleted(client, name, len(deleted))
     elif deletion.effects:
         client.db.keyspace.dirty += 1
     if deletion.effects:
@@ -300,25 +298,25 @@ def _told(client: Client, name: bytes, deletion: Deletion, deleted: set[int]) ->
     categories="stream",
 )
 def xdelex(client: Client, args: list[bytes]) -> bytes:
-    """XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id ...] -> for each ID 1, -1 if it isn't there, 2 if a group needs it
+    """XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id ...] -> for each ID, 1 if deleted, -1 if missing, 2 if still referenced
 
     Deletes one or multiple entries from the stream.
     Complexity: O(1) for each single item to delete in the stream, regardless of the stream size.
-    """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
+    """  # noqa: E501
     stream = find_stream(client, args[1])
-    references, texts = _deletion_options(args, 2)
+    references, texts = _parse_deletion_options(args, 2)
     if stream is None:
-        return array([integer(NOT_THERE)] * len(texts))
+        return array([integer(NOT_FOUND)] * len(texts))
     ids = [*map(parse_id, texts)]
     deletion = Deletion(references, args[1], stream)
     chosen = {*deletion.choose(ids, len(ids))}
     deleted = deletion.delete([*chosen])
-    _told(client, args[1], deletion, deleted)
+    _commit(client, args[1], deletion, deleted)
     replies = []
     left = {*deleted}
     for entry_id in ids:
-        # An ID that is named twice isn't there the second time.
-        replies.append(DELETED if entry_id in left else NOT_THERE if entry_id in chosen else REFERENCED)
+        # A repeated ID is reported as missing the second time.
+        replies.append(DELETED if entry_id in left else NOT_FOUND if entry_id in chosen else REFERENCED)
         left.discard(entry_id)
     return array([*map(integer, replies)])
 
@@ -334,25 +332,25 @@ def xdelex(client: Client, args: list[bytes]) -> bytes:
     categories="stream",
 )
 def xackdel(client: Client, args: list[bytes]) -> bytes:
-    """XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...] -> for each ID 1, -1 if it wasn't pending, 2 if another group needs it
+    """XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...] -> for each ID, 1 if deleted, -1 if not pending, 2 if still referenced
 
     Acknowledges and deletes one or multiple messages for a stream consumer group.
     Complexity: O(1) for each message ID processed.
-    """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
+    """  # noqa: E501
     stream = read_stream(client, args[1])
-    references, texts = _deletion_options(args, 3)
+    references, texts = _parse_deletion_options(args, 3)
     group = None if stream is None else stream.groups.get(args[2])
     if stream is None or group is None:
-        return array([integer(NOT_THERE)] * len(texts))
+        return array([integer(NOT_FOUND)] * len(texts))
     ids = [*map(parse_id, texts)]
     deletion = Deletion(references, args[1], stream)
     acknowledged = [group.acknowledge(entry_id) for entry_id in ids]
     own = [entry_id for entry_id, was_pending in zip(ids, acknowledged, strict=True) if was_pending]
-    deletion.effects += with_ids([b"XACK", args[1], args[2]], own)
+    deletion.effects += batch_ids([b"XACK", args[1], args[2]], own)
     chosen = {*deletion.choose(own, len(own))}
-    _told(client, args[1], deletion, deletion.delete([*chosen]))
+    _commit(client, args[1], deletion, deletion.delete([*chosen]))
     replies = [
-        NOT_THERE if not was_pending else DELETED if entry_id in chosen else REFERENCED
+        NOT_FOUND if not was_pending else DELETED if entry_id in chosen else REFERENCED
         for entry_id, was_pending in zip(ids, acknowledged, strict=True)
     ]
     return array([*map(integer, replies)])

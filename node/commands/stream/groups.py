@@ -1,6 +1,6 @@
-"""Commands of consumer groups: XGROUP, XACK, XPENDING (Redis: t_stream.c); see also `stream_claims`.
+"""Consumer group commands: XGROUP, XACK and XPENDING (Redis: t_stream.c).
 
-Law: what concerns groups only is no change to who watches the key, as in Redis.
+As in Redis, changes that only affect consumer groups do not fail WATCH.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from ...resp.reply import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, integer
 from ...values.stream.groups import READ_UNKNOWN, Group
 from ...values.stream.ids import format_id, parse_any_id, parse_end, parse_id, parse_start
 from ...values.stream.stream import Stream
-from ._lookup import StreamOfKey, find_stream, read_stream, tell
-from .read import consumer_of
+from ._lookup import StreamLookup, find_stream, mark_metadata_modified, read_stream
+from .read import ensure_consumer
 
 
 def _no_group(name: bytes, group_name: bytes) -> CommandError:
@@ -24,26 +24,26 @@ def _no_group(name: bytes, group_name: bytes) -> CommandError:
 
 
 def no_group_for_key(name: bytes, group_name: bytes) -> CommandError:
-    """no_group_for_key(key, b"group") -> the error where the key exists, but not the group."""
+    """Return the error for an existing key without the group."""
     return CommandError(f"No such consumer group '{as_text(group_name)}' for key name '{as_text(name)}'", "NOGROUP")
 
 
-def read_group(client: Client, args: list[bytes], of_key: StreamOfKey = read_stream) -> tuple[Stream, Group]:
-    """read_group(client, args) -> the stream and the group that a command's first arguments name; or NOGROUP.
+def read_group(client: Client, args: list[bytes], lookup: StreamLookup = read_stream) -> tuple[Stream, Group]:
+    """Return the stream and group named by a command's first two arguments, or raise NOGROUP.
 
-    With `find_stream` a missing key isn't counted as a miss.
+    Pass `find_stream` as `lookup` to avoid counting a keyspace hit or miss.
     """
-    stream = of_key(client, args[1])
+    stream = lookup(client, args[1])
     group = None if stream is None else stream.groups.get(args[2])
     if stream is None or group is None:
         raise _no_group(args[1], args[2])
     return stream, group
 
 
-# -- XGROUP
+# XGROUP
 
 
-def _entries_read(text: bytes) -> int:
+def _parse_entries_read(text: bytes) -> int:
     value = parse_integer(text)
     if value < 0 and value != READ_UNKNOWN:
         raise CommandError("value for ENTRIESREAD must be positive or -1")
@@ -51,21 +51,21 @@ def _entries_read(text: bytes) -> int:
 
 
 class _SetIdOptions(Options):
-    entries_read: int = option("ENTRIESREAD", _entries_read, READ_UNKNOWN)
+    entries_read: int = option("ENTRIESREAD", _parse_entries_read, READ_UNKNOWN)
 
 
 class _CreateOptions(_SetIdOptions):
     makes_stream: bool = flag("MKSTREAM")
 
 
-def _options(client: Client, args: list[bytes], kind: type[_SetIdOptions]) -> _SetIdOptions:
+def _parse_options(client: Client, args: list[bytes], kind: type[_SetIdOptions]) -> _SetIdOptions:
     options, stopped = kind.leading(args, 5)
     if stopped < len(args):
         raise subcommand_error(args)
     return options
 
 
-def _existing(client: Client, args: list[bytes]) -> Stream:
+def _require_stream(client: Client, args: list[bytes]) -> Stream:
     stream = find_stream(client, args[2])
     if stream is None:
         raise CommandError(
@@ -75,8 +75,8 @@ def _existing(client: Client, args: list[bytes]) -> Stream:
     return stream
 
 
-def _existing_group(client: Client, args: list[bytes]) -> tuple[Stream, Group]:
-    stream = _existing(client, args)
+def _require_group(client: Client, args: list[bytes]) -> tuple[Stream, Group]:
+    stream = _require_stream(client, args)
     group = stream.groups.get(args[3])
     if group is None:
         raise no_group_for_key(args[2], args[3])
@@ -98,9 +98,9 @@ def xgroup_create(client: Client, args: list[bytes]) -> bytes:
     Creates a consumer group.
     Complexity: O(1)
     """
-    options = _options(client, args, _CreateOptions)
+    options = _parse_options(client, args, _CreateOptions)
     assert isinstance(options, _CreateOptions)
-    stream = find_stream(client, args[2]) if options.makes_stream else _existing(client, args)
+    stream = find_stream(client, args[2]) if options.makes_stream else _require_stream(client, args)
     if args[4] == b"$":
         last_id = 0 if stream is None else stream.last_id
     else:
@@ -111,7 +111,7 @@ def xgroup_create(client: Client, args: list[bytes]) -> bytes:
     elif args[3] in stream.groups:
         raise CommandError("Consumer Group name already exists", "BUSYGROUP")
     else:
-        tell(client, args[2], b"xgroup-create")
+        mark_metadata_modified(client, args[2], b"xgroup-create")
     stream.groups[args[3]] = Group(last_id, min(options.entries_read, stream.entries_added))
     return OK
 
@@ -131,11 +131,11 @@ def xgroup_setid(client: Client, args: list[bytes]) -> bytes:
     Sets the last-delivered ID of a consumer group.
     Complexity: O(1)
     """
-    options = _options(client, args, _SetIdOptions)
-    stream, group = _existing_group(client, args)
+    options = _parse_options(client, args, _SetIdOptions)
+    stream, group = _require_group(client, args)
     group.last_id = stream.last_id if args[4] == b"$" else parse_any_id(args[4])
     group.entries_read = min(options.entries_read, stream.entries_added)
-    tell(client, args[2], b"xgroup-setid")
+    mark_metadata_modified(client, args[2], b"xgroup-setid")
     return OK
 
 
@@ -154,14 +154,14 @@ def xgroup_destroy(client: Client, args: list[bytes]) -> bytes:
     Destroys a consumer group.
     Complexity: O(N) where N is the number of entries in the group's pending entries list (PEL).
     """
-    stream = _existing(client, args)
+    stream = _require_stream(client, args)
     group = stream.groups.pop(args[3], None)
     if group is None:
         return ZERO
     db = client.db
     if db.keyspace.free_later is not None:
         db.keyspace.free_later(group, 0)
-    tell(client, args[2], b"xgroup-destroy")
+    mark_metadata_modified(client, args[2], b"xgroup-destroy")
     if args[2] in db.blocked:
         db.keyspace.ready[db.index, args[2]] = None
     return ONE
@@ -177,15 +177,15 @@ def xgroup_destroy(client: Client, args: list[bytes]) -> bytes:
     categories="stream",
 )
 def xgroup_createconsumer(client: Client, args: list[bytes]) -> bytes:
-    """XGROUP CREATECONSUMER key group consumer -> 1, or 0 if there is one of that name
+    """XGROUP CREATECONSUMER key group consumer -> 1, or 0 if the consumer already exists
 
     Creates a consumer in a consumer group.
     Complexity: O(1)
     """
-    _, group = _existing_group(client, args)
+    _, group = _require_group(client, args)
     if args[4] in group.consumers:
         return ZERO
-    consumer_of(client, args[2], group, args[4], client.server.clock.now_ms)
+    ensure_consumer(client, args[2], group, args[4], client.server.clock.now_ms)
     return ONE
 
 
@@ -199,16 +199,16 @@ def xgroup_createconsumer(client: Client, args: list[bytes]) -> bytes:
     categories="stream",
 )
 def xgroup_delconsumer(client: Client, args: list[bytes]) -> bytes:
-    """XGROUP DELCONSUMER key group consumer -> how many entries were pending with it
+    """XGROUP DELCONSUMER key group consumer -> number of pending entries that the consumer had
 
     Deletes a consumer from a consumer group.
     Complexity: O(1)
     """
-    _, group = _existing_group(client, args)
+    _, group = _require_group(client, args)
     if args[4] not in group.consumers:
         return ZERO
     pending = group.remove_consumer(args[4])
-    tell(client, args[2], b"xgroup-delconsumer")
+    mark_metadata_modified(client, args[2], b"xgroup-delconsumer")
     return integer(pending)
 
 
@@ -222,7 +222,7 @@ def xgroup_help(client: Client, args: list[bytes]) -> bytes:
     return container_help(client)
 
 
-# -- XACK, XPENDING
+# XACK, XPENDING
 
 
 @command(
@@ -236,7 +236,7 @@ def xgroup_help(client: Client, args: list[bytes]) -> bytes:
     categories="stream",
 )
 def xack(client: Client, args: list[bytes]) -> bytes:
-    """XACK key group id [id ...] -> how many of them were pending
+    """XACK key group id [id ...] -> number of entries acknowledged
 
     Returns the number of messages that were successfully acknowledged by the consumer group member of a stream.
     Complexity: O(1) for each message ID processed.

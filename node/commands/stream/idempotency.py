@@ -1,6 +1,6 @@
-"""XADD's IDMP and IDMPAUTO, XCFGSET and XIDMPRECORD: what a producer sends again is added once (Redis 8.6: t_stream.c).
+"""Idempotent producers: XADD's IDMP and IDMPAUTO options, XCFGSET and XIDMPRECORD (Redis 8.6: t_stream.c).
 
-Law: the journal gets an entry without these options, and its idempotent ID by itself, for those who know such.
+An entry is propagated as a plain XADD, followed by an optional XIDMPRECORD for receivers that support it.
 """
 
 from __future__ import annotations
@@ -22,37 +22,34 @@ from ...values.stream.block import UINT64_MAX
 from ...values.stream.idempotency import DURATION_MAX_SECONDS, ENTRIES_MAX, Producers
 from ...values.stream.ids import format_id, parse_id
 from ...values.stream.stream import Stream
-from ._lookup import find_stream, tell
+from ._lookup import find_stream, mark_metadata_modified
 
-_ARGUMENTS_OF: Final = {b"IDMPAUTO": 1, b"IDMP": 2}
+_ARGUMENT_COUNTS: Final = {b"IDMPAUTO": 1, b"IDMP": 2}
 
 
 def idempotence_end(args: Sequence[bytes], at: int) -> int:
-    """idempotence_end(args, at) -> the position after IDMP or IDMPAUTO, if it begins there; else `at`."""
-    after = at + 1 + _ARGUMENTS_OF.get(args[at].upper(), len(args))
+    """Return the position after an IDMP or IDMPAUTO option at `at`, or `at` if there is none."""
+    after = at + 1 + _ARGUMENT_COUNTS.get(args[at].upper(), len(args))
     return after if after <= len(args) else at
 
 
-def _rotated(value: int) -> int:
+def _rotate_left(value: int) -> int:
     return (value << 1 | value >> 63) & UINT64_MAX
 
 
 def content_id(entry: Sequence[bytes]) -> bytes:
-    """content_id([field, value, ...]) -> 16 bytes, the same for the same pairs in any order, and the same as Redis's.
-
-    Redis: createIdempotencyHash.
-    """
+    """Hash an entry's field-value pairs to 16 bytes, regardless of their order (Redis: createIdempotencyHash)."""
     sum_low = sum_high = xor_low = xor_high = 0
     for field, value in zip(entry[::2], entry[1::2], strict=True):
         digest = xxhash.xxh3_128_intdigest(b"%b%b%b" % (field, pack("<q", len(field)), value))
         low, high = digest & UINT64_MAX, digest >> 64
         sum_low, sum_high = sum_low + low, sum_high + high
         xor_low, xor_high = xor_low ^ low, xor_high ^ high
-    return pack("<QQ", sum_low & UINT64_MAX ^ _rotated(xor_high), sum_high & UINT64_MAX ^ _rotated(xor_low))
+    return pack("<QQ", sum_low & UINT64_MAX ^ _rotate_left(xor_high), sum_high & UINT64_MAX ^ _rotate_left(xor_low))
 
 
 class Idempotence:
-    """Idempotence([b"IDMP", producer, id]), or of b"IDMPAUTO" and the producer."""
+    """A parsed `IDMP producer id` or `IDMPAUTO producer` option."""
 
     __slots__ = ("_id", "producer")
 
@@ -66,12 +63,12 @@ class Idempotence:
             raise CommandError(f"syntax error, {word} requires a non-empty idempotent ID")
 
     def id_of(self, entry: Sequence[bytes]) -> bytes:
-        """id_of([field, value, ...]) -> the entry's idempotent ID."""
+        """Return the explicit idempotent ID, or derive one from the entry."""
         return content_id(entry) if self._id is None else self._id
 
 
-def producers_of(client: Client, stream: Stream) -> Producers:
-    """producers_of(client, stream) -> its producers; from now on it has some."""
+def ensure_producers(client: Client, stream: Stream) -> Producers:
+    """Return a stream's producer table, creating it if necessary."""
     if stream.producers is None:
         config = client.server.config
         stream.producers = Producers(config.stream_idmp_duration, config.stream_idmp_maxsize)
@@ -81,25 +78,27 @@ def producers_of(client: Client, stream: Stream) -> Producers:
 def record(client: Client, name: bytes, stream: Stream, ids: tuple[bytes, bytes, int]) -> list[list[bytes]]:
     """Record (producer ID, idempotent ID, entry ID) in a stream, and return the journal entries for that."""
     producer, idempotent_id, entry_id = ids
-    producers = producers_of(client, stream)
+    producers = ensure_producers(client, stream)
     entries = [] if producers.added else [configuration_entry(name, producers)]
     producers.record(producer, idempotent_id, entry_id, client.server.clock.now_ms)
     return [*entries, wrap_optional(name, b"XIDMPRECORD", name, producer, idempotent_id, format_id(entry_id))]
 
 
-def _between(name: str, most: int, unit: str) -> Callable[[bytes], int]:
+def _range_parser(name: str, high: int, unit: str) -> Callable[[bytes], int]:
     def parse(text: bytes) -> int:
         value = parse_integer(text)
-        if not 1 <= value <= most:
-            raise CommandError(f"{name} must be between 1 and {most} {unit}")
+        if not 1 <= value <= high:
+            raise CommandError(f"{name} must be between 1 and {high} {unit}")
         return value
 
     return parse
 
 
 class _Configuration(Options):
-    durations: Sequence[int] = repeated("IDMP-DURATION", _between("IDMP-DURATION", DURATION_MAX_SECONDS, "seconds"))
-    sizes: Sequence[int] = repeated("IDMP-MAXSIZE", _between("IDMP-MAXSIZE", ENTRIES_MAX, "entries"))
+    durations: Sequence[int] = repeated(
+        "IDMP-DURATION", _range_parser("IDMP-DURATION", DURATION_MAX_SECONDS, "seconds")
+    )
+    sizes: Sequence[int] = repeated("IDMP-MAXSIZE", _range_parser("IDMP-MAXSIZE", ENTRIES_MAX, "entries"))
 
 
 @command(
@@ -128,10 +127,10 @@ def xcfgset(client: Client, args: list[bytes]) -> bytes:
     if not options.durations and not options.sizes:
         raise CommandError("At least one parameter must be specified")
     is_new = stream.producers is None
-    producers = producers_of(client, stream)
+    producers = ensure_producers(client, stream)
     duration_seconds = options.durations[0] if options.durations else producers.duration_seconds
     if producers.configure(duration_seconds, options.sizes[0] if options.sizes else producers.entries_max) or is_new:
-        tell(client, args[1], b"")
+        mark_metadata_modified(client, args[1], b"")
         client.propagate_as(configuration_entry(args[1], producers))
     return OK
 
@@ -161,14 +160,14 @@ def xidmprecord(client: Client, args: list[bytes]) -> bytes:
     stream = find_stream(client, name)
     if stream is None:
         raise NoSuchKeyError
-    # What a primary recorded may have been deleted since.
+    # A replicated record may refer to an entry that has since been deleted.
     if not client.flags & CLIENT_TRUSTED and stream.get(entry_id) is None:
         raise CommandError("No such message in stream")
-    known = producers_of(client, stream).find(producer, idempotent_id, client.server.clock.now_ms)
+    known = ensure_producers(client, stream).find(producer, idempotent_id, client.server.clock.now_ms)
     # An ID that has expired on the primary may still be known here, if this node's clock is behind.
     if known not in (None, entry_id) and not client.flags & CLIENT_TRUSTED:
         raise CommandError("IID already exists for this producer with a different stream ID")
     if known != entry_id:
         client.propagate_as(*record(client, name, stream, (producer, idempotent_id, entry_id)))
-        tell(client, name, b"")
+        mark_metadata_modified(client, name, b"")
     return OK

@@ -1,4 +1,4 @@
-"""XINFO: a stream, its groups and their consumers, as they are (Redis: xinfoCommand in t_stream.c)."""
+"""XINFO subcommands (Redis: xinfoCommand in t_stream.c)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from .groups import no_group_for_key
 FULL_DEFAULT_COUNT: Final = 10
 ID_BYTES: Final = 16
 NODES_COUNTED_MAX: Final = 256
-"""Of more blocks than this, the nodes that Redis would have for them are extrapolated."""
+"""For more blocks than this, the radix tree's node count is extrapolated."""
 
 _PRODUCERS_FIELDS: Final = [
     *map(bulk, (b"idmp-duration", b"idmp-maxsize", b"pids-tracked", b"iids-tracked", b"iids-added", b"iids-duplicates"))
@@ -30,19 +30,19 @@ _PRODUCERS_FIELDS: Final = [
 
 
 def radix_tree_nodes(block_ids: list[int]) -> int:
-    """radix_tree_nodes([id, ...]) -> how many nodes Redis's radix tree has for blocks with these IDs. O(n), bounded."""
+    """Estimate the number of nodes in Redis's radix tree for blocks with these IDs."""
     counted = block_ids[:NODES_COUNTED_MAX]
     keys = [each.to_bytes(ID_BYTES) for each in counted]
-    alike = [ID_BYTES - ((one ^ other).bit_length() + 7) // 8 for one, other in pairwise(counted)]
-    branches = {key[:size] for key, size in zip(keys, alike, strict=False)}
+    shared_bytes = [ID_BYTES - ((one ^ other).bit_length() + 7) // 8 for one, other in pairwise(counted)]
+    branches = {key[:size] for key, size in zip(keys, shared_bytes, strict=False)}
     count = 0
     for node in (*branches, *keys):
         above = next((size for size in range(len(node) - 1, -1, -1) if node[:size] in branches), -1)
-        count += 1 + (len(node) > above + 1)  # the node, and one for what it has in common with no other
+        count += 1 + (len(node) > above + 1)  # plus a compressed node for any unshared bytes
     return count * len(block_ids) // len(keys) if keys else 1
 
 
-def _existing(client: Client, args: list[bytes]) -> Stream:
+def _require_stream(client: Client, args: list[bytes]) -> Stream:
     stream = read_stream(client, args[2])
     if stream is None:
         raise NoSuchKeyError
@@ -64,7 +64,7 @@ def _inactive_ms(consumer: Consumer, now_ms: int) -> int:
 
 
 def _pending(group: Group, count: int, owner: Consumer | None = None) -> bytes:
-    """Pending entries, with their consumers unless one is given; all of them for a count of 0."""
+    """Encode up to `count` pending entries, or all for 0. Consumer names are included unless `owner` is given."""
     found = []
     for entry_id in islice(group.pending_from(0, owner), count or None):
         consumer, when_ms, deliveries = group.delivery(entry_id)
@@ -100,7 +100,7 @@ def _full_group(client: Client, stream: Stream, name: bytes, count: int) -> byte
 
 
 def _producers_fields(client: Client, producers: Producers | None) -> list[bytes]:
-    """What Redis 8.6 tells of idempotent IDs; a stream without any is described as by Redis 7."""
+    """Encode Redis 8.6's idempotence fields. They are omitted, as in Redis 7, if the stream has no producers."""
     if producers is None:
         return []
     producers.expire(client.server.clock.now_ms)
@@ -109,8 +109,8 @@ def _producers_fields(client: Client, producers: Producers | None) -> list[bytes
     return [part for name, value in zip(_PRODUCERS_FIELDS, values, strict=True) for part in (name, integer(value))]
 
 
-def _full_count(args: list[bytes]) -> int | None:
-    """What FULL and COUNT say; None if they aren't there."""
+def _parse_full_count(args: list[bytes]) -> int | None:
+    """Parse `FULL [COUNT count]` into the count, or return None without FULL."""
     words = [*map(bytes.upper, args[3:])]
     if not words:
         return None
@@ -137,8 +137,8 @@ def xinfo_stream(client: Client, args: list[bytes]) -> bytes:
     Returns information about a stream.
     Complexity: O(1)
     """
-    stream = _existing(client, args)
-    count = _full_count(args)
+    stream = _require_stream(client, args)
+    count = _parse_full_count(args)
     blocks = stream.block_ids()
     fields = [
         *(bulk(b"length"), integer(stream.length)),
@@ -179,7 +179,7 @@ def xinfo_groups(client: Client, args: list[bytes]) -> bytes:
     Returns a list of the consumer groups of a stream.
     Complexity: O(1)
     """
-    stream = _existing(client, args)
+    stream = _require_stream(client, args)
     return array(
         [
             client.resp.map(
@@ -211,7 +211,7 @@ def xinfo_consumers(client: Client, args: list[bytes]) -> bytes:
     Returns a list of the consumers in a consumer group.
     Complexity: O(1)
     """
-    group = _existing(client, args).groups.get(args[3])
+    group = _require_stream(client, args).groups.get(args[3])
     if group is None:
         raise no_group_for_key(args[2], args[3])
     if not group.consumers:

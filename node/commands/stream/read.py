@@ -1,7 +1,6 @@
-"""XREAD and XREADGROUP: what is new in several streams, or the wait for it (Redis: xreadCommand in t_stream.c).
+"""XREAD and XREADGROUP (Redis: xreadCommand in t_stream.c).
 
-Law: XREADGROUP is never propagated itself, but as what it came to: XCLAIM for each entry that is pending now, XGROUP
-SETID where none is.
+XREADGROUP is propagated as its effects: an XCLAIM for each entry that became pending, or XGROUP SETID with NOACK.
 """
 
 from __future__ import annotations
@@ -19,46 +18,46 @@ from ...values.stream.block import ID_MAX, Entries, Entry
 from ...values.stream.groups import DELIVERIES_MAX, Consumer, Group
 from ...values.stream.ids import claim_command, format_entries, format_id, parse_id
 from ...values.stream.stream import Stream
-from ._lookup import entries_array, read_stream, tell
+from ._lookup import entries_array, mark_metadata_modified, read_stream
 
-REMEMBERED_REQUESTS: Final = 256
-REMEMBERED_MAX_BYTES: Final = 512
-REMEMBERED_MAX_ARGUMENTS: Final = 24
-"""So many requests, if they are no longer, are kept as they were read."""
+CACHE_MAX_ENTRIES: Final = 256
+CACHED_MAX_BYTES: Final = 512
+CACHED_MAX_ARGUMENTS: Final = 24
+"""Limits for the cache of parsed requests."""
 
-_ARGUMENTS_OF = {b"BLOCK": 1, b"CLAIM": 1, b"COUNT": 1, b"GROUP": 2, b"NOACK": 0}
-"""How many arguments belong to each option that may stand before STREAMS."""
+_ARGUMENT_COUNTS = {b"BLOCK": 1, b"CLAIM": 1, b"COUNT": 1, b"GROUP": 2, b"NOACK": 0}
+"""The number of arguments of each option that may precede STREAMS."""
 
 CLAIMS_INTERVAL_MIN_MS: Final = 10
-"""Who waits for what others don't acknowledge looks again after so much time at the earliest."""
+"""The minimum interval at which a client blocked with CLAIM checks for idle entries."""
 
 
 def _find_keys(args: list[bytes]) -> list[int]:
-    """The positions of the keys. STREAMS may also be the name of a group, a consumer or a key."""
+    """Return the key positions. A group, a consumer or a key may itself be named STREAMS."""
     at = 1
     while at < len(args) and (word := args[at].upper()) != b"STREAMS":
-        if word not in _ARGUMENTS_OF:
+        if word not in _ARGUMENT_COUNTS:
             return []
-        at += 1 + _ARGUMENTS_OF[word]
+        at += 1 + _ARGUMENT_COUNTS[word]
     count = len(args) - at - 1
     return [] if count <= 0 or count % 2 else [*range(at + 1, at + 1 + count // 2)]
 
 
 class _Request:
-    """The arguments of one call, as far as they don't depend on anything else."""
+    """The parsed arguments of a call. They are independent of the keyspace, so they can be cached."""
 
-    __slots__ = ("consumer", "count", "group", "ids_at", "keeps", "min_idle_ms", "names", "streams", "timeout_ms")
+    __slots__ = ("consumer", "count", "group", "ids_at", "min_idle_ms", "names", "needs_ack", "streams", "timeout_ms")
 
     def __init__(self, args: Sequence[bytes], grouped: bool) -> None:
         self.timeout_ms: int | None = None
-        """None: it doesn't wait."""
+        """None without BLOCK."""
         self.count = 0
         self.group = b""
         self.consumer = b""
-        self.keeps = True
-        """Whether what it reads is pending then: there is no NOACK."""
+        self.needs_ack = True
+        """False with NOACK."""
         self.min_idle_ms: int | None = None
-        """It also takes what others haven't acknowledged for so long; None: it doesn't."""
+        """The argument of CLAIM, or None."""
         has_group = False
         at = 1
         end = len(args)
@@ -87,10 +86,10 @@ class _Request:
             elif word == b"NOACK":
                 if not grouped:
                     raise CommandError("The NOACK option is only supported by XREADGROUP. You called XREAD instead.")
-                self.keeps = False
+                self.needs_ack = False
             else:
                 raise SyntaxError_
-            at += 1 + _ARGUMENTS_OF[word]
+            at += 1 + _ARGUMENT_COUNTS[word]
         else:
             raise SyntaxError_
         if rest % 2:
@@ -103,16 +102,16 @@ class _Request:
         self.ids_at = at + 1 + rest // 2
         self.names = [*args[at + 1 : self.ids_at]]
         self.streams = [*zip(self.names, args[self.ids_at :], strict=True)]
-        """Each key with its ID, which may be a symbol."""
+        """Each key with its ID, which may be `$`, `+` or `>`."""
 
 
-_remembered = lru_cache(REMEMBERED_REQUESTS)(_Request)
+_cached_request = lru_cache(CACHE_MAX_ENTRIES)(_Request)
 
 
-def _request(client: Client, args: list[bytes], *, grouped: bool) -> _Request:
-    """What the arguments say: who reads what is new says the same again and again."""
-    if len(args) <= REMEMBERED_MAX_ARGUMENTS and sum(map(len, args)) <= REMEMBERED_MAX_BYTES:
-        request = _remembered((*args,), grouped)
+def _parse_request(client: Client, args: list[bytes], *, grouped: bool) -> _Request:
+    """Parse a request. Consumers tend to repeat the same one, so short requests are cached."""
+    if len(args) <= CACHED_MAX_ARGUMENTS and sum(map(len, args)) <= CACHED_MAX_BYTES:
+        request = _cached_request((*args,), grouped)
     else:
         request = _Request(args, grouped)
     if request.timeout_ms is not None:
@@ -135,11 +134,11 @@ def _timed_out(client: Client) -> bytes:
     return client.resp.null_array
 
 
-# -- XREAD
+# XREAD
 
 
 def _start_after(text: bytes, stream: Stream | None) -> int:
-    """The ID behind which reading begins."""
+    """Return the ID after which reading starts."""
     if text == b"$" or (text == b"+" and (stream is None or not stream.length)):
         return 0 if stream is None else stream.last_id
     if text == b"+" and stream is not None and stream.length:
@@ -168,7 +167,7 @@ def xread(client: Client, args: list[bytes]) -> bytes:
     otherwise.
     Complexity: O(N) with N being the number of elements returned.
     """
-    request = _request(client, args, grouped=False)
+    request = _parse_request(client, args, grouped=False)
     streams = []
     for name, position in request.streams:
         stream = read_stream(client, name)
@@ -182,7 +181,7 @@ def xread(client: Client, args: list[bytes]) -> bytes:
         return _reply(client, found)
     if request.timeout_ms is None or not client.may_block:
         return client.resp.null_array
-    # `$` means what it means now, not when the command runs again.
+    # Resolve `$` and `+` now, so that they keep their meaning when the command is retried.
     blocked = args[: request.ids_at] + [
         format_id(after) if position in (b"$", b"+") else position
         for (_, position), (_, _, after) in zip(request.streams, streams, strict=True)
@@ -192,22 +191,24 @@ def xread(client: Client, args: list[bytes]) -> bytes:
     )
 
 
-# -- XREADGROUP
+# XREADGROUP
 
 
-def group_moved(name: bytes, group_name: bytes, group: Group) -> list[bytes]:
-    """group_moved(key, b"group", group) -> the XGROUP SETID that tells a replica how far the group is."""
+def setid_command(name: bytes, group_name: bytes, group: Group) -> list[bytes]:
+    """Return the XGROUP SETID that replicates a group's position."""
     at = [format_id(group.last_id), b"ENTRIESREAD", b"%d" % group.entries_read]
     return [b"XGROUP", b"SETID", name, group_name, *at]
 
 
-def consumer_of(client: Client, name: bytes, group: Group, consumer_name: bytes, now_ms: int) -> tuple[Consumer, bool]:
+def ensure_consumer(
+    client: Client, name: bytes, group: Group, consumer_name: bytes, now_ms: int
+) -> tuple[Consumer, bool]:
     """Find or create a consumer, mark it as seen at `now_ms`, and return it and whether it is new."""
     consumer = group.consumers.get(consumer_name)
     if consumer is not None:
         consumer.seen_ms = max(consumer.seen_ms, now_ms)
         return consumer, False
-    tell(client, name, b"xgroup-createconsumer")
+    mark_metadata_modified(client, name, b"xgroup-createconsumer")
     return group.add_consumer(consumer_name, now_ms), True
 
 
@@ -219,11 +220,11 @@ def with_new_consumer(effects: list[list[bytes]], key: bytes, group: bytes, cons
 
 
 _Groups = list[tuple[bytes, Stream, Group, int | None]]
-"""Each key, its stream and group, and the ID behind which the consumer's history is read; None for what is new."""
+"""For each key: its name, stream, group and history start, as returned by `_resolve_group`."""
 
 
-def _group(client: Client, name: bytes, request: _Request, position: bytes) -> tuple[Stream, Group, int | None]:
-    """The stream, its group, and the ID behind which the consumer's history is read; None for what is new."""
+def _resolve_group(client: Client, name: bytes, request: _Request, position: bytes) -> tuple[Stream, Group, int | None]:
+    """Return the stream, the group, and the ID after which to read history (None to read new entries)."""
     stream = read_stream(client, name)
     group = None if stream is None else stream.groups.get(request.group)
     if stream is None or group is None:
@@ -244,8 +245,8 @@ def _group(client: Client, name: bytes, request: _Request, position: bytes) -> t
     return stream, group, None if after == ID_MAX else after
 
 
-def _told(entry_id: int, entry: Entry, idle_ms: int, deliveries: int) -> bytes:
-    """An entry as CLAIM has it: with the time since its last delivery, and how many there were."""
+def _encode_claimed(entry_id: int, entry: Entry, idle_ms: int, deliveries: int) -> bytes:
+    """Encode an entry for CLAIM, with its idle time and delivery count."""
     return b"*4%b%b%b" % (format_entries([entry_id], [entry])[2:], integer(idle_ms), integer(deliveries))
 
 
@@ -258,7 +259,7 @@ def _claim(
     request: _Request,
     propagated: list[list[bytes]],
 ) -> list[bytes]:
-    """What others got and haven't acknowledged is the consumer's now."""
+    """Transfer idle pending entries to the consumer and return them encoded."""
     assert request.min_idle_ms is not None
     now_ms = client.server.clock.now_ms
     replies = []
@@ -266,7 +267,7 @@ def _claim(
         entry = stream.get(entry_id)
         assert entry is not None
         _, when_ms, deliveries = group.delivery(entry_id)
-        replies.append(_told(entry_id, entry, now_ms - when_ms, deliveries))
+        replies.append(_encode_claimed(entry_id, entry, now_ms - when_ms, deliveries))
         group.deliver(entry_id, consumer, now_ms, min(deliveries + 1, DELIVERIES_MAX))
         propagated.append(claim_command(name, request.group, group, entry_id, group.last_id))
         consumer.active_ms = now_ms
@@ -277,7 +278,7 @@ def _claim(
 def _read_new(
     client: Client, stream: Stream, group: Group, consumer: Consumer, request: _Request, count: int
 ) -> Entries | None:
-    """What no consumer has got yet, None if there is nothing."""
+    """Deliver entries that the group has not seen yet. Return None if there are none."""
     if stream.last_id <= group.last_id:
         return None
     entries = stream.range(group.last_id + 1, ID_MAX, count)
@@ -285,7 +286,7 @@ def _read_new(
     if not ids:
         return None
     stream.advance(group, ids)
-    if request.keeps:
+    if request.needs_ack:
         consumer.active_ms = client.server.clock.now_ms
         group.deliver_all(ids, consumer, consumer.active_ms)
     client.db.keyspace.dirty += 1
@@ -301,7 +302,7 @@ def _read_live(
     request: _Request,
     propagated: list[list[bytes]],
 ) -> bytes | None:
-    """What the consumer claims, then what is new; None if there is nothing. `propagated` gets what the journal gets."""
+    """Encode claimed and then new entries, or return None. Append the effects to `propagated`."""
     claims = None
     count = request.count
     if request.min_idle_ms is not None:
@@ -313,13 +314,13 @@ def _read_live(
     if entries is None:
         return array(claims) if claims else None
     if client.server.journal.active:
-        if request.keeps:
+        if request.needs_ack:
             propagated += [claim_command(name, request.group, group, entry_id, entry_id) for entry_id in entries[0]]
         else:
-            propagated.append(group_moved(name, request.group, group))
+            propagated.append(setid_command(name, request.group, group))
     if claims is None:
         return entries_array(entries)
-    return array(claims + [_told(*entry, 0, 0) for entry in zip(*entries, strict=True)])
+    return array(claims + [_encode_claimed(*entry, 0, 0) for entry in zip(*entries, strict=True)])
 
 
 def _read_history(
@@ -332,7 +333,7 @@ def _read_history(
     request: _Request,
     propagated: list[list[bytes]],
 ) -> bytes:
-    """What the consumer hasn't acknowledged, with null for what was deleted meanwhile."""
+    """Encode the consumer's pending entries, with null for those that have been deleted."""
     now_ms = client.server.clock.now_ms
     replies = []
     for entry_id in group.pending_from(after + 1, consumer):
@@ -350,7 +351,7 @@ def _read_history(
 
 
 def _next_claim_ms(client: Client, groups: _Groups, min_idle_ms: int) -> int:
-    """When something may be claimed that nobody acknowledges until then."""
+    """Return the earliest time at which a pending entry may become idle enough to claim."""
     now_ms = client.server.clock.now_ms
     oldest_ms = now_ms
     for _, stream, group, _ in groups:
@@ -376,14 +377,14 @@ def xreadgroup(client: Client, args: list[bytes]) -> bytes:
     Returns new or historical messages from a stream for a consumer in a group. Blocks until a message is available
     otherwise.
     Complexity: For each stream mentioned: O(M) with M being the number of elements returned.
-    """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
-    request = _request(client, args, grouped=True)
-    groups = [(name, *_group(client, name, request, position)) for name, position in request.streams]
+    """  # noqa: E501
+    request = _parse_request(client, args, grouped=True)
+    groups = [(name, *_resolve_group(client, name, request, position)) for name, position in request.streams]
     before = client.db.keyspace.dirty
     propagated: list[list[bytes]] = []
     found = []
     for name, stream, group, after in groups:
-        consumer, is_new = consumer_of(client, name, group, request.consumer, client.server.clock.now_ms)
+        consumer, is_new = ensure_consumer(client, name, group, request.consumer, client.server.clock.now_ms)
         effects: list[list[bytes]] = []
         if after is not None:
             found.append((name, _read_history(client, name, stream, group, consumer, after, request, effects)))

@@ -1,7 +1,6 @@
-"""String commands without options: GET, MSET, SETEX, APPEND, GETRANGE and their kin (Redis: t_string.c).
+"""Basic string commands: GET, MSET, SETEX, APPEND, GETRANGE and others (Redis: t_string.c).
 
-Law: a string that was changed in place is a `bytearray`; it never leaves this module's replies as such, and
-no command keeps one that another key holds.
+A string that was modified in place is a `bytearray`, which must never be shared between keys.
 """
 
 from __future__ import annotations
@@ -13,12 +12,12 @@ from ...dispatch.command import command, key, keys
 from ...errors import CommandError, WrongTypeError
 from ...networking.client import CLIENT_TRUSTED, Client
 from ...resp.reply import EMPTY_BULK, ONE, ZERO, bulk, integer
-from ..bitmap import writable
+from ..bitmap import make_writable
 from ..generic.expire import expiry_ms
 
 
-def _string(value: Any) -> Any:
-    """The value if it is a string; WrongTypeError otherwise."""
+def _require_string(value: Any) -> Any:
+    """Return the value, or raise WrongTypeError if it is not a string."""
     if type(value) is bytes or type(value) is bytearray:
         return value
     raise WrongTypeError
@@ -104,10 +103,7 @@ def setnx(client: Client, args: list[bytes]) -> bytes:
 
 
 def set_expiring(client: Client, name: bytes, value: bytes, when_ms: int, word: bytes = b"PXAT") -> bytes:
-    """set_expiring(client, key, value, when_ms) -> OK: the key lives until then. O(1).
-
-    Propagated as SET with PXAT, written as in `word`.
-    """
+    """Set a key with an expiry time and return OK. Propagate as SET with PXAT, spelled as `word`."""
     db = client.db
     if db.listener is not None or db.accesses is not None:
         db.lookup_write(name)  # as in `Database.set`
@@ -202,9 +198,9 @@ def msetnx(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N) where N is the number of keys to set.
     """
     _require_pairs(client, args)
-    find = client.db.lookup_write
+    lookup = client.db.lookup_write
     for name in args[1::2]:
-        if find(name) is not None:
+        if lookup(name) is not None:
             return ZERO
     mset(client, args)
     return ONE
@@ -218,7 +214,7 @@ def strlen(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     value = client.db.lookup_read(args[1])
-    return ZERO if value is None else integer(len(_string(value)))
+    return ZERO if value is None else integer(len(_require_string(value)))
 
 
 def _check_length(client: Client, length: int) -> None:
@@ -239,7 +235,7 @@ def append(client: Client, args: list[bytes]) -> bytes:
     if value is None:
         db.put(name, added)
         return integer(len(added))
-    _check_length(client, len(_string(value)) + len(added))
+    _check_length(client, len(_require_string(value)) + len(added))
     if type(value) is bytearray:
         value += added
         db.mark_modified(name)
@@ -264,12 +260,12 @@ def setrange(client: Client, args: list[bytes]) -> bytes:
     db = client.db
     value = db.lookup_write(name)
     if value is not None:
-        _string(value)
+        _require_string(value)
     if not part:
         return integer(len(value)) if value is not None else ZERO
     end = offset + len(part)
     _check_length(client, end)
-    changed = value if type(value) is bytearray and end <= len(value) else writable(client, value, end)
+    changed = value if type(value) is bytearray and end <= len(value) else make_writable(client, value, end)
     changed[offset:end] = part
     if changed is value:
         db.mark_modified(name)
@@ -290,7 +286,7 @@ def getrange(client: Client, args: list[bytes]) -> bytes:
     value = client.db.lookup_read(args[1])
     if value is None:
         return EMPTY_BULK
-    length = len(_string(value))
+    length = len(_require_string(value))
     if start < 0 and end < 0 and start > end:
         return EMPTY_BULK
     start = max(0, start + length) if start < 0 else start

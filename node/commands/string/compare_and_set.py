@@ -1,6 +1,6 @@
-"""What depends on a string's value: the conditions of SET, and DIGEST, DELEX, DELIFEQ (Redis 8.4: t_string.c, db.c).
+"""Commands that compare a string's value: DIGEST, DELEX, DELIFEQ and SET's conditions (Redis 8.4: t_string.c, db.c).
 
-Law: a condition is judged here alone and never propagated: a replica gets what was done.
+Only the effect is propagated, never the condition.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ DIGEST_CHARS = 16
 
 
 class Comparison(Options):
-    """IFEQ, IFNE, IFDEQ and IFDNE: what the value, or its digest, must or mustn't be."""
+    """The IFEQ, IFNE, IFDEQ and IFDNE conditions on a value or its digest."""
 
     ifeq: bytes | None = option("IFEQ", bytes, None, group="condition")
     ifne: bytes | None = option("IFNE", bytes, None, group="condition")
@@ -27,14 +27,16 @@ class Comparison(Options):
     ifdne: bytes | None = option("IFDNE", bytes, None, group="condition")
 
     @property
-    def compares(self) -> bool:
-        """Whether there is a condition of this kind."""
+    def has_comparison(self) -> bool:
+        """Whether one of the conditions was given."""
         return not self.ifeq is self.ifne is self.ifdeq is self.ifdne is None
 
-    def holds(self, value: Any | None) -> bool:
-        """holds(value, or None for no key) -> whether the condition is met; WrongTypeError, CommandError.
+    def is_met_by(self, value: Any | None) -> bool:
+        """Return whether a value meets the condition. A missing key (None) is unequal to everything.
 
-        What isn't there equals nothing. O(n) for a digest.
+        Raises:
+            WrongTypeError: If the value is not a string.
+            CommandError: If the given digest has the wrong length.
         """
         if value is None:
             return self.ifne is not None or self.ifdne is not None
@@ -52,7 +54,7 @@ class Comparison(Options):
 
 
 def digest_of(value: bytes | bytearray) -> bytes:
-    """digest_of(b"hello") -> b"9555e8555c62dcfd": XXH3 of 64 bits, as DIGEST prints it. O(n)."""
+    """Return the 64-bit XXH3 hash of a value in hexadecimal. O(n)."""
     return xxh3_64_hexdigest(value).encode()
 
 
@@ -90,12 +92,12 @@ def delex(client: Client, args: list[bytes]) -> bytes:
     comparison, stopped = Comparison.leading(args, 2)
     if stopped < len(args):
         raise CommandError("Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")
-    value = client.db.lookup_read(args[1]) if comparison.compares else client.db.lookup_write(args[1])
+    value = client.db.lookup_read(args[1]) if comparison.has_comparison else client.db.lookup_write(args[1])
     if value is None:
         return ZERO
-    if comparison.compares:
+    if comparison.has_comparison:
         try:
-            if not comparison.holds(value):
+            if not comparison.is_met_by(value):
                 return ZERO
         except WrongTypeError:
             raise CommandError("Key should be of string type if conditions are specified") from None
@@ -106,9 +108,9 @@ def delex(client: Client, args: list[bytes]) -> bytes:
 def delifeq(client: Client, args: list[bytes]) -> bytes:
     """DELIFEQ key value -> 1 | 0
 
-    Deletes a key if its value matches a string (Valkey's name of DELEX with IFEQ).
+    Deletes a key if its value matches a string. This is Valkey's equivalent of DELEX with IFEQ.
     Complexity: O(1)
     """
     comparison = Comparison()
     comparison.ifeq = args[2]
-    return _delete(client, args[1]) if comparison.holds(client.db.lookup_write(args[1])) else ZERO
+    return _delete(client, args[1]) if comparison.is_met_by(client.db.lookup_write(args[1])) else ZERO

@@ -1,4 +1,4 @@
-"""The string commands that count: INCR, DECR, INCRBY, DECRBY, INCRBYFLOAT (Redis: t_string.c)."""
+"""Counters: INCR, DECR, INCRBY, DECRBY and INCRBYFLOAT (Redis: t_string.c)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def _increment(client: Client, name: bytes, delta: int) -> bytes:
     else:
         if type(value) is not bytes and type(value) is not bytearray:
             raise WrongTypeError
-        before = integer_or_none(value)  # not parse_integer: a call less on a hot path
+        before = integer_or_none(value)  # saves a call to parse_integer on this hot path
         if before is None:
             raise NotIntegerError
         number = before + delta

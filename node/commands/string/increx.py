@@ -1,6 +1,6 @@
-"""INCREX: a counter with bounds and a time to live in one step (Redis 8.8: t_string.c).
+"""INCREX: increment a counter with bounds and a TTL (Redis 8.8: t_string.c).
 
-Law: an increment that is declined changes neither the value nor its time; what is propagated is the SET of the result.
+A rejected increment changes neither the value nor the TTL. The result is propagated as SET.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from fractions import Fraction
 from math import inf
 
-from ...arguments.long_double import BITS_MAX, format_long_double, parse_long_double, rounded
+from ...arguments.long_double import BITS_MAX, format_long_double, from_ratio, parse_long_double
 from ...arguments.numbers import INT64_MAX, INT64_MIN, parse_integer
 from ...arguments.options import flag, option
 from ...dispatch.command import command, key
@@ -21,19 +21,19 @@ from ...resp.reply import array
 from ..generic.expire import TimeOptions, expire_at
 
 Number = int | Fraction | float
-"""Exact; a float is an infinity."""
+"""An exact number. Floats only represent infinities."""
 
 LONG_DOUBLE_MAX = (1 << BITS_MAX) - 1
 
 
 @dataclass(frozen=True, slots=True)
 class _Arithmetic:
-    """How INCREX counts: in integers, or in long doubles."""
+    """The operations and limits of integer or long double arithmetic."""
 
     read: Callable[[bytes | bytearray, str], Number]
-    """read(text, error) -> the number; a CommandError with that text for what is none."""
-    kind: str
-    """What the error says that a text isn't."""
+    """Parses a number, or raises CommandError with the given message."""
+    invalid: str
+    """The end of the error message for an invalid number."""
     rounded: Callable[[Number], Number]
     text: Callable[[Number], bytes]
     lowest: int
@@ -52,8 +52,8 @@ def _read_float(text: bytes | bytearray, error: str) -> Number:
     return value[0] * Fraction(2) ** value[1]
 
 
-def _rounded(value: Number) -> Number:
-    mantissa, exponent = rounded(*value.as_integer_ratio())
+def _round(value: Number) -> Number:
+    mantissa, exponent = from_ratio(*value.as_integer_ratio())
     return mantissa * Fraction(2) ** exponent
 
 
@@ -70,8 +70,8 @@ _INTEGERS = _Arithmetic(
 _LONG_DOUBLES = _Arithmetic(
     _read_float,
     "not a valid float",
-    _rounded,
-    lambda value: format_long_double(rounded(*value.as_integer_ratio())),
+    _round,
+    lambda value: format_long_double(from_ratio(*value.as_integer_ratio())),
     -LONG_DOUBLE_MAX,
     LONG_DOUBLE_MAX,
     "applied increment would be Infinity",
@@ -91,13 +91,13 @@ class _IncrexOptions(TimeOptions):
     enx: bool = flag("ENX")
 
     def change(self, arithmetic: _Arithmetic) -> tuple[Number, Number, Number]:
-        """change(arithmetic) -> (increment, lower bound, upper bound), without a look at the key."""
-        kind = arithmetic.kind
-        delta = arithmetic.read(self.by_integer if self.by_float is None else self.by_float, f"Increment is {kind}")
+        """Parse and validate (increment, lower bound, upper bound)."""
+        invalid = arithmetic.invalid
+        delta = arithmetic.read(self.by_integer if self.by_float is None else self.by_float, f"Increment is {invalid}")
         if isinstance(delta, float):
             raise CommandError("BYFLOAT increment cannot be Infinity")
-        low = arithmetic.lowest if self.lower is None else arithmetic.read(self.lower, f"LBOUND is {kind}")
-        high = arithmetic.highest if self.upper is None else arithmetic.read(self.upper, f"UBOUND is {kind}")
+        low = arithmetic.lowest if self.lower is None else arithmetic.read(self.lower, f"LBOUND is {invalid}")
+        high = arithmetic.highest if self.upper is None else arithmetic.read(self.upper, f"UBOUND is {invalid}")
         if low > high:
             raise CommandError("LBOUND can't be greater than UBOUND")
         return delta, low, high
@@ -105,9 +105,9 @@ class _IncrexOptions(TimeOptions):
     def result(
         self, arithmetic: _Arithmetic, value: bytes | bytearray | None, change: tuple[Number, Number, Number]
     ) -> tuple[Number, Number | None]:
-        """result(arithmetic, value, or None for no key, change) -> (the number so far, the new one; None: declined)."""
+        """Return the old number and the new one, which is None if the increment is rejected."""
         delta, low, high = change
-        before = arithmetic.read(b"0" if value is None else value, f"value is {arithmetic.kind}")
+        before = arithmetic.read(b"0" if value is None else value, f"value is {arithmetic.invalid}")
         if isinstance(before, float):
             raise CommandError("value or increment would produce Infinity")
         if (self.nx and value is not None) or (self.xx and value is None):
@@ -132,12 +132,12 @@ class _IncrexOptions(TimeOptions):
     group="string",
 )
 def increx(client: Client, args: list[bytes]) -> bytes:
-    """INCREX key [BYFLOAT float | BYINT integer] [SATURATE] [LBOUND lowerbound] [UBOUND upperbound] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [ENX] [NX | XX] -> array of the new value and what was added
+    """INCREX key [BYFLOAT float | BYINT integer] [SATURATE] [LBOUND lowerbound] [UBOUND upperbound] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [ENX] [NX | XX] -> array of the new value and the applied increment
 
     Increments the numeric value of a key by a number and sets its expiration time. Uses 0 as initial value if the key
-    doesn't exist. A result out of bounds is declined, or with SATURATE the bound. (NX and XX are Valkey's.)
+    doesn't exist. A result out of bounds is rejected, or clamped with SATURATE. NX and XX are Valkey extensions.
     Complexity: O(1)
-    """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
+    """  # noqa: E501
     options = _IncrexOptions.parse(args, 2)
     if options.enx and options.persist:
         raise SyntaxError_
@@ -162,7 +162,7 @@ def increx(client: Client, args: list[bytes]) -> bytes:
 def _store(
     client: Client, name: bytes, text: bytes, event: bytes, options: _IncrexOptions, when_ms: int | None
 ) -> None:
-    """Set the key to the result, and its time to live as the options say."""
+    """Store the result and update the TTL according to the options."""
     db = client.db
     if options.enx and db.expiry_ms(name) is not None:
         when_ms = None

@@ -1,7 +1,7 @@
 """LCS: the longest common subsequence of two strings (Redis: lcsCommand in t_string.c).
 
-Law: rows are computed on whole machine words as one big integer each (Hyyrö's bit-parallel recurrence), and
-the way back takes the same turns as Redis's table, so that ranges come out alike.
+Each row of the table is one big integer, computed with Hyyrö's bit-parallel recurrence. Backtracking breaks ties as
+Redis does, so the reported ranges are the same.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from ...networking.client import Client
 from ...resp.reply import array, bulk, integer
 
 CELL_BYTES = 4
-"""What Redis's table takes for a cell; proto-max-bulk-len bounds the table of that size."""
+"""The size of a cell in Redis's table. As in Redis, the table's size is limited by proto-max-bulk-len."""
 
 
 class _LcsOptions(Options):
@@ -27,7 +27,7 @@ class _LcsOptions(Options):
 
 
 def _rows(first: bytes, second: bytes) -> list[int]:
-    """rows[i]: bit j is clear where LCS(first[:i], second[:j + 1]) exceeds LCS(first[:i], second[:j])."""
+    """Compute the table. Bit j of row i is clear if LCS(first[:i], second[:j + 1]) > LCS(first[:i], second[:j])."""
     full = (1 << len(second)) - 1
     backwards = second[::-1]
     masks = {
@@ -43,8 +43,8 @@ def _rows(first: bytes, second: bytes) -> list[int]:
     return rows
 
 
-def _walk(first: bytes, second: bytes, rows: list[int]) -> Iterator[tuple[int, int]]:
-    """The matched (index in first, index in second) pairs, from the last to the first."""
+def _backtrack(first: bytes, second: bytes, rows: list[int]) -> Iterator[tuple[int, int]]:
+    """Yield the matched (index in first, index in second) pairs, from last to first."""
     i, j = len(first), len(second)
     while i and j:
         if first[i - 1] == second[j - 1]:
@@ -58,7 +58,7 @@ def _walk(first: bytes, second: bytes, rows: list[int]) -> Iterator[tuple[int, i
 
 
 def _ranges(pairs: Iterator[tuple[int, int]]) -> list[tuple[int, int, int]]:
-    """Runs of pairs that touch, as (start in first, start in second, length), the last run first."""
+    """Group adjacent pairs into (start in first, start in second, length), from last to first."""
     ranges: list[tuple[int, int, int]] = []
     for i, j in pairs:
         if ranges and ranges[-1][0] == i + 1 and ranges[-1][1] == j + 1:
@@ -72,7 +72,7 @@ def _ranges(pairs: Iterator[tuple[int, int]]) -> list[tuple[int, int, int]]:
 def lcs(client: Client, args: list[bytes]) -> bytes:
     """LCS key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN] -> bulk | length | map
 
-    Finds the longest common substring.
+    Finds the longest common subsequence.
     Complexity: O(N*M) where N and M are the lengths of s1 and s2, respectively
     """
     values = [client.db.lookup_read(name) for name in args[1:3]]
@@ -88,7 +88,7 @@ def lcs(client: Client, args: list[bytes]) -> bytes:
     length = len(second) - rows[-1].bit_count()
     if options.length_only:
         return integer(length)
-    pairs = _walk(first, second, rows)
+    pairs = _backtrack(first, second, rows)
     if not options.indexes:
         return bulk(bytes(first[i] for i, _ in pairs)[::-1])
     matches = []

@@ -1,6 +1,6 @@
-"""SET, MSETEX and GETEX: the string commands with options (Redis: t_string.c).
+"""SET, MSETEX and GETEX (Redis: t_string.c).
 
-Law: what is propagated names absolute times and no condition, so that a replica ends up with the same key.
+They are propagated with absolute times and without conditions, so that replicas reach the same state.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from ..generic.expire import TimeOptions, expire_at, expiry_ms
 from .basic import get, set_expiring
 from .compare_and_set import Comparison
 
-_TIMES = {
+_TTL_KEYWORDS = {
     **dict.fromkeys((b"EX", b"ex"), (1000, True)),
     **dict.fromkeys((b"PX", b"px"), (1, True)),
     **dict.fromkeys((b"EXAT", b"exat"), (1000, False)),
     **dict.fromkeys((b"PXAT", b"pxat"), (1, False)),
 }
-"""The option of most calls that have one -> (milliseconds in its unit, whether it is relative): it needs no parser."""
+"""Maps a TTL keyword to (unit in ms, is relative), so that the most common calls can skip the options parser."""
 
 
 class _MsetexOptions(TimeOptions):
@@ -41,7 +41,7 @@ class _GetexOptions(TimeOptions):
     persist: bool = flag("PERSIST", group="time")
 
 
-def _access(args: Sequence[bytes]) -> str:
+def _key_flags(args: Sequence[bytes]) -> str:
     return "RW access update" if b"GET" in map(bytes.upper, args[3:]) else "OW update"
 
 
@@ -49,7 +49,7 @@ def _access(args: Sequence[bytes]) -> str:
     "set",
     arity=-3,
     flags="write denyoom",
-    keys=(KeySpec("RW access update variable_flags", flags_of=_access),),
+    keys=(KeySpec("RW access update variable_flags", flags_of=_key_flags),),
     since="1.0.0",
     group="string",
 )
@@ -58,11 +58,11 @@ def set_(client: Client, args: list[bytes]) -> bytes:
 
     Sets the string value of a key, ignoring its type. The key is created if it doesn't exist.
     Complexity: O(1)
-    """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
+    """  # noqa: E501
     if len(args) == 3:
         client.db.set(args[1], args[2])
         return b"+OK\r\n"
-    if len(args) == 5 and (time := _TIMES.get(args[3])) is not None:
+    if len(args) == 5 and (time := _TTL_KEYWORDS.get(args[3])) is not None:
         when_ms = expiry_ms(client, args[4], *time)
         if time[1]:
             return set_expiring(client, args[1], args[2], when_ms)
@@ -77,7 +77,7 @@ def _set_with_options(client: Client, args: list[bytes], options: _SetOptions) -
     before = get(client, args) if options.get else None
     if (options.nx or options.xx) and (db.lookup_write(name) is not None) is options.nx:
         return client.resp.null if before is None else before
-    if options.compares and not options.holds(db.lookup_write(name)):
+    if options.has_comparison and not options.is_met_by(db.lookup_write(name)):
         return client.resp.null if before is None else before
     if when_ms is None:
         _set(client, name, value, None, options.keep_ttl)
@@ -87,7 +87,7 @@ def _set_with_options(client: Client, args: list[bytes], options: _SetOptions) -
 
 
 def _set_until(client: Client, name: bytes, value: bytes, when_ms: int, word: bytes = b"PXAT") -> bytes:
-    """The key lives until then. If that has passed, a primary deletes it instead, as Redis 8 and Valkey 9 do."""
+    """Set a key with an expiry time. If that has passed, a primary deletes the key, as Redis 8 and Valkey 9 do."""
     db = client.db
     if when_ms > client.server.clock.now_ms or db.keyspace.expiry_policy is not ExpiryPolicy.DELETE:
         return set_expiring(client, name, value, when_ms, word)
@@ -97,7 +97,7 @@ def _set_until(client: Client, name: bytes, value: bytes, when_ms: int, word: by
 
 
 def _set(client: Client, name: bytes, value: bytes, when_ms: int | None, keep_ttl: bool) -> None:
-    """Set the key, with a time to live, with the one that it has, or without one; propagated without a condition."""
+    """Set a key and set, keep or clear its TTL. Propagate as an unconditional SET."""
     if when_ms is not None:
         set_expiring(client, name, value, when_ms)
     elif keep_ttl:
@@ -124,7 +124,7 @@ def msetex(client: Client, args: list[bytes]) -> bytes:
 
     Atomically sets multiple string keys with a shared expiration in a single operation.
     Complexity: O(N) where N is the number of keys to set.
-    """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
+    """  # noqa: E501
     count = integer_or_none(args[1])
     if count is None or not 0 < count <= INT_MAX:
         raise CommandError("invalid numkeys value")
@@ -159,8 +159,8 @@ def getex(client: Client, args: list[bytes]) -> bytes:
 
     Returns the string value of a key after setting its expiration time.
     Complexity: O(1)
-    """  # noqa: E501 - COMMAND DOCS reads the syntax from one line
-    time = _TIMES.get(args[2]) if len(args) == 4 else None
+    """  # noqa: E501
+    time = _TTL_KEYWORDS.get(args[2]) if len(args) == 4 else None
     options = _GetexOptions.parse(args, 2) if time is None and len(args) > 2 else None
     name = args[1]
     db = client.db

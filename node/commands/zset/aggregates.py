@@ -1,6 +1,6 @@
-"""Sorted sets put together: ZUNION, ZINTER, ZDIFF, their STORE forms, ZINTERCARD; sets are inputs too.
+"""Sorted set unions, intersections and differences (Redis: t_zset.c).
 
-Law: a member of a set has the score 1. A sum or product that is not a number counts as 0, as in Redis.
+Sets are valid inputs, and their members have the score 1. As in Redis, a NaN sum or product becomes 0.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ from .basic import pairs_reply, store
 Combine = Callable[[float, float], float]
 
 
-def _number(value: float) -> float:
+def _nan_to_zero(value: float) -> float:
     return value if value == value else 0.0
 
 
 def _sum(total: float, score: float) -> float:
-    return _number(total + score)
+    return _nan_to_zero(total + score)
 
 
 def _smaller(least: float, score: float) -> float:
@@ -51,7 +51,7 @@ _COMBINE: dict[bytes, Combine] = {b"sum": _sum, b"min": _smaller, b"max": _large
 
 
 class _Source:
-    """One input: a set, a sorted set or nothing, and its weight."""
+    """One weighted input: a set, a sorted set or a missing key."""
 
     __slots__ = ("entries", "scored", "weight")
 
@@ -71,56 +71,56 @@ class _Source:
         return len(self.entries)
 
     def items(self) -> Iterable[tuple[bytes, float]]:
-        """items() -> each member with its weighted score."""
+        """Return each member with its weighted score."""
         weight = self.weight
         if not self.scored:
             return zip(self.entries, repeat(weight))
         if weight == 1:
             return self.entries.items()
-        return ((member, _number(weight * score)) for member, score in self.entries.items())
+        return ((member, _nan_to_zero(weight * score)) for member, score in self.entries.items())
 
     def score(self, member: bytes) -> float:
-        """score(member) -> its score without the weight; the member must be there."""
+        """Return an existing member's unweighted score."""
         return float(self.entries[member]) if self.scored else 1.0
 
 
-def _aggregate(word: bytes) -> Combine:
+def _parse_aggregate(word: bytes) -> Combine:
     combine = _COMBINE.get(word.lower())
     if combine is None:
         raise SyntaxError_
     return combine
 
 
-def _weights(*texts: bytes) -> list[float]:
+def _parse_weights(*texts: bytes) -> list[float]:
     return [parse_float(text, "weight value is not a float") for text in texts]
 
 
 class _StoreOptions(Options):
-    """Of ZUNIONSTORE and ZINTERSTORE, whose third argument is the number of keys, and of weights."""
+    """The options of ZUNIONSTORE and ZINTERSTORE, whose numkeys is the third argument."""
 
-    weights: Sequence[float] = option("WEIGHTS", _weights, (), takes=lambda args, _: int(args[2]))
-    combine: Combine = option("AGGREGATE", _aggregate, _sum)
+    weights: Sequence[float] = option("WEIGHTS", _parse_weights, (), takes=lambda args, _: int(args[2]))
+    combine: Combine = option("AGGREGATE", _parse_aggregate, _sum)
 
 
 class _ScoresOptions(Options):
-    """Of ZDIFF."""
+    """The options of ZDIFF."""
 
     with_scores: bool = flag("WITHSCORES")
 
 
 class _ReplyOptions(_StoreOptions, _ScoresOptions):
-    """Of ZUNION and ZINTER, whose second argument is the number of keys."""
+    """The options of ZUNION and ZINTER, whose numkeys is the second argument."""
 
-    weights: Sequence[float] = option("WEIGHTS", _weights, (), takes=lambda args, _: int(args[1]))
+    weights: Sequence[float] = option("WEIGHTS", _parse_weights, (), takes=lambda args, _: int(args[1]))
 
 
 class _Inputs:
-    """The keys of one command, and how their scores are put together (Redis: zunionInterDiffGenericCommand)."""
+    """A command's input keys and its way of combining scores (Redis: zunionInterDiffGenericCommand)."""
 
     __slots__ = ("combine", "first_option", "sources")
 
     def __init__(self, client: Client, args: list[bytes], at: int) -> None:
-        """`at` is the position of numkeys."""
+        """Look up the keys. `at` is the position of numkeys."""
         number = parse_integer(args[at])
         if number < 1:
             assert client.command is not None
@@ -132,17 +132,17 @@ class _Inputs:
         self.sources = [_Source(read(name)) for name in args[at + 1 : self.first_option]]
         self.combine: Combine = _sum
 
-    def weigh(self, options: _StoreOptions) -> None:
-        """weigh(options): their weights and way to combine scores hold from now on."""
+    def apply_options(self, options: _StoreOptions) -> None:
+        """Apply WEIGHTS and AGGREGATE."""
         self.combine = options.combine
         for source, weight in zip(self.sources, options.weights, strict=False):
             source.weight = weight
         if self.combine is _count:
             for source in self.sources:
-                source.scored = False  # each has the score 1
+                source.scored = False  # COUNT treats every score as 1
 
     def union(self) -> dict[bytes, float]:
-        """union() -> member -> combined score. O(N)."""
+        """Return the union with combined scores. O(N)."""
         combine = self.combine
         found: dict[bytes, float] = {}
         for source in sorted(self.sources, key=len):
@@ -155,13 +155,13 @@ class _Inputs:
         return found
 
     def common(self) -> Iterable[tuple[bytes, float]]:
-        """common() -> the members that all inputs have, with the first one's weighted score. O(N*K)."""
+        """Yield the members of all inputs with their weighted score in the smallest input. O(N*K)."""
         first, *others = sorted(self.sources, key=len)
         entries = [source.entries for source in others]
         return (pair for pair in first.items() if all(pair[0] in present for present in entries))
 
     def intersection(self) -> dict[bytes, float]:
-        """intersection() -> member -> combined score. O(N*K), N the smallest input."""
+        """Return the intersection with combined scores. O(N*K) for K inputs, the smallest of size N."""
         combine = self.combine
         others = sorted(self.sources, key=len)[1:]
         found: dict[bytes, float] = {}
@@ -172,7 +172,7 @@ class _Inputs:
         return found
 
     def difference(self) -> dict[bytes, float]:
-        """difference() -> what the first input has and no other, with its score. O(N*K) or O(L) at most."""
+        """Return the members that only the first input has, with their scores."""
         left = dict(self.sources[0].items())
         for source in sorted(self.sources[1:], key=len, reverse=True):
             if len(source) < len(left):
@@ -185,7 +185,7 @@ class _Inputs:
 
 
 def _reply(client: Client, scores: dict[bytes, float], with_scores: bool) -> bytes:
-    """The members in order, perhaps with their scores."""
+    """Encode the members in score order."""
     index = ScoreIndex(scores.items())
     members = index.members(0, len(scores))
     if with_scores:
@@ -193,15 +193,15 @@ def _reply(client: Client, scores: dict[bytes, float], with_scores: bool) -> byt
     return bulk_array(members)
 
 
-_INPUTS = numkeys("RO access")
-_STORED = (*key("OW update"), KeySpec("RO access", 2, keynum=(0, 1, 1)))
+_INPUT_KEYS = numkeys("RO access")
+_STORE_KEYS = (*key("OW update"), KeySpec("RO access", 2, keynum=(0, 1, 1)))
 
 
 @command(
     "zunion",
     arity=-3,
     flags="readonly movablekeys",
-    keys=_INPUTS,
+    keys=_INPUT_KEYS,
     categories="sortedset",
     since="6.2.0",
     group="sorted-set",
@@ -215,7 +215,7 @@ def zunion(client: Client, args: list[bytes]) -> bytes:
     """
     inputs = _Inputs(client, args, 1)
     options = _ReplyOptions.parse(args, inputs.first_option)
-    inputs.weigh(options)
+    inputs.apply_options(options)
     return _reply(client, inputs.union(), options.with_scores)
 
 
@@ -223,7 +223,7 @@ def zunion(client: Client, args: list[bytes]) -> bytes:
     "zinter",
     arity=-3,
     flags="readonly movablekeys",
-    keys=_INPUTS,
+    keys=_INPUT_KEYS,
     categories="sortedset",
     since="6.2.0",
     group="sorted-set",
@@ -231,13 +231,13 @@ def zunion(client: Client, args: list[bytes]) -> bytes:
 def zinter(client: Client, args: list[bytes]) -> bytes:
     """ZINTER numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES] -> array
 
-    Returns the intersect of multiple sorted sets.
+    Returns the intersection of multiple sorted sets.
 
     Complexity: O(N*K)+O(M*log(M)) with N the size of the smallest of K inputs and M that of the result
     """
     inputs = _Inputs(client, args, 1)
     options = _ReplyOptions.parse(args, inputs.first_option)
-    inputs.weigh(options)
+    inputs.apply_options(options)
     return _reply(client, inputs.intersection(), options.with_scores)
 
 
@@ -245,7 +245,7 @@ def zinter(client: Client, args: list[bytes]) -> bytes:
     "zdiff",
     arity=-3,
     flags="readonly movablekeys",
-    keys=_INPUTS,
+    keys=_INPUT_KEYS,
     categories="sortedset",
     since="6.2.0",
     group="sorted-set",
@@ -266,15 +266,15 @@ def zdiff(client: Client, args: list[bytes]) -> bytes:
     "zintercard",
     arity=-3,
     flags="readonly movablekeys",
-    keys=_INPUTS,
+    keys=_INPUT_KEYS,
     categories="sortedset",
     since="7.0.0",
     group="sorted-set",
 )
 def zintercard(client: Client, args: list[bytes]) -> bytes:
-    """ZINTERCARD numkeys key [key ...] [LIMIT limit] -> how many members
+    """ZINTERCARD numkeys key [key ...] [LIMIT limit] -> size of the intersection, at most the limit
 
-    Returns the number of members of the intersect of multiple sorted sets.
+    Returns the number of members of the intersection of multiple sorted sets.
 
     Complexity: O(N*K) with N the size of the smallest of K inputs
     """
@@ -288,7 +288,7 @@ def zintercard(client: Client, args: list[bytes]) -> bytes:
     "zunionstore",
     arity=-4,
     flags="write denyoom movablekeys",
-    keys=_STORED,
+    keys=_STORE_KEYS,
     categories="sortedset",
     since="2.0.0",
     group="sorted-set",
@@ -301,7 +301,7 @@ def zunionstore(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N)+O(M*log(M)) with N the sum of the sizes of the inputs and M the size of the result
     """
     inputs = _Inputs(client, args, 2)
-    inputs.weigh(_StoreOptions.parse(args, inputs.first_option))
+    inputs.apply_options(_StoreOptions.parse(args, inputs.first_option))
     return store(client, args[1], inputs.union())
 
 
@@ -309,7 +309,7 @@ def zunionstore(client: Client, args: list[bytes]) -> bytes:
     "zinterstore",
     arity=-4,
     flags="write denyoom movablekeys",
-    keys=_STORED,
+    keys=_STORE_KEYS,
     categories="sortedset",
     since="2.0.0",
     group="sorted-set",
@@ -317,12 +317,12 @@ def zunionstore(client: Client, args: list[bytes]) -> bytes:
 def zinterstore(client: Client, args: list[bytes]) -> bytes:
     """ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE <SUM | MIN | MAX | COUNT>] -> size
 
-    Stores the intersect of multiple sorted sets in a key.
+    Stores the intersection of multiple sorted sets in a key.
 
     Complexity: O(N*K)+O(M*log(M)) with N the size of the smallest of K inputs and M that of the result
     """
     inputs = _Inputs(client, args, 2)
-    inputs.weigh(_StoreOptions.parse(args, inputs.first_option))
+    inputs.apply_options(_StoreOptions.parse(args, inputs.first_option))
     return store(client, args[1], inputs.intersection())
 
 
@@ -330,7 +330,7 @@ def zinterstore(client: Client, args: list[bytes]) -> bytes:
     "zdiffstore",
     arity=-4,
     flags="write denyoom movablekeys",
-    keys=_STORED,
+    keys=_STORE_KEYS,
     categories="sortedset",
     since="6.2.0",
     group="sorted-set",
@@ -343,5 +343,5 @@ def zdiffstore(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(L + K*log(K)) with L the sum of the sizes of the inputs and K the size of the result
     """
     inputs = _Inputs(client, args, 2)
-    Options.parse(args, inputs.first_option)  # it has none
+    Options.parse(args, inputs.first_option)  # reject any option
     return store(client, args[1], inputs.difference())

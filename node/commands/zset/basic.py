@@ -1,11 +1,4 @@
-"""Sorted sets, the basics: adding, removing, scores, ranks and ZSCAN.
-
-Law: what is shared by the sorted-set modules (lookup, replies of members with scores) lives here.
-
-ZRANDMEMBER: random members of a sorted set (Redis: t_zset.c).
-
-Law: every member is as likely as any other; the randomness is the keyspace's.
-"""
+"""Basic sorted set commands, and the lookups and replies that the other sorted set modules share (Redis: t_zset.c)."""
 
 from __future__ import annotations
 
@@ -36,7 +29,7 @@ NAN_RESULT = "resulting score is not a number (NaN)"
 
 
 def find_sorted_set(client: Client, name: bytes) -> SortedSet | None:
-    """find_sorted_set(client, key) -> the sorted set, for a writing command, or None; WrongTypeError."""
+    """Look up a sorted set for writing. Return None if the key is missing, or raise WrongTypeError."""
     value = client.db.lookup_write(name)
     if value is None or type(value) is SortedSet:
         return value
@@ -44,7 +37,7 @@ def find_sorted_set(client: Client, name: bytes) -> SortedSet | None:
 
 
 def read_sorted_set(client: Client, name: bytes) -> SortedSet | None:
-    """read_sorted_set(client, key) -> the sorted set, for a reading command, or None; WrongTypeError."""
+    """Look up a sorted set for reading. Return None if the key is missing, or raise WrongTypeError."""
     value = client.db.lookup_read(name)
     if value is None or type(value) is SortedSet:
         return value
@@ -52,7 +45,7 @@ def read_sorted_set(client: Client, name: bytes) -> SortedSet | None:
 
 
 def new_sorted_set(client: Client, scores: dict[bytes, float]) -> SortedSet:
-    """new_sorted_set(client, scores) -> a set in the encoding that CONFIG allows. O(n log n)."""
+    """Create a sorted set with the encoding that the configured limits call for. O(n log n)."""
     config = client.server.config
     fits = (
         len(scores) <= config.zset_max_listpack_entries
@@ -62,7 +55,7 @@ def new_sorted_set(client: Client, scores: dict[bytes, float]) -> SortedSet:
 
 
 def store(client: Client, destination: bytes, scores: dict[bytes, float]) -> bytes:
-    """store(client, destination, scores) -> their number; the key now holds them, or is gone if none."""
+    """Overwrite a key with the members, or delete it if there are none. Reply with their number."""
     db = client.db
     if scores:
         db.store(destination, new_sorted_set(client, scores))
@@ -72,7 +65,7 @@ def store(client: Client, destination: bytes, scores: dict[bytes, float]) -> byt
 
 
 def pairs_reply(client: Client, members: Sequence[bytes], scores: Sequence[float]) -> bytes:
-    """pairs_reply(client, members, scores) -> flat in RESP2, an array of [member, score] in RESP3."""
+    """Encode members with scores: a flat array in RESP2, an array of pairs in RESP3."""
     if client.resp.version == 2:
         pairs = zip(members, map(format_double, scores), strict=True)
         return bulk_array([text for pair in pairs for text in pair])
@@ -80,12 +73,12 @@ def pairs_reply(client: Client, members: Sequence[bytes], scores: Sequence[float
 
 
 def nested_pairs(client: Client, members: Sequence[bytes], scores: Sequence[float]) -> bytes:
-    """nested_pairs(client, members, scores) -> an array of [member, score] arrays in either protocol."""
+    """Encode an array of [member, score] pairs in either protocol."""
     double = client.resp.double
     return array([b"*2\r\n$%d\r\n%b\r\n%b" % (len(m), m, double(s)) for m, s in zip(members, scores, strict=True)])
 
 
-# -- ZADD and ZINCRBY
+# ZADD and ZINCRBY
 
 
 @command(
@@ -98,7 +91,7 @@ def nested_pairs(client: Client, members: Sequence[bytes], scores: Sequence[floa
     group="sorted-set",
 )
 def zadd(client: Client, args: list[bytes]) -> bytes:
-    """ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...] -> added
+    """ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...] -> number of members added, or with INCR the new score
 
     Adds one or more members to a sorted set, or updates their scores. Creates the key if it doesn't exist.
 
@@ -116,7 +109,7 @@ def zadd(client: Client, args: list[bytes]) -> bytes:
 
 
 def add_one(client: Client, name: bytes, member: bytes, score: float) -> bytes:
-    """add_one(client, key, member, score) -> 1 if it is new, else 0: ZADD's common case."""
+    """Run ZADD for one member without options."""
     db = client.db
     found = db.lookup_write(name)
     if type(found) is not SortedSet:
@@ -149,7 +142,7 @@ class _AddOptions(Options):
     incr: bool = flag("INCR")
 
     def check(self, count: int) -> None:
-        """check(count) raises CommandError if the options don't fit each other, or `count` scores and members."""
+        """Validate the combination of options and the number of score and member arguments."""
         if count % 2 or not count:
             raise SyntaxError_
         if self.nx and self.xx:
@@ -161,7 +154,7 @@ class _AddOptions(Options):
 
 
 def _add(client: Client, args: list[bytes], first: int, options: _AddOptions) -> bytes:
-    """All of ZADD (Redis: zaddGenericCommand). All scores are parsed before any is set."""
+    """Run the general form of ZADD (Redis: zaddGenericCommand). All scores are parsed before any is set."""
     scores = parse_floats(args[first::2])
     members = args[first + 1 :: 2]
     db = client.db
@@ -169,7 +162,7 @@ def _add(client: Client, args: list[bytes], first: int, options: _AddOptions) ->
     entries_max, value_max = config.zset_max_listpack_entries, config.zset_max_listpack_value
     found = db.lookup_write(args[1])
     if first == 2 and (new := db.put_scores(args[1], members, scores, entries_max, value_max)) is not None:
-        return integer(new)  # without options
+        return integer(new)  # only without options
     if found is not None and type(found) is not SortedSet:
         found = db.unpack_for_write(args[1], found, SortedSet)
     if found is None and options.xx:
@@ -178,7 +171,7 @@ def _add(client: Client, args: list[bytes], first: int, options: _AddOptions) ->
     added = updated = 0
     result: float | None = None
     pairs: Iterable[tuple[bytes, float]] = zip(members, scores, strict=True)
-    if first == 2 and len(members) > entries_max:  # no option and no encoding has to be minded for each
+    if first == 2 and len(members) > entries_max:  # fast path: no options, and the final encoding is known
         zset.encoding = SKIPLIST
         before = [*map(zset.put, members, scores)]
         added = before.count(None)
@@ -263,7 +256,7 @@ def zincrby(client: Client, args: list[bytes]) -> bytes:
     group="sorted-set",
 )
 def zrem(client: Client, args: list[bytes]) -> bytes:
-    """ZREM key member [member ...] -> how many were removed
+    """ZREM key member [member ...] -> number of members removed
 
     Removes one or more members from a sorted set. Deletes the sorted set if all members were removed.
 
@@ -280,7 +273,7 @@ def zrem(client: Client, args: list[bytes]) -> bytes:
     return integer(removed)
 
 
-# -- reading one member or a few
+# Reading members
 
 
 @command(
@@ -293,7 +286,7 @@ def zrem(client: Client, args: list[bytes]) -> bytes:
     group="sorted-set",
 )
 def zcard(client: Client, args: list[bytes]) -> bytes:
-    """ZCARD key -> how many members
+    """ZCARD key -> number of members
 
     Returns the number of members in a sorted set.
 
@@ -351,7 +344,7 @@ def zmscore(client: Client, args: list[bytes]) -> bytes:
 
 
 def _rank(client: Client, args: list[bytes], reverse: bool) -> bytes:
-    """ZRANK and ZREVRANK (Redis: zrankGenericCommand)."""
+    """Run ZRANK or ZREVRANK (Redis: zrankGenericCommand)."""
     resp = client.resp
     with_score = len(args) == 4
     if len(args) > 4:
@@ -408,7 +401,7 @@ def zrevrank(client: Client, args: list[bytes]) -> bytes:
     return _rank(client, args, reverse=True)
 
 
-# -- ZSCAN
+# ZSCAN
 
 
 class _ScoreScanOptions(ScanOptions):
@@ -448,17 +441,17 @@ def zscan(client: Client, args: list[bytes]) -> bytes:
         return scan_reply(cursor, [member for member, _ in pairs])
     flat: list[bytes] = []
     for member, score in pairs:
-        # A skiplist's scores come with 17 digits (ld2string), a listpack's as they are stored (d2string).
+        # Redis prints skiplist scores with 17 digits (ld2string) and listpack scores as stored (d2string).
         flat += member, format_double(score) if zset.encoding is LISTPACK else b"%.17g" % score
     return scan_reply(cursor, flat)
 
 
 SAMPLE_ALL_FACTOR = 3
-"""ZRANDMEMBER for more than one in so many members draws from a list of them all (Redis: case 3)."""
+"""If ZRANDMEMBER asks for more than a third of the members, it samples a list of them (Redis: case 3)."""
 
 
 def _sample(client: Client, zset: SortedSet, count: int) -> list[bytes]:
-    """The members that ZRANDMEMBER answers: distinct ones if `count` >= 0, drawn anew each time if not."""
+    """Pick `abs(count)` members uniformly: distinct ones if `count` is positive, with repetition if it is negative."""
     rng = client.server.keyspace.rng
     size = len(zset)
     if count < 0:

@@ -1,6 +1,6 @@
-"""Sorted sets as queues: ZPOPMIN, ZPOPMAX, ZMPOP and the blocking BZPOPMIN, BZPOPMAX, BZMPOP.
+"""Sorted set pops: ZPOPMIN, ZPOPMAX, ZMPOP and their blocking forms (Redis: t_zset.c).
 
-Law: every pop is propagated as ZPOPMIN or ZPOPMAX of the key it popped from; in a transaction none waits.
+Each is propagated as ZPOPMIN or ZPOPMAX of a single key. None blocks inside a transaction.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ MIN_MAX = (b"min", b"max")
 
 
 def _take(client: Client, name: bytes, zset: SortedSet, count: int, lowest: bool) -> tuple[list[bytes], list[float]]:
-    """Up to `count` members and their scores, taken out; the lowest first, or the highest first."""
+    """Pop up to `count` members and their scores from the low or the high end."""
     size = len(zset)
     count = min(count, size)
     start, stop = (0, count) if lowest else (size - count, size)
@@ -34,7 +34,7 @@ def _take(client: Client, name: bytes, zset: SortedSet, count: int, lowest: bool
 
 
 def _pop_one(client: Client, name: bytes, lowest: bool) -> bytes:
-    """ZPOPMIN and ZPOPMAX without a count."""
+    """Run ZPOPMIN or ZPOPMAX without a count."""
     zset = client.db.lookup_write(name)
     if type(zset) is not SortedSet:
         if zset is None:
@@ -46,7 +46,7 @@ def _pop_one(client: Client, name: bytes, lowest: bool) -> bytes:
 
 
 def _pop(client: Client, args: list[bytes], lowest: bool) -> bytes:
-    """ZPOPMIN and ZPOPMAX with a count (Redis: zpopMinMaxCommand)."""
+    """Run ZPOPMIN or ZPOPMAX with a count (Redis: zpopMinMaxCommand)."""
     if len(args) > 3:
         raise SyntaxError_
     count = parse_non_negative(args[2])
@@ -101,11 +101,11 @@ def zpopmax(client: Client, args: list[bytes]) -> bytes:
     return _pop(client, args, lowest=False)
 
 
-# -- from the first of several keys
+# Popping from several keys
 
 
-def _first(client: Client, names: list[bytes]) -> tuple[bytes, SortedSet] | None:
-    """The first key that exists, with its value; WrongTypeError if that is no sorted set."""
+def _first_sorted_set(client: Client, names: list[bytes]) -> tuple[bytes, SortedSet] | None:
+    """Return the first existing key and its sorted set, or None."""
     for name in names:
         zset = find_sorted_set(client, name)
         if zset is not None:
@@ -114,7 +114,7 @@ def _first(client: Client, names: list[bytes]) -> tuple[bytes, SortedSet] | None
 
 
 def _pop_many(client: Client, found: tuple[bytes, SortedSet], count: int, lowest: bool) -> bytes:
-    """The reply of ZMPOP and BZMPOP: [key, [[member, score], ...]]."""
+    """Pop members and return ZMPOP's reply: [key, [[member, score], ...]]."""
     name, zset = found
     members, scores = _take(client, name, zset, count, lowest)
     client.propagate_as([b"ZPOPMIN" if lowest else b"ZPOPMAX", name, b"%d" % len(members)])
@@ -140,30 +140,30 @@ def zmpop(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(K) + O(M*log(N)) with K the number of keys, N the size of the sorted set, M members popped
     """
     names, lowest, count = parse_multi_pop(args, 1, MIN_MAX)
-    found = _first(client, names)
+    found = _first_sorted_set(client, names)
     return client.resp.null_array if found is None else _pop_many(client, found, count, lowest)
 
 
-# -- waiting
+# Blocking pops
 
 
 def _timed_out(client: Client) -> bytes:
     return client.resp.null_array
 
 
-def _wait(client: Client, args: list[bytes], names: list[bytes], timeout_ms: int) -> bytes:
+def _block(client: Client, args: list[bytes], names: list[bytes], timeout_ms: int) -> bytes:
     if not client.may_block:
         return client.resp.null_array
     return client.server.blocking.block(client, args, names, timeout_ms, _timed_out, value_type=SortedSet)
 
 
 def _blocking_pop(client: Client, args: list[bytes], lowest: bool) -> bytes:
-    """BZPOPMIN and BZPOPMAX (Redis: blockingGenericZpopCommand)."""
+    """Run BZPOPMIN or BZPOPMAX (Redis: blockingGenericZpopCommand)."""
     timeout_ms = parse_timeout_ms(args[-1], client.server.clock.now_ms)
     names = args[1:-1]
-    found = _first(client, names)
+    found = _first_sorted_set(client, names)
     if found is None:
-        return _wait(client, args, names, timeout_ms)
+        return _block(client, args, names, timeout_ms)
     name, zset = found
     member, score = zset.pop_lowest() if lowest else zset.pop_highest()
     client.db.mark_shrunk(name, zset)
@@ -233,7 +233,7 @@ def bzmpop(client: Client, args: list[bytes]) -> bytes:
     """
     names, lowest, count = parse_multi_pop(args, 2, MIN_MAX)
     timeout_ms = parse_timeout_ms(args[1], client.server.clock.now_ms)
-    found = _first(client, names)
+    found = _first_sorted_set(client, names)
     if found is None:
-        return _wait(client, args, names, timeout_ms)
+        return _block(client, args, names, timeout_ms)
     return _pop_many(client, found, count, lowest)

@@ -1,6 +1,6 @@
-"""Sorted sets by range: ZRANGE and its older forms, ZRANGESTORE, counting and removing by rank, score or lex.
+"""Sorted set commands on ranges of ranks, scores or members (Redis: t_zset.c).
 
-Law: a range is parsed before the key is looked up, and turned into ranks (start, stop) of the set found.
+A range is parsed before the key is looked up, and then converted to ranks.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ NO_SCORES_BY_LEX = "syntax error, WITHSCORES not supported in combination with B
 
 
 class By(enum.Enum):
-    """What a range is made of."""
+    """The kind of a range."""
 
     RANK = "rank"
     SCORE = "score"
@@ -36,11 +36,11 @@ class Range(Protocol):
     """A parsed range."""
 
     def ranks(self, zset: SortedSet) -> tuple[int, int]:
-        """ranks(zset) -> (start, stop): what of the set is in the range; empty if start >= stop. O(log n)."""
+        """Return the half-open range of ranks, which is empty if start >= stop. O(log n)."""
 
 
 class RankRange:
-    """RankRange(b"0", b"-1"): positions, negative ones from the end; in reverse, the last one is 0."""
+    """An inclusive range of indexes. Negative ones count from the end, and `reverse` makes the highest member 0."""
 
     __slots__ = ("first", "last", "reverse")
 
@@ -50,7 +50,7 @@ class RankRange:
         self.reverse = reverse
 
     def ranks(self, zset: SortedSet) -> tuple[int, int]:
-        """As `Range.ranks`. O(1)."""
+        """Return the half-open range of ranks. O(1)."""
         size = len(zset)
         first = self.first if self.first >= 0 else max(0, size + self.first)
         last = min(self.last if self.last >= 0 else size + self.last, size - 1)
@@ -60,18 +60,18 @@ class RankRange:
 
 
 class ScoreRange:
-    """ScoreRange(b"(1", b"+inf"): scores between the two, exclusive after `(` (Redis: zslParseRange)."""
+    """A range of scores. A bound that starts with `(` is exclusive (Redis: zslParseRange)."""
 
     __slots__ = ("high", "high_open", "low", "low_open")
 
     def __init__(self, low: bytes, high: bytes) -> None:
         self.low_open = low[:1] == b"("
         self.high_open = high[:1] == b"("
-        self.low = _bound(low[1:] if self.low_open else low)
-        self.high = _bound(high[1:] if self.high_open else high)
+        self.low = _parse_bound(low[1:] if self.low_open else low)
+        self.high = _parse_bound(high[1:] if self.high_open else high)
 
     def ranks(self, zset: SortedSet) -> tuple[int, int]:
-        """As `Range.ranks`."""
+        """Return the half-open range of ranks."""
         index = zset.index
         low, high = self.low, self.high
         start = index.after_score(low) if self.low_open else index.before_score(low)
@@ -79,13 +79,13 @@ class ScoreRange:
         return index.rank(start), index.rank(stop)
 
 
-_ENDS = {b"-inf": -inf, b"+inf": inf}
+_INFINITIES = {b"-inf": -inf, b"+inf": inf}
 
 
-def _bound(text: bytes) -> float:
-    """A bound as C's strtod reads it: what a score may be, nothing at all (0), and an overflow (infinite)."""
-    if text in _ENDS:
-        return _ENDS[text]
+def _parse_bound(text: bytes) -> float:
+    """Parse a bound as strtod does. Unlike a score, it may be empty (zero) or overflow (infinite)."""
+    if text in _INFINITIES:
+        return _INFINITIES[text]
     value = float_or_none(text.lstrip(b" \t\n\v\f\r"))
     if value is not None:
         return value
@@ -101,7 +101,7 @@ def _bound(text: bytes) -> float:
 
 
 class LexRange:
-    """LexRange(b"[a", b"(b"): members between the two in the order of bytes; `-` and `+` are the ends."""
+    """A lexicographical range. `[` is inclusive, `(` is exclusive, and `-` and `+` are the extremes."""
 
     __slots__ = ("high", "low")
 
@@ -113,7 +113,7 @@ class LexRange:
         self.high = high
 
     def ranks(self, zset: SortedSet) -> tuple[int, int]:
-        """As `Range.ranks`; the members' scores should all be the same."""
+        """Return the half-open range of ranks. All members should have the same score."""
         return self._rank(zset, self.low, b"("), self._rank(zset, self.high, b"[")
 
     @staticmethod
@@ -126,38 +126,38 @@ class LexRange:
         return index.rank(index.after_member(item[1:]) if item[:1] == after else index.before_member(item[1:]))
 
 
-def _limit(offset: bytes, count: bytes) -> tuple[int, int]:
+def _parse_limit(offset: bytes, count: bytes) -> tuple[int, int]:
     return parse_integer(offset), parse_integer(count)
 
 
 class _RangeOptions(Options):
-    limit: tuple[int, int] = option("LIMIT", _limit, (0, -1), takes=2)
-    """(offset, count); a negative offset gives nothing, a negative count all."""
+    limit: tuple[int, int] = option("LIMIT", _parse_limit, (0, -1), takes=2)
+    """(offset, count). A negative offset selects nothing, and a negative count means no limit."""
     with_scores: bool = False
 
 
 class _ReplyOptions(_RangeOptions):
-    """Of ZREVRANGE and the ZRANGEBY... commands, whose names say the rest."""
+    """The options of ZREVRANGE and the ZRANGEBY commands."""
 
     with_scores: bool = flag("WITHSCORES")
 
 
 class _StoreOptions(_RangeOptions):
-    """Of ZRANGESTORE."""
+    """The options of ZRANGESTORE."""
 
     by: By = choice({"BYSCORE": By.SCORE, "BYLEX": By.LEX}, By.RANK, once=True)
     reverse: bool = flag("REV", once=True)
 
 
 class _ZrangeOptions(_StoreOptions, _ReplyOptions):
-    """Of ZRANGE: all there are."""
+    """The options of ZRANGE."""
 
 
-_PLAIN = _RangeOptions()
+_NO_OPTIONS = _RangeOptions()
 
 
-def _wanted(low: bytes, high: bytes, by: By, reverse: bool, options: _RangeOptions) -> Range:
-    """The range between two arguments; CommandError for what doesn't go together (Redis: zrangeGenericCommand)."""
+def _parse_range(low: bytes, high: bytes, by: By, reverse: bool, options: _RangeOptions) -> Range:
+    """Parse a range and check that it is compatible with the options (Redis: zrangeGenericCommand)."""
     if by is By.RANK:
         if options.limit[1] != -1:
             raise CommandError(LIMIT_NEEDS_BY)
@@ -171,8 +171,8 @@ def _wanted(low: bytes, high: bytes, by: By, reverse: bool, options: _RangeOptio
     return LexRange(low, high)
 
 
-def _limited(start: int, stop: int, limit: tuple[int, int], reverse: bool) -> tuple[int, int]:
-    """What LIMIT leaves of the ranks from start to stop."""
+def _apply_limit(start: int, stop: int, limit: tuple[int, int], reverse: bool) -> tuple[int, int]:
+    """Narrow a range of ranks by LIMIT."""
     offset, count = limit
     if offset < 0:
         return 0, 0
@@ -183,15 +183,15 @@ def _limited(start: int, stop: int, limit: tuple[int, int], reverse: bool) -> tu
     return start, (min(stop, start + count) if count >= 0 else stop)
 
 
-def _answer(client: Client, args: list[bytes], by: By, reverse: bool, options: _RangeOptions) -> bytes:
-    """The reply of ZRANGE and its relatives."""
-    wanted = _wanted(args[2], args[3], by, reverse, options)
+def _zrange(client: Client, args: list[bytes], by: By, reverse: bool, options: _RangeOptions) -> bytes:
+    """Run any ZRANGE variant."""
+    selection = _parse_range(args[2], args[3], by, reverse, options)
     zset = read_sorted_set(client, args[1])
     if zset is None:
         return EMPTY_ARRAY
-    start, stop = wanted.ranks(zset)
+    start, stop = selection.ranks(zset)
     if by is not By.RANK:
-        start, stop = _limited(start, stop, options.limit, reverse)
+        start, stop = _apply_limit(start, stop, options.limit, reverse)
     members = zset.members(start, stop)
     if reverse:
         members.reverse()
@@ -203,9 +203,9 @@ def _answer(client: Client, args: list[bytes], by: By, reverse: bool, options: _
     return pairs_reply(client, members, scores)
 
 
-def _named(client: Client, args: list[bytes], by: By, *, reverse: bool) -> bytes:
-    """The reply of the commands whose names say what the range is made of."""
-    return _answer(client, args, by, reverse, _ReplyOptions.parse(args, 4) if len(args) > 4 else _PLAIN)
+def _legacy_zrange(client: Client, args: list[bytes], by: By, *, reverse: bool) -> bytes:
+    """Run a ZRANGE variant whose name determines the kind of range and the direction."""
+    return _zrange(client, args, by, reverse, _ReplyOptions.parse(args, 4) if len(args) > 4 else _NO_OPTIONS)
 
 
 @command(
@@ -225,9 +225,9 @@ def zrange(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(log(N)+M), N members of which M are returned
     """
     if len(args) == 4:
-        return _answer(client, args, By.RANK, False, _PLAIN)
+        return _zrange(client, args, By.RANK, False, _NO_OPTIONS)
     options = _ZrangeOptions.parse(args, 4)
-    return _answer(client, args, options.by, options.reverse, options)
+    return _zrange(client, args, options.by, options.reverse, options)
 
 
 @command(
@@ -246,7 +246,7 @@ def zrevrange(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(log(N)+M), N members of which M are returned
     """
-    return _named(client, args, By.RANK, reverse=True)
+    return _legacy_zrange(client, args, By.RANK, reverse=True)
 
 
 @command(
@@ -265,7 +265,7 @@ def zrangebyscore(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(log(N)+M), N members of which M are returned
     """
-    return _named(client, args, By.SCORE, reverse=False)
+    return _legacy_zrange(client, args, By.SCORE, reverse=False)
 
 
 @command(
@@ -284,7 +284,7 @@ def zrevrangebyscore(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(log(N)+M), N members of which M are returned
     """
-    return _named(client, args, By.SCORE, reverse=True)
+    return _legacy_zrange(client, args, By.SCORE, reverse=True)
 
 
 @command(
@@ -303,7 +303,7 @@ def zrangebylex(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(log(N)+M), N members of which M are returned
     """
-    return _named(client, args, By.LEX, reverse=False)
+    return _legacy_zrange(client, args, By.LEX, reverse=False)
 
 
 @command(
@@ -322,7 +322,7 @@ def zrevrangebylex(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(log(N)+M), N members of which M are returned
     """
-    return _named(client, args, By.LEX, reverse=True)
+    return _legacy_zrange(client, args, By.LEX, reverse=True)
 
 
 @command(
@@ -335,31 +335,31 @@ def zrevrangebylex(client: Client, args: list[bytes]) -> bytes:
     group="sorted-set",
 )
 def zrangestore(client: Client, args: list[bytes]) -> bytes:
-    """ZRANGESTORE dst src min max [BYSCORE|BYLEX] [REV] [LIMIT offset count] -> how many were stored
+    """ZRANGESTORE dst src min max [BYSCORE|BYLEX] [REV] [LIMIT offset count] -> number of members stored
 
     Stores a range of members from sorted set in a key.
 
     Complexity: O(log(N)+M), N members of which M are stored
     """
     options = _StoreOptions.parse(args, 5) if len(args) > 5 else _StoreOptions()
-    wanted = _wanted(args[3], args[4], options.by, options.reverse, options)
+    selection = _parse_range(args[3], args[4], options.by, options.reverse, options)
     zset = read_sorted_set(client, args[2])
     if zset is None:
         return store(client, args[1], {})
-    start, stop = wanted.ranks(zset)
+    start, stop = selection.ranks(zset)
     if options.by is not By.RANK:
-        start, stop = _limited(start, stop, options.limit, options.reverse)
+        start, stop = _apply_limit(start, stop, options.limit, options.reverse)
     return store(client, args[1], dict(zset.items(start, stop)))
 
 
-# -- counting
+# Counting
 
 
-def _count(client: Client, name: bytes, wanted: Range) -> bytes:
+def _count(client: Client, name: bytes, selection: Range) -> bytes:
     zset = read_sorted_set(client, name)
     if zset is None:
         return ZERO
-    start, stop = wanted.ranks(zset)
+    start, stop = selection.ranks(zset)
     return integer(max(0, stop - start))
 
 
@@ -373,7 +373,7 @@ def _count(client: Client, name: bytes, wanted: Range) -> bytes:
     group="sorted-set",
 )
 def zcount(client: Client, args: list[bytes]) -> bytes:
-    """ZCOUNT key min max -> how many members
+    """ZCOUNT key min max -> number of members in the range
 
     Returns the count of members in a sorted set that have scores within a range.
 
@@ -392,7 +392,7 @@ def zcount(client: Client, args: list[bytes]) -> bytes:
     group="sorted-set",
 )
 def zlexcount(client: Client, args: list[bytes]) -> bytes:
-    """ZLEXCOUNT key min max -> how many members
+    """ZLEXCOUNT key min max -> number of members in the range
 
     Returns the number of members in a sorted set within a lexicographical range.
 
@@ -401,16 +401,16 @@ def zlexcount(client: Client, args: list[bytes]) -> bytes:
     return _count(client, args[1], LexRange(args[2], args[3]))
 
 
-# -- removing
+# Removing
 
 
-def _remove(client: Client, name: bytes, wanted: Range) -> bytes:
-    """ZREMRANGEBY... (Redis: zremrangeGenericCommand)."""
+def _remove(client: Client, name: bytes, selection: Range) -> bytes:
+    """Run a ZREMRANGEBY command (Redis: zremrangeGenericCommand)."""
     db = client.db
     zset = find_sorted_set(client, name)
     if zset is None:
         return ZERO
-    start, stop = wanted.ranks(zset)
+    start, stop = selection.ranks(zset)
     if start >= stop:
         return ZERO
     removed = len(zset.remove_ranks(start, stop))
@@ -429,7 +429,7 @@ def _remove(client: Client, name: bytes, wanted: Range) -> bytes:
     group="sorted-set",
 )
 def zremrangebyrank(client: Client, args: list[bytes]) -> bytes:
-    """ZREMRANGEBYRANK key start stop -> how many were removed
+    """ZREMRANGEBYRANK key start stop -> number of members removed
 
     Removes members in a sorted set within a range of indexes. Deletes the sorted set if all members were
     removed.
@@ -449,7 +449,7 @@ def zremrangebyrank(client: Client, args: list[bytes]) -> bytes:
     group="sorted-set",
 )
 def zremrangebyscore(client: Client, args: list[bytes]) -> bytes:
-    """ZREMRANGEBYSCORE key min max -> how many were removed
+    """ZREMRANGEBYSCORE key min max -> number of members removed
 
     Removes members in a sorted set within a range of scores. Deletes the sorted set if all members were
     removed.
@@ -469,7 +469,7 @@ def zremrangebyscore(client: Client, args: list[bytes]) -> bytes:
     group="sorted-set",
 )
 def zremrangebylex(client: Client, args: list[bytes]) -> bytes:
-    """ZREMRANGEBYLEX key min max -> how many were removed
+    """ZREMRANGEBYLEX key min max -> number of members removed
 
     Removes members in a sorted set within a lexicographical range. Deletes the sorted set if all members were
     removed.

@@ -71,7 +71,7 @@
 #define NO_SLOTS(X)
 #define PARSER_SLOTS(X) \
     X(_args) X(_args_bytes) X(_buffer) X(_bulk_bytes) X(_large) X(_large_bytes) X(_remaining) X(authenticated) \
-    X(bulk_max_bytes) X(error) X(pending_bytes) X(tail_bytes) X(takes_lines)
+    X(bulk_max_bytes) X(error) X(pending_bytes) X(tail_bytes) X(allows_inline)
 #define PROGRESS_SLOTS(X) X(after_key) X(keys_done)
 #define PRIMARY_SIDE_SLOTS(X) X(_acks_wanted) X(backlog) X(links)
 #define PUBSUB_SLOTS(X) X(_matchers) X(_of_channels) X(patterns)
@@ -253,7 +253,7 @@
     X("persistence.rdb.writer", CHUNK_BYTES) \
     X("replication.replica_link", STREAM_OUTPUT_HIGH_BYTES) \
     X("resp.parser", INLINE_MAX_BYTES) \
-    X("resp.reply", FRACTION_DIGITS_PLAIN) \
+    X("resp.reply", FIXED_NOTATION_DECIMALS) \
     X("scripting.engine", FAILED) \
     X("scripting.engine", UNCHECKED_STRING_BYTES) \
     X("scripting.running", LONG_CALL_NS) \

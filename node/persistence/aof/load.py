@@ -165,7 +165,7 @@ class _Commands:
     def __init__(self, server: Server, name: str, start: int) -> None:
         self._name = name
         self._parser = RequestParser(BULK_MAX_BYTES)
-        self._parser.takes_lines = False
+        self._parser.allows_inline = False
         self._client = Client(server, next(server.client_ids))
         self._client.flags |= CLIENT_PRIMARY
         self._client.user = server.users.superuser

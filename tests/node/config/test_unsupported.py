@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 from pyredis_cluster.node.config.config import Config, ConfigFileError
 from pyredis_cluster.node.config.kinds import Flags
-from pyredis_cluster.node.config.table import DIRECTIVES, REFUSED_LINES
+from pyredis_cluster.node.config.table import DIRECTIVES, REJECTED_LINES
 from pyredis_cluster.node.errors import CommandError
 
-REFUSED, HARMLESS = next((each.name, str(each.default)) for each in DIRECTIVES if Flags.REFUSED in each.flags)
+REJECTED, HARMLESS = next((each.name, str(each.default)) for each in DIRECTIVES if Flags.REJECTED in each.flags)
 IGNORED = next(each.name for each in DIRECTIVES if Flags.IGNORED in each.flags and each.default is True)
 """An example of each, a number and a `yes`; which ones there are changes as the node learns."""
 
@@ -23,7 +23,7 @@ def load(tmp_path: Path, text: str, *args: str) -> Config:
     return config
 
 
-@pytest.mark.parametrize("line", [f"{REFUSED} 7", *(f"{name} something" for name in REFUSED_LINES)])
+@pytest.mark.parametrize("line", [f"{REJECTED} 7", *(f"{name} something" for name in REJECTED_LINES)])
 def test_a_start_that_relies_on_it_is_refused_by_name_and_line(tmp_path: Path, line: str) -> None:
     with pytest.raises(ConfigFileError) as caught:
         load(tmp_path, f"port 7000\n{line}\ntimeout 1\n")
@@ -33,26 +33,26 @@ def test_a_start_that_relies_on_it_is_refused_by_name_and_line(tmp_path: Path, l
 
 
 def test_the_harmless_value_is_taken_also_as_the_last_word(tmp_path: Path) -> None:
-    assert load(tmp_path, f"{REFUSED} {HARMLESS}\n").text(REFUSED) == HARMLESS
-    load(tmp_path, f"{REFUSED} 7\n", f"--{REFUSED}", HARMLESS)
+    assert load(tmp_path, f"{REJECTED} {HARMLESS}\n").text(REJECTED) == HARMLESS
+    load(tmp_path, f"{REJECTED} 7\n", f"--{REJECTED}", HARMLESS)
 
 
 def test_who_says_so_starts_without_it(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    line = REFUSED_LINES[0]
-    config = load(tmp_path, f"{REFUSED} 7\n{line} x\n", "--ignore-warnings", f"{REFUSED} {line}")
+    line = REJECTED_LINES[0]
+    config = load(tmp_path, f"{REJECTED} 7\n{line} x\n", "--ignore-warnings", f"{REJECTED} {line}")
     config.warn_of_ignored()
-    assert REFUSED in caplog.text
+    assert REJECTED in caplog.text
 
 
 def test_config_set_refuses_it_too_and_changes_nothing() -> None:
     config = Config()
-    with pytest.raises(CommandError, match=f"possibly related to argument '{REFUSED}'"):
-        config.set({"timeout": "5", REFUSED: "7"})
+    with pytest.raises(CommandError, match=f"possibly related to argument '{REJECTED}'"):
+        config.set({"timeout": "5", REJECTED: "7"})
     assert config.timeout == 0
-    assert config.text(REFUSED) == HARMLESS
-    config.set({REFUSED: HARMLESS})
-    config.set({"ignore-warnings": REFUSED, REFUSED: "7"})
-    assert config.text(REFUSED) == "7"
+    assert config.text(REJECTED) == HARMLESS
+    config.set({REJECTED: HARMLESS})
+    config.set({"ignore-warnings": REJECTED, REJECTED: "7"})
+    assert config.text(REJECTED) == "7"
 
 
 def test_the_log_names_once_what_has_no_effect(caplog: pytest.LogCaptureFixture) -> None:

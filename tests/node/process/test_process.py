@@ -42,7 +42,7 @@ def test_a_node_shows_its_title_and_its_stacks_when_it_crashes(processes: Proces
 def test_processors_are_given_as_to_taskset() -> None:
     assert parse_cpu_list("0,2-3,8-12:2") == {0, 2, 3, 8, 10, 12}
     assert parse_cpu_list("") == set()
-    with pytest.raises(ConfigFileError, match="Invalid list of processors"):
+    with pytest.raises(ConfigFileError, match="Invalid CPU list"):
         Config().load_args(["--server_cpulist", "3-1"])
 
 

@@ -124,7 +124,7 @@ def test_link_to_the_wrong_node_is_closed_before_any_data_arrives(node: Any) -> 
         with peer:
             asked = peer.recv(4096)
             assert b"cluster-node-id" in asked and b"PSYNC" not in asked
-            peer.sendall(b"+PONG\r\n-ERR I am node " + b"c" * 40 + b"\r\n")
+            peer.sendall(b"+PONG\r\n-ERR Node ID mismatch: this node is '" + b"c" * 40 + b"'\r\n")
             connection.on_readable()
             assert link.state is LinkState.DOWN
             assert peer.recv(4096) == b""

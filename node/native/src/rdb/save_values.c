@@ -165,7 +165,7 @@ static bool add_score(Output *blob, double score) {
     char *text = PyOS_double_to_string(score, 'r', 0, 0, NULL);
     const char *point = text == NULL ? NULL : strchr(text, '.');
     bool is_simple = point != NULL && strchr(text, 'e') == NULL
-        && ((Py_ssize_t)strlen(point + 1) < constants.FRACTION_DIGITS_PLAIN
+        && ((Py_ssize_t)strlen(point + 1) < constants.FIXED_NOTATION_DECIMALS
             || (fabs(score) >= 1e-3 && fabs(score) < 1e4));
     if (is_simple) {
         add_element(blob, (Slice){text, (Py_ssize_t)strlen(text)});

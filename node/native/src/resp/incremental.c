@@ -175,7 +175,7 @@ Py_ssize_t native_feed(PyObject *parser, const char *data, Py_ssize_t size, PyOb
     }
     if (state.remaining == 0) {
         Py_ssize_t consumed =
-            native_parse(at, end - at, state.bulk_max, FIELD(parser, parser, takes_lines) == Py_True, commands);
+            native_parse(at, end - at, state.bulk_max, FIELD(parser, parser, allows_inline) == Py_True, commands);
         if (consumed < 0) {
             return -1;
         }

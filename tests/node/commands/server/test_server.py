@@ -247,7 +247,7 @@ def test_containers_help(node: Any, container: str) -> None:
 
 def test_there_are_no_modules(node: Any) -> None:
     assert node.ask("MODULE", "LIST") == []
-    assert node.error("MODULE", "LOAD", "x.so").startswith("ERR modules can't be loaded here")
+    assert node.error("MODULE", "LOAD", "x.so").startswith("ERR Redis modules are not supported")
     assert node.error("MODULE", "UNLOAD", "x") == "ERR Error unloading module: no such module with that name"
 
 
