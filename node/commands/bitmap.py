@@ -16,6 +16,7 @@ from ..errors import CommandError, SyntaxError_, WrongTypeError
 from ..networking.client import CLIENT_TRUSTED, Client
 from ..resp.reply import MINUS_ONE, ONE, ZERO, array, integer
 from ..values.bits import OPERATIONS, combine_bits, count_ones, find_bit
+from .string.basic import make_writable, read_string
 
 BAD_OFFSET = "bit offset is not an integer or out of range"
 BAD_BIT = "bit is not an integer or out of range"
@@ -23,13 +24,16 @@ BAD_BIT = "bit is not an integer or out of range"
 SAFE_OFFSET_BITS = 1 << 23
 """Offsets below this fit in a string under the smallest allowed proto-max-bulk-len."""
 
+BAD_TYPE = "Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."
+_WINDOW_BYTES = 9
+"""An unaligned 64-bit field spans this many bytes."""
 
-def read_string(client: Client, name: bytes) -> bytes | bytearray | None:
-    """Look up a string for reading. Return None if the key is missing, or raise WrongTypeError."""
-    value = client.db.lookup_read(name)
-    if value is None or type(value) is bytes or type(value) is bytearray:
-        return value
-    raise WrongTypeError
+_FIELD_TYPE_COUNT = 127
+"""i1 to i64, and u1 to u63."""
+
+_OVERFLOWS = (b"wrap", b"sat", b"fail")
+_ARGUMENT_COUNTS = {b"get": 2, b"set": 3, b"incrby": 3}
+_MULTI_SOURCE_OPERATIONS = (b"diff", b"diff1", b"andor")
 
 
 def parse_offset(client: Client, text: bytes, width: int = 1) -> int:
@@ -45,21 +49,6 @@ def parse_offset(client: Client, text: bytes, width: int = 1) -> int:
         ):
             return offset
     raise CommandError(BAD_OFFSET)
-
-
-def make_writable(client: Client, value: bytes | bytearray | None, size: int) -> bytearray:
-    """Return the value as a `bytearray` of at least `size` bytes, growing it in place if it already is one.
-
-    Raises:
-        CommandError: If growing it would exceed maxmemory.
-    """
-    if (more := size - len(value or b"")) > 0:
-        client.server.eviction.admit(client, size, more)
-    if type(value) is not bytearray:
-        value = bytearray(value) if value else bytearray(size)
-    if len(value) < size:
-        value += bytes(size - len(value))
-    return value
 
 
 @command("getbit", arity=3, flags="readonly fast", keys=key("RO access"), since="2.2.0", group="bitmap")
@@ -191,9 +180,6 @@ def bitpos(client: Client, args: list[bytes]) -> bytes:
 # BITOP
 
 
-_MULTI_SOURCE_OPERATIONS = (b"diff", b"diff1", b"andor")
-
-
 @command(
     "bitop",
     arity=-4,
@@ -229,15 +215,7 @@ def bitop(client: Client, args: list[bytes]) -> bytes:
     return integer(size)
 
 
-BAD_TYPE = "Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."
-_WINDOW_BYTES = 9
-"""An unaligned 64-bit field spans this many bytes."""
-
-_FIELD_TYPE_COUNT = 127
-"""i1 to i64, and u1 to u63."""
-
-_OVERFLOWS = (b"wrap", b"sat", b"fail")
-_ARGUMENT_COUNTS = {b"get": 2, b"set": 3, b"incrby": 3}
+# BITFIELD
 
 
 @dataclass(slots=True)

@@ -150,6 +150,9 @@ def _standard_geohash(score: float) -> bytes:
     return ("".join(characters) + _ALPHABET[0]).encode()
 
 
+# Search options
+
+
 def _parse_size(text: bytes, name: str) -> float:
     return parse_float(text, f"need numeric {name}")
 

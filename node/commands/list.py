@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from ..arguments.multi_key import parse_multi_pop, parse_side
 from ..arguments.numbers import INT64_MAX, parse_integer, parse_integer_between, parse_non_negative, parse_timeout_ms
 from ..arguments.options import Options, option
 from ..dispatch.command import KeySpec, command, key, keys, numkeys
@@ -15,6 +16,8 @@ from ..errors import CommandError, NoSuchKeyError, OutOfRangeError, SyntaxError_
 from ..networking.client import Client
 from ..resp.reply import EMPTY_ARRAY, MINUS_ONE, OK, ZERO, array, bulk, bulk_array, integer
 from ..values.list.list import List
+
+MOVE_KEYS = key("RW access delete") + key("RW insert", 2)
 
 
 def find_list(client: Client, name: bytes) -> List | None:
@@ -422,14 +425,7 @@ def ltrim(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-LEFT_RIGHT = (b"left", b"right")
-
-
-_positive = partial(parse_integer_between, low=1, high=INT64_MAX)
-
-
-class _PopOptions(Options):
-    count: int = option("COUNT", partial(_positive, message="count should be greater than 0"), 1, once=True)
+# Popping from several keys, and moving
 
 
 def first_list(client: Client, names: list[bytes]) -> tuple[bytes, List] | None:
@@ -439,30 +435,6 @@ def first_list(client: Client, names: list[bytes]) -> tuple[bytes, List] | None:
         if value is not None:
             return name, value
     return None
-
-
-def parse_multi_pop(
-    args: list[bytes], at: int, sides: tuple[bytes, bytes] = LEFT_RIGHT
-) -> tuple[list[bytes], bool, int]:
-    """parse_multi_pop(args, 1) -> (keys, left, count) of `numkeys key [key ...] <LEFT | RIGHT> [COUNT count]`.
-
-    ZMPOP gives (b"min", b"max") for `sides`; the second result says whether the first of them was given.
-    """
-    number = _positive(args[at], message="numkeys should be greater than 0")
-    side_at = at + 1 + number
-    if side_at >= len(args):
-        raise SyntaxError_
-    left = parse_side(args[side_at], sides)
-    count = _PopOptions.parse(args, side_at + 1).count if len(args) > side_at + 1 else 1
-    return args[at + 1 : side_at], left, count
-
-
-def parse_side(text: bytes, sides: tuple[bytes, bytes] = LEFT_RIGHT) -> bool:
-    """parse_side(b"LEFT") -> True; False for RIGHT; SyntaxError_ for anything else."""
-    side = text.lower()
-    if side not in sides:
-        raise SyntaxError_
-    return side == sides[0]
 
 
 def pop_with_key(client: Client, found: tuple[bytes, List], count: int, *, left: bool) -> bytes:
@@ -519,9 +491,6 @@ def move(client: Client, source: bytes, destination: bytes, *, from_left: bool, 
     return element
 
 
-MOVE_KEYS = key("RW access delete") + key("RW insert", 2)
-
-
 @command(
     "lmove", arity=5, flags="write denyoom", keys=MOVE_KEYS, since="6.2.0", group="list", event="", categories="list"
 )
@@ -552,6 +521,9 @@ def rpoplpush(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     return client.resp.bulk_or_null(move(client, args[1], args[2], from_left=False, to_left=True))
+
+
+# Blocking
 
 
 def _timed_out(client: Client) -> bytes:

@@ -7,11 +7,10 @@ another type is always an error.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import partial
 from itertools import islice, repeat
 
+from ..arguments.multi_key import CardinalityOptions
 from ..arguments.numbers import INT64_MAX, parse_cursor, parse_integer_between, parse_non_negative
-from ..arguments.options import Options, option
 from ..arguments.scan_options import ScanOptions, scan_reply
 from ..dispatch.command import command, key, keys, numkeys
 from ..errors import CommandError, SyntaxError_, WrongTypeError
@@ -23,6 +22,10 @@ from ..values.set import Set
 
 POP_BATCH_MEMBERS = 1024
 """SPOP with a count is propagated as SREMs of no more members than this."""
+
+_UNORDERED_TIPS = ("nondeterministic_output_order",)
+_STORE_KEYS = key("RW update") + keys("RO access", 2)
+_STORE_OVERWRITES = key("OW update") + keys("RO access", 2)
 
 
 def find_set(client: Client, name: bytes) -> Set | None:
@@ -199,7 +202,7 @@ def scard(client: Client, args: list[bytes]) -> bytes:
     since="1.0.0",
     group="set",
     categories="set",
-    tips=("nondeterministic_output_order",),
+    tips=_UNORDERED_TIPS,
 )
 def smembers(client: Client, args: list[bytes]) -> bytes:
     """SMEMBERS key -> set of bulks
@@ -328,9 +331,7 @@ def sscan(client: Client, args: list[bytes]) -> bytes:
     return scan_reply(cursor, members if options.match is None else [*filter(options.match, members)])
 
 
-_UNORDERED_TIPS = ("nondeterministic_output_order",)
-_STORE_KEYS = key("RW update") + keys("RO access", 2)
-_STORE_OVERWRITES = key("OW update") + keys("RO access", 2)
+# Intersection, union and difference
 
 
 def _read_sets(client: Client, names: list[bytes]) -> list[Set | None]:
@@ -420,12 +421,6 @@ def sinterstore(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N*M) where N is the cardinality of the smallest set and M is the number of sets
     """
     return _store(client, args[1], _intersection(_read_sets(client, args[2:])))
-
-
-class CardinalityOptions(Options):
-    """SINTERCARD's and ZINTERCARD's: where to stop counting; 0 is nowhere."""
-
-    limit: int = option("LIMIT", partial(parse_non_negative, message="LIMIT can't be negative"), 0)
 
 
 @command(

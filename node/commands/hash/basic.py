@@ -31,6 +31,12 @@ from ...values.hash import Hash
 from ...values.packed import Packed, find_in, has_field_ttls, kind_of
 from ...values.table import Mapping, random_key, scan_step
 
+SAMPLE_ALL_FACTOR = 3
+"""If HRANDFIELD asks for more than a third of the fields, it samples a list of them instead of drawing one by one."""
+
+DRAWS_MAX = 64
+"""The limit on retries after drawing expired fields. If most fields just expired, HRANDFIELD may return too few."""
+
 
 def read_hash(client: Client, name: bytes) -> Hash | None:
     """Look up a hash for reading. Return None if the key is missing, or raise WrongTypeError."""
@@ -391,13 +397,6 @@ def hscan(client: Client, args: list[bytes]) -> bytes:
     if options.match is not None:
         items = [item for item in items if options.match(item[0])]
     return scan_reply(cursor, [item[0] for item in items] if options.fields_only else [*chain.from_iterable(items)])
-
-
-SAMPLE_ALL_FACTOR = 3
-"""If HRANDFIELD asks for more than a third of the fields, it samples a list of them instead of drawing one by one."""
-
-DRAWS_MAX = 64
-"""The limit on retries after drawing expired fields. If most fields just expired, HRANDFIELD may return too few."""
 
 
 def _sample_unexpired(value: Hash, count: int, rng: Random) -> list[bytes]:

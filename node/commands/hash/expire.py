@@ -30,6 +30,11 @@ NO_TTL = -1
 NOT_MET, EXPIRES, DELETED = 0, 1, 2
 """The replies of the HEXPIRE family for an existing field."""
 
+_CONDITIONS = frozenset((b"FNX", b"FXX"))
+_TTL_KEYWORDS = frozenset((b"EX", b"PX", b"EXAT", b"PXAT"))
+_Time = tuple[int, int, bool]
+"""(time, unit in ms, is relative)."""
+
 
 def parse_fields(args: list[bytes], first: int) -> list[bytes]:
     """Parse `FIELDS numfields field ...`, which must end the command."""
@@ -293,16 +298,11 @@ def hpersist(client: Client, args: list[bytes]) -> bytes:
     return array([*map(integer, replies)])
 
 
-_Time = tuple[int, int, bool]
-"""(time, unit in ms, is relative)."""
+# HGETEX, HGETDEL and HSETEX
 
 
 def _time_parser(unit_ms: int, relative: bool) -> Callable[[bytes], _Time]:
     return lambda text: (parse_time(text), unit_ms, relative)
-
-
-_CONDITIONS = frozenset((b"FNX", b"FXX"))
-_TTL_KEYWORDS = frozenset((b"EX", b"PX", b"EXAT", b"PXAT"))
 
 
 class _TimeOptions(Options):

@@ -58,6 +58,8 @@ _PACKET_TYPES = {
 """Maps Redis's cluster packet types (CLUSTERMSG_TYPE_*) to the equivalent messages on our bus."""
 _PROTOCOL_TYPES = "string|integer|double|bignum|null|array|set|map|attrib|push|verbatim|true|false"
 
+DEFAULT_ERROR_CODE = "ERR"
+
 
 def subcommand(syntax: str, min_args: int, max_args: int | None = None) -> Callable[[Function], Function]:
     """Register a subcommand. The argument counts include DEBUG and the subcommand's name."""
@@ -68,6 +70,13 @@ def subcommand(syntax: str, min_args: int, max_args: int | None = None) -> Calla
         return function
 
     return register
+
+
+def _parse_flag(text: bytes) -> bool:
+    """Parse `0` or `1`."""
+    if text not in (b"0", b"1"):
+        raise SyntaxError_
+    return text == b"1"
 
 
 @command("debug", arity=-2, flags="admin noscript loading stale", since="1.0.0", group="server")
@@ -221,21 +230,21 @@ def _aof_flush_sleep(client: Client, args: list[bytes]) -> bytes:
 @subcommand("SET-ACTIVE-EXPIRE <0|1>", 3)
 def _set_active_expire(client: Client, args: list[bytes]) -> bytes:
     """Disable or enable the background deletion of expired keys."""
-    client.server.reclaimer.active_expiry = parse_flag(args[2])
+    client.server.reclaimer.active_expiry = _parse_flag(args[2])
     return OK
 
 
 @subcommand("SET-DISABLE-DENY-SCRIPTS <0|1>", 3)
 def _set_disable_deny_scripts(client: Client, args: list[bytes]) -> bytes:
     """Allow scripts to call noscript commands."""
-    client.server.scripting.allow_noscript = parse_flag(args[2])
+    client.server.scripting.allow_noscript = _parse_flag(args[2])
     return OK
 
 
 @subcommand("SET-SKIP-CHECKSUM-VALIDATION <0|1>", 3)
 def _set_skip_checksum_validation(client: Client, args: list[bytes]) -> bytes:
     """Skip checksum validation for RDB files and RESTORE payloads."""
-    client.server.loader.verify_checksums = not parse_flag(args[2])
+    client.server.loader.verify_checksums = not _parse_flag(args[2])
     return OK
 
 
@@ -289,7 +298,7 @@ def _segfault(client: Client, args: list[bytes]) -> bytes:
 @subcommand("PAUSE-CRON <0|1>", 3)
 def _pause_cron(client: Client, args: list[bytes]) -> bytes:
     """Pause or resume the periodic jobs."""
-    client.server.cron_paused = parse_flag(args[2])
+    client.server.cron_paused = _parse_flag(args[2])
     return OK
 
 
@@ -394,14 +403,7 @@ def _protocol(client: Client, args: list[bytes]) -> bytes:
     return examples[kind]()
 
 
-def parse_flag(text: bytes) -> bool:
-    """Parse `0` or `1`."""
-    if text not in (b"0", b"1"):
-        raise SyntaxError_
-    return text == b"1"
-
-
-DEFAULT_ERROR_CODE = "ERR"
+# Fault injection and recording
 
 
 @subcommand("FAIL-NEXT command error [count]", 4, 5)
@@ -419,7 +421,7 @@ def _fail_next(client: Client, args: list[bytes]) -> bytes:
 @subcommand("FULL-MEMORY <0|1>", 3)
 def _full_memory(client: Client, args: list[bytes]) -> bytes:
     """Reject commands that may allocate memory, as if maxmemory were reached and nothing could be evicted."""
-    client.server.faults.fill_memory(full=parse_flag(args[2]))
+    client.server.faults.fill_memory(full=_parse_flag(args[2]))
     return OK
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from ...arguments.numbers import INT64_MAX, parse_integer, parse_integer_between
+from ...arguments.numbers import INT64_MAX, INT_MAX, parse_integer, parse_integer_between
 from ...arguments.options import Options, as_given, flag, option
 from ...dispatch.command import command, key
 from ...errors import CommandError, as_text
@@ -23,9 +23,11 @@ from .groups import read_group
 from .read import ensure_consumer, setid_command, with_new_consumer
 
 AUTOCLAIM_DEFAULT_COUNT: Final = 100
-INT_MAX: Final = (1 << 31) - 1
 ATTEMPTS_PER_CLAIM: Final = 10
 """XAUTOCLAIM scans at most COUNT times this many pending entries."""
+
+_FATAL: Final = b"FATAL"
+_MODES: Final = (b"SILENT", b"FAIL", _FATAL)
 
 
 class _Claims:
@@ -232,10 +234,6 @@ def xautoclaim(client: Client, args: list[bytes]) -> bytes:
     if client.db.keyspace.dirty != before:
         client.propagate_as(*claims.journal_entries())
     return array([bulk(format_id(next_id)), array(claims.replies), array(deleted)])
-
-
-_FATAL: Final = b"FATAL"
-_MODES: Final = (b"SILENT", b"FAIL", _FATAL)
 
 
 def _id_argument_count(args: list[bytes], first: int) -> int:

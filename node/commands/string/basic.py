@@ -12,8 +12,30 @@ from ...dispatch.command import command, key, keys
 from ...errors import CommandError, WrongTypeError
 from ...networking.client import CLIENT_TRUSTED, Client
 from ...resp.reply import EMPTY_BULK, ONE, ZERO, bulk, integer
-from ..bitmap import make_writable
 from ..generic.expire import expiry_ms
+
+
+def read_string(client: Client, name: bytes) -> bytes | bytearray | None:
+    """Look up a string for reading. Return None if the key is missing, or raise WrongTypeError."""
+    value = client.db.lookup_read(name)
+    if value is None or type(value) is bytes or type(value) is bytearray:
+        return value
+    raise WrongTypeError
+
+
+def make_writable(client: Client, value: bytes | bytearray | None, size: int) -> bytearray:
+    """Return the value as a `bytearray` of at least `size` bytes, growing it in place if it already is one.
+
+    Raises:
+        CommandError: If growing it would exceed maxmemory.
+    """
+    if (more := size - len(value or b"")) > 0:
+        client.server.eviction.admit(client, size, more)
+    if type(value) is not bytearray:
+        value = bytearray(value) if value else bytearray(size)
+    if len(value) < size:
+        value += bytes(size - len(value))
+    return value
 
 
 def _require_string(value: Any) -> Any:
@@ -213,8 +235,7 @@ def strlen(client: Client, args: list[bytes]) -> bytes:
     Returns the length of a string value.
     Complexity: O(1)
     """
-    value = client.db.lookup_read(args[1])
-    return ZERO if value is None else integer(len(_require_string(value)))
+    return integer(len(read_string(client, args[1]) or b""))
 
 
 def _check_length(client: Client, length: int) -> None:

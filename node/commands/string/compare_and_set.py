@@ -14,6 +14,7 @@ from ...dispatch.command import command, key
 from ...errors import CommandError, WrongTypeError
 from ...networking.client import Client
 from ...resp.reply import ONE, ZERO, bulk
+from .basic import read_string
 
 DIGEST_CHARS = 16
 
@@ -65,12 +66,8 @@ def digest(client: Client, args: list[bytes]) -> bytes:
     Returns the XXH3 hash of a string value.
     Complexity: O(N) where N is the length of the string value.
     """
-    value = client.db.lookup_read(args[1])
-    if value is None:
-        return client.resp.null
-    if type(value) is not bytes and type(value) is not bytearray:
-        raise WrongTypeError
-    return bulk(digest_of(value))
+    value = read_string(client, args[1])
+    return client.resp.null if value is None else bulk(digest_of(value))
 
 
 def _delete(client: Client, name: bytes) -> bytes:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import islice, repeat
 from typing import Any
 
+from ...arguments.multi_key import CardinalityOptions
 from ...arguments.numbers import parse_float, parse_integer
 from ...arguments.options import Options, flag, option
 from ...dispatch.command import KeySpec, command, key, numkeys
@@ -21,7 +22,6 @@ from ...values.score_index import ScoreIndex
 from ...values.set import Set
 from ...values.sorted_set import SortedSet
 from ...values.table import Mapping
-from ..set import CardinalityOptions
 from .basic import pairs_reply, store
 
 Combine = Callable[[float, float], float]

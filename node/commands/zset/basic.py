@@ -27,6 +27,9 @@ from ...values.sorted_set import LISTPACK, SKIPLIST, SortedSet
 
 NAN_RESULT = "resulting score is not a number (NaN)"
 
+SAMPLE_ALL_FACTOR = 3
+"""If ZRANDMEMBER asks for more than a third of the members, it samples a list of them (Redis: case 3)."""
+
 
 def find_sorted_set(client: Client, name: bytes) -> SortedSet | None:
     """Look up a sorted set for writing. Return None if the key is missing, or raise WrongTypeError."""
@@ -446,8 +449,7 @@ def zscan(client: Client, args: list[bytes]) -> bytes:
     return scan_reply(cursor, flat)
 
 
-SAMPLE_ALL_FACTOR = 3
-"""If ZRANDMEMBER asks for more than a third of the members, it samples a list of them (Redis: case 3)."""
+# ZRANDMEMBER
 
 
 def _sample(client: Client, zset: SortedSet, count: int) -> list[bytes]:

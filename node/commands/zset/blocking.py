@@ -5,13 +5,13 @@ Each is propagated as ZPOPMIN or ZPOPMAX of a single key. None blocks inside a t
 
 from __future__ import annotations
 
+from ...arguments.multi_key import parse_multi_pop
 from ...arguments.numbers import parse_non_negative, parse_timeout_ms
 from ...dispatch.command import KeySpec, command, key, keys, numkeys
 from ...errors import SyntaxError_
 from ...networking.client import Client
 from ...resp.reply import EMPTY_ARRAY, array, bulk
 from ...values.sorted_set import SortedSet
-from ..list import parse_multi_pop
 from .basic import find_sorted_set, nested_pairs, pairs_reply
 
 MIN_MAX = (b"min", b"max")
