@@ -251,10 +251,8 @@ class Command:
     @property
     def complexity(self) -> str:
         """The text after `Complexity:` in the docstring."""
-        for line in (self.function.__doc__ or "").split("\n"):
-            if line.strip().startswith("Complexity:"):
-                return line.strip().removeprefix("Complexity:").strip()
-        return ""
+        _, _, text = (self.function.__doc__ or "").partition("Complexity:")
+        return " ".join(text.split("\n\n", 1)[0].split())
 
     @property
     def tracked(self) -> memoryview | None:
