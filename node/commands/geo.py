@@ -329,7 +329,7 @@ def geosearch(client: Client, args: list[bytes]) -> bytes:
     group="geo",
 )
 def geosearchstore(client: Client, args: list[bytes]) -> bytes:
-    """GEOSEARCHSTORE destination source <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI>> [ASC | DESC] [COUNT count [ANY]] [STOREDIST] -> how many were stored
+    """GEOSEARCHSTORE destination source <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI>> [ASC | DESC] [COUNT count [ANY]] [STOREDIST] -> number of members stored
 
     Queries a geospatial index for members inside an area of a box or a circle, optionally stores the result.
 
@@ -400,7 +400,7 @@ def _georadius(client: Client, args: list[bytes], first: int, kind: type[_Option
     event="georadiusstore",
 )
 def georadius(client: Client, args: list[bytes]) -> bytes:
-    """GEORADIUS key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE storekey | STOREDIST storedistkey] -> as GEOSEARCH, or how many were stored
+    """GEORADIUS key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE storekey | STOREDIST storedistkey] -> as GEOSEARCH, or number of members stored
 
     Queries a geospatial index for members within a distance from a coordinate, optionally stores the result.
 
@@ -420,7 +420,7 @@ def georadius(client: Client, args: list[bytes]) -> bytes:
     event="georadiusstore",
 )
 def georadiusbymember(client: Client, args: list[bytes]) -> bytes:
-    """GEORADIUSBYMEMBER key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE storekey | STOREDIST storedistkey] -> as GEOSEARCH, or how many were stored
+    """GEORADIUSBYMEMBER key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE storekey | STOREDIST storedistkey] -> as GEOSEARCH, or number of members stored
 
     Queries a geospatial index for members within a distance from a member, optionally stores the result.
 

@@ -118,8 +118,6 @@ def pfcount(client: Client, args: list[bytes]) -> bytes:
 
     Returns the approximated cardinality of the set(s) observed by the HyperLogLog key(s). The count is cached in the
     value, so the command may be replicated.
-
-    A count is kept in the value until something is added, and replicas are told to do the same.
     Complexity: O(1) with a very small average constant time when called with a single key. O(N) with N being the number of keys, and much bigger constant times, when called with multiple keys.
     """  # noqa: E501
     if len(args) > 2:
@@ -242,8 +240,6 @@ def pfselftest(client: Client, args: list[bytes]) -> bytes:
 
     An internal command for testing HyperLogLog values. It uses a hundredth as many elements as Redis does, because it
     blocks other clients.
-
-    With a hundredth of the elements that redis-server takes, for other clients wait meanwhile.
     Complexity: N/A
     """
     rng = client.server.keyspace.rng

@@ -79,7 +79,7 @@ _BY_PATTERN = KeySpec("RO access", unknown=lambda args: ())
     event="sortstore",
 )
 def sort(client: Client, args: list[bytes]) -> bytes:
-    """SORT key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA] [STORE destination] -> array of bulk | null, or how many elements were stored
+    """SORT key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA] [STORE destination] -> array of bulk | null, or number of elements stored
 
     Sorts the elements in a list, a set, or a sorted set, optionally storing the result.
     Complexity: O(N+M*log(M)) where N is the number of elements in the list or set to sort, and M the number of returned elements. When the elements are not sorted, complexity is O(N).

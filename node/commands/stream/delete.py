@@ -71,7 +71,7 @@ class Deletion:
         return deleted
 
     def trim(self, length: int | None, first_id: int, limit: int) -> int:
-        """Trim to `length` entries, or to `first_id` if that is None, as the policy allows. Return the count deleted."""
+        """Trim to `length` entries, or else to `first_id`, as the policy allows. Return the number deleted."""
         stream = self._stream
         # Entries before the first referenced one can be removed in whole blocks.
         free_id = stream.first_referenced(unread=self._references == ACKED)

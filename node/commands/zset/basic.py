@@ -94,7 +94,7 @@ def nested_pairs(client: Client, members: Sequence[bytes], scores: Sequence[floa
     group="sorted-set",
 )
 def zadd(client: Client, args: list[bytes]) -> bytes:
-    """ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...] -> number of members added, or with INCR the new score
+    """ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...] -> number added, or the score with INCR
 
     Adds one or more members to a sorted set, or updates their scores. Creates the key if it doesn't exist.
 
