@@ -1,4 +1,4 @@
-"""The three clients in one form, so that one test serves all of them."""
+"""A common async interface to the blocking, asyncio and Trio clients, so that one test covers all three."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ CLIENTS: dict[str, Any] = {"blocking": ClusterClient, "trio": TrioClusterClient,
 
 
 class Awaited:
-    """An object whose methods can be awaited with Trio, so that one test serves all drivers."""
+    """Wraps an object so that its methods can be awaited under Trio."""
 
     def __init__(self, wrapped: Any, call: Callable[..., Any]) -> None:
         self.wrapped = wrapped
@@ -30,7 +30,7 @@ class Awaited:
 
 
 class Driver:
-    """What tests need of any driver, in one form."""
+    """Creates and runs clients of one kind."""
 
     def __init__(self, kind: str, cluster: Any, loop: asyncio.AbstractEventLoop) -> None:
         self.kind = kind
@@ -39,7 +39,7 @@ class Driver:
         self.opened: list[Any] = []
 
     async def call(self, method: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        """call(method, ...) -> its result, from where such a method is called."""
+        """Call a client method in the thread or event loop that it requires, and return its result."""
         if self.kind == "blocking":
             return await trio.to_thread.run_sync(lambda: method(*args, **kwargs))
 
@@ -58,7 +58,7 @@ class Driver:
         return Awaited(client, self.call)
 
     def pipeline(self, client: Any, **options: Any) -> tuple[Any, Any]:
-        """(the pipeline itself, the same with methods to be awaited)"""
+        """Return a pipeline and an awaitable wrapper for it."""
         pipe = client.wrapped.pipeline(**options)
         return pipe, Awaited(pipe, self.call)
 

@@ -1,4 +1,4 @@
-"""Clusters of real node processes for tests, and redis-cli pointed at them."""
+"""Clusters of real node processes for tests, with helpers for redis-cli."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ TOOL_TIMEOUT_S = 60.0
 
 
 class RunningNodes:
-    """Node processes of one test module; `call` asks one of them, `cli` and `manage` run redis-cli."""
+    """The node processes of one test module."""
 
     def __init__(self, local: LaunchedCluster) -> None:
         self.local = local
@@ -30,19 +30,19 @@ class RunningNodes:
 
     @property
     def port(self) -> int:
-        """Where tools are pointed to."""
+        """The address to pass to tools."""
         return self.ports[0]
 
     def addresses(self) -> list[str]:
         return [f"127.0.0.1:{port}" for port in self.ports]
 
     def call(self, port: int, *args: str | bytes | int) -> Any:
-        """call(port, "GET", "k") -> that node's reply; errors are raised."""
+        """Run a command on one node. Error replies are raised."""
         with Connection("127.0.0.1", port) as link:
             return link.call(*args)
 
     def pipeline(self, port: int, commands: Iterable[Sequence[str | bytes | int]]) -> list[Any]:
-        """pipeline(port, commands) -> that node's replies, errors among them."""
+        """Run commands on one node. Error replies are returned."""
         with Connection("127.0.0.1", port) as link:
             return link.pipeline(commands)
 
@@ -50,11 +50,11 @@ class RunningNodes:
         return str(self.call(port, "CLUSTER", "MYID").decode())
 
     def nodes(self, port: int) -> list[list[str]]:
-        """nodes(port) -> CLUSTER NODES of that node, a list of words for each line."""
+        """Return a node's CLUSTER NODES, with each line split into fields."""
         return [line.split() for line in self.call(port, "CLUSTER", "NODES").decode().splitlines()]
 
     def owners(self, port: int) -> dict[int, int]:
-        """owners(port) -> slot -> its owner's port, as that node sees it."""
+        """Map each slot to its owner's port, as seen by one node."""
         found = {}
         for first, last, primary, *_ in self.call(port, "CLUSTER", "SLOTS"):
             found.update(dict.fromkeys(range(first, last + 1), primary[1]))
@@ -67,13 +67,13 @@ class RunningNodes:
         return sum(owner == port for owner in self.owners(self.port).values())
 
     def replica_of(self, primary: int) -> int:
-        """replica_of(port) -> the port of a replica of that primary."""
+        """Return the port of one of a primary's replicas."""
         node_id = self.node_id(primary)
         found = [words for words in self.nodes(primary) if words[3] == node_id and "fail" not in words[2].split(",")]
         return int(found[0][1].split("@")[0].split(":")[1])
 
     def wait_until_agreed(self) -> None:
-        """Every node says cluster_state:ok, has the same map of slots and, if it is a replica, follows its primary."""
+        """Wait until all nodes report cluster_state:ok and the same slot map, and all replicas are connected."""
 
         def agreed() -> bool:
             try:
@@ -87,7 +87,7 @@ class RunningNodes:
         wait_until(agreed, "all nodes agree")
 
     def run(self, *command: str, text: str | None = None, cwd: Path | None = None) -> subprocess.CompletedProcess[str]:
-        """run("redis-cli", ...) -> the finished process, output and errors in `stdout`."""
+        """Run a program and return the finished process, with stderr merged into `stdout`."""
         return subprocess.run(
             command,
             input=text,
@@ -100,19 +100,19 @@ class RunningNodes:
         )
 
     def cli(self, *args: str, text: str | None = None) -> str:
-        """cli("-c", "GET", "k") -> what redis-cli, pointed to the first node, printed; it must succeed."""
+        """Run redis-cli against the first node, require success and return its output."""
         done = self.run("redis-cli", "-p", str(self.port), *args, text=text)
         assert done.returncode == 0, done.stdout
         return done.stdout
 
     def manage(self, verb: str, *args: str, text: str | None = None) -> str:
-        """manage("check", address) -> what `redis-cli --cluster check address` printed; it must succeed."""
+        """Run `redis-cli --cluster`, require success and return its output."""
         done = self.run("redis-cli", "--cluster", verb, *args, text=text)
         assert done.returncode == 0, done.stdout
         return done.stdout
 
     def extra_node(self) -> int:
-        """extra_node() -> the port of one more node, started and empty."""
+        """Start an additional empty node and return its port."""
         node = self.local.add_node(free_port())
         self.local.start([node], Access())
         return node.port
@@ -124,7 +124,7 @@ class RunningNodes:
 
 
 def start_nodes_in(directory: Path, settings: Sequence[tuple[str, str]], count: int = NODES) -> RunningNodes:
-    """start_nodes_in(directory, settings) -> nodes that don't know each other; `local.destroy()` ends them."""
+    """Start nodes that have not met each other. Stop them with `local.destroy()`."""
     ports = [free_port() for _ in range(count)]
     local = prepare(directory, ports, "127.0.0.1", settings, NodeCommand())
     try:

@@ -1,4 +1,4 @@
-"""A cluster in memory that answers the commands of a reshard: links that fail, jobs that fail, owners that change."""
+"""An in-memory cluster for resharding tests, with injectable link failures, job failures and ownership changes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ Reply = Any
 
 @dataclass
 class FakeNode:
-    """One node: which slots it owns, whose replica it is, and its migration jobs."""
+    """A node's slots, primary and migration jobs."""
 
     node_id: str
     port: int
@@ -35,7 +35,7 @@ class FakeNode:
 
 
 class FakeCluster:
-    """Nodes by id. `on_migrate` decides what MIGRATESLOTS does: it may hand over, fail, kill or raise."""
+    """The nodes by ID. Replace `on_migrate` to control what MIGRATESLOTS does."""
 
     def __init__(self, *nodes: FakeNode) -> None:
         self.nodes = {node.node_id: node for node in nodes}
@@ -70,7 +70,7 @@ class FakeCluster:
 
 
 class FakeLink(NodeLink):
-    """A link that asks the FakeCluster instead of a socket."""
+    """A link to a `FakeCluster` node."""
 
     __slots__ = ("_cluster", "_node")
 
@@ -120,7 +120,7 @@ class FakeLink(NodeLink):
 
 
 def job(name: str, source: str, target: str, ranges: list[tuple[int, int]], state: str) -> list[Any]:
-    """An entry of CLUSTER GETSLOTMIGRATIONS as RESP2 gives it."""
+    """Return an entry of CLUSTER GETSLOTMIGRATIONS in RESP2 form."""
     fields: dict[str, object] = {
         "name": name,
         "operation": "EXPORT",
@@ -138,7 +138,7 @@ def job(name: str, source: str, target: str, ranges: list[tuple[int, int]], stat
 
 
 def three_shards() -> FakeCluster:
-    """Primaries a, b, c with a third of the slots each, and their replicas ra, rb, rc."""
+    """Return primaries a, b and c with a third of the slots each, and their replicas ra, rb and rc."""
     third = SLOT_COUNT // 3
     return FakeCluster(
         FakeNode("a" * 40, 7000, set(range(third))),

@@ -1,6 +1,6 @@
-"""An in-process node for command tests: real keyspace, dispatcher, journal and parking; no sockets.
+"""An in-process node for command tests, with a real keyspace, dispatcher and journal but no sockets.
 
-Law: the clock stands still unless a test advances it, and randomness comes from one seed.
+The clock only moves when a test advances it, and randomness is seeded.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ SEED = 20240611
 
 
 class Recorder:
-    """A journal subscriber that keeps the commands, without SELECT."""
+    """A journal subscriber that records all commands except SELECT."""
 
     def __init__(self) -> None:
         self.commands: list[list[bytes]] = []
@@ -31,15 +31,15 @@ class Recorder:
 
 
 NODES_BETWEEN_COLLECTIONS = 50
-"""A node is 4 MB, but few objects: Python's collector would think of it when thousands are there."""
+"""A node takes 4 MB in few objects, so automatic garbage collection would let thousands pile up."""
 
 
 class Node:
-    """One client's view of the node: `run` and `ask` a command, `advance` the clock, read the journal."""
+    """A node and a default client for running commands on it."""
 
     made: ClassVar[int] = 0
     epolls: ClassVar[list[select.epoll]] = []
-    """Of the nodes that the running test made."""
+    """The epoll objects of the nodes that the current test created."""
 
     def __init__(self, **directives: str) -> None:
         Node.made += 1
@@ -54,15 +54,15 @@ class Node:
         self.client = self.connect()
 
     def connect(self) -> Client:
-        """connect() -> another client of this node."""
+        """Return a new client of this node."""
         return Client(self.server, next(self.server.client_ids))
 
     def reclaim(self) -> None:
-        """Run the reclaimer until it is idle. One slice may not do: earlier tests leave memory to give back."""
+        """Run the reclaimer until it is idle. Memory left by earlier tests may take several slices to release."""
         assert any(not self.server.reclaimer.slice() for _ in range(10_000))
 
     def run(self, *args: bytes, client: Client | None = None) -> bytes:
-        """run(b"SET", b"k", b"v") -> b"+OK\\r\\n": the encoded reply; b"" when the client was parked."""
+        """Run a command and return the encoded reply, which is empty if the client blocked."""
         client = client or self.client
         client.out.clear()
         self.server.dispatcher.run(client, [list(args)])
@@ -71,23 +71,23 @@ class Node:
         return reply
 
     def ask(self, *args: bytes | int | str, client: Client | None = None) -> Any:
-        """ask("GET", "k") -> the decoded reply; an error reply is a `hiredis.ReplyError` value."""
+        """Run a command and return the decoded reply. Errors are returned as `hiredis.ReplyError`."""
         encoded = [arg if isinstance(arg, bytes) else str(arg).encode() for arg in args]
         reader = hiredis.Reader()
         reader.feed(self.run(*encoded, client=client))
         return reader.gets()
 
     def error(self, *args: bytes | int | str) -> str:
-        """error("GET", "list") -> the text of the error reply; the command must fail."""
+        """Run a command that must fail, and return the error message."""
         reply = self.ask(*args)
         assert isinstance(reply, hiredis.ReplyError), reply
         return str(reply)
 
     def advance(self, milliseconds: int) -> None:
-        """advance(50): the clock moves on."""
+        """Advance the clock."""
         self.server.clock.now_ms += milliseconds
 
     def propagated(self) -> list[list[bytes]]:
-        """propagated() -> the commands journalled since the last call, without SELECT, MULTI and EXEC."""
+        """Return the commands journalled since the last call, except SELECT, MULTI and EXEC."""
         commands, self.recorder.commands = self.recorder.commands, []
         return [args for args in commands if args not in ([b"MULTI"], [b"EXEC"])]

@@ -1,8 +1,8 @@
-"""A power cut for one node: of its directory stays what was fsynced, and nothing else.
+"""Simulate a power cut: reduce a node's directory to what had been fsynced.
 
-Run as a program this is a node whose calls of fsync are noted. What isn't noted counts as lost: a file's bytes behind
-the length that it had when its last finished fsync began, and names created, renamed or deleted since their directory's
-last one. Files are taken to be appended to only. A noted file has a second name beside the notes: it outlives deletion.
+Run as a program, this module starts a node that records its fsync calls. A cut discards the bytes appended to a file
+after its last completed fsync began, and undoes the creations, renames and deletions since a directory's last fsync.
+Files are assumed to be append-only. Each recorded file gets a hard link next to the records, so it survives deletion.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ PR_SET_PDEATHSIG = 1
 
 
 def node_command(kept: Path) -> list[str]:
-    """node_command(kept) -> runs a node that notes there what it has fsynced; to be followed by its arguments."""
+    """Return the command prefix for a node that records its fsyncs in `kept`."""
     return [sys.executable, "-P", __file__, str(kept)]
 
 
 def cut_power(directory: Path, kept: Path) -> None:
-    """cut_power(directory, kept): after each end of a node that noted there, and before its next start."""
+    """Discard everything that was not fsynced. Call this after each stop of the node, before it restarts."""
     names: dict[str, dict[str, int]] = {}
     sizes: dict[int, int] = {}
     for line in (kept / NOTES).read_text().splitlines():
@@ -55,30 +55,30 @@ def cut_power(directory: Path, kept: Path) -> None:
     shutil.rmtree(kept)
 
 
-class _Notes:
+class _FsyncLog:
     def __init__(self, kept: Path) -> None:
         self._kept = kept
 
     def begin(self, directory: Path) -> None:
-        """What is there at the start has survived all that came before."""
+        """Record everything that exists at startup as durable."""
         self._kept.mkdir()
         for path in (directory, *directory.rglob("*")):
             fd = os.open(path, os.O_RDONLY)
             self._add(self._state(fd))
             os.close(fd)
 
-    def noting(self, sync: Callable[[int], None]) -> Callable[[int], None]:
-        """noting(os.fsync) -> the same, noted once it has returned, with the state from before it began."""
+    def recording(self, sync: Callable[[int], None]) -> Callable[[int], None]:
+        """Wrap an fsync function so that it records the prior state once it has returned."""
 
-        def noted(fd: int) -> None:
+        def recorded(fd: int) -> None:
             state = self._state(fd)
             sync(fd)
             self._add(state)
 
-        return noted
+        return recorded
 
     def _state(self, fd: int) -> tuple[Any, Any] | None:
-        """(inode, size) of a file, (path, {name: inode; 0 for a directory}) of a directory; None for a deleted file."""
+        """Return (inode, size) for a file or None if deleted, or (path, {name: inode or 0}) for a directory."""
         status, path = os.fstat(fd), f"/proc/self/fd/{fd}"
         if not stat.S_ISDIR(status.st_mode):
             return (status.st_ino, status.st_size) if self._keep(path, status.st_ino) else None
@@ -88,9 +88,9 @@ class _Notes:
         }
 
     def _keep(self, path: str, inode: int) -> bool:
-        """Whether it is there, and has its second name now."""
+        """Hard-link the file next to the records. Return False if it no longer exists."""
         try:
-            # With a descriptor it is linkat, which follows the link in /proc.
+            # Passing a descriptor selects linkat, which follows the symlink in /proc.
             os.link(path, self._kept / str(inode), src_dir_fd=0, follow_symlinks=True)
         except FileExistsError:
             return True
@@ -100,24 +100,25 @@ class _Notes:
 
     def _add(self, state: tuple[Any, Any] | None) -> None:
         if state is not None:
-            with open(self._kept / NOTES, "ab", buffering=0) as notes:  # a forked child has no descriptor of it
+            # reopened each time because forked children close inherited descriptors
+            with open(self._kept / NOTES, "ab", buffering=0) as notes:
                 notes.write(json.dumps(state).encode() + b"\n")
 
 
-def _end_with(node: int) -> None:
-    """In a forked child: a power cut ends it, too."""
+def _die_with(node: int) -> None:
+    """Make a forked child die with the node, as it would in a power cut."""
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != node:
         os._exit(1)
 
 
 def note_fsyncs(directory: Path, kept: Path) -> None:
-    """note_fsyncs(directory, kept): from now on this process does; its forked children die with it."""
-    notes = _Notes(kept)
+    """Record this process's fsyncs from now on, and make its forked children die with it."""
+    notes = _FsyncLog(kept)
     notes.begin(directory)
     for function in (os.fsync, os.fdatasync):
-        setattr(os, function.__name__, notes.noting(function))
-    os.register_at_fork(after_in_child=partial(_end_with, os.getpid()))
+        setattr(os, function.__name__, notes.recording(function))
+    os.register_at_fork(after_in_child=partial(_die_with, os.getpid()))
 
 
 def _run_node(kept: Path, arguments: list[str]) -> None:

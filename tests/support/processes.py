@@ -1,4 +1,4 @@
-"""Real server processes for tests: our nodes and Debian's redis-server, on free ports, gone after the test."""
+"""Real server processes for tests: our nodes and redis-server, on free ports and stopped after each test."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ from .requirements import require
 START_TIMEOUT_S = 20.0
 STOP_TIMEOUT_S = 10.0
 POLL_INTERVAL_S = 0.01
-# Below the ports that the system gives to outgoing connections, the bus ports too.
+# These ports and their bus ports are below the system's ephemeral range.
 PORTS = 10000
-# Each of pytest's workers (gw0, gw1) has a share of its own.
+# Each pytest-xdist worker gets its own share.
 WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 WORKERS = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
 FIRST_PORT = 12000 + WORKER * PORTS // WORKERS
@@ -37,7 +37,7 @@ _next_port = FIRST_PORT + os.getpid() * 37 % (LAST_PORT - FIRST_PORT)
 
 
 def free_port() -> int:
-    """free_port() -> a port that nobody listens on, its bus port neither; each call gives another one."""
+    """Return the next port that is free and whose bus port is free too."""
     global _next_port
     for _ in range(LAST_PORT - FIRST_PORT):
         _next_port = _next_port + 1 if _next_port < LAST_PORT else FIRST_PORT
@@ -60,7 +60,7 @@ def _claim_free_port(claims: PortClaims) -> int:
 
 
 def wait_until(condition: Callable[[], Any], what: str, timeout_s: float = START_TIMEOUT_S) -> Any:
-    """wait_until(condition, what) -> its first true value; fails the test when the time is over."""
+    """Poll a condition and return its first true value, or fail the test after the timeout."""
     deadline = time.monotonic() + timeout_s
     while not (value := condition()):
         if time.monotonic() > deadline:
@@ -70,7 +70,7 @@ def wait_until(condition: Callable[[], Any], what: str, timeout_s: float = START
 
 
 class ServerProcess:
-    """One server process. `call` talks to it; `kill` and `freeze` are faults."""
+    """A server process that tests can query, kill and freeze."""
 
     def __init__(self, command: list[str], directory: Path, options: dict[str, str]) -> None:
         self.directory = directory
@@ -85,7 +85,7 @@ class ServerProcess:
             self.start()
 
     def start(self) -> None:
-        """start() -> once it answers; also after `kill`, with the same port and directory."""
+        """Start or restart the server, with the same port and directory, and wait until it responds."""
         with open(self.log_path, "ab") as log:
             self.process = subprocess.Popen(self._arguments, stdout=log, stderr=log, cwd=self.directory)
         try:
@@ -108,12 +108,12 @@ class ServerProcess:
             return False
 
     def call(self, *args: str | bytes | int) -> Any:
-        """call("GET", "k") -> the reply; errors are raised."""
+        """Run a command. Error replies are raised."""
         with Connection("127.0.0.1", self.port) as link:
             return link.call(*args)
 
     def info(self, section: str) -> dict[str, str]:
-        """info("replication") -> that section's fields."""
+        """Return the fields of an INFO section."""
         lines = self.call("INFO", section).decode().split("\r\n")
         return dict(line.split(":", 1) for line in lines if ":" in line)
 
@@ -135,7 +135,7 @@ class ServerProcess:
 
 
 class Certificates:
-    """An authority with a server's certificate and one for each of `users`; `directives` has a server use them."""
+    """A certificate authority with server and client certificates."""
 
     def __init__(self, directory: Path) -> None:
         self.authority = Authority(directory)
@@ -143,13 +143,13 @@ class Certificates:
         self.client = self.authority.issue("client")
 
     def directives(self, **others: str) -> dict[str, str]:
-        """directives(tls_cluster="yes") -> those and the files, for `Processes.node` and `redis`, with a `tls_port`."""
+        """Return TLS directives for `Processes.node` or `Processes.redis`, including a free `tls_port`."""
         files = {"tls_cert_file": self.server.certificate, "tls_key_file": self.server.key}
         files["tls_ca_cert_file"] = self.authority.certificate_path
         return {"tls_port": str(free_port()), **{name: str(path) for name, path in files.items()}, **others}
 
     def options(self, shown: Issued | None = None) -> dict[str, Any]:
-        """options() -> what redis-py and our clients take to show `client`'s certificate, or another one."""
+        """Return TLS options for redis-py and our clients. They present the `client` certificate by default."""
         issued = shown or self.client
         return {
             "ssl": True,
@@ -159,14 +159,14 @@ class Certificates:
         }
 
     def arguments(self) -> list[str]:
-        """arguments() -> the same for redis-cli."""
+        """Return TLS arguments for redis-cli."""
         files = self.authority.certificate_path, self.client.certificate, self.client.key
         named = zip(("--cacert", "--cert", "--key"), map(str, files), strict=True)
         return ["--tls", *(word for pair in named for word in pair)]
 
 
 class Processes:
-    """Starts servers in directories of their own."""
+    """Starts servers, each in its own directory."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -180,15 +180,15 @@ class Processes:
         return server
 
     def node(self, **options: str) -> ServerProcess:
-        """node(maxclients="10") -> one of our nodes, with these directives."""
+        """Start one of our nodes with the given directives."""
         return self._start("node", [sys.executable, "-m", "pyredis_cluster.node"], options)
 
     def redis(self, **options: str) -> ServerProcess:
-        """redis(appendonly="yes") -> Debian's redis-server, with these directives."""
+        """Start the system's redis-server with the given directives."""
         return self._start("redis", [require("redis-server")], options)
 
     def redis_8(self, **options: str) -> ServerProcess:
-        """redis_8(appendonly="yes") -> conda-forge's redis-server 8, with these directives."""
+        """Start redis-server 8 with the given directives."""
         return self._start("redis", [require("redis-8")], options)
 
     def stop(self) -> None:

@@ -1,4 +1,4 @@
-"""Globs match what Redis's stringmatchlen matches; the oracle here is that function's loop, written in Python."""
+"""Glob matching, checked against a direct port of Redis's stringmatchlen."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from pyredis_cluster.node.arguments.glob import PATTERN_MAX_BYTES, matches
 from pyredis_cluster.node.errors import CommandError
 
 
-def _class_takes(pattern: bytes, at: int, byte: int, fold: bool) -> tuple[bool, int]:
-    """Whether the class after `[` takes the byte, and where the pattern goes on."""
+def _class_matches(pattern: bytes, at: int, byte: int, fold: bool) -> tuple[bool, int]:
+    """Return whether the class at `at` matches the byte, and the position after the class."""
 
     def folded(value: int) -> int:
         return value + 32 if fold and 65 <= value <= 90 else value
@@ -40,7 +40,7 @@ def _class_takes(pattern: bytes, at: int, byte: int, fold: bool) -> tuple[bool, 
 
 
 def oracle(pattern: bytes, text: bytes, fold: bool) -> bool:
-    """Redis's rules by recursion, without its short cuts."""
+    """Match recursively by Redis's rules, without its optimizations."""
 
     def match(at: int, rest: int) -> bool:
         if at == len(pattern):
@@ -52,7 +52,7 @@ def oracle(pattern: bytes, text: bytes, fold: bool) -> bool:
         if pattern[at] == 63:
             return match(at + 1, rest + 1)
         if pattern[at] == 91:
-            taken, after = _class_takes(pattern, at + 1, text[rest], fold)
+            taken, after = _class_matches(pattern, at + 1, text[rest], fold)
             return taken and match(min(after, len(pattern)), rest + 1)
         if pattern[at] == 92 and len(pattern) - at >= 2:
             at += 1
@@ -67,7 +67,7 @@ def oracle(pattern: bytes, text: bytes, fold: bool) -> bool:
     st.lists(st.sampled_from([*b"abAZz*[]-\\^\xe9\x7f\x90"]), max_size=7).map(bytes),
     st.booleans(),
 )
-def test_matching_agrees_with_the_rules(pattern: bytes, text: bytes, nocase: bool) -> None:
+def test_matching_agrees_with_reference_implementation(pattern: bytes, text: bytes, nocase: bool) -> None:
     assert matches(pattern, text, nocase) == oracle(pattern, text, nocase)
 
 
@@ -96,7 +96,7 @@ def test_documented_examples(pattern: bytes, text: bytes, expected: bool) -> Non
     assert matches(pattern, text) is expected
 
 
-def test_case_is_folded_on_demand() -> None:
+def test_nocase_ignores_case() -> None:
     assert matches(b"MAX*[A-C]", b"maxmemoryb", nocase=True)
     assert not matches(b"MAX*[A-C]", b"maxmemoryb")
 
@@ -111,6 +111,6 @@ def test_hostile_patterns_take_bounded_time(pattern: bytes, text: bytes) -> None
     assert thread_time() - started < 5
 
 
-def test_a_pattern_that_is_too_long_is_refused() -> None:
+def test_pattern_that_is_too_long_is_rejected() -> None:
     with pytest.raises(CommandError, match="pattern is too long"):
         matches(b"*" * (PATTERN_MAX_BYTES + 1), b"a")

@@ -1,4 +1,4 @@
-"""Long doubles print as x86's do; the expected texts were printed by C's strtold and %.17Lf."""
+"""Long double arithmetic. The expected values come from C's strtold and %.17Lf on x86."""
 
 from __future__ import annotations
 
@@ -50,12 +50,12 @@ def test_doubles_survive_unchanged(value: float) -> None:
 @pytest.mark.parametrize(
     "text", [b"", b".", b"nan", b"1 ", b" 1", b"1e5000", b"1e-5000", b"1e99999999999", b"9" * 4400]
 )
-def test_what_is_no_number_is_refused(text: bytes) -> None:
+def test_invalid_numbers_are_rejected(text: bytes) -> None:
     with pytest.raises(CommandError, match=r"^ERR value is not a valid float$"):
         parse_long_double(text)
 
 
-def test_infinities_and_overflows_are_told() -> None:
+def test_infinities_and_overflows_are_detected() -> None:
     assert parse_long_double(b"-inf") is None
     large = parse_long_double(b"4e4289")
     assert large is not None and not overflows(large)

@@ -1,4 +1,4 @@
-"""Numbers in arguments: exactly what Redis's string2ll, string2d and strtoul take, and its error texts."""
+"""Number parsing accepts what Redis's string2ll, string2d and strtoul do, with the same errors."""
 
 from __future__ import annotations
 
@@ -50,13 +50,13 @@ def test_every_64_bit_integer_is_parsed(number: int) -> None:
         b"00",
     ],
 )
-def test_what_is_no_canonical_integer_is_refused(text: bytes) -> None:
+def test_non_canonical_integers_are_rejected(text: bytes) -> None:
     assert integer_or_none(text) is None
     with pytest.raises(CommandError, match=r"^ERR value is not an integer or out of range$"):
         parse_integer(text)
 
 
-def test_a_range_is_named_in_the_error() -> None:
+def test_range_is_named_in_the_error() -> None:
     assert parse_integer_between(b"9", 0, 9) == 9
     with pytest.raises(CommandError, match=r"^ERR value is out of range, value must between 0 and 9$"):
         parse_integer_between(b"10", 0, 9)
@@ -80,7 +80,7 @@ def test_a_range_is_named_in_the_error() -> None:
         (b"1e308", 1e308),
     ],
 )
-def test_floats_as_strtod_takes_them(text: bytes, value: float) -> None:
+def test_floats_are_parsed_like_strtod(text: bytes, value: float) -> None:
     assert parse_float(text) == value
 
 
@@ -107,21 +107,21 @@ def test_floats_as_strtod_takes_them(text: bytes, value: float) -> None:
         b"0x.p1",
     ],
 )
-def test_what_is_no_float_is_refused(text: bytes) -> None:
+def test_invalid_floats_are_rejected(text: bytes) -> None:
     assert float_or_none(text) is None
     with pytest.raises(CommandError, match=r"^ERR value is not a valid float$"):
         parse_float(text)
 
 
 @given(st.binary(max_size=12))
-def test_any_bytes_are_a_number_or_refused(text: bytes) -> None:
+def test_arbitrary_bytes_are_parsed_or_rejected(text: bytes) -> None:
     number = integer_or_none(text)
     assert number is None or b"%d" % number == text
     float_or_none(text)
 
 
 @given(st.floats(allow_nan=False))
-def test_every_float_is_read_back(value: float) -> None:
+def test_floats_round_trip(value: float) -> None:
     assert parse_float(repr(value).encode()) == value
 
 
@@ -131,7 +131,7 @@ def test_cursors_are_unsigned_64_bit_numbers(text: bytes, cursor: int) -> None:
 
 
 @pytest.mark.parametrize("text", [b"", b"-1", b"x", b" 1", b"1x", b"18446744073709551616", b"-", b"9" * 5000, b"0x1"])
-def test_a_bad_cursor_is_refused(text: bytes) -> None:
+def test_bad_cursor_is_rejected(text: bytes) -> None:
     with pytest.raises(CommandError, match=r"^ERR invalid cursor$"):
         parse_cursor(text)
 

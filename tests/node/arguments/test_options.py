@@ -1,4 +1,4 @@
-"""The typed parser of options: the first argument that is wrong is the error, and names no option that came before."""
+"""The declarative options parser."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def parse(text: str) -> Example:
     return Example.parse([b"COMMAND", *text.encode().split()], 1)
 
 
-def test_what_was_not_given_has_its_default() -> None:
+def test_missing_options_have_defaults() -> None:
     options = Example()
     assert (options.count, options.limit, options.nx, options.patterns, options.keys) == (10, (), False, (), None)
 
@@ -39,41 +39,41 @@ def test_options_come_in_any_order_and_case() -> None:
     assert (options.descending, options.patterns) == (True, [b"a", b"b"])
 
 
-def test_of_an_option_given_twice_the_last_counts() -> None:
+def test_last_repeated_option_wins() -> None:
     assert parse("COUNT 1 COUNT 2").count == 2
     assert parse("DESC ASC").descending is False
     assert parse("NX NX").nx
 
 
-def test_an_option_may_take_everything_that_follows() -> None:
+def test_option_may_take_everything_that_follows() -> None:
     assert parse("NX KEYS a NX b").keys == (b"a", b"NX", b"b")
     assert parse("KEYS").keys == ()
 
 
 @pytest.mark.parametrize("text", ["NX XX", "XX COUNT 1 NX", "SINGLE SINGLE", "COUNT", "LIMIT 1", "OTHER", "NX ''"])
-def test_what_does_not_fit_is_a_syntax_error(text: str) -> None:
+def test_invalid_options_are_a_syntax_error(text: str) -> None:
     with pytest.raises(SyntaxError_):
         parse(text)
 
 
-def test_the_first_wrong_argument_is_the_error() -> None:
+def test_first_invalid_argument_determines_the_error() -> None:
     with pytest.raises(NotIntegerError):
         parse("COUNT x OTHER")
     with pytest.raises(SyntaxError_):
         parse("OTHER COUNT x")
 
 
-def test_leading_options_end_where_an_argument_is_none() -> None:
+def test_leading_stops_at_first_non_option() -> None:
     args = [b"NX", b"COUNT", b"3", b"1.5", b"XX"]
     options, first = Example.leading(args, 0)
     assert (options.nx, options.xx, options.count, first) == (True, False, 3, 3)
 
 
-def test_a_command_may_name_the_argument_that_is_none() -> None:
-    class Naming(Base):
+def test_subclass_can_override_the_rejection_error() -> None:
+    class CustomError(Base):
         @classmethod
         def rejection(cls, word: bytes) -> CommandError:
             return CommandError(f"Unsupported option {word.decode()}")
 
     with pytest.raises(CommandError, match="Unsupported option FOO"):
-        Naming.parse([b"COUNT", b"1", b"FOO"], 0)
+        CustomError.parse([b"COUNT", b"1", b"FOO"], 0)

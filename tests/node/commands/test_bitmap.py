@@ -1,7 +1,4 @@
-"""GETBIT, SETBIT, BITCOUNT, BITPOS, BITOP: a string is an array of bits, changed in place.
-
-BITFIELD: integers of any width anywhere in a string, and what happens when they overflow.
-"""
+"""GETBIT, SETBIT, BITCOUNT, BITPOS, BITOP and BITFIELD."""
 
 from __future__ import annotations
 
@@ -18,14 +15,14 @@ if TYPE_CHECKING:
 BAD_OFFSET = "ERR bit offset is not an integer or out of range"
 LAST_BIT = (512 << 23) - 1
 TEXTS = st.binary(max_size=20)
-PLACES = st.one_of(st.integers(-200, 200), st.sampled_from([2**63 - 1, -(2**63)]))
+POSITIONS = st.one_of(st.integers(-200, 200), st.sampled_from([2**63 - 1, -(2**63)]))
 
 
 def bits_of(text: bytes) -> str:
     return "".join(f"{byte:08b}" for byte in text)
 
 
-def test_setbit_answers_the_bit_before_and_creates_the_string(node: Node) -> None:
+def test_setbit_returns_previous_bit_and_creates_key(node: Node) -> None:
     assert node.ask("SETBIT", "k", 7, 1) == 0
     assert node.ask("SETBIT", "k", 7, 1) == 1
     assert node.ask("SETBIT", "k", 17, 0) == 0
@@ -34,7 +31,7 @@ def test_setbit_answers_the_bit_before_and_creates_the_string(node: Node) -> Non
     assert node.propagated() == [[b"SETBIT", b"k", b"7", b"1"], [b"SETBIT", b"k", b"17", b"0"]]
 
 
-def test_a_string_is_copied_once_and_then_changed_in_place(node: Node) -> None:
+def test_string_is_copied_once_and_then_changed_in_place(node: Node) -> None:
     node.ask("SET", "k", bytes(1000), "EX", 100)
     node.ask("SETBIT", "k", 1, 1)
     value = node.client.db.get_raw(b"k")
@@ -48,13 +45,13 @@ def test_a_string_is_copied_once_and_then_changed_in_place(node: Node) -> None:
 
 
 @pytest.mark.parametrize("offset", [-1, LAST_BIT + 1, 2**63 - 1, -(2**63), 2**63, "x", "1.0", ""])
-def test_bits_beyond_the_longest_string_are_refused(node: Node, offset: int | str) -> None:
+def test_offsets_beyond_maximum_string_length_are_rejected(node: Node, offset: int | str) -> None:
     assert node.error("SETBIT", "k", offset, 1) == BAD_OFFSET
     assert node.error("GETBIT", "k", offset) == BAD_OFFSET
     assert node.ask("EXISTS", "k") == 0
 
 
-def test_the_last_bit_of_512_mb_can_be_asked_for(node: Node) -> None:
+def test_highest_offset_is_accepted(node: Node) -> None:
     assert node.ask("GETBIT", "k", LAST_BIT) == 0
     node.ask("CONFIG", "SET", "proto-max-bulk-len", 1 << 20)
     assert node.ask("SETBIT", "k", (1 << 23) - 1, 1) == 0
@@ -62,7 +59,7 @@ def test_the_last_bit_of_512_mb_can_be_asked_for(node: Node) -> None:
     assert node.error("SETBIT", "k", 0, 2) == "ERR bit is not an integer or out of range"
 
 
-def test_another_type_is_refused(node: Node) -> None:
+def test_wrong_type_is_rejected(node: Node) -> None:
     node.ask("RPUSH", "l", 1)
     for command in (
         ("SETBIT", "l", 0, 1),
@@ -76,7 +73,7 @@ def test_another_type_is_refused(node: Node) -> None:
 
 
 @settings(max_examples=30)
-@given(text=TEXTS, start=PLACES, end=PLACES, unit=st.sampled_from(["BYTE", "bit"]))
+@given(text=TEXTS, start=POSITIONS, end=POSITIONS, unit=st.sampled_from(["BYTE", "bit"]))
 def test_bitcount_counts_the_range(make_node: type[Node], text: bytes, start: int, end: int, unit: str) -> None:
     node = make_node()
     node.ask("SET", "k", text)
@@ -92,7 +89,7 @@ def test_bitcount_counts_the_range(make_node: type[Node], text: bytes, start: in
 
 
 @settings(max_examples=30)
-@given(text=TEXTS, bit=st.integers(0, 1), start=PLACES, end=PLACES, unit=st.sampled_from(["BYTE", "bit"]))
+@given(text=TEXTS, bit=st.integers(0, 1), start=POSITIONS, end=POSITIONS, unit=st.sampled_from(["BYTE", "bit"]))
 def test_bitpos_finds_the_first_one(
     make_node: type[Node], text: bytes, bit: int, start: int, end: int, unit: str
 ) -> None:
@@ -107,7 +104,7 @@ def test_bitpos_finds_the_first_one(
     assert node.ask("BITPOS", "k", bit, start, end, unit) == expected
 
 
-def test_behind_the_string_are_zeros_unless_an_end_is_given(node: Node) -> None:
+def test_bitpos_pads_with_zeros_unless_end_is_given(node: Node) -> None:
     node.ask("SET", "k", b"\xff\xff")
     assert node.ask("BITPOS", "k", 0) == 16
     assert node.ask("BITPOS", "k", 0, 1) == 16
@@ -119,7 +116,7 @@ def test_behind_the_string_are_zeros_unless_an_end_is_given(node: Node) -> None:
 
 
 @pytest.mark.parametrize("size", [4095, 4096, 4097, 20_000])
-def test_long_runs_are_passed_over(size: int) -> None:
+def test_find_bit_skips_long_runs(size: int) -> None:
     for bit, skipped in ((1, b"\0"), (0, b"\xff")):
         assert find_bit(skipped * size, bit, 3, size * 8) == -1
         data = skipped * size + (b"\x10" if bit else b"\xef") + skipped * 5000
@@ -162,7 +159,7 @@ def test_bitop_not_takes_one_key_and_others_two(node: Node) -> None:
     assert node.error("BITOP", "NAND", "to", "k") == "ERR syntax error"
 
 
-def test_bitop_of_nothing_deletes_the_target(node: Node) -> None:
+def test_bitop_with_empty_result_deletes_destination(node: Node) -> None:
     node.ask("SET", "to", "v")
     assert node.ask("BITOP", "OR", "to", "none") == 0
     assert node.ask("EXISTS", "to") == 0
@@ -180,7 +177,7 @@ INT64_MAX, INT64_MIN = 2**63 - 1, -(2**63)
     offset=st.integers(0, 100),
     number=st.integers(INT64_MIN, INT64_MAX),
 )
-def test_what_is_set_is_read_and_its_neighbours_stay(
+def test_bitfield_set_round_trips_and_preserves_other_bits(
     make_node: type[Node], text: bytes, signed: bool, bits: int, offset: int, number: int
 ) -> None:
     node = make_node()
@@ -209,23 +206,23 @@ def test_overflow_wraps_saturates_or_fails(node: Node, overflow: str, expected: 
     assert node.ask("BITFIELD", "k", *asked) == expected
 
 
-def test_a_negative_number_is_huge_where_there_is_no_sign(node: Node) -> None:
+def test_negative_value_overflows_unsigned_field(node: Node) -> None:
     assert node.ask("BITFIELD", "k", "OVERFLOW", "SAT", "SET", "u8", 0, -1, "GET", "u8", 0) == [0, 255]
 
 
-def test_64_bits_overflow_at_their_ends(node: Node) -> None:
+def test_i64_overflows_at_its_limits(node: Node) -> None:
     node.ask("BITFIELD", "k", "SET", "i64", 0, INT64_MAX)
     assert node.ask("BITFIELD", "k", "OVERFLOW", "SAT", "INCRBY", "i64", 0, INT64_MAX) == [INT64_MAX]
     assert node.ask("BITFIELD", "k", "OVERFLOW", "WRAP", "INCRBY", "i64", 0, 1) == [INT64_MIN]
     assert node.ask("BITFIELD", "k", "OVERFLOW", "FAIL", "INCRBY", "i64", 0, -1) == [None]
 
 
-def test_a_number_sign_counts_in_integers(node: Node) -> None:
+def test_hash_prefix_multiplies_offset_by_width(node: Node) -> None:
     assert node.ask("BITFIELD", "k", "SET", "u8", "#2", 7) == [0]
     assert node.ask("GET", "k") == b"\0\0\x07"
 
 
-def test_what_fails_changes_nothing(node: Node) -> None:
+def test_failed_bitfield_changes_nothing(node: Node) -> None:
     assert node.ask("BITFIELD", "k", "OVERFLOW", "FAIL", "SET", "u8", 0, 256) == [None]
     assert node.ask("EXISTS", "k") == 0
     for bad in (("SET", "u8", 0, "x"), ("SET", "u8"), ("FOO",), ("OVERFLOW", "x")):
@@ -244,7 +241,7 @@ def test_types_and_offsets_are_checked(node: Node) -> None:
     assert node.ask("BITFIELD", "k") == []
 
 
-def test_its_key_is_written_only_by_a_call_that_writes(node: Node) -> None:
+def test_bitfield_key_flags_depend_on_operations(node: Node) -> None:
     flags = node.ask("COMMAND", "GETKEYSANDFLAGS", "BITFIELD", "k", "GET", "u8", 0)
     assert flags == [[b"k", [b"RO", b"access"]]]
     flags = node.ask("COMMAND", "GETKEYSANDFLAGS", "BITFIELD", "k", "GET", "u8", 0, "SET", "u8", 0, 1)

@@ -1,4 +1,4 @@
-"""Places: scores, distances and searches have Redis's digits; a search finds what lies inside and nothing else."""
+"""Geospatial commands: scores and distances match Redis's digit for digit, and searches are exact."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from tests.support.node import Node
 
 SICILY = ("GEOADD", "g", 13.361389, 38.115556, "Palermo", 15.087269, 37.502669, "Catania")
-PLACES = st.tuples(st.floats(-180, 180), st.floats(-85, 85))
+COORDINATES = st.tuples(st.floats(-180, 180), st.floats(-85, 85))
 
 
 @pytest.fixture
@@ -22,7 +22,7 @@ def sicily(node: Node) -> Node:
     return node
 
 
-def test_a_place_is_a_score_and_is_propagated_as_one(node: Node) -> None:
+def test_geoadd_stores_geohash_and_propagates_zadd(node: Node) -> None:
     assert node.ask(*SICILY) == 2
     assert node.ask("ZSCORE", "g", "Palermo") == b"3479099956230698"
     assert node.propagated() == [
@@ -58,7 +58,7 @@ def test_resp3_has_coordinates_as_doubles(sicily: Node) -> None:
     assert sicily.run(b"GEODIST", b"g", b"Palermo", b"Catania") == b"$11\r\n166274.1516\r\n"
 
 
-def test_places_that_are_not_on_the_map_are_refused(node: Node) -> None:
+def test_out_of_range_coordinates_are_rejected(node: Node) -> None:
     wrong = "ERR invalid longitude,latitude pair {:f},{:f}"
     for x, y in ((181, 0), (0, 86), (-180.1, 0), (0, float("-inf"))):
         assert node.error("GEOADD", "g", 1, 1, "a", x, y, "b") == wrong.format(x, y)
@@ -68,7 +68,7 @@ def test_places_that_are_not_on_the_map_are_refused(node: Node) -> None:
     assert node.ask("EXISTS", "g") == 0
 
 
-def test_a_search_replies_what_is_asked_for(sicily: Node) -> None:
+def test_search_returns_requested_details(sicily: Node) -> None:
     near = ("GEOSEARCH", "g", "FROMLONLAT", 15, 37, "BYRADIUS", 200, "km")
     assert sicily.ask(*near, "ASC") == [b"Catania", b"Palermo"]
     assert sicily.ask(*near, "DESC", "COUNT", 1) == [b"Palermo"]
@@ -83,7 +83,7 @@ def test_a_search_replies_what_is_asked_for(sicily: Node) -> None:
     assert sicily.ask("GEOSEARCH", "none", "FROMMEMBER", "x", "BYRADIUS", 1, "m") == []
 
 
-def test_a_search_says_what_is_wrong(sicily: Node) -> None:
+def test_search_errors(sicily: Node) -> None:
     origin, near = ("FROMLONLAT", 0, 0), ("BYRADIUS", 1, "m")
     missing = "ERR exactly one of {} can be specified for geosearch"
     for options, error in {
@@ -106,7 +106,7 @@ def test_a_search_says_what_is_wrong(sicily: Node) -> None:
     assert sicily.error("GEOSEARCH", "s", *origin, *near).startswith("WRONGTYPE")
 
 
-def test_searches_are_stored_with_places_or_distances(sicily: Node) -> None:
+def test_search_stores_geohashes_or_distances(sicily: Node) -> None:
     near = ("FROMLONLAT", 15, 37, "BYRADIUS", 200, "km")
     assert sicily.ask("GEOSEARCHSTORE", "to", "g", *near) == 2
     assert sicily.ask("ZSCORE", "to", "Palermo") == b"3479099956230698"
@@ -133,7 +133,7 @@ def test_getkeys_finds_where_a_radius_search_is_stored(node: Node) -> None:
 
 
 @pytest.mark.parametrize("score", [0.0, -1.0, 2.0**53, 2.0**64, float("inf"), float("-inf"), -(2.0**63), 1e300])
-def test_any_score_has_a_place(score: float) -> None:
+def test_any_score_decodes_to_valid_coordinates(score: float) -> None:
     longitude, latitude = decode(score)
     assert -180 <= longitude <= 180
     assert -85.05112878 <= latitude <= 85.05112878
@@ -141,11 +141,11 @@ def test_any_score_has_a_place(score: float) -> None:
 
 @settings(max_examples=30)
 @given(
-    places=st.lists(PLACES, min_size=1, max_size=40, unique=True),
+    places=st.lists(COORDINATES, min_size=1, max_size=40, unique=True),
     centre=st.tuples(st.floats(-170, 170), st.floats(-60, 60)),
     radius=st.floats(1, 1_000_000),
 )
-def test_a_search_finds_what_is_near(
+def test_search_finds_members_within_radius(
     make_node: type[Node], places: list[tuple[float, float]], centre: tuple[float, float], radius: float
 ) -> None:
     node = make_node()

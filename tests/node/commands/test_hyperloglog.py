@@ -1,4 +1,4 @@
-"""HyperLogLog: estimates, Redis's bytes, and values that are none."""
+"""HyperLogLog: accuracy, byte compatibility with Redis and invalid values."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from pyredis_cluster.node.values import hyperloglog as hll
 if TYPE_CHECKING:
     from tests.support.node import Node
 
-NOT_ONE = "WRONGTYPE Key is not a valid HyperLogLog string value."
+NOT_A_HYPERLOGLOG = "WRONGTYPE Key is not a valid HyperLogLog string value."
 CORRUPTED = "INVALIDOBJ Corrupted HLL object detected"
 
 
@@ -22,7 +22,7 @@ def elements(count: int, start: int = 0) -> list[bytes]:
 
 
 @pytest.mark.parametrize("count", [0, 1, 10, 1000, 20_000])
-def test_a_count_is_nearly_right(node: Node, count: int) -> None:
+def test_count_is_within_three_percent(node: Node, count: int) -> None:
     for start in range(0, count, 1000):
         node.ask("PFADD", "k", *elements(min(count, 1000), start))
     assert abs(node.ask("PFCOUNT", "k") - count) <= 0.03 * count
@@ -36,7 +36,7 @@ def test_pfadd_says_whether_the_count_may_have_changed(node: Node) -> None:
     assert node.propagated() == [[b"PFADD", b"k"], [b"PFADD", b"k", b"a", b"b"]]
 
 
-def test_a_count_is_kept_and_replicas_are_told(node: Node) -> None:
+def test_count_is_cached_and_propagated(node: Node) -> None:
     node.ask("PFADD", "k", "a", "b", "c")
     node.propagated()
     assert [node.ask("PFCOUNT", "k") for _ in range(3)] == [3, 3, 3]
@@ -73,14 +73,14 @@ def test_counts_and_merges_take_several_keys(node: Node) -> None:
         (3000, 12304, "3a017249255c83438e7e4c5945b3e4d09ea3c8b9"),
     ],
 )
-def test_the_bytes_are_those_of_redis_server(node: Node, count: int, size: int, digest: str) -> None:
+def test_encoding_matches_redis_byte_for_byte(node: Node, count: int, size: int, digest: str) -> None:
     for element in elements(count):
         node.ask("PFADD", "k", element)
     value = node.ask("GET", "k")
     assert (len(value), sha1(value).hexdigest()) == (size, digest)
 
 
-def test_a_sparse_value_becomes_dense_when_it_grows(node: Node) -> None:
+def test_sparse_value_becomes_dense_when_it_grows(node: Node) -> None:
     node.ask("CONFIG", "SET", "hll-sparse-max-bytes", 30)
     node.ask("PFADD", "k", "a", "b")
     assert node.ask("PFDEBUG", "ENCODING", "k") == b"sparse"
@@ -89,12 +89,12 @@ def test_a_sparse_value_becomes_dense_when_it_grows(node: Node) -> None:
     assert node.ask("PFCOUNT", "k") == 22
 
 
-def test_what_is_no_hyperloglog_is_refused(node: Node) -> None:
+def test_invalid_hyperloglog_is_rejected(node: Node) -> None:
     dense = b"HYLL" + bytes(12 + 12288)
     for value in (b"", b"10", b"HYLL", b"HYLX" + dense[4:], dense[:-1], dense + b"\0", b"HYLL\x02" + bytes(20)):
         node.ask("SET", "k", value)
         for command in (("PFADD", "k", "a"), ("PFCOUNT", "k"), ("PFCOUNT", "k", "k"), ("PFMERGE", "to", "k")):
-            assert node.error(*command) == NOT_ONE
+            assert node.error(*command) == NOT_A_HYPERLOGLOG
     node.ask("RPUSH", "l", 1)
     assert node.error("PFADD", "l", "a").startswith("WRONGTYPE Operation")
     assert node.ask("EXISTS", "to") == 0
@@ -102,7 +102,7 @@ def test_what_is_no_hyperloglog_is_refused(node: Node) -> None:
 
 @settings(max_examples=30)
 @given(runs=st.binary(max_size=12), stale=st.booleans())
-def test_corrupted_runs_are_refused_or_counted(make_node: type[Node], runs: bytes, stale: bool) -> None:
+def test_corrupted_runs_are_rejected_or_counted(make_node: type[Node], runs: bytes, stale: bool) -> None:
     node = make_node()
     node.ask("SET", "k", b"HYLL\x01" + bytes(10) + (b"\x80" if stale else b"\0") + runs)
     node.propagated()
@@ -111,7 +111,7 @@ def test_corrupted_runs_are_refused_or_counted(make_node: type[Node], runs: byte
         ("PFCOUNT", "k", "k"),
         ("PFMERGE", "to", "k"),
         ("PFDEBUG", "DECODE", "k"),
-        ("PFDEBUG", "GETREG", "k"),  # makes it dense
+        ("PFDEBUG", "GETREG", "k"),  # converts it to dense
         ("PFADD", "k", *elements(5)),
         ("PFCOUNT", "k"),
     ):
@@ -137,7 +137,7 @@ REGISTERS = st.lists(st.tuples(st.integers(0, 16383), st.integers(1, 32)), max_s
 
 
 @given(changes=REGISTERS)
-def test_runs_say_what_was_set_however_it_came_about(changes: list[tuple[int, int]]) -> None:
+def test_sparse_runs_match_registers_for_any_update_order(changes: list[tuple[int, int]]) -> None:
     value = bytearray(hll.EMPTY)
     expected = bytearray(hll.REGISTERS)
     for register, number in changes:

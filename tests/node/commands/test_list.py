@@ -1,9 +1,4 @@
-"""Commands of a single list: replies, errors in Redis's words, and what is propagated.
-
-LMOVE, RPOPLPUSH and LMPOP: replies, errors in Redis's words, and what is propagated.
-
-Blocking list commands: who is served, in which order, with what, and what the journal gets.
-"""
+"""List commands: replies, errors, propagation and the order in which blocked clients are served."""
 
 from __future__ import annotations
 
@@ -23,11 +18,11 @@ NOT_INTEGER = "ERR value is not an integer or out of range"
 
 
 def elements(node: Node, key: str = "l") -> list[bytes]:
-    """The whole list."""
+    """Return all elements of a list."""
     return node.ask("LRANGE", key, 0, -1)  # type: ignore[no-any-return]
 
 
-def test_pushes_answer_the_length_and_keep_the_order(node: Node) -> None:
+def test_pushes_return_the_length_and_keep_the_order(node: Node) -> None:
     assert node.ask("RPUSH", "l", "a") == 1
     assert node.ask("RPUSH", "l", "b", "c") == 3
     assert node.ask("LPUSH", "l", "x") == 4
@@ -52,7 +47,7 @@ def test_pushx_needs_the_list(node: Node) -> None:
     assert elements(node) == [b"a", b"b", b"c", b"d"]
 
 
-def test_pops_answer_the_element_and_delete_an_emptied_list(node: Node) -> None:
+def test_pops_return_the_element_and_delete_an_emptied_list(node: Node) -> None:
     node.ask("RPUSH", "l", "a", "b")
     assert node.ask("LPOP", "l") == b"a"
     assert node.ask("RPOP", "l") == b"b"
@@ -61,7 +56,7 @@ def test_pops_answer_the_element_and_delete_an_emptied_list(node: Node) -> None:
     assert node.ask("RPOP", "l") is None
 
 
-def test_pops_with_a_count_answer_an_array(node: Node) -> None:
+def test_pops_with_a_count_return_an_array(node: Node) -> None:
     node.ask("RPUSH", "l", *"abcdefg")
     assert node.ask("LPOP", "l", 2) == [b"a", b"b"]
     assert node.ask("RPOP", "l", 2) == [b"g", b"f"]
@@ -71,7 +66,7 @@ def test_pops_with_a_count_answer_an_array(node: Node) -> None:
     assert node.run(b"LPOP", b"l") == b"$-1\r\n"
 
 
-def test_pops_refuse_bad_counts(node: Node) -> None:
+def test_pops_reject_bad_counts(node: Node) -> None:
     assert node.error("LPOP", "l", -1) == "ERR value is out of range, must be positive"
     assert node.error("LPOP", "l", "x") == "ERR value is out of range, must be positive"
     assert node.error("RPOP", "l", 1, 2) == "ERR wrong number of arguments for 'rpop' command"
@@ -115,7 +110,7 @@ def test_range_of_elements_of_different_lengths(node: Node) -> None:
     assert elements(node) == [text.encode() for text in pushed]
 
 
-def test_a_trim_that_removes_nothing_is_not_propagated(node: Node) -> None:
+def test_trim_that_removes_nothing_is_not_propagated(node: Node) -> None:
     node.ask("RPUSH", "l", "a")
     node.propagated()
     node.ask("LTRIM", "l", 0, -1)
@@ -141,7 +136,7 @@ def test_insert_beside_the_pivot(node: Node) -> None:
     assert node.error("LINSERT", "l", "beside", "a", "x") == "ERR syntax error"
 
 
-def test_remove_counts_from_the_side_that_its_sign_names(node: Node) -> None:
+def test_lrem_direction_follows_sign_of_count(node: Node) -> None:
     node.ask("RPUSH", "l", *"abacada")
     assert node.ask("LREM", "l", 1, "a") == 1
     assert node.ask("LREM", "l", -1, "a") == 1
@@ -170,7 +165,7 @@ def test_positions_by_rank_count_and_maximum(node: Node) -> None:
     assert node.ask("LPOS", "none", "z") is None
 
 
-def test_position_options_are_refused_in_redis_words(node: Node) -> None:
+def test_position_options_are_rejected_with_redis_errors(node: Node) -> None:
     zero = (
         "use 1 to start from the first match, 2 from the second ... or use negative to start from the end of the list"
     )
@@ -193,14 +188,14 @@ def test_position_options_are_refused_in_redis_words(node: Node) -> None:
         "BLMPOP 0 1 s LEFT", "BRPOPLPUSH s d 0",
     ],
 )  # fmt: skip
-def test_another_type_is_refused_and_left_alone(node: Node, request_line: str) -> None:
+def test_wrong_type_is_rejected_and_unchanged(node: Node, request_line: str) -> None:
     node.client.db.set(b"s", b"text")
     assert node.error(*request_line.split()) == WRONG_TYPE
     assert node.client.db.lookup_write(b"s") == b"text"
     assert node.propagated() == []
 
 
-def test_the_configured_size_decides_the_encoding(node: Node) -> None:
+def test_configured_size_decides_the_encoding(node: Node) -> None:
     node.server.config.list_max_listpack_size = 2
     node.ask("RPUSH", "l", "a", "b")
     assert node.client.db.lookup_write(b"l").encoding == b"listpack"
@@ -210,7 +205,7 @@ def test_the_configured_size_decides_the_encoding(node: Node) -> None:
     assert node.client.db.lookup_write(b"l").encoding == b"listpack"
 
 
-def test_lrem_refuses_the_count_whose_opposite_is_none(node: Node) -> None:
+def test_lrem_rejects_minimum_integer_count(node: Node) -> None:
     node.ask("RPUSH", "l", "a")
     text = "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807"
     assert node.error("LREM", "l", -(1 << 63), "a") == text
@@ -254,7 +249,7 @@ def test_move_of_the_last_element_deletes_the_source_and_creates_the_destination
     assert node.ask("LRANGE", "d", 0, -1) == [b"a"]
 
 
-def test_move_without_source_answers_null_and_with_another_type_fails_unchanged(node: Node) -> None:
+def test_move_without_source_returns_null_and_with_another_type_fails_unchanged(node: Node) -> None:
     assert node.ask("LMOVE", "s", "d", "LEFT", "LEFT") is None
     node.ask("RPUSH", "s", "a")
     node.client.db.set(b"d", b"text")
@@ -291,7 +286,7 @@ def test_multi_pop_takes_from_the_first_list_that_exists(node: Node) -> None:
         ("BLMPOP -1 1 a LEFT", "ERR timeout is negative"),
     ],
 )
-def test_multi_pop_refuses_what_redis_refuses(node: Node, request_line: str, error: str) -> None:
+def test_multi_pop_rejects_invalid_arguments(node: Node, request_line: str, error: str) -> None:
     assert node.error(*request_line.split()) == error
 
 
@@ -299,7 +294,7 @@ NULL_ARRAY = b"*-1\r\n"
 
 
 def wait(node: Node, *args: str) -> Client:
-    """Another client, parked on that command."""
+    """Return a new client that is blocked on the command."""
     client = node.connect()
     assert node.run(*(arg.encode() for arg in args), client=client) == b""
     assert client.blocked is not None
@@ -307,7 +302,7 @@ def wait(node: Node, *args: str) -> Client:
 
 
 def served(client: Client) -> object:
-    """The reply that the client got, None if there is none yet."""
+    """Return the client's pending reply, or None."""
     reader = hiredis.Reader()
     reader.feed(bytes(client.out))
     client.out.clear()
@@ -315,7 +310,7 @@ def served(client: Client) -> object:
     return None if reply is False else reply
 
 
-def test_an_element_that_is_there_is_popped_at_once(node: Node) -> None:
+def test_available_element_is_popped_without_blocking(node: Node) -> None:
     node.ask("RPUSH", "b", *"123")
     node.propagated()
     assert node.ask("BLPOP", "a", "b", 0) == [b"b", b"1"]
@@ -324,7 +319,7 @@ def test_an_element_that_is_there_is_popped_at_once(node: Node) -> None:
     assert node.propagated() == [[b"LPOP", b"b"], [b"RPOP", b"b"], [b"LPOP", b"b", b"1"]]
 
 
-def test_a_push_serves_the_waiting_client_and_is_propagated_before_the_pop(node: Node) -> None:
+def test_push_serves_the_blocked_client_and_is_propagated_before_the_pop(node: Node) -> None:
     client = wait(node, "BLPOP", "l", "0")
     assert node.ask("RPUSH", "l", "a", "b") == 2
     assert served(client) == [b"l", b"a"]
@@ -332,7 +327,7 @@ def test_a_push_serves_the_waiting_client_and_is_propagated_before_the_pop(node:
     assert node.ask("LRANGE", "l", 0, -1) == [b"b"]
 
 
-def test_clients_are_served_in_the_order_in_which_they_came(node: Node) -> None:
+def test_blocked_clients_are_served_in_arrival_order(node: Node) -> None:
     clients = [wait(node, "BRPOP", "l", "0") for _ in range(3)]
     node.ask("RPUSH", "l", "1", "2")
     assert [served(client) for client in clients] == [[b"l", b"2"], [b"l", b"1"], None]
@@ -340,7 +335,7 @@ def test_clients_are_served_in_the_order_in_which_they_came(node: Node) -> None:
     assert served(clients[2]) == [b"l", b"3"]
 
 
-def test_the_first_of_several_keys_in_the_command_wins_after_a_transaction(node: Node) -> None:
+def test_first_of_several_keys_in_the_command_wins_after_a_transaction(node: Node) -> None:
     client = wait(node, "BLPOP", "a", "b", "0")
     for command in (("MULTI",), ("RPUSH", "b", "1"), ("RPUSH", "a", "2"), ("EXEC",)):
         assert served(client) is None
@@ -348,7 +343,7 @@ def test_the_first_of_several_keys_in_the_command_wins_after_a_transaction(node:
     assert served(client) == [b"a", b"2"]
 
 
-def test_a_list_that_the_transaction_deletes_again_serves_nobody(node: Node) -> None:
+def test_list_created_and_deleted_in_transaction_wakes_no_client(node: Node) -> None:
     client = wait(node, "BLPOP", "l", "0")
     for command in (("MULTI",), ("RPUSH", "l", "1"), ("LPOP", "l"), ("EXEC",)):
         node.ask(*command)
@@ -356,7 +351,7 @@ def test_a_list_that_the_transaction_deletes_again_serves_nobody(node: Node) -> 
     assert client.blocked is not None
 
 
-def test_a_value_of_another_type_does_not_wake(node: Node) -> None:
+def test_value_of_another_type_does_not_wake(node: Node) -> None:
     client = wait(node, "BLPOP", "l", "0")
     node.ask("SADD", "l", "member")
     assert client.blocked is not None
@@ -365,7 +360,7 @@ def test_a_value_of_another_type_does_not_wake(node: Node) -> None:
     assert served(client) == [b"l", b"a"]
 
 
-def test_a_destination_of_another_type_is_an_error_when_an_element_comes(node: Node) -> None:
+def test_destination_of_another_type_is_an_error_when_an_element_comes(node: Node) -> None:
     client = wait(node, "BRPOPLPUSH", "s", "d", "0")
     node.client.db.set(b"d", b"text")
     node.ask("RPUSH", "s", "a")
@@ -373,7 +368,7 @@ def test_a_destination_of_another_type_is_an_error_when_an_element_comes(node: N
     assert node.ask("LRANGE", "s", 0, -1) == [b"a"]
 
 
-def test_moves_chain_through_waiting_clients(node: Node) -> None:
+def test_moves_chain_through_blocked_clients(node: Node) -> None:
     first = wait(node, "BLMOVE", "a", "b", "LEFT", "RIGHT", "0")
     second = wait(node, "BRPOPLPUSH", "b", "c", "0")
     node.ask("RPUSH", "a", "x")
@@ -382,7 +377,7 @@ def test_moves_chain_through_waiting_clients(node: Node) -> None:
     assert node.propagated()[1:] == [[b"LMOVE", b"a", b"b", b"LEFT", b"RIGHT"], [b"RPOPLPUSH", b"b", b"c"]]
 
 
-def test_a_client_that_rotates_its_own_list_is_served_once(node: Node) -> None:
+def test_client_that_rotates_its_own_list_is_served_once(node: Node) -> None:
     client = wait(node, "BLMOVE", "l", "l", "LEFT", "RIGHT", "0")
     node.ask("RPUSH", "l", "a", "b")
     assert served(client) == b"a"
@@ -400,7 +395,7 @@ def test_multi_pop_takes_up_to_its_count(node: Node) -> None:
     "command",
     ["BLPOP l 0.05", "BRPOP l m 0.05", "BLMPOP 0.05 1 l LEFT", "BLMOVE l m LEFT LEFT 0.05", "BRPOPLPUSH l m 0.05"],
 )
-def test_the_timeout_ends_the_wait_with_a_null_array(node: Node, command: str) -> None:
+def test_timeout_ends_the_wait_with_a_null_array(node: Node, command: str) -> None:
     client = wait(node, *command.split())
     node.advance(49)
     node.server.blocking.expire(node.server.clock.now_ms)
@@ -439,7 +434,7 @@ def test_inside_a_transaction_nothing_waits(node: Node, command: str, reply: byt
         ("0x7FFFFFFFFFFFFF", "ERR timeout is out of range"),
     ],
 )
-def test_bad_timeouts_are_refused_in_redis_words(node: Node, timeout: str, error: str) -> None:
+def test_bad_timeouts_are_rejected_with_redis_errors(node: Node, timeout: str, error: str) -> None:
     assert node.error("BLPOP", "l", timeout) == error
     assert node.error("BRPOPLPUSH", "l", "m", timeout) == error
     assert node.error("BLMPOP", timeout, 1, "l", "LEFT") == error
@@ -455,7 +450,7 @@ def test_unblock_ends_the_wait_as_a_timeout_or_with_an_error(node: Node) -> None
     assert node.client.db.blocked == {}
 
 
-def test_a_key_named_twice_is_waited_for_once(node: Node) -> None:
+def test_key_named_twice_is_waited_for_once(node: Node) -> None:
     client = wait(node, "BLPOP", "l", "l", "0")
     node.ask("RPUSH", "l", "a", "b")
     assert served(client) == [b"l", b"a"]
@@ -463,7 +458,7 @@ def test_a_key_named_twice_is_waited_for_once(node: Node) -> None:
     assert node.ask("LRANGE", "l", 0, -1) == [b"b"]
 
 
-def test_a_wait_counts_as_one_call_when_it_ends(node: Node) -> None:
+def test_blocked_command_counts_as_one_call(node: Node) -> None:
     command = node.server.dispatcher.table.by_name[b"blpop"]
     before = command.calls
     clients = [wait(node, "BLPOP", "l", "0") for _ in range(2)]
@@ -474,14 +469,14 @@ def test_a_wait_counts_as_one_call_when_it_ends(node: Node) -> None:
     assert command.calls == before + 2
 
 
-def test_a_push_and_the_move_that_it_serves_count_as_two_changes(node: Node) -> None:
+def test_push_and_the_move_that_it_serves_count_as_two_changes(node: Node) -> None:
     wait(node, "BLMOVE", "a", "b", "LEFT", "LEFT", "0")
     before = node.server.keyspace.dirty
     node.ask("RPUSH", "a", "x")
     assert node.server.keyspace.dirty == before + 2
 
 
-def test_a_transaction_is_journalled_once_and_before_what_it_serves(node: Node) -> None:
+def test_transaction_is_propagated_once_before_pops_it_unblocks(node: Node) -> None:
     wait(node, "BLPOP", "l", "0")
     for command in (("MULTI",), ("RPUSH", "l", "a", "b"), ("RPUSH", "m", "c"), ("EXEC",)):
         node.ask(*command)

@@ -1,4 +1,4 @@
-"""No command can tell a packed collection from one that isn't: each one runs against both, whatever the table has."""
+"""Every command in the table behaves the same on packed and unpacked collections."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ WRITERS: dict[bytes, list[bytes]] = {
     b"string": [b"SET", b"string", b"1"],
 }
 FILLERS = (b"1", b"f", b"0")
-"""What stands for arguments that aren't keys: numbers, members, fields, options that exist nowhere."""
+"""Values for non-key arguments. They serve as numbers, members, fields and invalid options."""
 
 REST_MAX = 3
-"""So many arguments are tried behind those that the arity asks for."""
+"""How many argument counts are tried for variadic commands, starting at the minimum."""
 
 NOT_COMPARED = {"migrate", "debug", "memory|usage"}
-"""Other nodes, object addresses, and the one command that is there to tell the difference."""
+"""Commands that need another node, report object addresses or are meant to show the difference."""
 
 
 def prepared(node: Node, *, pack: bool, keys: Iterable[bytes] = WRITERS) -> Node:
@@ -53,14 +53,14 @@ def prepared(node: Node, *, pack: bool, keys: Iterable[bytes] = WRITERS) -> Node
 def commands_with_keys(node: Node) -> list[Command]:
     table = node.server.dispatcher.table
     every = [each for parent in table for each in (parent, *subcommands_of(parent))]
-    # The keys of others are channels.
+    # Skip commands whose keys are channels.
     return [
         each for each in every if each.key_specs and each.full_name not in NOT_COMPARED and "pubsub" not in each.flags
     ]
 
 
 def variants(command: Command, key: bytes) -> list[list[bytes]]:
-    """Requests of the command on the key: with as many arguments as it takes, and some more."""
+    """Generate requests for a command on a key, with the minimum number of arguments and a few more."""
     words = command.full_name.encode().split(b"|")
     found = []
     for rest in range(REST_MAX if command.arity < 0 else 1):
@@ -90,21 +90,21 @@ def state(node: Node) -> dict[bytes, list[bytes]]:
 @pytest.mark.parametrize("key", [*WRITERS])
 def test_each_command_does_the_same_to_packed_and_unpacked_values(make_node: type[Node], key: bytes) -> None:
     compared = set()
-    plain, dense = make_node(), make_node()
-    for command in commands_with_keys(plain):
+    unpacked_node, packed_node = make_node(), make_node()
+    for command in commands_with_keys(unpacked_node):
         for args in variants(command, key):
-            prepared(plain, pack=False, keys=[key])
-            prepared(dense, pack=True, keys=[key])
-            assert dense.run(*args) == plain.run(*args), args
-            assert dense.propagated() == plain.propagated(), args
+            prepared(unpacked_node, pack=False, keys=[key])
+            prepared(packed_node, pack=True, keys=[key])
+            assert packed_node.run(*args) == unpacked_node.run(*args), args
+            assert packed_node.propagated() == unpacked_node.propagated(), args
             if command.is_write:
-                assert state(dense) == state(plain), args
+                assert state(packed_node) == state(unpacked_node), args
             compared.add(command.full_name)
-    dense.client.db._check()
+    packed_node.client.db._check()
     assert len(compared) > 100
 
 
-def test_opening_a_packed_value_is_no_change(node: Node) -> None:
+def test_unpacking_does_not_count_as_a_change(node: Node) -> None:
     prepared(node, pack=True)
     other = node.connect()
     node.run(b"WATCH", b"hash", client=other)
@@ -117,7 +117,7 @@ def test_opening_a_packed_value_is_no_change(node: Node) -> None:
     assert node.run(b"EXEC", client=other) == b"*1\r\n+PONG\r\n"
 
 
-def test_what_is_noted_is_packed_after_a_while_and_opened_by_a_command(node: Node) -> None:
+def test_idle_collection_is_packed_and_unpacked_on_use(node: Node) -> None:
     prepared(node, pack=False)
     database, reclaimer = node.client.db, node.server.reclaimer
     while reclaimer.slice():
@@ -131,14 +131,14 @@ def test_what_is_noted_is_packed_after_a_while_and_opened_by_a_command(node: Nod
     assert [*database.unpacked.recent] == [b"hash"]
 
 
-def test_each_new_collection_is_noted_whatever_else_is_in_its_slot(node: Node) -> None:
+def test_every_new_collection_is_queued_for_packing(node: Node) -> None:
     for number in range(5):
         node.ask("HSET", f"{{a}}{number}", "f", "v" * 65)
         node.ask("SET", f"{{a}}s{number}", "v")
     assert len(node.client.db.unpacked) == 5
 
 
-def test_a_large_collection_and_one_of_a_large_encoding_stay_unpacked(node: Node) -> None:
+def test_large_collection_and_one_of_a_large_encoding_stay_unpacked(node: Node) -> None:
     node.ask("RPUSH", "list", *range(5000))
     node.ask("HSET", "hash", "f", "v" * 65)
     for key in (b"list", b"hash"):
@@ -156,7 +156,7 @@ def test_restored_and_copied_collections_come_packed(node: Node) -> None:
         assert node.ask("ZRANGE", key, 0, -1) == [b"g", b"1", b"f"]
 
 
-def test_a_packed_value_unpacks_to_an_equal_one(node: Node) -> None:
+def test_packed_value_unpacks_to_an_equal_one(node: Node) -> None:
     prepared(node, pack=False)
     for key in WRITERS:
         value = node.client.db.get_raw(key)

@@ -1,7 +1,4 @@
-"""Set commands on members: replies, errors in Redis's words, and what is propagated.
-
-Intersection, union and difference against Python's sets, their stored forms, and Redis's errors.
-"""
+"""Set commands: replies, errors and propagation. Set operations are checked against Python's sets."""
 
 from __future__ import annotations
 
@@ -18,12 +15,12 @@ WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 
 
 def members(node: Node, key: str = "s") -> set[bytes]:
-    """The whole set, read without the command under test."""
+    """Return a set's members without running a command."""
     value = node.client.db.lookup_write(key.encode())
     return set() if value is None else {*unpacked(value)}
 
 
-def test_add_and_remove_count_what_changed(node: Node) -> None:
+def test_sadd_and_srem_count_changed_members(node: Node) -> None:
     assert node.ask("SADD", "s", "a") == 1
     assert node.ask("SADD", "s", "a") == 0
     assert node.ask("SADD", "s", "a", "b", "c", "b") == 2
@@ -40,7 +37,7 @@ def test_each_added_or_removed_member_counts_as_a_change(node: Node) -> None:
     assert node.server.keyspace.dirty == before + 5
 
 
-def test_what_changes_nothing_is_not_propagated(node: Node) -> None:
+def test_no_op_writes_are_not_propagated(node: Node) -> None:
     node.ask("SADD", "s", "a")
     node.propagated()
     node.ask("SADD", "s", "a")
@@ -177,7 +174,7 @@ def test_random_member_arguments(node: Node) -> None:
 
 
 @pytest.mark.parametrize("size", [3, 400, 3000])
-def test_a_scan_returns_every_member(node: Node, size: int) -> None:
+def test_scan_returns_every_member(node: Node, size: int) -> None:
     node.ask("SADD", "s", *(f"m{number}" for number in range(size)))
     cursor, found = b"0", []
     while True:
@@ -198,7 +195,7 @@ def test_scan_options(node: Node) -> None:
     assert node.error("SSCAN", "s", 0, "TYPE", "set") == "ERR syntax error"
 
 
-def test_the_configured_limits_decide_the_encoding(node: Node) -> None:
+def test_configured_limits_decide_the_encoding(node: Node) -> None:
     config = node.server.config
     config.set_max_intset_entries, config.set_max_listpack_entries, config.set_max_listpack_value = 2, 3, 5
     for words, encoding in [
@@ -223,7 +220,7 @@ def test_the_configured_limits_decide_the_encoding(node: Node) -> None:
         "SINTERCARD 1 l", "SINTERSTORE d l", "SUNIONSTORE d none l", "SDIFFSTORE d none l", "SINTER none l",
     ],
 )  # fmt: skip
-def test_another_type_is_refused_and_left_alone(node: Node, request_line: str) -> None:
+def test_wrong_type_is_rejected_and_unchanged(node: Node, request_line: str) -> None:
     node.client.db.set(b"l", b"text")
     assert node.error(*request_line.split()) == WRONG_TYPE
     assert node.client.db.lookup_write(b"l") == b"text"
@@ -231,7 +228,7 @@ def test_another_type_is_refused_and_left_alone(node: Node, request_line: str) -
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_the_algebra_is_that_of_python_sets(node: Node, seed: int) -> None:
+def test_set_operations_match_python_sets(node: Node, seed: int) -> None:
     rng = Random(seed)
     universe = [f"{number}" if seed % 2 else f"m{number}" for number in range(rng.choice([5, 60, 1500]))]
     sets: list[set[bytes]] = []
@@ -254,7 +251,7 @@ def test_the_algebra_is_that_of_python_sets(node: Node, seed: int) -> None:
         assert node.ask("SINTERCARD", 4, *names, "LIMIT", limit) == min(limit, len(intersection))
 
 
-def test_a_stored_result_replaces_any_value_and_its_expiry(node: Node) -> None:
+def test_stored_result_replaces_any_value_and_its_expiry(node: Node) -> None:
     node.ask("SADD", "a", 1, 2)
     node.client.db.set(b"to", b"text")
     node.client.db.set_expiry(b"to", node.server.clock.now_ms + 1000)
@@ -263,7 +260,7 @@ def test_a_stored_result_replaces_any_value_and_its_expiry(node: Node) -> None:
     assert node.client.db.expiry_ms(b"to") is None
 
 
-def test_an_empty_result_deletes_the_destination(node: Node) -> None:
+def test_empty_result_deletes_the_destination(node: Node) -> None:
     node.ask("SADD", "a", 1)
     for word in ("SINTERSTORE", "SUNIONSTORE", "SDIFFSTORE"):
         node.client.db.set(b"to", b"text")
@@ -275,7 +272,7 @@ def test_an_empty_result_deletes_the_destination(node: Node) -> None:
         assert node.propagated() == []
 
 
-def test_the_destination_may_be_a_source(node: Node) -> None:
+def test_destination_may_be_a_source(node: Node) -> None:
     node.ask("SADD", "a", "x", "y")
     node.ask("SADD", "b", "y", "z")
     assert node.ask("SINTERSTORE", "a", "a", "b") == 1
@@ -283,7 +280,7 @@ def test_the_destination_may_be_a_source(node: Node) -> None:
     assert node.ask("SDIFFSTORE", "b", "b", "b") == 0
 
 
-def test_a_set_of_a_hashtable_that_only_holds_integers_is_stored_as_an_intset(node: Node) -> None:
+def test_integer_only_result_is_stored_as_intset(node: Node) -> None:
     node.ask("SADD", "a", *range(200), "text")
     node.ask("SADD", "b", *range(190, 300))
     node.ask("SINTERSTORE", "to", "a", "b")
@@ -302,5 +299,5 @@ def test_a_set_of_a_hashtable_that_only_holds_integers_is_stored_as_an_intset(no
         ("SINTERCARD 1 a LIMIT x", "ERR LIMIT can't be negative"),
     ],
 )
-def test_intersection_cardinality_refuses_what_redis_refuses(node: Node, request_line: str, error: str) -> None:
+def test_intersection_cardinality_rejects_invalid_arguments(node: Node, request_line: str, error: str) -> None:
     assert node.error(*request_line.split()) == error

@@ -1,4 +1,4 @@
-"""Configuration: files, the command line, CONFIG GET and SET over the registry."""
+"""Config files, command-line options, and CONFIG GET, SET and REWRITE."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from pyredis_cluster.node.errors import CommandError
 from pyredis_cluster.node.version import REDIS_VERSION
 
 
-def loaded(tmp_path: Path, text: str, *args: str) -> Config:
-    """A configuration from a file with that text and the arguments after it."""
+def load(tmp_path: Path, text: str, *args: str) -> Config:
+    """Load a config file with the given text, followed by command-line arguments."""
     path = tmp_path / "redis.conf"
     path.write_text(text)
     config = Config()
@@ -25,7 +25,7 @@ def loaded(tmp_path: Path, text: str, *args: str) -> Config:
     return config
 
 
-def refused(config: Config, **values: str) -> str:
+def set_error(config: Config, **values: str) -> str:
     with pytest.raises(CommandError) as caught:
         config.set({name.replace("_", "-"): value for name, value in values.items()})
     return caught.value.message
@@ -55,8 +55,8 @@ def test_each_default_is_shown_and_read_back() -> None:
         assert config.text(directive.name) == text
 
 
-def test_a_file_is_read_with_comments_quotes_units_and_aliases(tmp_path: Path) -> None:
-    config = loaded(
+def test_file_is_read_with_comments_quotes_units_and_aliases(tmp_path: Path) -> None:
+    config = load(
         tmp_path,
         """# a comment
         port 7000
@@ -75,11 +75,11 @@ def test_a_file_is_read_with_comments_quotes_units_and_aliases(tmp_path: Path) -
 
 
 def test_arguments_win_over_the_file(tmp_path: Path) -> None:
-    config = loaded(tmp_path, "port 7000\ntimeout 5\n", "--port", "7001", "--bind", "127.0.0.1", "::1")
+    config = load(tmp_path, "port 7000\ntimeout 5\n", "--port", "7001", "--bind", "127.0.0.1", "::1")
     assert (config.port, config.timeout, config.bind) == (7001, 5, ("127.0.0.1", "::1"))
 
 
-def test_several_arguments_may_come_as_one() -> None:
+def test_one_argument_may_contain_several_values() -> None:
     config = Config()
     config.load_args(["--client-output-buffer-limit", "pubsub 1mb 2mb 3", "--port 7002"])
     assert config.client_output_buffer_limit["pubsub"] == BufferLimit(1 << 20, 2 << 20, 3)
@@ -87,14 +87,14 @@ def test_several_arguments_may_come_as_one() -> None:
 
 
 @pytest.mark.parametrize("args", [["--save", ""], ["--save"], ["--save", "--port", "7000"]])
-def test_an_empty_save_switches_the_save_points_off(args: list[str]) -> None:
+def test_empty_save_switches_the_save_points_off(args: list[str]) -> None:
     config = Config()
     config.load_args(args)
     assert config.save == ()
 
 
 def test_save_lines_of_a_file_add_up(tmp_path: Path) -> None:
-    assert loaded(tmp_path, "save 60 1\nsave 10 2\n").save == ((60, 1), (10, 2))
+    assert load(tmp_path, "save 60 1\nsave 10 2\n").save == ((60, 1), (10, 2))
 
 
 def test_standard_input_comes_between_file_and_options(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -106,18 +106,18 @@ def test_standard_input_comes_between_file_and_options(monkeypatch: pytest.Monke
 
 def test_included_files_are_read_in_place(tmp_path: Path) -> None:
     (tmp_path / "inner.conf").write_text("timeout 7\n")
-    config = loaded(tmp_path, f"timeout 1\ninclude {tmp_path}/inner.conf\ninclude {tmp_path}/none-*.conf\n")
+    config = load(tmp_path, f"timeout 1\ninclude {tmp_path}/inner.conf\ninclude {tmp_path}/none-*.conf\n")
     assert config.timeout == 7
 
 
-def test_a_file_that_includes_itself_is_refused(tmp_path: Path) -> None:
+def test_file_that_includes_itself_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ConfigFileError, match="nested too deeply"):
-        loaded(tmp_path, f"include {tmp_path}/redis.conf\n")
+        load(tmp_path, f"include {tmp_path}/redis.conf\n")
 
 
-def test_an_unknown_directive_is_refused_by_name_and_line(tmp_path: Path) -> None:
+def test_unknown_directive_is_rejected_by_name_and_line(tmp_path: Path) -> None:
     with pytest.raises(ConfigFileError) as caught:
-        loaded(tmp_path, "port 7000\nno-such-thing 1\n")
+        load(tmp_path, "port 7000\nno-such-thing 1\n")
     assert str(caught.value) == (
         f"\n*** FATAL CONFIG FILE ERROR (Redis {REDIS_VERSION}) ***\nReading the configuration file, at line 2\n"
         ">>> 'no-such-thing 1'\nBad directive or wrong number of arguments\n"
@@ -147,21 +147,21 @@ def test_an_unknown_directive_is_refused_by_name_and_line(tmp_path: Path) -> Non
         ("notify-keyspace-events Q", "Invalid event class character. Use 'Ag$lshzxeKEtmdn'."),
     ],
 )
-def test_a_bad_value_is_refused_in_redis_words(tmp_path: Path, line: str, reason: str) -> None:
+def test_bad_value_is_rejected_with_redis_error(tmp_path: Path, line: str, reason: str) -> None:
     with pytest.raises(ConfigFileError) as caught:
-        loaded(tmp_path, line)
+        load(tmp_path, line)
     assert reason in str(caught.value)
 
 
-def test_a_missing_file_is_refused(tmp_path: Path) -> None:
+def test_missing_file_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ConfigFileError, match="can't open config file"):
         Config().load_args([str(tmp_path / "none.conf")])
 
 
 def test_cluster_mode_has_one_database_and_no_replicaof(tmp_path: Path) -> None:
-    assert loaded(tmp_path, "cluster-enabled yes\ndatabases 16\n").databases == 1
+    assert load(tmp_path, "cluster-enabled yes\ndatabases 16\n").databases == 1
     with pytest.raises(ConfigFileError, match="replicaof directive not allowed in cluster mode"):
-        loaded(tmp_path, "cluster-enabled yes\nreplicaof 127.0.0.1 7000\n")
+        load(tmp_path, "cluster-enabled yes\nreplicaof 127.0.0.1 7000\n")
 
 
 def test_dir_changes_the_working_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -170,7 +170,7 @@ def test_dir_changes_the_working_directory(tmp_path: Path, monkeypatch: pytest.M
     config = Config()
     config.set({"dir": "data"})
     assert os.getcwd() == config.dir == config.get("dir")["dir"] == str(tmp_path / "data")
-    assert "No such file or directory" in refused(config, dir="none")
+    assert "No such file or directory" in set_error(config, dir="none")
 
 
 def test_get_matches_patterns_and_aliases_but_no_hidden_names() -> None:
@@ -188,17 +188,17 @@ def test_set_changes_all_or_none() -> None:
     config = Config()
     config.set({"maxmemory": "1gb", "hz": "20"})
     assert (config.maxmemory, config.hz) == (1 << 30, 20)
-    text = refused(config, maxmemory="2gb", hz="x")
+    text = set_error(config, maxmemory="2gb", hz="x")
     assert text == (
         "CONFIG SET failed (possibly related to argument 'hz') - argument couldn't be parsed into an integer"
     )
     assert (config.maxmemory, config.hz) == (1 << 30, 20)
 
 
-def test_set_refuses_what_it_must() -> None:
+def test_set_rejects_invalid_changes() -> None:
     config = Config()
-    assert refused(config, nothing="1") == "Unknown option or number of arguments for CONFIG SET - 'nothing'"
-    assert refused(config, databases="1").endswith("can't set immutable config")
+    assert set_error(config, nothing="1") == "Unknown option or number of arguments for CONFIG SET - 'nothing'"
+    assert set_error(config, databases="1").endswith("can't set immutable config")
     with pytest.raises(CommandError, match="can't set protected config"):
         config.set({"dir": "/"}, protected=False)
     with pytest.raises(CommandError, match="LOADING"):
@@ -209,25 +209,25 @@ def test_set_refuses_what_it_must() -> None:
         config.set({"slave-priority": "1", "replica-priority": "2"})
 
 
-def test_listeners_hear_of_changes_and_may_refuse_them() -> None:
+def test_listeners_are_notified_and_may_reject_changes() -> None:
     config = Config()
-    heard: list[int] = []
+    notified: list[int] = []
 
     def listener() -> None:
-        heard.append(config.port)
+        notified.append(config.port)
         if config.port == 1:
             raise ConfigError("Unable to listen on this port.")
 
     config.on_change("port", listener)
     config.on_change("bind", listener)
     config.set({"port": "6379"})
-    assert heard == []
+    assert notified == []
     config.set({"port": "7000", "bind": "127.0.0.1"})
-    assert heard == [7000]
-    text = refused(config, maxmemory="1mb", port="1")
+    assert notified == [7000]
+    text = set_error(config, maxmemory="1mb", port="1")
     assert text == "CONFIG SET failed (possibly related to argument 'port') - Unable to listen on this port."
     assert (config.port, config.maxmemory) == (7000, 0)
-    assert heard == [7000, 1, 7000]
+    assert notified == [7000, 1, 7000]
 
 
 def test_hz_is_kept_in_its_range() -> None:
@@ -239,7 +239,7 @@ def test_hz_is_kept_in_its_range() -> None:
 def test_rewrite_keeps_comments_order_and_includes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     (tmp_path / "inner.conf").write_text("")
-    config = loaded(
+    config = load(
         tmp_path,
         "# the port\nport 7000\n\n\n\nsave 60 1\nsave 10 2\n"
         f"include {tmp_path}/inner.conf\nslave-priority 5\ndir {tmp_path}\n",
@@ -264,7 +264,7 @@ def test_rewrite_keeps_comments_order_and_includes(tmp_path: Path, monkeypatch: 
 
 def test_rewriting_everything_is_read_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    config = loaded(tmp_path, "# empty\n")
+    config = load(tmp_path, "# empty\n")
     assert config.path is not None
     rewrite(config, config.path, everything=True)
     again = Config()
@@ -272,8 +272,8 @@ def test_rewriting_everything_is_read_back(tmp_path: Path, monkeypatch: pytest.M
     assert again.get("*") == config.get("*")
 
 
-def test_rewrite_makes_comments_of_lines_that_nobody_understands(tmp_path: Path) -> None:
-    config = loaded(tmp_path, "port 7000\n")
+def test_rewrite_comments_out_unknown_lines(tmp_path: Path) -> None:
+    config = load(tmp_path, "port 7000\n")
     assert config.path is not None
     config.path.write_text('port 7000\nmodule-thing 1\nrequirepass "x\n')
     rewrite(config, config.path)

@@ -1,4 +1,4 @@
-"""What the node doesn't carry out is refused where somebody relies on it, and named by the log elsewhere."""
+"""Unsupported directives are rejected if ignoring them is unsafe, and logged otherwise."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from pyredis_cluster.node.errors import CommandError
 
 REJECTED, HARMLESS = next((each.name, str(each.default)) for each in DIRECTIVES if Flags.REJECTED in each.flags)
 IGNORED = next(each.name for each in DIRECTIVES if Flags.IGNORED in each.flags and each.default is True)
-"""An example of each, a number and a `yes`; which ones there are changes as the node learns."""
+"""One example of each kind, taken from the table because the set of unsupported directives changes."""
 
 
 def load(tmp_path: Path, text: str, *args: str) -> Config:
@@ -24,7 +24,7 @@ def load(tmp_path: Path, text: str, *args: str) -> Config:
 
 
 @pytest.mark.parametrize("line", [f"{REJECTED} 7", *(f"{name} something" for name in REJECTED_LINES)])
-def test_a_start_that_relies_on_it_is_refused_by_name_and_line(tmp_path: Path, line: str) -> None:
+def test_startup_fails_with_directive_name_and_line(tmp_path: Path, line: str) -> None:
     with pytest.raises(ConfigFileError) as caught:
         load(tmp_path, f"port 7000\n{line}\ntimeout 1\n")
     text = str(caught.value)
@@ -32,19 +32,19 @@ def test_a_start_that_relies_on_it_is_refused_by_name_and_line(tmp_path: Path, l
     assert f"ignore-warnings {line.split()[0]}" in text
 
 
-def test_the_harmless_value_is_taken_also_as_the_last_word(tmp_path: Path) -> None:
+def test_default_value_is_accepted_even_as_an_override(tmp_path: Path) -> None:
     assert load(tmp_path, f"{REJECTED} {HARMLESS}\n").text(REJECTED) == HARMLESS
     load(tmp_path, f"{REJECTED} 7\n", f"--{REJECTED}", HARMLESS)
 
 
-def test_who_says_so_starts_without_it(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_ignore_warnings_allows_startup(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     line = REJECTED_LINES[0]
     config = load(tmp_path, f"{REJECTED} 7\n{line} x\n", "--ignore-warnings", f"{REJECTED} {line}")
     config.warn_of_ignored()
     assert REJECTED in caplog.text
 
 
-def test_config_set_refuses_it_too_and_changes_nothing() -> None:
+def test_config_set_rejects_it_too_and_changes_nothing() -> None:
     config = Config()
     with pytest.raises(CommandError, match=f"possibly related to argument '{REJECTED}'"):
         config.set({"timeout": "5", REJECTED: "7"})
@@ -55,7 +55,7 @@ def test_config_set_refuses_it_too_and_changes_nothing() -> None:
     assert config.text(REJECTED) == "7"
 
 
-def test_the_log_names_once_what_has_no_effect(caplog: pytest.LogCaptureFixture) -> None:
+def test_ignored_directive_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     config = Config()
     config.warn_of_ignored()
     config.set({"timeout": "5"})

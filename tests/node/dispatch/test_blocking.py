@@ -1,4 +1,4 @@
-"""BlockedState clients in virtual time: order, deadlines, unblocking, pauses; the clock is set by hand."""
+"""Blocked clients under a manual clock: ordering, deadlines, unblocking and pauses."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ NIL = b"*-1\r\n"
 
 
 def block(node: Node, *args: bytes) -> Client:
-    """A new client, parked with this command."""
+    """Return a new client that is blocked on the command."""
     client = node.connect()
     assert node.run(*args, client=client) == b""
     assert client.flags & CLIENT_BLOCKED
@@ -32,14 +32,14 @@ def popped(key: bytes, value: bytes) -> bytes:
     return b"*2\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(key), key, len(value), value)
 
 
-def test_clients_are_served_in_the_order_in_which_they_came(node: Node) -> None:
+def test_clients_are_served_in_arrival_order(node: Node) -> None:
     first, second, third = (block(node, b"BLPOP", b"q", b"0") for _ in range(3))
     node.run(b"RPUSH", b"q", b"a", b"b")
     assert (first.out, second.out, third.out) == (popped(b"q", b"a"), popped(b"q", b"b"), b"")
     assert third.blocked is not None
 
 
-def test_a_client_is_answered_at_its_deadline_and_not_before(node: Node) -> None:
+def test_client_times_out_exactly_at_its_deadline(node: Node) -> None:
     client = block(node, b"BLPOP", b"q", b"0.1")
     assert node.server.blocking.next_deadline_ms() == node.server.clock.now_ms + 100
     node.advance(99)
@@ -51,7 +51,7 @@ def test_a_client_is_answered_at_its_deadline_and_not_before(node: Node) -> None
     assert node.server.blocking.next_deadline_ms() is None
 
 
-def test_deadlines_end_in_their_own_order(node: Node) -> None:
+def test_deadlines_expire_in_time_order(node: Node) -> None:
     late = block(node, b"BLPOP", b"q", b"2")
     soon = block(node, b"BLPOP", b"q", b"1")
     node.advance(1000)
@@ -59,7 +59,7 @@ def test_deadlines_end_in_their_own_order(node: Node) -> None:
     assert (soon.out, late.out) == (NIL, b"")
 
 
-def test_a_timeout_of_zero_waits_for_ever(node: Node) -> None:
+def test_zero_timeout_blocks_forever(node: Node) -> None:
     client = block(node, b"BLPOP", b"q", b"0")
     node.advance(1_000_000_000)
     expire(node)
@@ -83,7 +83,7 @@ def test_deadlines_of_served_clients_do_not_pile_up(node: Node) -> None:
     assert len(node.server.blocking._timers) == len(node.server.blocking.clients)
 
 
-def test_a_key_of_another_type_serves_nobody(node: Node) -> None:
+def test_key_of_another_type_wakes_no_client(node: Node) -> None:
     client = block(node, b"BLPOP", b"q", b"0")
     node.run(b"SADD", b"q", b"x")
     assert client.blocked is not None
@@ -92,14 +92,14 @@ def test_a_key_of_another_type_serves_nobody(node: Node) -> None:
     assert client.out == popped(b"q", b"x")
 
 
-def test_a_transaction_serves_after_all_of_it(node: Node) -> None:
+def test_clients_are_served_only_after_the_whole_transaction(node: Node) -> None:
     client = block(node, b"BLPOP", b"q", b"0")
     for command in ([b"MULTI"], [b"RPUSH", b"q", b"x"], [b"DEL", b"q"], [b"EXEC"]):
         node.run(*command)
     assert client.blocked is not None
 
 
-def test_a_chain_of_moves_runs_to_its_end(node: Node) -> None:
+def test_chain_of_moves_runs_to_its_end(node: Node) -> None:
     last = block(node, b"BLPOP", b"c", b"0")
     block(node, b"BLMOVE", b"b", b"c", b"LEFT", b"RIGHT", b"0")
     block(node, b"BLMOVE", b"a", b"b", b"LEFT", b"RIGHT", b"0")
@@ -108,7 +108,7 @@ def test_a_chain_of_moves_runs_to_its_end(node: Node) -> None:
     assert not [*node.server.blocking]
 
 
-def test_what_a_round_does_not_serve_is_served_in_the_next(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_excess_ready_keys_are_served_in_the_next_iteration(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     later: list[object] = []
     monkeypatch.setattr(type(node.server.reactor), "continue_later", lambda _, handler: later.append(handler))
     keys = [b"k%d" % number for number in range(SERVED_KEYS_MAX + 1)]
@@ -135,7 +135,7 @@ def test_unblock_answers_as_a_timeout_or_with_an_error(node: Node) -> None:
     assert client.out == b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n"
 
 
-def test_a_released_client_leaves_nothing_behind(node: Node) -> None:
+def test_released_client_leaves_nothing_behind(node: Node) -> None:
     client = block(node, b"BLPOP", b"q", b"r", b"10")
     node.server.blocking.release(client)
     assert not client.db.blocked
@@ -144,7 +144,7 @@ def test_a_released_client_leaves_nothing_behind(node: Node) -> None:
     assert client.out == b""
 
 
-def test_all_are_aborted_but_those_to_keep(node: Node) -> None:
+def test_abort_all_spares_clients_to_keep(node: Node) -> None:
     kept = block(node, b"BLPOP", b"q", b"0")
     other = block(node, b"BLPOP", b"q", b"0")
     node.server.blocking.abort_all(CommandError("gone", "UNBLOCKED"), keep=lambda client: client is kept)
@@ -152,7 +152,7 @@ def test_all_are_aborted_but_those_to_keep(node: Node) -> None:
     assert other.out == b"-UNBLOCKED gone\r\n"
 
 
-def test_reply_skip_skips_the_reply_of_a_parked_command(node: Node) -> None:
+def test_reply_skip_skips_the_reply_of_a_blocked_command(node: Node) -> None:
     client = node.connect()
     node.run(b"CLIENT", b"REPLY", b"SKIP", client=client)
     assert node.run(b"BLPOP", b"q", b"0", client=client) == b""
@@ -161,23 +161,23 @@ def test_reply_skip_skips_the_reply_of_a_parked_command(node: Node) -> None:
     assert node.run(b"PING", client=client) == b"+PONG\r\n"
 
 
-# -- CLIENT PAUSE
+# CLIENT PAUSE
 
 
-def test_a_pause_of_writes_holds_back_writes_alone(node: Node) -> None:
+def test_write_pause_delays_only_writes(node: Node) -> None:
     node.run(b"CLIENT", b"PAUSE", b"1000", b"WRITE")
     assert node.run(b"GET", b"k") == b"$-1\r\n"
     assert block(node, b"SET", b"k", b"v").blocked is not None
 
 
-def test_a_pause_of_all_lets_unpause_through(node: Node) -> None:
+def test_unpause_is_allowed_during_full_pause(node: Node) -> None:
     node.run(b"CLIENT", b"PAUSE", b"1000", b"ALL")
     client = block(node, b"PING")
     assert node.run(b"CLIENT", b"UNPAUSE") == b"+OK\r\n"
     assert client.blocked is None
 
 
-def test_a_pause_ends_by_itself(node: Node) -> None:
+def test_pause_ends_by_itself(node: Node) -> None:
     node.run(b"CLIENT", b"PAUSE", b"1000", b"ALL")
     client = block(node, b"PING")
     assert node.server.blocking.next_deadline_ms() == node.server.clock.now_ms + 1000
@@ -190,7 +190,7 @@ def test_a_pause_ends_by_itself(node: Node) -> None:
     assert node.run(b"PING") == b"+PONG\r\n"
 
 
-def test_a_pause_does_not_delay_the_deadlines_of_parked_clients(node: Node) -> None:
+def test_pause_does_not_delay_the_deadlines_of_blocked_clients(node: Node) -> None:
     client = block(node, b"BLPOP", b"q", b"0.5")
     node.run(b"CLIENT", b"PAUSE", b"1000", b"ALL")
     node.advance(500)
@@ -207,7 +207,7 @@ def test_queueing_a_write_waits_for_the_end_of_the_pause_as_redis_does(node: Nod
     assert client.blocked is not None
 
 
-def test_a_transaction_with_writes_is_held_back_as_a_whole(node: Node) -> None:
+def test_transaction_with_writes_is_held_back_as_a_whole(node: Node) -> None:
     client = node.connect()
     node.run(b"MULTI", client=client)
     node.run(b"SET", b"k", b"v", client=client)
@@ -240,7 +240,7 @@ def test_no_key_expires_on_a_node_that_is_promoted_during_a_pause(node: Node) ->
     assert node.server.keyspace.expiry_policy is ExpiryPolicy.DELETE
 
 
-def test_a_pause_that_begins_in_a_stream_of_another_node_holds_after_it(node: Node) -> None:
+def test_pause_started_by_replicated_stream_persists_after_it(node: Node) -> None:
     with node.server.expiry_rule.applying():
         node.run(b"CLIENT", b"PAUSE", b"1000", b"WRITE")
         assert node.server.keyspace.expiry_policy is ExpiryPolicy.IGNORE

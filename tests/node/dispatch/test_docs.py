@@ -1,4 +1,4 @@
-"""COMMAND's answers: syntax lines as argument trees, categories, legacy key ranges."""
+"""COMMAND's replies: argument trees from syntax lines, ACL categories and legacy key ranges."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ def parsed(syntax: str) -> list[Argument]:
     return [*parse_syntax(syntax, 1)]
 
 
-def test_a_key_is_a_key() -> None:
+def test_key_argument_has_key_type() -> None:
     assert parsed("GET key -> bulk") == [Argument("key", "key")]
 
 
-def test_repetition_marks_what_stands_before_it() -> None:
+def test_ellipsis_marks_preceding_argument_as_multiple() -> None:
     assert parsed("DEL key [key ...] -> integer") == [Argument("key", "key", multiple=True)]
     (block,) = parsed("MSET key value [key value ...] -> OK")
     assert (block.kind, block.multiple) == ("block", True)
@@ -37,7 +37,7 @@ def test_alternatives_are_a_choice() -> None:
     ]
 
 
-def test_a_word_in_capitals_is_the_token_of_what_follows() -> None:
+def test_uppercase_word_is_token_of_following_argument() -> None:
     _, option = parsed("X key [LIMIT offset count] -> array")
     assert (option.kind, option.optional) == ("block", True)
     assert [(child.name, child.token) for child in option.children] == [("offset", "LIMIT"), ("count", "")]
@@ -50,7 +50,7 @@ def table() -> CommandTable:
     return discover()
 
 
-def test_each_syntax_line_is_read_to_its_end(table: CommandTable) -> None:
+def test_every_syntax_line_parses_completely(table: CommandTable) -> None:
     for command in table:
         for each in (command, *subcommands_of(command)):
             if not each.subcommands:
@@ -62,25 +62,25 @@ def test_each_syntax_line_is_read_to_its_end(table: CommandTable) -> None:
                 assert "" not in {argument.name for argument in arguments_of(each)}
 
 
-def test_the_syntax_has_room_for_what_the_arity_demands(table: CommandTable) -> None:
+def test_syntax_is_consistent_with_arity(table: CommandTable) -> None:
     for command in table:
         for each in (command, *subcommands_of(command)):
             if not each.subcommands:
                 words = 2 if each.parent else 1
                 arguments = arguments_of(each)
-                least = words + sum(_least(argument) for argument in arguments)
+                least = words + sum(_min_argument_count(argument) for argument in arguments)
                 assert each.args_min <= least or each.arity < 0, each.full_name
                 if each.arity > 0:
                     assert least == each.arity, each.full_name
 
 
-def _least(argument: Argument) -> int:
+def _min_argument_count(argument: Argument) -> int:
     if argument.optional:
         return 0
     if argument.kind == "oneof":
-        size = min(_least(child) for child in argument.children)
+        size = min(_min_argument_count(child) for child in argument.children)
     elif argument.kind == "block":
-        size = sum(_least(child) for child in argument.children)
+        size = sum(_min_argument_count(child) for child in argument.children)
     else:
         return 1 + (1 if argument.token and argument.kind != "pure-token" else 0)
     return size + (1 if argument.token else 0)

@@ -1,4 +1,4 @@
-"""The logarithmic scale of latencies."""
+"""The logarithmic latency histogram."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from pyredis_cluster.node.dispatch.histogram import (
 
 
 @given(st.integers(0, TIME_MAX_NS))
-def test_a_time_is_in_a_bucket_that_is_narrow_for_it(duration_ns: int) -> None:
+def test_bucket_width_is_proportional_to_duration(duration_ns: int) -> None:
     bucket = bucket_of(duration_ns)
     assert 0 <= bucket < BUCKETS
     assert longest_ns(bucket) >= duration_ns
@@ -27,11 +27,11 @@ def test_a_time_is_in_a_bucket_that_is_narrow_for_it(duration_ns: int) -> None:
     assert bucket == 0 or longest_ns(bucket - 1) < duration_ns
 
 
-def test_what_is_too_long_counts_as_the_longest() -> None:
+def test_excessive_durations_fall_in_last_bucket() -> None:
     assert bucket_of(TIME_MAX_NS + 1) == bucket_of(1 << 62) == BUCKETS - 1
 
 
-def test_the_quick_scale_is_right_to_half_a_microsecond() -> None:
+def test_lookup_table_is_accurate_to_half_a_microsecond() -> None:
     for at, bucket in enumerate(SCALE):
         assert bucket_of(at << SCALE_BITS) <= bucket <= bucket_of(((at + 1) << SCALE_BITS) - 1)
 

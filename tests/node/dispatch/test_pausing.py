@@ -1,4 +1,4 @@
-"""Pauses of several purposes: their union holds, and each ends by itself."""
+"""Pauses for different purposes combine, and each ends independently."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ def test_nothing_is_paused_at_first() -> None:
     assert pauses.next_end_ms() is None
 
 
-def test_the_strictest_and_the_longest_hold() -> None:
+def test_strictest_mode_and_latest_end_apply() -> None:
     pauses = Pauses()
     pauses.set(CLIENT, 100, writes_only=True)
     assert pauses.writes_only
@@ -41,7 +41,7 @@ def test_dropping_one_purpose_leaves_the_other() -> None:
     assert not pauses.active
 
 
-def test_those_whose_time_is_over_end() -> None:
+def test_expired_pauses_end() -> None:
     pauses = Pauses()
     pauses.set(CLIENT, 100, writes_only=False)
     pauses.set(FAILOVER, 200, writes_only=True)

@@ -1,4 +1,4 @@
-"""MULTI and EXEC: a transaction reaches the journal whole and in its order, and a replica has the same data."""
+"""MULTI and EXEC: transactions reach the journal atomically and in order, and replicas converge."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ DATABASES = 3
 
 
 class Feed:
-    """A journal subscriber that hands the stream to a replica at once."""
+    """A journal subscriber that feeds a replica synchronously."""
 
     def __init__(self, link: PrimaryLink) -> None:
         self._link = link
@@ -28,7 +28,7 @@ class Feed:
 
 
 def with_replica(make_node: Any) -> tuple[Node, Node]:
-    """A primary and a replica without sockets, whose clocks are one."""
+    """Return a primary and a replica that share a clock and need no sockets."""
     primary, replica = make_node(), make_node()
     replica.server.journal.unsubscribe(replica.recorder)
     replica.server.replication.follow("127.0.0.1", 1, connect=False)
@@ -41,7 +41,7 @@ def with_replica(make_node: Any) -> tuple[Node, Node]:
 
 
 def random_command(rng: Random, now_ms: int) -> list[bytes]:
-    """A command on few keys, whose times to live are over soon or already."""
+    """Return a command on one of a few keys, with TTLs that are short or already past."""
     key, other = rng.choice(KEYS), rng.choice(KEYS)
     when = b"%d" % (now_ms + rng.choice((-5, 0, 1, 2, 10)))
     return rng.choice(
@@ -70,7 +70,7 @@ def random_command(rng: Random, now_ms: int) -> list[bytes]:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_a_replica_has_what_random_transactions_with_short_lifetimes_left(make_node: Any, seed: int) -> None:
+def test_replica_matches_after_random_transactions_with_short_ttls(make_node: Any, seed: int) -> None:
     rng = Random(seed)
     primary, replica = with_replica(make_node)
     for _ in range(60):
@@ -84,7 +84,7 @@ def test_a_replica_has_what_random_transactions_with_short_lifetimes_left(make_n
     assert dataset_digest(replica.server.keyspace) == dataset_digest(primary.server.keyspace)
 
 
-def test_the_deletion_of_an_expired_key_stands_in_its_place_in_the_transaction(node: Node) -> None:
+def test_expired_key_deletion_is_journalled_in_order_within_transaction(node: Node) -> None:
     node.ask("SET", "k", "v", "PX", 1)
     node.advance(2)
     node.recorder.commands.clear()
@@ -110,13 +110,13 @@ def test_transactions_nest_and_reach_the_journal_as_one(node: Node) -> None:
     assert node.recorder.commands == [[b"MULTI"], [b"SET", b"a", b"1"], [b"SET", b"b", b"2"], [b"EXEC"]]
 
 
-def test_a_transaction_of_one_effect_needs_no_multi(node: Node) -> None:
+def test_transaction_of_one_effect_needs_no_multi(node: Node) -> None:
     for command in ([b"MULTI"], [b"SET", b"k", b"v"], [b"GET", b"k"], [b"EXEC"]):
         node.run(*command)
     assert node.recorder.commands == [[b"SET", b"k", b"v"]]
 
 
-def test_what_came_before_a_demotion_in_a_transaction_is_journalled(node: Node) -> None:
+def test_writes_before_demotion_in_transaction_are_journalled(node: Node) -> None:
     with node.server.dispatcher.transaction(node.client):
         node.server.journal.append(0, [b"SET", b"k", b"v"])
         node.server.journal.frozen = True
@@ -124,7 +124,7 @@ def test_what_came_before_a_demotion_in_a_transaction_is_journalled(node: Node) 
     assert node.recorder.commands == [[b"SET", b"k", b"v"]]
 
 
-def test_a_refused_command_is_no_processed_one_and_its_error_counts_for_the_subcommand(node: Node) -> None:
+def test_rejected_command_counts_as_subcommand_error_not_as_processed(node: Node) -> None:
     before = node.server.dispatcher.commands_processed
     assert node.error("CONFIG", "GET").startswith("ERR wrong number of arguments for 'config|get'")
     assert node.error("NOSUCH") == "ERR unknown command 'NOSUCH', with args beginning with: "
@@ -133,7 +133,7 @@ def test_a_refused_command_is_no_processed_one_and_its_error_counts_for_the_subc
     assert (config.rejected, config.subcommands[b"get"].rejected) == (0, 1)
 
 
-def test_a_constant_error_gathers_no_frames(node: Node) -> None:
+def test_shared_error_does_not_accumulate_traceback_frames(node: Node) -> None:
     node.server.replication.follow("127.0.0.1", 1, connect=False)
     for _ in range(3):
         assert node.error("SET", "k", "v") == "READONLY You can't write against a read only replica."
@@ -143,7 +143,7 @@ def test_a_constant_error_gathers_no_frames(node: Node) -> None:
     assert rejection.__traceback__ is None
 
 
-def test_a_parked_command_is_refused_when_the_node_may_not_write_any_more(node: Node) -> None:
+def test_blocked_write_is_rejected_when_writes_become_disallowed(node: Node) -> None:
     waiting: Client = node.connect()
     node.server.replication.primary.open_backlog()
     assert node.run(b"BLPOP", b"list", b"0", client=waiting) == b""

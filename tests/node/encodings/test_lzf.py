@@ -1,4 +1,4 @@
-"""What is compressed is at least four bytes less and comes back as it was; what doesn't pay is left alone."""
+"""LZF compression round-trips, and is only used if it saves at least four bytes."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ PART = st.binary(min_size=1, max_size=12)
 
 
 @pytest.fixture(autouse=True)
-def on_again() -> Iterator[None]:
+def compression_enabled() -> Iterator[None]:
     lzf.enable(True)
     yield
     lzf.enable(True)
 
 
 @given(st.lists(PART, min_size=1, max_size=6).flatmap(lambda parts: st.lists(st.sampled_from(parts), max_size=400)))
-def test_texts_come_back(parts: list[bytes]) -> None:
+def test_compression_round_trips(parts: list[bytes]) -> None:
     text = b"".join(parts)
     short = lzf.compress(text)
     if short is not None:
@@ -30,13 +30,13 @@ def test_texts_come_back(parts: list[bytes]) -> None:
 
 
 @pytest.mark.parametrize("size", [21, 300, 8192, 8193, 100_000])
-def test_a_long_run_of_one_byte_becomes_little(size: int) -> None:
+def test_long_run_of_one_byte_compresses_well(size: int) -> None:
     short = lzf.compress(b"x" * size)
     assert short is not None
     assert len(short) <= 8 + 3 * size // 264
 
 
-def test_strings_are_stored_so_unless_that_is_off_or_they_are_short() -> None:
+def test_rdb_strings_are_compressed_unless_disabled_or_short() -> None:
     text = b"ab" * 50
     encoded = rdb.encode_string(text)
     assert len(encoded) < len(text)

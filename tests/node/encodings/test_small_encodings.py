@@ -1,4 +1,4 @@
-"""The blobs inside of a snapshot: listpack, ziplist, intset, zipmap, LZF, CRC64."""
+"""The binary encodings used in RDB files: listpack, ziplist, intset, zipmap, LZF and CRC64."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ TEXT = st.one_of(
 
 
 def encode_ziplist(items: list[bytes]) -> bytes:
-    """A ziplist as Redis before version 7 wrote it."""
+    """Encode a ziplist, as used before Redis 7."""
     body = b""
     before = start = 0
     for text in items:
@@ -56,7 +56,7 @@ def encode_ziplist(items: list[bytes]) -> bytes:
 
 
 def encode_zipmap(items: list[bytes]) -> bytes:
-    """A zipmap as Redis before version 2.6 wrote it, with free space after each value."""
+    """Encode a zipmap, as used before Redis 2.6, with free space after each value."""
 
     def length(text: bytes) -> bytes:
         return bytes((len(text),)) if len(text) < 254 else b"\xfe" + struct.pack("<I", len(text))
@@ -68,7 +68,7 @@ def encode_zipmap(items: list[bytes]) -> bytes:
 
 
 @given(st.lists(TEXT))
-def test_listpack_gives_back_what_was_put_in(items: list[bytes]) -> None:
+def test_listpack_round_trips(items: list[bytes]) -> None:
     assert listpack.decode(listpack.encode(items)) == items
 
 
@@ -83,7 +83,7 @@ def test_zipmap_is_read(pairs: list[tuple[bytes, bytes]]) -> None:
     assert zipmap.decode(encode_zipmap(items)) == items
 
 
-def test_a_zipmap_whose_count_is_off_is_refused_as_in_redis() -> None:
+def test_zipmap_with_wrong_count_is_rejected() -> None:
     valid = encode_zipmap([b"a", b"1"])
     assert zipmap.decode(b"\xfe" + valid[1:]) == [b"a", b"1"]
     for count in (0, 2, 255):
@@ -92,7 +92,7 @@ def test_a_zipmap_whose_count_is_off_is_refused_as_in_redis() -> None:
 
 
 @given(st.sets(st.one_of(INT64, st.integers(-40_000, 40_000)), min_size=1))
-def test_intset_gives_back_its_members_in_order(members: set[int]) -> None:
+def test_intset_round_trips_in_order(members: set[int]) -> None:
     assert intset.decode(intset.encode(members)) == sorted(members)
 
 
@@ -136,7 +136,7 @@ def test_any_lzf_input_gives_a_typed_error_or_the_length_it_claims(data: bytes, 
         assert len(lzf.decompress(data, size)) == size
 
 
-def test_crc64_is_redis_s_polynomial() -> None:
+def test_crc64_matches_redis_check_value() -> None:
     assert crc64(b"123456789") == 0xE9C6D914C4B8D9CA
     assert crc64(b"") == 0
 

@@ -1,4 +1,4 @@
-"""Active defragmentation in a running node: memory goes back after scattered deletions, and the data stay."""
+"""Active defragmentation in a running node releases memory after scattered deletions and preserves the data."""
 
 from __future__ import annotations
 
@@ -16,41 +16,41 @@ THIN_OUT = "for i = 0, ARGV[1] - 1 do if i % 5 > 0 then redis.call('DEL', 'key:'
 c_allocator = pytest.mark.skipif("PYTHONMALLOC" in os.environ, reason="needs the C allocator: unset PYTHONMALLOC")
 
 
-def figure(node: ServerProcess, name: str) -> int:
+def info_field(node: ServerProcess, name: str) -> int:
     return int(node.info("all")[name])
 
 
 @pytest.fixture
 def sparse(processes: Processes) -> ServerProcess:
-    """sparse -> a node of whose keys four in five were deleted, with activedefrag off."""
+    """A node with activedefrag off, in which four of every five keys have been deleted."""
     node = processes.node(enable_debug_command="yes", activedefrag="no")
     node.call("DEBUG", "POPULATE", KEYS, "key", 200)
     node.call("EVAL", THIN_OUT, 0, KEYS)
-    assert figure(node, "allocator_frag_bytes") > 3 * figure(node, "used_memory")
+    assert info_field(node, "allocator_frag_bytes") > 3 * info_field(node, "used_memory")
     return node
 
 
 @pytest.mark.requires("c-extension")
 @c_allocator
-def test_resident_memory_follows_the_keys_that_are_left(sparse: ServerProcess) -> None:
+def test_resident_memory_shrinks_to_fit_remaining_keys(sparse: ServerProcess) -> None:
     digest = sparse.call("DEBUG", "DIGEST")
-    wanted_bytes = figure(sparse, "rss_overhead_bytes") + 1.5 * figure(sparse, "used_memory")
+    wanted_bytes = info_field(sparse, "rss_overhead_bytes") + 1.5 * info_field(sparse, "used_memory")
     sparse.call("CONFIG", "SET", "activedefrag", "yes")
-    wait_until(lambda: figure(sparse, "used_memory_rss") < wanted_bytes, "the memory is given back")
-    wait_until(lambda: not figure(sparse, "active_defrag_running"), "the pass ends")
-    assert figure(sparse, "active_defrag_hits") > KEYS // 10
+    wait_until(lambda: info_field(sparse, "used_memory_rss") < wanted_bytes, "the memory is given back")
+    wait_until(lambda: not info_field(sparse, "active_defrag_running"), "the pass ends")
+    assert info_field(sparse, "active_defrag_hits") > KEYS // 10
     assert sparse.call("DEBUG", "DIGEST") == digest
 
 
 @pytest.mark.requires("c-extension")
 @c_allocator
-def test_a_pass_does_not_keep_what_was_flushed(sparse: ServerProcess) -> None:
+def test_defragmentation_does_not_retain_flushed_values(sparse: ServerProcess) -> None:
     sparse.call("CONFIG", "SET", "active-defrag-cycle-max", 1, "activedefrag", "yes")
-    wait_until(lambda: figure(sparse, "active_defrag_hits"), "a pass begins")
+    wait_until(lambda: info_field(sparse, "active_defrag_hits"), "a pass begins")
     sparse.call("CONFIG", "SET", "rdb-key-save-delay", 100_000)
-    sparse.call("BGSAVE")  # the pass waits for it
+    sparse.call("BGSAVE")  # defragmentation pauses while the child runs
     sparse.call("FLUSHDB", "SYNC")
-    wait_until(lambda: figure(sparse, "used_memory") < 1 << 20, "the data are gone")
+    wait_until(lambda: info_field(sparse, "used_memory") < 1 << 20, "the data are gone")
 
 
 def test_pure_python_rejects_activedefrag(processes: Processes, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-"""maxmemory: which keys go, what is refused, and who is told. How much is in use is the test's doing."""
+"""maxmemory: which keys are evicted, which commands are rejected, and what is propagated. Memory usage is faked."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ KEYS = 10
 
 
 class FakeMemory:
-    """In use is what `measure` says."""
+    """Reports the result of `measure` as the memory in use."""
 
     is_current = False
 
@@ -26,7 +26,7 @@ class FakeMemory:
 
 @pytest.fixture
 def full(node: Node) -> Node:
-    """full -> ten keys of equal size, the even ones with a time to live, used in order; there is room for one more."""
+    """A node with ten equal keys, accessed in order, and capacity for one more. The even ones have a TTL."""
     database = node.client.db
     node.server.started_ms = node.server.clock.now_ms
     node.server.allocated = FakeMemory(lambda: KEY_BYTES * len(database))  # type: ignore[assignment]
@@ -40,16 +40,16 @@ def full(node: Node) -> Node:
     return node
 
 
-def evicted(node: Node, policy: str, room_for: int) -> set[int]:
-    """evicted(full, "allkeys-lru", 8) -> the numbers of the keys that went when there was room for so many."""
-    node.ask("CONFIG", "SET", "maxmemory-policy", policy, "maxmemory", KEY_BYTES * room_for)
+def evicted(node: Node, policy: str, capacity: int) -> set[int]:
+    """Lower maxmemory to fit `capacity` keys and return the numbers of the evicted keys."""
+    node.ask("CONFIG", "SET", "maxmemory-policy", policy, "maxmemory", KEY_BYTES * capacity)
     for _ in range(KEYS):
         node.server.eviction.evict_if_needed()
     node.ask("CONFIG", "SET", "maxmemory", 0)
     return {number for number in range(KEYS) if not node.ask("EXISTS", f"key:{number}")}
 
 
-def test_the_least_recently_used_keys_go_and_replicas_are_told(full: Node) -> None:
+def test_lru_evicts_oldest_keys_and_propagates_deletions(full: Node) -> None:
     full.ask("GET", "key:0")
     full.ask("EXISTS", "key:1")
     assert evicted(full, "allkeys-lru", 8) == {1, 2}
@@ -57,13 +57,13 @@ def test_the_least_recently_used_keys_go_and_replicas_are_told(full: Node) -> No
     assert full.server.info.fields("stats")["evicted_keys"] == 2
 
 
-def test_volatile_policies_spare_what_has_no_time_to_live(full: Node) -> None:
+def test_volatile_policies_spare_keys_without_ttl(full: Node) -> None:
     assert evicted(full, "volatile-ttl", 8) == {8, 6}
     assert evicted(full, "volatile-lru", 7) == {8, 6, 0}
     assert evicted(full, "volatile-random", 1) == {0, 2, 4, 6, 8}
 
 
-def test_lfu_and_lrm_go_by_reads_and_by_writes(full: Node) -> None:
+def test_lfu_counts_reads_and_lrm_counts_writes(full: Node) -> None:
     full.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lfu")
     for number in range(KEYS):
         for _ in range(100 if number != 4 else 1):
@@ -78,7 +78,7 @@ def test_lfu_and_lrm_go_by_reads_and_by_writes(full: Node) -> None:
     assert evicted(full, "allkeys-lrm", 9) == {6}
 
 
-def test_what_does_not_fit_is_refused_before_anything_changed(full: Node) -> None:
+def test_oom_rejects_write_before_any_change(full: Node) -> None:
     full.ask("CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", KEY_BYTES * 9)
     assert full.error("SET", "key:0", "w").startswith("OOM command not allowed")
     assert full.ask("GET", "key:0") == b"v" * 900
@@ -87,13 +87,13 @@ def test_what_does_not_fit_is_refused_before_anything_changed(full: Node) -> Non
     assert full.ask("SET", "key:0", "w") == b"OK"
 
 
-def test_a_value_larger_than_the_limit_empties_no_cache(full: Node) -> None:
+def test_value_larger_than_maxmemory_evicts_nothing(full: Node) -> None:
     full.ask("CONFIG", "SET", "maxmemory", KEY_BYTES * 9)
     assert full.error("SET", "large", "v" * KEY_BYTES * 9).startswith("OOM")
     assert full.ask("DBSIZE") == KEYS
 
 
-def test_a_note_survives_new_values_and_its_slot_s_growth(node: Node) -> None:
+def test_access_metadata_survives_overwrites_and_slot_growth(node: Node) -> None:
     node.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lfu", "lfu-log-factor", 0)
     for size in (1, 100, 1000, 2):
         node.ask("SET", "{a}", "v" * size)
@@ -106,7 +106,7 @@ def test_a_note_survives_new_values_and_its_slot_s_growth(node: Node) -> None:
 
 
 @pytest.mark.parametrize("ending", [("DEL", "k"), ("FLUSHALL",), ("SELECT", 1), ("SWAPDB", 0, 1)])
-def test_another_key_of_the_same_name_inherits_no_frequency(node: Node, ending: tuple[str, ...]) -> None:
+def test_recreated_key_does_not_inherit_frequency(node: Node, ending: tuple[str, ...]) -> None:
     node.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lfu", "lfu-log-factor", 0)
     for _ in range(10):
         node.ask("SET", "k", "v")
@@ -115,7 +115,7 @@ def test_another_key_of_the_same_name_inherits_no_frequency(node: Node, ending: 
     assert node.ask("OBJECT", "FREQ", "k") == 5
 
 
-def test_a_frequency_decays_and_is_not_taken_for_a_time(node: Node) -> None:
+def test_frequency_decays_and_is_not_misread_as_idle_time(node: Node) -> None:
     node.server.started_ms = node.server.clock.now_ms
     node.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lfu")
     node.ask("SET", "k", "v")
@@ -129,13 +129,13 @@ def test_a_frequency_decays_and_is_not_taken_for_a_time(node: Node) -> None:
     "write",
     [("SETRANGE", "key:1", 5 << 20, "x"), ("SETBIT", "k", 40 << 20, 1), ("BITFIELD", "k", "SET", "u8", 40 << 20, 1)],
 )
-def test_a_string_does_not_grow_past_the_limit_by_an_offset(full: Node, write: tuple[str, ...]) -> None:
+def test_string_does_not_grow_past_the_limit_by_an_offset(full: Node, write: tuple[str, ...]) -> None:
     full.ask("CONFIG", "SET", "maxmemory", "4mb")
     assert full.error(*write).startswith("OOM")
     assert (full.ask("DBSIZE"), full.ask("STRLEN", "key:1"), full.propagated()) == (KEYS, 900, [])
 
 
-def test_a_script_s_first_write_is_refused_and_what_it_began_it_ends(full: Node) -> None:
+def test_script_is_rejected_at_first_write_but_never_midway(full: Node) -> None:
     full.ask("CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", KEY_BYTES * KEYS - 1)
     assert full.error("EVAL", "return redis.call('SET', KEYS[1], 1)", 1, "new").startswith("OOM command not allowed")
     assert full.ask("EVAL", "#!lua flags=allow-oom\nreturn redis.call('SETNX', KEYS[1], 1)", 1, "key:0") == 0
@@ -144,21 +144,21 @@ def test_a_script_s_first_write_is_refused_and_what_it_began_it_ends(full: Node)
 
 
 @pytest.mark.parametrize(("policy", "asked", "told"), [("allkeys-lru", "IDLETIME", 0), ("allkeys-lfu", "FREQ", 5)])
-def test_a_clock_that_is_set_back_ages_no_key(node: Node, policy: str, asked: str, told: int) -> None:
+def test_clock_moving_backwards_does_not_age_keys(node: Node, policy: str, asked: str, told: int) -> None:
     node.ask("CONFIG", "SET", "maxmemory-policy", policy)
     node.ask("SET", "k", "v")
     node.advance(-120_000)
     assert node.ask("OBJECT", asked, "k") == told
 
 
-def test_under_no_touch_a_new_key_is_new_and_an_old_one_stays_old(full: Node) -> None:
+def test_no_touch_initializes_new_keys_but_does_not_refresh_old_ones(full: Node) -> None:
     full.ask("CLIENT", "NO-TOUCH", "ON")
     full.ask("MSET", "new", "v", "key:0", "v")
     assert [full.ask("OBJECT", "IDLETIME", name) for name in ("new", "key:0")] == [0, KEYS - 1]
 
 
 @pytest.mark.parametrize("write", ["SET k v", "SET k v EX 9", "SETEX k 9 v", "ZADD k 1 a 2 b", "HSET k a 1 b 2"])
-def test_a_write_is_one_use(node: Node, write: str) -> None:
+def test_write_counts_as_one_access(node: Node, write: str) -> None:
     node.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lfu", "lfu-log-factor", 0)
     for _ in range(4):
         node.ask(*write.split())

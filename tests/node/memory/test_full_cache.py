@@ -1,4 +1,4 @@
-"""A running node at its maxmemory: what can't fit, or only passes through, costs it no key."""
+"""A running node at maxmemory does not evict keys for oversized values or transient buffers."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ WRITES: dict[str, Callable[[redis.Redis], object]] = {
 
 
 @pytest.mark.parametrize("way", WRITES)
-def test_a_value_larger_than_the_limit_is_refused(cache: redis.Redis, way: str) -> None:
+def test_value_larger_than_the_limit_is_rejected(cache: redis.Redis, way: str) -> None:
     with pytest.raises(redis.OutOfMemoryError):
         WRITES[way](cache)
     assert (cache.exists("large"), cache.dbsize()) == (0, KEYS)

@@ -1,4 +1,4 @@
-"""Free memory goes back to the system: by and by after a flush, and at once with MEMORY PURGE."""
+"""Free memory is returned to the system gradually after a flush, and immediately by MEMORY PURGE."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def resident_bytes(server: Any) -> int:
 
 @pytest.fixture
 def full(processes: Any) -> Any:
-    """A node with 60 MB of data; `full.empty_bytes` is what it held before."""
+    """A node with 60 MB of data. `empty_bytes` is its resident size before loading."""
     server = processes.node(enable_debug_command="yes")
     server.empty_bytes = resident_bytes(server)
     server.call("DEBUG", "POPULATE", KEYS, "key", VALUE_BYTES)
@@ -28,12 +28,12 @@ def full(processes: Any) -> Any:
     return server
 
 
-def test_memory_that_was_flushed_goes_back_by_and_by(full: Any) -> None:
+def test_flushed_memory_is_released_gradually(full: Any) -> None:
     full.call("FLUSHALL")
     wait_until(lambda: resident_bytes(full) < full.empty_bytes + KEPT_MAX_BYTES, "the memory is given back")
 
 
-def test_memory_purge_gives_it_back_at_once(full: Any) -> None:
+def test_memory_purge_releases_memory_immediately(full: Any) -> None:
     full.call("CONFIG", "SET", "jemalloc-bg-thread", "no")
     full.call("FLUSHALL", "SYNC")
 

@@ -1,4 +1,4 @@
-"""Lazy freeing empties anything in bounded steps, and leaves small values alone."""
+"""Lazy freeing releases large values in bounded steps and ignores small ones."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from pyredis_cluster.node.values.stream.stream import Stream
 
 
 def large_stream(count: int) -> Stream:
-    """With a consumer who has acknowledged nothing."""
+    """Return a stream whose entries are all pending for one consumer."""
     stream = Stream()
     for number in range(1, count + 1):
         stream.append(number, (b"f", b"v"), 2, 100, 4096)
@@ -45,7 +45,7 @@ def test_small_values_are_not_queued() -> None:
     assert not lazy_free.step(lambda: False)
 
 
-def test_each_type_is_taken_apart_step_by_step() -> None:
+def test_each_type_is_freed_incrementally() -> None:
     for value in large_values(20_000):
         lazy_free = LazyFree()
         lazy_free.add(value)
@@ -58,7 +58,7 @@ def test_each_type_is_taken_apart_step_by_step() -> None:
         assert lazy_free.freed == 1
 
 
-def test_a_step_goes_on_while_there_is_time() -> None:
+def test_step_continues_until_its_time_is_up() -> None:
     lazy_free = LazyFree()
     for value in large_values(20_000):
         lazy_free.add(value)
@@ -91,7 +91,7 @@ def test_commands_leave_large_values_to_the_reclaimer_and_count_as_in_redis(
 @pytest.mark.parametrize(
     "command", [b"SET set v", b"MSET set v", b"RENAME other set", b"SUNIONSTORE set other", b"PEXPIRE set -1"]
 )
-def test_what_replaces_a_large_value_leaves_it_to_the_reclaimer(node: Any, command: bytes) -> None:
+def test_overwritten_large_value_is_freed_lazily(node: Any, command: bytes) -> None:
     node.run(b"SADD", b"set", *(b"%d" % number for number in range(5_000)))
     node.ask("SADD", "other", "m")
     partitions = node.server.keyspace.databases[0].get_raw(b"set").entries._partitions

@@ -1,4 +1,4 @@
-"""Active expiry and lazy freeing in slices: bounded by time, fair, propagated, and a primary's business alone."""
+"""Active expiry and lazy freeing run in bounded, fair time slices. Only a primary expires keys."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ if TYPE_CHECKING:
 
 
 def ticking(step_ns: int) -> Callable[[], int]:
-    """A counter that advances by so much at each look."""
+    """Return a clock that advances by `step_ns` on each call."""
     now_ns = 0
 
-    def look() -> int:
+    def read_clock() -> int:
         nonlocal now_ns
         now_ns += step_ns
         return now_ns
 
-    return look
+    return read_clock
 
 
 def expiring(node: Node, count: int, in_ms: int = 100) -> None:
-    """So many keys that die at the same moment."""
+    """Create `count` keys that expire at the same time."""
     db = node.client.db
     for number in range(count):
         db.set(b"k%d" % number, b"v")
@@ -64,7 +64,7 @@ def test_due_fields_of_hashes_are_deleted_and_propagated_in_steps(node: Node) ->
     assert node.server.keyspace.expired_subkeys == len(fields)
 
 
-def test_a_slice_ends_in_time_and_says_that_work_remains(node: Node) -> None:
+def test_slice_ends_on_time_and_reports_remaining_work(node: Node) -> None:
     reclaimer = Reclaimer(node.server, ticking(SLICE_NS // 10))
     expiring(node, 100 * KEYS_PER_CHECK)
     node.advance(1000)
@@ -77,7 +77,7 @@ def test_a_slice_ends_in_time_and_says_that_work_remains(node: Node) -> None:
     assert len(node.client.db) == 0
 
 
-def test_databases_get_their_turn(node: Node) -> None:
+def test_databases_are_served_round_robin(node: Node) -> None:
     reclaimer = Reclaimer(node.server, ticking(SLICE_NS))
     for database in node.server.keyspace.databases[:3]:
         database.set(b"k", b"v")
@@ -90,7 +90,7 @@ def test_databases_get_their_turn(node: Node) -> None:
 
 
 @pytest.mark.parametrize("policy", [ExpiryPolicy.HIDE, ExpiryPolicy.IGNORE])
-def test_a_replica_expires_nothing(node: Node, policy: ExpiryPolicy) -> None:
+def test_replica_expires_nothing(node: Node, policy: ExpiryPolicy) -> None:
     expiring(node, 3)
     node.advance(1000)
     node.server.keyspace.expiry_policy = policy
@@ -112,7 +112,7 @@ def test_nothing_expires_while_it_is_switched_off_or_paused(node: Node) -> None:
     assert len(node.client.db) == 0
 
 
-async def test_slices_follow_at_once_while_work_remains(node: Node, autojump_clock: trio.testing.MockClock) -> None:
+async def test_slices_follow_immediately_while_work_remains(node: Node, autojump_clock: trio.testing.MockClock) -> None:
     reclaimer = Reclaimer(node.server, ticking(SLICE_NS // 2))
     expiring(node, 200 * KEYS_PER_CHECK, in_ms=-10_000)
     async with trio.open_nursery() as nursery:

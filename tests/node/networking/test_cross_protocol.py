@@ -1,4 +1,4 @@
-"""A browser that a web page sends here: nothing of its request is carried out."""
+"""Protection against cross-protocol attacks: no part of an HTTP request is executed."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ REQUESTS = {
 
 @pytest.mark.parametrize("name", REQUESTS)
 @pytest.mark.parametrize("plane", [nullcontext, python_methods], ids=["as built", "python"])
-def test_an_http_request_ends_its_connection_and_nothing_of_it_runs(plane: type, name: str) -> None:
+def test_http_request_closes_connection_without_running_commands(plane: type, name: str) -> None:
     with plane(), in_process_node() as node:
         assert node.exchange(REQUESTS[name]) == b""
         assert node.connection.closed

@@ -1,4 +1,4 @@
-"""What a client may not do: never read, send without end, idle, die in the middle; and others are served meanwhile."""
+"""Misbehaving clients (not reading, flooding, idling, disconnecting) are contained while others are served."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def disconnections(node: Node, what: str) -> int:
     return int(node.info("stats")[f"client_{what}_limit_disconnections"])
 
 
-def test_a_client_that_never_reads_is_closed_at_the_hard_limit(node: Node) -> None:
+def test_client_that_never_reads_is_closed_at_the_hard_limit(node: Node) -> None:
     set_config(node, "client-output-buffer-limit", "normal 1mb 0 0")
     node.call("SET", "k", b"x" * 100_000)
     before = disconnections(node, "output_buffer")
@@ -72,7 +72,7 @@ def test_a_client_that_never_reads_is_closed_at_the_hard_limit(node: Node) -> No
     set_config(node, "client-output-buffer-limit", "normal 0 0 0")
 
 
-def test_a_reply_over_the_hard_limit_never_goes_out_and_its_transaction_is_whole(node: Node) -> None:
+def test_reply_over_hard_limit_is_dropped_but_transaction_completes(node: Node) -> None:
     node.call("SET", "k", b"x" * 100_000)
     node.call("DEL", "after")
     set_config(node, "client-output-buffer-limit", "normal 100000 0 0")
@@ -83,7 +83,7 @@ def test_a_reply_over_the_hard_limit_never_goes_out_and_its_transaction_is_whole
     set_config(node, "client-output-buffer-limit", "normal 0 0 0")
 
 
-def test_a_client_over_the_soft_limit_is_closed_after_its_seconds(node: Node) -> None:
+def test_client_over_soft_limit_is_closed_after_grace_period(node: Node) -> None:
     set_config(node, "client-output-buffer-limit", "normal 0 256kb 1")
     node.call("SET", "k", b"x" * 100_000)
     before = disconnections(node, "output_buffer")
@@ -99,7 +99,7 @@ def test_a_client_over_the_soft_limit_is_closed_after_its_seconds(node: Node) ->
     ("beginning", "more"),
     [(b"*2\r\n$3\r\nGET\r\n$100000000\r\n", b"x" * 100_000), (b"*1000\r\n", b"$100000\r\n%b\r\n" % (b"x" * 100_000))],
 )
-def test_a_command_beyond_the_query_buffer_limit_closes_the_client(node: Node, beginning: bytes, more: bytes) -> None:
+def test_command_beyond_the_query_buffer_limit_closes_the_client(node: Node, beginning: bytes, more: bytes) -> None:
     set_config(node, "client-query-buffer-limit", "1mb")
     before = disconnections(node, "query_buffer")
     with connect(node) as sock, suppress(ConnectionError):
@@ -111,7 +111,7 @@ def test_a_command_beyond_the_query_buffer_limit_closes_the_client(node: Node, b
     set_config(node, "client-query-buffer-limit", "1gb")
 
 
-def test_idle_clients_are_closed_and_parked_ones_are_not(node: Node) -> None:
+def test_idle_clients_are_closed_and_blocked_ones_are_not(node: Node) -> None:
     with connect(node) as idle, connect(node) as blocked:
         blocked.sendall(encode("BLPOP", "idle-queue", 0))
         set_config(node, "timeout", "1")
@@ -131,7 +131,7 @@ def test_tcp_keepalive_is_on(node: Node) -> None:
         assert timer.startswith("02:")
 
 
-def test_a_half_closed_client_gets_its_whole_answer(node: Node) -> None:
+def test_half_closed_client_gets_its_whole_answer(node: Node) -> None:
     node.call("SET", "k", b"x" * 100_000)
     with connect(node) as sock:
         sock.sendall(encode("GET", "k") * 100)
@@ -139,7 +139,7 @@ def test_a_half_closed_client_gets_its_whole_answer(node: Node) -> None:
         assert len(read_to_end(sock)) == 100 * len(b"$100000\r\n" + b"x" * 100_000 + b"\r\n")
 
 
-def test_a_reset_in_the_middle_of_a_pipeline_ends_that_client_only(node: Node) -> None:
+def test_reset_in_the_middle_of_a_pipeline_ends_that_client_only(node: Node) -> None:
     before = int(node.info("clients")["connected_clients"])
     for _ in range(20):
         sock = connect(node)
@@ -150,29 +150,29 @@ def test_a_reset_in_the_middle_of_a_pipeline_ends_that_client_only(node: Node) -
     assert "Internal error" not in node.log()
 
 
-def test_a_client_that_dies_while_parked_takes_nothing(node: Node) -> None:
+def test_client_that_disconnects_while_blocked_pops_nothing(node: Node) -> None:
     for _ in range(5):
         with connect(node) as sock:
             sock.sendall(encode("BLPOP", "dead-queue", 0) + encode("SET", "after-death", 1))
-            wait_until(lambda: node.info("clients")["blocked_clients"] == "1", "it is parked")
+            wait_until(lambda: node.info("clients")["blocked_clients"] == "1", "the client blocks")
         wait_until(lambda: node.info("clients")["blocked_clients"] == "0", "it is gone")
     assert node.call("RPUSH", "dead-queue", "x") == 1
     assert node.call("EXISTS", "after-death") == 0
 
 
-def test_a_parked_client_is_killed_and_what_it_queued_is_not_run(node: Node) -> None:
+def test_killed_blocked_client_does_not_run_queued_commands(node: Node) -> None:
     with connect(node) as sock:
         sock.sendall(encode("CLIENT", "ID"))
         identifier = int(sock.recv(100)[1:-2])
         sock.sendall(encode("BLPOP", "kill-queue", 0) + encode("SET", "after-kill", 1))
-        wait_until(lambda: node.info("clients")["blocked_clients"] == "1", "it is parked")
+        wait_until(lambda: node.info("clients")["blocked_clients"] == "1", "the client blocks")
         assert node.call("CLIENT", "KILL", "ID", identifier) == 1
         assert sock.recv(1) == b""
     assert node.call("RPUSH", "kill-queue", "x") == 1
     assert node.call("EXISTS", "after-kill") == 0
 
 
-def test_reading_stops_while_a_parked_client_sends_on(node: Node) -> None:
+def test_reading_stops_while_blocked_client_keeps_sending(node: Node) -> None:
     command = encode("SET", "k", b"y" * 1000)
     sent = 0
     with connect(node) as sock:
@@ -188,40 +188,40 @@ def test_reading_stops_while_a_parked_client_sends_on(node: Node) -> None:
         receive(sock, b"*2\r\n$11\r\nflood-queue\r\n$1\r\nx\r\n" + b"+OK\r\n" * complete)
 
 
-def test_a_long_chain_of_parked_clients_is_served(node: Node) -> None:
+def test_long_chain_of_blocked_clients_is_served(node: Node) -> None:
     length = 300
     chain = [connect(node) for _ in range(length)]
     for number, sock in enumerate(chain):
         sock.sendall(encode("BLPOP", f"chain{number}", 0) + encode("RPUSH", f"chain{number + 1}", "x"))
-    wait_until(lambda: node.info("clients")["blocked_clients"] == str(length), "all are parked")
+    wait_until(lambda: node.info("clients")["blocked_clients"] == str(length), "all are blocked")
     node.call("RPUSH", "chain0", "x")
     wait_until(lambda: node.call("LLEN", f"chain{length}") == 1, "the last one ran")
     for sock in chain:
         sock.close()
 
 
-def test_more_ready_keys_than_a_round_serves_are_all_served(node: Node) -> None:
+def test_ready_keys_beyond_the_per_iteration_limit_are_all_served(node: Node) -> None:
     keys = [f"ready{number}" for number in range(2 * SERVED_KEYS_MAX + 100)]
     with connect(node) as first, connect(node) as last, connect(node) as pushing:
         first.sendall(encode("BLPOP", *keys[:-1], 0))
         last.sendall(encode("BLPOP", keys[-1], 0))
-        wait_until(lambda: node.info("clients")["blocked_clients"] == "2", "both are parked")
+        wait_until(lambda: node.info("clients")["blocked_clients"] == "2", "both are blocked")
         pushing.sendall(encode("MULTI") + b"".join(encode("RPUSH", key, "x") for key in keys) + encode("EXEC"))
         receive(first, b"*2\r\n$6\r\nready0\r\n$1\r\nx\r\n")
         receive(last, b"*2\r\n$%d\r\n%b\r\n$1\r\nx\r\n" % (len(keys[-1]), keys[-1].encode()))
 
 
-def test_a_protocol_error_comes_after_the_reply_of_a_parked_command(node: Node) -> None:
+def test_protocol_error_comes_after_the_reply_of_a_blocked_command(node: Node) -> None:
     with connect(node) as sock:
         sock.sendall(encode("BLPOP", "error-queue", 0) + b"PING\r\n*1\r\n:x\r\n")
-        wait_until(lambda: node.info("clients")["blocked_clients"] == "1", "it is parked")
+        wait_until(lambda: node.info("clients")["blocked_clients"] == "1", "the client blocks")
         node.call("RPUSH", "error-queue", "x")
         expected = b"*2\r\n$11\r\nerror-queue\r\n$1\r\nx\r\n+PONG\r\n-ERR Protocol error: expected '$', got ':'\r\n"
         assert read_to_end(sock) == expected
 
 
 @pytest.mark.parametrize("count", [7, 8, 9, 63, 64, 65, 200, 5000])
-def test_a_command_parked_anywhere_in_a_pipeline_answers_in_its_place(node: Node, count: int) -> None:
+def test_blocked_command_in_pipeline_replies_in_order(node: Node, count: int) -> None:
     pings = encode("ECHO", "e") * count
     replies = b"$1\r\ne\r\n" * count
     with connect(node) as sock:
@@ -231,7 +231,7 @@ def test_a_command_parked_anywhere_in_a_pipeline_answers_in_its_place(node: Node
         receive(sock, replies + b"*-1\r\n" + replies)
 
 
-def test_bytes_that_trickle_in_make_a_command(node: Node) -> None:
+def test_command_sent_byte_by_byte_is_parsed(node: Node) -> None:
     with connect(node) as slow:
         slow.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         for byte in encode("SET", "slow", b"z" * 300):

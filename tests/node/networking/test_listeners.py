@@ -1,4 +1,4 @@
-"""Listening and accepting: addresses, maxclients, the open files limit, and what happens without descriptors."""
+"""Listening and accepting: bind addresses, maxclients and file descriptor limits."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def receive(sock: socket.socket, size: int) -> bytes:
     return data
 
 
-def answers(sock: socket.socket) -> bool:
+def responds(sock: socket.socket) -> bool:
     sock.sendall(b"PING\r\n")
     return receive(sock, 7) == b"+PONG\r\n"
 
@@ -44,7 +44,7 @@ def cpu_seconds(pid: int) -> float:
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
-def test_maxclients_refuses_with_redis_error(processes: Processes) -> None:
+def test_maxclients_rejects_with_redis_error(processes: Processes) -> None:
     node = processes.node(maxclients="2")
     with connect(node.port) as one, connect(node.port) as two:
         for sock in (one, two):
@@ -54,7 +54,7 @@ def test_maxclients_refuses_with_redis_error(processes: Processes) -> None:
             assert receive(three, 100) == b"-ERR max number of clients reached\r\n"
 
 
-def test_a_unix_socket_serves_too(processes: Processes) -> None:
+def test_unix_socket_serves_too(processes: Processes) -> None:
     node = processes.node(unixsocket="node.sock")
     with socket.socket(socket.AF_UNIX) as sock:
         sock.connect(str(node.directory / "node.sock"))
@@ -67,14 +67,14 @@ def test_every_bind_address_serves(processes: Processes) -> None:
     node.call("CONFIG", "SET", "bind", "127.0.0.1 127.0.0.2 -::1")
     for host in ("127.0.0.1", "127.0.0.2"):
         with connect(node.port, host) as sock:
-            assert answers(sock)
+            assert responds(sock)
 
 
-def test_a_storm_of_connections_is_served(processes: Processes) -> None:
+def test_storm_of_connections_is_served(processes: Processes) -> None:
     node = processes.node()
     storm = [connect(node.port) for _ in range(700)]
     try:
-        assert all(map(answers, storm))
+        assert all(map(responds, storm))
         assert node.info("clients")["connected_clients"] == "701"
     finally:
         for sock in storm:
@@ -82,7 +82,7 @@ def test_a_storm_of_connections_is_served(processes: Processes) -> None:
     wait_until(lambda: node.info("clients")["connected_clients"] == "1", "all are forgotten")
 
 
-def test_without_descriptors_the_node_serves_idles_and_recovers(processes: Processes) -> None:
+def test_node_survives_descriptor_exhaustion_without_spinning(processes: Processes) -> None:
     node = processes.node()
     pid = node.process.pid
     with Connection("127.0.0.1", node.port) as early:
@@ -95,24 +95,24 @@ def test_without_descriptors_the_node_serves_idles_and_recovers(processes: Proce
             wait_until(lambda: "Accepting client connection: accept: Too many open files" in node.log(), "it is logged")
             before = cpu_seconds(pid)
             served = 0
-            while node.log().count("Too many open files") < 4:  # the 1st, 2nd, 4th and 8th cron
+            while node.log().count("Too many open files") < 4:  # logged on cron runs 1, 2, 4 and 8
                 assert early.call("PING") == b"PONG"
                 served += 1
             assert served
             assert cpu_seconds(pid) - before < 1.0
             resource.prlimit(pid, resource.RLIMIT_NOFILE, limits)
-            assert all(map(answers, waiting))
+            assert all(map(responds, waiting))
         finally:
             for sock in waiting:
                 sock.close()
 
 
-# -- the open files limit
+# The open files limit
 
 
 @pytest.fixture
 def limit(monkeypatch: pytest.MonkeyPatch) -> dict[str, int]:
-    """The system's limit as the node sees it: `soft`, `hard`; raising `hard` is refused."""
+    """Fake the open files limit. The hard limit cannot be raised."""
     state = {"soft": 100, "hard": 1000}
 
     def setrlimit(which: int, limits: tuple[int, int]) -> None:
@@ -131,7 +131,7 @@ def configured(maxclients: int) -> Config:
     return config
 
 
-def test_the_limit_is_raised_for_maxclients(limit: dict[str, int]) -> None:
+def test_limit_is_raised_for_maxclients(limit: dict[str, int]) -> None:
     config = configured(500)
     watch_open_files(config)
     assert limit["soft"] == 500 + RESERVED
@@ -145,7 +145,7 @@ def test_maxclients_is_reduced_to_what_the_limit_allows(limit: dict[str, int]) -
     assert config.maxclients == 1000 - RESERVED
 
 
-def test_config_set_refuses_more_clients_than_the_limit_allows(limit: dict[str, int]) -> None:
+def test_config_set_rejects_more_clients_than_the_limit_allows(limit: dict[str, int]) -> None:
     config = configured(500)
     watch_open_files(config)
     with pytest.raises(CommandError, match=f"specified number of clients, try with {1000 - RESERVED}"):
@@ -153,7 +153,7 @@ def test_config_set_refuses_more_clients_than_the_limit_allows(limit: dict[str, 
     assert config.maxclients == 500
 
 
-def test_a_limit_that_leaves_no_room_refuses_to_start(limit: dict[str, int]) -> None:
+def test_insufficient_open_files_limit_prevents_startup(limit: dict[str, int]) -> None:
     limit["soft"] = limit["hard"] = RESERVED
     with pytest.raises(OpenFilesError, match="is not enough for the server to start"):
         watch_open_files(configured(500))

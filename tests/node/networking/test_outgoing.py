@@ -1,4 +1,4 @@
-"""Connections to other nodes: every way they begin and end, with the clock in the test's hand."""
+"""Outgoing connections to other nodes: connecting, failing and timing out under a manual clock."""
 
 from __future__ import annotations
 
@@ -18,39 +18,39 @@ Node = Any
 
 LOCAL = "127.0.0.1"
 WAIT_MS = 5000
-"""In real time, for what the kernel does at once."""
+"""A real-time limit for operations that the kernel completes immediately."""
 
 TIMEOUT_MS = 60_000
-"""In the node's time, which only the test moves on."""
+"""Measured on the node's clock, which only the test advances."""
 
 SELECT_MAX = 1024
-"""select() takes no descriptor from this number on."""
+"""select() cannot handle descriptors from this number up."""
 
 
 class Recorder:
-    """An owner that writes down what it is told."""
+    """A connection owner that records its callbacks."""
 
     def __init__(self) -> None:
-        self.told: list[Any] = []
+        self.events: list[Any] = []
 
     def on_connected(self) -> None:
-        self.told.append("connected")
+        self.events.append("connected")
 
     def on_data(self, data: bytes) -> None:
-        self.told.append(data)
+        self.events.append(data)
 
     def on_drained(self) -> None:
-        self.told.append("room")
+        self.events.append("room")
 
     def on_lost(self, why: Lost, detail: str) -> None:
-        self.told.append((why, detail))
+        self.events.append((why, detail))
 
     def on_fault(self) -> None:
-        self.told.append("fault")
+        self.events.append("fault")
 
 
 class Attempt:
-    """A connection of the node, and what its owner was told."""
+    """An outgoing connection and the events that its owner received."""
 
     def __init__(self, node: Node, address: Address, **options: Any) -> None:
         self.owner = Recorder()
@@ -58,21 +58,21 @@ class Attempt:
         self.connection.connect()
 
     @property
-    def told(self) -> list[Any]:
-        return self.owner.told
+    def events(self) -> list[Any]:
+        return self.owner.events
 
     def until(self, done: Callable[[], bool]) -> None:
-        assert self.connection.wait_for(done, WAIT_MS), self.told
+        assert self.connection.wait_for(done, WAIT_MS), self.events
 
-    def until_told(self, count: int) -> list[Any]:
-        """until_told(count) -> what the owner was told, at least so much."""
-        self.until(lambda: len(self.told) >= count)
-        return self.told
+    def wait_for_events(self, count: int) -> list[Any]:
+        """Wait for at least `count` events and return them."""
+        self.until(lambda: len(self.events) >= count)
+        return self.events
 
 
 @pytest.fixture
 def attempt(node: Node) -> Iterator[Callable[..., Attempt]]:
-    """attempt(address) -> a connection that has begun."""
+    """Return a function that starts connecting to an address."""
     made: list[Attempt] = []
 
     def begin(address: Address, **options: Any) -> Attempt:
@@ -92,14 +92,14 @@ def listener() -> Iterator[socket.socket]:
 
 @pytest.fixture
 def closed_port() -> Iterator[int]:
-    """A port that is taken and refuses connections."""
+    """A port that is bound but refuses connections."""
     with socket.socket() as taken:
         taken.bind((LOCAL, 0))
         yield taken.getsockname()[1]
 
 
-def names(monkeypatch: pytest.MonkeyPatch, find: Callable[[], list[Address]]) -> None:
-    """What the name `other` stands for is what `find()` gives; it is called in the look-up's thread."""
+def fake_resolver(monkeypatch: pytest.MonkeyPatch, find: Callable[[], list[Address]]) -> None:
+    """Resolve the host name `other` by calling `find` in the resolver thread."""
     real = socket.getaddrinfo
 
     def look_up(host: str, port: int, **options: Any) -> list[Any]:
@@ -110,112 +110,106 @@ def names(monkeypatch: pytest.MonkeyPatch, find: Callable[[], list[Address]]) ->
     monkeypatch.setattr(outgoing.socket, "getaddrinfo", look_up)
 
 
-# -- refused
+# Connection failures
 
 
-def test_a_refused_connection_is_told_once_and_in_the_systems_words(attempt: Any, closed_port: int) -> None:
+def test_connection_failure_is_reported_once_with_system_error(attempt: Any, closed_port: int) -> None:
     made = attempt((LOCAL, closed_port))
-    assert made.until_told(1) == [(Lost.UNREACHABLE, "Connection refused")]
+    assert made.wait_for_events(1) == [(Lost.UNREACHABLE, "Connection refused")]
     made.connection.send(b"PING\r\n")
     made.connection.flush()
     made.connection.expire(0)
-    assert len(made.told) == 1
+    assert len(made.events) == 1
 
 
 @pytest.mark.parametrize("port", [0, -1, 65536, 1 << 40])
-def test_a_port_that_is_none_is_never_tried(attempt: Any, port: int) -> None:
-    assert attempt((LOCAL, port)).told == [(Lost.UNREACHABLE, "invalid port")]
+def test_invalid_port_is_never_tried(attempt: Any, port: int) -> None:
+    assert attempt((LOCAL, port)).events == [(Lost.UNREACHABLE, "invalid port")]
 
 
-def test_a_refused_password_ends_the_connection(node: Node, attempt: Any, listener: socket.socket) -> None:
+def test_rejected_password_ends_the_connection(node: Node, attempt: Any, listener: socket.socket) -> None:
     node.ask("CONFIG", "SET", "masterauth", "wrong")
     made = attempt(listener.getsockname())
-    assert made.until_told(1) == ["connected"]
+    assert made.wait_for_events(1) == ["connected"]
     peer, _ = listener.accept()
     with peer:
         peer.sendall(b"-WRONGPASS invalid")
         made.connection.on_readable()
-        assert made.told == ["connected"], "the line isn't whole yet"
+        assert made.events == ["connected"], "the line isn't whole yet"
         peer.sendall(b" username-password pair\r\n")
-        assert made.until_told(2)[1] == (Lost.REFUSED, "-WRONGPASS invalid username-password pair")
+        assert made.wait_for_events(2)[1] == (Lost.REFUSED, "-WRONGPASS invalid username-password pair")
 
 
-def test_the_owner_sees_only_what_follows_the_answer_to_the_password(
-    node: Node, attempt: Any, listener: socket.socket
-) -> None:
+def test_owner_receives_only_data_after_auth_reply(node: Node, attempt: Any, listener: socket.socket) -> None:
     node.ask("CONFIG", "SET", "masteruser", "repl")
     node.ask("CONFIG", "SET", "masterauth", "secret")
     made = attempt(listener.getsockname())
-    made.until_told(1)
+    made.wait_for_events(1)
     made.connection.send(b"PING\r\n")
     peer, _ = listener.accept()
     with peer:
         assert peer.recv(100) == b"*3\r\n$4\r\nAUTH\r\n$4\r\nrepl\r\n$6\r\nsecret\r\nPING\r\n"
         peer.sendall(b"+OK\r\n+PONG\r\n")
-        assert made.until_told(2) == ["connected", b"+PONG\r\n"]
+        assert made.wait_for_events(2) == ["connected", b"+PONG\r\n"]
 
 
-# -- timed out
+# Timeouts
 
 
-def test_a_connection_that_nobody_answers_is_given_up_in_time(node: Node, attempt: Any) -> None:
+def test_unanswered_connect_times_out(node: Node, attempt: Any) -> None:
     with socket.socket() as full:
         full.bind((LOCAL, 0))
         full.listen(0)
-        # Linux answers nobody while as many wait to be accepted as the backlog holds.
+        # Linux ignores new connections while the accept backlog is full.
         for_good = [attempt(full.getsockname()) for _ in range(4)]
         made = for_good[-1]
         assert not made.connection.wait_for(lambda: made.connection.connected, 50)
         node.advance(TIMEOUT_MS)
         made.connection.expire(TIMEOUT_MS)
-        assert made.told == []
+        assert made.events == []
         node.advance(1)
         made.connection.expire(TIMEOUT_MS)
-        assert made.told == [(Lost.SILENT, "")]
+        assert made.events == [(Lost.SILENT, "")]
 
 
-# -- half open
+# Half-open connections
 
 
-def test_a_peer_that_has_vanished_without_a_word_is_given_up_in_time(
-    node: Node, attempt: Any, listener: socket.socket
-) -> None:
+def test_silent_peer_times_out(node: Node, attempt: Any, listener: socket.socket) -> None:
     made = attempt(listener.getsockname())
-    made.until_told(1)
+    made.wait_for_events(1)
     node.advance(TIMEOUT_MS - 1)
     peer, _ = listener.accept()
     with peer:
         peer.sendall(b"+PONG\r\n")
-        made.until_told(2)
+        made.wait_for_events(2)
         made.connection.send(b"PING\r\n")
         node.advance(TIMEOUT_MS)
         made.connection.expire(TIMEOUT_MS)
-        assert made.told == ["connected", b"+PONG\r\n"], "what came last counts"
+        assert made.events == ["connected", b"+PONG\r\n"], "what came last counts"
         node.advance(1)
         made.connection.expire(TIMEOUT_MS)
-        assert made.told[2:] == [(Lost.SILENT, "")]
+        assert made.events[2:] == [(Lost.SILENT, "")]
 
 
-def test_an_answer_that_waits_in_the_socket_counts_when_this_node_was_stopped(
+def test_reply_buffered_while_node_was_stopped_prevents_timeout(
     node: Node, attempt: Any, listener: socket.socket
 ) -> None:
     made = attempt(listener.getsockname())
-    made.until_told(1)
+    made.wait_for_events(1)
     peer, _ = listener.accept()
     with peer:
         peer.sendall(b"+PONG\r\n")
         node.advance(10 * TIMEOUT_MS)
         made.connection.expire(TIMEOUT_MS)
-        assert made.until_told(2) == ["connected", b"+PONG\r\n"]
+        assert made.wait_for_events(2) == ["connected", b"+PONG\r\n"]
 
 
-def test_a_node_with_a_thousand_clients_can_wait_for_another_one(
-    node: Node, attempt: Any, listener: socket.socket
-) -> None:
+def test_waiting_works_with_descriptors_above_select_limit(node: Node, attempt: Any, listener: socket.socket) -> None:
     if resource.getrlimit(resource.RLIMIT_NOFILE)[0] <= SELECT_MAX + 1:
         pytest.skip("needs more file descriptors: ulimit -n 4096")
     made = attempt(listener.getsockname())
-    made.until_told(1)
+    made.wait_for_events(1)
     connection = made.connection
     low = connection._sock
     node.server.reactor.remove(low.fileno())
@@ -225,48 +219,48 @@ def test_a_node_with_a_thousand_clients_can_wait_for_another_one(
     assert not connection.wait_for(lambda: False, 0)
     node.advance(TIMEOUT_MS + 1)
     connection.expire(TIMEOUT_MS)
-    assert made.told == ["connected", (Lost.SILENT, "")]
+    assert made.events == ["connected", (Lost.SILENT, "")]
 
 
-def test_a_peer_that_closes_or_resets_is_told_from_one_that_is_silent(attempt: Any, listener: socket.socket) -> None:
+def test_close_and_reset_are_distinguished_from_silence(attempt: Any, listener: socket.socket) -> None:
     for option, detail in ((None, ""), (struct.pack("ii", 1, 0), "Connection reset by peer")):
         made = attempt(listener.getsockname())
-        made.until_told(1)
+        made.wait_for_events(1)
         peer, _ = listener.accept()
         if option is not None:
             peer.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, option)
         peer.close()
-        assert made.until_told(2) == ["connected", (Lost.CLOSED, detail)]
+        assert made.wait_for_events(2) == ["connected", (Lost.CLOSED, detail)]
 
 
-def test_what_a_peer_leaves_unread_is_bounded(attempt: Any, listener: socket.socket) -> None:
+def test_unsent_output_is_bounded(attempt: Any, listener: socket.socket) -> None:
     made = attempt(listener.getsockname(), output_max_bytes=1 << 20)
-    made.until_told(1)
+    made.wait_for_events(1)
     chunk = bytes(1 << 20)
     for _ in range(64):
         made.connection.send(chunk)
         assert made.connection.unsent_bytes <= 2 << 20
-    assert made.told == ["connected", (Lost.CONGESTED, "")]
+    assert made.events == ["connected", (Lost.CONGESTED, "")]
 
 
-def test_what_is_not_to_be_read_yet_stays_in_the_socket(attempt: Any, listener: socket.socket) -> None:
+def test_input_stays_in_socket_while_reading_is_paused(attempt: Any, listener: socket.socket) -> None:
     made = attempt(listener.getsockname())
-    made.until_told(1)
+    made.wait_for_events(1)
     peer, _ = listener.accept()
     with peer:
         made.connection.reading = False
         made.connection.watch()
         peer.sendall(b"+PONG\r\n")
-        assert not made.connection.wait_for(lambda: len(made.told) > 1, 20)
+        assert not made.connection.wait_for(lambda: len(made.events) > 1, 20)
         made.connection.reading = True
         made.connection.watch()
-        made.until_told(2)
+        made.wait_for_events(2)
 
 
-# -- names
+# Name resolution
 
 
-def test_a_name_is_looked_up_while_the_node_goes_on(
+def test_name_resolution_does_not_block_the_node(
     monkeypatch: pytest.MonkeyPatch, attempt: Any, listener: socket.socket, closed_port: int
 ) -> None:
     answered = threading.Event()
@@ -275,22 +269,22 @@ def test_a_name_is_looked_up_while_the_node_goes_on(
         assert answered.wait(WAIT_MS / 1000)
         return [(LOCAL, closed_port), listener.getsockname()]
 
-    names(monkeypatch, find)
+    fake_resolver(monkeypatch, find)
     made = attempt(("other", 1))
     assert not made.connection.wait_for(lambda: made.connection.connected, 20)
     answered.set()
-    assert made.until_told(1) == ["connected"], "the second address is tried when the first refuses"
+    assert made.wait_for_events(1) == ["connected"], "the second address is tried when the first refuses"
 
 
-def test_a_name_that_nobody_knows_is_an_end_like_others(monkeypatch: pytest.MonkeyPatch, attempt: Any) -> None:
+def test_unknown_host_is_reported_as_unreachable(monkeypatch: pytest.MonkeyPatch, attempt: Any) -> None:
     def find() -> list[Address]:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
-    names(monkeypatch, find)
-    assert attempt(("other", 1)).until_told(1) == [(Lost.UNREACHABLE, "Name or service not known")]
+    fake_resolver(monkeypatch, find)
+    assert attempt(("other", 1)).wait_for_events(1) == [(Lost.UNREACHABLE, "Name or service not known")]
 
 
-def test_few_names_are_looked_up_at_a_time_and_one_that_is_given_up_counts_until_its_answer(
+def test_concurrent_lookups_are_limited_including_abandoned_ones(
     monkeypatch: pytest.MonkeyPatch, attempt: Any, closed_port: int
 ) -> None:
     answered = threading.Event()
@@ -299,11 +293,11 @@ def test_few_names_are_looked_up_at_a_time_and_one_that_is_given_up_counts_until
         assert answered.wait(WAIT_MS / 1000)
         return [(LOCAL, closed_port)]
 
-    names(monkeypatch, find)
+    fake_resolver(monkeypatch, find)
     waiting = [attempt(("other", 1)) for _ in range(LOOKUPS_MAX)]
     waiting[0].connection.close()
-    assert attempt(("other", 1)).told == [(Lost.UNREACHABLE, "too many names are being looked up")]
+    assert attempt(("other", 1)).events == [(Lost.UNREACHABLE, "too many names are being looked up")]
     answered.set()
     for each in waiting[1:]:
-        assert each.until_told(1) == [(Lost.UNREACHABLE, "Connection refused")]
-    assert waiting[0].told == []
+        assert each.wait_for_events(1) == [(Lost.UNREACHABLE, "Connection refused")]
+    assert waiting[0].events == []

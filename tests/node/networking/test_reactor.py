@@ -1,4 +1,4 @@
-"""The reactor on real sockets: pipelines, fragments, garbage, limits, parked clients, many clients."""
+"""The reactor on real sockets: pipelines, fragments, garbage, blocked clients and fairness."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def receive(sock: socket.socket, size: int) -> bytes:
     return data
 
 
-def test_a_pipeline_larger_than_a_batch_is_answered_in_order(processes: Processes) -> None:
+def test_pipeline_larger_than_a_batch_is_answered_in_order(processes: Processes) -> None:
     node = processes.node()
     count = 5000
     with Connection("127.0.0.1", node.port) as link:
@@ -61,14 +61,14 @@ def test_a_pipeline_larger_than_a_batch_is_answered_in_order(processes: Processe
 def test_every_command_of_a_pipeline_runs_once_while_the_slices_grow(processes: Processes) -> None:
     node = processes.node(enable_debug_command="yes")
     with Connection("127.0.0.1", node.port) as link:
-        # A slow command in a pipeline makes the connection's slices small; they double from there.
+        # A slow command shrinks the connection's batch size, which then doubles again.
         link.pipeline([("DEBUG", "SLEEP", "0.02"), ("PING",)])
         for count in (2, 3, 7, 50, 51, 64, 100):
             before = int(link.call("GET", "n") or 0)
             assert link.pipeline([("INCR", "n")] * count) == [*range(before + 1, before + count + 1)]
 
 
-def test_a_value_of_many_megabytes_comes_back_whole(processes: Processes) -> None:
+def test_value_of_many_megabytes_comes_back_whole(processes: Processes) -> None:
     node = processes.node()
     value = bytes(range(256)) * 40_000
     with Connection("127.0.0.1", node.port) as link:
@@ -76,7 +76,7 @@ def test_a_value_of_many_megabytes_comes_back_whole(processes: Processes) -> Non
         assert link.call("GET", "k") == value
 
 
-def test_commands_behind_a_parked_one_run_after_it(processes: Processes) -> None:
+def test_commands_pipelined_after_a_blocked_one_run_after_it(processes: Processes) -> None:
     node = processes.node()
     with connect(node.port) as sock:
         sock.sendall(encode_command([b"BLPOP", b"q", b"0"]) + encode_command([b"SET", b"after", b"1"]))
@@ -87,7 +87,7 @@ def test_commands_behind_a_parked_one_run_after_it(processes: Processes) -> None
     assert node.call("GET", "after") == b"1"
 
 
-def test_a_protocol_error_answers_what_came_before_and_closes(processes: Processes) -> None:
+def test_protocol_error_replies_to_earlier_commands_and_closes(processes: Processes) -> None:
     node = processes.node()
     with connect(node.port) as sock:
         sock.sendall(b"PING\r\n*1\r\n:5\r\n")
@@ -129,7 +129,7 @@ def test_any_bytes_give_replies_or_a_close_and_no_traceback(fuzzed: Any, parts: 
 
 
 class Spinning:
-    """A handler that always has input and takes its time over it; `trace` gets a mark for each call."""
+    """A slow handler that always has input. It appends to `trace` on each call."""
 
     def __init__(self, trace: list[str]) -> None:
         self.trace = trace
@@ -149,7 +149,7 @@ class Spinning:
 
 @contextmanager
 def busy_reactor(trace: list[str]) -> Iterator[Reactor]:
-    """A reactor whose sockets are all ready, always."""
+    """A reactor whose sockets are always ready."""
     reactor = Reactor(Clock())
     pairs = [socket.socketpair() for _ in range(64)]
     for ours, theirs in pairs:
@@ -163,12 +163,12 @@ def busy_reactor(trace: list[str]) -> Iterator[Reactor]:
 
 
 def longest_work(trace: list[str], other: str) -> int:
-    """longest_work(trace, "u") -> how much of the last work was done in one go between turns of the other."""
+    """Return the longest recent run of work between two `other` marks."""
     return max(map(len, "".join(mark[0] for mark in trace[-1000:]).split(other)))
 
 
-async def test_what_is_urgent_gets_its_turn_between_a_few_busy_connections() -> None:
-    """However many are ready: rounds shrink until one takes no longer than it should."""
+async def test_urgent_work_runs_between_few_busy_connections() -> None:
+    """However many sockets are ready, the batch shrinks until it fits the time target."""
     trace: list[str] = []
     enough = trio.Event()
 
@@ -186,7 +186,7 @@ async def test_what_is_urgent_gets_its_turn_between_a_few_busy_connections() -> 
     assert longest_work(trace[-200:], "u") <= 4 * EVENTS_PER_POLL_MIN
 
 
-async def test_who_waits_for_a_socket_gets_a_turn_before_long_while_all_connections_are_busy() -> None:
+async def test_task_waiting_on_socket_is_not_starved_by_busy_connections() -> None:
     trace: list[str] = []
     ours, theirs = socket.socketpair()
     theirs.send(b"x")
@@ -197,14 +197,12 @@ async def test_who_waits_for_a_socket_gets_a_turn_before_long_while_all_connecti
                 await trio.lowlevel.wait_readable(ours)
                 trace.append("other")
             nursery.cancel_scope.cancel()
-    # Trio may run the reactor first, again, in the turn in which it finds the socket.
+    # Trio may run the reactor once more in the iteration in which it finds the socket ready.
     assert longest_work(trace, "o") <= 2 * (YIELD_INTERVAL_MAX_NS // WORK_NS + 4 * EVENTS_PER_POLL_MIN)
 
 
-def test_a_node_that_loads_does_not_wait_for_more_requests_in_between(
-    make_node: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Loading yields after each step; an idle reactor that kept the thread then made it take four times as long."""
+def test_reactor_does_not_linger_while_loading(make_node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Loading yields after each step. A reactor that lingered there made it four times as slow."""
     server = make_node().server
     seen = []
 
@@ -220,7 +218,7 @@ def test_a_node_that_loads_does_not_wait_for_more_requests_in_between(
     assert [*seen, server.reactor.linger_ms] == [0, LINGER_MS]
 
 
-async def test_who_is_due_by_the_clock_gets_a_turn_earlier() -> None:
+async def test_task_with_due_deadline_runs_sooner() -> None:
     trace: list[str] = []
     with busy_reactor(trace) as reactor:
         async with trio.open_nursery() as nursery:

@@ -1,4 +1,4 @@
-"""The TLS port: what works there as on the other one, and what a broken, late or strange client can't do to anybody."""
+"""The TLS port behaves like the plaintext one, and broken or slow clients cannot affect others."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_requests_and_replies_of_all_sizes_pass(connect: Callable[..., Connectio
         assert link.pipeline([("INCR", "n")] * 20_000) == [*range(1, 20_001)]
 
 
-def test_a_message_reaches_subscribers_on_either_port(node: Node, connect: Callable[..., Connection]) -> None:
+def test_message_reaches_subscribers_on_either_port(node: Node, connect: Callable[..., Connection]) -> None:
     with connect() as link:
         link.call("SUBSCRIBE", "news")
         for message in (b"short", b"x" * 300_000):
@@ -73,27 +73,27 @@ def test_a_message_reaches_subscribers_on_either_port(node: Node, connect: Calla
             assert link.receive() == [b"message", b"news", message]
 
 
-def test_a_plain_client_and_a_stranger_are_a_line_in_the_log_each(node: Node, certificates: Any) -> None:
+def test_plaintext_and_untrusted_clients_are_each_logged_once(node: Node, certificates: Any) -> None:
     with socket.create_connection(("127.0.0.1", tls_port(node)), TIMEOUT_S) as sock:
         sock.sendall(b"PING\r\n")
         assert b"PONG" not in sock.recv(1024)
     wait_until(lambda: "Error accepting a client connection: TLS: wrong version number" in node.log(), "it is logged")
-    stranger = make_context(ca_certs=str(certificates.authority.certificate_path))
-    with pytest.raises(ConnectionLostError), Connection("127.0.0.1", tls_port(node), tls=stranger) as link:
+    anonymous = make_context(ca_certs=str(certificates.authority.certificate_path))
+    with pytest.raises(ConnectionLostError), Connection("127.0.0.1", tls_port(node), tls=anonymous) as link:
         link.call("PING")
     wait_until(lambda: "TLS: peer did not return a certificate" in node.log(), "it is logged")
 
 
-def test_who_needs_a_certificate_changes_with_the_configuration(node: Node, certificates: Any) -> None:
-    stranger = make_context(ca_certs=str(certificates.authority.certificate_path))
+def test_client_certificate_requirement_follows_config(node: Node, certificates: Any) -> None:
+    anonymous = make_context(ca_certs=str(certificates.authority.certificate_path))
     for setting in ("no", "optional"):
         set_config(node, "tls-auth-clients", setting)
-        with Connection("127.0.0.1", tls_port(node), tls=stranger) as link:
+        with Connection("127.0.0.1", tls_port(node), tls=anonymous) as link:
             assert link.call("PING") == b"PONG"
     set_config(node, "tls-auth-clients", "yes")
 
 
-def test_a_new_certificate_is_shown_to_new_clients_and_nobody_is_disconnected(
+def test_new_certificate_is_shown_to_new_clients_and_nobody_is_disconnected(
     node: Node, certificates: Any, connect: Callable[..., Connection]
 ) -> None:
     def shown(link: Connection) -> Any:
@@ -111,9 +111,7 @@ def test_a_new_certificate_is_shown_to_new_clients_and_nobody_is_disconnected(
             assert link.call("PING") == b"PONG"
 
 
-def test_the_user_is_whom_the_certificate_names(
-    node: Node, certificates: Any, connect: Callable[..., Connection]
-) -> None:
+def test_certificate_name_selects_the_user(node: Node, certificates: Any, connect: Callable[..., Connection]) -> None:
     node.call("ACL", "SETUSER", "alice", "on", "+@all", "~*")
     node.call("ACL", "SETUSER", "asleep", "off", "+@all", "~*")
     set_config(node, "tls-auth-clients-user", "CN")
@@ -131,12 +129,12 @@ def test_the_user_is_whom_the_certificate_names(
     assert node.info("stats")["acl_access_denied_tls_cert"] == "2"
 
 
-def test_a_session_is_resumed(node: Node, certificates: Any) -> None:
+def test_session_is_resumed(node: Node, certificates: Any) -> None:
     def connected(session: ssl.SSLSession | None) -> ssl.SSLSocket:
         raw = socket.create_connection(("127.0.0.1", tls_port(node)), TIMEOUT_S)
         sock = chosen.wrap_socket(raw, server_hostname="127.0.0.1", session=session)
         sock.sendall(b"PING\r\n")
-        assert sock.recv(64) == b"+PONG\r\n"  # in TLS 1.3 the ticket comes before that
+        assert sock.recv(64) == b"+PONG\r\n"  # in TLS 1.3 the ticket arrives before the reply
         return sock
 
     chosen = context(certificates)
@@ -145,7 +143,7 @@ def test_a_session_is_resumed(node: Node, certificates: Any) -> None:
 
 
 @pytest.mark.requires("openssl")
-def test_a_renegotiation_is_refused_and_told(node: Node, connect: Callable[..., Connection]) -> None:
+def test_renegotiation_is_rejected_and_reported(node: Node, connect: Callable[..., Connection]) -> None:
     set_config(node, "tls-auth-clients", "no")
     command = ["openssl", "s_client", "-tls1_2", "-connect", f"127.0.0.1:{tls_port(node)}"]
     with connect() as link, subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
@@ -155,7 +153,7 @@ def test_a_renegotiation_is_refused_and_told(node: Node, connect: Callable[..., 
         program.stdin.flush()
         while b"+PONG" not in program.stdout.readline():
             pass
-        program.stdin.write(b"R\n")  # s_client's command for it
+        program.stdin.write(b"R\n")  # s_client's command to renegotiate
         program.stdin.flush()
         program.stdout.read()
         assert link.call("PING") == b"PONG"
@@ -163,7 +161,7 @@ def test_a_renegotiation_is_refused_and_told(node: Node, connect: Callable[..., 
     set_config(node, "tls-auth-clients", "yes")
 
 
-def test_an_expired_certificate_fails_new_clients_alone(
+def test_expired_certificate_affects_only_new_clients(
     node: Node, certificates: Any, connect: Callable[..., Connection]
 ) -> None:
     expired = certificates.authority.issue("expired", ["127.0.0.1"], valid=timedelta(minutes=-5))
@@ -176,14 +174,14 @@ def test_an_expired_certificate_fails_new_clients_alone(
     set_config(node, "tls-cert-file", certificates.server.certificate, "tls-key-file", certificates.server.key)
 
 
-# -- without a network
+# In-process tests
 
 
 def in_process(make_node: Any, certificates: Any, **others: str) -> Any:
     return make_node(**certificates.directives(**others)).server
 
 
-def test_the_log_tells_of_a_certificate_before_it_ends_and_when_it_does(
+def test_certificate_expiry_is_logged_in_advance_and_when_it_happens(
     make_node: Any, certificates: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     day = timedelta(days=1)
@@ -200,7 +198,7 @@ def test_the_log_tells_of_a_certificate_before_it_ends_and_when_it_does(
     assert told == [False, False, True, False, "expired", False]
 
 
-def test_a_handshake_that_never_ends_does(make_node: Any, certificates: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_stalled_handshake_times_out(make_node: Any, certificates: Any, caplog: pytest.LogCaptureFixture) -> None:
     server = in_process(make_node, certificates)
     ours, theirs = socket.socketpair()
     with theirs:
@@ -215,7 +213,7 @@ def test_a_handshake_that_never_ends_does(make_node: Any, certificates: Any, cap
     assert "the TLS handshake took too long (addr=10.1.1.1:5)" in caplog.text
 
 
-def test_handshakes_leave_most_of_the_time_to_clients_that_wait(
+def test_handshakes_do_not_starve_blocked_clients(
     make_node: Any, certificates: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server = in_process(make_node, certificates)
@@ -233,7 +231,7 @@ def test_handshakes_leave_most_of_the_time_to_clients_that_wait(
     server.handshakes.on_time_slice()
     assert len(begun) == 1
     server.stats.reads_processed += 10
-    server.handshakes.on_time_slice()  # all who had sent something were served
+    server.handshakes.on_time_slice()  # all clients with pending input have been served
     assert len(begun) == 2
     for _ in range(handshakes.OTHERS_SHARE):
         server.stats.reads_processed += EVENTS_PER_POLL
@@ -261,7 +259,7 @@ def test_handshakes_leave_most_of_the_time_to_clients_that_wait(
         ),
     ],
 )
-def test_what_cannot_be_had_is_refused_by_its_name(
+def test_unusable_tls_setting_is_rejected_by_name(
     make_node: Any, certificates: Any, directive: str, value: str, reason: str
 ) -> None:
     with pytest.raises(ConfigFileError, match=reason):

@@ -1,4 +1,4 @@
-"""Arguments that do not arrive as a whole: wherever the stream is cut, C and Python parse them alike."""
+"""The C and Python parsers handle large arguments identically, wherever the stream is split."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ commands = st.lists(st.tuples(st.sampled_from(KINDS), st.sampled_from(SIZES)), m
 
 
 def settle(node: InProcessNode) -> bytes:
-    """settle(node) -> the replies, once it has read all there is."""
+    """Run the node until it has read all input, and return its replies."""
     replies = b""
     for _ in range(ROUNDS_MAX):
         before = node.server.stats.net_input_bytes
@@ -53,8 +53,8 @@ def settle(node: InProcessNode) -> bytes:
     return replies
 
 
-def sent_in_pieces(data: bytes, cuts: list[float]) -> tuple[bytes, Any]:
-    """sent_in_pieces(data, cuts) -> the replies, and what the node has and holds then."""
+def send_in_pieces(data: bytes, cuts: list[float]) -> tuple[bytes, Any]:
+    """Send the data split at `cuts`. Return the replies and the node's resulting state."""
     places = sorted({0, len(data), *range(0, len(data), SENT_AT_ONCE_BYTES), *(int(cut * len(data)) for cut in cuts)})
     replies = b""
     with in_process_node() as node:
@@ -73,13 +73,13 @@ def sent_in_pieces(data: bytes, cuts: list[float]) -> tuple[bytes, Any]:
 @given(commands, st.lists(st.floats(0, 1), max_size=3), st.sampled_from([b"", b"PING\r\n", b"*1\r\n$-7\r\n"]))
 def test_large_arguments_are_received_alike(asked: list[tuple[str, int]], cuts: list[float], end: bytes) -> None:
     data = encode_commands([command_of(kind, size) for kind, size in asked]) + end
-    compiled = sent_in_pieces(data, cuts)
+    compiled = send_in_pieces(data, cuts)
     with python_methods():
-        assert sent_in_pieces(data, cuts) == compiled
+        assert send_in_pieces(data, cuts) == compiled
     assert compiled[0].count(b"\r\n") >= len(asked)
 
 
-def test_what_is_held_of_a_large_argument_counts_as_pending() -> None:
+def test_partial_large_argument_counts_as_pending() -> None:
     data = encode_command([b"SET", b"key", b"x" * 100_000])
     with in_process_node() as node:
         node.socket.setblocking(False)
@@ -98,7 +98,7 @@ def test_what_is_held_of_a_large_argument_counts_as_pending() -> None:
 
 
 @pytest.mark.parametrize("compiled", [True, False])
-def test_a_large_argument_behind_a_parked_command_waits_for_it(compiled: bool) -> None:
+def test_large_argument_waits_for_preceding_blocked_command(compiled: bool) -> None:
     value = b"y" * 60_000
     data = encode_commands([[b"BLPOP", b"{k}list", b"0"], [b"SET", b"{k}1", value], [b"GET", b"{k}1"]])
     with nullcontext() if compiled else python_methods(), in_process_node() as node:

@@ -1,4 +1,4 @@
-"""The request parser: both ways of parsing agree, any fragmentation agrees, and limits come before memory."""
+"""The request parser: agreement between parsers, independence of fragmentation, and limits."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ BULK_MAX_BYTES = 1 << 20
 
 @pytest.fixture(autouse=True, params=["c", "python"], scope="module")
 def plane(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Every test here runs with the compiled parser and with hiredis."""
+    """Run every test with the C parser and with hiredis."""
     if request.param == "c":
         require("c-extension")
     with nullcontext() if request.param == "c" else python_methods():
@@ -90,7 +90,7 @@ def test_only_bulk_strings_become_arguments(tokens: list[bytes], cuts: list[int]
         (b"*1\r\n$" + b"1" * 70000, "too big bulk count string"),
     ],
 )
-def test_protocol_errors_have_redis_texts(data: bytes, text: str) -> None:
+def test_protocol_errors_have_redis_messages(data: bytes, text: str) -> None:
     parser = RequestParser(BULK_MAX_BYTES)
     assert parser.feed(data) == []
     assert str(parser.error) == text
@@ -102,7 +102,7 @@ def test_commands_before_a_protocol_error_are_returned() -> None:
     assert parser.feed(b"PING\r\n") == []
 
 
-def test_a_huge_announced_count_reserves_nothing() -> None:
+def test_huge_announced_count_reserves_nothing() -> None:
     parser = RequestParser(BULK_MAX_BYTES)
     assert parser.feed(b"*100000000\r\n$1\r\na\r\n") == []
     assert parser.error is None
@@ -120,7 +120,7 @@ def test_unauthenticated_clients_have_narrow_limits() -> None:
     assert str(parser.error) == "unauthenticated bulk length"
 
 
-def test_a_large_argument_arrives_in_chunks() -> None:
+def test_large_argument_arrives_in_chunks() -> None:
     parser = RequestParser(BULK_MAX_BYTES)
     value = bytes(range(256)) * 1000
     data = encode_command([b"SET", b"k", value]) + b"PING\r\n"
@@ -128,7 +128,7 @@ def test_a_large_argument_arrives_in_chunks() -> None:
     assert found == [[b"SET", b"k", value], [b"PING"]]
 
 
-def test_a_pipeline_may_be_cut_anywhere_and_the_tail_is_known() -> None:
+def test_pipeline_may_be_cut_anywhere_and_the_tail_is_known() -> None:
     commands = [[b"SET", b"k", b"x" * 30], [b"PING"], [b"MSET", *[b"\r\n*1\r\n$1\r\n"] * 6], [b"GET", b"k"]]
     encoded = [*map(encode_command, commands)]
     data = b"".join(encoded)

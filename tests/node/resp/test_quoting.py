@@ -1,4 +1,4 @@
-"""Arguments of config lines and inline commands: splitting and quoting back."""
+"""Splitting and quoting of config lines and inline commands."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pyredis_cluster.node.resp.quoting import quote, split_args
 
 
 @given(st.lists(st.binary()))
-def test_quoted_values_are_read_back(values: list[bytes]) -> None:
+def test_quoted_values_round_trip(values: list[bytes]) -> None:
     assert split_args(b" ".join(map(quote, values))) == values
 
 
@@ -25,16 +25,16 @@ def test_quoted_values_are_read_back(values: list[bytes]) -> None:
         (b'""', [b""]),
     ],
 )
-def test_a_line_is_split_as_redis_does(line: bytes, args: list[bytes]) -> None:
+def test_line_is_split_as_redis_does(line: bytes, args: list[bytes]) -> None:
     assert split_args(line) == args
 
 
 @pytest.mark.parametrize("line", [b'set "k', b"set 'k", b'set "a"b', b"set 'a'b", b'"'])
-def test_unbalanced_quotes_are_refused(line: bytes) -> None:
+def test_unbalanced_quotes_are_rejected(line: bytes) -> None:
     assert split_args(line) is None
 
 
 @given(st.binary())
-def test_any_line_is_split_or_refused(line: bytes) -> None:
+def test_any_line_is_split_or_rejected(line: bytes) -> None:
     args = split_args(line)
     assert args is None or all(isinstance(arg, bytes) for arg in args)

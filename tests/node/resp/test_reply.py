@@ -1,4 +1,4 @@
-"""The text of doubles in replies, which clients and Redis's own tests compare."""
+"""The formatting of doubles, which clients and Redis's own tests depend on."""
 
 from __future__ import annotations
 
@@ -36,15 +36,15 @@ from pyredis_cluster.node.resp.reply import RESP2, RESP3, format_double
         (nan, b"nan"),
     ],
 )
-def test_doubles_are_laid_out_as_redis_does(value: float, text: bytes) -> None:
+def test_doubles_are_formatted_as_in_redis(value: float, text: bytes) -> None:
     assert format_double(value) == text
 
 
 @given(st.floats(allow_nan=False))
-def test_a_double_reads_back_as_itself(value: float) -> None:
+def test_doubles_round_trip(value: float) -> None:
     assert float(format_double(value)) == value
 
 
-def test_a_double_is_a_bulk_in_resp2_and_a_type_of_its_own_in_resp3() -> None:
+def test_double_is_bulk_in_resp2_and_native_in_resp3() -> None:
     assert RESP2.double(1.5) == b"$3\r\n1.5\r\n"
     assert RESP3.double(-inf) == b",-inf\r\n"

@@ -1,4 +1,4 @@
-"""The expiry index agrees with a dict of times, and finds what is due without looking at what is not."""
+"""The expiry index, checked against a dict of expiry times."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ START_MS = 1_700_000_000_000
 
 
 class ExpiryMachine(RuleBasedStateMachine):
-    """An index and a dict under the same operations."""
+    """Applies the same operations to an index and a dict."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -60,7 +60,7 @@ class ExpiryMachine(RuleBasedStateMachine):
         assert all(when_ms >= passed_ms for when_ms in self.model.values())
 
     @invariant()
-    def laws_hold(self) -> None:
+    def invariants_hold(self) -> None:
         self.index._check()
         assert {key: self.index.get(key) for key in self.index} == self.model
         assert len(self.index) == self.index.count == len(self.model)
@@ -71,7 +71,7 @@ TestExpiryIndex = ExpiryMachine.TestCase
 TestExpiryIndex.settings = settings(max_examples=60, stateful_step_count=30)
 
 
-def test_the_mean_time_to_live_is_told() -> None:
+def test_average_ttl_is_reported() -> None:
     index = ExpiryIndex()
     index.set(b"a", 1500)
     index.set(b"b", 2500)
@@ -79,7 +79,7 @@ def test_the_mean_time_to_live_is_told() -> None:
     assert index.mean_ttl_ms(99_000) == 0
 
 
-def test_moving_a_time_over_and_over_leaves_no_waste_behind() -> None:
+def test_repeatedly_changing_expiry_leaves_no_garbage() -> None:
     index = ExpiryIndex()
     for step in range(100_000):
         index.set(b"k", START_MS + step * 1000)

@@ -1,4 +1,4 @@
-"""The list value against a plain Python list, and its encoding at Redis's thresholds."""
+"""The list value, checked against a Python list, and its encoding thresholds."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ FILLS = st.sampled_from([-5, -2, -1, 0, 1, 3, 100])
 
 
 class Model:
-    """A `List` and the Python list that it must equal, driven together."""
+    """Applies the same operations to a `List` and a Python list."""
 
     def __init__(self, fill: int) -> None:
         self.fill = fill
@@ -94,7 +94,7 @@ STEPS = st.one_of(
 
 
 @given(FILLS, st.lists(STEPS, max_size=25))
-def test_a_list_equals_a_python_list_after_any_operations(fill: int, steps: list[tuple[object, ...]]) -> None:
+def test_list_equals_a_python_list_after_any_operations(fill: int, steps: list[tuple[object, ...]]) -> None:
     model = Model(fill)
     for name, *arguments in steps:
         getattr(model, str(name))(*arguments)
@@ -104,7 +104,7 @@ def test_a_list_equals_a_python_list_after_any_operations(fill: int, steps: list
 @given(
     st.lists(ELEMENTS, max_size=40), ELEMENTS, st.booleans(), st.integers(0, 3), st.integers(1, 5), st.integers(0, 40)
 )
-def test_positions_are_those_of_the_matches_in_the_order_of_the_search(
+def test_positions_returns_matches_in_search_order(
     elements: list[bytes], wanted: bytes, backward: bool, skip: int, count: int, limit: int
 ) -> None:
     value = List.of(elements, FILL)
@@ -115,7 +115,7 @@ def test_positions_are_those_of_the_matches_in_the_order_of_the_search(
 
 
 @pytest.mark.parametrize("start", [0, 5, 999, 1001, 2500, 4000, 4990])
-def test_a_slice_is_the_same_wherever_it_starts(start: int) -> None:
+def test_slice_is_the_same_wherever_it_starts(start: int) -> None:
     elements = [b"%d" % number for number in range(5000)]
     value = List.of(elements, FILL)
     for stop in (start, start + 1, min(start + 600, 5000), 5000):
@@ -123,7 +123,7 @@ def test_a_slice_is_the_same_wherever_it_starts(start: int) -> None:
     assert [*value] == elements
 
 
-def test_the_size_class_limits_a_listpack() -> None:
+def test_size_class_limits_a_listpack() -> None:
     for fill, size in ((-1, 4096), (-2, 8192), (-3, 16384), (-4, 32768), (-5, 65536), (-6, 65536)):
         value = List()
         value.append(b"x" * (size - 7), fill)
@@ -132,7 +132,7 @@ def test_the_size_class_limits_a_listpack() -> None:
         assert value.encoding is QUICKLIST
 
 
-def test_the_entries_limit_a_listpack_and_zero_counts_as_one() -> None:
+def test_entries_limit_a_listpack_and_zero_counts_as_one() -> None:
     for fill, entries in ((0, 1), (1, 1), (3, 3)):
         value = List()
         for _ in range(entries):
@@ -142,7 +142,7 @@ def test_the_entries_limit_a_listpack_and_zero_counts_as_one() -> None:
         assert value.encoding is QUICKLIST
 
 
-def test_a_quicklist_turns_back_at_half_of_the_limit() -> None:
+def test_quicklist_converts_back_at_half_the_limit() -> None:
     value = List.of([b"a", b"b", b"c", b"d"], 3)
     assert value.encoding is QUICKLIST
     value.pop(3)
@@ -157,7 +157,7 @@ def test_a_quicklist_turns_back_at_half_of_the_limit() -> None:
     assert large.encoding is LISTPACK
 
 
-def test_a_copy_is_independent_and_keeps_the_encoding() -> None:
+def test_copy_is_independent_and_keeps_the_encoding() -> None:
     value = List.of([b"a", b"b"], 1)
     twin = value.copy()
     twin.append(b"c", 1)
@@ -177,7 +177,7 @@ def long_model(count: int = 6000) -> Model:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_list_with_blocks_equals_a_python_list_after_any_operations(seed: int) -> None:
+def test_list_with_blocks_equals_a_python_list_after_any_operations(seed: int) -> None:
     rng = Random(seed)
     model = long_model()
     value, expected = model.value, model.expected
@@ -232,7 +232,7 @@ def test_a_list_with_blocks_equals_a_python_list_after_any_operations(seed: int)
     value._check()
 
 
-def test_a_list_that_is_filled_at_one_end_and_emptied_at_the_other_keeps_its_blocks() -> None:
+def test_list_used_as_queue_keeps_its_blocks() -> None:
     model = long_model()
     for number in range(20_000):
         model.value.appendleft(b"%d" % number, FILL)
@@ -242,7 +242,7 @@ def test_a_list_that_is_filled_at_one_end_and_emptied_at_the_other_keeps_its_blo
     model.value._check()
 
 
-def test_a_list_that_is_only_emptied_is_not_packed_meanwhile() -> None:
+def test_list_being_drained_is_not_packed() -> None:
     value = List()
     for _ in range(50_000):
         value.append(b"xxx", FILL)
@@ -257,7 +257,7 @@ def test_a_list_that_is_only_emptied_is_not_packed_meanwhile() -> None:
 
 @pytest.mark.parametrize("size_bytes", [3, 16])
 @pytest.mark.parametrize("way", ["loaded", "pushed one by one", "pushed at once"])
-def test_the_whole_inside_of_a_long_list_stands_in_blocks(way: str, size_bytes: int) -> None:
+def test_interior_of_long_list_is_packed_in_blocks(way: str, size_bytes: int) -> None:
     elements = [b"%0*d" % (size_bytes, number % 1000) for number in range(50_000)]
     if way == "loaded":
         value = List.of(elements, FILL)
@@ -273,7 +273,7 @@ def test_the_whole_inside_of_a_long_list_stands_in_blocks(way: str, size_bytes: 
     value._check()
 
 
-def test_a_list_at_rest_is_packed_step_by_step_wherever_blocks_were_opened() -> None:
+def test_idle_list_repacks_opened_blocks_incrementally() -> None:
     value = List.of([b"%d" % number for number in range(100_000)], FILL)
     for index in range(20_000, 70_000, 128):
         value.replace(index, b"new", FILL)
@@ -288,6 +288,6 @@ def test_a_list_at_rest_is_packed_step_by_step_wherever_blocks_were_opened() -> 
     value._check()
 
 
-def test_large_elements_stand_in_no_blocks() -> None:
+def test_large_elements_are_not_packed() -> None:
     value = List.of([b"x" * 1000] * 5000, FILL)
     assert value.hidden == 0

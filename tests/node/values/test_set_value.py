@@ -1,4 +1,4 @@
-"""The set value against a Python set, its encodings at Redis's thresholds, and fair random choice."""
+"""The set value, checked against a Python set, its encoding thresholds and uniform sampling."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ MEMBERS = st.one_of(st.integers(-40, 900).map(lambda n: b"%d" % n), st.binary(ma
 
 
 @given(st.lists(st.tuples(st.booleans(), MEMBERS), max_size=60))
-def test_a_set_equals_a_python_set_after_any_operations(steps: list[tuple[bool, bytes]]) -> None:
+def test_set_equals_a_python_set_after_any_operations(steps: list[tuple[bool, bytes]]) -> None:
     small = limits(intset=20, entries=10)
     value, expected = Set(), set[bytes]()
     for adding, member in steps:
@@ -48,18 +48,18 @@ NOT_INTEGERS = b"- -0 00 01 -01 +1 1.0 1_0 1e3 9223372036854775808 -922337203685
 
 
 @pytest.mark.parametrize("text", [b"", b" 1", b"1 ", *NOT_INTEGERS.split()])
-def test_other_texts_do_not(text: bytes) -> None:
+def test_non_canonical_integers_do_not_go_into_an_intset(text: bytes) -> None:
     assert not is_integer(text)
 
 
-def test_an_intset_is_iterated_in_the_order_of_its_integers() -> None:
+def test_intset_is_iterated_in_the_order_of_its_integers() -> None:
     value = Set.of([b"10", b"-3", b"9"], LIMITS)
     assert value.encoding is INTSET
     assert [*value] == [b"-3", b"9", b"10"]
     assert value.scan(0, 1) == (0, [b"-3", b"9", b"10"])
 
 
-def test_a_full_intset_becomes_a_hashtable() -> None:
+def test_full_intset_becomes_a_hashtable() -> None:
     value = Set()
     for number in range(512):
         value.add(b"%d" % number, LIMITS)
@@ -68,14 +68,14 @@ def test_a_full_intset_becomes_a_hashtable() -> None:
     assert value.encoding is HASHTABLE
 
 
-def test_a_text_turns_a_small_intset_into_a_listpack_and_a_larger_one_into_a_hashtable() -> None:
+def test_non_integer_converts_intset_to_listpack_or_hashtable_by_size() -> None:
     for count, encoding in ((127, LISTPACK), (128, HASHTABLE)):
         value = Set.of([b"%d" % number for number in range(count)], LIMITS)
         value.add(b"text", LIMITS)
         assert value.encoding is encoding
 
 
-def test_a_listpack_becomes_a_hashtable_at_its_limits() -> None:
+def test_listpack_becomes_a_hashtable_at_its_limits() -> None:
     value = Set.of([b"m%d" % number for number in range(128)], LIMITS)
     assert value.encoding is LISTPACK
     value.add(b"one more", LIMITS)
@@ -86,7 +86,7 @@ def test_a_listpack_becomes_a_hashtable_at_its_limits() -> None:
     assert wide.encoding is HASHTABLE
 
 
-def test_the_expected_count_converts_at_once() -> None:
+def test_size_hint_selects_encoding_up_front() -> None:
     assert Set.for_adding(b"1", 512, LIMITS).encoding is INTSET
     assert Set.for_adding(b"1", 513, LIMITS).encoding is HASHTABLE
     assert Set.for_adding(b"a", 128, LIMITS).encoding is LISTPACK
@@ -96,7 +96,7 @@ def test_the_expected_count_converts_at_once() -> None:
     assert value.encoding is HASHTABLE
 
 
-def test_a_copy_is_independent_and_keeps_the_encoding() -> None:
+def test_copy_is_independent_and_keeps_the_encoding() -> None:
     value = Set([b"1"], LISTPACK)
     twin = value.copy()
     twin.add(b"2", LIMITS)
@@ -110,7 +110,7 @@ def chi_square(drawn: Counter[bytes], members: list[bytes]) -> float:
 
 
 @pytest.mark.parametrize("size", [50, 700])
-def test_every_member_is_as_likely_in_each_kind_of_draw(size: int) -> None:
+def test_all_sampling_methods_are_uniform(size: int) -> None:
     members = [b"m%d" % number for number in range(size)]
     value = Set(members, HASHTABLE)
     rng = Random(7)
@@ -121,11 +121,11 @@ def test_every_member_is_as_likely_in_each_kind_of_draw(size: int) -> None:
         "sample": Counter(member for _ in range(rounds // 20) for member in value.sample(20, rng)),
     }
     for kind, drawn in draws.items():
-        # Mean size, standard deviation sqrt(2 * size): six deviations never come by chance.
+        # The mean is `size` and the standard deviation sqrt(2 * size). Allow six deviations.
         assert chi_square(drawn, members) < size + 6 * (2 * size) ** 0.5, kind
 
 
-def test_a_sample_has_no_duplicates_and_pop_takes_out() -> None:
+def test_sample_has_no_duplicates_and_pop_removes() -> None:
     members = [b"m%d" % number for number in range(700)]
     value = Set(members, HASHTABLE)
     rng = Random(7)

@@ -1,4 +1,4 @@
-"""The sorted-set value and its index against a plain dict sorted anew for every question."""
+"""The sorted set value and its index, checked against a dict that is sorted for each query."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def large(size: int, rng: Random, distinct_scores: int) -> tuple[SortedSet, dict
 
 
 @given(STEPS)
-def test_a_set_agrees_with_a_sorted_dict_after_every_step(steps: list[tuple[str, bytes, float]]) -> None:
+def test_set_agrees_with_a_sorted_dict_after_every_step(steps: list[tuple[str, bytes, float]]) -> None:
     zset, model = SortedSet(), {}
     for action, member, score in steps:
         if action == "set":
@@ -53,7 +53,7 @@ def test_a_set_agrees_with_a_sorted_dict_after_every_step(steps: list[tuple[str,
 
 @settings(max_examples=10)
 @given(st.integers(0, 2**32), st.sampled_from([1, 3, 100, 10**6]))
-def test_a_large_set_agrees_with_a_sorted_dict(seed: int, distinct_scores: int) -> None:
+def test_large_set_agrees_with_a_sorted_dict(seed: int, distinct_scores: int) -> None:
     rng = Random(seed)
     zset, model = large(3 * BLOCK_MAX_ENTRIES, rng, distinct_scores)
     for _ in range(600):
@@ -85,7 +85,7 @@ def test_member_bounds_divide_the_order_of_equal_scores(members: set[bytes], mem
 
 
 @pytest.mark.parametrize("distinct_scores", [1, 10**6])
-def test_removing_ranks_down_to_nothing_keeps_the_laws(distinct_scores: int) -> None:
+def test_removing_all_ranks_preserves_invariants(distinct_scores: int) -> None:
     rng = Random(7)
     zset, model = large(5000, rng, distinct_scores)
     while model:
@@ -109,7 +109,7 @@ def test_ascending_scores_fill_blocks_and_popping_empties_them() -> None:
     assert zset.items() == [(b"again", 1.0)]
 
 
-def test_a_small_set_is_ordered_only_when_asked() -> None:
+def test_small_set_is_sorted_lazily() -> None:
     zset = SortedSet()
     for number in range(UNORDERED_MAX_ENTRIES):
         zset.put(b"%d" % number, 1.0)
@@ -120,7 +120,7 @@ def test_a_small_set_is_ordered_only_when_asked() -> None:
     zset._check()
 
 
-def test_a_listpack_becomes_a_skiplist_and_never_turns_back() -> None:
+def test_listpack_becomes_a_skiplist_and_never_turns_back() -> None:
     zset = SortedSet()
     zset.put(b"a", 1.0)
     zset.convert_if_large(2, 4, 1)
@@ -133,7 +133,7 @@ def test_a_listpack_becomes_a_skiplist_and_never_turns_back() -> None:
     assert zset.encoding is SKIPLIST
 
 
-def test_a_copy_is_independent() -> None:
+def test_copy_is_independent() -> None:
     zset = SortedSet({b"a": 1.0, b"b": 2.0}, SKIPLIST)
     copied = zset.copy()
     zset.remove(b"a")
@@ -141,7 +141,7 @@ def test_a_copy_is_independent() -> None:
     assert copied.encoding is SKIPLIST
 
 
-def test_a_scan_returns_what_was_there_throughout() -> None:
+def test_scan_returns_members_present_throughout() -> None:
     rng = Random(3)
     zset, model = large(4000, rng, 100)
     cursor, seen = 0, set()

@@ -1,4 +1,4 @@
-"""The stream value against a plain dict, through blocks that are packed, opened, cut and dropped."""
+"""The stream value, checked against a dict while its blocks are packed, opened, trimmed and dropped."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def append(stream: Stream, entry_id: int, *entry: bytes) -> None:
 
 
 def filled(count: int) -> Stream:
-    """1-0, 2-0, ..."""
+    """Return a stream with the entries 1-0 to `count`-0."""
     stream = Stream()
     for number in range(1, count + 1):
         append(stream, number * MS, b"f", b"%d" % number)
@@ -33,7 +33,7 @@ def numbers(ids: list[int]) -> list[int]:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_a_stream_holds_what_a_dict_would(seed: int) -> None:
+def test_stream_matches_dict_model(seed: int) -> None:
     rng = Random(seed)
     stream = Stream()
     model: dict[int, Entry] = {}
@@ -74,7 +74,7 @@ def test_a_stream_holds_what_a_dict_would(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_trimming_spares_what_groups_need(seed: int) -> None:
+def test_trimming_keeps_entries_that_groups_reference(seed: int) -> None:
     rng = Random(seed)
     for _ in range(100):
         count = rng.randrange(1, 30)
@@ -95,7 +95,7 @@ def test_trimming_spares_what_groups_need(seed: int) -> None:
         left = numbers(stream.range(0, ID_MAX)[0])
         assert deleted == count - len(left) <= count - length
         assert stream.max_deleted_id == 0
-        # What went is what may go, from the start on; all of it but the prefix is said to be `apart`.
+        # The oldest eligible entries were deleted, and `apart` lists those that did not form a prefix.
         gone = free[:deleted]
         assert left == [number for number in range(1, count + 1) if number not in gone]
         assert {*gone} - {*numbers(apart)} == {*range(1, deleted - len(apart) + 1)}
@@ -111,17 +111,17 @@ def test_approximate_trimming_takes_whole_blocks_up_to_the_limit() -> None:
     assert numbers(stream.range(0, ID_MAX)[0]) == [*range(16, 24)]
 
 
-def test_a_block_ends_where_one_of_redis_ends() -> None:
-    """So that XTRIM ~ deletes what it deletes there."""
+def test_block_boundaries_match_redis() -> None:
+    """Matching boundaries make XTRIM ~ delete the same entries as in Redis."""
     stream = Stream()
     for number in range(1, 200):
         append(stream, number * MS, b"field", b"x" * 30)
-    # 200 bytes: a head of 19 bytes, and four entries of 40 and some; no other fits.
+    # 200 bytes hold a 19-byte header and four entries of just over 40 bytes.
     assert [len(block) for _, block in stream.packed_blocks()][:2] == [182, 182]
     assert len(stream.block_ids()) == 50
 
 
-def test_a_block_opened_again_goes_on_where_it_was() -> None:
+def test_packed_block_can_be_reopened_for_appending() -> None:
     stream = filled(3)
     stream.pack_open_blocks()
     append(stream, 4 * MS, b"g", b"new")
@@ -131,7 +131,7 @@ def test_a_block_opened_again_goes_on_where_it_was() -> None:
 
 
 @pytest.mark.parametrize("damage", range(6, 60))
-def test_a_changed_byte_of_a_block_gives_an_error_or_a_block_that_holds_together(damage: int) -> None:
+def test_corrupted_block_gives_error_or_consistent_block(damage: int) -> None:
     entries: list[Entry] = [(b"f", b"1"), (b"f", b"two"), (b"g", b"x", b"h", b"500")]
     blob = bytearray(OpenBlock(5 * MS, [5 * MS, 6 * MS, 6 * MS + 1], entries).packed())
     for bits in (1, 2, 128, 255):
@@ -146,7 +146,7 @@ def test_a_changed_byte_of_a_block_gives_an_error_or_a_block_that_holds_together
             listpack.decode(block)
 
 
-def test_deleted_entries_of_redis_are_left_out() -> None:
+def test_entries_flagged_as_deleted_by_redis_are_skipped() -> None:
     texts = [b"1", b"1", b"1", b"f", b"0", b"3", b"0", b"0", b"gone", b"4", b"2", b"1", b"0", b"here", b"4"]
     block, ids = validate_block(7 * MS, listpack.encode(texts))
     assert block is not None
@@ -154,7 +154,7 @@ def test_deleted_entries_of_redis_are_left_out() -> None:
     assert ids == [8 * MS]
 
 
-def test_the_lag_is_told_only_where_it_is_known() -> None:
+def test_lag_is_reported_only_when_known() -> None:
     stream = filled(10)
     group = Group(0, 0)
     stream.advance(group, [MS, 2 * MS])
@@ -168,7 +168,7 @@ def test_the_lag_is_told_only_where_it_is_known() -> None:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_pending_entries_are_in_order_whoever_has_them(seed: int) -> None:
+def test_pending_entries_are_ordered_across_consumers(seed: int) -> None:
     rng = Random(seed)
     group = Group(0)
     consumers = [group.add_consumer(name, 0) for name in (b"a", b"b", b"c")]

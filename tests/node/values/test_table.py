@@ -1,4 +1,4 @@
-"""Tables behave as dicts, keep their laws, and their scans miss nothing that was there all the time."""
+"""Tables behave like dicts, and a scan returns every key that is present throughout."""
 
 from __future__ import annotations
 
@@ -21,19 +21,19 @@ from pyredis_cluster.node.values.table import (
 
 
 class Scan:
-    """An iteration that runs while the table changes, and what it must return."""
+    """A scan in progress, and the bounds on what it must return."""
 
     def __init__(self, present: set[bytes]) -> None:
         self.cursor = 0
         self.kept = set(present)
-        """Keys that were there at its start and were never removed since."""
+        """The keys that have been present since the scan started."""
         self.ever = set(present)
-        """Keys that were there at some moment since its start."""
+        """The keys that have been present at any time since the scan started."""
         self.seen: set[bytes] = set()
 
 
 class TableMachine(RuleBasedStateMachine):
-    """A table and a dict under the same operations, with any number of scans running beside them."""
+    """Applies the same operations to a table and a dict, with concurrent scans."""
 
     scans = Bundle("scans")
 
@@ -82,7 +82,7 @@ class TableMachine(RuleBasedStateMachine):
         return scan
 
     @rule(scan=scans, count=st.sampled_from([1, 10, 100]))
-    def go_on(self, scan: Scan, count: int) -> None:
+    def continue_scan(self, scan: Scan, count: int) -> None:
         if scan not in self.running:
             return
         scan.cursor, items = self.table.scan(scan.cursor, count)
@@ -96,14 +96,14 @@ class TableMachine(RuleBasedStateMachine):
     @rule(scan=consumes(scans))
     def run_to_the_end(self, scan: Scan) -> None:
         while scan in self.running:
-            self.go_on(scan, 50)
+            self.continue_scan(scan, 50)
 
     def _finish(self, scan: Scan) -> None:
         self.running.remove(scan)
         assert scan.kept <= scan.seen <= scan.ever
 
     @invariant()
-    def laws_hold(self) -> None:
+    def invariants_hold(self) -> None:
         if hasattr(self, "table"):
             self.table._check()
             assert len(self.table) == len(self.model)
@@ -115,7 +115,7 @@ TestTable = TableMachine.TestCase
 TestTable.settings = settings(max_examples=40, stateful_step_count=25)
 
 
-def test_a_dict_turns_into_a_table_past_the_bound() -> None:
+def test_dict_turns_into_a_table_past_the_bound() -> None:
     entries: dict[bytes, int] = {b"%d" % number: number for number in range(DICT_MAX_ENTRIES)}
     assert table_if_large(entries) is entries
     entries[b"one more"] = 1
@@ -125,12 +125,12 @@ def test_a_dict_turns_into_a_table_past_the_bound() -> None:
     assert table_if_large(table) is table
 
 
-def test_a_dict_is_scanned_whole_whatever_the_cursor() -> None:
+def test_dict_is_scanned_whole_whatever_the_cursor() -> None:
     entries: dict[bytes, int] = {b"a": 1, b"b": 2}
     assert scan_step(entries, 12345, 1) == (0, [(b"a", 1), (b"b", 2)])
 
 
-def test_a_scan_of_an_emptied_table_is_bounded_and_ends() -> None:
+def test_scan_of_an_emptied_table_is_bounded_and_ends() -> None:
     table: Table[int] = Table({b"%d" % number: number for number in range(100_000)})
     for number in range(100_000):
         del table[b"%d" % number]
@@ -145,7 +145,7 @@ def test_a_scan_of_an_emptied_table_is_bounded_and_ends() -> None:
 
 
 @pytest.mark.parametrize("size", [3, 40, 3000])
-def test_every_key_is_as_likely_as_any_other(size: int) -> None:
+def test_random_key_is_uniform(size: int) -> None:
     rng = Random(7)
     mapping = table_if_large({b"k%d" % number: number for number in range(size)})
     draws = 20 * size
@@ -155,7 +155,7 @@ def test_every_key_is_as_likely_as_any_other(size: int) -> None:
     assert chi_squared < size + 6 * (2 * size) ** 0.5
 
 
-def test_a_random_key_of_nothing_is_an_error() -> None:
+def test_random_key_of_empty_mapping_raises() -> None:
     for empty in ({}, Table[int]()):
         with pytest.raises(KeyError):
             random_key(empty, Random(1))

@@ -10,7 +10,7 @@ from pyredis_cluster.node.version import REDIS_VERSION
 
 
 def secure(node: Any, password: str = "secret") -> Any:
-    """A client that connected while a password was set."""
+    """Set a password and return a new, unauthenticated client."""
     node.server.config.set({"requirepass": password})
     client = node.connect()
     client.authenticated = False
@@ -18,7 +18,7 @@ def secure(node: Any, password: str = "secret") -> Any:
     return client
 
 
-def test_ping_answers_pong_or_its_argument(node: Any) -> None:
+def test_ping_returns_pong_or_its_argument(node: Any) -> None:
     assert node.run(b"PING") == b"+PONG\r\n"
     assert node.ask("PING", "hi") == b"hi"
     assert node.error("PING", "a", "b") == "ERR wrong number of arguments for 'ping' command"
@@ -37,7 +37,7 @@ def test_select_changes_the_database(node: Any) -> None:
     assert node.error("SELECT", "x") == "ERR value is not an integer or out of range"
 
 
-def test_hello_tells_about_the_server_and_switches_the_protocol(node: Any) -> None:
+def test_hello_returns_server_info_and_switches_protocol(node: Any) -> None:
     assert node.ask("HELLO")[:4] == [b"server", b"redis", b"version", REDIS_VERSION.encode()]
     facts = node.ask("HELLO", 3, "SETNAME", "worker")
     assert facts[b"proto"] == 3
@@ -62,12 +62,12 @@ def test_hello_tells_about_the_server_and_switches_the_protocol(node: Any) -> No
         ),
     ],
 )
-def test_hello_refuses_bad_options(node: Any, args: tuple[str, ...], text: str) -> None:
+def test_hello_rejects_bad_options(node: Any, args: tuple[str, ...], text: str) -> None:
     assert node.error("HELLO", *args) == text
     assert node.client.resp.version == 2
 
 
-def test_a_password_is_needed_until_it_was_given(node: Any) -> None:
+def test_commands_require_auth_when_password_is_set(node: Any) -> None:
     client = secure(node)
     assert str(node.ask("GET", "k", client=client)) == "NOAUTH Authentication required."
     assert str(node.ask("AUTH", "wrong", client=client)).startswith("WRONGPASS invalid username-password pair")
@@ -89,14 +89,14 @@ def test_auth_without_a_password_set_is_an_error(node: Any) -> None:
     assert node.error("AUTH", "a", "b", "c") == "ERR syntax error"
 
 
-def test_nobody_has_to_log_in_once_the_password_is_gone(node: Any) -> None:
+def test_removing_the_password_authenticates_existing_clients(node: Any) -> None:
     client = secure(node)
     node.server.clients[client.id] = client
     node.server.config.set({"requirepass": ""})
     assert node.ask("GET", "k", client=client) is None
 
 
-def test_reset_makes_a_connection_like_new(node: Any) -> None:
+def test_reset_restores_connection_defaults(node: Any) -> None:
     node.ask("HELLO", 3, "SETNAME", "worker")
     node.ask("SELECT", 2)
     node.ask("WATCH", "k")
@@ -116,5 +116,5 @@ def test_reset_logs_out(node: Any) -> None:
     assert str(node.ask("GET", "k", client=client)) == "NOAUTH Authentication required."
 
 
-def test_quit_says_ok(node: Any) -> None:
+def test_quit_returns_ok(node: Any) -> None:
     assert node.run(b"QUIT") == b"+OK\r\n"

@@ -1,4 +1,4 @@
-"""The CLIENT container, with real socket pairs as connections."""
+"""CLIENT subcommands, tested over socket pairs."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from pyredis_cluster.node.networking.connection import Connection
 
 
 class Peers:
-    """Connected clients of a node and the other ends of their sockets."""
+    """Clients connected to a node, and the remote ends of their sockets."""
 
     def __init__(self, node: Any) -> None:
         self.node = node
@@ -20,7 +20,7 @@ class Peers:
         self.port = 50000
 
     def connect(self) -> Client:
-        """connect() -> a client with a connection, from 127.0.0.1 and a port of its own."""
+        """Connect a client from a unique port on 127.0.0.1."""
         ours, theirs = socket.socketpair()
         ours.setblocking(False)
         theirs.settimeout(1)
@@ -32,7 +32,7 @@ class Peers:
         return connection.client
 
     def close(self) -> None:
-        """close() ends what is still open."""
+        """Close all remaining sockets."""
         for client in [*self.node.server.clients.values()]:
             assert client.connection is not None
             client.connection.close("test")
@@ -73,7 +73,7 @@ def test_setinfo_keeps_library_name_and_version(node: Any) -> None:
     assert "lib-ver cannot contain spaces" in node.error("CLIENT", "SETINFO", "lib-ver", "a b")
 
 
-def test_info_tells_the_state_of_the_connection(node: Any) -> None:
+def test_info_reports_connection_state(node: Any) -> None:
     node.ask("SELECT", 3)
     node.advance(2500)
     shown = fields(node.ask("CLIENT", "INFO"))
@@ -114,7 +114,7 @@ def test_kill_closes_by_address_and_by_filters(node: Any, peers: Peers) -> None:
     assert not node.server.clients
 
 
-def test_a_client_that_kills_itself_gets_the_answer_first(node: Any, peers: Peers) -> None:
+def test_client_that_kills_itself_receives_the_reply_first(node: Any, peers: Peers) -> None:
     client = peers.connect()
     assert node.ask("CLIENT", "KILL", "ID", client.id, client=client) == 0
     peers.sockets[0].sendall(b"CLIENT KILL ID %d SKIPME no\r\nPING\r\n" % client.id)
@@ -137,11 +137,11 @@ def test_a_client_that_kills_itself_gets_the_answer_first(node: Any, peers: Peer
         (("ID", "1", "TYPE"), "ERR syntax error"),
     ],
 )
-def test_kill_refuses_bad_filters(node: Any, options: tuple[str, ...], text: str) -> None:
+def test_kill_rejects_bad_filters(node: Any, options: tuple[str, ...], text: str) -> None:
     assert node.error("CLIENT", "KILL", *options) == text
 
 
-def test_kill_spares_who_came_within_maxage(node: Any, peers: Peers) -> None:
+def test_kill_maxage_spares_younger_connections(node: Any, peers: Peers) -> None:
     old, _ = peers.connect(), peers.connect()
     old.created_ns -= 60 * 10**9
     assert node.ask("CLIENT", "KILL", "MAXAGE", "61") == 0
@@ -174,7 +174,7 @@ def test_kill_spares_who_came_within_maxage(node: Any, peers: Peers) -> None:
         ("NAME a DB 3", ""),
     ],
 )
-def test_list_shows_who_passes_all_filters(node: Any, peers: Peers, filters: str, names: str) -> None:
+def test_list_applies_all_filters(node: Any, peers: Peers, filters: str, names: str) -> None:
     first, second = peers.connect(), peers.connect()
     node.ask("CLIENT", "SETNAME", "a", client=first)
     node.ask("CLIENT", "SETINFO", "LIB-NAME", "lib", client=first)
@@ -185,7 +185,7 @@ def test_list_shows_who_passes_all_filters(node: Any, peers: Peers, filters: str
     assert " ".join(fields(line)["name"] for line in lines) == names
 
 
-def test_ids_are_one_filter_of_many(node: Any, peers: Peers) -> None:
+def test_id_filter_combines_with_other_filters(node: Any, peers: Peers) -> None:
     ids = [peers.connect().id for _ in range(3)]
     lines = node.ask("CLIENT", "LIST", "ID", ids[2], ids[0], 999, "SKIPME", "no").splitlines()
     assert [int(fields(line)["id"]) for line in lines] == [ids[0], ids[2]]
@@ -215,7 +215,7 @@ def test_no_evict_and_no_touch_are_shown_as_flags(node: Any) -> None:
     assert node.error("CLIENT", "NO-EVICT", "x") == "ERR syntax error"
 
 
-def test_pause_holds_commands_back_until_unpause(node: Any) -> None:
+def test_pause_delays_commands_until_unpause(node: Any) -> None:
     operator = node.connect()
     assert node.run(b"CLIENT", b"PAUSE", b"100000", b"WRITE", client=operator) == b"+OK\r\n"
     assert node.ask("GET", "k") is None
@@ -234,7 +234,7 @@ def test_pause_holds_commands_back_until_unpause(node: Any) -> None:
         (("1", "x"), "ERR CLIENT PAUSE mode must be WRITE or ALL"),
     ],
 )
-def test_pause_refuses_bad_arguments(node: Any, args: tuple[str, ...], text: str) -> None:
+def test_pause_rejects_bad_arguments(node: Any, args: tuple[str, ...], text: str) -> None:
     assert node.error("CLIENT", "PAUSE", *args) == text
 
 

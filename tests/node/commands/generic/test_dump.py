@@ -38,7 +38,7 @@ def test_restore_makes_a_key_with_the_same_dump(node: Any, command: tuple[str, .
     assert node.ask("TYPE", "copy") == node.ask("TYPE", command[1])
 
 
-def test_the_log_names_the_encoding_of_a_payload_that_is_no_value(node: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_corrupt_payload_logs_its_encoding(node: Any, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(1, "pyredis")
     assert node.error("RESTORE", "k", 0, payload(b"\x11\x03abc")) == "ERR Bad data format"
     assert "Zset listpack integrity check failed" in caplog.text
@@ -48,14 +48,14 @@ def test_dump_of_a_missing_key_is_null(node: Any) -> None:
     assert node.ask("DUMP", "none") is None
 
 
-def test_restore_refuses_a_key_that_exists_unless_told_to_replace(node: Any) -> None:
+def test_restore_requires_replace_for_existing_key(node: Any) -> None:
     node.ask("SET", "a", "1")
     dumped = node.ask("DUMP", "a")
     assert node.error("RESTORE", "a", 0, dumped) == "BUSYKEY Target key name already exists."
     assert node.ask("RESTORE", "a", 0, dumped, "REPLACE") == b"OK"
 
 
-def test_restore_with_a_relative_time_to_live_propagates_the_absolute_one(node: Any) -> None:
+def test_restore_with_a_relative_ttl_propagates_the_absolute_one(node: Any) -> None:
     node.ask("SET", "a", "1")
     dumped = node.ask("DUMP", "a")
     node.propagated()
@@ -103,12 +103,12 @@ def test_restore_takes_idletime_or_freq(node: Any) -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"foobar", payload(b"\x00\x01a", version=99), payload(b"\x00\x01a")[:-1] + b"?"])
-def test_restore_refuses_a_wrong_footer(node: Any, data: bytes) -> None:
+def test_restore_rejects_a_wrong_footer(node: Any, data: bytes) -> None:
     assert node.error("RESTORE", "a", 0, data) == "ERR DUMP payload version or checksum are wrong"
 
 
 @pytest.mark.parametrize("body", [b"", b"\x00", b"\x00\x05ab", b"\x00\x01ab", b"\x02\x00", b"\x63\x01a", b"\x10\x01a"])
-def test_restore_refuses_bad_data_under_a_good_footer(node: Any, body: bytes) -> None:
+def test_restore_rejects_bad_data_with_valid_footer(node: Any, body: bytes) -> None:
     assert node.error("RESTORE", "a", 0, payload(body)) == "ERR Bad data format"
     assert node.ask("EXISTS", "a") == 0
 
@@ -118,11 +118,11 @@ def test_restore_takes_payloads_of_version_11(node: Any) -> None:
     assert node.ask("GET", "a") == b"v"
 
 
-# -- MIGRATE
+# MIGRATE
 
 
 class Target:
-    """A node that takes connections one after the other: answers each command by `answer`, and keeps it."""
+    """A fake MIGRATE target. It serves one connection at a time, records commands and replies using `answer`."""
 
     def __init__(self, answer: Any) -> None:
         self.answer = answer
@@ -157,13 +157,13 @@ class Target:
 
 @contextmanager
 def target(answer: Any = lambda command: b"+OK\r\n") -> Iterator[Target]:
-    made = Target(answer)
+    server = Target(answer)
     try:
-        yield made
+        yield server
     finally:
-        made.listener.shutdown(socket.SHUT_RDWR)
-        made.listener.close()
-        made.thread.join(5)
+        server.listener.shutdown(socket.SHUT_RDWR)
+        server.listener.close()
+        server.thread.join(5)
 
 
 @pytest.fixture
@@ -178,10 +178,10 @@ def filled(node: Any) -> Iterator[Any]:
 def test_migrate_moves_keys_in_one_round_trip_and_propagates_their_deletion(filled: Any) -> None:
     expected = {name: filled.ask("DUMP", name) for name in ("list", "hash")}
     filled.server.keyspace.databases[0].set_expiry(b"hash", filled.server.clock.now_ms + 700)
-    with target() as there:
-        arguments = ("MIGRATE", "127.0.0.1", there.port, "", 3, 5000, "REPLACE", "KEYS", "list", "none", "hash")
+    with target() as remote:
+        arguments = ("MIGRATE", "127.0.0.1", remote.port, "", 3, 5000, "REPLACE", "KEYS", "list", "none", "hash")
         assert filled.ask(*arguments) == b"OK"
-        assert there.commands == [
+        assert remote.commands == [
             [b"SELECT", b"3"],
             [b"RESTORE", b"list", b"0", expected["list"], b"REPLACE"],
             [b"RESTORE", b"hash", b"700", expected["hash"], b"REPLACE"],
@@ -192,29 +192,29 @@ def test_migrate_moves_keys_in_one_round_trip_and_propagates_their_deletion(fill
 
 
 def test_migrate_with_copy_keeps_the_keys(filled: Any) -> None:
-    with target() as there:
-        assert filled.ask("MIGRATE", "127.0.0.1", there.port, "list", 0, 5000, "COPY") == b"OK"
+    with target() as remote:
+        assert filled.ask("MIGRATE", "127.0.0.1", remote.port, "list", 0, 5000, "COPY") == b"OK"
         filled.server.migrate_links.close()
     assert filled.ask("EXISTS", "list") == 1
     assert filled.propagated() == []
 
 
 def test_migrate_takes_any_timeout(filled: Any) -> None:
-    with target() as there:
-        assert filled.ask("MIGRATE", "127.0.0.1", there.port, "list", 0, 1 << 62) == b"OK"
+    with target() as remote:
+        assert filled.ask("MIGRATE", "127.0.0.1", remote.port, "list", 0, 1 << 62) == b"OK"
         filled.server.migrate_links.close()
 
 
-def test_migrate_of_missing_keys_is_nokey_and_connects_nowhere(filled: Any) -> None:
+def test_migrate_of_missing_keys_returns_nokey_without_connecting(filled: Any) -> None:
     assert filled.ask("MIGRATE", "127.0.0.1", 1, "none", 0, 5000) == b"NOKEY"
 
 
 def test_migrate_reuses_its_connection_and_selects_once(filled: Any) -> None:
-    with target() as there:
+    with target() as remote:
         for name in ("list", "hash"):
-            filled.ask("MIGRATE", "127.0.0.1", there.port, name, 0, 5000)
-        assert there.connections == 1
-        assert [command[0] for command in there.commands] == [b"SELECT", b"RESTORE", b"RESTORE"]
+            filled.ask("MIGRATE", "127.0.0.1", remote.port, name, 0, 5000)
+        assert remote.connections == 1
+        assert [command[0] for command in remote.commands] == [b"SELECT", b"RESTORE", b"RESTORE"]
         filled.advance(10_001)
         filled.server.migrate_links.drop_idle()
         assert len(filled.server.migrate_links) == 0
@@ -225,50 +225,50 @@ def test_migrate_reuses_its_connection_and_selects_once(filled: Any) -> None:
     [(("AUTH", "secret"), [b"AUTH", b"secret"]), (("AUTH2", "me", "secret"), [b"AUTH", b"me", b"secret"])],
 )
 def test_migrate_authenticates(filled: Any, options: tuple[str, ...], auth: list[bytes]) -> None:
-    with target() as there:
-        filled.ask("MIGRATE", "127.0.0.1", there.port, "list", 0, 5000, *options)
-        assert there.commands[0] == auth
+    with target() as remote:
+        filled.ask("MIGRATE", "127.0.0.1", remote.port, "list", 0, 5000, *options)
+        assert remote.commands[0] == auth
         filled.server.migrate_links.close()
 
 
-def test_migrate_keeps_the_keys_that_the_target_refused(filled: Any) -> None:
+def test_migrate_keeps_the_keys_that_the_target_rejected(filled: Any) -> None:
     def answer(command: list[bytes]) -> bytes:
         return b"-BUSYKEY Target key name already exists.\r\n" if command[1] == b"hash" else b"+OK\r\n"
 
-    with target(answer) as there:
-        error = filled.error("MIGRATE", "127.0.0.1", there.port, "", 0, 5000, "KEYS", "hash", "list")
+    with target(answer) as remote:
+        error = filled.error("MIGRATE", "127.0.0.1", remote.port, "", 0, 5000, "KEYS", "hash", "list")
         filled.server.migrate_links.close()
     assert error == "ERR Target instance replied with error: BUSYKEY Target key name already exists."
     assert filled.ask("EXISTS", "hash", "list") == 1
     assert filled.propagated() == [[b"DEL", b"list"]]
 
 
-def test_migrate_deletes_what_was_acknowledged_before_the_connection_was_lost(filled: Any) -> None:
+def test_migrate_deletes_keys_acknowledged_before_connection_loss(filled: Any) -> None:
     def answer(command: list[bytes]) -> bytes | None:
         return None if command[1] == b"hash" else b"+OK\r\n"
 
-    with target(answer) as there:
-        error = filled.error("MIGRATE", "127.0.0.1", there.port, "", 0, 5000, "KEYS", "list", "hash")
+    with target(answer) as remote:
+        error = filled.error("MIGRATE", "127.0.0.1", remote.port, "", 0, 5000, "KEYS", "list", "hash")
     assert error == "IOERR error or timeout reading to target instance"
     assert filled.ask("EXISTS", "list") == 0
     assert filled.ask("EXISTS", "hash") == 1
 
 
-def test_migrate_connects_anew_when_the_cached_connection_is_dead(filled: Any) -> None:
-    with target() as there:
-        filled.ask("MIGRATE", "127.0.0.1", there.port, "list", 0, 5000)
-        link = filled.server.migrate_links.get(("127.0.0.1", there.port), 1000)
+def test_migrate_reconnects_when_cached_connection_is_dead(filled: Any) -> None:
+    with target() as remote:
+        filled.ask("MIGRATE", "127.0.0.1", remote.port, "list", 0, 5000)
+        link = filled.server.migrate_links.get(("127.0.0.1", remote.port), 1000)
         link.connection._sock.shutdown(socket.SHUT_RDWR)
-        assert filled.ask("MIGRATE", "127.0.0.1", there.port, "hash", 0, 5000) == b"OK"
-        assert there.connections == 2
+        assert filled.ask("MIGRATE", "127.0.0.1", remote.port, "hash", 0, 5000) == b"OK"
+        assert remote.connections == 2
         filled.server.migrate_links.close()
 
 
 def test_migrate_times_out_on_a_silent_target(filled: Any) -> None:
-    with target(lambda command: b"") as there:
-        error = filled.error("MIGRATE", "127.0.0.1", there.port, "list", 0, 20)
+    with target(lambda command: b"") as remote:
+        error = filled.error("MIGRATE", "127.0.0.1", remote.port, "list", 0, 20)
         assert error == "IOERR error or timeout reading to target instance"
-        assert there.connections == 1
+        assert remote.connections == 1
     assert filled.ask("EXISTS", "list") == 1
 
 
@@ -307,5 +307,5 @@ def test_migrate_checks_its_arguments(node: Any, arguments: tuple[str, ...], err
         (b"migrate h 1 k 0 9 keys a", []),
     ],
 )
-def test_migrate_s_keys_are_found(line: bytes, positions: list[int]) -> None:
+def test_migrate_key_positions(line: bytes, positions: list[int]) -> None:
     assert find_keys([b"" if word == b"-" else word for word in line.split()]) == positions

@@ -1,4 +1,4 @@
-"""EXPIRE, TTL and PERSIST: times, conditions, what is propagated, and what a replica may not do."""
+"""The EXPIRE and TTL families and PERSIST: conditions, propagation and behavior on replicas."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from tests.support.node import Node
 
 
-def test_the_four_forms_set_the_same_time(node: Node) -> None:
+def test_four_forms_set_the_same_time(node: Node) -> None:
     now_ms = node.server.clock.now_ms
     expected = []
     for command, time in (
@@ -31,7 +31,7 @@ def test_the_four_forms_set_the_same_time(node: Node) -> None:
 
 
 @pytest.mark.parametrize("command", ["TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME"])
-def test_no_key_is_minus_two_and_no_time_minus_one(node: Node, command: str) -> None:
+def test_ttl_is_minus_two_for_missing_key_and_minus_one_without_expiry(node: Node, command: str) -> None:
     assert node.ask(command, "k") == -2
     node.ask("SET", "k", "v")
     assert node.ask(command, "k") == -1
@@ -45,13 +45,13 @@ def test_seconds_are_rounded_to_the_nearest(node: Node) -> None:
 
 
 @pytest.mark.parametrize("command", ["EXPIRE", "PEXPIRE", "EXPIREAT", "PEXPIREAT", "PERSIST"])
-def test_a_missing_key_answers_zero(node: Node, command: str) -> None:
+def test_missing_key_returns_zero(node: Node, command: str) -> None:
     args = [] if command == "PERSIST" else [10]
     assert node.ask(command, "none", *args) == 0
     assert node.propagated() == []
 
 
-def test_a_time_that_has_passed_deletes_and_propagates_the_deletion(node: Node) -> None:
+def test_past_expiry_time_deletes_key_and_propagates_deletion(node: Node) -> None:
     for command, time in (("EXPIRE", 0), ("PEXPIRE", -5), ("EXPIREAT", 1), ("PEXPIREAT", 1)):
         node.ask("SET", "k", "v")
         node.propagated()
@@ -65,7 +65,7 @@ def test_a_time_that_has_passed_deletes_and_propagates_the_deletion(node: Node) 
 
 
 @pytest.mark.parametrize("policy", [ExpiryPolicy.HIDE, ExpiryPolicy.IGNORE])
-def test_a_replica_never_deletes_on_its_own(node: Node, policy: ExpiryPolicy) -> None:
+def test_replica_never_deletes_on_its_own(node: Node, policy: ExpiryPolicy) -> None:
     node.ask("SET", "k", "v")
     node.server.keyspace.expiry_policy = policy
     assert node.ask("PEXPIREAT", "k", 1) == 1
@@ -75,7 +75,7 @@ def test_a_replica_never_deletes_on_its_own(node: Node, policy: ExpiryPolicy) ->
     assert node.client.db.get_raw(b"k") == b"v"
 
 
-def test_an_expired_key_is_deleted_by_who_meets_it_and_propagated_once(node: Node) -> None:
+def test_expired_key_is_deleted_on_access_and_propagated_once(node: Node) -> None:
     node.ask("SET", "k", "v", "PX", 100)
     node.advance(99)
     assert node.ask("GET", "k") == b"v"
@@ -132,7 +132,7 @@ def test_times_out_of_range_name_the_command(node: Node, command: str, time: int
     assert node.ask("TTL", "k") == -1
 
 
-def test_persist_drops_the_time(node: Node) -> None:
+def test_persist_removes_ttl(node: Node) -> None:
     node.ask("SET", "k", "v", "EX", 10)
     node.propagated()
     assert node.ask("PERSIST", "k") == 1
@@ -141,7 +141,7 @@ def test_persist_drops_the_time(node: Node) -> None:
     assert node.propagated() == [[b"PERSIST", b"k"]]
 
 
-def test_a_changed_time_fails_a_watch(node: Node) -> None:
+def test_changing_ttl_fails_watch(node: Node) -> None:
     node.ask("SET", "k", "v")
     node.ask("WATCH", "k")
     node.ask("EXPIRE", "k", 10, client=node.connect())

@@ -1,4 +1,4 @@
-"""Commands on keys of any type: DEL, EXISTS, RENAME, COPY, MOVE and their kin."""
+"""DEL, EXISTS, RENAME, COPY, MOVE and other commands on keys of any type."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def read(node: Node, kind: str, key: str) -> object:
 
 
 @pytest.mark.parametrize("command", ["DEL", "UNLINK"])
-def test_removing_counts_the_keys_that_were_there(node: Node, command: str) -> None:
+def test_del_and_unlink_count_existing_keys(node: Node, command: str) -> None:
     node.ask("MSET", "a", "1", "b", "2", "c", "3")
     assert node.ask(command, "a", "none", "b", "a") == 2
     assert node.ask("DBSIZE") == 1
@@ -41,7 +41,7 @@ def test_removing_counts_the_keys_that_were_there(node: Node, command: str) -> N
     assert node.propagated()[1:] == [[command.encode(), b"a", b"none", b"b", b"a"]]
 
 
-def test_an_expired_key_is_not_counted_as_removed(node: Node) -> None:
+def test_expired_key_is_not_counted_as_removed(node: Node) -> None:
     node.ask("SET", "k", "v", "PX", 10)
     node.advance(10)
     assert node.ask("DEL", "k") == 0
@@ -55,7 +55,7 @@ def test_lazyfree_lazy_user_del_makes_del_an_unlink(node: Node) -> None:
     assert node.server.reclaimer.lazy_free.pending == 1
 
 
-def test_exists_and_touch_count_a_key_as_often_as_it_is_named(node: Node) -> None:
+def test_exists_and_touch_count_duplicate_keys(node: Node) -> None:
     node.ask("MSET", "a", "1", "b", "2")
     for command in ("EXISTS", "TOUCH"):
         assert node.ask(command, "a", "a", "none", "b") == 3
@@ -84,7 +84,7 @@ def test_type_rename_copy_and_move_work_for_each_type(node: Node, kind: str) -> 
 
 
 @pytest.mark.parametrize("kind", ["hash", "list", "set", "zset"])
-def test_a_copy_is_independent(node: Node, kind: str) -> None:
+def test_copy_is_independent(node: Node, kind: str) -> None:
     node.ask(*WRITERS[kind])
     node.ask("COPY", "k", "copy")
     before = read(node, kind, "copy")
@@ -94,11 +94,11 @@ def test_a_copy_is_independent(node: Node, kind: str) -> None:
     assert read(node, kind, "copy") == before
 
 
-def test_type_of_nothing(node: Node) -> None:
+def test_type_of_missing_key_is_none(node: Node) -> None:
     assert node.run(b"TYPE", b"k") == b"+none\r\n"
 
 
-def test_rename_replaces_the_target_and_its_time(node: Node) -> None:
+def test_rename_replaces_target_and_its_ttl(node: Node) -> None:
     node.ask("SET", "a", "1")
     node.ask("SET", "b", "2", "EX", 100)
     node.propagated()
@@ -173,7 +173,7 @@ def test_move_spares_an_existing_target(node: Node) -> None:
     assert node.ask("MOVE", "a", 2) == 1
 
 
-def test_randomkey_is_fair_and_never_expired(node: Node) -> None:
+def test_randomkey_returns_any_unexpired_key(node: Node) -> None:
     assert node.ask("RANDOMKEY") is None
     node.ask("MSET", "a", "1", "b", "2", "c", "3")
     assert {node.ask("RANDOMKEY") for _ in range(100)} == {b"a", b"b", b"c"}

@@ -1,4 +1,4 @@
-"""OBJECT tells the encodings that Redis would use, and how keys are used."""
+"""OBJECT reports Redis's encodings and each key's access metadata."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ def test_encodings_of_strings(node: Node, value: str, encoding: bytes) -> None:
     assert node.ask("OBJECT", "ENCODING", "k") == encoding
 
 
-def test_what_is_not_there_is_null(node: Node) -> None:
+def test_missing_key_returns_null(node: Node) -> None:
     for subcommand in ("ENCODING", "REFCOUNT", "IDLETIME", "FREQ"):
         assert node.ask("OBJECT", subcommand, "none") is None
 
 
-def test_idle_times_are_noted_once_somebody_asks_and_frequencies_with_a_policy(node: Node) -> None:
+def test_idletime_tracking_starts_on_demand_and_freq_needs_lfu_policy(node: Node) -> None:
     node.ask("SET", "k", "v")
     assert node.ask("OBJECT", "REFCOUNT", "k") == 1
     node.ask("OBJECT", "IDLETIME", "k")
@@ -49,7 +49,7 @@ def test_help_and_unknown_subcommands(node: Node) -> None:
     assert node.error("OBJECT", "ENCODING") == "ERR wrong number of arguments for 'object|encoding' command"
 
 
-def test_small_integers_are_shared_however_they_came(node: Node) -> None:
+def test_small_integers_are_shared_regardless_of_command(node: Node) -> None:
     node.ask("SET", "k", "1234")
     node.ask("MSET", "l", "0", "m", "9999")
     for key, text in ((b"k", b"1234"), (b"l", b"0"), (b"m", b"9999")):

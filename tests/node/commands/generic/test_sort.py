@@ -1,4 +1,4 @@
-"""SORT: orders, patterns, limits, STORE, the rules of a cluster, and which keys it names."""
+"""SORT: ordering, patterns, LIMIT, STORE, cluster restrictions and key positions."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from hypothesis import strategies as st
 if TYPE_CHECKING:
     from tests.support.node import Node
 
-NO_NUMBER = "ERR One or more scores can't be converted into double"
-NOT_HERE = "ERR {} option of SORT denied in Cluster mode when keys formed by the pattern may be in different slots."
+NOT_A_NUMBER = "ERR One or more scores can't be converted into double"
+CROSS_SLOT = "ERR {} option of SORT denied in Cluster mode when keys formed by the pattern may be in different slots."
 
 
-def test_elements_are_ordered_as_numbers_or_as_texts(node: Node) -> None:
+def test_sorts_numerically_or_alphabetically(node: Node) -> None:
     node.ask("RPUSH", "l", 10, 9, 1.5, -3, 10)
     assert node.ask("SORT", "l") == [b"-3", b"1.5", b"9", b"10", b"10"]
     assert node.ask("SORT", "l", "DESC") == [b"10", b"10", b"9", b"1.5", b"-3"]
@@ -25,7 +25,7 @@ def test_elements_are_ordered_as_numbers_or_as_texts(node: Node) -> None:
     assert node.propagated() == [[b"RPUSH", b"l", b"10", b"9", b"1.5", b"-3", b"10"]]
 
 
-def test_equal_numbers_follow_by_their_bytes(node: Node) -> None:
+def test_equal_numbers_are_ordered_by_bytes(node: Node) -> None:
     node.ask("RPUSH", "l", "1.0", "01", "1", "0")
     assert node.ask("SORT", "l") == [b"0", b"01", b"1", b"1.0"]
     assert node.ask("SORT", "l", "DESC") == [b"1.0", b"1", b"01", b"0"]
@@ -33,19 +33,19 @@ def test_equal_numbers_follow_by_their_bytes(node: Node) -> None:
 
 
 @pytest.mark.parametrize("element", [b"x", b"1x", b" ", b"1 ", b"nan", b"1_0", b"1e999"])
-def test_what_is_no_number_is_refused(node: Node, element: bytes) -> None:
+def test_non_numeric_elements_are_rejected(node: Node, element: bytes) -> None:
     node.ask("RPUSH", "l", "1", element)
-    assert node.error("SORT", "l") == NO_NUMBER
-    assert node.error("SORT", "l", "STORE", "other") == NO_NUMBER
+    assert node.error("SORT", "l") == NOT_A_NUMBER
+    assert node.error("SORT", "l", "STORE", "other") == NOT_A_NUMBER
     assert node.ask("EXISTS", "other") == 0
 
 
-def test_numbers_are_read_as_c_reads_them(node: Node) -> None:
+def test_numbers_are_parsed_like_strtod(node: Node) -> None:
     node.ask("RPUSH", "l", "0x10", "", "\t15", "17\0x", "inf")
     assert node.ask("SORT", "l") == [b"", b"\t15", b"0x10", b"17\0x", b"inf"]
 
 
-def test_other_keys_give_the_order_and_the_reply(node: Node) -> None:
+def test_by_and_get_read_other_keys(node: Node) -> None:
     node.ask("SADD", "e", 1, 2, 3)
     node.ask("MSET", "w_1", 30, "w_2", 20, "w_3", 10, "name_1", "one", "name_2", "two")
     node.ask("HSET", "o_1", "w", 5, "n", "x")
@@ -59,13 +59,13 @@ def test_other_keys_give_the_order_and_the_reply(node: Node) -> None:
     ]
 
 
-def test_an_arrow_without_a_field_belongs_to_the_key(node: Node) -> None:
+def test_arrow_without_a_field_belongs_to_the_key(node: Node) -> None:
     node.ask("RPUSH", "l", 1)
     node.ask("SET", "k_1->", "v")
     assert node.ask("SORT", "l", "GET", "k_*->") == [b"v"]
 
 
-def test_a_constant_pattern_leaves_the_order(node: Node) -> None:
+def test_constant_by_pattern_disables_sorting(node: Node) -> None:
     node.ask("RPUSH", "l", "c", "a", "b")
     node.ask("ZADD", "z", 1, "c", 2, "a", 3, "b")
     for key in ("l", "z"):
@@ -74,7 +74,7 @@ def test_a_constant_pattern_leaves_the_order(node: Node) -> None:
         assert node.ask("SORT", key, "BY", "nosort", "LIMIT", 1, 5) == [b"a", b"b"]
 
 
-def test_a_set_is_stored_in_order_whatever_the_pattern(node: Node) -> None:
+def test_set_is_stored_sorted_even_with_constant_pattern(node: Node) -> None:
     node.ask("SADD", "e", "c", "a", "b")
     assert node.ask("SORT", "e", "BY", "nosort", "STORE", "other") == 3
     assert node.ask("LRANGE", "other", 0, -1) == [b"a", b"b", b"c"]
@@ -83,7 +83,7 @@ def test_a_set_is_stored_in_order_whatever_the_pattern(node: Node) -> None:
 
 @settings(max_examples=30)
 @given(offset=st.integers(-3, 8), count=st.integers(-3, 8), size=st.integers(0, 5))
-def test_limit_cuts_a_range_out(make_node: type[Node], offset: int, count: int, size: int) -> None:
+def test_limit_selects_a_range(make_node: type[Node], offset: int, count: int, size: int) -> None:
     node = make_node()
     elements = [b"%d" % number for number in range(size)]
     if elements:
@@ -94,7 +94,7 @@ def test_limit_cuts_a_range_out(make_node: type[Node], offset: int, count: int, 
     assert node.ask("SORT", "l", "BY", "nosort", "LIMIT", offset, count) == expected
 
 
-def test_limits_may_lie_at_the_ends_of_64_bits(node: Node) -> None:
+def test_limit_accepts_64_bit_extremes(node: Node) -> None:
     node.ask("RPUSH", "l", 2, 1)
     most, least = 2**63 - 1, -(2**63)
     assert node.ask("SORT", "l", "LIMIT", 0, most) == [b"1", b"2"]
@@ -117,7 +117,7 @@ def test_store_makes_a_list_or_deletes_the_key(node: Node) -> None:
     assert node.error("SORT_RO", "l", "STORE", "other") == "ERR syntax error"
 
 
-def test_another_type_is_refused(node: Node) -> None:
+def test_wrong_type_is_rejected(node: Node) -> None:
     node.ask("SET", "s", "v")
     assert node.error("SORT", "s").startswith("WRONGTYPE")
 
@@ -129,9 +129,9 @@ def test_in_a_cluster_patterns_must_stay_in_the_slot_of_the_key(node: Node) -> N
     assert node.ask("SORT", "{a}l", "BY", "{a}w_*", "GET", "{a}w_*", "GET", "#") == [None, b"2", b"5", b"1"]
     assert node.ask("SORT", "{a}l", "BY", "nosort") == [b"1", b"2"]
     for pattern in ("w_*", "*{a}", "{*a}", "{b}*", "w_{}*"):
-        assert node.error("SORT", "{a}l", "BY", pattern) == NOT_HERE.format("BY")
-        assert node.error("SORT_RO", "{a}l", "GET", pattern) == NOT_HERE.format("GET")
-    assert node.error("SORT", "{a}l", "GET", "b") == NOT_HERE.format("GET")
+        assert node.error("SORT", "{a}l", "BY", pattern) == CROSS_SLOT.format("BY")
+        assert node.error("SORT_RO", "{a}l", "GET", pattern) == CROSS_SLOT.format("GET")
+    assert node.error("SORT", "{a}l", "GET", "b") == CROSS_SLOT.format("GET")
 
 
 def test_getkeys_finds_the_last_store(node: Node) -> None:

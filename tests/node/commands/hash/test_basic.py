@@ -1,7 +1,4 @@
-"""Hash commands: replies, encodings, errors in Redis's words, and what is propagated.
-
-HRANDFIELD: distinct or repeated fields, fair ones, in RESP2's and RESP3's shapes.
-"""
+"""Hash commands: replies, encodings, errors and propagation."""
 
 from __future__ import annotations
 
@@ -18,7 +15,7 @@ WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 
 
 def fill(node: Node, key: str, count: int) -> dict[bytes, bytes]:
-    """A hash of so many fields, set in one command."""
+    """Create a hash with `count` fields in one command."""
     fields = {b"field:%d" % number: b"%d" % number for number in range(count)}
     node.ask("HSET", key, *[text for item in fields.items() for text in item])
     return fields
@@ -29,7 +26,7 @@ def encoding(node: Node, key: str = "h") -> bytes:
     return reply
 
 
-def test_hset_counts_new_fields_and_hmset_answers_ok(node: Node) -> None:
+def test_hset_counts_new_fields_and_hmset_returns_ok(node: Node) -> None:
     assert node.ask("HSET", "h", "a", "1") == 1
     assert node.ask("HSET", "h", "a", "2") == 0
     assert node.ask("HSET", "h", "a", "3", "b", "1", "c", "1") == 2
@@ -73,13 +70,13 @@ def test_each_pair_and_each_removed_field_counts_as_a_change(node: Node) -> None
         ("HSCAN", "s", "0"),
     ],
 )
-def test_another_type_is_refused(node: Node, command: tuple[str, ...]) -> None:
+def test_wrong_type_is_rejected(node: Node, command: tuple[str, ...]) -> None:
     node.ask("SET", "s", "v")
     assert node.error(*command) == WRONG_TYPE
     assert node.ask("GET", "s") == b"v"
 
 
-def test_reading_what_is_not_there(node: Node) -> None:
+def test_reading_missing_keys_and_fields(node: Node) -> None:
     for key in ("h", "none"):
         node.ask("HSET", "h", "a", "1")
         assert node.ask("HGET", key, "x") is None
@@ -93,7 +90,7 @@ def test_reading_what_is_not_there(node: Node) -> None:
     assert node.ask("HSCAN", "none", 0) == [b"0", []]
 
 
-def test_reading_what_is_there(node: Node) -> None:
+def test_reading_existing_fields(node: Node) -> None:
     node.ask("HSET", "h", "a", "one", "b", "")
     assert node.ask("HGET", "h", "a") == b"one"
     assert node.ask("HMGET", "h", "b", "x", "a") == [b"", None, b"one"]
@@ -118,7 +115,7 @@ def test_hsetnx_sets_only_new_fields(node: Node) -> None:
     assert node.propagated() == [[b"HSETNX", b"h", b"a", b"1"]]
 
 
-def test_the_last_field_takes_the_key_with_it(node: Node) -> None:
+def test_deleting_last_field_deletes_key(node: Node) -> None:
     node.ask("HSET", "h", "a", "1", "b", "2")
     assert node.ask("HDEL", "h", "a", "b", "c") == 2
     assert node.ask("EXISTS", "h") == 0
@@ -146,7 +143,7 @@ def test_hincrbyfloat_is_propagated_as_its_result(node: Node) -> None:
     assert node.error("HINCRBYFLOAT", "h", "n", "x") == "ERR value is not a valid float"
 
 
-def test_a_hash_outgrows_its_listpack_by_entries_and_never_returns(node: Node) -> None:
+def test_too_many_entries_convert_to_hashtable_permanently(node: Node) -> None:
     node.server.config.hash_max_listpack_entries = 3
     for number in range(3):
         node.ask("HSET", "h", f"f{number}", "v")
@@ -160,14 +157,14 @@ def test_a_hash_outgrows_its_listpack_by_entries_and_never_returns(node: Node) -
 
 
 @pytest.mark.parametrize("pair", [("f" * 65, "v"), ("f", "v" * 65)])
-def test_a_hash_outgrows_its_listpack_by_length(node: Node, pair: tuple[str, str]) -> None:
+def test_long_field_or_value_converts_to_hashtable(node: Node, pair: tuple[str, str]) -> None:
     node.ask("HSET", "h", "a", "b" * 64)
     assert encoding(node) == b"listpack"
     node.ask("HSET", "h", *pair)
     assert encoding(node) == b"hashtable"
 
 
-def test_a_command_with_many_pairs_makes_a_hashtable_even_of_few_fields(node: Node) -> None:
+def test_many_duplicate_pairs_convert_to_hashtable(node: Node) -> None:
     node.server.config.hash_max_listpack_entries = 3
     node.ask("HSET", "h", *["f", "v"] * 4)
     assert node.ask("HLEN", "h") == 1
@@ -175,7 +172,7 @@ def test_a_command_with_many_pairs_makes_a_hashtable_even_of_few_fields(node: No
 
 
 @pytest.mark.parametrize("count", [5, 600, 5000])
-def test_hscan_returns_every_field_that_stays(node: Node, count: int) -> None:
+def test_hscan_returns_every_field_present_throughout(node: Node, count: int) -> None:
     fields = fill(node, "h", count)
     cursor, seen = b"0", {}
     for step in range(count + 1):
@@ -221,14 +218,14 @@ def fill_fields(node: Node, count: int) -> set[bytes]:
     return fields
 
 
-def test_a_missing_key(node: Node) -> None:
+def test_hrandfield_of_missing_key(node: Node) -> None:
     assert node.ask("HRANDFIELD", "none") is None
     assert node.ask("HRANDFIELD", "none", 3) == []
     assert node.ask("HRANDFIELD", "none", -3, "WITHVALUES") == []
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_positive_counts_are_distinct_and_negative_ones_exact(node: Node, size: int) -> None:
+def test_hrandfield_repeats_fields_only_for_negative_count(node: Node, size: int) -> None:
     fields = fill_fields(node, size)
     assert node.ask("HRANDFIELD", "h") in fields
     for count in (0, 1, 2, size // 2, size, size + 5):
@@ -240,7 +237,7 @@ def test_positive_counts_are_distinct_and_negative_ones_exact(node: Node, size: 
         assert set(repeated) <= fields
 
 
-def test_values_come_flat_in_resp2_and_in_pairs_in_resp3(node: Node) -> None:
+def test_hrandfield_values_are_flat_in_resp2_and_paired_in_resp3(node: Node) -> None:
     fill_fields(node, 3)
     flat = node.ask("HRANDFIELD", "h", 2, "withvalues")
     assert len(flat) == 4
@@ -252,7 +249,7 @@ def test_values_come_flat_in_resp2_and_in_pairs_in_resp3(node: Node) -> None:
 
 
 @pytest.mark.parametrize(("size", "count"), [(10, -1), (10, 1), (10, 5), (600, -1), (600, 150)])
-def test_every_field_is_as_likely_as_any_other(node: Node, size: int, count: int) -> None:
+def test_hrandfield_is_uniform(node: Node, size: int, count: int) -> None:
     fields = fill_fields(node, size)
     rounds = max(1, 60 * size // abs(count))
     counts = Counter(field for _ in range(rounds) for field in node.ask("HRANDFIELD", "h", count))
@@ -261,7 +258,7 @@ def test_every_field_is_as_likely_as_any_other(node: Node, size: int, count: int
     assert chi_squared < size + 6 * (2 * size) ** 0.5
 
 
-def test_errors(node: Node) -> None:
+def test_hrandfield_errors(node: Node) -> None:
     fill_fields(node, 3)
     assert node.error("HRANDFIELD", "h", "x") == "ERR value is not an integer or out of range"
     assert node.error("HRANDFIELD", "h", 1, "FOO") == "ERR syntax error"

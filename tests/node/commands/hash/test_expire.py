@@ -1,4 +1,4 @@
-"""Fields of hashes that expire: what commands see of them, what is propagated, and what becomes of the hash."""
+"""Hash field TTLs: visibility, propagation and the hash's representation."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ if TYPE_CHECKING:
     from tests.support.node import Node
 
 FAR = 1000
-"""Seconds that no test waits."""
+"""A TTL in seconds that outlasts every test."""
 
 
 def half_expired(node: Node) -> None:
-    """A hash h of a, b, c, d, of which a and b are due, and c has a later time."""
+    """Create hash h, in which a and b have expired, c has a TTL and d has none."""
     node.ask("HSET", "h", "a", 1, "b", 2, "c", 3, "d", 4)
     node.ask("HPEXPIRE", "h", 10, "FIELDS", 2, "a", "b")
     node.ask("HEXPIRE", "h", FAR, "FIELDS", 1, "c")
@@ -26,7 +26,7 @@ def half_expired(node: Node) -> None:
     node.propagated()
 
 
-def test_times_are_set_under_conditions_told_and_removed(node: Node) -> None:
+def test_field_ttls_are_set_conditionally_reported_and_removed(node: Node) -> None:
     node.ask("HSET", "h", "a", 1, "b", 2)
     assert node.ask("HEXPIRE", "h", 10, "FIELDS", 2, "a", "none") == [1, -2]
     assert node.ask("HEXPIRE", "h", 20, "NX", "FIELDS", 2, "a", "b") == [0, 1]
@@ -66,12 +66,12 @@ def test_options_may_follow_the_fields(node: Node) -> None:
         ("HTTL s FIELDS 1 a", "WRONGTYPE Operation against a key holding the wrong kind of value"),
     ],
 )
-def test_errors_are_redis_s(node: Node, request_: str, error: str) -> None:
+def test_errors_match_redis(node: Node, request_: str, error: str) -> None:
     node.ask("SET", "s", 1)
     assert node.error(*request_.split()) == error
 
 
-def test_due_fields_are_hidden_deleted_when_asked_for_and_propagated(node: Node) -> None:
+def test_expired_fields_are_hidden_and_deleted_on_access(node: Node) -> None:
     half_expired(node)
     assert node.ask("HGETALL", "h") == [b"c", b"3", b"d", b"4"]
     assert node.ask("HKEYS", "h") == [b"c", b"d"]
@@ -85,7 +85,7 @@ def test_due_fields_are_hidden_deleted_when_asked_for_and_propagated(node: Node)
     assert node.server.keyspace.expired_subkeys == 2
 
 
-def test_random_fields_are_living_ones(node: Node) -> None:
+def test_hrandfield_skips_expired_fields(node: Node) -> None:
     half_expired(node)
     assert sorted(node.ask("HRANDFIELD", "h", 4)) == [b"c", b"d"]
     node.ask("HSETEX", "large", "PX", 10, "FIELDS", 3000, *[word for n in range(3000) for word in (n, n)])
@@ -99,7 +99,7 @@ def test_random_fields_are_living_ones(node: Node) -> None:
     assert node.ask("HRANDFIELD", "gone") is None
 
 
-def test_a_new_value_has_no_time_and_a_changed_number_keeps_its_time(node: Node) -> None:
+def test_hset_clears_field_ttl_and_increments_keep_it(node: Node) -> None:
     node.ask("HSETEX", "h", "EX", FAR, "FIELDS", 4, "a", 1, "b", 1, "c", 1, "d", 1)
     node.propagated()
     node.ask("HSET", "h", "a", 2)
@@ -110,7 +110,7 @@ def test_a_new_value_has_no_time_and_a_changed_number_keeps_its_time(node: Node)
     assert node.propagated()[2] == [b"HSETEX", b"h", b"KEEPTTL", b"FIELDS", b"1", b"c", b"1.5"]
 
 
-def test_a_hash_is_a_plain_one_whenever_no_field_has_a_time(node: Node) -> None:
+def test_hash_without_field_ttls_is_an_ordinary_hash(node: Node) -> None:
     def value(key: bytes) -> object:
         return unpacked(node.client.db.get_raw(key))
 
@@ -125,7 +125,7 @@ def test_a_hash_is_a_plain_one_whenever_no_field_has_a_time(node: Node) -> None:
         assert b"subexpiry=0" in node.ask("INFO", "keyspace")
 
 
-def test_times_go_where_their_hash_goes(node: Node) -> None:
+def test_field_ttls_follow_copy_and_rename(node: Node) -> None:
     node.ask("HSETEX", "h", "EX", FAR, "FIELDS", 1, "a", 1)
     node.ask("COPY", "h", "copy")
     node.ask("RENAME", "h", "renamed")
@@ -144,7 +144,7 @@ def test_times_go_where_their_hash_goes(node: Node) -> None:
     assert not node.client.db.subexpires
 
 
-def test_a_replica_hides_what_is_due_and_waits_for_its_primary(node: Node) -> None:
+def test_replica_hides_expired_fields_until_primary_deletes_them(node: Node) -> None:
     half_expired(node)
     keyspace = node.server.keyspace
     keyspace.expiry_policy = ExpiryPolicy.HIDE

@@ -1,4 +1,4 @@
-"""Commands on whole databases: KEYS, SCAN with its guarantee, FLUSHDB and FLUSHALL, SWAPDB."""
+"""KEYS, SCAN, FLUSHDB, FLUSHALL and SWAPDB."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_scan_returns_every_key_exactly_once_when_nothing_changes(node: Node, co
 
 
 @pytest.mark.parametrize("prefix", ["", "{one slot}"])
-def test_scan_misses_no_key_that_stays_whatever_else_changes(node: Node, prefix: str) -> None:
+def test_scan_returns_every_stable_key_despite_other_changes(node: Node, prefix: str) -> None:
     rng = Random(3)
     count = SLOT_DICT_MAX_ENTRIES + 1500
     keys = [f"{prefix}key:{number}".encode() for number in range(count)]
@@ -141,7 +141,7 @@ def test_flush_options_are_checked_first(node: Node) -> None:
     assert node.ask("DBSIZE") == 1
 
 
-def test_a_lazy_flush_is_freed_in_steps(node: Node) -> None:
+def test_lazy_flush_is_freed_in_steps(node: Node) -> None:
     node.ask("MSET", *[text for n in range(5000) for text in (f"k{n}", "v")])
     node.ask("FLUSHALL", "ASYNC")
     lazy_free = node.server.reclaimer.lazy_free

@@ -1,4 +1,4 @@
-"""DEBUG and the data set's digest, whose reference values were taken from redis-server 7."""
+"""DEBUG subcommands. The reference digests come from redis-server 7."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ def debug(node: Any) -> Any:
     return node
 
 
-def test_debug_is_gated(node: Any) -> None:
+def test_debug_requires_enable_debug_command(node: Any) -> None:
     assert node.error("DEBUG", "JMAP").startswith("ERR DEBUG command not allowed. If the enable-debug-command option")
     node.server.config.enable_debug_command = "local"
     assert node.run(b"DEBUG", b"SLEEP", b"0") == b"+OK\r\n"
 
 
-def test_unknown_subcommands_are_refused(debug: Any) -> None:
+def test_unknown_subcommands_are_rejected(debug: Any) -> None:
     text = "ERR unknown subcommand or wrong number of arguments for 'NOTHING'. Try DEBUG HELP."
     assert debug.error("DEBUG", "NOTHING") == text
     assert "for 'SLEEP'" in debug.error("DEBUG", "SLEEP")
     assert debug.ask("DEBUG", "HELP")[0].startswith(b"DEBUG <subcommand>")
 
 
-def test_an_empty_data_set_has_the_zero_digest(debug: Any) -> None:
+def test_empty_dataset_has_the_zero_digest(debug: Any) -> None:
     assert debug.ask("DEBUG", "DIGEST") == b"0" * 40
 
 
@@ -38,7 +38,7 @@ REFERENCE = {
     "zset": b"308b0edeaf6af1c369b86b39c457d8035dfad398",
     "volatile": b"311b17018163335616e089f6b951c82c477335ac",
 }
-"""What redis-server 7 answers to DEBUG DIGEST-VALUE for the keys of `fill`."""
+"""The DEBUG DIGEST-VALUE replies of redis-server 7 for the keys that `fill` creates."""
 
 REFERENCE_ALL = b"5b30769c52477f8a18777b26657b0934548ea0df"
 
@@ -53,14 +53,14 @@ def fill(node: Any) -> None:
     node.ask("PEXPIREAT", "volatile", "99999999999999")
 
 
-def test_the_digest_is_redis_own(debug: Any) -> None:
+def test_digest_matches_redis(debug: Any) -> None:
     fill(debug)
     assert debug.ask("DEBUG", "DIGEST-VALUE", *REFERENCE) == [*REFERENCE.values()]
     assert debug.ask("DEBUG", "DIGEST") == REFERENCE_ALL
     assert debug.ask("DEBUG", "DIGEST-VALUE", "none") == [b"0" * 40]
 
 
-def test_the_digest_does_not_depend_on_the_order_of_writes(debug: Any, make_node: Any) -> None:
+def test_digest_does_not_depend_on_the_order_of_writes(debug: Any, make_node: Any) -> None:
     fill(debug)
     other = make_node()
     other.server.config.enable_debug_command = "yes"
@@ -81,7 +81,7 @@ def test_populate_makes_keys_that_are_not_propagated(debug: Any) -> None:
     assert debug.propagated() == [[b"SET", b"key:1", b"mine"]]
 
 
-def test_object_and_listpack_look_into_a_value(debug: Any) -> None:
+def test_object_and_listpack_describe_a_value(debug: Any) -> None:
     debug.ask("HSET", "hash", "f", "v")
     assert b"encoding:listpack" in debug.ask("DEBUG", "OBJECT", "hash")
     assert debug.ask("DEBUG", "LISTPACK", "hash") == b"Listpack structure printed on stdout"

@@ -1,4 +1,4 @@
-"""What DEBUG has a node do wrong, command by command. tests/cluster/testing does it to real nodes with real clients."""
+"""DEBUG's fault injection subcommands. See tests/cluster/testing for end-to-end tests."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def debug(plane: str, make_node: Callable[..., Node]) -> Node:
     return make_node(enable_debug_command="yes")
 
 
-def test_so_many_calls_fail_without_an_effect(debug: Node) -> None:
+def test_fail_next_fails_count_calls_without_running_them(debug: Node) -> None:
     debug.ask("DEBUG", "FAIL-NEXT", "incr", "LOADING please wait", 2)
     assert debug.error("INCR", "n") == "LOADING please wait"
     assert debug.ask("SET", "other", 1) == b"OK"
@@ -23,20 +23,20 @@ def test_so_many_calls_fail_without_an_effect(debug: Node) -> None:
     assert debug.server.dispatcher.check_mask == 0, "nothing is left that would cost time"
 
 
-def test_an_error_without_a_code_is_err_and_a_subcommand_has_a_name(debug: Node) -> None:
+def test_fail_next_defaults_to_err_and_accepts_subcommands(debug: Node) -> None:
     debug.ask("DEBUG", "FAIL-NEXT", "CLIENT|ID", "no")
     assert debug.error("CLIENT", "ID") == "ERR no"
     assert debug.error("DEBUG", "FAIL-NEXT", "nothing", "no").startswith("ERR unknown command")
 
 
-def test_a_transaction_with_the_command_fails(debug: Node) -> None:
+def test_fail_next_aborts_a_transaction(debug: Node) -> None:
     debug.ask("DEBUG", "FAIL-NEXT", "GET", "OOM no")
     debug.ask("MULTI")
     assert debug.error("GET", "a") == "OOM no"
     assert debug.error("EXEC").startswith("EXECABORT")
 
 
-def test_full_memory_refuses_what_may_need_some(debug: Node) -> None:
+def test_full_memory_rejects_denyoom_commands(debug: Node) -> None:
     debug.ask("SET", "a", 1)
     debug.ask("DEBUG", "FULL-MEMORY", 1)
     assert debug.error("SET", "a", 2).startswith("OOM command not allowed")
@@ -46,7 +46,7 @@ def test_full_memory_refuses_what_may_need_some(debug: Node) -> None:
     assert debug.ask("SET", "a", 2) == b"OK"
 
 
-def test_time_passes_for_keys_and_fields_alone(debug: Node) -> None:
+def test_elapse_shortens_key_and_field_ttls(debug: Node) -> None:
     debug.ask("SET", "soon", 1, "PX", 1000)
     debug.ask("SET", "late", 1, "PX", 5000)
     debug.ask("HSET", "hash", "soon", 1, "late", 1, "ever", 1)
@@ -60,7 +60,7 @@ def test_time_passes_for_keys_and_fields_alone(debug: Node) -> None:
     debug.server.keyspace.databases[0]._check()
 
 
-def test_a_key_expires_when_it_is_told_to(debug: Node) -> None:
+def test_debug_expire_expires_keys_immediately(debug: Node) -> None:
     debug.ask("MSET", "a", 1, "b", 2)
     debug.propagated()
     assert debug.ask("DEBUG", "EXPIRE", "a", "none") == 1
@@ -69,7 +69,7 @@ def test_a_key_expires_when_it_is_told_to(debug: Node) -> None:
     assert debug.propagated() == [[b"DEL", b"a"]]
 
 
-def test_the_last_commands_of_others_are_recorded(debug: Node) -> None:
+def test_record_keeps_last_commands_of_other_clients(debug: Node) -> None:
     other = debug.connect()
     debug.ask("DEBUG", "RECORD", 2)
     debug.ask("SET", "mine", 1)
@@ -82,7 +82,7 @@ def test_the_last_commands_of_others_are_recorded(debug: Node) -> None:
     assert debug.server.dispatcher.check_mask == 0
 
 
-def test_emptying_takes_everything_and_tells_what_ran(debug: Node) -> None:
+def test_empty_resets_everything_and_returns_commands_run(debug: Node) -> None:
     debug.ask("SET", "a", 1)
     debug.ask("FUNCTION", "LOAD", "#!lua name=mine\nredis.register_function('one', function() return 1 end)")
     debug.ask("SCRIPT", "LOAD", "return 1")

@@ -77,7 +77,7 @@ def test_resetstat_sets_the_counters_to_zero(node: Any) -> None:
     assert set(info(node, "commandstats")) <= {"cmdstat_info", "cmdstat_config|resetstat"}
 
 
-def test_info_tells_the_process_and_its_memory(node: Any) -> None:
+def test_info_reports_process_and_memory(node: Any) -> None:
     facts = info(node)
     assert facts["redis_version"] == REDIS_VERSION
     assert facts["redis_mode"] == "standalone"
@@ -157,7 +157,7 @@ def test_command_getkeys_finds_the_keys(node: Any) -> None:
         ("HEXISTS k f", [b"RO"]),
     ],
 )
-def test_getkeysandflags_tells_how_this_call_uses_its_key(node: Any, command: str, flags: list[bytes]) -> None:
+def test_getkeysandflags_depends_on_arguments(node: Any, command: str, flags: list[bytes]) -> None:
     assert node.ask("COMMAND", "GETKEYSANDFLAGS", *command.split()) == [[b"k", flags]]
 
 
@@ -179,7 +179,7 @@ def test_time_is_seconds_and_microseconds(node: Any) -> None:
 
 
 @pytest.mark.parametrize("words", [("x",), ("SAVE", "NOSAVE"), ("ABORT", "NOW")])
-def test_shutdown_refuses_words_that_dont_go_together(node: Any, words: tuple[str, ...]) -> None:
+def test_shutdown_rejects_conflicting_options(node: Any, words: tuple[str, ...]) -> None:
     assert node.error("SHUTDOWN", *words) == "ERR syntax error"
 
 
@@ -189,7 +189,7 @@ def test_shutdown_stops_the_node(node: Any) -> None:
     assert node.server._stop.is_set()
 
 
-def test_shutdown_that_cannot_save_is_refused_unless_forced(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shutdown_that_cannot_save_is_rejected_unless_forced(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node.server.persistence, "prepare_shutdown", lambda save: False)
     assert node.error("SHUTDOWN") == "ERR Errors trying to SHUTDOWN. Check logs."
     assert not node.server._stop.is_set()
@@ -202,7 +202,7 @@ def test_memory_usage_grows_with_the_value(node: Any) -> None:
     node.ask("SET", "small", "x")
     node.ask("SET", "large", "x" * 10000)
     small, large = node.ask("MEMORY", "USAGE", "small"), node.ask("MEMORY", "USAGE", "large")
-    assert 9999 <= large - small <= 9999 + 80  # an object's header, and the allocator rounds sizes
+    assert 9999 <= large - small <= 9999 + 80  # allow for the object header and allocator rounding
     node.ask("RPUSH", "list", *range(1000))
     node.ask("HSET", "hash", *range(1000))
     node.ask("SADD", "set", *range(1000))
@@ -220,7 +220,7 @@ def test_memory_stats_add_up(node: Any) -> None:
     assert stats[b"keys.count"] == 0
 
 
-def test_a_node_without_functions_says_so(node: Any) -> None:
+def test_function_commands_work_without_libraries(node: Any) -> None:
     payload = node.ask("FUNCTION", "DUMP")
     assert node.ask("FUNCTION", "LIST", "LIBRARYNAME", "*", "WITHCODE") == []
     assert node.run(b"FUNCTION", b"RESTORE", payload, b"APPEND") == b"+OK\r\n"

@@ -1,4 +1,4 @@
-"""Stream commands: IDs, trimming, ranges; reading with and without groups; what the journal gets."""
+"""Stream commands: IDs, trimming, ranges, consumer groups and propagation."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ E1, E2, E3 = ([b"%d-1" % number, [b"f", b"%d" % number]] for number in (1, 2, 3)
 
 @pytest.fixture
 def filled(node: Node) -> Node:
-    """`s` has 1-1, 2-1, 3-1, and a group `g` that has read nothing."""
+    """Create stream `s` with entries 1-1, 2-1 and 3-1, and a group `g` that has read nothing."""
     for number in (1, 2, 3):
         node.ask("XADD", "s", f"{number}-1", "f", number)
     node.ask("XGROUP", "CREATE", "s", "g", "0")
@@ -30,7 +30,7 @@ def filled(node: Node) -> Node:
 
 
 def wait(node: Node, *args: str) -> Client:
-    """Another client, parked on that command."""
+    """Return a new client that is blocked on the command."""
     client = node.connect()
     assert node.run(*(arg.encode() for arg in args), client=client) == b""
     assert client.blocked is not None
@@ -38,7 +38,7 @@ def wait(node: Node, *args: str) -> Client:
 
 
 def served(client: Client) -> Any:
-    """The reply that the client got, None if there is none yet."""
+    """Return the client's pending reply, or None."""
     reader = hiredis.Reader()
     reader.feed(bytes(client.out))
     client.out.clear()
@@ -46,10 +46,10 @@ def served(client: Client) -> Any:
     return None if reply is False else str(reply) if isinstance(reply, Exception) else reply
 
 
-# -- adding and trimming
+# Adding and trimming
 
 
-def test_ids_grow_whatever_the_clock_says(node: Node) -> None:
+def test_ids_increase_when_clock_goes_backwards(node: Node) -> None:
     assert node.ask("XADD", "s", "*", "f", "v") == NOW + b"-0"
     assert node.ask("XADD", "s", "*", "f", "v") == NOW + b"-1"
     node.server.clock.now_ms -= 5000
@@ -58,7 +58,7 @@ def test_ids_grow_whatever_the_clock_says(node: Node) -> None:
     assert node.ask("XADD", "s", f"{START_MS + 1}-*", "f", "v") == b"%d-1" % (START_MS + 1)
 
 
-def test_a_stream_may_have_had_more_entries_than_there_can_be(node: Node) -> None:
+def test_xadd_works_after_entries_added_reaches_maximum(node: Node) -> None:
     node.ask("XADD", "s", "*", "f", "v")
     node.ask("XSETID", "s", f"{START_MS}-9", "ENTRIESADDED", (1 << 63) - 1)
     for _ in range(3):
@@ -66,7 +66,7 @@ def test_a_stream_may_have_had_more_entries_than_there_can_be(node: Node) -> Non
     assert (node.ask("XLEN", "s"), node.client.db.get_raw(b"s").entries_added) == (4, (1 << 63) + 2)
 
 
-def test_the_journal_gets_the_id_and_what_trimming_came_to(node: Node) -> None:
+def test_xadd_propagates_generated_id_and_exact_trim(node: Node) -> None:
     node.ask("CONFIG", "SET", "stream-node-max-entries", "2")
     for _ in range(5):
         node.ask("XADD", "s", "*", "f", "v")
@@ -118,12 +118,12 @@ def test_the_journal_gets_the_id_and_what_trimming_came_to(node: Node) -> None:
         ("XAUTOCLAIM s g c 0 0 COUNT 0", "ERR COUNT must be > 0"),
     ],
 )
-def test_errors_are_those_of_redis(filled: Node, command: str, error: str) -> None:
+def test_errors_match_redis(filled: Node, command: str, error: str) -> None:
     assert filled.error(*command.split()) == error
     assert filled.propagated() == []
 
 
-def test_ranges_may_be_open_and_counted(filled: Node) -> None:
+def test_ranges_support_exclusive_bounds_and_count(filled: Node) -> None:
     assert filled.ask("XRANGE", "s", "-", "+") == [E1, E2, E3]
     assert filled.ask("XRANGE", "s", "(1-1", "3") == [E2, E3]
     assert filled.ask("XRANGE", "s", "2", "(3-1") == [E2]
@@ -131,16 +131,16 @@ def test_ranges_may_be_open_and_counted(filled: Node) -> None:
     assert filled.ask("XRANGE", "s", "-", "+", "COUNT", 0) is None
 
 
-def test_a_stream_stays_when_its_last_entry_goes(filled: Node) -> None:
+def test_deleting_last_entry_keeps_the_stream(filled: Node) -> None:
     assert filled.ask("XDEL", "s", "1-1", "2-1", "3-1", "4-1") == 3
     assert (filled.ask("EXISTS", "s"), filled.ask("XLEN", "s")) == (1, 0)
     assert filled.error("XADD", "s", "3-1", "f", "v").startswith("ERR The ID specified in XADD is equal or smaller")
 
 
-# -- reading
+# Reading
 
 
-def test_a_reader_waits_for_what_comes_after_it_asked(filled: Node) -> None:
+def test_blocked_xread_receives_only_newer_entries(filled: Node) -> None:
     client = wait(filled, "XREAD", "BLOCK", "0", "STREAMS", "s", "t", "$", "$")
     filled.ask("XDEL", "s", "3-1")
     assert served(client) is None
@@ -165,7 +165,7 @@ def test_each_entry_goes_to_one_consumer_until_it_is_acknowledged(filled: Node) 
     assert filled.ask("XPENDING", "s", "g", "-", "+", 9) == [[b"2-1", b"alice", 0, 2], [b"3-1", b"bob", 0, 1]]
 
 
-def test_a_group_reading_is_propagated_as_claims(filled: Node) -> None:
+def test_xreadgroup_is_propagated_as_xclaim(filled: Node) -> None:
     filled.ask("XREADGROUP", "GROUP", "g", "a", "COUNT", 1, "STREAMS", "s", ">")
     filled.ask("XREADGROUP", "GROUP", "g", "b", "COUNT", 1, "NOACK", "STREAMS", "s", ">")
     claim = [b"XCLAIM", b"s", b"g", b"a", b"0", b"1-1", b"TIME", NOW, b"RETRYCOUNT", b"1", b"FORCE", b"JUSTID"]
@@ -176,7 +176,7 @@ def test_a_group_reading_is_propagated_as_claims(filled: Node) -> None:
     ]
 
 
-def test_a_reading_that_found_nothing_leaves_the_next_write_alone(filled: Node) -> None:
+def test_empty_xreadgroup_does_not_affect_next_propagation(filled: Node) -> None:
     filled.ask("XREADGROUP", "GROUP", "g", "a", "STREAMS", "s", ">")
     filled.propagated()
     assert filled.ask("XREADGROUP", "GROUP", "g", "a", "STREAMS", "s", ">") is None
@@ -186,8 +186,8 @@ def test_a_reading_that_found_nothing_leaves_the_next_write_alone(filled: Node) 
     assert filled.propagated() == [[b"SET", b"k", b"v"]]
 
 
-def test_what_acknowledged_nothing_in_a_script_or_transaction_is_not_journalled(filled: Node) -> None:
-    filled.server.keyspace.dirty = 1 << 40  # Python has one object for each small number, but several for this one
+def test_no_op_xack_in_script_or_transaction_is_not_propagated(filled: Node) -> None:
+    filled.server.keyspace.dirty = 1 << 40  # large enough that equal integers are distinct objects
     filled.ask("EVAL", "return redis.call('XACK', 's', 'g', '1-1')", 0)
     filled.ask("SET", "k", "v")
     filled.ask("MULTI")
@@ -196,7 +196,7 @@ def test_what_acknowledged_nothing_in_a_script_or_transaction_is_not_journalled(
     assert filled.propagated() == [[b"SET", b"k", b"v"]]
 
 
-def test_a_replica_that_follows_the_journal_has_the_same_stream(filled: Node) -> None:
+def test_replica_that_follows_the_journal_has_the_same_stream(filled: Node) -> None:
     replica = Node()
     for number in (1, 2, 3):
         replica.ask("XADD", "s", f"{number}-1", "f", number)
@@ -229,17 +229,17 @@ def test_a_replica_that_follows_the_journal_has_the_same_stream(filled: Node) ->
         ("SET s v", "WRONGTYPE Operation against a key holding the wrong kind of value"),
     ],
 )
-def test_a_waiting_consumer_hears_that_its_group_is_gone(filled: Node, command: str, error: str) -> None:
+def test_blocked_consumer_gets_error_when_group_is_removed(filled: Node, command: str, error: str) -> None:
     filled.ask("XGROUP", "SETID", "s", "g", "$")
     client = wait(filled, "XREADGROUP", "GROUP", "g", "a", "BLOCK", "0", "STREAMS", "s", ">")
     filled.ask(*command.split())
     assert served(client) == error
 
 
-# -- claiming
+# Claiming
 
 
-def test_only_what_was_idle_long_enough_is_claimed(filled: Node) -> None:
+def test_only_sufficiently_idle_entries_are_claimed(filled: Node) -> None:
     filled.ask("XREADGROUP", "GROUP", "g", "a", "COUNT", 1, "STREAMS", "s", ">")
     filled.server.clock.now_ms += 1000
     filled.ask("XREADGROUP", "GROUP", "g", "a", "STREAMS", "s", ">")
@@ -251,10 +251,10 @@ def test_only_what_was_idle_long_enough_is_claimed(filled: Node) -> None:
     assert filled.ask("XPENDING", "s", "g", "-", "+", 9, "b") == [[b"1-1", b"b", 0, 2], [b"3-1", b"b", 0, 2]]
 
 
-# -- elsewhere
+# Serialization and migration
 
 
-def test_a_stream_survives_dump_and_copy(filled: Node) -> None:
+def test_stream_survives_dump_and_copy(filled: Node) -> None:
     filled.ask("XREADGROUP", "GROUP", "g", "a", "COUNT", 2, "STREAMS", "s", ">")
     filled.ask("XGROUP", "CREATECONSUMER", "s", "g", "idle")
     filled.ask("XDEL", "s", "2-1")
@@ -267,7 +267,7 @@ def test_a_stream_survives_dump_and_copy(filled: Node) -> None:
     assert (filled.ask("TYPE", "restored"), filled.ask("OBJECT", "ENCODING", "restored")) == (b"stream", b"stream")
 
 
-def test_a_changed_payload_gives_an_error_or_a_stream_that_holds_together(filled: Node) -> None:
+def test_corrupted_payload_gives_error_or_consistent_stream(filled: Node) -> None:
     filled.ask("XREADGROUP", "GROUP", "g", "a", "COUNT", 2, "STREAMS", "s", ">")
     filled.ask("XNACK", "s", "g", "FAIL", "IDS", 1, "1-1")
     filled.ask("XADD", "s", "IDMP", "producer", "message", "*", "f", "v")
@@ -285,7 +285,7 @@ def test_a_changed_payload_gives_an_error_or_a_stream_that_holds_together(filled
     assert replies == {"b'OK'", "ERR Bad data format"}
 
 
-def test_a_stream_that_is_not_in_use_stands_packed_and_goes_on_where_it_was(filled: Node) -> None:
+def test_idle_stream_is_packed_and_remains_usable(filled: Node) -> None:
     db = filled.client.db
     stream = db.get_raw(b"s")
     filled.ask("XTRIM", "s", "MAXLEN", 2)
@@ -299,7 +299,7 @@ def test_a_stream_that_is_not_in_use_stands_packed_and_goes_on_where_it_was(fill
     assert filled.ask("XINFO", "STREAM", "s")[3] == 1
 
 
-def test_group_commands_leave_who_watches_the_key_alone(filled: Node) -> None:
+def test_group_commands_do_not_fail_watch(filled: Node) -> None:
     filled.ask("WATCH", "s")
     filled.ask("XREADGROUP", "GROUP", "g", "a", "STREAMS", "s", ">")
     filled.ask("XACK", "s", "g", "1-1")
@@ -308,7 +308,7 @@ def test_group_commands_leave_who_watches_the_key_alone(filled: Node) -> None:
     assert filled.ask("EXEC") == [3]
 
 
-def test_a_large_stream_moves_entry_by_entry(filled: Node) -> None:
+def test_large_stream_moves_entry_by_entry(filled: Node) -> None:
     for number in range(4, 900):
         filled.ask("XADD", "s", f"{number}-1", "f", number)
     filled.ask("XREADGROUP", "GROUP", "g", "a", "COUNT", 700, "STREAMS", "s", ">")

@@ -1,5 +1,4 @@
-"""What Redis 8.2 to 8.8 added to streams: entries deleted with regard to groups, claims while reading, what is given
-back, producers who send a message twice. A replica that follows the journal comes to the same."""
+"""Stream features of Redis 8.2 to 8.8: group-aware deletion, CLAIM, XNACK and idempotent producers."""
 
 from __future__ import annotations
 
@@ -34,7 +33,7 @@ def pending(node: Node, group: str, key: str = "s") -> list[list[Any]]:
 
 @pytest.fixture
 def filled(node: Node) -> Node:
-    """`s` has 1-1 to 6-1; group `g` has given 1 to 4 to alice, `h` 1 and 2 to bob."""
+    """Create stream `s` with 1-1 to 6-1. In group `g` alice has read four entries, and in `h` bob has read two."""
     for number in range(1, 7):
         ask(node, f"XADD s {number}-1 f {number}")
     for group, consumer, count in (("g", "alice", 4), ("h", "bob", 2)):
@@ -44,7 +43,7 @@ def filled(node: Node) -> Node:
     return node
 
 
-# -- XDELEX, XACKDEL, XTRIM
+# XDELEX, XACKDEL, XTRIM
 
 
 @pytest.mark.parametrize(
@@ -61,7 +60,7 @@ def filled(node: Node) -> Node:
         ("XADD s MAXLEN 2 DELREF 7-1 f v", b"7-1", [6, 7], []),
     ],
 )
-def test_entries_go_with_regard_to_groups(
+def test_deletion_follows_reference_policy(
     filled: Node, command: str, reply: object, left: list[int], pending_in_g: list[int]
 ) -> None:
     assert ask(filled, command) == reply
@@ -69,7 +68,7 @@ def test_entries_go_with_regard_to_groups(
     assert [row[0] for row in pending(filled, "g")] == pending_in_g
 
 
-def test_what_all_groups_acknowledged_goes(filled: Node) -> None:
+def test_acked_deletes_entries_acknowledged_by_all_groups(filled: Node) -> None:
     ask(filled, "XACK s g 1-1 2-1")
     ask(filled, "XACK s h 2-1")
     assert ask(filled, "XTRIM s ACKED MAXLEN 0") == 1
@@ -99,15 +98,15 @@ def test_what_all_groups_acknowledged_goes(filled: Node) -> None:
         ("XREADGROUP GROUP g a CLAIM -1 STREAMS s >", "ERR min-idle-time must be a positive integer"),
     ],
 )
-def test_errors_are_those_of_redis(filled: Node, command: str, error: str) -> None:
+def test_errors_match_redis(filled: Node, command: str, error: str) -> None:
     assert filled.error(*command.split()) == error
     assert filled.propagated() == []
 
 
-# -- XREADGROUP CLAIM, XNACK
+# XREADGROUP CLAIM, XNACK
 
 
-def test_a_reader_claims_what_lies_idle_before_it_gets_what_is_new(filled: Node) -> None:
+def test_claim_returns_idle_entries_before_new_ones(filled: Node) -> None:
     filled.advance(100)
     ask(filled, "XCLAIM s g carol 0 1-1")
     ask(filled, "XDEL s 2-1")
@@ -122,7 +121,7 @@ def test_a_reader_claims_what_lies_idle_before_it_gets_what_is_new(filled: Node)
     assert [row[3] for row in pending(filled, "g")] == [2, 1, 2, 2, 1]
 
 
-def test_a_waiting_reader_gets_what_nobody_acknowledges_in_time(filled: Node) -> None:
+def test_blocked_claim_receives_entry_once_it_is_idle(filled: Node) -> None:
     ask(filled, "XGROUP SETID s g $")
     client = waiting(filled, "XREADGROUP GROUP g bob BLOCK 0 COUNT 1 CLAIM 80 STREAMS s >")
     blocking = filled.server.blocking
@@ -138,7 +137,7 @@ def test_a_waiting_reader_gets_what_nobody_acknowledges_in_time(filled: Node) ->
     assert served(client) == [[b"s", [[b"4-1", [b"f", b"4"], 80, 2]]]]
 
 
-def test_what_a_consumer_gives_back_is_nobodys_and_claimed_first(filled: Node) -> None:
+def test_released_entries_have_no_owner_and_are_claimed_first(filled: Node) -> None:
     ask(filled, "XGROUP SETID s g $")
     client = waiting(filled, "XREADGROUP GROUP g bob BLOCK 0 CLAIM 5000 STREAMS s >")
     ask(filled, "MULTI")
@@ -162,10 +161,10 @@ def test_xnack_updates_an_entry_that_is_already_released(filled: Node, again: st
     assert pending(filled, "g")[0] == [1, b"", -1, deliveries]
 
 
-# -- producers
+# Producers
 
 
-def test_a_message_that_is_sent_again_is_added_once(node: Node) -> None:
+def test_message_that_is_sent_again_is_added_once(node: Node) -> None:
     first = ask(node, "XADD s IDMP p m1 * f v")
     automatic = ask(node, "XADD s IDMPAUTO p * f v g w")
     assert ask(node, "XADD s IDMP p m1 * f other") == first
@@ -187,16 +186,16 @@ def test_idempotent_ids_are_bounded_in_number_and_time(node: Node, monkeypatch: 
     node.advance(10_000)
     assert ask(node, "XADD s IDMP p m4 * f v") not in added
     node.advance(10_000)
-    monkeypatch.setattr(reclaiming, "STREAMS_PER_SLICE", 1 << 30)  # other tests left some
+    monkeypatch.setattr(reclaiming, "STREAMS_PER_SLICE", 1 << 30)  # other tests leave streams behind
     node.server.reclaimer.slice()
     assert len(node.client.db.get_raw(b"s").producers) == 0
 
 
-# -- elsewhere
+# Replication and serialization
 
 
 def state(node: Node, key: str = "s") -> list[Any]:
-    """All that can be told of the stream but when consumers were seen."""
+    """Return the stream's observable state, except for consumers' seen times."""
     info = ask(node, f"XINFO STREAM {key} FULL COUNT 0")
     stream = node.client.db.get_raw(key.encode())
     groups = [[name, group.last_id, group.entries_read, group.released_ids()] for name, group in stream.groups.items()]

@@ -1,4 +1,4 @@
-"""String commands without options: replies, Redis's error texts, encodings and what is propagated."""
+"""Basic string commands: replies, errors, encodings and propagation."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 
 
-def test_get_answers_the_value_null_or_an_error(node: Node) -> None:
+def test_get_returns_the_value_null_or_an_error(node: Node) -> None:
     node.ask("SET", "k", "v")
     assert node.run(b"GET", b"k") == b"$1\r\nv\r\n"
     assert node.run(b"GET", b"none") == b"$-1\r\n"
@@ -45,7 +45,7 @@ def test_binary_values_pass_unchanged(node: Node) -> None:
         ("INCRBYFLOAT", "h", "1"),
     ],
 )
-def test_another_type_is_refused_and_stays(node: Node, command: tuple[str, ...]) -> None:
+def test_wrong_type_is_rejected_and_unchanged(node: Node, command: tuple[str, ...]) -> None:
     node.ask("HSET", "h", "f", "v")
     node.propagated()
     assert node.error(*command) == WRONG_TYPE
@@ -53,14 +53,14 @@ def test_another_type_is_refused_and_stays(node: Node, command: tuple[str, ...])
     assert node.propagated() == []
 
 
-def test_set_replaces_a_value_of_any_type_and_its_time(node: Node) -> None:
+def test_set_replaces_any_type_and_clears_ttl(node: Node) -> None:
     node.ask("HSET", "k", "f", "v")
     node.ask("EXPIRE", "k", 100)
     assert node.ask("SET", "k", "v") == b"OK"
     assert node.ask("TTL", "k") == -1
 
 
-def test_getdel_takes_the_value_out_and_propagates_del(node: Node) -> None:
+def test_getdel_deletes_key_and_propagates_del(node: Node) -> None:
     node.ask("SET", "k", "v")
     node.propagated()
     assert node.ask("GETDEL", "k") == b"v"
@@ -68,7 +68,7 @@ def test_getdel_takes_the_value_out_and_propagates_del(node: Node) -> None:
     assert node.propagated() == [[b"DEL", b"k"]]
 
 
-def test_getset_answers_the_old_value_and_propagates_set(node: Node) -> None:
+def test_getset_returns_the_old_value_and_propagates_set(node: Node) -> None:
     node.ask("SET", "k", "old", "EX", 100)
     node.propagated()
     assert node.ask("GETSET", "k", "new") == b"old"
@@ -77,7 +77,7 @@ def test_getset_answers_the_old_value_and_propagates_set(node: Node) -> None:
     assert node.propagated() == [[b"SET", b"k", b"new"], [b"SET", b"none", b"x"]]
 
 
-def test_setnx_sets_only_what_is_not_there(node: Node) -> None:
+def test_setnx_sets_only_missing_keys(node: Node) -> None:
     assert node.ask("SETNX", "k", "1") == 1
     assert node.ask("SETNX", "k", "2") == 0
     assert node.ask("GET", "k") == b"1"
@@ -98,7 +98,7 @@ def test_setex_and_psetex_propagate_absolute_times(node: Node) -> None:
     assert node.error("SETEX", "a", "x", "v") == "ERR value is not an integer or out of range"
 
 
-def test_mget_answers_null_for_what_is_no_string(node: Node) -> None:
+def test_mget_returns_null_for_missing_keys_and_other_types(node: Node) -> None:
     node.ask("MSET", "a", "1", "b", "2")
     node.ask("HSET", "h", "f", "v")
     assert node.ask("MGET", "a", "none", "h", "b") == [b"1", None, None, b"2"]
@@ -126,7 +126,7 @@ def test_append_and_setrange_change_in_place_and_make_a_string_raw(node: Node) -
     assert node.ask("MGET", "k") == [b"1234\x00\x00zz"]
 
 
-def test_setrange_of_nothing_creates_no_key(node: Node) -> None:
+def test_empty_setrange_creates_no_key(node: Node) -> None:
     assert node.ask("SETRANGE", "k", 5, "") == 0
     assert node.ask("EXISTS", "k") == 0
     assert node.propagated() == []
@@ -143,14 +143,14 @@ def test_strings_are_bounded_by_proto_max_bulk_len(node: Node) -> None:
     assert node.ask("APPEND", "k", "90") == 10
 
 
-def test_a_change_in_place_keeps_the_time_to_live(node: Node) -> None:
+def test_change_in_place_keeps_the_ttl(node: Node) -> None:
     node.ask("SET", "k", "1", "EX", 100)
     for command in (("APPEND", "k", "2"), ("SETRANGE", "k", 0, "3"), ("INCR", "k"), ("INCRBYFLOAT", "k", "1")):
         node.ask(*command)
         assert node.ask("TTL", "k") == 100
 
 
-def test_a_copy_does_not_follow_changes_in_place(node: Node) -> None:
+def test_copy_does_not_follow_changes_in_place(node: Node) -> None:
     node.ask("APPEND", "k", "a")
     node.ask("APPEND", "k", "b")
     node.ask("COPY", "k", "other")
@@ -175,7 +175,7 @@ def test_ranges_of_a_missing_key_are_empty(node: Node) -> None:
     assert node.error("GETRANGE", "none", "x", 1) == "ERR value is not an integer or out of range"
 
 
-def test_an_expired_string_is_as_if_it_never_was(node: Node) -> None:
+def test_expired_string_is_treated_as_missing(node: Node) -> None:
     for index, command in enumerate((("GET",), ("GETDEL",), ("GETEX",))):
         node.ask("SET", f"k{index}", "v", "PX", 10)
         node.advance(10)

@@ -1,4 +1,4 @@
-"""Conditions on a string's value: SET IFEQ and its kin, DIGEST, DELEX, DELIFEQ. Cases as in Redis 8.4's string.tcl."""
+"""SET's value conditions, DIGEST, DELEX and DELIFEQ, following Redis 8.4's string.tcl."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_conditions(node: Node, condition: tuple[str, str], met: bool, met_witho
     assert node.ask("DELEX", "missing", *condition) == 0
 
 
-def test_what_is_done_is_propagated_without_the_condition(node: Node) -> None:
+def test_effect_is_propagated_without_condition(node: Node) -> None:
     node.ask("SET", "k", "1")
     node.ask("SET", "k", "2", "IFEQ", "1", "KEEPTTL")
     node.ask("SET", "k", "3", "IFEQ", "1")

@@ -1,4 +1,4 @@
-"""INCR and its kin: arithmetic within 64 bits, Redis's texts at its edges, floats as x86's long doubles."""
+"""INCR and related commands: 64-bit limits, errors and long double arithmetic."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ def test_counting_starts_at_zero(node: Node) -> None:
 
 
 @pytest.mark.parametrize("text", ["", " 11", "11 ", "1.5", "x", "9223372036854775808", "01"])
-def test_what_is_no_integer_is_refused(node: Node, text: str) -> None:
+def test_non_integers_are_rejected(node: Node, text: str) -> None:
     node.ask("SET", "k", text)
     assert node.error("INCR", "k") == NOT_AN_INTEGER
     assert node.error("INCRBY", "n", text) == NOT_AN_INTEGER
     assert node.ask("GET", "k") == text.encode()
 
 
-def test_overflows_are_refused(node: Node) -> None:
+def test_overflows_are_rejected(node: Node) -> None:
     node.ask("MSET", "high", 2**63 - 1, "low", -(2**63))
     overflow = "ERR increment or decrement would overflow"
     assert node.error("INCR", "high") == overflow
@@ -40,7 +40,7 @@ def test_overflows_are_refused(node: Node) -> None:
     assert node.ask("INCRBY", "low", 2**63 - 1) == -1
 
 
-def test_a_value_that_was_changed_in_place_counts_on(node: Node) -> None:
+def test_appended_value_can_be_incremented(node: Node) -> None:
     node.ask("APPEND", "k", "1")
     node.ask("APPEND", "k", "2")
     assert node.ask("INCR", "k") == 13

@@ -1,4 +1,4 @@
-"""INCREX: bounds, saturation and times. Cases as in Valkey's incr.tcl, which follows Redis 8.8."""
+"""INCREX: bounds, saturation and TTLs, following Valkey's incr.tcl."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def test_errors(node: Node, options: str, error: str) -> None:
     assert node.error("INCREX", "k", *options.split()) == error
 
 
-def test_times(node: Node) -> None:
+def test_ttl_options(node: Node) -> None:
     now_ms = node.server.clock.now_ms
     node.ask("INCREX", "k", "EX", 100)
     assert node.ask("TTL", "k") == 100

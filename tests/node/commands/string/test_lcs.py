@@ -1,4 +1,4 @@
-"""LCS agrees with the textbook's table, in length, string and ranges."""
+"""LCS, checked against the textbook dynamic programming algorithm."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ TEXTS = st.text("abc", max_size=9)
 
 
 def textbook(a: str, b: str) -> tuple[str, list[list[object]]]:
-    """(the subsequence, IDX's matches with their lengths) from the full table, as t_string.c walks it."""
+    """Return the subsequence and IDX's matches with lengths, backtracking as t_string.c does."""
     table = [[0] * (len(b) + 1) for _ in range(len(a) + 1)]
     for i, x in enumerate(a, 1):
         for j, y in enumerate(b, 1):
@@ -55,7 +55,7 @@ def test_all_forms_agree_with_the_table(make_node: type[Node], a: str, b: str, a
     assert reply == [b"matches", [match[:2] for match in matches], b"len", len(text)]
 
 
-def test_a_missing_key_is_an_empty_string(node: Node) -> None:
+def test_missing_key_is_an_empty_string(node: Node) -> None:
     node.ask("SET", "a", "x")
     assert node.ask("LCS", "a", "none") == b""
     assert node.ask("LCS", "none", "a", "LEN") == 0
@@ -70,7 +70,7 @@ def test_errors(node: Node) -> None:
     assert node.error("LCS", "a", "b", "MINMATCHLEN") == "ERR syntax error"
 
 
-def test_the_table_is_bounded_by_proto_max_bulk_len(node: Node) -> None:
+def test_table_is_bounded_by_proto_max_bulk_len(node: Node) -> None:
     node.ask("MSET", "a", "x" * 20_000, "b", "y" * 20_000)
     assert node.error("LCS", "a", "b").startswith("ERR Insufficient memory, transient memory for LCS")
 

@@ -1,4 +1,4 @@
-"""SET and GETEX with their options: conditions, times, replies, and the absolute form that is propagated."""
+"""SET, GETEX and MSETEX: conditions, TTLs, replies and propagation."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ SYNTAX_ERROR = "ERR syntax error"
         ("PERSIST",),
     ],
 )
-def test_set_refuses_what_does_not_go_together(node: Node, options: tuple[str, ...]) -> None:
+def test_set_rejects_conflicting_options(node: Node, options: tuple[str, ...]) -> None:
     assert node.error("SET", "k", "v", *options) == SYNTAX_ERROR
     assert node.ask("EXISTS", "k") == 0
 
@@ -34,7 +34,7 @@ def test_set_refuses_what_does_not_go_together(node: Node, options: tuple[str, .
     "options",
     [("EX", "10", "PERSIST"), ("PERSIST", "EX", "10"), ("KEEPTTL",), ("NX",), ("EX",), ("EX", "1", "PX", "1")],
 )
-def test_getex_refuses_what_does_not_go_together(node: Node, options: tuple[str, ...]) -> None:
+def test_getex_rejects_conflicting_options(node: Node, options: tuple[str, ...]) -> None:
     node.ask("SET", "k", "v")
     assert node.error("GETEX", "k", *options) == SYNTAX_ERROR
 
@@ -48,7 +48,7 @@ def test_conditions(node: Node) -> None:
     assert node.propagated() == [[b"SET", b"k", b"1"], [b"SET", b"k", b"2"]]
 
 
-def test_get_answers_the_old_value_even_when_nothing_is_set(node: Node) -> None:
+def test_get_returns_the_old_value_even_when_nothing_is_set(node: Node) -> None:
     assert node.ask("SET", "k", "1", "GET") is None
     assert node.ask("SET", "k", "2", "GET") == b"1"
     assert node.ask("SET", "k", "3", "NX", "GET") == b"2"
@@ -72,7 +72,7 @@ def test_times_are_propagated_as_absolute(node: Node) -> None:
     assert node.ask("PTTL", "k") == 10
 
 
-def test_keepttl_keeps_the_time(node: Node) -> None:
+def test_keepttl_keeps_ttl(node: Node) -> None:
     node.ask("SET", "k", "1", "EX", 100)
     node.ask("SET", "k", "2", "KEEPTTL")
     assert node.ask("TTL", "k") == 100
@@ -80,7 +80,7 @@ def test_keepttl_keeps_the_time(node: Node) -> None:
     assert node.ask("TTL", "k") == -1
 
 
-def test_keepttl_of_an_expired_key_starts_anew(node: Node) -> None:
+def test_keepttl_on_expired_key_sets_no_ttl(node: Node) -> None:
     node.ask("SET", "k", "1", "PX", 10)
     node.advance(20)
     node.ask("SET", "k", "2", "KEEPTTL")
@@ -88,18 +88,18 @@ def test_keepttl_of_an_expired_key_starts_anew(node: Node) -> None:
 
 
 @pytest.mark.parametrize("time", ["0", "-1", "9223372036854775807", "9223372036854775"])
-def test_impossible_times_are_refused(node: Node, time: str) -> None:
+def test_invalid_expire_times_are_rejected(node: Node, time: str) -> None:
     assert node.error("SET", "k", "v", "EX", time) == "ERR invalid expire time in 'set' command"
     node.ask("SET", "k", "v")
     assert node.error("GETEX", "k", "EX", time) == "ERR invalid expire time in 'getex' command"
 
 
-def test_a_time_in_the_past_stores_a_key_that_nobody_sees(node: Node) -> None:
+def test_set_with_past_expiry_leaves_no_visible_key(node: Node) -> None:
     assert node.ask("SET", "k", "v", "PXAT", 1) == b"OK"
     assert node.ask("GET", "k") is None
 
 
-def test_getex_sets_or_drops_the_time_and_propagates_that_alone(node: Node) -> None:
+def test_getex_changes_ttl_and_propagates_only_that(node: Node) -> None:
     now_ms = node.server.clock.now_ms
     node.ask("SET", "k", "v")
     node.propagated()

@@ -47,7 +47,7 @@ def test_aggregates(filled: Node, args: tuple[str | int, ...], expected: str) ->
     assert b" ".join(filled.ask("ZRANGE", "d", 0, -1, "WITHSCORES")).decode() == expected
 
 
-def test_a_result_that_is_not_a_number_counts_as_zero(node: Node) -> None:
+def test_result_that_is_not_a_number_counts_as_zero(node: Node) -> None:
     node.ask("ZADD", "a", "inf", "m")
     node.ask("ZADD", "b", "-inf", "m")
     assert node.ask("ZUNION", 2, "a", "b", "WITHSCORES") == [b"m", b"0"]
@@ -60,7 +60,7 @@ def test_resp3_nests_members_and_scores(filled: Node) -> None:
     assert filled.run(b"ZINTER", b"2", b"a", b"s", b"WITHSCORES") == b"*1\r\n*2\r\n$1\r\nz\r\n,4\r\n"
 
 
-def test_a_destination_may_be_an_input_and_loses_its_time_to_live(filled: Node) -> None:
+def test_destination_may_be_an_input_and_loses_its_ttl(filled: Node) -> None:
     filled.ask("PEXPIRE", "a", 10_000)
     assert filled.ask("ZUNIONSTORE", "a", 2, "a", "b") == 4
     assert filled.ask("PTTL", "a") == -1
@@ -68,7 +68,7 @@ def test_a_destination_may_be_an_input_and_loses_its_time_to_live(filled: Node) 
     assert filled.ask("TYPE", "s") == b"zset"
 
 
-def test_an_empty_result_deletes_the_destination_and_only_that_is_propagated(filled: Node) -> None:
+def test_empty_result_deletes_the_destination_and_only_that_is_propagated(filled: Node) -> None:
     filled.propagated()
     assert filled.ask("ZINTERSTORE", "b", 2, "a", "none") == 0
     assert filled.ask("EXISTS", "b") == 0
@@ -76,7 +76,7 @@ def test_an_empty_result_deletes_the_destination_and_only_that_is_propagated(fil
     assert filled.propagated() == [[b"ZINTERSTORE", b"b", b"2", b"a", b"none"]]
 
 
-def test_a_stored_result_is_a_listpack_if_it_is_small(filled: Node) -> None:
+def test_stored_result_is_a_listpack_if_it_is_small(filled: Node) -> None:
     filled.ask("ZADD", "big", *(part for number in range(500) for part in (number, f"m{number}")))
     filled.ask("ZUNIONSTORE", "large", 2, "big", "a")
     filled.ask("ZINTERSTORE", "small", 2, "large", "a")
@@ -110,11 +110,11 @@ def test_zintercard_counts_up_to_its_limit(filled: Node) -> None:
         (("ZINTERCARD", 1, "a", "WITHSCORES"), "ERR syntax error"),
     ],
 )
-def test_refused(filled: Node, args: tuple[str | int, ...], error: str) -> None:
+def test_invalid_arguments_are_rejected(filled: Node, args: tuple[str | int, ...], error: str) -> None:
     assert filled.error(*args) == error
 
 
-def test_a_wrong_type_is_found_before_a_wrong_option(filled: Node) -> None:
+def test_wrong_type_is_found_before_a_wrong_option(filled: Node) -> None:
     filled.ask("SET", "text", "value")
     assert filled.error("ZUNION", 2, "a", "text", "NONSENSE").startswith("WRONGTYPE")
 

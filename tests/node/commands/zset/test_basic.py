@@ -1,4 +1,4 @@
-"""Sorted-set basics: ZADD and its options, removing, scores, ranks, random members, ZSCAN."""
+"""Basic sorted set commands: ZADD and its options, ZREM, scores, ranks, ZRANDMEMBER and ZSCAN."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_zadd_xx_creates_neither_key_nor_member(node: Node) -> None:
     assert node.ask("EXISTS", "z") == 0
 
 
-def test_zadd_incr_answers_the_score_or_null_where_a_condition_fails(node: Node) -> None:
+def test_zadd_incr_returns_the_score_or_null_where_a_condition_fails(node: Node) -> None:
     assert node.ask("ZADD", "z", "INCR", "1.5", "a") == b"1.5"
     assert node.ask("ZADD", "z", "INCR", "GT", "-1", "a") is None
     assert node.ask("ZADD", "z", "NX", "INCR", 1, "a") is None
@@ -65,19 +65,19 @@ def test_zadd_incr_answers_the_score_or_null_where_a_condition_fails(node: Node)
         (("INCR", "1", "a", "2", "b"), "ERR INCR option supports a single increment-element pair"),
     ],
 )
-def test_a_refused_zadd_changes_nothing(node: Node, args: tuple[str, ...], error: str) -> None:
+def test_rejected_zadd_changes_nothing(node: Node, args: tuple[str, ...], error: str) -> None:
     assert node.error("ZADD", "z", *args) == error
     assert node.ask("EXISTS", "z") == 0
     assert node.propagated() == []
 
 
-def test_infinities_that_cancel_out_are_refused(node: Node) -> None:
+def test_infinities_that_cancel_out_are_rejected(node: Node) -> None:
     node.ask("ZADD", "z", "inf", "a")
     assert node.error("ZINCRBY", "z", "-inf", "a") == "ERR resulting score is not a number (NaN)"
     assert node.ask("ZSCORE", "z", "a") == b"inf"
 
 
-def test_only_what_changes_something_is_propagated(node: Node) -> None:
+def test_no_op_writes_are_not_propagated(node: Node) -> None:
     node.ask("ZADD", "z", 1, "a")
     node.ask("ZADD", "z", 1, "a")
     node.ask("ZADD", "z", "NX", 2, "a")
@@ -85,7 +85,7 @@ def test_only_what_changes_something_is_propagated(node: Node) -> None:
     assert node.propagated() == [[b"ZADD", b"z", b"1", b"a"]]
 
 
-def test_every_command_refuses_a_value_of_another_type(node: Node) -> None:
+def test_every_command_rejects_a_value_of_another_type(node: Node) -> None:
     node.ask("SET", "s", "text")
     for command in (
         ("ZADD", "s", 1, "a"),
@@ -136,7 +136,7 @@ def test_scores_are_doubles_in_resp3_and_bulks_in_resp2(node: Node) -> None:
     assert node.run(b"ZRANK", b"z", b"a", b"WITHSCORE") == b"*2\r\n:0\r\n,1.5\r\n"
 
 
-def test_a_missing_key_scores_nothing(node: Node) -> None:
+def test_missing_key_has_no_scores(node: Node) -> None:
     assert node.ask("ZCARD", "z") == 0
     assert node.ask("ZSCORE", "z", "a") is None
     assert node.ask("ZMSCORE", "z", "a", "b") == [None, None]
@@ -169,7 +169,7 @@ def test_random_members_are_distinct_unless_the_count_is_negative(node: Node, si
     assert node.ask("ZRANDMEMBER", "z", 1, "WITHSCORES")[1] == b"1"
 
 
-def test_a_random_count_beyond_any_reply_is_refused(node: Node) -> None:
+def test_excessive_zrandmember_count_is_rejected(node: Node) -> None:
     node.ask("ZADD", "z", 1, "a")
     assert "out of range" in node.error("ZRANDMEMBER", "z", -(1 << 62) - 1, "WITHSCORES")
     assert "out of range" in node.error("ZRANDMEMBER", "z", -(1 << 63))
@@ -191,7 +191,7 @@ def test_zscan_returns_every_member_once_with_its_score(node: Node) -> None:
     assert seen == expected
 
 
-def test_zscan_matches_and_refuses_what_redis_refuses(node: Node) -> None:
+def test_zscan_match_and_errors(node: Node) -> None:
     node.ask("ZADD", "z", 1, "apple", "2.5", "pear", 3, "apricot")
     assert node.ask("ZSCAN", "z", 0, "MATCH", "ap*") == [b"0", [b"apple", b"1", b"apricot", b"3"]]
     assert node.ask("ZSCAN", "none", 0) == [b"0", []]
@@ -210,7 +210,7 @@ def test_encoding_follows_the_configured_limits(node: Node) -> None:
     assert node.ask("OBJECT", "ENCODING", "long") == b"skiplist"
 
 
-def test_a_listpack_forgets_the_sign_of_zero(node: Node) -> None:
+def test_listpack_drops_sign_of_zero(node: Node) -> None:
     node.ask("ZADD", "z", "-0", "a")
     assert node.ask("ZSCORE", "z", "a") == b"0"
     node.ask("ZADD", "long", "-0", "m" * 65)

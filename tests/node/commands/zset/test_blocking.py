@@ -1,4 +1,4 @@
-"""Sorted sets as queues: popping, popping from the first of several keys, waiting."""
+"""ZPOPMIN, ZPOPMAX, ZMPOP and their blocking forms."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def filled(node: Node) -> Node:
 
 
 def wait(node: Node, *args: str) -> Client:
-    """Another client, parked on that command."""
+    """Return a new client that is blocked on the command."""
     client = node.connect()
     assert node.run(*(arg.encode() for arg in args), client=client) == b""
     assert client.blocked is not None
@@ -32,7 +32,7 @@ def wait(node: Node, *args: str) -> Client:
 
 
 def served(client: Client) -> object:
-    """The reply that the client got, None if there is none yet."""
+    """Return the client's pending reply, or None."""
     reader = hiredis.Reader()
     reader.feed(bytes(client.out))
     client.out.clear()
@@ -40,7 +40,7 @@ def served(client: Client) -> object:
     return None if reply is False else reply
 
 
-def test_pops_come_from_their_end_in_its_order(filled: Node) -> None:
+def test_pops_return_members_in_score_order(filled: Node) -> None:
     assert filled.ask("ZPOPMIN", "z") == [b"a", b"1"]
     assert filled.ask("ZPOPMAX", "z", 5) == [b"c", b"3", b"b", b"2"]
     assert filled.ask("EXISTS", "z") == 0
@@ -82,19 +82,19 @@ def test_zmpop_takes_from_the_first_key_that_exists_and_is_propagated_as_a_pop(f
         ((1, "z", "MIN", "COUNT", 1, "COUNT", 1), "ERR syntax error"),
     ],
 )
-def test_zmpop_and_bzmpop_refuse(filled: Node, args: tuple[str | int, ...], error: str) -> None:
+def test_zmpop_and_bzmpop_reject_invalid_arguments(filled: Node, args: tuple[str | int, ...], error: str) -> None:
     assert filled.error("ZMPOP", *args) == error
     assert filled.error("BZMPOP", 0, *args) == error
 
 
-def test_blocking_pops_take_what_is_there_at_once(filled: Node) -> None:
+def test_available_member_is_popped_without_blocking(filled: Node) -> None:
     assert filled.ask("BZPOPMIN", "none", "z", 0) == [b"z", b"a", b"1"]
     assert filled.ask("BZPOPMAX", "none", "z", 0) == [b"z", b"c", b"3"]
     assert filled.ask("BZMPOP", 0, 2, "none", "z", "MIN", "COUNT", 9) == [b"z", [[b"b", b"2"]]]
     assert filled.propagated() == [[b"ZPOPMIN", b"z"], [b"ZPOPMAX", b"z"], [b"ZPOPMIN", b"z", b"1"]]
 
 
-def test_zadd_serves_the_waiting_clients_in_the_order_in_which_they_came(node: Node) -> None:
+def test_zadd_serves_blocked_clients_in_arrival_order(node: Node) -> None:
     clients = [wait(node, "BZPOPMIN", "z", "0"), wait(node, "BZMPOP", "0", "1", "z", "MAX")]
     assert node.ask("ZADD", "z", 1, "a", 2, "b", 3, "c") == 3
     assert [served(client) for client in clients] == [[b"z", b"a", b"1"], [b"z", [[b"c", b"3"]]]]
@@ -116,14 +116,14 @@ def test_zadd_serves_the_waiting_clients_in_the_order_in_which_they_came(node: N
         ("COPY", "other", "z"),
     ],
 )
-def test_whatever_creates_the_key_wakes(node: Node, command: tuple[str | int, ...]) -> None:
+def test_any_command_that_creates_the_key_wakes_clients(node: Node, command: tuple[str | int, ...]) -> None:
     node.ask("ZADD", "other", 1, "a")
     client = wait(node, "BZPOPMAX", "z", "0")
     node.ask(*command)
     assert served(client) == [b"z", b"a", b"1"]
 
 
-def test_a_value_of_another_type_does_not_wake(node: Node) -> None:
+def test_value_of_another_type_does_not_wake(node: Node) -> None:
     client = wait(node, "BZPOPMIN", "z", "0")
     node.ask("RPUSH", "z", "element")
     assert client.blocked is not None
@@ -132,7 +132,7 @@ def test_a_value_of_another_type_does_not_wake(node: Node) -> None:
     assert served(client) == [b"z", b"a", b"1"]
 
 
-def test_a_transaction_serves_only_at_its_end(node: Node) -> None:
+def test_transaction_serves_only_at_its_end(node: Node) -> None:
     client = wait(node, "BZPOPMIN", "z", "0")
     for command in (("MULTI",), ("ZADD", "z", 2, "b"), ("ZADD", "z", 1, "a"), ("EXEC",)):
         assert served(client) is None
@@ -147,7 +147,7 @@ def test_nothing_waits_inside_a_transaction(node: Node) -> None:
     assert node.ask("EXEC") == [None, None]
 
 
-def test_a_deadline_that_passes_gives_the_null_array(node: Node) -> None:
+def test_timeout_returns_null_array(node: Node) -> None:
     client = wait(node, "BZPOPMIN", "z", "0.05")
     node.advance(49)
     node.server.blocking.expire(node.server.clock.now_ms)
@@ -165,6 +165,6 @@ def test_a_deadline_that_passes_gives_the_null_array(node: Node) -> None:
         ("1e300", "ERR timeout is out of range"),
     ],
 )
-def test_a_bad_timeout_is_refused(filled: Node, timeout: str, error: str) -> None:
+def test_bad_timeout_is_rejected(filled: Node, timeout: str, error: str) -> None:
     assert filled.error("BZPOPMIN", "z", timeout) == error
     assert filled.error("BZMPOP", timeout, 1, "z", "MIN") == error

@@ -1,4 +1,4 @@
-"""Sorted sets by range: rank, score and lex; forwards, backwards, limited, counted, stored, removed."""
+"""Reading, counting, storing and removing sorted set ranges by rank, score and member."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def test_zrange(scored: Node, args: tuple[str | int, ...], expected: str) -> Non
         ("ZREVRANGEBYLEX", ("[c", "(a"), "cb"),
     ],
 )
-def test_the_older_commands(scored: Node, command: str, args: tuple[str | int, ...], expected: str) -> None:
+def test_older_commands(scored: Node, command: str, args: tuple[str | int, ...], expected: str) -> None:
     assert letters(scored.ask(command, "z", *args)) == expected
     assert scored.ask(command, "none", *args) == []
 
@@ -91,11 +91,11 @@ def test_the_older_commands(scored: Node, command: str, args: tuple[str | int, .
         ((0, 1, "FORWARD"), "ERR syntax error"),
     ],
 )
-def test_zrange_refuses(scored: Node, args: tuple[str | int, ...], error: str) -> None:
+def test_zrange_rejects_invalid_arguments(scored: Node, args: tuple[str | int, ...], error: str) -> None:
     assert scored.error("ZRANGE", "z", *args) == error
 
 
-def test_the_older_commands_take_no_newer_options(scored: Node) -> None:
+def test_older_commands_take_no_newer_options(scored: Node) -> None:
     assert scored.error("ZREVRANGE", "z", 0, 1, "REV") == "ERR syntax error"
     assert scored.error("ZRANGEBYSCORE", "z", 0, 1, "BYLEX") == "ERR syntax error"
 
@@ -115,7 +115,7 @@ def test_counting(scored: Node) -> None:
     assert scored.error("ZLEXCOUNT", "none", "x", "+") == NOT_LEX
 
 
-def test_storing_a_range_replaces_the_destination_and_its_time_to_live(scored: Node) -> None:
+def test_storing_a_range_replaces_the_destination_and_its_ttl(scored: Node) -> None:
     scored.ask("SET", "d", "text", "PX", 10_000)
     assert scored.ask("ZRANGESTORE", "d", "z", 2, 3, "BYSCORE") == 2
     assert scored.ask("ZRANGE", "d", 0, -1, "WITHSCORES") == [b"b", b"2", b"c", b"3"]
@@ -125,7 +125,7 @@ def test_storing_a_range_replaces_the_destination_and_its_time_to_live(scored: N
     assert scored.error("ZRANGESTORE", "d", "z", 0, 1, "WITHSCORES") == "ERR syntax error"
 
 
-def test_storing_a_range_of_nothing_over_nothing_is_no_change(scored: Node) -> None:
+def test_storing_empty_range_to_missing_key_is_not_propagated(scored: Node) -> None:
     scored.propagated()
     assert scored.ask("ZRANGESTORE", "d", "none", 0, -1) == 0
     assert scored.propagated() == []
