@@ -213,7 +213,7 @@ def client_unblock(client: Client, args: list[bytes]) -> bytes:
     """CLIENT UNBLOCK client-id [TIMEOUT | ERROR] -> integer
 
     Ends another connection's blocking command as if it had timed out, or with an error.
-    Complexity: O(log N) where N is the number of connections
+    Complexity: O(1)
     """
     if len(args) > 4:
         raise subcommand_error(args)

@@ -82,7 +82,7 @@ def sort(client: Client, args: list[bytes]) -> bytes:
     """SORT key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA] [STORE destination] -> array of bulk | null, or number of elements stored
 
     Sorts the elements in a list, a set, or a sorted set, optionally storing the result.
-    Complexity: O(N+M*log(M)) where N is the number of elements in the list or set to sort, and M the number of returned elements. When the elements are not sorted, complexity is O(N).
+    Complexity: O(N*log(N)) where N is the number of elements, or O(N) if BY disables sorting.
     """  # noqa: E501
     options = _StoreOptions.parse(args, 2) if len(args) > 2 else _StoreOptions()
     found = _run_sort(client, args, options, storing=options.store is not None)
@@ -111,7 +111,7 @@ def sort_ro(client: Client, args: list[bytes]) -> bytes:
     """SORT_RO key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA] -> array of bulk | null
 
     Returns the sorted elements of a list, a set, or a sorted set.
-    Complexity: O(N+M*log(M)) where N is the number of elements in the list or set to sort, and M the number of returned elements. When the elements are not sorted, complexity is O(N).
+    Complexity: O(N*log(N)) where N is the number of elements, or O(N) if BY disables sorting.
     """  # noqa: E501
     options = _Options.parse(args, 2) if len(args) > 2 else _Options()
     return client.resp.bulks(_run_sort(client, args, options, storing=False))

@@ -58,7 +58,7 @@ def function_load(client: Client, args: list[bytes]) -> bytes:
     """FUNCTION LOAD [REPLACE] function-code -> the library's name
 
     Creates a library.
-    Complexity: O(1) (considering compilation time is redundant)
+    Complexity: O(N) where N is the length of the library's code
     """
     for word in args[2:-1]:
         if word.lower() != b"replace":

@@ -62,7 +62,7 @@ def config_rewrite(client: Client, args: list[bytes]) -> bytes:
     """CONFIG REWRITE -> OK
 
     Saves the current configuration to the config file, preserving its comments and order.
-    Complexity: O(1)
+    Complexity: O(N) where N is the size of the config file
     """
     config, users = client.server.config, client.server.users
     if config.path is None:

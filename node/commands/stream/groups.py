@@ -202,7 +202,7 @@ def xgroup_delconsumer(client: Client, args: list[bytes]) -> bytes:
     """XGROUP DELCONSUMER key group consumer -> number of pending entries that the consumer had
 
     Deletes a consumer from a consumer group.
-    Complexity: O(1)
+    Complexity: O(N) where N is the number of the consumer's pending entries
     """
     _, group = _require_group(client, args)
     if args[4] not in group.consumers:

@@ -135,7 +135,7 @@ def xinfo_stream(client: Client, args: list[bytes]) -> bytes:
     """XINFO STREAM key [FULL [COUNT count]] -> map
 
     Returns information about a stream.
-    Complexity: O(1)
+    Complexity: O(N) where N is the number of blocks in the stream, plus the size of the reply with FULL
     """
     stream = _require_stream(client, args)
     count = _parse_full_count(args)
@@ -177,7 +177,7 @@ def xinfo_groups(client: Client, args: list[bytes]) -> bytes:
     """XINFO GROUPS key -> an array of maps
 
     Returns a list of the consumer groups of a stream.
-    Complexity: O(1)
+    Complexity: O(N*log(N)) where N is the number of groups
     """
     stream = _require_stream(client, args)
     return array(
@@ -209,7 +209,7 @@ def xinfo_consumers(client: Client, args: list[bytes]) -> bytes:
     """XINFO CONSUMERS key group -> an array of maps
 
     Returns a list of the consumers in a consumer group.
-    Complexity: O(1)
+    Complexity: O(N*log(N)) where N is the number of consumers
     """
     group = _require_stream(client, args).groups.get(args[3])
     if group is None:

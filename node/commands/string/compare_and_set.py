@@ -81,7 +81,7 @@ def delex(client: Client, args: list[bytes]) -> bytes:
     """DELEX key [IFEQ ifeq-value | IFNE ifne-value | IFDEQ ifdeq-digest | IFDNE ifdne-digest] -> 1 | 0
 
     Conditionally removes the specified key based on value or digest comparison.
-    Complexity: O(1) for IFEQ/IFNE, O(N) for IFDEQ/IFDNE where N is the length of the string value.
+    Complexity: O(N) with a condition, where N is the length of the string value.
     """
     if len(args) not in (2, 4):
         assert client.command is not None
@@ -106,7 +106,7 @@ def delifeq(client: Client, args: list[bytes]) -> bytes:
     """DELIFEQ key value -> 1 | 0
 
     Deletes a key if its value matches a string. This is Valkey's equivalent of DELEX with IFEQ.
-    Complexity: O(1)
+    Complexity: O(N) where N is the length of the string value.
     """
     comparison = Comparison()
     comparison.ifeq = args[2]

@@ -124,7 +124,7 @@ def test_excess_ready_keys_are_served_in_the_next_iteration(node: Node, monkeypa
     assert last.out == popped(keys[-1], b"x")
 
 
-def test_unblock_answers_as_a_timeout_or_with_an_error(node: Node) -> None:
+def test_unblock_replies_with_timeout_or_error(node: Node) -> None:
     blocking = node.server.blocking
     client = block(node, b"BLPOP", b"q", b"0")
     assert blocking.unblock(client, with_error=False)

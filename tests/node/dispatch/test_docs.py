@@ -86,6 +86,12 @@ def _min_argument_count(argument: Argument) -> int:
     return size + (1 if argument.token else 0)
 
 
+def test_complexity_may_span_several_lines(table: CommandTable) -> None:
+    scan = table.get(b"scan")
+    assert scan is not None
+    assert scan.complexity.endswith("elements inside the collection.")
+
+
 def test_flags_imply_categories(table: CommandTable) -> None:
     def of(name: bytes) -> list[str]:
         found = table.get(name)

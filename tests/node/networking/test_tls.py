@@ -93,7 +93,7 @@ def test_client_certificate_requirement_follows_config(node: Node, certificates:
     set_config(node, "tls-auth-clients", "yes")
 
 
-def test_new_certificate_is_shown_to_new_clients_and_nobody_is_disconnected(
+def test_certificate_reload_keeps_existing_connections(
     node: Node, certificates: Any, connect: Callable[..., Connection]
 ) -> None:
     def shown(link: Connection) -> Any:

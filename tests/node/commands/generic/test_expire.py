@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from tests.support.node import Node
 
 
-def test_four_forms_set_the_same_time(node: Node) -> None:
+def test_all_expire_variants_set_the_same_time(node: Node) -> None:
     now_ms = node.server.clock.now_ms
     expected = []
     for command, time in (
