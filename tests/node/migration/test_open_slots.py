@@ -150,3 +150,13 @@ def test_atomic_migration_does_not_delete_the_keys_of_an_aborted_one(processes: 
     assert job[b"state"] == b"failed"
     assert b"pyredis-cluster fix" in job[b"message"]
     assert migration.target.call("CLUSTER", "COUNTKEYSINSLOT", SLOT) == len(MOVED_KEYS)
+
+
+def test_target_without_slots_or_persistence_saves_its_keys_on_shutdown(processes: Processes) -> None:
+    migration = Migration(processes)
+    migration.target = migration.spare
+    migration.move_some_keys()
+    migration.target.kill(signal.SIGTERM)
+    migration.target.start()
+    migration.wait_until_ok()
+    assert_all_keys_are_served(migration.source, migration.target)
