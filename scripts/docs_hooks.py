@@ -40,7 +40,7 @@ def cli_page() -> Iterator[str]:
 def directives_page() -> Iterator[str]:
     yield "# Directives\n\nUnless a guide says otherwise, a directive means the same as in Redis or Valkey.\n"
     yield "| Directive | Default | Support |\n| --- | --- | --- |"
-    notes = {Flags.REFUSED: "rejected", Flags.IGNORED: "ignored, with a warning", Flags.IMMUTABLE: "at start-up only"}
+    notes = {Flags.REJECTED: "rejected", Flags.IGNORED: "ignored, with a warning", Flags.IMMUTABLE: "at start-up only"}
     for directive in sorted(DIRECTIVES, key=lambda each: each.name):
         if Flags.HIDDEN not in directive.flags:
             default = "" if directive.name == "dir" else directive.text(directive.default)
