@@ -110,7 +110,7 @@ class ServerProcess:
     def call(self, *args: str | bytes | int) -> Any:
         """Run a command. Error replies are raised."""
         with Connection("127.0.0.1", self.port) as link:
-            return link.call(*args)
+            return link.call(*args, timeout_ms=START_TIMEOUT_S * 1000)
 
     def info(self, section: str) -> dict[str, str]:
         """Return the fields of an INFO section."""
