@@ -1,4 +1,4 @@
-"""Scripts through the gateway of the very node that runs them, and through another one's."""
+"""Scripts through a gateway on the node that runs them, and through a gateway on another node."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ def cluster() -> Iterator[LocalCluster]:
 
 @pytest.fixture(params=["its own node", "another node"])
 def url(cluster: LocalCluster, request: pytest.FixtureRequest) -> str:
-    """Of a gateway, and database 1."""
+    """Return the URL of database 1 on a gateway."""
     home = cluster.primary_for("", database=1)
     node = next(node for node in cluster.nodes if (node is home) == (request.param == "its own node"))
     return f"redis://127.0.0.1:{node.port + GATEWAY_PORT_OFFSET}/1"
 
 
-def test_while_a_script_runs_others_are_answered_and_can_kill_it(url: str) -> None:
+def test_other_clients_get_replies_and_can_kill_a_running_script(url: str) -> None:
     with ThreadPoolExecutor() as threads, redis.Redis.from_url(url) as runner, redis.Redis.from_url(url) as client:
         client.set("cart:7", "apple")
         assert runner.ping()
@@ -33,7 +33,7 @@ def test_while_a_script_runs_others_are_answered_and_can_kill_it(url: str) -> No
         with pytest.raises(redis.exceptions.ResponseError, match="BUSY"):
             while not script.done():
                 client.get("cart:7")
-        for _ in range(2):  # clients share connections by turns
+        for _ in range(2):  # Clients that connect while the script runs get BUSY too.
             with redis.Redis.from_url(url) as late, pytest.raises(redis.exceptions.ResponseError, match="BUSY"):
                 late.get("cart:7")
         with pytest.raises(redis.exceptions.ResponseError, match="BUSY"), client.pipeline() as pipeline:
@@ -45,14 +45,14 @@ def test_while_a_script_runs_others_are_answered_and_can_kill_it(url: str) -> No
         assert client.get("cart:7") == b"apple"
 
 
-def test_a_script_with_flags_may_use_any_keys_of_an_unsharded_database(url: str) -> None:
+def test_script_with_flags_may_use_any_keys_of_an_unsharded_database(url: str) -> None:
     with redis.Redis.from_url(url) as client:
         script = "#!lua\nreturn redis.call('SET', KEYS[1], 1) and redis.call('INCR', KEYS[2])"
         client.delete("another")
         assert client.eval(script, 2, "one", "another") == 1
 
 
-def test_a_script_that_ran_is_known(url: str) -> None:
+def test_script_is_cached_after_it_runs(url: str) -> None:
     with redis.Redis.from_url(url) as client:
         script = "return redis.sha1hex('')"
         client.eval(script, 0)

@@ -25,13 +25,13 @@ def cron(node: Any) -> None:
 
 
 @pytest.mark.parametrize("words", [b"SAVE NOSAVE", b"ABORT NOW", b"nosave abort", b"LATER"])
-def test_words_that_do_not_go_together_are_a_syntax_error(node: Any, words: bytes) -> None:
+def test_invalid_options_are_a_syntax_error(node: Any, words: bytes) -> None:
     assert node.run(b"SHUTDOWN", *words.split()) == b"-ERR syntax error\r\n"
     assert not ended(node)
 
 
 @pytest.mark.parametrize(("words", "saved"), [((), True), (("save",), True), (("nosave", "now"), False)])
-def test_a_signal_ends_it_as_the_words_of_its_directive_say(
+def test_signal_shuts_down_with_the_configured_options(
     node: Any, words: tuple[str, ...], saved: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     saves: list[bool | None] = []
@@ -40,7 +40,7 @@ def test_a_signal_ends_it_as_the_words_of_its_directive_say(
     assert saves == [{(): None}.get(words, saved)]
 
 
-def test_it_ends_when_the_replicas_have_all(lagging: Any) -> None:
+def test_shutdown_completes_when_replicas_catch_up(lagging: Any) -> None:
     client = lagging.connect()
     assert lagging.run(b"SHUTDOWN", b"NOSAVE", client=client) == b""
     cron(lagging)
@@ -50,25 +50,25 @@ def test_it_ends_when_the_replicas_have_all(lagging: Any) -> None:
     assert ended(lagging)
 
 
-def test_writes_wait_meanwhile(lagging: Any) -> None:
+def test_writes_block_during_shutdown(lagging: Any) -> None:
     lagging.run(b"SHUTDOWN", b"NOSAVE", client=lagging.connect())
     assert lagging.run(b"SET", b"k", b"v") == b""
     assert lagging.client.blocked is not None
 
 
-def test_it_ends_at_the_timeout(lagging: Any) -> None:
+def test_shutdown_completes_at_the_timeout(lagging: Any) -> None:
     lagging.run(b"SHUTDOWN", b"NOSAVE", client=lagging.connect())
     lagging.advance(lagging.server.config.shutdown_timeout * 1000)
     cron(lagging)
     assert ended(lagging)
 
 
-def test_now_waits_for_nobody(lagging: Any) -> None:
+def test_now_does_not_wait_for_replicas(lagging: Any) -> None:
     lagging.run(b"SHUTDOWN", b"NOSAVE", b"NOW")
     assert ended(lagging)
 
 
-def test_abort_lets_the_node_go_on(lagging: Any) -> None:
+def test_abort_resumes_normal_operation(lagging: Any) -> None:
     client = lagging.connect()
     lagging.run(b"SHUTDOWN", b"NOSAVE", client=client)
     assert lagging.run(b"SHUTDOWN", b"ABORT") == b"+OK\r\n"
@@ -78,7 +78,7 @@ def test_abort_lets_the_node_go_on(lagging: Any) -> None:
     assert not ended(lagging)
 
 
-def test_a_save_that_fails_after_the_wait_tells_the_client(lagging: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_save_after_the_wait_returns_an_error(lagging: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     client = lagging.connect()
     lagging.run(b"SHUTDOWN", client=client)
     monkeypatch.setattr(lagging.server.persistence, "prepare_shutdown", lambda save: False)

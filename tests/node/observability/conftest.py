@@ -1,4 +1,4 @@
-"""A client on a socket, for tests of what is seen of commands on their way."""
+"""Fixtures for the observability tests, including a client on a real socket."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ ROUNDS_MAX = 100
 
 @pytest.fixture
 def node(make_node: Any) -> Any:
-    """A fresh in-process node that lets everybody use DEBUG SLEEP."""
+    """A new in-process node with DEBUG enabled."""
     return make_node(enable_debug_command="yes")
 
 
 class Connected:
-    """A client on a socket of a node in this process, whose reactor runs when the client waits."""
+    """A socket client of an in-process node. It runs the node's reactor while it sends and waits."""
 
     def __init__(self, inner: InProcessNode) -> None:
         self.inner = inner
@@ -30,14 +30,14 @@ class Connected:
         self._reader = hiredis.Reader()
 
     def send(self, *args: bytes | int | str) -> None:
-        """send("GET", "k"): the node has it all."""
+        """Send a command in chunks, and let the node read each one."""
         data = memoryview(encode_command([arg if isinstance(arg, bytes) else str(arg).encode() for arg in args]))
         for at in range(0, len(data), PIECE_BYTES):
             self.inner.socket.sendall(data[at : at + PIECE_BYTES])
             self.inner.round()
 
     def reply(self) -> Any:
-        """reply() -> the next one."""
+        """Run the reactor until the next reply arrives, and return it."""
         for _ in range(ROUNDS_MAX):
             found = self._reader.gets()
             if found is not False:
@@ -48,7 +48,7 @@ class Connected:
         pytest.fail("no reply")
 
     def call(self, *args: bytes | int | str) -> Any:
-        """call("GET", "k") -> the reply."""
+        """Send a command and return its reply."""
         self.send(*args)
         return self.reply()
 

@@ -1,4 +1,4 @@
-"""SLOWLOG and COMMANDLOG: what is logged, how it is shortened, and what stays secret."""
+"""SLOWLOG and COMMANDLOG: thresholds, truncation and redaction."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ REDACTED = b"(redacted)"
 
 
 def logged(node: Any) -> list[list[bytes]]:
-    """logged(node) -> the arguments of all entries of the slow log, the oldest first; it is empty then."""
+    """Return the arguments of the slow log's entries, oldest first, and reset the log."""
     found = [entry[3] for entry in reversed(node.ask("SLOWLOG", "GET", -1))]
     node.ask("SLOWLOG", "RESET")
     node.ask("SLOWLOG", "RESET")
@@ -26,7 +26,7 @@ def log_all(node: Any) -> None:
     logged(node)
 
 
-def test_only_what_took_long_is_logged(node: Any) -> None:
+def test_only_slow_commands_are_logged(node: Any) -> None:
     node.ask("CONFIG", "SET", "slowlog-log-slower-than", 100_000)
     node.ask("SET", "k", "v")
     assert node.ask("SLOWLOG", "LEN") == 0
@@ -38,14 +38,14 @@ def test_only_what_took_long_is_logged(node: Any) -> None:
     assert 120_000 <= took_us < 10_000_000
 
 
-def test_a_slow_command_in_a_pipeline_is_found(node: Any) -> None:
+def test_slow_command_in_a_pipeline_is_logged(node: Any) -> None:
     node.ask("CONFIG", "SET", "slowlog-log-slower-than", 100_000)
     commands = [[b"GET", b"k"], [b"DEBUG", b"SLEEP", b"0.12"], [b"GET", b"k"], [b"GET", b"k"]]
     node.server.dispatcher.run(node.client, commands)
     assert [entry[3] for entry in node.ask("SLOWLOG", "GET")] == [commands[1]]
 
 
-def test_the_log_is_bounded_and_its_numbers_go_on(node: Any) -> None:
+def test_log_is_bounded_and_ids_keep_increasing(node: Any) -> None:
     node.ask("CONFIG", "SET", "slowlog-log-slower-than", 0, "slowlog-max-len", 3)
     for number in range(20):
         node.ask("SET", "k", number)
@@ -59,7 +59,7 @@ def test_the_log_is_bounded_and_its_numbers_go_on(node: Any) -> None:
     assert node.error("SLOWLOG", "GET", -2) == "ERR count should be greater than or equal to -1"
 
 
-def test_long_and_many_arguments_are_shortened(node: Any) -> None:
+def test_long_arguments_and_argument_lists_are_truncated(node: Any) -> None:
     log_all(node)
     node.ask("SADD", "set", "x" * 129)
     node.ask("SADD", "set", *range(30))
@@ -72,14 +72,14 @@ def test_long_and_many_arguments_are_shortened(node: Any) -> None:
     assert many[-2:] == [b"28", b"... (971 more arguments)"]
 
 
-def test_a_transactions_commands_are_logged_and_exec_is_not(node: Any) -> None:
+def test_commands_in_a_transaction_are_logged_but_exec_is_not(node: Any) -> None:
     log_all(node)
     for words in (("MULTI",), ("SET", "k", "v"), ("GET", "k"), ("EXEC",)):
         node.ask(*words)
     assert logged(node) == [[b"MULTI"], [b"SET", b"k", b"v"], [b"GET", b"k"]]
 
 
-def test_a_scripts_calls_are_logged_under_its_client(node: Any) -> None:
+def test_script_calls_are_logged_under_the_calling_client(node: Any) -> None:
     log_all(node)
     node.client.name = b"scripter"
     node.ask("EVAL", "return redis.call('get', KEYS[1])", 1, "k")
@@ -101,7 +101,7 @@ def test_a_blocked_command_is_logged_once_when_it_ends(node: Any) -> None:
     assert logged(node) == [[b"BLPOP", b"other", b"0.01"]]
 
 
-def test_what_the_primary_sends_is_logged_on_its_replica(node: Any) -> None:
+def test_replica_logs_replicated_commands(node: Any) -> None:
     log_all(node)
     link = node.connect()
     link.peer = b"10.1.1.1:6379"
@@ -113,7 +113,7 @@ def test_what_the_primary_sends_is_logged_on_its_replica(node: Any) -> None:
     ]
 
 
-def test_what_is_refused_or_only_queued_is_not_logged(node: Any) -> None:
+def test_rejected_and_discarded_commands_are_not_logged(node: Any) -> None:
     log_all(node)
     node.error("NOSUCH", "thing")
     node.error("GET")
@@ -142,7 +142,7 @@ def test_secrets_are_not_logged(node: Any, words: str, shown: str) -> None:
     assert args == [REDACTED if word == "*" else word.encode() for word in shown.split()]
 
 
-def test_large_replies_have_a_log_of_their_own(node: Any) -> None:
+def test_large_replies_are_logged_separately(node: Any) -> None:
     node.ask("CONFIG", "SET", "commandlog-reply-larger-than", 1000, "slowlog-log-slower-than", -1)
     node.ask("SET", "small", "x" * 900)
     node.ask("SET", "large", "x" * 1000)
@@ -156,7 +156,7 @@ def test_large_replies_have_a_log_of_their_own(node: Any) -> None:
     assert node.ask("COMMANDLOG", "LEN", "large-reply") == 0
 
 
-def test_the_log_is_named_by_redis_or_by_valkey(node: Any) -> None:
+def test_valkey_directive_is_an_alias_of_the_redis_one(node: Any) -> None:
     node.ask("CONFIG", "SET", "commandlog-execution-slower-than", 7)
     assert node.ask("CONFIG", "GET", "slowlog-log-slower-than") == [b"slowlog-log-slower-than", b"7"]
     assert not [name for name in node.ask("CONFIG", "GET", "*")[::2] if name.startswith(b"commandlog")]
@@ -166,7 +166,7 @@ def test_the_log_is_named_by_redis_or_by_valkey(node: Any) -> None:
 @pytest.mark.parametrize(
     ("limit", "size"), [(100, 200), (SEEN_ARRIVING_BYTES, SEEN_ARRIVING_BYTES + 1), (1 << 20, 3 << 20)]
 )
-def test_large_requests_have_a_log_of_their_own(connected: Any, limit: int, size: int) -> None:
+def test_large_requests_are_logged_separately(connected: Any, limit: int, size: int) -> None:
     connected.call("CONFIG", "SET", "commandlog-request-larger-than", limit)
     connected.call("COMMANDLOG", "RESET", "large-request")
     head = len(b"*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$%d\r\n\r\n" % size)

@@ -1,4 +1,4 @@
-"""HOTKEYS, and the bounded sketch behind it."""
+"""HOTKEYS and its bounded heavy-hitters sketch."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ ITEMS = st.lists(st.tuples(st.sampled_from([b"%d" % number for number in range(3
 
 
 @given(ITEMS, st.integers(1, 20))
-def test_heavy_items_are_found_and_never_overstated(items: list[tuple[bytes, int]], entries_max: int) -> None:
+def test_heavy_items_are_found_and_never_overestimated(items: list[tuple[bytes, int]], entries_max: int) -> None:
     sketch, true = HeavyHitters(entries_max), Counter[bytes]()
     for item, weight in items:
         sketch.add(item, weight)
@@ -42,7 +42,7 @@ def report(connected: Any) -> dict[str, Any]:
     return {name.decode(): value for name, value in zip(flat[::2], flat[1::2], strict=True)}
 
 
-def test_a_session_from_start_to_reset(connected: Any) -> None:
+def test_session_can_be_started_read_stopped_and_reset(connected: Any) -> None:
     assert connected.call("HOTKEYS", "GET") is None
     assert connected.call("HOTKEYS", "STOP") is None
     assert connected.call("HOTKEYS", "START", "METRICS", 2, "CPU", "NET", "COUNT", 2) == b"OK"
@@ -76,7 +76,7 @@ def test_a_session_from_start_to_reset(connected: Any) -> None:
     assert connected.call("HOTKEYS", "GET") is None
 
 
-def test_only_selected_slots_and_samples_are_followed(connected: Any) -> None:
+def test_slots_and_sample_options_limit_tracking(connected: Any) -> None:
     slots = [connected.call("CLUSTER", "KEYSLOT", key) for key in ("a", "b")]
     connected.call("HOTKEYS", "START", "METRICS", 1, "NET", "SAMPLE", 2, "SLOTS", 2, *slots)
     for _ in range(400):
@@ -118,5 +118,5 @@ def test_a_session_ends_after_its_duration(connected: Any) -> None:
         ("METRICS 1 CPU nonsense", "syntax error"),
     ],
 )
-def test_errors_are_rediss(connected: Any, words: str, error: str) -> None:
+def test_errors_match_redis(connected: Any, words: str, error: str) -> None:
     assert str(connected.call("HOTKEYS", "START", *words.split())) == f"ERR {error}"

@@ -1,4 +1,4 @@
-"""The LATENCY container, and what INFO tells of commands' times."""
+"""The LATENCY subcommands and the latency statistics in INFO."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pyredis_cluster.node.observability.latency_report import GRAPH_COLUMNS, gra
 pytestmark = pytest.mark.usefixtures("plane")
 
 
-def test_every_call_is_in_its_commands_histogram(node: Any) -> None:
+def test_histogram_counts_every_call(node: Any) -> None:
     node.server.dispatcher.run(node.client, [[b"SET", b"k", b"v"], *[[b"GET", b"k"]] * 30, [b"DEL", b"k"]])
     node.ask("EVAL", "return redis.call('get', 'k')", 0)
     calls = {
@@ -30,14 +30,14 @@ def _pairs(flat: list[Any]) -> list[tuple[Any, Any]]:
     return [*zip(flat[::2], flat[1::2], strict=True)]
 
 
-def test_histograms_of_some_commands(node: Any) -> None:
+def test_histogram_filters_by_command_name(node: Any) -> None:
     for words in (("CLIENT", "ID"), ("CLIENT", "GETNAME"), ("GET", "k")):
         node.ask(*words)
     assert node.ask("LATENCY", "HISTOGRAM", "client", "nosuch")[::2] == [b"client|getname", b"client|id"]
     assert node.ask("LATENCY", "HISTOGRAM", "client|id", "GET")[::2] == [b"client|id", b"get"]
 
 
-def test_latency_tracking_can_be_off_and_forgets(node: Any) -> None:
+def test_latency_tracking_can_be_disabled_and_reset(node: Any) -> None:
     node.ask("GET", "k")
     assert "latency_percentiles_usec_get:p50=" in node.ask("INFO", "latencystats").decode()
     node.ask("CONFIG", "SET", "latency-tracking", "no")
@@ -54,7 +54,7 @@ def test_latency_tracking_can_be_off_and_forgets(node: Any) -> None:
     assert node.ask("LATENCY", "HISTOGRAM")[::2] == [b"config|resetstat"]
 
 
-def test_events_over_the_threshold_are_kept(node: Any) -> None:
+def test_events_over_the_threshold_are_recorded(node: Any) -> None:
     node.ask("DEBUG", "SLEEP", "0.12")
     assert node.ask("LATENCY", "LATEST") == []
     assert b"is off" in node.ask("LATENCY", "DOCTOR")
@@ -74,7 +74,7 @@ def test_events_over_the_threshold_are_kept(node: Any) -> None:
     assert node.ask("LATENCY", "RESET") == 1
 
 
-def test_an_event_keeps_the_worst_of_a_second_and_a_bounded_number() -> None:
+def test_event_keeps_a_bounded_history_of_per_second_maximums() -> None:
     event = Event()
     for second in range(2 * SAMPLES_MAX):
         for took_ms in (second, second + 5, second + 3):

@@ -1,4 +1,4 @@
-"""metrics-port: what Prometheus gets, and what a client there can't do."""
+"""The Prometheus endpoint on metrics-port: metrics, HTTP handling and limits."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ from tests.support.processes import Processes, ServerProcess, free_port
 
 @pytest.fixture(scope="module")
 def served(module_processes: Processes) -> tuple[ServerProcess, int]:
-    """served -> a running node, and its metrics-port."""
+    """Start a node and return it with its metrics port."""
     port = free_port()
     return module_processes.node(metrics_port=str(port)), port
 
 
 def scrape(port: int) -> dict[str, dict[tuple[str, ...], float]]:
-    """scrape(port) -> for each sample's name, its values by the values of its labels."""
+    """Fetch the metrics and return them as {sample name: {label values: value}}."""
     with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics") as reply:
         assert reply.headers["Content-Type"].startswith("application/openmetrics-text; version=1.0.0")
         return by_name(text_string_to_metric_families(reply.read().decode()))
@@ -40,7 +40,7 @@ def by_name(found: Iterator[Metric]) -> dict[str, dict[tuple[str, ...], float]]:
 
 
 def exchange(port: int, data: bytes) -> bytes:
-    """exchange(port, data) -> all that comes back."""
+    """Send raw bytes and return everything received until the server closes the connection."""
     with socket.create_connection(("127.0.0.1", port), timeout=10) as client:
         client.sendall(data)
         received = b""
@@ -49,7 +49,7 @@ def exchange(port: int, data: bytes) -> bytes:
         return received
 
 
-def test_the_names_are_those_of_redis_exporter(served: tuple[Any, int]) -> None:
+def test_metric_names_match_redis_exporter(served: tuple[Any, int]) -> None:
     node, port = served
     for number in range(5):
         node.call("SET", f"k{number}", "v", "EX", 100)
@@ -66,14 +66,14 @@ def test_the_names_are_those_of_redis_exporter(served: tuple[Any, int]) -> None:
     assert {"redis_commands_processed_total", "redis_keyspace_hits_total", "redis_instance_info"} <= set(found)
 
 
-def test_a_cluster_node_tells_of_the_cluster(connected: Any) -> None:
+def test_cluster_node_exports_cluster_metrics(connected: Any) -> None:
     found = by_name(text_string_to_metric_families(b"".join(text(connected.server)).decode()))
     assert found["redis_cluster_slots_assigned"] == {(): 16384}
     names = ("state", "known_nodes", "stats_elections", "stats_promotions", "messages_sent_total", "current_epoch")
     assert {f"redis_cluster_{name}" for name in names} <= set(found)
 
 
-def test_large_families_come_in_parts(connected: Any) -> None:
+def test_large_metric_families_are_generated_in_chunks(connected: Any) -> None:
     commands = [*connected.server.dispatcher.table.each()]
     for each in commands:
         each.count(3, 3000)
@@ -93,7 +93,7 @@ def test_large_families_come_in_parts(connected: Any) -> None:
         (b"GET /metrics?x=1 HTTP/1.0\r\n\r\n", b"200 OK"),
     ],
 )
-def test_requests_are_answered_as_http_wants(served: tuple[Any, int], request_: bytes, status: bytes) -> None:
+def test_requests_get_the_right_http_status(served: tuple[Any, int], request_: bytes, status: bytes) -> None:
     assert exchange(served[1], request_).startswith(b"HTTP/1.1 " + status)
 
 

@@ -1,4 +1,4 @@
-"""MONITOR: what is shown, in which order, what is hidden, and what it costs others."""
+"""MONITOR: output format and order, redaction, and cleanup."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.usefixtures("plane")
 
 
 class Watching:
-    """A client in MONITOR mode. `lines()` are the commands that it was sent since the last call."""
+    """A client in MONITOR mode."""
 
     def __init__(self, node: Any) -> None:
         ours, self.socket = socket.socketpair()
@@ -30,14 +30,13 @@ class Watching:
         self.client.out.clear()
 
     def lines(self) -> list[str]:
-        """lines() -> ['[0 lua] "get" "k"', ...]."""
+        """Return the lines received since the last call, without timestamps."""
         received = self.socket.recv(1 << 20).decode()
         found = re.findall(r"\+\d{10}\.\d{6} (.*)\r\n", received)
         assert len(found) == received.count("\n")
         return found
 
     def is_silent(self) -> bool:
-        """is_silent() -> whether nothing came."""
         try:
             self.socket.recv(1)
         except BlockingIOError:
@@ -55,7 +54,7 @@ def watching(node: Any) -> Iterator[Watching]:
     made.socket.close()
 
 
-def test_commands_are_shown_with_their_place_and_quoted(node: Any, watching: Watching) -> None:
+def test_commands_are_quoted_and_show_database_and_address(node: Any, watching: Watching) -> None:
     node.ask("SET", "k", 'a"\n\x00\\z')
     node.ask("SELECT", 3)
     node.ask("GET", "k")
@@ -70,14 +69,14 @@ def test_commands_are_shown_with_their_place_and_quoted(node: Any, watching: Wat
     ]
 
 
-def test_scripts_come_before_their_calls_and_exec_after_its_commands(node: Any, watching: Watching) -> None:
+def test_scripts_precede_their_calls_and_exec_follows_its_commands(node: Any, watching: Watching) -> None:
     node.ask("EVAL", "return redis.call('set', KEYS[1], 1)", 1, "k")
     for words in (("MULTI",), ("INCR", "k"), ("EXEC",)):
         node.ask(*words)
     assert [line.split('"')[1] for line in watching.lines()] == ["EVAL", "set", "MULTI", "INCR", "EXEC"]
 
 
-def test_a_transaction_that_is_refused_is_shown_to_end(node: Any, watching: Watching) -> None:
+def test_aborted_transaction_shows_multi_and_exec(node: Any, watching: Watching) -> None:
     node.ask("MULTI")
     node.ask("SET", "k", "v")
     node.ask("CONFIG", "SET", "min-replicas-to-write", 1, client=node.connect())
@@ -85,7 +84,7 @@ def test_a_transaction_that_is_refused_is_shown_to_end(node: Any, watching: Watc
     assert [line.split('"')[1] for line in watching.lines()] == ["MULTI", "EXEC"]
 
 
-def test_an_administrators_commands_and_secrets_are_hidden(node: Any, watching: Watching) -> None:
+def test_admin_commands_and_secrets_are_hidden(node: Any, watching: Watching) -> None:
     node.ask("CONFIG", "SET", "requirepass", "")
     node.ask("SLOWLOG", "GET")
     node.ask("AUTH", "secret")
@@ -112,14 +111,14 @@ def test_a_monitor_may_not_use_the_keyspace_until_reset(node: Any, watching: Wat
     assert node.server.dispatcher.check_mask == 0
 
 
-def test_the_last_monitor_gone_nothing_is_watched(node: Any, watching: Watching) -> None:
+def test_observer_is_removed_with_the_last_monitor(node: Any, watching: Watching) -> None:
     assert node.server.dispatcher.observers
     node.ask("CLIENT", "KILL", "ID", watching.client.id)
     assert not node.server.dispatcher.observers
     assert node.server.dispatcher.check_mask == 0
 
 
-def test_monitor_is_refused_where_a_reply_is_expected(node: Any) -> None:
+def test_monitor_is_rejected_in_a_transaction(node: Any) -> None:
     node.ask("MULTI")
     node.ask("MONITOR")
     (error,) = node.ask("EXEC")
@@ -127,7 +126,7 @@ def test_monitor_is_refused_where_a_reply_is_expected(node: Any) -> None:
 
 
 @pytest.mark.parametrize("limits", ["normal 1000000 0 0", "normal 0 0 0 pubsub 1000000 0 0"])
-def test_a_monitor_that_does_not_read_is_closed(node: Any, watching: Watching, limits: str) -> None:
+def test_monitor_is_disconnected_at_the_output_buffer_limit(node: Any, watching: Watching, limits: str) -> None:
     node.ask("CONFIG", "SET", "client-output-buffer-limit", limits)
     for _ in range(40):
         node.ask("SET", "k", "x" * 100_000)

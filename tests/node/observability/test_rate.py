@@ -1,4 +1,4 @@
-"""Rates of counters."""
+"""Per-second rates of counters, and memory size helpers."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ def test_a_steady_counter_has_a_steady_rate() -> None:
     assert rate.per_second() == 70
 
 
-def test_a_counter_that_stands_still_falls_to_zero() -> None:
+def test_rate_of_an_idle_counter_falls_to_zero() -> None:
     rate = Rate()
     for step in range(2 * SAMPLES + 2):
         rate.sample(1000 + step * 100, min(step, SAMPLES) * 7)
     assert rate.per_second() == 0
 
 
-def test_a_counter_that_was_reset_gives_no_negative_rate() -> None:
+def test_counter_reset_does_not_give_a_negative_rate() -> None:
     rate = Rate()
     rate.sample(1000, 1000)
     rate.sample(1100, 5)
     assert rate.per_second() == 0
 
 
-def test_sizes_are_written_for_people() -> None:
+def test_human_bytes_formats_sizes() -> None:
     assert [human_bytes(size) for size in (0, 1023, 1536, 5 << 20, 3 << 30)] == [
         "0B",
         "1023B",
@@ -37,5 +37,5 @@ def test_sizes_are_written_for_people() -> None:
     ]
 
 
-def test_used_memory_is_part_of_the_resident_memory() -> None:
+def test_used_memory_does_not_exceed_resident_memory() -> None:
     assert 0 < used_bytes() <= resident_bytes()

@@ -1,4 +1,4 @@
-"""CLUSTER SLOT-STATS, with the figures of Valkey's own tests."""
+"""CLUSTER SLOT-STATS. The expected values come from Valkey's tests."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ SLOT = key_slot(b"key")
 
 
 def stats(connected: Any, *args: str | int) -> dict[int, dict[bytes, int]]:
-    """stats(connected, "ORDERBY", "key-count") -> the fields of each slot, in order."""
+    """Run CLUSTER SLOT-STATS and return each slot's fields, in reply order."""
     reply = connected.call("CLUSTER", "SLOT-STATS", *(args or ("SLOTSRANGE", 0, 16383)))
     return {slot: dict(zip(fields[::2], fields[1::2], strict=True)) for slot, fields in reply}
 
 
 def used(connected: Any) -> dict[int, tuple[int, int]]:
-    """used(connected) -> bytes in and out of the slots that have any; they start anew."""
+    """Return (bytes in, bytes out) for each slot with activity, and reset the statistics."""
     found = {
         slot: (fields[b"network-bytes-in"], fields[b"network-bytes-out"])
         for slot, fields in stats(connected).items()
@@ -27,7 +27,7 @@ def used(connected: Any) -> dict[int, tuple[int, int]]:
     return found
 
 
-def test_keys_are_counted_and_costs_only_if_asked_for(connected: Any) -> None:
+def test_only_key_counts_are_reported_by_default(connected: Any) -> None:
     connected.call("MSET", "{key}1", 1, "{key}2", 2)
     everything = stats(connected)
     assert len(everything) == 16384
@@ -42,7 +42,7 @@ def test_keys_are_counted_and_costs_only_if_asked_for(connected: Any) -> None:
     assert with_the_most[-1] == SLOT
 
 
-def test_bytes_of_commands_transactions_scripts_and_blocked_clients(connected: Any) -> None:
+def test_network_bytes_cover_commands_transactions_and_scripts(connected: Any) -> None:
     connected.call("CONFIG", "SET", "cluster-slot-stats-enabled", "yes")
     connected.call("INFO")
     assert used(connected) == {}
@@ -68,7 +68,7 @@ def test_a_blocked_command_counts_once(connected: Any) -> None:
     assert used(connected) == {SLOT: (31 + 35, 24 + 4)}
 
 
-def test_slots_are_ordered_by_what_they_cost(connected: Any) -> None:
+def test_orderby_sorts_slots_by_the_metric(connected: Any) -> None:
     assert "Unrecognized sort metric" in str(connected.call("CLUSTER", "SLOT-STATS", "ORDERBY", "cpu-usec"))
     connected.call("CONFIG", "SET", "cluster-slot-stats-enabled", "yes")
     connected.call("SET", "small", "x")
@@ -89,5 +89,5 @@ def test_slots_are_ordered_by_what_they_cost(connected: Any) -> None:
         ("NONSENSE key-count", "unknown subcommand or wrong number of arguments for 'SLOT-STATS'. Try CLUSTER HELP."),
     ],
 )
-def test_errors_are_valkeys(connected: Any, words: str, error: str) -> None:
+def test_errors_match_valkey(connected: Any, words: str, error: str) -> None:
     assert str(connected.call("CLUSTER", "SLOT-STATS", *words.split())) == f"ERR {error}"

@@ -1,4 +1,4 @@
-"""A node ends before each of its calls that change the disk: what it had acknowledged is there at the next start."""
+"""Crash a node before each file system call in turn, and check that acknowledged writes survive."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def start() -> Node:
 
 
 def live(tell: Tell) -> None:
-    """Counts up before, during and after rewrites, and tells how far what must not be lost has come."""
+    """Increment a counter before, during and after rewrites, and report each value that must be durable."""
     node = start()
 
     def write() -> int:
@@ -60,7 +60,7 @@ def look(tell: Tell) -> None:
 
 
 def crash_before(number: int) -> None:
-    """crash_before(7): this process ends instead of its seventh call."""
+    """Make this process exit just before its `number`-th call of a function in `CALLS`."""
     process, numbers = os.getpid(), count(1)
 
     def counted(call: Callable[..., Any]) -> Callable[..., Any]:
@@ -76,7 +76,7 @@ def crash_before(number: int) -> None:
 
 
 def in_process(directory: Path, *work: Callable[[Tell], None]) -> tuple[int | None, int]:
-    """in_process(directory, work) -> (exit status, the last number told) of a process that does it there."""
+    """Run `work` in a child process in `directory`. Return the exit status and the last number reported."""
     reader, writer = PROCESSES.Pipe(duplex=False)
 
     def run() -> None:
@@ -98,7 +98,7 @@ def in_process(directory: Path, *work: Callable[[Tell], None]) -> tuple[int | No
 @pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("power_cut", [False, True])
-def test_no_crash_loses_what_was_acknowledged(tmp_path: Path, power_cut: bool) -> None:
+def test_acknowledged_writes_survive_every_crash_point(tmp_path: Path, power_cut: bool) -> None:
     directory, kept = tmp_path / "data", tmp_path / "kept"
     for number in count(1):
         directory.mkdir()

@@ -1,4 +1,4 @@
-"""SAVE, BGSAVE, loading at the start, save points, and what happens when the disk fails."""
+"""SAVE, BGSAVE, loading at startup, save points and disk failures."""
 
 from __future__ import annotations
 
@@ -28,26 +28,26 @@ def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def wait(node: Any) -> None:
-    """Until the child has ended."""
+    """Wait for the child process to exit."""
     assert node.server.persistence.child is not None
     node.server.persistence.child.wait()
 
 
 def load(node: Any) -> None:
-    """What a node does at its start."""
+    """Load the data set, as a node does at startup."""
     node.server.loader.prepare()
     trio.run(node.server.loader.load)
 
 
 def reloaded(node: Any) -> None:
-    """The same node as if it were started again."""
+    """Simulate a restart by emptying all databases and loading the snapshot."""
     for database in node.server.keyspace.databases:
         database.flush()
     load(node)
 
 
 def fail_writes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """From now on, the disk is full."""
+    """Make all further writes fail with ENOSPC."""
 
     def write(fd: int, data: bytes) -> int:
         raise OSError(28, "No space left on device")
@@ -55,7 +55,7 @@ def fail_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(files.os, "write", write)
 
 
-def test_save_writes_a_file_that_is_loaded_again(node: Any, directory: Path) -> None:
+def test_save_writes_a_loadable_file(node: Any, directory: Path) -> None:
     node.ask("SET", "a", "1")
     node.ask("PEXPIREAT", "a", node.server.clock.now_ms + HOUR_MS)
     assert node.ask("SAVE") == b"OK"
@@ -65,7 +65,7 @@ def test_save_writes_a_file_that_is_loaded_again(node: Any, directory: Path) -> 
     assert node.server.loader.keys_loaded == 1
 
 
-def test_save_counts_the_changes_from_zero_again(node: Any) -> None:
+def test_save_resets_the_change_counter(node: Any) -> None:
     node.ask("SET", "a", "1")
     assert node.server.persistence.changes == 1
     node.advance(5000)
@@ -74,7 +74,7 @@ def test_save_counts_the_changes_from_zero_again(node: Any) -> None:
     assert node.ask("LASTSAVE") == node.server.clock.now_ms // 1000
 
 
-def test_bgsave_writes_what_was_there_when_it_began(node: Any) -> None:
+def test_bgsave_writes_a_point_in_time_snapshot(node: Any) -> None:
     node.ask("SET", "a", "1")
     assert node.ask("BGSAVE") == b"Background saving started"
     node.ask("SET", "a", "2")
@@ -85,7 +85,7 @@ def test_bgsave_writes_what_was_there_when_it_began(node: Any) -> None:
     assert node.ask("GET", "a") == b"1"
 
 
-def test_one_child_at_a_time(node: Any) -> None:
+def test_only_one_child_runs_at_a_time(node: Any) -> None:
     node.ask("BGSAVE")
     assert node.error("BGSAVE") == "ERR Background save already in progress"
     assert node.error("SAVE") == "ERR Background save already in progress"
@@ -106,7 +106,7 @@ def test_bgsave_in_a_transaction_is_scheduled(node: Any) -> None:
     assert node.server.persistence.saves == 1
 
 
-def test_the_child_writes_to_a_pipe_what_the_file_would_hold(node: Any) -> None:
+def test_child_can_write_the_snapshot_to_a_pipe(node: Any) -> None:
     node.ask("SET", "a", "1")
     read_fd, write_fd = os.pipe()
     ended: list[bool] = []
@@ -121,7 +121,7 @@ def test_the_child_writes_to_a_pipe_what_the_file_would_hold(node: Any) -> None:
     assert reader.finished
 
 
-def test_a_killed_child_leaves_the_old_file_and_no_failure(node: Any, directory: Path) -> None:
+def test_cancelled_bgsave_keeps_the_old_file_and_is_not_a_failure(node: Any, directory: Path) -> None:
     node.ask("SET", "a", "1")
     node.ask("SAVE")
     node.ask("CONFIG", "SET", "rdb-key-save-delay", 10_000_000)
@@ -136,7 +136,7 @@ def test_a_killed_child_leaves_the_old_file_and_no_failure(node: Any, directory:
     assert node.ask("GET", "a") == b"1"
 
 
-def test_a_child_that_dies_of_anything_else_is_a_failure(node: Any) -> None:
+def test_unexpected_child_death_is_a_failure(node: Any) -> None:
     node.ask("SET", "a", "1")
     node.server.config.rdb_key_save_delay = 10_000_000
     ended: list[bool] = []
@@ -147,7 +147,7 @@ def test_a_child_that_dies_of_anything_else_is_a_failure(node: Any) -> None:
     assert not node.server.persistence.last_save_ok
 
 
-def test_the_parent_learns_of_the_end_from_its_reactor(node: Any) -> None:
+def test_parent_detects_child_exit_through_the_pipe(node: Any) -> None:
     node.ask("BGSAVE")
     child = node.server.persistence.child
     for _ in range(100):
@@ -172,7 +172,7 @@ def test_a_full_disk_fails_the_save_and_keeps_the_old_file(
     assert node.ask("GET", "a") == b"1"
 
 
-def test_writes_are_refused_after_a_failed_background_save_until_one_succeeds(
+def test_writes_are_rejected_after_a_failed_bgsave_until_one_succeeds(
     node: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node.ask("SET", "a", "1")
@@ -189,7 +189,7 @@ def test_writes_are_refused_after_a_failed_background_save_until_one_succeeds(
     assert node.ask("SET", "a", "2") == b"OK"
 
 
-def test_failed_saves_refuse_no_writes_if_the_node_is_not_to_save(node: Any) -> None:
+def test_failed_bgsave_rejects_writes_only_with_save_points_and_stop_writes(node: Any) -> None:
     node.server.config.dbfilename = "missing/dump.rdb"
     node.ask("CONFIG", "SET", "save", "")
     node.ask("BGSAVE")
@@ -215,7 +215,7 @@ def test_a_save_point_starts_a_background_save(node: Any) -> None:
     assert Path("dump.rdb").exists()
 
 
-def test_after_a_failure_a_save_point_waits_before_it_tries_again(node: Any) -> None:
+def test_save_point_retries_after_a_delay(node: Any) -> None:
     node.ask("SAVE")
     node.ask("CONFIG", "SET", "save", "1 1")
     node.server.config.dbfilename = "missing/dump.rdb"
@@ -230,13 +230,13 @@ def test_after_a_failure_a_save_point_waits_before_it_tries_again(node: Any) -> 
     wait(node)
 
 
-def test_no_file_at_the_start_means_an_empty_data_set(node: Any) -> None:
+def test_missing_file_loads_as_an_empty_data_set(node: Any) -> None:
     load(node)
     assert node.ask("DBSIZE") == 0
 
 
 @pytest.mark.parametrize("damage", ["cut", "changed", "empty"])
-def test_a_damaged_file_at_the_start_is_fatal(node: Any, damage: str) -> None:
+def test_corrupt_file_fails_startup(node: Any, damage: str) -> None:
     node.ask("SET", "a", "some text")
     node.ask("SAVE")
     content = Path("dump.rdb").read_bytes()
@@ -246,7 +246,7 @@ def test_a_damaged_file_at_the_start_is_fatal(node: Any, damage: str) -> None:
         reloaded(node)
 
 
-def test_a_primary_leaves_out_what_has_expired_and_keeps_the_count(node: Any) -> None:
+def test_loading_skips_and_returns_expired_keys_if_given_a_cutoff(node: Any) -> None:
     node.ask("SET", "a", "1", "PX", 1000)
     node.ask("SET", "b", "1")
     node.ask("SAVE")
@@ -262,7 +262,7 @@ def test_a_primary_leaves_out_what_has_expired_and_keeps_the_count(node: Any) ->
     assert sorted(database.keys()) == [b"a", b"b"]
 
 
-def test_a_key_that_comes_twice_is_refused_unless_it_may_be_replaced(node: Any) -> None:
+def test_duplicate_key_is_rejected_unless_replacing_is_allowed(node: Any) -> None:
     entries = [(0, b"a", b"1", 9_000_000_000_000), (0, b"a", b"2", None)]
     with pytest.raises(RdbFormatError, match="duplicated"):
         load_entries(node.server.keyspace, entries)
@@ -271,7 +271,7 @@ def test_a_key_that_comes_twice_is_refused_unless_it_may_be_replaced(node: Any) 
     assert node.ask("TTL", "a") == -1
 
 
-def test_reload_saves_empties_and_loads(node: Any) -> None:
+def test_reload_saves_flushes_and_loads(node: Any) -> None:
     node.ask("RPUSH", "list", "a", "b")
     assert node.server.loader.reload()
     assert node.server.persistence.changes == 0
@@ -297,7 +297,7 @@ def test_flushall_kills_the_child_and_empties_the_file(node: Any) -> None:
 
 
 @pytest.mark.parametrize(("save", "written"), [(None, True), (True, True), (False, False)])
-def test_shutdown_saves_if_it_is_to(node: Any, save: bool | None, written: bool) -> None:
+def test_shutdown_saves_unless_nosave_is_given(node: Any, save: bool | None, written: bool) -> None:
     node.ask("SET", "a", "1")
     node.server.config.rdb_key_save_delay = 10_000_000
     node.ask("BGSAVE")
@@ -307,12 +307,12 @@ def test_shutdown_saves_if_it_is_to(node: Any, save: bool | None, written: bool)
     assert Path("dump.rdb").exists() == written
 
 
-def test_shutdown_is_refused_if_the_save_fails(node: Any) -> None:
+def test_shutdown_is_rejected_if_the_save_fails(node: Any) -> None:
     node.server.config.dbfilename = "missing/dump.rdb"
     assert not node.server.persistence.prepare_shutdown()
 
 
-def test_the_file_names_the_history_it_belongs_to(node: Any) -> None:
+def test_snapshot_restores_the_replication_id_and_offset(node: Any) -> None:
     replication = node.server.replication
     replication.primary.open_backlog()
     node.server.journal.offset = 1234
@@ -324,7 +324,7 @@ def test_the_file_names_the_history_it_belongs_to(node: Any) -> None:
     assert node.server.journal.offset == 1234
 
 
-def test_while_the_data_set_is_loaded_commands_that_need_it_are_refused(node: Any) -> None:
+def test_data_commands_are_rejected_while_loading(node: Any) -> None:
     node.ask("SET", "a", "1")
     node.ask("SAVE")
     node.ask("CONFIG", "SET", "save", "")
@@ -349,7 +349,7 @@ def test_while_the_data_set_is_loaded_commands_that_need_it_are_refused(node: An
     assert node.ask("GET", "a") == b"1"
 
 
-def test_a_replica_s_file_names_the_database_that_its_stream_has_selected(node: Any) -> None:
+def test_replica_snapshot_records_the_selected_database_of_the_stream(node: Any) -> None:
     replication = node.server.replication
     replication.follow("127.0.0.1", 1, connect=False)
     replication.link.client.select(3)
@@ -360,7 +360,7 @@ def test_a_replica_s_file_names_the_database_that_its_stream_has_selected(node: 
     replication.promote()
 
 
-def test_keys_that_expired_before_a_restart_are_deleted_in_the_restored_history(node: Any) -> None:
+def test_keys_that_expired_before_a_restart_propagate_del(node: Any) -> None:
     node.server.replication.primary.open_backlog()
     node.ask("SET", "a", "1", "PX", 1000)
     node.ask("SAVE")

@@ -1,4 +1,4 @@
-"""used_memory follows what the data takes, up and down."""
+"""`used_memory` grows and shrinks with the data set."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def private_bytes(node: ServerProcess) -> int:
     return (int(fields[1]) - int(fields[2])) * PAGE_BYTES
 
 
-def test_used_memory_grows_with_the_process_and_falls_when_keys_go(processes: Processes) -> None:
+def test_used_memory_tracks_process_growth_and_falls_after_flushall(processes: Processes) -> None:
     node = processes.node(enable_debug_command="yes")
     used, private = used_bytes(node), private_bytes(node)
     node.call("DEBUG", "POPULATE", 100_000, "small", 100)
@@ -36,16 +36,16 @@ def test_used_memory_grows_with_the_process_and_falls_when_keys_go(processes: Pr
     wait_until(lambda: used_bytes(node) - used < TOLERANCE * grown, "the memory falls", timeout_s=5)
 
 
-def test_reading_the_allocators_statistics_leaves_no_cycles_behind() -> None:
+def test_reading_allocator_statistics_creates_no_cycles() -> None:
     described()
-    # Finalizers of earlier tests' garbage can release more of it.
+    # Collect until nothing is left: finalizers of earlier tests' objects can create more garbage.
     assert any(not gc.collect() for _ in range(100))
     for _ in range(10):
         described()
     assert gc.collect() < 10
 
 
-def test_a_large_entry_of_a_stream_is_in_memory_once_after_dump_and_copy(processes: Processes) -> None:
+def test_dump_and_copy_do_not_duplicate_a_large_stream_entry(processes: Processes) -> None:
     node, payload = processes.node(), bytes(5_000_000)
     node.call("XADD", "s", "1-1", "payload", payload)
     node.call("DUMP", "s")

@@ -1,7 +1,6 @@
-"""The node runs without the cyclic garbage collector: whatever it does over and over leaves no cycles behind.
+"""The node runs without the cyclic garbage collector, so repeated operations must not create reference cycles.
 
-Law: counted, not timed. A node does everything there is for some rounds; then one collection may find no more than
-what is made once.
+Each test repeats a workload and then checks that a collection finds fewer objects than there were repetitions.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from tests.support.processes import START_TIMEOUT_S, Processes, ServerProcess, w
 ROUNDS_WARM_UP = 2
 ROUNDS = 20
 GARBAGE_MAX = 20
-"""Fewer than one object for each round: what is left once by chance is no leak."""
+"""The limit is one object per round, which tolerates one-off garbage but catches a leak."""
 
 RECONNECTS = 10
 
@@ -85,7 +84,7 @@ CLEARING: list[list[bytes]] = [[b"DEL", b"bigset"], [b"UNLINK", b"big", b"bigz"]
 
 
 def run(node: ServerProcess, *lists: list[list[bytes]]) -> None:
-    """Run commands on a connection of their own and read all replies."""
+    """Run commands on a new connection and read all replies."""
     with socket.create_connection(("127.0.0.1", node.port), START_TIMEOUT_S) as sock:
         sock.sendall(commands(*lists, [[b"ECHO", END]]))
         tail = b""
@@ -96,7 +95,7 @@ def run(node: ServerProcess, *lists: list[list[bytes]]) -> None:
 
 
 def tell(node: ServerProcess, data: bytes) -> None:
-    """Send something on a connection of its own, wait for the first answer or the end, and break it off."""
+    """Send bytes on a new connection, wait for the first reply or EOF, and disconnect."""
     with socket.create_connection(("127.0.0.1", node.port), START_TIMEOUT_S) as sock, contextlib.suppress(OSError):
         sock.sendall(data)
         sock.shutdown(socket.SHUT_WR)
@@ -128,12 +127,12 @@ def one_round(node: ServerProcess) -> None:
 
 
 def garbage(node: ServerProcess) -> int:
-    """How many objects a collection finds; those of the connection that asks are in use."""
+    """Run a garbage collection on the node and return the number of unreachable objects."""
     return int(node.call(b"DEBUG", b"COLLECT-GARBAGE"))
 
 
 @pytest.mark.parametrize("cluster", ["no", "yes"])
-def test_everything_a_node_does_again_and_again_leaves_no_garbage(processes: Processes, cluster: str) -> None:
+def test_repeated_commands_leave_no_garbage(processes: Processes, cluster: str) -> None:
     node = processes.node(enable_debug_command="yes", cluster_enabled=cluster)
     if cluster == "yes":
         node.call(b"CLUSTER", b"ADDSLOTSRANGE", b"0", b"16383")
@@ -148,7 +147,7 @@ def test_everything_a_node_does_again_and_again_leaves_no_garbage(processes: Pro
     assert b"gen0=0,gen1=0,gen2=2" in text
 
 
-def test_replicas_that_come_and_go_and_saving_leave_no_garbage(processes: Processes) -> None:
+def test_resyncs_and_saves_leave_no_garbage(processes: Processes) -> None:
     primary, replica = (processes.node(enable_debug_command="yes", repl_diskless_sync_delay="0") for _ in range(2))
     one_round(primary)
     for args in WRITES:

@@ -1,4 +1,4 @@
-"""Unexpected exceptions: reported with their traceback, contained, and never a flood."""
+"""Unexpected exceptions are contained, logged with their traceback, and rate-limited."""
 
 from __future__ import annotations
 
@@ -24,18 +24,18 @@ def broken() -> None:
     raise RuntimeError("a bug")
 
 
-def test_a_bug_is_contained_and_logged_with_its_traceback(caplog: pytest.LogCaptureFixture) -> None:
+def test_exception_is_contained_and_logged_with_its_traceback(caplog: pytest.LogCaptureFixture) -> None:
     assert not contained("cron hook", broken)
     assert "Internal error in cron hook broken" in caplog.text
     assert "RuntimeError: a bug" in caplog.text
 
 
-def test_what_works_is_not_reported(caplog: pytest.LogCaptureFixture) -> None:
+def test_successful_call_is_not_logged(caplog: pytest.LogCaptureFixture) -> None:
     assert contained("cron hook", lambda: None)
     assert not caplog.records
 
 
-def test_errors_at_one_place_are_logged_ever_more_rarely(caplog: pytest.LogCaptureFixture) -> None:
+def test_repeated_errors_are_logged_with_exponential_backoff(caplog: pytest.LogCaptureFixture) -> None:
     for _ in range(1000):
         try:
             broken()
@@ -44,7 +44,7 @@ def test_errors_at_one_place_are_logged_ever_more_rarely(caplog: pytest.LogCaptu
     assert len(caplog.records) == 10
 
 
-async def test_a_task_that_raises_is_started_again(autojump_clock: trio.testing.MockClock) -> None:
+async def test_task_that_raises_is_restarted(autojump_clock: trio.testing.MockClock) -> None:
     started: list[float] = []
 
     async def task() -> None:
@@ -58,7 +58,7 @@ async def test_a_task_that_raises_is_started_again(autojump_clock: trio.testing.
 
 
 class Echo:
-    """Answers what it reads; raises in the method named by `breaks`."""
+    """A reactor handler that replies "done" to any input, and raises in the method named by `breaks`."""
 
     def __init__(self, reactor: Reactor, sock: socket.socket, breaks: str = "") -> None:
         self.reactor = reactor
@@ -104,7 +104,7 @@ async def exchange(peer: socket.socket) -> bytes:
 
 
 @pytest.mark.parametrize("method", ["on_readable", "on_writable", "flush", "on_time_slice"])
-async def test_a_handler_that_raises_is_given_up_and_others_are_served(method: str) -> None:
+async def test_failing_handler_is_dropped_and_others_are_served(method: str) -> None:
     pairs = [socket.socketpair(), socket.socketpair()]
     reactor = Reactor(Clock())
     bad = Echo(reactor, pairs[0][0], breaks=method)
@@ -126,7 +126,7 @@ async def test_a_handler_that_raises_is_given_up_and_others_are_served(method: s
     assert (bad.faults, good.faults) == (1, 0)
 
 
-async def test_a_hook_before_sending_that_raises_keeps_nobody_from_replies() -> None:
+async def test_failing_before_send_hook_does_not_block_replies() -> None:
     ours, theirs = socket.socketpair()
     reactor = Reactor(Clock())
     reactor.before_send.append(broken)

@@ -1,4 +1,4 @@
-"""Log lines in Redis's format, where the configuration wants them."""
+"""Log format, levels and destinations."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def test_a_line_has_pid_role_time_and_level(tmp_path: Path) -> None:
     ]
 
 
-def test_loglevel_is_obeyed_and_may_be_changed(tmp_path: Path) -> None:
+def test_loglevel_filters_lines_and_can_be_changed(tmp_path: Path) -> None:
     path = tmp_path / "node.log"
     config = Config(logfile=str(path), loglevel="warning")
     configure_logging(config)
@@ -61,7 +61,7 @@ def test_loglevel_is_obeyed_and_may_be_changed(tmp_path: Path) -> None:
     assert [line.rsplit(" ", 1)[1] for line in path.read_text().splitlines()] == ["seen"]
 
 
-def test_a_log_file_that_was_moved_away_is_made_anew(tmp_path: Path) -> None:
+def test_log_file_is_recreated_after_rotation(tmp_path: Path) -> None:
     path = tmp_path / "node.log"
     configure_logging(Config(logfile=str(path)))
     log.warning("one")

@@ -1,4 +1,4 @@
-"""What others see of a node's process: its title, its processors, what it leaves behind when it dies."""
+"""Process title, CPU affinity, crash log and startup banner."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.support.processes import wait_until
 Processes = Any
 
 
-def test_the_title_is_the_template_filled_in() -> None:
+def test_title_follows_the_template() -> None:
     config = Config(port="7000", bind="127.0.0.1", cluster_enabled="yes", unixsocket="/s")
     title = ProcessTitle(config)
     assert title.text("node") == "node 127.0.0.1:7000 [cluster]"
@@ -28,7 +28,7 @@ def test_the_title_is_the_template_filled_in() -> None:
     assert title.text("node") == "7000 0 /s - node"
 
 
-def test_a_node_shows_its_title_and_its_stacks_when_it_crashes(processes: Processes) -> None:
+def test_node_sets_its_title_and_logs_stalls_and_crashes(processes: Processes) -> None:
     node = processes.node(watchdog_period="200", enable_debug_command="yes")
     command_line = Path(f"/proc/{node.process.pid}/cmdline")
     assert command_line.read_bytes().startswith(b"pyredis-node 127.0.0.1:%d\0" % node.port)
@@ -39,14 +39,14 @@ def test_a_node_shows_its_title_and_its_stacks_when_it_crashes(processes: Proces
     assert native is None or "pyredis-node crashed by signal: 6\n" in node.log()
 
 
-def test_processors_are_given_as_to_taskset() -> None:
+def test_cpu_list_uses_taskset_syntax() -> None:
     assert parse_cpu_list("0,2-3,8-12:2") == {0, 2, 3, 8, 10, 12}
     assert parse_cpu_list("") == set()
     with pytest.raises(ConfigFileError, match="Invalid CPU list"):
         Config().load_args(["--server_cpulist", "3-1"])
 
 
-def test_a_process_runs_where_it_is_told(caplog: pytest.LogCaptureFixture) -> None:
+def test_cpu_affinity_is_applied_and_failures_are_logged(caplog: pytest.LogCaptureFixture) -> None:
     before = os.sched_getaffinity(0)
     try:
         run_on(str(min(before)))
@@ -57,7 +57,7 @@ def test_a_process_runs_where_it_is_told(caplog: pytest.LogCaptureFixture) -> No
         os.sched_setaffinity(0, before)
 
 
-def test_the_picture_is_shown_to_who_asks_for_it(capsys: pytest.CaptureFixture[str]) -> None:
+def test_banner_is_shown_with_always_show_logo(capsys: pytest.CaptureFixture[str]) -> None:
     show_banner(Config())
     assert capsys.readouterr().out == ""
     show_banner(Config(always_show_logo="yes", port="7000"))

@@ -1,4 +1,4 @@
-"""A node in the background or under a supervisor: its PID file, and what it says of itself."""
+"""Daemonizing, the PID file and supervisor notifications."""
 
 from __future__ import annotations
 
@@ -18,15 +18,13 @@ from pyredis_cluster.node.process.supervision import Supervision
 from tests.support.processes import START_TIMEOUT_S, free_port, wait_until
 
 
-def test_a_supervisor_hears_when_the_node_is_ready_and_when_it_ends(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_systemd_is_notified_of_readiness_and_shutdown(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.settimeout(START_TIMEOUT_S)
         systemd.bind(str(tmp_path / "notify"))
         monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
         node = Supervision(Config(supervised="auto", daemonize="yes", pidfile=str(tmp_path / "pid")))
-        node.detach()  # the supervisor wins: this process goes on
+        node.detach()  # Supervision overrides daemonize, so this does not fork.
         node.started()
         assert (tmp_path / "pid").read_text() == f"{os.getpid()}\n"
         assert node.info() == {"process_supervised": "systemd"}
@@ -38,22 +36,20 @@ def test_a_supervisor_hears_when_the_node_is_ready_and_when_it_ends(
     assert not (tmp_path / "pid").exists()
 
 
-def test_a_supervisor_that_is_not_there_is_named(
-    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_missing_notify_socket_is_logged(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("NOTIFY_SOCKET", raising=False)
     Supervision(Config(supervised="systemd")).started()
     assert "NOTIFY_SOCKET" in caplog.text
 
 
-def test_a_pid_file_that_cannot_be_written_is_no_obstacle(caplog: pytest.LogCaptureFixture, tmp_path: Path) -> None:
+def test_unwritable_pid_file_is_not_fatal(caplog: pytest.LogCaptureFixture, tmp_path: Path) -> None:
     node = Supervision(Config(pidfile=str(tmp_path / "none" / "pid")))
     node.started()
     node.stopping()
     assert "Failed to write PID file" in caplog.text
 
 
-def test_daemonize_leaves_the_caller_and_serves_in_the_background(tmp_path: Path) -> None:
+def test_daemonize_returns_and_serves_in_the_background(tmp_path: Path) -> None:
     port = free_port()
     directives = {"daemonize": "yes", "port": str(port), "bind": "127.0.0.1", "dir": str(tmp_path), "save": ""}
     directives |= {"pidfile": str(tmp_path / "pid"), "logfile": str(tmp_path / "log")}
@@ -76,5 +72,5 @@ def test_daemonize_leaves_the_caller_and_serves_in_the_background(tmp_path: Path
     assert os.getsid(pid) == pid
     ask("SHUTDOWN")()
     wait_until(lambda: not (tmp_path / "pid").exists(), "its PID file is gone")
-    # Not the folder: it stays until somebody waits for the process, and in some containers nobody does.
+    # The /proc directory itself remains until the process is reaped, which never happens in some containers.
     wait_until(lambda: not Path(f"/proc/{pid}/exe").exists(), "it has ended")

@@ -1,4 +1,4 @@
-"""Keyspace events beyond single commands, which tests/interop/test_effects.py holds against redis-server."""
+"""Keyspace notifications. tests/interop/test_effects.py compares those of single commands with redis-server."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ Events = Callable[[], list[str]]
 
 @pytest.fixture
 def heard(node: Any) -> Events:
-    """heard() -> "event key" for what a subscriber to __keyevent@0__:* was sent since the last call."""
+    """Return a function that lists the key events in database 0 since its last call, each as "event key"."""
     node.ask("CONFIG", "SET", "notify-keyspace-events", "EAnm")
     reader = hiredis.Reader()
     subscriber = node.connect()
@@ -47,25 +47,25 @@ def heard(node: Any) -> Events:
         ("AgK", "AK"),
     ],
 )
-def test_the_classes_are_shown_as_redis_spells_them(node: Any, given: str, shown: str) -> None:
+def test_event_classes_are_normalized_as_in_redis(node: Any, given: str, shown: str) -> None:
     assert node.ask("CONFIG", "SET", "notify-keyspace-events", given) == b"OK"
     assert node.ask("CONFIG", "GET", "notify-keyspace-events") == [b"notify-keyspace-events", shown.encode()]
 
 
-def test_an_unknown_class_is_refused(node: Any) -> None:
+def test_unknown_event_class_is_rejected(node: Any) -> None:
     assert node.error("CONFIG", "SET", "notify-keyspace-events", "KEq").endswith(
         "Invalid event class character. Use 'Ag$lshzxeKEtmdn'."
     )
 
 
-def test_nobody_observes_the_keys_while_nothing_is_wanted(node: Any) -> None:
+def test_keyspace_listeners_are_installed_only_when_needed(node: Any) -> None:
     keyspace = node.server.keyspace
     for classes, wanted in {"KEA": (True, False), "A": (False, False), "Km": (False, True), "": (False, False)}.items():
         node.ask("CONFIG", "SET", "notify-keyspace-events", classes)
         assert (keyspace.databases[0].listener is not None, keyspace.on_miss is not None) == wanted
 
 
-def test_only_the_wanted_classes_are_told(node: Any, heard: Events) -> None:
+def test_only_enabled_classes_are_published(node: Any, heard: Events) -> None:
     node.ask("CONFIG", "SET", "notify-keyspace-events", "El")
     node.ask("SET", "s", "v")
     node.ask("RPUSH", "l", "a")
@@ -73,7 +73,7 @@ def test_only_the_wanted_classes_are_told(node: Any, heard: Events) -> None:
     assert heard() == ["rpush l", "lpop l"]
 
 
-def test_a_key_that_expired_is_told_by_who_meets_it_first(node: Any, heard: Events) -> None:
+def test_lazy_and_active_expiry_publish_expired(node: Any, heard: Events) -> None:
     node.ask("SET", "read", "v", "PX", 10)
     node.ask("SET", "written", "v", "PX", 10)
     node.ask("SET", "left", "v", "PX", 10)
@@ -86,7 +86,7 @@ def test_a_key_that_expired_is_told_by_who_meets_it_first(node: Any, heard: Even
     assert heard() == ["expired left"]
 
 
-def test_a_replica_tells_what_its_primary_sends(node: Any, heard: Events) -> None:
+def test_replica_publishes_events_for_replicated_commands(node: Any, heard: Events) -> None:
     link = node.connect()
     with node.server.expiry_rule.applying():
         Replayer(node.server, link).apply([[b"SET", b"k", b"v", b"PXAT", b"1700000000100"], [b"INCR", b"n"]])
@@ -99,7 +99,7 @@ def test_a_replica_tells_what_its_primary_sends(node: Any, heard: Events) -> Non
     assert heard() == ["del k"]
 
 
-def test_each_command_of_a_transaction_and_of_a_script_has_its_events(node: Any, heard: Events) -> None:
+def test_commands_in_transactions_and_scripts_publish_events(node: Any, heard: Events) -> None:
     node.ask("MULTI")
     node.ask("SET", "a", "1")
     node.ask("RENAME", "a", "b")
@@ -110,14 +110,14 @@ def test_each_command_of_a_transaction_and_of_a_script_has_its_events(node: Any,
     assert heard() == ["new h", "hset h", "del h"]
 
 
-def test_a_client_that_waited_pops_with_the_event_of_its_command(node: Any, heard: Events) -> None:
+def test_unblocked_client_publishes_the_events_of_its_command(node: Any, heard: Events) -> None:
     for args in (("BLPOP", "l", 0), ("BLMOVE", "l", "m", "RIGHT", "LEFT", 0)):
         node.ask(*args, client=node.connect())
     node.ask("RPUSH", "l", "a", "b")
     assert heard() == ["new l", "rpush l", "lpop l", "new m", "lpush m", "rpop l", "del l"]
 
 
-def test_loading_tells_nothing(node: Any, heard: Events) -> None:
+def test_loading_publishes_no_events(node: Any, heard: Events) -> None:
     node.ask("SET", "k", "v")
     heard()
     node.ask("CONFIG", "SET", "enable-debug-command", "yes")
@@ -125,7 +125,7 @@ def test_loading_tells_nothing(node: Any, heard: Events) -> None:
     assert heard() == []
 
 
-def test_keys_that_live_on_at_another_node_go_without_an_event(node: Any, heard: Events) -> None:
+def test_purging_migrated_keys_publishes_no_events(node: Any, heard: Events) -> None:
     cluster = with_cluster(node)
     node.ask("SET", "k", "v")
     heard()

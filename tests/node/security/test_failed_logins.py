@@ -1,4 +1,4 @@
-"""How long a login has to wait after others have failed."""
+"""Login throttling after failed attempts."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from pyredis_cluster.node.security.failed_logins import (
 PLACE = b"10.0.0.1", b"default"
 
 
-def test_the_eleventh_guess_waits_and_each_further_one_longer() -> None:
+def test_delay_starts_after_ten_failures_and_grows() -> None:
     logins = FailedLogins()
     delays = []
     for _ in range(FREE_FAILURES + 20):
@@ -28,7 +28,7 @@ def test_the_eleventh_guess_waits_and_each_further_one_longer() -> None:
     assert logins.delay_ms(PLACE, 0) == 0
 
 
-def test_so_many_addresses_are_remembered_and_no_more() -> None:
+def test_number_of_tracked_addresses_is_bounded() -> None:
     logins = FailedLogins()
     for number in range(PLACES_MAX + 5):
         logins.failed((b"%d" % number, b""), 0)

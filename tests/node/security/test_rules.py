@@ -1,4 +1,4 @@
-"""ACL rules without a server: what they allow, and that what describes them gives the same again."""
+"""ACL rules without a server: parsing, permission checks and round trips through their description."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ HASH = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b"
         ("on nopass ~a &b db=1 +get (+set) reset", "off sanitize-payload resetchannels -@all"),
     ],
 )  # fmt: skip
-def test_rules_are_described_as_redis_does_and_read_back(table: CommandTable, rules: str, description: str) -> None:
+def test_description_matches_redis_and_round_trips(table: CommandTable, rules: str, description: str) -> None:
     user = made(table, rules)
     assert user.describe().decode() == description
     assert made(table, description).describe().decode() == description
@@ -70,7 +70,7 @@ def test_rules_are_described_as_redis_does_and_read_back(table: CommandTable, ru
         ("db=-1", "The provided database ID is out of range"),
     ],
 )
-def test_what_cannot_be_followed_is_refused(table: CommandTable, rules: str, text: str) -> None:
+def test_invalid_rules_are_rejected(table: CommandTable, rules: str, text: str) -> None:
     with pytest.raises(RuleError) as caught:
         made(table, rules)
     assert str(caught.value).startswith(text)
@@ -116,7 +116,7 @@ def test_a_call_is_allowed_if_one_selector_allows_all_of_it(
     assert denial == reason if denial is None else denial[0] is reason
 
 
-def test_only_who_may_do_everything_shares_the_table_of_commands(table: CommandTable) -> None:
+def test_only_unrestricted_users_share_the_global_command_table(table: CommandTable) -> None:
     assert made(table, "+@all ~* &*").commands is table.by_name
     assert made(table, "+@all ~* &* -get +get").commands is table.by_name
     for rules in ("+@all ~*", "+@all &*", "+@all ~* &* db=0", "+@all ~* &* -get"):

@@ -1,4 +1,4 @@
-"""What a user may not do is refused on every way, in C and in Python; what changes a user takes effect at once."""
+"""ACL enforcement on every execution path, in C and Python. Changes to a user apply immediately."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NO_KEY = "NOPERM No permissions to access a key"
 
 
 def user(node: Any, *rules: str, name: str = "alice") -> Client:
-    """A client that is a user with these rules."""
+    """Create a user with the given rules and return a client authenticated as that user."""
     assert node.ask("ACL", "SETUSER", name, "reset", "on", "nopass", *rules) == b"OK"
     client: Client = node.connect()
     assert node.ask("AUTH", name, "x", client=client) == b"OK"
@@ -28,12 +28,12 @@ def user(node: Any, *rules: str, name: str = "alice") -> Client:
 
 
 def said(node: Any, client: Client, *words: str) -> str:
-    """What the client hears, as text."""
+    """Run a command and return its error message or the repr of its reply."""
     reply = node.ask(*words, client=client)
     return str(reply) if isinstance(reply, hiredis.ReplyError) else repr(reply)
 
 
-def test_a_batch_goes_on_as_the_user_that_it_has_logged_in_as(node: Any) -> None:
+def test_auth_in_a_pipeline_applies_to_the_following_commands(node: Any) -> None:
     node.ask("ACL", "SETUSER", "alice", "on", "nopass", "+get", "~a")
     node.server.dispatcher.run(node.client, [[b"AUTH", b"alice", b"x"], [b"SET", b"a", b"1"], [b"GET", b"b"]])
     assert node.client.out.count(b"NOPERM") == 2
@@ -42,7 +42,7 @@ def test_a_batch_goes_on_as_the_user_that_it_has_logged_in_as(node: Any) -> None
     assert bytes(node.client.out) == b"+RESET\r\n+OK\r\n"
 
 
-def test_patterns_mean_the_same_to_the_fast_path_as_to_the_rules(node: Any) -> None:
+def test_fast_path_matches_key_patterns_like_the_rules(node: Any) -> None:
     random = Random(3)
     for _ in range(60):
         pattern = "".join(random.choices("ab*?", k=random.randint(1, 5)))
@@ -54,7 +54,7 @@ def test_patterns_mean_the_same_to_the_fast_path_as_to_the_rules(node: Any) -> N
             assert (node.run(b"MGET", key, key, client=client)[:1] == b"*") == allowed, (pattern, key)
 
 
-def test_a_user_stays_in_its_databases(node: Any) -> None:
+def test_user_is_restricted_to_its_databases(node: Any) -> None:
     client = user(node, "+@all", "~*", "db=1,2")
     denied = "NOPERM No permissions to access database"
     assert said(node, client, "GET", "a") == denied
@@ -64,7 +64,7 @@ def test_a_user_stays_in_its_databases(node: Any) -> None:
     assert denied.removeprefix("NOPERM ") in said(node, client, "EVAL", "return redis.call('select', 0)", "0")
 
 
-def test_what_multi_has_queued_is_looked_at_again(node: Any) -> None:
+def test_exec_rechecks_permissions_of_queued_commands(node: Any) -> None:
     client = user(node, "+@all", "~*")
     node.ask("MULTI", client=client)
     node.ask("SET", "a", "1", client=client)
@@ -76,7 +76,7 @@ def test_what_multi_has_queued_is_looked_at_again(node: Any) -> None:
     assert node.ask("GET", "a") is None
 
 
-def test_a_script_may_do_what_its_caller_may_also_after_it_has_written(node: Any) -> None:
+def test_script_has_its_callers_permissions_even_after_a_write(node: Any) -> None:
     client = user(node, "+@all", "~a*")
     assert said(node, client, "EVAL", "return 1", "1", "b") == NO_KEY
     refused = "ACL failure in script: No permissions to access a key"
@@ -85,7 +85,7 @@ def test_a_script_may_do_what_its_caller_may_also_after_it_has_written(node: Any
     assert node.ask("ACL", "LOG")[0][5] == b"lua"
 
 
-def test_a_parked_command_is_looked_at_when_it_runs_again(node: Any) -> None:
+def test_blocked_command_is_rechecked_when_it_resumes(node: Any) -> None:
     client = user(node, "+blpop", "~a")
     assert node.run(b"BLPOP", b"a", b"0", client=client) == b""
     node.ask("ACL", "SETUSER", "alice", "resetkeys")
@@ -94,7 +94,7 @@ def test_a_parked_command_is_looked_at_when_it_runs_again(node: Any) -> None:
     assert node.ask("LLEN", "a") == 1
 
 
-def test_sort_reads_other_keys_only_for_who_may_read_all(node: Any) -> None:
+def test_sort_patterns_require_read_access_to_all_keys(node: Any) -> None:
     node.ask("RPUSH", "a", "2", "1")
     client = user(node, "+sort", "~a")
     assert said(node, client, "SORT", "a") == "[b'1', b'2']"
@@ -106,7 +106,7 @@ def test_sort_reads_other_keys_only_for_who_may_read_all(node: Any) -> None:
 
 
 def connected(node: Any, client: Client) -> list[str]:
-    """Why the client, which gets a connection, is closed."""
+    """Give the client a fake connection, and return the list that collects its close reasons."""
     reasons: list[str] = []
     client.connection = SimpleNamespace(  # type: ignore[assignment]
         close=reasons.append, parser=SimpleNamespace(), unsent_bytes=0, messages=(), push=lambda message: None
@@ -115,7 +115,7 @@ def connected(node: Any, client: Client) -> list[str]:
     return reasons
 
 
-def test_who_loses_a_channel_or_the_user_is_closed(node: Any) -> None:
+def test_client_is_disconnected_when_its_channel_or_user_is_removed(node: Any) -> None:
     client = user(node, "+@all", "&a", "&b*")
     ends = connected(node, client)
     node.run(b"SUBSCRIBE", b"a", client=client)
@@ -129,7 +129,7 @@ def test_who_loses_a_channel_or_the_user_is_closed(node: Any) -> None:
     assert said(node, client, "GET", "a") == "NOAUTH Authentication required."
 
 
-def test_alike_denials_are_one_entry_of_the_log(node: Any) -> None:
+def test_similar_denials_share_one_acl_log_entry(node: Any) -> None:
     node.ask("CONFIG", "SET", "acllog-max-len", 2)
     client = user(node, "+get", "~a")
     for words in (("GET", "b"), ("GET", "b"), ("SET", "a", "1"), ("GET", "b")):
@@ -146,7 +146,7 @@ def test_alike_denials_are_one_entry_of_the_log(node: Any) -> None:
     assert b"acl_access_denied_cmd:2\r\nacl_access_denied_key:3\r\n" in info
 
 
-def test_no_error_repeats_a_password(node: Any, tmp_path: Path) -> None:
+def test_errors_do_not_reveal_passwords(node: Any, tmp_path: Path) -> None:
     assert "hunter2" not in node.error("ACL", "SETUSER", "alice", "<hunter2")
     assert "hunter2" not in node.error("ACL", "SETUSER", "alice", "#hunter2")
     path = tmp_path / "redis.conf"
@@ -161,7 +161,7 @@ def test_no_error_repeats_a_password(node: Any, tmp_path: Path) -> None:
         Server(config)
 
 
-def test_after_ten_wrong_passwords_a_right_one_waits_too(node: Any) -> None:
+def test_correct_password_is_also_delayed_after_ten_failures(node: Any) -> None:
     node.ask("ACL", "SETUSER", "alice", "on", ">right")
     client = node.connect()
     for _ in range(FREE_FAILURES):
@@ -175,7 +175,7 @@ def test_after_ten_wrong_passwords_a_right_one_waits_too(node: Any) -> None:
     assert node.ask("AUTH", "alice", "right", client=client) == b"OK"
 
 
-def test_users_are_kept_in_the_acl_file_or_in_redis_conf(tmp_path: Path, make_node: Any) -> None:
+def test_users_persist_in_the_acl_file_or_redis_conf(tmp_path: Path, make_node: Any) -> None:
     (tmp_path / "users.acl").write_text("user alice on nopass +@all\n")
     node = make_node(aclfile="users.acl")
     line = b"user alice on nopass sanitize-payload resetchannels +@all"

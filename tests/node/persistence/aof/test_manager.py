@@ -1,4 +1,4 @@
-"""The append-only file: what it holds after each kind of end, and what becomes of clients while the disk fails."""
+"""The append-only file: recovery after crashes and rewrites, and client behaviour during disk failures."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ Start = Callable[..., Any]
 
 @pytest.fixture
 def start(make_node: Any) -> Iterator[Start]:
-    """start() -> a node as it is after its start; started again, it loads what the former one left."""
+    """Return a function that starts a node. Each node loads the files that the previous one left."""
     nodes = []
 
     def make(before_loading: Callable[[Any], None] = lambda node: None, **directives: str) -> Any:
@@ -49,12 +49,12 @@ def start(make_node: Any) -> Iterator[Start]:
 
 
 def flush(node: Any) -> None:
-    """What the reactor does before it sends replies."""
+    """Flush the AOF, as the reactor does before it sends replies."""
     node.server.append_only.flush()
 
 
 def write(node: Any, *args: object) -> Any:
-    """One round of the reactor: the reply, once it may be sent."""
+    """Run a command in one event-loop iteration, flush the AOF and return the reply."""
     reply = node.server.reactor.batch(lambda: node.ask(*args))
     flush(node)
     return reply
@@ -104,7 +104,7 @@ def test_loading_does_not_depend_on_renamed_commands_users_or_defaults(
     assert again.ask("XADD", "t", "IDMP", "p", "i", "*", "a", "b") == entry_id
 
 
-def test_what_was_written_is_there_after_a_crash(start: Start) -> None:
+def test_writes_survive_a_crash(start: Start) -> None:
     node = start()
     write(node, "SET", "a", "1")
     write(node, "SELECT", 3)
@@ -117,7 +117,7 @@ def test_what_was_written_is_there_after_a_crash(start: Start) -> None:
     assert start().ask("DBSIZE") == 1
 
 
-def test_after_a_crash_replicas_go_on_from_their_offset(start: Start) -> None:
+def test_replicas_can_resume_from_their_offset_after_a_crash(start: Start) -> None:
     node = start()
     primary = node.server.replication.primary
     primary.psync(node.connect(), node.server.replication.identity.replid, 1)
@@ -131,7 +131,7 @@ def test_after_a_crash_replicas_go_on_from_their_offset(start: Start) -> None:
     assert again.replication.primary.backlog.holds(end + 1)
 
 
-def test_an_rdb_file_is_the_beginning_where_there_is_no_append_only_file(start: Start, make_node: Any) -> None:
+def test_rdb_file_is_loaded_if_there_is_no_aof(start: Start, make_node: Any) -> None:
     before = make_node()
     before.ask("SET", "a", "1")
     assert before.ask("SAVE") == b"OK"
@@ -140,7 +140,7 @@ def test_an_rdb_file_is_the_beginning_where_there_is_no_append_only_file(start: 
     assert start().ask("GET", "a") == b"1"
 
 
-def test_a_torn_tail_is_cut_off(start: Start) -> None:
+def test_incomplete_last_command_is_truncated(start: Start) -> None:
     write(start(), "SET", "a", "1")
     whole = INCREMENT.read_bytes()
     INCREMENT.write_bytes(whole + encode_command([b"SET", b"a", b"2"])[:-1])
@@ -150,7 +150,7 @@ def test_a_torn_tail_is_cut_off(start: Start) -> None:
     assert INCREMENT.read_bytes() == whole
 
 
-def test_a_transaction_without_its_end_is_taken_back(start: Start) -> None:
+def test_unterminated_transaction_is_discarded(start: Start) -> None:
     write(start(), "SET", "a", "1")
     whole = INCREMENT.read_bytes()
     commands = ([b"multi"], [b"SET", b"a", b"2"], [b"SET", b"b", b"*1\r\n$5\r\nMULTI"])
@@ -161,7 +161,7 @@ def test_a_transaction_without_its_end_is_taken_back(start: Start) -> None:
 
 
 @pytest.mark.parametrize("damage", [b"!!!", b"PING\r\n", b"*1\r\n:1\r\n"])
-def test_damage_in_the_middle_ends_the_start_with_its_offset(start: Start, damage: bytes) -> None:
+def test_corruption_in_the_middle_fails_startup_and_reports_the_offset(start: Start, damage: bytes) -> None:
     write(start(), "SET", "a", "1")
     whole = INCREMENT.read_bytes()
     INCREMENT.write_bytes(whole + damage + whole)
@@ -170,7 +170,7 @@ def test_damage_in_the_middle_ends_the_start_with_its_offset(start: Start, damag
     assert INCREMENT.read_bytes() == whole + damage + whole
 
 
-def test_an_unknown_command_ends_the_start(start: Start) -> None:
+def test_unknown_command_fails_startup(start: Start) -> None:
     start()
     INCREMENT.write_bytes(encode_command([b"bla", b"1"]))
     with pytest.raises(LoadError, match="Unknown command 'bla' reading the append only file"):
@@ -178,7 +178,7 @@ def test_an_unknown_command_ends_the_start(start: Start) -> None:
 
 
 @pytest.mark.parametrize("preamble", ["yes", "no"])
-def test_a_rewrite_takes_the_place_of_what_came_before(start: Start, preamble: str) -> None:
+def test_rewrite_replaces_the_earlier_files(start: Start, preamble: str) -> None:
     node = start(aof_use_rdb_preamble=preamble)
     for _ in range(100):
         write(node, "INCR", "n")
@@ -195,7 +195,7 @@ def test_a_rewrite_takes_the_place_of_what_came_before(start: Start, preamble: s
     assert (again.ask("GET", "n"), again.ask("FCALL", "f", 0)) == (b"101", 7)
 
 
-def test_a_rewrite_that_fails_leaves_all_files_in_use(start: Start) -> None:
+def test_failed_rewrite_keeps_all_files_in_the_manifest(start: Start) -> None:
     node = start()
     write(node, "INCR", "n")
     assert node.ask("BGREWRITEAOF")
@@ -207,7 +207,7 @@ def test_a_rewrite_that_fails_leaves_all_files_in_use(start: Start) -> None:
     assert start().ask("GET", "n") == b"3"
 
 
-def test_it_is_switched_on_and_off_while_running(make_node: Any, start: Start) -> None:
+def test_appendonly_can_be_toggled_at_runtime(make_node: Any, start: Start) -> None:
     node = make_node()
     node.ask("SET", "a", "1")
     assert node.ask("CONFIG", "SET", "appendonly", "yes") == b"OK"
@@ -222,15 +222,13 @@ def test_it_is_switched_on_and_off_while_running(make_node: Any, start: Start) -
     node.server.append_only.close()
 
 
-def test_it_is_not_switched_on_where_it_cannot_be(node: Any) -> None:
+def test_enabling_appendonly_fails_if_the_directory_cannot_be_created(node: Any) -> None:
     DIRECTORY.write_bytes(b"no directory")
     assert "Unable to turn on AOF" in node.error("CONFIG", "SET", "appendonly", "yes")
     assert node.ask("INFO", "persistence").count(b"aof_enabled:0")
 
 
-def test_while_the_disk_is_full_writes_are_refused_and_nothing_is_lost(
-    start: Start, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_full_disk_rejects_writes_and_loses_nothing(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     node = start()
     with monkeypatch.context() as patch:
         failing(patch, "write", errno.ENOSPC)
@@ -245,10 +243,10 @@ def test_while_the_disk_is_full_writes_are_refused_and_nothing_is_lost(
 
 
 @pytest.mark.parametrize("function", ["write", "fdatasync"])
-def test_no_rewrite_begins_while_the_file_lacks_something(
+def test_rewrite_does_not_start_while_data_is_unwritten(
     start: Start, monkeypatch: pytest.MonkeyPatch, function: str
 ) -> None:
-    """Only the last file may be cut short. Where a large write doesn't fit, a manifest may."""
+    """Only the last file may be truncated, and a new manifest may fit on a disk where a large write does not."""
     node = start()
     works = os.write
 
@@ -267,9 +265,7 @@ def test_no_rewrite_begins_while_the_file_lacks_something(
     assert start().ask("MGET", "a", "b") == [b"1" * 4096, b"1"]
 
 
-def test_a_first_rewrite_that_fails_on_a_full_disk_leaves_no_error_behind(
-    make_node: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failed_first_rewrite_clears_the_write_error(make_node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     node = make_node()
     assert node.ask("CONFIG", "SET", "appendonly", "yes") == b"OK"
     with monkeypatch.context() as patch:
@@ -282,8 +278,8 @@ def test_a_first_rewrite_that_fails_on_a_full_disk_leaves_no_error_behind(
     node.server.append_only.close()
 
 
-def test_what_an_fsync_failed_for_is_written_again(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The kernel may have dropped those pages, and the next fsync says nothing of it."""
+def test_data_is_written_again_after_a_failed_fsync(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The kernel may have dropped the dirty pages, and the next fsync would not report that."""
     node = start(appendfsync="always")
     write(node, "SET", "a", "1")
     before = INCREMENT.read_bytes()
@@ -297,7 +293,7 @@ def test_what_an_fsync_failed_for_is_written_again(start: Start, monkeypatch: py
 
 
 class Peer:
-    """A client's connection."""
+    """A fake client connection that records why it was closed."""
 
     closed = ""
 
@@ -312,7 +308,9 @@ class Peer:
         self.closed = reason
 
 
-def test_with_always_no_reply_leaves_whose_write_is_not_on_disk(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_appendfsync_always_disconnects_the_writer_if_the_write_fails(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
     node = start(appendfsync="always")
     writer, reader = node.connect(), node.connect()
     for client in (writer, reader):
@@ -326,9 +324,7 @@ def test_with_always_no_reply_leaves_whose_write_is_not_on_disk(start: Start, mo
     assert start().ask("GET", "a") == b"1"
 
 
-def test_a_slow_disk_holds_up_writes_to_the_file_for_two_seconds_only(
-    start: Start, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_slow_fsync_postpones_writes_for_at_most_two_seconds(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     slow = Event()
     real = os.fdatasync
     monkeypatch.setattr(aof_writer.os, "fdatasync", lambda fd: (slow.wait(10), real(fd)))
@@ -344,7 +340,7 @@ def test_a_slow_disk_holds_up_writes_to_the_file_for_two_seconds_only(
     slow.set()
 
 
-def test_timestamps_stand_before_the_commands_of_their_second(start: Start) -> None:
+def test_timestamp_precedes_the_first_command_of_each_second(start: Start) -> None:
     node = start(aof_timestamp_enabled="yes")
     write(node, "SET", "a", "1")
     write(node, "SET", "a", "2")
@@ -357,7 +353,7 @@ def test_timestamps_stand_before_the_commands_of_their_second(start: Start) -> N
     assert start().ask("GET", "a") == b"3"
 
 
-def test_waitaof_waits_for_the_disk(start: Start) -> None:
+def test_waitaof_waits_for_the_fsync(start: Start) -> None:
     node = start(appendfsync="everysec")
     assert write(node, "SET", "a", "1") == b"OK"
     assert node.run(b"WAITAOF", b"1", b"0", b"0") == b""
@@ -368,9 +364,7 @@ def test_waitaof_waits_for_the_disk(start: Start) -> None:
 
 
 @pytest.mark.parametrize(("policy", "sync"), [("always", flush), ("everysec", rewrite)])
-def test_waitaof_hears_of_an_fsync_that_the_node_waits_for(
-    start: Start, policy: str, sync: Callable[[Any], None]
-) -> None:
+def test_waitaof_is_unblocked_by_a_synchronous_fsync(start: Start, policy: str, sync: Callable[[Any], None]) -> None:
     node = start(appendfsync=policy)
     waiting = node.connect()
     commands = [[b"SET", b"a", b"1"], [b"WAITAOF", b"1", b"0", b"0"]]
@@ -380,7 +374,7 @@ def test_waitaof_hears_of_an_fsync_that_the_node_waits_for(
 
 
 @pytest.mark.parametrize("path", ["reply", "writable", "invalidation"])
-def test_no_output_leaves_before_the_fsync(start: Start, monkeypatch: pytest.MonkeyPatch, path: str) -> None:
+def test_no_output_is_sent_before_the_fsync(start: Start, monkeypatch: pytest.MonkeyPatch, path: str) -> None:
     server = start(appendfsync="always").server
     with ExitStack() as stack:
 

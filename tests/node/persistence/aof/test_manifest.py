@@ -1,4 +1,4 @@
-"""The manifest of the append-only directory: Redis's format, its errors, and what a rewrite makes of it."""
+"""The AOF manifest: Redis's format, parse errors, and changes made by a rewrite."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pyredis_cluster.node.persistence.aof.manifest import LINE_MAX_BYTES, Manife
 LINE = b"file appendonly.aof.1.incr.aof seq 1 type i\n"
 
 
-def test_a_rewrite_turns_what_came_before_it_into_history() -> None:
+def test_rewrite_marks_earlier_files_as_history() -> None:
     manifest = Manifest().with_base("a b", is_rdb=True, kept=0).with_increment("a b").with_increment("a b")
     assert [entry.number for entry in manifest.files] == [1, 1, 2]
     rewritten = manifest.with_base("a b", is_rdb=False, kept=1)
@@ -21,7 +21,7 @@ def test_a_rewrite_turns_what_came_before_it_into_history() -> None:
     assert [entry.name for entry in rewritten.without_history().files] == ["a b.2.base.aof", "a b.2.incr.aof"]
 
 
-def test_comments_and_unknown_keys_are_passed_over() -> None:
+def test_comments_and_unknown_keys_are_ignored() -> None:
     manifest = Manifest.parse(b"# by hand\n" + LINE.replace(b"\n", b" startoffset 17\n"))
     assert manifest.text() == LINE
 
@@ -41,7 +41,7 @@ def test_comments_and_unknown_keys_are_passed_over() -> None:
         (LINE.replace(b"type i", b"type b") * 2, "Found duplicate base file information", 2),
     ],
 )
-def test_errors_have_redis_texts_and_the_line(data: bytes, reason: str, line: int) -> None:
+def test_errors_have_the_redis_message_and_line_number(data: bytes, reason: str, line: int) -> None:
     with pytest.raises(ManifestError) as error:
         Manifest.parse(data)
     assert (error.value.reason, error.value.line) == (reason, line)

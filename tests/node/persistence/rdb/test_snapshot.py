@@ -1,4 +1,4 @@
-"""The snapshot codec: what is written is read back, in any portions; anything else is a typed error."""
+"""The RDB codec: snapshots round-trip in any chunking, and malformed input raises RdbFormatError."""
 
 from __future__ import annotations
 
@@ -58,14 +58,14 @@ VALUE = st.one_of(
 
 
 def expiring_hash(fields: dict[bytes, tuple[bytes, int | None]]) -> Hash:
-    """A hash of field -> (value, time or None)."""
+    """Build a hash from a mapping of field to (value, expiry time or None)."""
     entries = {field: text for field, (text, _) in fields.items()}
     times = {field: when_ms for field, (_, when_ms) in fields.items() if when_ms is not None}
     return ExpiringHash.with_ttls(entries, times, 512, 64)
 
 
 def plain(value: Any) -> Any:
-    """What a value holds, and its encoding, in a form that compares."""
+    """Return a value's contents and encoding in a comparable form."""
     value = unpacked(value)
     if type(value) is ExpiringHash:
         times = {field: value.fields.times.get(field) for field in value.fields.times}
@@ -106,7 +106,7 @@ def record(value_type: int, value: bytes, key: bytes = b"k") -> bytes:
     st.dictionaries(TEXT, st.tuples(VALUE, st.none() | st.integers(1, 1 << 42), st.integers(0, 1)), max_size=8),
     st.data(),
 )
-def test_a_keyspace_is_read_back_whatever_the_portions(
+def test_keyspace_round_trips_in_any_chunking(
     content: dict[bytes, tuple[Any, int | None, int]], data: st.DataObject
 ) -> None:
     source = keyspace()
@@ -125,12 +125,12 @@ def test_a_keyspace_is_read_back_whatever_the_portions(
 
 
 @given(VALUE)
-def test_a_dump_payload_gives_back_the_value(value: Any) -> None:
+def test_dump_payload_round_trips(value: Any) -> None:
     assert plain(encode.load_value(encode.dump_value(value), LIMITS)) == plain(value)
 
 
 @given(VALUE, st.data())
-def test_a_garbled_payload_gives_a_typed_error_or_a_value(value: Any, data: st.DataObject) -> None:
+def test_corrupt_payload_loads_or_raises_format_error(value: Any, data: st.DataObject) -> None:
     body = bytearray(encode.dump_value(value)[:-8])
     for position in data.draw(st.lists(st.integers(0, len(body) - 3), max_size=4)):
         body[position] = data.draw(st.integers(0, 255))
@@ -140,7 +140,7 @@ def test_a_garbled_payload_gives_a_typed_error_or_a_value(value: Any, data: st.D
 
 
 @given(st.data())
-def test_a_garbled_snapshot_gives_a_typed_error(data: st.DataObject) -> None:
+def test_corrupt_snapshot_raises_only_format_errors(data: st.DataObject) -> None:
     source = keyspace()
     for number in range(3):
         source.databases[0].set(b"key:%d" % number, data.draw(VALUE))
@@ -159,14 +159,14 @@ def test_a_garbled_snapshot_gives_a_typed_error(data: st.DataObject) -> None:
 
 
 @pytest.mark.parametrize("at", range(9))
-def test_a_wrong_signature_or_version_is_refused(at: int) -> None:
+def test_wrong_signature_or_version_is_rejected(at: int) -> None:
     stream = bytearray(b"REDIS0010\xff")
     stream[at] = ord("9")
     with pytest.raises(RdbFormatError):
         SnapshotReader(LIMITS, 1).feed(bytes(stream))
 
 
-def test_every_truncation_is_an_unexpected_end() -> None:
+def test_every_truncation_reports_an_unexpected_end() -> None:
     source = keyspace()
     source.databases[0].set(b"list", List.of([b"a" * 100] * 3, -2))
     source.databases[0].set(b"set", Set.of([b"x", b"y"], LIMITS))
@@ -178,7 +178,7 @@ def test_every_truncation_is_an_unexpected_end() -> None:
             reader.close()
 
 
-def test_a_wrong_checksum_is_refused_unless_it_is_not_to_be_verified() -> None:
+def test_wrong_checksum_is_rejected_unless_verification_is_off() -> None:
     stream = snapshot_of(record(0, b"\x01v"))[:-1] + b"\x01"
     with pytest.raises(RdbFormatError, match="CRC"):
         read([stream])
@@ -186,7 +186,7 @@ def test_a_wrong_checksum_is_refused_unless_it_is_not_to_be_verified() -> None:
     assert reader.feed(stream) == [(0, b"k", b"v", None)]
 
 
-def test_a_checksum_of_zero_means_that_there_is_none() -> None:
+def test_zero_checksum_is_not_verified() -> None:
     assert read([snapshot_of(record(0, b"\x01v"))[:-8] + bytes(8)])[0] == [(0, b"k", b"v", None)]
 
 
@@ -194,7 +194,7 @@ def test_versions_below_5_have_no_checksum() -> None:
     assert read([snapshot_of(record(0, b"\x01v"), version=3)])[0] == [(0, b"k", b"v", None)]
 
 
-def test_a_false_length_reserves_nothing_and_waits_for_bytes_that_never_come() -> None:
+def test_huge_string_length_does_not_preallocate() -> None:
     reader = SnapshotReader(LIMITS, 1)
     reader.feed(b"REDIS0010" + record(0, b"\x81" + b"\x7f" * 8))
     for _ in range(100):
@@ -203,7 +203,7 @@ def test_a_false_length_reserves_nothing_and_waits_for_bytes_that_never_come() -
         reader.close()
 
 
-def test_a_false_count_is_an_unexpected_end() -> None:
+def test_huge_element_count_is_rejected() -> None:
     with pytest.raises(RdbFormatError):
         read([b"REDIS0010" + record(rdb.TYPE_SET, b"\x81" + b"\x7f" * 8 + b"\x01a\x01b")])
 
@@ -249,7 +249,7 @@ INTEGERS = b"\x05\xc0\xff\xc1\x00\x80\xc2\xff\xff\xff\x7f\x01a\xc3\x05\x0b\x00a\
         ),
     ],
 )
-def test_each_way_to_write_a_value_is_read(value_type: int, blob: bytes, expected: Any) -> None:
+def test_every_value_encoding_is_decoded(value_type: int, blob: bytes, expected: Any) -> None:
     ((_, key, value, _),), _ = read([snapshot_of(record(value_type, blob))])
     assert (key, plain(value)) == (b"k", expected)
 
@@ -279,18 +279,18 @@ def test_each_way_to_write_a_value_is_read(value_type: int, blob: bytes, expecte
         (30, b""),
     ],
 )
-def test_values_that_are_wrong_or_unknown_are_refused(value_type: int, blob: bytes) -> None:
+def test_malformed_or_unknown_values_are_rejected(value_type: int, blob: bytes) -> None:
     with pytest.raises(RdbFormatError):
         read([snapshot_of(record(value_type, blob))])
 
 
-def test_a_modules_value_is_refused_by_its_name() -> None:
-    """The number is what Redis 8.2 writes for a vector set."""
+def test_module_value_is_rejected_with_its_type_name() -> None:
+    """The module ID is the one that Redis 8.2 writes for a vector set."""
     with pytest.raises(RdbFormatError, match="unsupported module type vectorset: delete such keys"):
         read([snapshot_of(record(rdb.TYPE_MODULE_2, b"\x81" + (0xBDE72DA2BB1EB400).to_bytes(8, "big")))])
 
 
-def test_empty_collections_are_skipped_in_a_snapshot_and_refused_in_a_payload() -> None:
+def test_empty_collections_are_skipped_in_snapshots_and_rejected_in_payloads() -> None:
     stream = snapshot_of(b"\xfc" + bytes(8) + record(rdb.TYPE_LIST, b"\x00"), record(0, b"\x01v"))
     entries, reader = read([stream])
     assert entries == [(0, b"k", b"v", None)]
@@ -316,12 +316,12 @@ def test_opcodes_between_keys_are_read() -> None:
     assert reader.module_aux_skipped == 1
 
 
-def test_a_database_that_the_node_lacks_is_refused() -> None:
+def test_out_of_range_database_is_rejected() -> None:
     with pytest.raises(RdbFormatError, match="databases"):
         read([snapshot_of(b"\xfe\x02")])
 
 
-def test_a_snapshot_of_some_slots_holds_only_their_keys() -> None:
+def test_slot_snapshot_contains_only_keys_of_those_slots() -> None:
     source = keyspace()
     for number in range(50):
         source.databases[0].set(b"key:%d" % number, b"v")
@@ -330,7 +330,7 @@ def test_a_snapshot_of_some_slots_holds_only_their_keys() -> None:
     assert {key for _, key, _, _ in entries} == {b"key:7", b"key:8"}
 
 
-def test_chunks_are_bounded_however_large_a_value_is() -> None:
+def test_chunk_size_is_bounded_for_large_values() -> None:
     source = keyspace()
     source.databases[0].set(b"text", b"t" * 1_000_000)
     source.databases[0].set(b"set", Set.of([b"member:%d" % number for number in range(40_000)], LIMITS))
@@ -340,7 +340,7 @@ def test_chunks_are_bounded_however_large_a_value_is() -> None:
     assert len(read(chunks)[0]) == 3
 
 
-def test_aux_fields_are_redis_s() -> None:
+def test_aux_fields_match_redis() -> None:
     fields = aux_fields(now_ms=5000, used_memory_bytes=7, repl_id="a" * 40, repl_offset=3, stream_database=0)
     assert [*fields] == [
         b"redis-ver",
@@ -355,7 +355,7 @@ def test_aux_fields_are_redis_s() -> None:
     assert fields[b"ctime"] == b"5"
 
 
-def test_a_payload_of_a_string_is_the_one_that_redis_7_0_makes() -> None:
+def test_string_payload_matches_redis_7_0() -> None:
     assert encode.dump_value(b"10") == b"\x00\xc0\n\n\x00n\x9fWE\x0e\xaec\xbb"
 
 
@@ -368,19 +368,19 @@ FROM_VALKEY_9 = b"\x16\x02\x01a\xc0\x01aTI\xda\xb9\x01\x00\x00\x01b\xc0\x02\xff\
 
 
 @pytest.mark.parametrize("payload", [FROM_REDIS_8, LARGE_FROM_REDIS_8, FROM_VALKEY_9])
-def test_hashes_with_times_of_redis_8_and_valkey_9_are_read(payload: bytes) -> None:
+def test_hash_field_ttls_from_redis_8_and_valkey_9_are_read(payload: bytes) -> None:
     value = encode.load_value(payload + crc64(payload).to_bytes(8, "little"), LIMITS)
     assert plain(value)[3] == {b"a": 1897742816353}
     assert value.fields.get(b"b") == b"2"
 
 
-def test_the_same_number_means_another_type_in_a_file_of_valkey() -> None:
+def test_valkey_file_uses_valkey_type_numbers() -> None:
     body = b"VALKEY080" + record(22, FROM_VALKEY_9[1:-2]) + b"\xff"
     ((_, _, value, _),), _ = read([body + crc64(body).to_bytes(8, "little")])
     assert plain(value) == ("hash", b"listpackex", {b"a": b"1", b"b": b"2"}, {b"a": 1897742816353})
 
 
-def test_only_fields_with_times_ask_for_the_format_of_redis_7_4() -> None:
+def test_rdb_version_12_is_used_only_for_hash_field_ttls() -> None:
     source = keyspace()
     source.databases[1].store(b"k", Hash.of([(b"a", b"b")], 512, 64))
     assert next(write_snapshot(source)).startswith(b"REDIS0010")
@@ -389,7 +389,7 @@ def test_only_fields_with_times_ask_for_the_format_of_redis_7_4() -> None:
 
 
 @pytest.mark.parametrize("count", [1 << 62, 1 << 64])
-def test_a_promise_of_more_strings_than_there_can_be_is_read_as_far_as_it_goes(count: int) -> None:
+def test_read_strings_with_a_huge_count_stops_at_the_end_of_input(count: int) -> None:
     found: list[bytes] = []
     assert rdb.read_strings(b"\x01a\x01b", 0, count, found) == 4
     assert found == [b"a", b"b"]
