@@ -1,6 +1,6 @@
-# The node and the command line in one image:  docker build -f deploy/Dockerfile -t pyredis-cluster .
+# An image with the node and the CLI. Build it with: docker build -f deploy/Dockerfile -t pyredis-cluster .
 FROM python:3.12-slim AS build
-# pip compiles the data plane where it finds a compiler, and leaves it out without a word where it doesn't.
+# pip builds the C extension if it finds a compiler, and silently skips it otherwise.
 RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev
 WORKDIR /source
 COPY pyproject.toml README.md LICENSE MANIFEST.in ./
@@ -9,7 +9,7 @@ COPY node node
 COPY gossip gossip
 COPY client client
 RUN python -m venv /opt/pyredis && /opt/pyredis/bin/pip install --no-cache-dir .
-# So the image is built only if it is there.
+# Fail the build if the C extension is missing.
 RUN /opt/pyredis/bin/python -c "import pyredis_cluster.node.server; \
     from pyredis_cluster.node.native.binding import native, describe_extension; assert native, describe_extension()"
 
@@ -22,7 +22,7 @@ ENV PATH=/opt/pyredis/bin:$PATH PYTHONUNBUFFERED=1
 USER pyredis
 WORKDIR /data
 VOLUME /data
-# Clients; the cluster bus, datagrams and streams.
+# The client port, and the cluster bus over TCP and UDP.
 EXPOSE 6379/tcp 16379/tcp 16379/udp
 # On SIGTERM, the default stop signal, a primary fails over to a replica before it exits.
 ENTRYPOINT ["pyredis-node"]

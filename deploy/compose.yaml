@@ -1,17 +1,18 @@
-# Six nodes, three shards with a replica each, and what joins them. The secret is made once; Compose reads it from .env:
+# Six nodes (three shards with one replica each) and a service that creates the cluster.
+# Generate the secret once. Compose reads it from .env:
 #   echo "PYREDIS_CLUSTER_SECRET=$(python3 -c 'import secrets; print(secrets.token_hex(32))')" > deploy/.env
 #   docker compose -f deploy/compose.yaml up --build --detach
 #   docker compose -f deploy/compose.yaml run --rm create status --cluster 10.89.7.11:6379
-# To restart a node without losing writes, wait until it is healthy again before you go on to the next:
+# To restart nodes without losing writes, wait until each one is healthy before you restart the next:
 #   docker compose -f deploy/compose.yaml up --force-recreate --no-deps --wait node-1
-# Clients follow redirects to the nodes' addresses, so they run in this network, or on a Linux host.
+# Clients follow redirects to the nodes' addresses, so they must run in this network or on a Linux host.
 
 name: pyredis-cluster
 
 x-node: &node
   image: pyredis-cluster
   command: [/etc/pyredis/redis.conf, --cluster-secret-file, /run/secrets/cluster-secret]
-  # The node is not root: some versions of Compose give a secret to root alone unless told otherwise.
+  # The node does not run as root, and some Compose versions make secrets readable only by root by default.
   secrets: [{source: cluster-secret, mode: 0444}]
   restart: unless-stopped
   stop_grace_period: 60s
@@ -25,7 +26,7 @@ x-node: &node
 services:
   node-1:
     <<: *node
-    # Built by one service only: builds of the same image in parallel disturb each other.
+    # Only one service builds the image, because parallel builds of the same image conflict.
     build:
       context: ..
       dockerfile: deploy/Dockerfile
@@ -52,7 +53,7 @@ services:
     volumes: [node-6:/data]
     networks: {cluster: {ipv4_address: 10.89.7.16}}
 
-  # Runs at each `up`: it finishes what is half made, and leaves a whole cluster as it is.
+  # Runs on every `up`. It completes a partly created cluster and leaves a complete one unchanged.
   create:
     image: pyredis-cluster
     entrypoint: [pyredis-cluster]

@@ -1,6 +1,6 @@
-"""Builds and checks what a release consists of, a source distribution and wheels:  make release
+"""Build and check the source distribution and the wheels of a release (`make release`).
 
-Law: each wheel has the C extension inside, for an old glibc, and is used where there is no compiler.
+Every wheel includes the C extension, targets an old glibc and installs without a compiler.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[1]
 PYTHONS = ("3.11", "3.12", "3.13", "3.14")
 PYTHONS_HERE = ROOT / "build" / "pythons"
-"""Where `make pythons` puts them."""
+"""Where `make pythons` installs the interpreters."""
 MACHINES = ("x86_64", "aarch64")
 GLIBC = "2.17"
-"""The oldest for which Python's own dependencies have wheels: what they call manylinux2014."""
+"""The glibc version of manylinux2014, the oldest for which the dependencies have wheels."""
 CHECK = Path(__file__).with_name("test_wheel.py")
 COMPILER = """#!/bin/sh
 exec {zig} cc -target {machine}-linux-gnu.{glibc} "$@"
@@ -31,11 +31,15 @@ JOBS = os.cpu_count() or 1
 
 
 class ReleaseError(Exception):
-    """What keeps the release from being made, in words."""
+    """A release step failed. The message is shown to the user."""
 
 
 def run(*command: str | Path, log: Path, **environment: str) -> None:
-    """run(program, argument, log=path) -> once it succeeded. ReleaseError with the end of what it wrote."""
+    """Run a command in the log file's directory and append its output to the log.
+
+    Raises:
+        ReleaseError: If the command fails. The message includes the end of the log.
+    """
     with log.open("ab") as output:
         variables = os.environ | environment
         done = subprocess.run(command, stdout=output, stderr=output, env=variables, cwd=log.parent, check=False)
@@ -45,12 +49,16 @@ def run(*command: str | Path, log: Path, **environment: str) -> None:
 
 
 def find_pythons(versions: list[str]) -> dict[str, str]:
-    """find_pythons(["3.11"]) -> the program of each version: one of `make pythons`, or one on PATH. ReleaseError."""
+    """Map each Python version to an interpreter, preferring those from `make pythons` to those on PATH.
+
+    Raises:
+        ReleaseError: If a version has no working interpreter with C headers.
+    """
     found = {}
     for version in versions:
         candidates = [PYTHONS_HERE / version / "bin" / f"python{version}", shutil.which(f"python{version}")]
         for program in filter(None, candidates):
-            # A shim of pyenv's is on PATH, whether it leads anywhere or not. Python.h: uv, for one, brings it along.
+            # Run the interpreter: a pyenv shim is on PATH even if its version is unavailable.
             probe = "import sysconfig, os.path; assert os.path.exists(sysconfig.get_path('include') + '/Python.h')"
             if Path(program).exists() and not subprocess.run([program, "-c", probe], capture_output=True).returncode:
                 found[version] = str(program)
@@ -65,7 +73,7 @@ def find_pythons(versions: list[str]) -> dict[str, str]:
 
 
 def compiler(machine: str, directory: Path) -> Path:
-    """compiler("aarch64", directory) -> what stands in for cc: it compiles for that machine and the old glibc."""
+    """Write a `cc` wrapper that compiles for `machine` and `GLIBC` with Zig, and return its path."""
     import ziglang
 
     path = directory / f"cc-{machine}"
@@ -76,7 +84,7 @@ def compiler(machine: str, directory: Path) -> Path:
 
 
 def build_wheel(python: str, version: str, machine: str, source: Path, output: Path, work: Path) -> Path:
-    """build_wheel("python3.12", "3.12", "aarch64", sdist, output, work) -> the wheel, for any Linux with that glibc."""
+    """Build a manylinux wheel from the source distribution and return its path."""
     name = f"{version}-{machine}"
     home = work / name
     home.mkdir()
@@ -94,11 +102,11 @@ def build_wheel(python: str, version: str, machine: str, source: Path, output: P
         _PYTHON_HOST_PLATFORM=f"linux-{machine}",
     )
     (built,) = (home / "built").glob("*.whl")
-    # setuptools leaves it out where it can't be compiled, since a user's machine may have no compiler.
+    # The extension is optional, so the build succeeds even if it fails to compile.
     if not any(name.endswith(f"_native.{tag}.so") for name in zipfile.ZipFile(built).namelist()):
         raise ReleaseError(f"{built.name} has no C extension: see {log}")
-    # Names the wheel after the oldest glibc that has all it needs.
-    programs = f"{Path(sys.executable).parent}:{os.environ['PATH']}"  # patchelf is one
+    # auditwheel tags the wheel with the oldest glibc that it supports.
+    programs = f"{Path(sys.executable).parent}:{os.environ['PATH']}"  # auditwheel needs patchelf.
     command = (sys.executable, "-m", "auditwheel", "repair", "--wheel-dir", home / "repaired", built)
     run(*command, log=log, PATH=programs)
     (repaired,) = (home / "repaired").glob("*.whl")
@@ -108,7 +116,7 @@ def build_wheel(python: str, version: str, machine: str, source: Path, output: P
 
 
 def build(pythons: dict[str, str], output: Path, work: Path) -> None:
-    """build(pythons, output, work): the source distribution, and from that the wheels."""
+    """Build the source distribution, then build the wheels from it."""
     shutil.rmtree(output, ignore_errors=True)
     output.mkdir(parents=True)
     run(sys.executable, "-m", "build", "--sdist", "--outdir", output, ROOT, log=work / "sdist.log")
@@ -122,7 +130,7 @@ def build(pythons: dict[str, str], output: Path, work: Path) -> None:
 
 
 def check(version: str, python: str, output: Path, work: Path) -> None:
-    """check("3.12", "python3.12", output, work): the wheel for it works in a new environment, without a compiler."""
+    """Install the wheel for `version` in a new environment without a compiler and run the smoke tests."""
     home = work / f"check-{version}"
     home.mkdir()
     log, programs = home / "log", home / "venv" / "bin"
@@ -139,7 +147,7 @@ def check(version: str, python: str, output: Path, work: Path) -> None:
 
 
 def main() -> int:
-    """The steps that were asked for: 1, with a reason, if one of them fails."""
+    """Run the requested steps and return the exit status."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("step", nargs="?", choices=["build", "check"], help="only that one")
     parser.add_argument("--pythons", nargs="+", default=PYTHONS, metavar="VERSION")

@@ -1,4 +1,4 @@
-"""What release.py runs with an installed wheel, in a folder where nothing else is."""
+"""Smoke tests that release.py runs against an installed wheel, outside the source tree."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def test_wheel_includes_c_extension(redis_node: Any) -> None:
     assert server["c_extension"] == "enabled", server["c_extension_disabled_reason"]
 
 
-def test_a_cluster_survives_the_death_of_a_primary(redis_cluster: Any) -> None:
+def test_cluster_survives_killed_primary(redis_cluster: Any) -> None:
     with redis.RedisCluster.from_url(redis_cluster.url) as client:
         client.set("cart:7", "apple")
         client.wait(1, 1000, target_nodes=client.get_node_from_key("cart:7"))

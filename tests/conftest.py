@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, settings
 from tests.support.processes import Certificates, Processes
 from tests.support.requirements import report_skips, require
 
-# How long an example takes is the machine's doing.
+# Disable Hypothesis's time limits, which fail on a busy machine.
 settings.register_profile("pyredis", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("pyredis")
 
@@ -34,7 +34,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 
 @pytest.fixture(scope="session", autouse=True)
 def _state_home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """What the command line remembers of local clusters stays out of the home directory."""
+    """Keep the CLI's registry of local clusters out of the home directory."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("XDG_STATE_HOME", str(tmp_path_factory.mktemp("state")))
         yield
@@ -42,13 +42,13 @@ def _state_home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
 
 @pytest.fixture(scope="session")
 def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
-    """Certificates that all tests share."""
+    """Create TLS certificates shared by all tests."""
     return Certificates(tmp_path_factory.mktemp("certificates"))
 
 
 @pytest.fixture
 def processes(tmp_path: Path) -> Iterator[Processes]:
-    """Real servers for one test."""
+    """Manage server processes that are stopped after the test."""
     made = Processes(tmp_path)
     yield made
     made.stop()
@@ -56,7 +56,7 @@ def processes(tmp_path: Path) -> Iterator[Processes]:
 
 @pytest.fixture(scope="module")
 def module_processes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Processes]:
-    """Real servers that a module's tests share."""
+    """Manage server processes shared by the tests of a module."""
     made = Processes(tmp_path_factory.mktemp("servers"))
     yield made
     made.stop()

@@ -1,5 +1,5 @@
-# Tests for each push; for a tag such as v0.2.0 also the release, to PyPI by trusted publishing: there the project names this
-# repository, this file and the environment `pypi`, and no password is kept anywhere.
+# Run the tests on every push. A tag such as v0.2.0 also publishes a release to PyPI with trusted publishing, so no
+# token is stored: the PyPI project must list this repository, this workflow file and the `pypi` environment.
 name: ci
 
 on:
@@ -44,7 +44,7 @@ jobs:
           name: dist
           path: dist
 
-  # The other wheels are made on x86-64, too: here they are tried.
+  # The aarch64 wheels are cross-compiled on x86-64. Test them on real hardware.
   arm64:
     needs: wheels
     runs-on: ubuntu-24.04-arm

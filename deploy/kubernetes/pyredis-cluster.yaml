@@ -1,7 +1,6 @@
-# Six nodes as a StatefulSet; pods keep their name, their volume and so their nodes.conf, and announce the
-# address that they have now. The image is built from deploy/Dockerfile and must be where the cluster finds it: in its
-# registry, or loaded by `kind load docker-image` or `minikube image load`. Then the secret, and this file with the job
-# that joins the nodes:
+# Six nodes as a StatefulSet. Each pod keeps its name and its volume, including nodes.conf, and announces its current
+# address. Build the image from deploy/Dockerfile, then push it to a registry or load it with `kind load docker-image`
+# or `minikube image load`. Create the secret and apply this file, which includes a job that joins the nodes:
 #   docker build -f deploy/Dockerfile -t pyredis-cluster:local .
 #   kubectl create secret generic pyredis-secret --from-literal=cluster-secret=$(openssl rand -hex 32)
 #   kubectl apply -f deploy/kubernetes/pyredis-cluster.yaml
@@ -24,7 +23,7 @@ data:
     save 3600 1 300 100 60 10000
     shutdown-on-sigterm failover
 ---
-# Headless: a DNS name for each pod, also before it is ready, for the nodes must find each other to become so.
+# A headless service gives each pod a DNS name even before it is ready, since nodes need each other to become ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -39,7 +38,7 @@ spec:
     - {name: bus, port: 16379, protocol: TCP}
     - {name: bus-udp, port: 16379, protocol: UDP}
 ---
-# The bus is for the nodes alone. Where the network plugin knows no policies, the secret still keeps others out.
+# Only nodes may reach the cluster bus. If the network plugin ignores policies, the secret still protects the bus.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -131,7 +130,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # The limit is for the data and, while a snapshot is written, for the pages that change meanwhile.
+          # The memory limit must cover the data plus the pages that are copied on write during a snapshot.
           resources:
             requests: {cpu: 250m, memory: 256Mi}
             limits: {memory: 1Gi}
@@ -163,7 +162,7 @@ metadata:
   name: pyredis-create
   labels: {app: pyredis-create}
 spec:
-  # It finishes what an earlier try left half made, and leaves a whole cluster as it is.
+  # Retries are safe: `create` completes a partly created cluster and leaves a complete one unchanged.
   backoffLimit: 5
   template:
     metadata:

@@ -1,4 +1,4 @@
-"""The application whose worker test_message_packages.py starts."""
+"""The Celery application whose worker test_message_packages.py starts."""
 
 from __future__ import annotations
 
@@ -11,11 +11,9 @@ application = Celery(broker=os.environ.get("BROKER"), backend=os.environ.get("BR
 
 @application.task
 def add(first: int, second: int) -> int:
-    """add(1, 2) -> 3"""
     return first + second
 
 
 @application.task
 def total(numbers: list[int]) -> int:
-    """total([1, 2]) -> 3"""
     return sum(numbers)

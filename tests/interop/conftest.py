@@ -1,4 +1,4 @@
-"""Six-node clusters of real processes for the tools that know Redis Cluster."""
+"""Six-node clusters of real processes for testing Redis Cluster clients and tools."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ StartNodes = Callable[[Sequence[tuple[str, str]]], RunningNodes]
 
 @pytest.fixture(scope="module")
 def start_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StartNodes]:
-    """start_nodes([(directive, value)]) -> six nodes that don't know each other."""
+    """Provide a function that starts six unjoined nodes with the given (directive, value) settings."""
     started: list[RunningNodes] = []
 
     def start(settings: Sequence[tuple[str, str]]) -> RunningNodes:
@@ -29,7 +29,7 @@ def start_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StartNodes
 
 @pytest.fixture(scope="module")
 def cluster(start_nodes: StartNodes) -> RunningNodes:
-    """Three primaries with a replica each."""
+    """Create a cluster of three primaries with one replica each."""
     nodes = start_nodes([])
     create_cluster(nodes.local.addresses, 1, Access(), lambda _: None)
     return nodes

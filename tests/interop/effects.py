@@ -1,7 +1,6 @@
-"""What one write does to a server, from all sides: the reply, WATCH, the count of changes, the replication stream,
-the keyspace events.
+"""Record the observable effects of write commands on a server.
 
-Law: each write meets the same small data set, and the stream is read as a replica reads it.
+Each command runs against the same small data set. The replication stream is read with PSYNC, as a replica reads it.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ XREADGROUP GROUP group alice COUNT 2 STREAMS x >
 PFADD p a b
 DEBUG SLEEP 0.002
 """.strip().splitlines()
-"""The keys that cases name. None of them is called `none`."""
+"""Commands that create the data set. They never create the key `none`."""
 
 _NO_KEY_SECOND = ("XGROUP", "XREADGROUP", "DEBUG")
 KEYS = frozenset(line.split()[1] for line in DATA if not line.startswith(_NO_KEY_SECOND)) | {"none", "other"}
@@ -46,7 +45,7 @@ KEYS = frozenset(line.split()[1] for line in DATA if not line.startswith(_NO_KEY
 
 @dataclass(frozen=True)
 class Case:
-    """One write, and the key that is watched meanwhile."""
+    """A write command and the key that is watched while it runs."""
 
     command: str
     watched: str
@@ -57,8 +56,13 @@ class Case:
 
 @dataclass(frozen=True)
 class Effect:
-    """What happened: the reply, whether the WATCH failed, how many changes were counted, what replicas got, and what
-    subscribers heard: (channel, message)."""
+    """The observable effects of one write command.
+
+    Attributes:
+        changes: The increase in `rdb_changes_since_last_save`.
+        stream: The commands propagated to replicas.
+        events: The keyspace notifications, as (channel, message) pairs.
+    """
 
     reply: object
     watch_failed: bool
@@ -68,7 +72,7 @@ class Effect:
 
 
 class Listener:
-    """A connection that asks once, and then reads what comes."""
+    """A connection that sends one request and then reads the messages that the server pushes."""
 
     def __init__(self, port: int, request: bytes) -> None:
         self._socket = socket.create_connection(("127.0.0.1", port), STREAM_TIMEOUT_S)
@@ -84,7 +88,7 @@ class Listener:
         self._socket.close()
 
     def until(self, last: list[bytes]) -> list[list[bytes]]:
-        """until([b"SET", b"mark", b"end"]) -> what came before that."""
+        """Read up to and including the message `last`, and return the messages before it."""
         found: list[list[bytes]] = []
         while True:
             while (item := self._reader.gets()) is not False:
@@ -97,25 +101,25 @@ class Listener:
 
 
 class Replica(Listener):
-    """A replica's connection: a full synchronization, whose snapshot is skipped, and then the stream."""
+    """A replication connection that discards the full sync's snapshot and reads the stream after it."""
 
     def __init__(self, port: int) -> None:
         super().__init__(port, b"PSYNC ? -1\r\n")
         answer = self._file.readline()
         assert answer.startswith(b"+FULLRESYNC"), answer
         while (header := self._file.readline()) == b"\n":
-            pass  # the primary keeps the connection alive while it makes the snapshot
+            pass  # The primary sends newlines as keepalives while it creates the snapshot.
         assert header.startswith(b"$"), header
         self._file.read(int(header[1:]))
 
 
 def words(command: str) -> list[bytes]:
-    """words('APPEND s ""') -> [b"APPEND", b"s", b""]; \\x escapes stand for bytes."""
+    """Split a command into arguments, applying shell quoting and backslash escapes."""
     return [word.encode("latin-1").decode("unicode_escape").encode("latin-1") for word in shlex.split(command)]
 
 
 def effects(port: int, cases: Sequence[Case], more_data: Sequence[str] = ()) -> dict[Case, Effect]:
-    """effects(port, cases) -> what each does to the server, which loses what it holds."""
+    """Run each case and return its effects. This deletes all data on the server."""
     commands = [[b"CONFIG", b"SET", b"notify-keyspace-events", b"KEAnm"], [b"DEBUG", b"SET-ACTIVE-EXPIRE", b"0"]]
     for number, case in enumerate(cases):
         commands += [[b"FLUSHALL"], *map(words, [*DATA, *more_data]), [b"SET", MARK, b"%d" % number]]
@@ -144,7 +148,7 @@ def _changes(info: bytes) -> int:
 
 
 def _plain(reply: Any) -> object:
-    """Errors as texts, arrays in one order: a set has none."""
+    """Normalize a reply: convert errors to strings, mask timestamps and sort arrays, since sets are unordered."""
     if isinstance(reply, list):
         return tuple(sorted(map(_plain, reply), key=repr))
     if isinstance(reply, bytes):
@@ -153,8 +157,11 @@ def _plain(reply: Any) -> object:
 
 
 def _plain_stream(stream: list[list[bytes]]) -> tuple[tuple[bytes, ...], ...]:
-    """Times are those of each server's clock. How a command's name is written, SELECT and PING don't matter, nor
-    whether an expired key is deleted in one transaction with the command that met it."""
+    """Normalize a replication stream for comparison between servers.
+
+    Mask timestamps, upper-case command names and drop SELECT and PING. Also drop the MULTI/EXEC that may wrap the
+    deletion of an expired key together with the command that accessed it.
+    """
     named = [(args[0].upper(), *(UNIX_MS.sub(b"<time>", arg) for arg in args[1:])) for args in stream]
     found = tuple(args for args in named if args[0] not in (b"SELECT", b"PING"))
     return found[1:-1] if found[:2] == ((b"MULTI",), (b"DEL", b"expired")) else found

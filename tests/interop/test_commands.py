@@ -75,7 +75,7 @@ def words(*parts: str | st.SearchStrategy[Any]) -> st.SearchStrategy[Words]:
 
 
 def with_options(start: st.SearchStrategy[Words], *options: st.SearchStrategy[Words]) -> st.SearchStrategy[Words]:
-    """A command and up to three options, fitting or not."""
+    """Generate a command followed by up to three options, which may conflict."""
     chosen = st.lists(st.one_of(*options), max_size=3)
     return st.tuples(start, chosen).map(lambda pair: sum(pair[1], pair[0]))
 
@@ -148,20 +148,20 @@ AFTERWARDS: list[Words] = [
 
 @pytest.fixture(scope="module")
 def links(module_processes: Processes) -> Iterator[tuple[Connection, Connection]]:
-    """A connection to a node of ours and one to redis-server."""
+    """Connect to a node and to redis-server."""
     ours, theirs = module_processes.node(), module_processes.redis()
     with Connection("127.0.0.1", ours.port) as one, Connection("127.0.0.1", theirs.port) as other:
         yield one, other
 
 
 def replies(link: Connection, commands: list[Words]) -> list[object]:
-    """What the server answers; it starts empty."""
+    """Run the commands on an empty server, then inspect the keys, and return all normalized replies."""
     answered = link.pipeline([("FLUSHALL",), *commands, *AFTERWARDS])
     return [ordered(reply) for reply in answered]
 
 
 def ordered(reply: Any) -> object:
-    """The reply with errors as texts and arrays sorted: a hash table has no order that two servers share."""
+    """Convert errors to strings and sort arrays, since hash table order differs between servers."""
     if isinstance(reply, list):
         return sorted(map(ordered, reply), key=repr)
     return str(reply) if isinstance(reply, Exception) else reply
@@ -172,18 +172,18 @@ def ordered(reply: Any) -> object:
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(commands=COMMANDS)
-def test_replies_and_what_is_left_agree_with_redis_server(
+def test_replies_and_final_state_match_redis_server(
     links: tuple[Connection, Connection], commands: list[Words]
 ) -> None:
     ours, theirs = (replies(link, commands) for link in links)
-    # Only redis-server remembers that an integer was the sum of floats and holds it as text.
+    # Only redis-server keeps the string encoding when the result of INCRBYFLOAT is an integer.
     floats = any(command[0] == "INCRBYFLOAT" for command in commands)
     for command, mine, its in zip([("FLUSHALL",), *commands, *AFTERWARDS], ours, theirs, strict=True):
         assert mine == its or (floats and command[0] == "OBJECT") or both_live(command, mine, its), command
 
 
 def both_live(command: Words, mine: object, its: object) -> bool:
-    """Whether the replies are seconds to live that differ by the moment in which each server was asked."""
+    """Return whether the replies are positive TTLs one second apart, as when the servers are queried in turn."""
     if command[0] != "TTL" or not isinstance(mine, int) or not isinstance(its, int):
         return False
     return min(mine, its) > 0 and abs(mine - its) == 1
@@ -195,28 +195,28 @@ LPUSH l a | INCR l | GET l | SET k v EX | BLPOP none 0.001 | MULTI | SET k v | G
 MULTI | SET k v | INCR l | EXEC
 CLIENT KILL ID 0 | CLIENT KILL ID | COMMAND GETKEYSANDFLAGS GET k | WATCH k | EXEC | DISCARD
 """
-"""Commands that succeed, fail, are refused, or are refused while MULTI queues."""
+"""Commands that succeed, fail, are rejected, or are rejected while being queued in MULTI."""
 
 
 def counts(link: Connection) -> dict[str, str]:
-    """Every statistic of INFO that counts commands and errors, without times."""
+    """Run `COUNTED` and return INFO's command and error counters, without timings."""
     commands = [text.split() for text in COUNTED.strip().replace("\n", " | ").split(" | ")]
     link.pipeline([("CONFIG", "RESETSTAT"), *commands])
-    # One by one: equal commands in a row are counted together, when they have run.
+    # Send each INFO separately: consecutive identical commands are counted only after the whole batch has run.
     lines = b"".join(link.pipeline([("INFO", name)])[0] for name in ("commandstats", "errorstats", "stats")).decode()
     found = dict(re.sub(r"usec(_per_call)?=[^,]*,", "", line).split(":", 1) for line in lines.split() if ":" in line)
     wanted = ("cmdstat_", "errorstat_", "total_commands_processed", "total_error_replies")
     return {name: text for name, text in found.items() if name.startswith(wanted)}
 
 
-def test_commands_and_errors_are_counted_as_by_redis_server(links: tuple[Connection, Connection]) -> None:
+def test_command_and_error_stats_match_redis_server(links: tuple[Connection, Connection]) -> None:
     ours, theirs = map(counts, links)
     assert ours == theirs
     assert "cmdstat_config|get" in ours
 
 
-def test_a_hyperloglog_goes_on_where_it_comes_to(links: tuple[Connection, Connection]) -> None:
-    """A sparse value, then a dense one, passed on after each step: its bytes are those of one made in one place."""
+def test_hyperloglog_is_byte_compatible_with_redis_server(links: tuple[Connection, Connection]) -> None:
+    """Alternate PFADD between the servers, through the sparse and dense encodings, and compare the bytes."""
     elements = [b"%d" % number for number in range(4000)]
     for link in links:
         link.pipeline([("FLUSHALL",)])

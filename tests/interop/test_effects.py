@@ -1,4 +1,4 @@
-"""Every write command has redis-server's effect: where it changes something, where not, on a missing or wrong key."""
+"""Compare the effects of every write command with redis-server, including no-ops, missing keys and wrong types."""
 
 from __future__ import annotations
 
@@ -13,7 +13,8 @@ from .effects import KEYS, Case, Effect, effects
 pytestmark = pytest.mark.requires("redis-server")
 
 COMMANDS = {
-    # {s} stands for the key of a string, one of another type, and a missing one; {l}, {h}, {e}, {z} likewise.
+    # {s} expands to a string key, a missing key, an expired key and a key of another type.
+    # {l}, {h}, {e}, {z} and {x} do the same for lists, hashes, sets, sorted sets and streams.
     "string": """
         SET {s} 10 | SET {s} v | SET {s} v NX | SET {s} v XX | SET {s} v GET | SET {s} v EX 100
         SET {s} v PXAT 4000000000000 | SET {s} v XX GET EX 100 | SET volatile v KEEPTTL | SET volatile v
@@ -147,7 +148,7 @@ COMMANDS_8 = {
         HINCRBY timed f 1 | HINCRBYFLOAT timed f 1.5 | HSET timed f 2 | HDEL timed f | COPY timed other | RENAME timed h
     """,
 }
-"""What Redis 7.0 has not, or not for such hashes."""
+"""Cases that Redis 7.0 cannot run: newer commands and options, and hashes with field TTLs."""
 
 TIMED = ("HSET timed f 1 g 2", "HPEXPIREAT timed 3900000000000 FIELDS 1 f")
 
@@ -160,10 +161,10 @@ NOT_HERE = {
     "migrate": "needs a second server: tests/interop/test_redis_cli.py",
     "function": "nothing is written where no function can be loaded",
 }
-"""Write commands without a case, and why."""
+"""Write commands that have no case, with the reason."""
 
 OTHER_STREAM = frozenset(("DELEX", "INCREX", "MSETEX", "XACKDEL", "XADD", "XCFGSET", "XDELEX", "XNACK", "XTRIM"))
-"""Redis 8 propagates these by their own names, ours as what Redis 7 replicas know."""
+"""Commands that Redis 8 propagates by name, but a node rewrites so that Redis 7 replicas can apply them."""
 
 CONSUMER_AT_ONCE = "since Redis 7.2 a consumer comes to be even if it gets no entry"
 EXPIRED_CAME_BACK = "to who watched the key when it had expired, it has changed now"
@@ -188,11 +189,11 @@ DELIBERATE = {
     f"RESTORE expired 100000 '{PAYLOAD}' REPLACE": EXPIRED_CAME_BACK,
     f"RESTORE-ASKING expired 0 '{PAYLOAD}' REPLACE": EXPIRED_CAME_BACK,
 }
-"""Commands whose effect differs, and why."""
+"""Commands whose effects differ on purpose, with the reason."""
 
 
 def cases(commands: dict[str, str]) -> list[Case]:
-    """Each command with each of its keys, and each key that it names watched."""
+    """Expand the templates into one case per key substitution and watched key."""
     found = []
     for template in " | ".join(" | ".join(text.strip().splitlines()) for text in commands.values()).split("|"):
         command = template.strip().replace("PAYLOAD", f"'{PAYLOAD}'")
@@ -211,34 +212,30 @@ OPTIONS = {"enable_debug_command": "yes", "repl_diskless_sync_delay": "0", "repl
 
 @pytest.fixture(scope="module")
 def both(module_processes: Any) -> tuple[dict[Case, Effect], dict[Case, Effect]]:
-    """What every case does to a node of ours, and to redis-server."""
+    """Record the effects of every case on a node and on redis-server."""
     ours, theirs = module_processes.node(**OPTIONS), module_processes.redis(**OPTIONS)
     return effects(ours.port, CASES), effects(theirs.port, CASES)
 
 
 @pytest.fixture(scope="module")
 def both_8(module_processes: Any) -> tuple[dict[Case, Effect], dict[Case, Effect]]:
-    """The same, for what only Redis 8 has."""
+    """Record the effects of the Redis 8 cases on a node and on Redis 8."""
     ours, theirs = module_processes.node(**OPTIONS), module_processes.redis_8(**OPTIONS)
     return effects(ours.port, CASES_8, TIMED), effects(theirs.port, CASES_8, TIMED)
 
 
-def test_no_write_command_is_left_out() -> None:
+def test_every_write_command_has_a_case() -> None:
     written = {command.name for command in discover() if command.is_write}
     assert written - {name.lower() for name in NAMES + NAMES_8} == NOT_HERE.keys() & written
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_a_write_has_the_effect_that_it_has_on_redis_server(
-    name: str, both: tuple[dict[Case, Effect], dict[Case, Effect]]
-) -> None:
+def test_write_effects_match_redis_server(name: str, both: tuple[dict[Case, Effect], dict[Case, Effect]]) -> None:
     assert_same(name, *both)
 
 
 @pytest.mark.parametrize("name", NAMES_8)
-def test_a_write_has_the_effect_that_it_has_on_redis_8(
-    name: str, both_8: tuple[dict[Case, Effect], dict[Case, Effect]]
-) -> None:
+def test_write_effects_match_redis_8(name: str, both_8: tuple[dict[Case, Effect], dict[Case, Effect]]) -> None:
     ours, theirs = both_8
     if name in OTHER_STREAM:
         ours, theirs = ({case: _without_stream(effect) for case, effect in each.items()} for each in both_8)

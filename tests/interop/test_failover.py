@@ -1,4 +1,4 @@
-"""FAILOVER between our nodes and Debian's redis-server, each as the primary and as the heir, under a load of writes."""
+"""FAILOVER under write load, with nodes and redis-server each as the old and the new primary."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ REFUSED_ORDERS = [
 
 def in_sync(primary: Any, replica: Any) -> bool:
     there, here = primary.info("replication"), replica.info("replication")
-    # After a diskless full sync redis-server counts a replica as online from its first acknowledgement on.
+    # After a diskless full sync, redis-server marks a replica online only when it first acknowledges.
     if here.get("master_link_status") != "up" or "state=online" not in there.get("slave0", ""):
         return False
     if there["master_repl_offset"] != here["master_repl_offset"]:
@@ -43,7 +43,7 @@ def in_sync(primary: Any, replica: Any) -> bool:
 
 
 class Load:
-    """Counts up at a server until it takes no more writes."""
+    """A thread that increments a counter until the server rejects the write."""
 
     def __init__(self, server: Any) -> None:
         self.acknowledged = 0
@@ -61,14 +61,14 @@ class Load:
                 self.refusal = str(error)
 
     def end(self) -> int:
-        """end() -> the last number that was acknowledged."""
+        """Wait for the READONLY error and return the last acknowledged value."""
         self._thread.join(20)
         assert self.refusal.startswith("READONLY")
         return self.acknowledged
 
 
 @pytest.mark.parametrize(("ours", "theirs"), [("node", "node"), ("node", "redis"), ("redis", "node")])
-def test_no_acknowledged_write_is_lost_and_the_old_primary_goes_on_as_a_replica(
+def test_failover_keeps_acknowledged_writes_and_demotes_old_primary(
     processes: Processes, ours: str, theirs: str
 ) -> None:
     primary = getattr(processes, ours)(**OPTIONS)
@@ -94,7 +94,7 @@ def refusal(server: Any, order: str) -> str:
     return str(caught.value)
 
 
-def test_orders_are_refused_in_redis_servers_words(processes: Processes) -> None:
+def test_failover_errors_match_redis_server(processes: Processes) -> None:
     servers = processes.node(**OPTIONS), processes.redis(**OPTIONS)
     replicas = processes.redis(**OPTIONS), processes.redis(**OPTIONS)
 

@@ -1,4 +1,4 @@
-"""Libraries of functions cross over between our nodes and redis-server: in files, in full syncs, in DUMP's payload."""
+"""Function libraries transfer between nodes and redis-server through RDB files, replication and FUNCTION DUMP."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def started(processes: Processes, kind: str) -> ServerProcess:
 
 
 @pytest.mark.parametrize(("source", "target"), ORDERS)
-def test_a_file_brings_them(processes: Processes, source: str, target: str) -> None:
+def test_functions_load_from_rdb_file(processes: Processes, source: str, target: str) -> None:
     first, second = started(processes, source), started(processes, target)
     first.call("FUNCTION", "LOAD", CODE)
     first.call("SAVE")
@@ -37,7 +37,7 @@ def test_a_file_brings_them(processes: Processes, source: str, target: str) -> N
 
 
 @pytest.mark.parametrize(("source", "target"), ORDERS)
-def test_a_replica_has_them(processes: Processes, source: str, target: str) -> None:
+def test_functions_are_replicated(processes: Processes, source: str, target: str) -> None:
     primary, replica = started(processes, source), started(processes, target)
     primary.call("FUNCTION", "LOAD", CODE)
     replica.call("REPLICAOF", "127.0.0.1", primary.port)
@@ -49,7 +49,7 @@ def test_a_replica_has_them(processes: Processes, source: str, target: str) -> N
 
 
 @pytest.mark.parametrize(("source", "target"), ORDERS)
-def test_a_payload_restores_them(processes: Processes, source: str, target: str) -> None:
+def test_function_restore_accepts_dump_payload(processes: Processes, source: str, target: str) -> None:
     first, second = started(processes, source), started(processes, target)
     first.call("FUNCTION", "LOAD", CODE)
     second.call("FUNCTION", "RESTORE", first.call("FUNCTION", "DUMP"))
@@ -57,7 +57,7 @@ def test_a_payload_restores_them(processes: Processes, source: str, target: str)
 
 
 @pytest.mark.requires("redis-cli")
-def test_redis_cli_fetches_them_alone(processes: Processes, tmp_path: Path) -> None:
+def test_redis_cli_functions_rdb_fetches_functions_without_keys(processes: Processes, tmp_path: Path) -> None:
     node, redis = processes.node(), processes.redis()
     node.call("SET", "k", "v")
     node.call("FUNCTION", "LOAD", CODE)

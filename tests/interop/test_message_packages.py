@@ -1,5 +1,4 @@
-"""Python packages that live on messages and streams work unchanged: celery, rq, bullmq, channels-redis, socketio and
-redis-py's cache."""
+"""Celery, RQ, BullMQ, channels-redis, python-socketio and redis-py's client-side cache work unchanged."""
 
 from __future__ import annotations
 
@@ -34,7 +33,7 @@ if TYPE_CHECKING:
     from tests.support.clusters import RunningNodes
     from tests.support.processes import Processes
 
-# The packages leave connections to the garbage collector.
+# These packages leave connections for the garbage collector to close.
 pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning")
 
 ROOT = Path(__file__).parents[2]
@@ -61,12 +60,12 @@ def celery_worker(broker: str, log: Path) -> Iterator[None]:
 
 @pytest.fixture(autouse=True)
 def _collected() -> Iterator[None]:
-    """What a test has left is complained of here, where that is ignored, and not in the middle of another test."""
+    """Collect garbage while resource warnings are ignored, so that they cannot fail a later test."""
     yield
     gc.collect()
 
 
-def test_celery_runs_tasks_and_answers_its_control(processes: Processes, tmp_path: Path) -> None:
+def test_celery_runs_tasks_and_answers_control_ping(processes: Processes, tmp_path: Path) -> None:
     from celery import chord
 
     from .celery_tasks import add, application, total
@@ -82,7 +81,7 @@ def test_celery_runs_tasks_and_answers_its_control(processes: Processes, tmp_pat
 
 
 def test_rq_runs_jobs_and_keeps_their_results(processes: Processes, monkeypatch: pytest.MonkeyPatch) -> None:
-    # The thread that listens for orders now and then takes 60 s to end, with redis-server too.
+    # RQ's command listener thread sometimes takes 60 s to stop, even with redis-server.
     for name in ("subscribe", "unsubscribe"):
         monkeypatch.setattr(rq.SimpleWorker, name, lambda self: None)
     client = redis.Redis(port=processes.node().port)
@@ -132,8 +131,8 @@ def test_channels_redis_sends_to_channels_and_groups(processes: Processes, layer
     asyncio.run(asyncio.wait_for(run(), TIMEOUT_S))
 
 
-def test_socketio_servers_on_different_nodes_hear_each_other(cluster: RunningNodes) -> None:
-    """Each web server is connected to a node of its own."""
+def test_socketio_servers_on_different_nodes_exchange_events(cluster: RunningNodes) -> None:
+    """Each Socket.IO server connects to a different node."""
 
     async def run() -> None:
         heard: asyncio.Queue[Any] = asyncio.Queue()
@@ -142,7 +141,7 @@ def test_socketio_servers_on_different_nodes_hear_each_other(cluster: RunningNod
         managers[1]._handle_emit = heard.put
         for manager in managers:
             manager.initialize()
-        while heard.empty():  # it subscribes in the background
+        while heard.empty():  # The manager subscribes in the background.
             await servers[0].emit("news", {"number": 1})
             await asyncio.sleep(0.1)
         assert (await heard.get())["data"] == [{"number": 1}]
@@ -151,7 +150,7 @@ def test_socketio_servers_on_different_nodes_hear_each_other(cluster: RunningNod
 
 
 class Race:
-    """A writer, and a reader with redis-py's cache: no value read may be older than the last one acknowledged."""
+    """A writer and a caching reader, which must never read a value older than the last acknowledged write."""
 
     def __init__(self, connect: Callable[..., Any]) -> None:
         self._connect = connect
@@ -182,7 +181,7 @@ class Race:
         client.close()
 
     def run(self, meanwhile: Callable[[], None]) -> None:
-        """run(meanwhile): both work until that returns."""
+        """Run the writer and the reader until `meanwhile` returns, then assert that no read was stale."""
         threads = [Thread(target=self._write), Thread(target=self._read)]
         for thread in threads:
             thread.start()
@@ -196,12 +195,12 @@ class Race:
         assert not self.stale
 
 
-def test_redis_py_s_cache_is_never_stale(processes: Processes) -> None:
+def test_redis_py_cache_is_never_stale(processes: Processes) -> None:
     port = processes.node().port
     Race(lambda **options: redis.Redis(port=port, **options)).run(lambda: time.sleep(CACHE_SECONDS))
 
 
-def test_redis_py_s_cache_is_never_stale_while_slots_move(cluster: RunningNodes) -> None:
+def test_redis_py_cache_is_never_stale_while_slots_move(cluster: RunningNodes) -> None:
     def move_slots() -> None:
         for number in range(CACHED_KEYS):
             slot = cluster.call(cluster.port, "CLUSTER", "KEYSLOT", f"key:{number}")

@@ -1,4 +1,4 @@
-"""What MONITOR and SLOWLOG show is what redis-server shows for the same commands."""
+"""MONITOR and SLOWLOG show the same output as redis-server for the same commands."""
 
 from __future__ import annotations
 
@@ -41,11 +41,11 @@ SESSION = (
 )
 
 CHANGING = re.compile(r"^\+[\d.]+ \[(\d+) (lua|127\.0\.0\.1)[:\d]*\]")
-"""The time and the client's port."""
+"""Matches the prefix of a MONITOR line, whose timestamp and client port vary between runs."""
 
 
 def played(server: ServerProcess) -> tuple[list[str], list[tuple[list[bytes], bytes]]]:
-    """played(server) -> MONITOR's lines without time and port, and the slow log's commands, of SESSION."""
+    """Run `SESSION` and return the normalized MONITOR lines and the slow log's (command, client name) pairs."""
     server.call("CONFIG", "SET", "slowlog-log-slower-than", "0", "slowlog-max-len", "1000")
     with socket.create_connection(("127.0.0.1", server.port)) as monitor, monitor.makefile("rb") as lines:
         monitor.sendall(b"MONITOR\r\n")
@@ -67,7 +67,7 @@ def _call(client: Connection, words: list[bytes]) -> None:
         client.call(*words)
 
 
-def test_monitor_and_slow_log_show_what_redis_shows(processes: Processes) -> None:
+def test_monitor_and_slowlog_match_redis_server(processes: Processes) -> None:
     ours, theirs = played(processes.node()), played(processes.redis())
     assert ours[0] == theirs[0]
     assert ours[1] == theirs[1]

@@ -1,4 +1,4 @@
-"""Python packages that send scripts work unchanged: redis-py's locks and scripts, limits, huey."""
+"""Packages that use Lua scripts work unchanged: redis-py's locks and scripts, limits and Huey."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def client(cluster: RunningNodes) -> Iterator[Any]:
     made.close()
 
 
-def test_redis_py_s_lock(client: Any) -> None:
+def test_redis_py_lock_can_be_acquired_extended_and_released(client: Any) -> None:
     lock = client.lock("resource", timeout=10)
     assert lock.acquire(blocking=False)
     assert not client.lock("resource", timeout=10).acquire(blocking=False)
@@ -42,11 +42,11 @@ def test_redis_py_s_lock(client: Any) -> None:
 
 
 @pytest.mark.parametrize("first", ["ours", "redis-py"])
-def test_locks_of_both_packages_share_their_scripts(
+def test_our_lock_and_redis_py_lock_work_in_either_order(
     client: Any, cluster: RunningNodes, monkeypatch: pytest.MonkeyPatch, first: str
 ) -> None:
     for name in ("lua_release", "lua_extend", "lua_reacquire"):
-        monkeypatch.setattr(Lock, name, None)  # the class keeps what the first client registers
+        monkeypatch.setattr(Lock, name, None)  # The class caches the scripts that the first client registers.
     with ClusterClient("127.0.0.1", cluster.port) as ours:
         for each in (ours, client) if first == "ours" else (client, ours):
             lock = each.lock("resource", timeout=10)
@@ -55,7 +55,7 @@ def test_locks_of_both_packages_share_their_scripts(
             lock.release()
 
 
-def test_redis_py_s_register_script(client: Any) -> None:
+def test_redis_py_registered_script_survives_script_flush(client: Any) -> None:
     add = client.register_script(ADD)
     assert [add(keys=[key], args=[5]) for key in "abc"] == [5, 5, 5]
     client.script_flush()
@@ -63,7 +63,7 @@ def test_redis_py_s_register_script(client: Any) -> None:
 
 
 @pytest.mark.parametrize("strategy", sorted(strategies.STRATEGIES))
-def test_limits_counts_in_a_cluster(cluster: RunningNodes, client: Any, strategy: str) -> None:
+def test_limits_enforces_rate_limits_in_a_cluster(cluster: RunningNodes, client: Any, strategy: str) -> None:
     store: Any = storage.storage_from_string(f"redis+cluster://127.0.0.1:{cluster.port}")
     limiter = strategies.STRATEGIES[strategy](store)
     three = RateLimitItemPerMinute(3)
@@ -77,7 +77,7 @@ def test_limits_counts_in_a_cluster(cluster: RunningNodes, client: Any, strategy
 
 
 def test_huey_runs_tasks_and_keeps_their_results(processes: Processes) -> None:
-    """Its own queue, with priorities and results; the consumer's loop is called here, one step at a time."""
+    """The test dequeues and executes the tasks itself instead of starting a consumer."""
     queue = huey.PriorityRedisHuey("jobs", port=processes.node().port)
 
     @queue.task()

@@ -1,4 +1,4 @@
-"""Messages in a cluster of six nodes: whoever publishes where, every subscriber gets them, in order and once."""
+"""Pub/sub in a six-node cluster: subscribers receive each message once and in order, from any node."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from tests.support.processes import wait_until
 MESSAGES = 500
 TIMEOUT_S = 5.0
 FREEZE_MAX_S = 1.5
-"""After cluster-node-timeout the others would give the node up."""
+"""Below cluster-node-timeout, after which the other nodes would mark the frozen node as failed."""
 
 Subscribe = Callable[..., Any]
 
 
 @pytest.fixture
 def subscribe(cluster: RunningNodes) -> Iterator[Subscribe]:
-    """subscribe(port, "channel", patterns=["a*"], shard="channel") -> redis-py's PubSub, once it is confirmed."""
+    """Provide a function that subscribes on a node and returns redis-py's PubSub once the node has confirmed."""
     opened = []
 
     def start(port: int, *channels: str, patterns: tuple[str, ...] = (), shard: tuple[str, ...] = ()) -> Any:
@@ -50,7 +50,7 @@ def subscribe(cluster: RunningNodes) -> Iterator[Subscribe]:
 
 
 def payloads(pubsub: Any, count: int) -> list[bytes]:
-    """payloads(pubsub, 3) -> the next messages; fewer if none comes for a while."""
+    """Return the payloads of the next `count` messages, or fewer if a read times out."""
     found = []
     while len(found) < count and (message := pubsub.get_message(timeout=TIMEOUT_S)):
         found.append(message["data"])
@@ -66,7 +66,7 @@ def test_a_message_reaches_subscribers_of_every_node(cluster: RunningNodes, subs
             assert payloads(subscriber, 1) == [f"from {port}".encode()]
 
 
-def test_messages_come_in_order_and_once(cluster: RunningNodes, subscribe: Subscribe) -> None:
+def test_messages_arrive_once_and_in_order(cluster: RunningNodes, subscribe: Subscribe) -> None:
     subscriber = subscribe(cluster.ports[0], "race")
 
     def publish(port: int) -> None:
@@ -83,7 +83,7 @@ def test_messages_come_in_order_and_once(cluster: RunningNodes, subscribe: Subsc
         assert own == [b"%d:%d" % (port, number) for number in range(MESSAGES)]
 
 
-def test_messages_travel_only_to_nodes_that_want_them(cluster: RunningNodes, subscribe: Subscribe) -> None:
+def test_messages_are_forwarded_only_to_nodes_with_subscribers(cluster: RunningNodes, subscribe: Subscribe) -> None:
     subscribe(cluster.ports[0], "wanted")
     publisher = cluster.ports[1]
 
@@ -99,7 +99,8 @@ def test_messages_travel_only_to_nodes_that_want_them(cluster: RunningNodes, sub
             client.publish("unwanted", b"x" * size)
         return sent_bytes() - before < size
 
-    wait_until(is_unwanted, "nobody wants it")  # what other tests were subscribed to is wanted for a while longer
+    # Interest from the subscriptions of earlier tests takes a while to expire.
+    wait_until(is_unwanted, "nobody wants it")
     before = sent_bytes()
     client.publish("wanted", b"x" * size)
     wait_until(lambda: size < sent_bytes() - before < 2 * size, "one copy has been sent")
@@ -142,7 +143,7 @@ def test_redis_py_subscribes_across_the_cluster(cluster: RunningNodes) -> None:
     client.close()
 
 
-def test_a_slot_that_moves_ends_its_subscriptions(cluster: RunningNodes, subscribe: Subscribe) -> None:
+def test_slot_migration_unsubscribes_shard_channels(cluster: RunningNodes, subscribe: Subscribe) -> None:
     slot = cluster.call(cluster.port, "CLUSTER", "KEYSLOT", "moving")
     source = cluster.owners(cluster.port)[slot]
     target = next(port for port in cluster.primaries() if port != source)
@@ -161,7 +162,7 @@ def lost_messages(port: int) -> int:
     return int(redis.Redis(port=port).info("stats")["pubsub_messages_lost"])
 
 
-def test_a_broken_connection_between_nodes_repeats_nothing_and_counts_what_is_lost(
+def test_broken_node_link_duplicates_no_messages_and_counts_lost_ones(
     cluster: RunningNodes, subscribe: Subscribe
 ) -> None:
     publisher = redis.Redis(port=cluster.ports[0])
@@ -169,7 +170,7 @@ def test_a_broken_connection_between_nodes_repeats_nothing_and_counts_what_is_lo
     lost_before = lost_messages(cluster.ports[0])
 
     def links() -> list[str]:
-        """The connections on which other nodes get the publisher's messages."""
+        """Return the IDs of the connections on which other nodes receive the publisher's messages."""
         return [each["id"] for each in publisher.client_list() if each["cmd"] == "cluster|syncchannels"]
 
     sent = 0
@@ -190,7 +191,7 @@ def test_a_broken_connection_between_nodes_repeats_nothing_and_counts_what_is_lo
     assert lost_messages(cluster.ports[0]) - lost_before >= sent + 2 - len(found)
 
 
-def test_a_frozen_node_holds_up_no_publisher_and_hears_all_later(cluster: RunningNodes, subscribe: Subscribe) -> None:
+def test_frozen_node_does_not_block_publishers_and_catches_up(cluster: RunningNodes, subscribe: Subscribe) -> None:
     frozen = cluster.replica_of(cluster.ports[0])
     subscriber = subscribe(frozen, "frozen")
     process = cluster.call(frozen, "INFO", "server").decode().split("process_id:")[1].split()[0]

@@ -1,4 +1,4 @@
-"""RDB files and DUMP payloads between this node and Debian's redis-server, both ways."""
+"""Exchange RDB files and DUMP payloads with redis-server in both directions."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def stream(words: list[bytes]) -> Stream:
-    """Some hundred entries with a group of two consumers."""
+    """Build a stream with one entry per word and a group of two consumers with pending entries."""
     made = Stream()
     for number, word in enumerate(words):
         made.append((number + 5) << 64 | number % 3, (b"field", word, b"n", b"%d" % number), 20, 100, 4096)
@@ -55,7 +55,7 @@ def stream(words: list[bytes]) -> Stream:
 
 
 def sample() -> dict[bytes, Any]:
-    """Values of all types in all of their encodings, and the odd ones."""
+    """Return sample values that cover every type and encoding, plus edge cases."""
     rng = Random(7)
     words = [b"w%d" % rng.randrange(10**9) for _ in range(3000)]
     texts = [bytes(rng.randrange(256) for _ in range(size)) for size in (1, 63, 64, 300, 5000)]
@@ -96,7 +96,7 @@ def contents(keyspace: Keyspace) -> dict[tuple[int, bytes], tuple[Any, int | Non
     return {
         (database.index, key): (plain(database.get_raw(key)), database.expiry_ms(key))
         for database in keyspace.databases
-        for key in database.keys()  # noqa: SIM118 - a Database is no mapping
+        for key in database.keys()  # noqa: SIM118 - Database is not a mapping
     }
 
 
@@ -118,7 +118,7 @@ def plain(value: Any) -> Any:
 
 
 def ask(server: ServerProcess, key: bytes) -> Any:
-    """What a server holds at a key, in the form of `plain`."""
+    """Read a key from a server and return its value in the format of `plain`."""
     kind = server.call("TYPE", key)
     if kind == b"string":
         return server.call("GET", key)
@@ -152,7 +152,7 @@ def write(path: Path, keyspace: Keyspace) -> None:
 
 
 def with_our_file(redis: ServerProcess, keyspace: Keyspace) -> None:
-    """Start redis-server again with our snapshot of that keyspace."""
+    """Restart redis-server from an RDB file that our writer creates from the keyspace."""
     redis.kill(signal.SIGTERM)
     write(redis.directory / "dump.rdb", keyspace)
     redis.start()
@@ -173,7 +173,7 @@ def test_redis_check_rdb_accepts_our_file(directory: Path) -> None:
 
 
 @pytest.mark.requires("redis-check-rdb")
-def test_redis_check_rdb_refuses_our_file_when_a_byte_is_changed(directory: Path) -> None:
+def test_redis_check_rdb_rejects_our_file_with_a_flipped_bit(directory: Path) -> None:
     write(directory / "dump.rdb", filled())
     content = bytearray((directory / "dump.rdb").read_bytes())
     content[len(content) // 2] ^= 1
@@ -205,17 +205,17 @@ def test_redis_server_loads_our_file(redis: ServerProcess) -> None:
         assert link.call("GET", "other") == b"database"
 
 
-def test_the_digests_of_values_agree_with_redis_server_s(redis: ServerProcess) -> None:
+def test_value_digests_match_redis_server(redis: ServerProcess) -> None:
     keyspace = filled()
     with_our_file(redis, keyspace)
-    # Redis before 7.2 writes scores into its digest with 17 digits, so that 0.1 makes another one there.
+    # Redis before 7.2 formats scores with 17 digits when it computes a digest, so sorted set digests differ.
     for key in sample().keys() - {b"zset", b"zset:small"}:
         digest = hexadecimal(value_digest(keyspace.databases[0], key))
         assert redis.call("DEBUG", "DIGEST-VALUE", key) == [digest], key
 
 
 @pytest.mark.parametrize("compression", ["yes", "no"])
-def test_we_load_the_file_of_redis_server(redis: ServerProcess, compression: str) -> None:
+def test_file_saved_by_redis_server_loads(redis: ServerProcess, compression: str) -> None:
     keyspace = filled()
     with_our_file(redis, keyspace)
     redis.call("CONFIG", "SET", "rdbcompression", compression)
@@ -231,7 +231,7 @@ def test_we_load_the_file_of_redis_server(redis: ServerProcess, compression: str
         database._check()
 
 
-def test_payloads_of_dump_are_taken_by_either_side(redis: ServerProcess) -> None:
+def test_dump_payloads_restore_in_both_directions(redis: ServerProcess) -> None:
     for key, value in sample().items():
         redis.call("RESTORE", key, 0, dump_value(value))
         assert ask(redis, key) == plain(value), key
@@ -251,7 +251,7 @@ def test_migrate_moves_keys_between_a_node_and_redis_server(processes: Processes
         assert ask(node, key) == plain(value), key
 
 
-def test_a_node_that_was_killed_has_its_last_background_save_again(processes: Processes) -> None:
+def test_killed_node_restarts_from_last_bgsave(processes: Processes) -> None:
     node = processes.node()
     for key, value in sample().items():
         node.call("RESTORE", key, 0, dump_value(value))

@@ -1,4 +1,4 @@
-"""The examples of README.md and docs/client.md run as they stand there, on one cluster, and print what they say."""
+"""The examples in README.md and docs/client.md run against one cluster and print the documented output."""
 
 from __future__ import annotations
 
@@ -23,16 +23,16 @@ TIMEOUT_S = 60.0
 
 
 def blocks(language: str, page: Path = README) -> list[str]:
-    """blocks("python") -> the page's examples in that language."""
+    """Return the page's code blocks in the given language."""
     return re.findall(rf"^```{language}\n(.*?)^```", page.read_text(), re.MULTILINE | re.DOTALL)
 
 
 PROGRAMS = [code for code in blocks("python") + blocks("python", CLIENT) if "def test_" not in code]
-"""Those that are tests are run by test_testing_page.py."""
+"""Examples that are not tests. test_testing_page.py runs the others."""
 
 
 class Folder:
-    """Where the reader of the README stands: a folder with the cluster that `create` has made."""
+    """The working directory in which the examples run and `create` starts the cluster."""
 
     def __init__(self, path: Path, first_port: int) -> None:
         self.path = path
@@ -41,11 +41,11 @@ class Folder:
         self._environment = {**os.environ, "PATH": f"{programs}:{os.environ['PATH']}", "TERM": "dumb"}
 
     def with_ports(self, text: str) -> str:
-        """with_ports(text) -> the text with the ports of this cluster in the place of the README's."""
+        """Replace the README's ports with those of this cluster."""
         return re.sub(r"\b700[0-5]\b", lambda port: str(int(port[0]) - README_PORT + self._first_port), text)
 
     def run(self, *command: str) -> str:
-        """run("sh", "-c", line) -> what it shows on a terminal; it must succeed."""
+        """Run a command on a pseudo-terminal, assert that it succeeds and return its output."""
         terminal, screen = pty.openpty()
         try:
             program = subprocess.Popen(
@@ -59,7 +59,7 @@ class Folder:
                 while chunk := reader.read(4096):
                     shown += chunk
             except OSError:
-                pass  # how a terminal says that nobody writes to it any more
+                pass  # Reading a pseudo-terminal fails with EIO once the other end is closed.
         text = shown.decode().replace("\r\n", "\n")
         assert program.wait(TIMEOUT_S) == 0, text
         return text
@@ -75,14 +75,14 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Folder]:
 
 
 @pytest.mark.parametrize("number", range(len(PROGRAMS)))
-def test_the_python_examples_print_what_they_say(folder: Folder, number: int) -> None:
+def test_python_examples_print_documented_output(folder: Folder, number: int) -> None:
     code = folder.with_ports(PROGRAMS[number])
     expected = re.findall(r"print\(.*\)  # (.*)", code)
     assert expected, "an example that shows nothing"
     assert folder.run(sys.executable, "-W", "error", "-c", code).splitlines() == expected
 
 
-def test_the_commands_print_what_they_say(folder: Folder) -> None:
+def test_console_examples_print_documented_output(folder: Folder) -> None:
     (example,) = blocks("console")
     for step in folder.with_ports(example).split("$ ")[1:]:
         command, _, expected = step.partition("\n")
@@ -90,7 +90,7 @@ def test_the_commands_print_what_they_say(folder: Folder) -> None:
         assert shown == expected or not expected, command
 
 
-def test_the_readme_has_examples_for_each_way_in() -> None:
+def test_readme_has_an_example_for_each_client() -> None:
     imports = "\n".join(blocks("python"))
     for client in ("from redis.cluster import", "from redis.asyncio.cluster import", "from pyredis_cluster import"):
         assert client in imports

@@ -1,4 +1,4 @@
-"""redis-cli as the operator's tool: every `--cluster` command runs against our nodes as against Redis's."""
+"""Every `redis-cli --cluster` subcommand works against our nodes."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ Processes = Any
 
 KEYS = 300
 UNCOVERED = 3000
-"""A slot that a test takes from its owner and lets `fix` give back."""
+"""The slot that a test unassigns and then repairs with `fix`."""
 
 
 @pytest.fixture(scope="module")
 def nodes(start_nodes: Callable[..., RunningNodes]) -> RunningNodes:
-    """Six nodes that `redis-cli --cluster create` made a cluster of, with some keys of several types."""
+    """Create a six-node cluster with `redis-cli --cluster create` and add strings and lists with TTLs."""
     made = start_nodes([])
     shown = made.manage("create", *made.addresses(), "--cluster-replicas", "1", "--cluster-yes")
     assert "[OK] All nodes agree about slots configuration." in shown
@@ -39,7 +39,7 @@ def nodes(start_nodes: Callable[..., RunningNodes]) -> RunningNodes:
 
 
 def check(nodes: RunningNodes) -> str:
-    """check(nodes) -> what `--cluster check` says, which must be that all is well."""
+    """Assert that `--cluster check` reports a healthy cluster, and return its output."""
     nodes.wait_until_agreed()
     shown: str = nodes.manage("check", nodes.addresses()[0])
     assert "[OK] All nodes agree about slots configuration." in shown, shown
@@ -83,7 +83,7 @@ def test_check_finds_no_slot_with_two_owners(nodes: RunningNodes) -> None:
     assert "[OK] No multiple owners found." in shown
 
 
-def test_call_reaches_every_node_or_the_primaries_only(nodes: RunningNodes) -> None:
+def test_call_reaches_all_nodes_or_only_primaries(nodes: RunningNodes) -> None:
     assert nodes.manage("call", nodes.addresses()[0], "PING").count("PONG") == 6
     assert nodes.manage("call", nodes.addresses()[0], "PING", "--cluster-only-masters").count("PONG") == 3
 
@@ -136,7 +136,7 @@ def test_fix_closes_an_open_slot_of_an_interrupted_reshard(nodes: RunningNodes) 
     assert_nothing_lost(nodes)
 
 
-def test_fix_closes_a_slot_that_only_imports(nodes: RunningNodes) -> None:
+def test_fix_closes_a_slot_left_importing(nodes: RunningNodes) -> None:
     slot = nodes.call(nodes.port, "CLUSTER", "KEYSLOT", "key:2")
     source = nodes.owners(nodes.port)[slot]
     target = next(port for port in nodes.primaries() if port != source)
@@ -146,7 +146,7 @@ def test_fix_closes_a_slot_that_only_imports(nodes: RunningNodes) -> None:
     assert_nothing_lost(nodes)
 
 
-def test_fix_covers_a_slot_that_nobody_owns(nodes: RunningNodes) -> None:
+def test_fix_assigns_an_uncovered_slot(nodes: RunningNodes) -> None:
     owner = nodes.owners(nodes.port)[UNCOVERED]
     nodes.call(owner, "CLUSTER", "DELSLOTS", UNCOVERED)
     wait_until(lambda: all(UNCOVERED not in nodes.owners(port) for port in nodes.ports), "the slot is unbound")
@@ -188,7 +188,7 @@ def test_add_node_as_a_replica(nodes: RunningNodes) -> None:
     check(nodes)
 
 
-def test_import_brings_the_keys_of_a_redis_server(nodes: RunningNodes, processes: Processes) -> None:
+def test_import_moves_keys_from_redis_server(nodes: RunningNodes, processes: Processes) -> None:
     source = processes.redis()
     for number in range(50):
         source.call("HSET", f"imported:{number}", "field", number)

@@ -1,4 +1,4 @@
-"""Slots move while our client and redis-py read and write their keys: no request fails, nothing is lost."""
+"""No request fails and no write is lost when slots move under load from our client and redis-py."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ REQUESTS_BEFORE = 50
 
 
 class Load:
-    """One thread that increments and reads its keys, and notes each answer that is wrong."""
+    """A thread that increments and reads its keys, and records every error and wrong reply."""
 
     def __init__(self, execute: Execute, keys: list[str]) -> None:
         self._execute = execute
@@ -44,7 +44,7 @@ class Load:
             for name in ("INCR", "GET"):
                 try:
                     answer = int(self._execute(name, key))
-                except Exception as error:  # whatever it is, the client's user would have seen it
+                except Exception as error:  # Any exception would have reached the application.
                     self.faults.append(f"{name} {key}: {error!r}")
                 else:
                     if answer != self._counts[key]:
@@ -57,7 +57,7 @@ class Load:
         self._thread.join()
 
     def check(self) -> None:
-        """The counts are what the cluster holds; no request was answered wrongly."""
+        """Assert that every reply was correct and that the cluster holds the expected counts."""
         assert self.faults == []
         assert {key: int(self._execute("GET", key) or 0) for key in self._keys} == self._counts
 
@@ -77,10 +77,10 @@ def pyredis_cluster(cluster: RunningNodes, source: int, target: int) -> list[str
 
 
 @pytest.mark.parametrize("tool", [pytest.param(redis_cli, marks=pytest.mark.requires("redis-cli")), pyredis_cluster])
-def test_a_reshard_is_not_noticed_by_clients(cluster: RunningNodes, tool: Callable[..., list[str]]) -> None:
+def test_reshard_is_transparent_to_clients(cluster: RunningNodes, tool: Callable[..., list[str]]) -> None:
     source, target, _ = cluster.primaries()
     owned = [slot for slot, owner in sorted(cluster.owners(source).items()) if owner == source]
-    # redis-cli moves a node's first slots, our command its last ones.
+    # redis-cli moves a node's lowest slots, and pyredis-cluster moves its highest.
     moving = {*(owned[:SLOTS] if tool is redis_cli else owned[-SLOTS:])}
     keys = list(itertools.islice((f"k{n}" for n in itertools.count() if key_slot(b"k%d" % n) in moving), KEYS))
     cluster.pipeline(source, [("SET", key, 0) for key in keys])

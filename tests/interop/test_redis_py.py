@@ -1,4 +1,4 @@
-"""redis-py's RedisCluster, blocking and asyncio: commands, pipelines, redirects, a moving slot, a failover."""
+"""redis-py's sync and asyncio RedisCluster: commands, pipelines, redirects, slot migration and failover."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ KEYS = 60
 
 @pytest.fixture
 def client(cluster: RunningNodes) -> Iterator[Client]:
-    """A blocking client on an empty cluster."""
+    """Connect a synchronous client and flush the cluster."""
     made: Client = RedisCluster(host="127.0.0.1", port=cluster.port)
     made.flushall(target_nodes=RedisCluster.PRIMARIES)
     yield made
@@ -43,7 +43,7 @@ def many(prefix: str) -> dict[str, str]:
 
 
 def start_moving(cluster: RunningNodes, key: str) -> tuple[int, int, int]:
-    """start_moving(cluster, key) -> (slot, source, target); the key itself has gone, the slot has not."""
+    """Start migrating the key's slot and move only that key. Return (slot, source port, target port)."""
     slot = cluster.call(cluster.port, "CLUSTER", "KEYSLOT", key)
     source = cluster.owners(cluster.port)[slot]
     target = next(port for port in cluster.primaries() if port != source)
@@ -54,7 +54,7 @@ def start_moving(cluster: RunningNodes, key: str) -> tuple[int, int, int]:
 
 
 def end_moving(cluster: RunningNodes, slot: int, source: int, target: int) -> None:
-    """The slot goes to the target, as redis-cli does it."""
+    """Move the remaining keys and assign the slot to the target, as redis-cli does."""
     while keys := cluster.call(source, "CLUSTER", "GETKEYSINSLOT", slot, 100):
         cluster.call(source, "MIGRATE", "127.0.0.1", target, "", 0, 5000, "KEYS", *keys)
     for port in (target, source):
@@ -63,7 +63,7 @@ def end_moving(cluster: RunningNodes, slot: int, source: int, target: int) -> No
 
 
 def fail_over(cluster: RunningNodes, key: str) -> None:
-    """The primary of the key's slot changes places with its replica."""
+    """Promote the replica of the key's primary with a manual failover."""
     slot = cluster.call(cluster.port, "CLUSTER", "KEYSLOT", key)
     old = cluster.owners(cluster.port)[slot]
     old_id = cluster.node_id(old)
@@ -85,7 +85,7 @@ def test_commands_of_all_types(client: Client) -> None:
     assert client.zunionstore("{z}2", ["{z}1", "{z}3"]) == 0
 
 
-def test_keys_of_many_slots(client: Client) -> None:
+def test_multi_key_commands_span_slots(client: Client) -> None:
     client.mset_nonatomic(many("k"))
     assert client.mget_nonatomic(list(many("k"))) == [value.encode() for value in many("k").values()]
     assert sorted(client.scan_iter("k:*", count=7)) == sorted(key.encode() for key in many("k"))
@@ -94,7 +94,7 @@ def test_keys_of_many_slots(client: Client) -> None:
     assert client.delete(*many("k")) == KEYS
 
 
-def test_a_pipeline_is_split_by_node_and_its_replies_stand_in_order(client: Client) -> None:
+def test_pipeline_across_nodes_returns_replies_in_order(client: Client) -> None:
     with client.pipeline() as pipeline:
         for key, value in many("p").items():
             pipeline.set(key, value).get(key)
@@ -114,7 +114,7 @@ def test_replicas_serve_reads(cluster: RunningNodes) -> None:
         reader.close()
 
 
-def test_a_moved_slot_is_followed(cluster: RunningNodes, client: Client) -> None:
+def test_client_follows_moved_redirect(cluster: RunningNodes, client: Client) -> None:
     client.set("moved", "1")
     moving = start_moving(cluster, "moved")
     end_moving(cluster, *moving)
@@ -122,7 +122,7 @@ def test_a_moved_slot_is_followed(cluster: RunningNodes, client: Client) -> None
     assert client.incr("moved") == 2
 
 
-def test_a_slot_under_way_is_asked_for(cluster: RunningNodes, client: Client) -> None:
+def test_client_follows_ask_redirect(cluster: RunningNodes, client: Client) -> None:
     client.mset({"{ask}a": "1", "{ask}b": "2"})
     moving = start_moving(cluster, "{ask}a")
     assert client.get("{ask}a") == b"1"
@@ -133,16 +133,16 @@ def test_a_slot_under_way_is_asked_for(cluster: RunningNodes, client: Client) ->
     assert client.mget("{ask}a", "{ask}b", "{ask}new") == [b"1", b"2", b"3"]
 
 
-def test_a_failover_is_followed(cluster: RunningNodes, client: Client) -> None:
+def test_client_follows_failover(cluster: RunningNodes, client: Client) -> None:
     client.set("failover", "1")
     fail_over(cluster, "failover")
     assert client.get("failover") == b"1"
     assert client.incr("failover") == 2
 
 
-def test_the_nodes_are_known_by_address(cluster: RunningNodes, client: Client) -> None:
+def test_client_discovers_all_nodes(cluster: RunningNodes, client: Client) -> None:
     def known() -> bool:
-        # A replica is left out of CLUSTER SLOTS while it has no data, as after the failover before.
+        # CLUSTER SLOTS omits a replica that has no data yet, which can happen after the previous test's failover.
         client.nodes_manager.initialize()
         return {node.port for node in client.get_nodes()} == set(cluster.ports)
 
@@ -150,7 +150,7 @@ def test_the_nodes_are_known_by_address(cluster: RunningNodes, client: Client) -
     assert isinstance(client.get_node_from_key("any"), ClusterNode)
 
 
-def test_asyncio_keys_of_many_slots_and_pipelines(cluster: RunningNodes) -> None:
+def test_asyncio_multi_key_commands_and_pipelines_span_slots(cluster: RunningNodes) -> None:
     async def work(client: Client) -> None:
         await client.mset_nonatomic(many("k"))
         assert await client.mget_nonatomic(list(many("k"))) == [value.encode() for value in many("k").values()]

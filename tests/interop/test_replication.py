@@ -1,4 +1,4 @@
-"""Replication with Debian's redis-server, both ways, under a write load of all data types."""
+"""Replication to and from redis-server under a mixed write load."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ LOAD_ROUNDS = 300
 
 
 def write_everything(link: Connection, round_number: int) -> None:
-    """A round of writes, with every kind of propagation: verbatim, rewritten, several, transactions, expiry."""
+    """Send writes that cover every kind of propagation: verbatim, rewritten, multi-command, MULTI and expiry."""
     n = round_number
     link.pipeline(
         [
@@ -50,7 +50,7 @@ def write_everything(link: Connection, round_number: int) -> None:
 
 
 def in_sync(primary: Any, replica: Any) -> bool:
-    """Whether the replica has everything, by offset and by digest."""
+    """Return whether the replica's offset and digest match the primary's."""
     there, here = primary.info("replication"), replica.info("replication")
     if here.get("master_link_status") != "up" or there["master_repl_offset"] != here["master_repl_offset"]:
         return False
@@ -80,7 +80,7 @@ DEBUG = {"enable_debug_command": "yes", "repl_diskless_sync_delay": "0"}
 
 
 @pytest.mark.parametrize("diskless", ["yes", "no"])
-def test_redis_server_as_our_replica(processes: Processes, diskless: str) -> None:
+def test_redis_server_replicates_from_node(processes: Processes, diskless: str) -> None:
     primary = processes.node(**DEBUG, repl_diskless_sync=diskless)
     replica = processes.redis(**DEBUG)
     load_while(primary, lambda: replica.call("REPLICAOF", "127.0.0.1", primary.port))
@@ -89,14 +89,14 @@ def test_redis_server_as_our_replica(processes: Processes, diskless: str) -> Non
 
 
 @pytest.mark.parametrize("diskless", ["yes", "no"])
-def test_we_as_the_replica_of_redis_server(processes: Processes, diskless: str) -> None:
+def test_node_replicates_from_redis_server(processes: Processes, diskless: str) -> None:
     primary = processes.redis(**DEBUG, repl_diskless_sync=diskless)
     replica = processes.node(**DEBUG)
     load_while(primary, lambda: replica.call("REPLICAOF", "127.0.0.1", primary.port))
     wait_until(lambda: in_sync(primary, replica), "the node is in sync")
 
 
-def test_a_frozen_replica_goes_on_with_a_partial_sync(processes: Processes) -> None:
+def test_frozen_replica_resumes_with_partial_sync(processes: Processes) -> None:
     primary = processes.redis(**DEBUG, repl_backlog_size="10mb")
     replica = processes.node(**DEBUG)
     replica.call("REPLICAOF", "127.0.0.1", primary.port)
@@ -113,7 +113,7 @@ def test_a_frozen_replica_goes_on_with_a_partial_sync(processes: Processes) -> N
     assert primary.info("stats")["sync_full"] == "1"
 
 
-def test_redis_server_goes_on_with_a_partial_sync_after_a_promotion(processes: Processes) -> None:
+def test_redis_server_resumes_with_partial_sync_after_promotion(processes: Processes) -> None:
     primary = processes.node(**DEBUG)
     heir = processes.node(**DEBUG)
     other = processes.redis(**DEBUG)
@@ -143,7 +143,7 @@ def test_wait_counts_acknowledgements(processes: Processes) -> None:
         assert link.pipeline([("SET", "k", "w"), ("WAIT", 2, 200)]) == [b"OK", 1]
 
 
-def test_a_chain_of_replicas(processes: Processes) -> None:
+def test_node_relays_stream_in_a_replica_chain(processes: Processes) -> None:
     primary, middle, last = processes.redis(**DEBUG), processes.node(**DEBUG), processes.redis(**DEBUG)
     middle.call("REPLICAOF", "127.0.0.1", primary.port)
     wait_until(lambda: in_sync(primary, middle), "the node is in sync")
@@ -153,7 +153,7 @@ def test_a_chain_of_replicas(processes: Processes) -> None:
 
 
 def write_fields_with_times(link: Connection, round_number: int) -> None:
-    """A round of writes to a few hashes whose fields have times, some of which come soon."""
+    """Send writes to a few hashes with field TTLs, some of which expire within milliseconds."""
     n = round_number
     key, field, other = f"h{n % 7}", f"f{n % 5}", f"f{n % 3}"
     soon_ms = n % 50 + 1
@@ -174,7 +174,7 @@ def write_fields_with_times(link: Connection, round_number: int) -> None:
     )
 
 
-def test_fields_that_expire_are_the_same_on_redis_8_up_and_down_a_chain(processes: Processes) -> None:
+def test_hash_field_ttls_replicate_to_and_from_redis_8(processes: Processes) -> None:
     above, node, below = processes.redis_8(**DEBUG), processes.node(**DEBUG), processes.redis_8(**DEBUG)
     for primary, replica in ((above, node), (node, below)):
         with Connection("127.0.0.1", primary.port) as link:

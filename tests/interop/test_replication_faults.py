@@ -1,4 +1,4 @@
-"""Replication under faults: processes killed and frozen in the middle of a sync, torn and garbled streams."""
+"""Replication under faults: processes killed or frozen during a sync, and truncated or corrupted streams."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def receiving(replica: Any) -> bool:
 
 
 class Relay:
-    """A TCP relay to a server that can cut, garble or hold what the server sends."""
+    """A TCP proxy that can truncate or corrupt the data that the server sends."""
 
     def __init__(self, port: int) -> None:
         self._target = port
@@ -109,7 +109,7 @@ def relayed(relays: list[Relay], primary: Any) -> Relay:
 
 
 @pytest.mark.parametrize("kind", ["node", "redis"])
-def test_a_primary_killed_in_a_full_sync_leaves_the_replica_its_old_data(processes: Processes, kind: str) -> None:
+def test_replica_keeps_old_data_when_primary_dies_during_full_sync(processes: Processes, kind: str) -> None:
     primary = getattr(processes, kind)(**FAST, rdb_key_save_delay=SLOW_SNAPSHOT_US, rdbcompression="no")
     replica = processes.node(**FAST)
     fill(primary, 2000)
@@ -128,7 +128,7 @@ def test_a_primary_killed_in_a_full_sync_leaves_the_replica_its_old_data(process
     assert replica.call("GET", "mine") is None
 
 
-def test_a_snapshot_torn_or_garbled_on_the_way_is_tried_again(processes: Processes, relays: list[Relay]) -> None:
+def test_full_sync_is_retried_after_truncated_or_corrupt_snapshot(processes: Processes, relays: list[Relay]) -> None:
     primary = processes.node(**FAST, repl_backlog_size="16kb", rdbcompression="no")
     fill(primary)
     for diskless in ("yes", "no"):
@@ -149,7 +149,7 @@ def test_a_snapshot_torn_or_garbled_on_the_way_is_tried_again(processes: Process
             replica.kill()
 
 
-def test_a_stream_cut_in_a_transaction_goes_on_with_the_whole_of_it(processes: Processes, relays: list[Relay]) -> None:
+def test_transaction_stays_atomic_when_stream_is_cut(processes: Processes, relays: list[Relay]) -> None:
     primary = processes.node(**FAST)
     replica = processes.node(**FAST)
     relay = relayed(relays, primary)
@@ -167,7 +167,7 @@ def test_a_stream_cut_in_a_transaction_goes_on_with_the_whole_of_it(processes: P
     assert primary.info("stats")["sync_full"] == "1"
 
 
-def test_a_replica_that_does_not_read_is_dropped_and_comes_back(processes: Processes) -> None:
+def test_replica_over_output_buffer_limit_is_dropped_and_resyncs(processes: Processes) -> None:
     primary = processes.node(**FAST, client_output_buffer_limit="replica 4mb 0 0", repl_backlog_size="64kb")
     replica = processes.node(**FAST)
     follow(replica, primary)
@@ -182,7 +182,7 @@ def test_a_replica_that_does_not_read_is_dropped_and_comes_back(processes: Proce
     assert primary.info("stats")["sync_full"] == "2"
 
 
-def test_a_frozen_replica_goes_on_from_the_backlog(processes: Processes) -> None:
+def test_frozen_replica_resumes_from_backlog(processes: Processes) -> None:
     primary = processes.node(**FAST, repl_timeout="2", repl_ping_replica_period="1", repl_backlog_size="10mb")
     replica = processes.node(**FAST)
     follow(replica, primary)
@@ -191,13 +191,13 @@ def test_a_frozen_replica_goes_on_from_the_backlog(processes: Processes) -> None
     fill(primary)
     wait_until(lambda: primary.info("replication")["connected_slaves"] == "0", "it timed out")
     replica.kill(signal.SIGCONT)
-    # It may have everything from its socket before it finds that the connection has ended.
+    # The replica may catch up from its socket buffer before it notices that the connection is closed.
     wait_until(lambda: primary.info("stats")["sync_partial_ok"] == "1", "the replica goes on from the backlog")
     wait_until(lambda: in_sync(primary, replica), "the replica is in sync again")
     assert primary.info("stats")["sync_full"] == "1"
 
 
-def test_a_frozen_primary_times_out_and_its_replica_goes_on_when_it_thaws(processes: Processes) -> None:
+def test_replica_times_out_frozen_primary_and_resumes_without_full_sync(processes: Processes) -> None:
     primary = processes.node(**FAST, repl_ping_replica_period="1")
     replica = processes.node(**FAST, repl_timeout="2")
     fill(primary)
@@ -212,7 +212,7 @@ def test_a_frozen_primary_times_out_and_its_replica_goes_on_when_it_thaws(proces
     assert primary.info("stats")["sync_full"] == "1"
 
 
-def test_more_writes_than_the_backlog_holds_lead_to_a_full_sync(processes: Processes, relays: list[Relay]) -> None:
+def test_backlog_overflow_forces_full_sync(processes: Processes, relays: list[Relay]) -> None:
     primary = processes.node(**FAST, repl_backlog_size="64kb")
     replica = processes.node(**FAST)
     relay = relayed(relays, primary)
@@ -228,7 +228,7 @@ def test_more_writes_than_the_backlog_holds_lead_to_a_full_sync(processes: Proce
     assert int(stats["sync_full"]) >= 2
 
 
-def test_another_primary_in_the_middle_of_a_full_sync(processes: Processes) -> None:
+def test_replica_can_switch_primary_during_full_sync(processes: Processes) -> None:
     slow = processes.node(**FAST, rdb_key_save_delay=SLOW_SNAPSHOT_US, rdbcompression="no")
     fast, replica = processes.node(**FAST), processes.node(**FAST)
     fill(slow, 2000)
@@ -242,7 +242,7 @@ def test_another_primary_in_the_middle_of_a_full_sync(processes: Processes) -> N
     assert replica.call("SET", "k", "v") == b"OK"
 
 
-def test_the_primarys_child_killed_in_a_full_sync(processes: Processes) -> None:
+def test_replica_recovers_when_flushall_kills_snapshot_child(processes: Processes) -> None:
     primary = processes.node(**FAST, rdb_key_save_delay=SLOW_SNAPSHOT_US, rdbcompression="no")
     replica = processes.node(**FAST)
     fill(primary, 2000)
@@ -254,7 +254,7 @@ def test_the_primarys_child_killed_in_a_full_sync(processes: Processes) -> None:
     wait_until(lambda: in_sync(primary, replica), "the replica is in sync")
 
 
-def test_a_restarted_replica_and_a_restarted_primary_go_on_from_their_files(processes: Processes) -> None:
+def test_restarted_replica_and_primary_resume_with_partial_sync(processes: Processes) -> None:
     primary = processes.node(**FAST, save="3600 1")
     replica = processes.node(**FAST, save="3600 1", replicaof=f"127.0.0.1 {primary.port}")
     wait_until(lambda: in_sync(primary, replica), "the replica is in sync")
@@ -270,7 +270,7 @@ def test_a_restarted_replica_and_a_restarted_primary_go_on_from_their_files(proc
         assert (stats["sync_full"], stats["sync_partial_ok"]) == ("0", "1")
 
 
-def test_a_replica_announces_the_address_it_is_told_to(processes: Processes) -> None:
+def test_replica_announces_configured_address(processes: Processes) -> None:
     primary = processes.node(**FAST)
     replica = processes.node(**FAST, replica_announce_ip="203.0.113.9", replica_announce_port="1234")
     follow(replica, primary)
@@ -279,7 +279,7 @@ def test_a_replica_announces_the_address_it_is_told_to(processes: Processes) -> 
     assert primary.call("ROLE")[2][0][:2] == [b"203.0.113.9", b"1234"]
 
 
-def test_the_links_of_both_sides_can_be_killed_by_type(processes: Processes) -> None:
+def test_client_kill_type_closes_replication_link_from_either_side(processes: Processes) -> None:
     primary, replica = processes.node(**FAST), processes.node(**FAST)
     follow(replica, primary)
     wait_until(lambda: in_sync(primary, replica), "the replica is in sync")
@@ -291,7 +291,7 @@ def test_the_links_of_both_sides_can_be_killed_by_type(processes: Processes) -> 
         wait_until(lambda: in_sync(primary, replica), "the replica is in sync again")
 
 
-def test_the_stream_does_not_take_replies(processes: Processes) -> None:
+def test_replica_is_disconnected_when_its_command_produces_a_reply(processes: Processes) -> None:
     primary = processes.node(**FAST)
     with socket.create_connection(("127.0.0.1", primary.port), timeout=10) as rogue:
         rogue.sendall(encode_command([b"PSYNC", b"?", b"-1"]))

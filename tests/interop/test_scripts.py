@@ -1,4 +1,4 @@
-"""Each line of scripts/*.lua is a script that gets the same reply from Redis 8, in RESP2 and in RESP3."""
+"""Each line of scripts/*.lua is a script that must get the same reply from a node and Redis 8, in RESP2 and RESP3."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ DATA = [line.encode().split() for line in ("SET s 10", "RPUSH l a b c", "HSET h 
 
 
 class RawConnection:
-    """Replies as they come over the wire: a status and a bulk string differ."""
+    """A connection that returns raw RESP, so that simple strings and bulk strings can be told apart."""
 
     def __init__(self, server: ServerProcess) -> None:
         self._sock = socket.create_connection(("127.0.0.1", server.port), REPLY_TIMEOUT_S)
 
     def ask(self, commands: list[list[bytes]]) -> bytes:
-        """ask([[b"PING"], ...]) -> the encoded replies."""
+        """Send the commands as a pipeline and return the raw bytes of all replies."""
         self._sock.sendall(b"".join(map(encode_command, commands)))
         reader = hiredis.Reader(notEnoughData=...)
         raw, left = b"", len(commands)
@@ -55,7 +55,7 @@ def both(module_processes: Processes) -> Iterator[tuple[RawConnection, RawConnec
 
 @pytest.mark.parametrize("resp", [b"2", b"3"], ids=["RESP2", "RESP3"])
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-def test_scripts_get_the_replies_of_redis(both: tuple[RawConnection, RawConnection], path: Path, resp: bytes) -> None:
+def test_script_replies_match_redis_8(both: tuple[RawConnection, RawConnection], path: Path, resp: bytes) -> None:
     differences = []
     for connection in both:
         connection.ask([[b"SCRIPT", b"FLUSH"], [b"HELLO", resp]])

@@ -1,4 +1,4 @@
-"""Task queues for asyncio and threads work unchanged: taskiq and docket on a cluster, arq and dramatiq on one node."""
+"""Task queues work unchanged: Taskiq and Docket on a cluster, arq and Dramatiq on a single node."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from tests.support.clusters import RunningNodes
     from tests.support.processes import Processes
 
-# The packages leave connections to the garbage collector.
+# These packages leave connections for the garbage collector to close.
 pytestmark = pytest.mark.filterwarnings(
     "ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning", "ignore::DeprecationWarning"
 )
@@ -36,7 +36,7 @@ SOON = timedelta(milliseconds=200)
 
 @pytest.fixture(autouse=True)
 def _collected() -> Iterator[None]:
-    """What a test has left is complained of here, where that is ignored, and not in the middle of another test."""
+    """Collect garbage while resource warnings are ignored, so that they cannot fail a later test."""
     yield
     gc.collect()
 
@@ -68,7 +68,7 @@ def test_taskiq_runs_tasks_on_a_cluster(cluster: RunningNodes, broker_class: Any
     asyncio.run(asyncio.wait_for(run(), TIMEOUT_S))
 
 
-def test_docket_runs_tasks_on_a_cluster_now_and_later(cluster: RunningNodes) -> None:
+def test_docket_runs_immediate_and_scheduled_tasks_on_a_cluster(cluster: RunningNodes) -> None:
     async def run() -> None:
         done: list[tuple[int, datetime]] = []
 
@@ -109,7 +109,7 @@ def test_arq_runs_jobs_and_keeps_their_results(processes: Processes) -> None:
     asyncio.run(asyncio.wait_for(run(), TIMEOUT_S))
 
 
-def test_dramatiq_runs_messages_now_and_later(processes: Processes) -> None:
+def test_dramatiq_runs_immediate_and_delayed_messages(processes: Processes) -> None:
     port = processes.node().port
     broker = RedisBroker(port=port)
     backend = RedisBackend(port=port)

@@ -1,4 +1,4 @@
-"""The tests in README.md and docs/testing.md pass as they stand there, in a project that has nothing else."""
+"""The example tests in README.md and docs/testing.md pass unchanged in an otherwise empty project."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ TIMEOUT_S = 100
 
 
 def blocks(page: str, language: str) -> list[str]:
-    """blocks("README.md", "python") -> the page's examples in that language."""
+    """Return the page's code blocks in the given language."""
     return re.findall(rf"^```{language}\n(.*?)^```", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL)
 
 
@@ -33,5 +33,5 @@ def test_the_examples_pass(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["RedisCluster", "redis.asyncio", "django", "celery", "unittest"])
-def test_there_is_an_example_for(name: str) -> None:
+def test_examples_cover_library(name: str) -> None:
     assert any(name in code for code in EXAMPLES)

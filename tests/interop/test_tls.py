@@ -1,4 +1,4 @@
-"""TLS with Debian's redis-server on the other end: replication both ways, MIGRATE, and Redis's own tools."""
+"""TLS interoperability with Redis: replication in both directions, MIGRATE, redis-cli and redis-py."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def tls_port(server: Any) -> int:
 
 @pytest.fixture
 def start(processes: Processes, certificates: Certificates) -> Callable[..., Any]:
-    """start("node" or "redis", directive=value) -> a server with a TLS port, which speaks TLS to others."""
+    """Provide a function that starts a "node" or "redis" server with a TLS port and TLS for outgoing connections."""
 
     def started(kind: str, **options: str) -> Any:
         given = certificates.directives(tls_replication="yes", tls_cluster="yes", **DEBUG) | options
@@ -47,7 +47,7 @@ def test_a_replica_follows_its_primary(
     assert f"port={tls_port(replica)}," in listed
 
 
-def test_a_cluster_takes_tls_up_while_it_runs(processes: Processes, certificates: Certificates) -> None:
+def test_running_cluster_can_switch_to_tls(processes: Processes, certificates: Certificates) -> None:
     primary, replica = (processes.node(**certificates.directives(cluster_enabled="yes", **DEBUG)) for _ in range(2))
     primary.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
     replica.call("CLUSTER", "MEET", "127.0.0.1", primary.port)
@@ -63,7 +63,7 @@ def test_a_cluster_takes_tls_up_while_it_runs(processes: Processes, certificates
     wait_until(lambda: in_sync(primary, replica), "the replica is in sync again")
 
 
-def test_a_replica_says_why_it_does_not_get_through(start: Callable[..., Any], certificates: Certificates) -> None:
+def test_replica_logs_reason_for_failed_tls_handshake(start: Callable[..., Any], certificates: Certificates) -> None:
     expired = certificates.authority.issue("expired", valid=timedelta(minutes=-5))
     primary = start("redis", tls_cert_file=str(expired.certificate), tls_key_file=str(expired.key))
     replica = start("node")
@@ -72,7 +72,7 @@ def test_a_replica_says_why_it_does_not_get_through(start: Callable[..., Any], c
 
 
 @pytest.mark.parametrize(("source_kind", "target_kind"), [("node", "redis"), ("redis", "node")])
-def test_migrate_takes_keys_over(start: Callable[..., Any], source_kind: str, target_kind: str) -> None:
+def test_migrate_moves_keys_over_tls(start: Callable[..., Any], source_kind: str, target_kind: str) -> None:
     source, target = start(source_kind), start(target_kind)
     values = {f"k{size}": b"v" * size for size in (1, 20_000, 2_000_000)}
     for key, value in values.items():
@@ -83,7 +83,9 @@ def test_migrate_takes_keys_over(start: Callable[..., Any], source_kind: str, ta
 
 
 @pytest.mark.requires("redis-cli")
-def test_redis_cli_and_redis_py_as_their_manuals_say(start: Callable[..., Any], certificates: Certificates) -> None:
+def test_redis_cli_and_redis_py_connect_with_standard_tls_options(
+    start: Callable[..., Any], certificates: Certificates
+) -> None:
     node = start("node")
     command = ["redis-cli", "-p", str(tls_port(node)), *certificates.arguments(), "SET", "k", "v"]
     assert subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=True).stdout == "OK\n"

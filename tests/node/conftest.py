@@ -15,13 +15,16 @@ from tests.support.requirements import require
 
 @pytest.fixture(autouse=True)
 def own_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A node writes its files where it runs: not into the checkout."""
+    """Run each test in a temporary directory, because a node writes files to its working directory."""
     monkeypatch.chdir(tmp_path)
 
 
 @pytest.fixture(autouse=True)
 def closed_epolls() -> Iterator[None]:
-    """A node's descriptor would be open until its cycles are collected: a thousand are more than select() takes."""
+    """Close the nodes' epoll descriptors after each test.
+
+    They would otherwise stay open until garbage collection and push descriptor numbers past the limit of select().
+    """
     yield
     while Node.epolls:
         Node.epolls.pop().close()
@@ -29,7 +32,7 @@ def closed_epolls() -> Iterator[None]:
 
 @pytest.fixture(params=["python", "c"])
 def plane(request: pytest.FixtureRequest) -> Iterator[str]:
-    """plane -> "python" or "c": what runs the commands in this test."""
+    """Run the test once in pure Python ("python") and once with the C extension ("c")."""
     if request.param == "c":
         require("c-extension")
     with python_methods() if request.param == "python" else nullcontext():
@@ -38,7 +41,7 @@ def plane(request: pytest.FixtureRequest) -> Iterator[str]:
 
 @pytest.fixture
 def node() -> Iterator[Node]:
-    """A fresh in-process node with one client; at the end of the test its databases keep their laws."""
+    """Create an in-process node with one client, and check its databases' invariants after the test."""
     made = Node()
     yield made
     for database in made.server.keyspace.databases:
@@ -47,11 +50,11 @@ def node() -> Iterator[Node]:
 
 @pytest.fixture
 def run(node: Node) -> Callable[..., bytes]:
-    """run(b"SET", b"k", b"v") -> the encoded reply of a fresh node."""
+    """Provide a function that runs a command on `node` and returns the encoded reply."""
     return node.run
 
 
 @pytest.fixture(scope="session")
 def make_node() -> type[Node]:
-    """make_node() -> a fresh in-process node, for tests that need one for each Hypothesis example."""
+    """Provide the node factory, for tests that need a new node for each Hypothesis example."""
     return Node

@@ -1,4 +1,4 @@
-"""Faults of the process and its host: signals at bad moments, a full disk, torn files, garbage on the bus."""
+"""Process and host faults: badly timed signals, a full disk, corrupt files and garbage on the cluster bus."""
 
 from __future__ import annotations
 
@@ -48,23 +48,23 @@ def blocked(node: Node, *args: bytes) -> socket.socket:
 
 
 def wait_for(seconds: float, what: str) -> None:
-    """Let so much time pass."""
+    """Sleep for `seconds`."""
     ends_at = time.monotonic() + seconds
     wait_until(lambda: time.monotonic() > ends_at, what)
 
 
 def run_to_end(directory: Path, *options: str) -> tuple[int, str]:
-    """run_to_end(directory, ...) -> (exit status, output) of a node that is not expected to stay."""
+    """Run a node that is expected to exit by itself, and return its exit status and output."""
     command = [sys.executable, "-m", "pyredis_cluster.node", "--port", str(free_port()), "--dir", str(directory)]
     done = subprocess.run([*command, *options], capture_output=True, text=True, timeout=STOP_TIMEOUT_S)
     assert "Traceback" not in done.stdout + done.stderr
     return done.returncode, done.stdout + done.stderr
 
 
-# -- signals
+# Signals
 
 
-def test_sigterm_under_load_with_parked_clients_saves_and_ends(processes: Processes) -> None:
+def test_sigterm_under_load_with_blocked_clients_saves_and_exits(processes: Processes) -> None:
     node = processes.node(save="3600 1", enable_debug_command="yes")
     populate(node, 1000)
     with (
@@ -84,7 +84,7 @@ def test_sigterm_under_load_with_parked_clients_saves_and_ends(processes: Proces
     assert int(node.call("DBSIZE")) >= 1001
 
 
-def test_a_second_sigterm_changes_nothing(processes: Processes) -> None:
+def test_second_sigterm_does_not_interrupt_final_save(processes: Processes) -> None:
     node = processes.node(save="3600 1", enable_debug_command="yes")
     populate(node, 300_000)
     node.process.send_signal(signal.SIGTERM)
@@ -94,7 +94,7 @@ def test_a_second_sigterm_changes_nothing(processes: Processes) -> None:
     assert (node.directory / "dump.rdb").exists()
 
 
-def test_a_second_sigint_ends_the_last_save(processes: Processes) -> None:
+def test_second_sigint_aborts_final_save(processes: Processes) -> None:
     node = processes.node(save="3600 1", enable_debug_command="yes")
     populate(node, 300_000)
     node.process.send_signal(signal.SIGINT)
@@ -106,13 +106,13 @@ def test_a_second_sigint_ends_the_last_save(processes: Processes) -> None:
     assert not (node.directory / "dump.rdb").exists()
 
 
-def test_a_hang_up_is_ignored(processes: Processes) -> None:
+def test_sighup_is_ignored(processes: Processes) -> None:
     node = processes.node()
     node.process.send_signal(signal.SIGHUP)
     assert node.call("PING") == b"PONG"
 
 
-def test_sigterm_while_loading_ends_at_once_and_keeps_the_file(processes: Processes) -> None:
+def test_sigterm_while_loading_exits_promptly_and_keeps_rdb_file(processes: Processes) -> None:
     node = processes.node(enable_debug_command="yes")
     populate(node, 50_000)
     node.call("SAVE")
@@ -141,7 +141,7 @@ def test_sigterm_during_bgsave_kills_the_child_and_leaves_no_file(processes: Pro
     assert not saving(node)
 
 
-def test_a_frozen_node_serves_what_waited_when_it_goes_on(processes: Processes) -> None:
+def test_resumed_node_serves_pending_request_despite_idle_timeout(processes: Processes) -> None:
     node = processes.node(timeout="1")
     with socket.create_connection(("127.0.0.1", node.port), timeout=STOP_TIMEOUT_S) as sock:
         sock.sendall(b"PING\r\n")
@@ -154,10 +154,10 @@ def test_a_frozen_node_serves_what_waited_when_it_goes_on(processes: Processes) 
         assert sock.recv(100) == b"+PONG\r\n"
 
 
-# -- disks and files
+# Disks and files
 
 
-def test_a_full_disk_refuses_writes_until_a_save_works_again(processes: Processes) -> None:
+def test_writes_are_rejected_on_full_disk_until_a_save_succeeds(processes: Processes) -> None:
     node = processes.node(save="3600 1000000", enable_debug_command="yes")
     populate(node, 20_000)
     unlimited = resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (100_000, resource.RLIM_INFINITY))
@@ -179,7 +179,7 @@ def test_a_full_disk_refuses_writes_until_a_save_works_again(processes: Processe
     assert node.call("SET", "a", "1") == b"OK"
 
 
-def test_a_kill_in_the_middle_of_a_save_leaves_the_old_file(processes: Processes) -> None:
+def test_kill_during_save_keeps_previous_rdb_file(processes: Processes) -> None:
     node = processes.node(enable_debug_command="yes")
     node.call("SET", "a", "1")
     node.call("SAVE")
@@ -212,7 +212,7 @@ def rdb(module_processes: Processes) -> bytes:
     ],
     ids=["one byte", "half", "empty", "checksum", "garbage"],
 )
-def test_a_torn_file_is_named_and_the_node_does_not_start(rdb: bytes, tmp_path: Path, damage: Any, text: str) -> None:
+def test_corrupt_rdb_file_is_reported_and_prevents_startup(rdb: bytes, tmp_path: Path, damage: Any, text: str) -> None:
     (tmp_path / "dump.rdb").write_bytes(damage(rdb))
     status, output = run_to_end(tmp_path)
     assert status == 1
@@ -221,14 +221,14 @@ def test_a_torn_file_is_named_and_the_node_does_not_start(rdb: bytes, tmp_path: 
     assert (tmp_path / "dump.rdb").read_bytes() == damage(rdb)
 
 
-def test_a_directory_that_takes_no_nodes_conf_is_named_at_start(tmp_path: Path) -> None:
+def test_nodes_conf_lock_failure_is_reported_at_startup(tmp_path: Path) -> None:
     (tmp_path / "nodes.conf.lock").mkdir()
     status, output = run_to_end(tmp_path, "--cluster-enabled", "yes")
     assert status == 1
     assert "nodes.conf.lock in order to acquire a lock" in output
 
 
-def test_a_node_that_cannot_save_nodes_conf_stops_at_once(processes: Processes) -> None:
+def test_node_exits_when_it_cannot_save_nodes_conf(processes: Processes) -> None:
     node = processes.node(cluster_enabled="yes")
     (node.directory / "nodes.conf").unlink()
     (node.directory / "nodes.conf").mkdir()
@@ -238,7 +238,7 @@ def test_a_node_that_cannot_save_nodes_conf_stops_at_once(processes: Processes) 
     assert "can't update cluster config file" in node.log()
 
 
-# -- the bus
+# Cluster bus
 
 
 def test_garbage_on_the_bus_is_dropped_and_clients_are_served(processes: Processes) -> None:

@@ -1,4 +1,4 @@
-"""What stands in deploy/ can be used: configs load, units verify, YAML parses, and they fit each other and the code."""
+"""The files in deploy/ are valid and consistent with each other and with the code."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def by_kind(kind: str) -> Any:
 
 
 def loaded(text: str, home: Path, monkeypatch: pytest.MonkeyPatch) -> Config:
-    """The configuration as the node reads it, with a directory that is there."""
+    """Load a configuration as the node does, with `dir` replaced by `home`."""
     path = home / "redis.conf"
     path.write_text(re.sub(r"(?m)^dir .*$", f"dir {home}", text))
     monkeypatch.chdir(home)
@@ -60,7 +60,7 @@ def test_the_kubernetes_config_is_accepted_by_the_node(tmp_path: Path, monkeypat
     assert Path(config.cluster_secret_file).name == "cluster-secret"
 
 
-def test_the_stateful_set_and_its_service_fit_each_other() -> None:
+def test_stateful_set_matches_service_and_create_job() -> None:
     stateful, service = by_kind("StatefulSet"), by_kind("Service")
     pod = stateful["spec"]["template"]
     assert service["spec"]["clusterIP"] == "None"
@@ -79,7 +79,7 @@ def test_the_stateful_set_and_its_service_fit_each_other() -> None:
     assert create["command"][-NODES:] == [f"{name}-{number}.{name}:6379" for number in range(NODES)]
 
 
-def test_kubernetes_takes_the_image_that_the_file_says_how_to_build() -> None:
+def test_kubernetes_image_matches_documented_build_command() -> None:
     built = re.findall(r"docker build .* -t (\S+)", KUBERNETES.read_text())
     assert set(re.findall(r"image: (\S+)", KUBERNETES.read_text())) == set(built)
 
@@ -97,7 +97,7 @@ def test_the_compose_file_creates_a_cluster_of_all_its_nodes() -> None:
     }
 
 
-def test_one_service_builds_the_image_that_all_use() -> None:
+def test_one_compose_service_builds_the_shared_image() -> None:
     (compose,) = load_yaml(DEPLOY / "compose.yaml")
     services = compose["services"]
     assert {service["image"] for service in services.values()} == {"pyredis-cluster"}
@@ -105,7 +105,7 @@ def test_one_service_builds_the_image_that_all_use() -> None:
     assert (DEPLOY / build["context"] / build["dockerfile"]).resolve() == DEPLOY / "Dockerfile"
 
 
-def test_the_nodes_can_read_their_secret_and_git_does_not_see_it() -> None:
+def test_compose_secret_is_readable_by_nodes_and_ignored_by_git() -> None:
     (compose,) = load_yaml(DEPLOY / "compose.yaml")
     for name, service in compose["services"].items():
         if name.startswith("node-"):
@@ -116,19 +116,19 @@ def test_the_nodes_can_read_their_secret_and_git_does_not_see_it() -> None:
 
 
 def image_steps(word: str) -> list[str]:
-    """image_steps("RUN") -> what follows that word in the Dockerfile."""
+    """Return the arguments of each Dockerfile instruction of the given kind, such as RUN."""
     lines = (DEPLOY / "Dockerfile").read_text().replace("\\\n", " ").splitlines()
     return [line.removeprefix(f"{word} ") for line in lines if line.startswith(f"{word} ")]
 
 
-def test_what_the_image_copies_is_there_and_not_ignored() -> None:
+def test_dockerfile_copy_sources_exist_and_are_not_ignored() -> None:
     copies = [step.split()[:-1] for step in image_steps("COPY") if "--from" not in step]
     names = [name for copied in copies for name in copied]
     assert names
     assert not [name for name in names if not (ROOT / name).exists()]
     ignored = (DEPLOY / "Dockerfile.dockerignore").read_text().splitlines()
     assert not {Path(name).parts[0] for name in names} & set(ignored)
-    # One that was compiled here is for another Python.
+    # An extension compiled on the host may target a different Python than the image's.
     assert "**/*.so" in ignored
 
 
@@ -143,7 +143,7 @@ def test_the_image_is_built_with_a_compiler_and_fails_without_the_c_extension() 
     assert (done.returncode, "AssertionError: C extension disabled" in done.stderr) == (1, True)
 
 
-def test_what_joins_the_nodes_is_a_command_that_there_is() -> None:
+def test_create_commands_are_accepted_by_the_cli() -> None:
     (job,) = by_kind("Job")["spec"]["template"]["spec"]["containers"]
     (compose,) = load_yaml(DEPLOY / "compose.yaml")
     for words in (job["command"][1:], compose["services"]["create"]["command"]):
@@ -154,7 +154,7 @@ def test_what_joins_the_nodes_is_a_command_that_there_is() -> None:
     assert any(word.startswith("--wait=") for word in job["command"])
 
 
-def test_every_pod_may_run_where_only_harmless_ones_may() -> None:
+def test_pods_meet_restricted_pod_security_standard() -> None:
     for kind in ("StatefulSet", "Job"):
         pod = by_kind(kind)["spec"]["template"]["spec"]
         assert pod["securityContext"]["runAsNonRoot"]
@@ -164,12 +164,12 @@ def test_every_pod_may_run_where_only_harmless_ones_may() -> None:
             assert container["securityContext"]["capabilities"] == {"drop": ["ALL"]}
 
 
-def test_nothing_is_installed_by_a_name_that_is_not_published() -> None:
+def test_docs_do_not_install_the_unpublished_pypi_name() -> None:
     pages = [ROOT / "README.md", *(ROOT / "docs").glob("*.md"), *(path for path in DEPLOY.rglob("*") if path.is_file())]
     assert not [page.name for page in pages if re.search(r"pip install (-\S+ )*pyredis-cluster", page.read_text())]
 
 
-def test_links_between_the_pages_lead_somewhere() -> None:
+def test_relative_links_in_docs_resolve() -> None:
     for page in (*ROOT.glob("*.md"), *(ROOT / "docs").glob("*.md")):
         for link in re.findall(r"\]\(([^)#:]+)\)", page.read_text()):
             assert (page.parent / link).exists(), f"{page.name}: {link}"
@@ -185,7 +185,7 @@ def test_the_systemd_unit_verifies(tmp_path: Path) -> None:
     assert str(unit) not in done.stderr
 
 
-def test_the_health_check_answers_for_a_node_and_not_for_none() -> None:
+def test_health_check_fails_cleanly_when_no_node_listens() -> None:
     closed_port = "1"
     command = [sys.executable, str(DEPLOY / "healthcheck.py"), "alive", closed_port]
     done = subprocess.run(command, capture_output=True, check=False)

@@ -1,4 +1,4 @@
-"""Each directive of redis.conf is carried out by code that can be found, or the table says that it isn't."""
+"""Every redis.conf directive is either read by the code or marked as unsupported in the directive table."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ NODE = Path(__file__).parents[2] / "node"
 TABLE = ("kinds.py", "special.py", "table.py")
 UNSUPPORTED = Flags.IGNORED | Flags.REJECTED
 SHOWING = "observability"
-"""What only shows a directive doesn't carry it out, unless that is all it asks for."""
+"""The package that reports settings. Reading a directive there counts only if it is in `SHOWN`."""
 
 SHOWN = {"replica-announced", "latency-tracking-info-percentiles", *(directive.name for directive in OBSERVABILITY)}
-"""What there is to be shown. Sentinels read the first one in INFO."""
+"""Directives that only affect reporting. Sentinel reads `replica-announced` from INFO."""
 
 
 def _is_config(value: ast.expr, path: Path) -> bool:
-    """Whether this is the configuration: `config`, `server.config`, `self._config`; `self` in its own module.
+    """Return whether the expression refers to the configuration.
 
-    Values, which know no configuration, call what they need of it `limits`.
+    That is `config`, `_config`, `self` within config.py, or `limits`, which is what the value types call it.
     """
     name = value.attr if isinstance(value, ast.Attribute) else value.id if isinstance(value, ast.Name) else ""
     return name in ("config", "_config", "limits") or (name == "self" and path == NODE / "config" / "config.py")
@@ -31,7 +31,7 @@ def _is_config(value: ast.expr, path: Path) -> bool:
 
 @cache
 def readers() -> dict[str, set[str]]:
-    """readers() -> for each attribute that is read of a configuration, the rooms of node/ where that is done."""
+    """Map each configuration attribute to the folders under node/ that read it."""
     found: dict[str, set[str]] = {}
     for path in NODE.rglob("*.py"):
         if path.parent.name == "config" and path.name in TABLE:
@@ -43,7 +43,7 @@ def readers() -> dict[str, set[str]]:
 
 
 @pytest.mark.parametrize("directive", DIRECTIVES, ids=lambda directive: directive.name)
-def test_a_directive_is_carried_out_or_marked(directive: Directive) -> None:
+def test_directive_is_implemented_or_marked_unsupported(directive: Directive) -> None:
     rooms = readers().get(directive.attribute, set()) - ({SHOWING} if directive.name not in SHOWN else set())
     takes_effect_itself = type(directive).effect is not Directive.effect
     if directive.flags & UNSUPPORTED:

@@ -23,7 +23,7 @@ def imported_packages(path: Path) -> set[str]:
 def test_gossip_core_is_sans_io() -> None:
     for path in (ROOT / "gossip").rglob("*.py"):
         forbidden = {"trio", "socket", "select", "threading", "asyncio"}
-        if path.name not in ("__main__.py", "soak.py"):  # The simulator's programs time their runs.
+        if path.name not in ("__main__.py", "soak.py"):  # The simulator's entry points time their runs.
             forbidden |= {"random", "time", "os"}
         assert not imported_packages(path) & forbidden, path
 

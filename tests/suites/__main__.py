@@ -1,8 +1,8 @@
-"""The test suites of other projects, against our servers and redis-server: `python -m tests.suites NAME CHECKOUT`.
+"""Run another project's test suite against our servers and redis-server: `python -m tests.suites NAME CHECKOUT`.
 
-The checkout is one of that project's repository. What its tests need is to be installed for `--python`. The servers
-listen at the ports that the suite expects. It prints how many tests pass on each side, and those that pass with
-redis-server only.
+CHECKOUT is a clone of that project, whose test dependencies must be installed in the `--python` interpreter. The
+servers listen on the ports that the suite expects. The output gives the totals for each kind of server and lists the
+tests that pass only with redis-server.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from .servers import SIDES, Server, running
 
 HERE = Path(__file__).parent
 NO_OPTIONS = ("-o", "addopts=", "-o", "asyncio_default_fixture_loop_scope=function")
-"""Instead of the suite's own, which ask for coverage and for containers."""
+"""Overrides the suite's own pytest options, which require coverage and containers."""
 
 
 @dataclass(frozen=True)
 class Suite:
-    """What pytest is given, and which servers have to be there."""
+    """The pytest arguments of a suite and the servers that it needs."""
 
     arguments: tuple[str, ...]
     servers: tuple[Server, ...]
@@ -46,13 +46,14 @@ SUITES = {
                 "--redis-url",
                 "redis://127.0.0.1:16379/0",
             ),
-            # It has a slot deleted, and goes on through nodes that haven't noticed. Here all have: no later test runs.
+            # This test deletes a slot and then relies on nodes that have not noticed yet. Our nodes all notice at once,
+            # so the cluster stays down for the remaining tests.
             *("-k", "not test_not_require_full_coverage_cluster_down_error"),
         ),
         (Server(16379, shards=3),),
         ("node", "redis"),
     ),
-    # Its files follow the checkout: each wants a run of its own.
+    # Pass a test file after the checkout argument. Each file needs a separate run.
     "redis-py-our-client": Suite(
         (
             *("-m", "not onlynoncluster and not redismod and not fixed_client and not multidb_integration"),
@@ -87,7 +88,7 @@ SUITES = {
 
 
 def outcomes(report: Path) -> dict[str, str]:
-    """outcomes(junit.xml) -> by test: "passed", "skipped", or how it failed, in a line."""
+    """Parse a JUnit report and map each test to "passed", "skipped" or the first line of its failure."""
     found = {}
     for case in ElementTree.parse(report).iter("testcase"):
         name, outcome = f"{case.get('classname')}::{case.get('name')}", "passed"
@@ -102,7 +103,7 @@ def outcomes(report: Path) -> dict[str, str]:
 
 
 def run(suite: Suite, side: str, checkout: Path, python: str, more: list[str]) -> dict[str, str]:
-    """run(suite, "node", checkout, python, ["-k", "scan"]) -> what came of each test."""
+    """Run the suite against one kind of server, with `more` as extra pytest arguments, and return the outcomes."""
     with tempfile.TemporaryDirectory(prefix="suite-") as directory, running(suite.servers, side):
         report = Path(directory) / "junit.xml"
         command = [
@@ -127,13 +128,12 @@ def run(suite: Suite, side: str, checkout: Path, python: str, more: list[str]) -
 
 
 def counts(found: Mapping[str, str]) -> str:
-    """counts(outcomes) -> "710 passed, 3 failed, 12 skipped"."""
+    """Summarize outcomes, as in "710 passed, 3 failed, 12 skipped"."""
     kinds = Counter(outcome if outcome in ("passed", "skipped") else "failed" for outcome in found.values())
     return ", ".join(f"{kinds[kind]} {kind}" for kind in ("passed", "failed", "skipped"))
 
 
 def main() -> None:
-    """The program."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("suite", choices=SUITES)
     parser.add_argument("checkout", type=Path)

@@ -1,6 +1,6 @@
-"""Loaded by pytest into the suites of others: their containers run already, and their tests are not chosen by version.
+"""A pytest plugin for third-party suites that disables their containers and overrides the server version.
 
-It imports nothing of ours, since the suite may run with another Python.
+It imports nothing from this project, because the suite may run under another interpreter.
 """
 
 from __future__ import annotations
@@ -11,31 +11,31 @@ import tracemalloc
 import pytest
 
 TOLD_VERSION = "8.8.0"
-"""redis-py's suite skips what the server's version doesn't have. Ours has most of it, whatever it says."""
+"""The version reported to redis-py's suite, which would otherwise skip tests of features that a node supports."""
 
 
 class _Running:
-    """Stands in for lovely-pytest-docker's services."""
+    """A stub for lovely-pytest-docker's services. The servers are already running."""
 
     def start(self, *names: str) -> None:
-        """start("redis-basic"): it runs."""
+        """Do nothing."""
 
     def wait_for_service(self, *args: object, **kwargs: object) -> None:
-        """wait_for_service("redis-basic", 7379): it answers."""
+        """Return immediately."""
 
 
 @pytest.fixture(scope="session")
 def docker_services() -> _Running:
-    """What lovely-pytest-docker calls so."""
+    """Override lovely-pytest-docker's fixture of the same name."""
     return _Running()
 
 
-tracemalloc.start = lambda nframe=1: None  # redis-py's suite has it on all the time, which triples its time
+tracemalloc.start = lambda nframe=1: None  # redis-py's suite enables tracemalloc, which triples its run time.
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_sessionstart() -> None:
-    """After the suite's own."""
+    """Override the server version after the suite's own hook has recorded it."""
     conftest = sys.modules.get("tests.support.processes")
     if hasattr(conftest, "REDIS_INFO"):
         conftest.REDIS_INFO["version"] = TOLD_VERSION

@@ -1,4 +1,4 @@
-"""Loaded by pytest into redis-py's suite: our clients take the place of its RedisCluster."""
+"""A pytest plugin that runs redis-py's suite with our clients in place of RedisCluster."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Any
 
 
 def swap() -> None:
-    """Whoever imports redis-py's RedisCluster from now on gets ours."""
+    """Patch redis-py so that later imports of RedisCluster get our clients."""
     import redis.asyncio.cluster
     import redis.cluster
     from pyredis_cluster import AsyncioClusterClient, ClusterClient
@@ -14,13 +14,13 @@ def swap() -> None:
     theirs = redis.cluster.RedisCluster
 
     class AsyncioRedisCluster(AsyncioClusterClient):
-        """The same for asyncio."""
+        """Our asyncio client, with the redis-py method that the tests call to connect."""
 
         async def initialize(self) -> None:
             await self.connect()
 
     class RedisCluster(ClusterClient):
-        """Ours, with what these tests ask of theirs beside commands."""
+        """Our client, with the redis-py internals that the tests use."""
 
         ERRORS_ALLOW_RETRY = theirs.ERRORS_ALLOW_RETRY
 

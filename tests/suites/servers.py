@@ -1,4 +1,4 @@
-"""The servers that a suite expects: ours, ours behind a gateway, or redis-server's, at the same ports."""
+"""Start the servers that a suite needs, as nodes, as clusters behind a gateway or as redis-server."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from pyredis_cluster.local.ports import GATEWAY_PORT_OFFSET
 from pyredis_cluster.testing import LocalCluster, LocalNode
 
 REDIS_BINARIES = Path(__file__).parents[2] / "build/redis-8/bin"
-"""Where `make redis-8` puts them."""
+"""Where `make redis-8` installs Redis."""
 _READY_TIMEOUT_S = 20.0
 SIDES = ("node", "gateway", "redis")
 
 
 @dataclass(frozen=True)
 class Server:
-    """Server(6379): one server there; with `shards`, a cluster from that port on."""
+    """A standalone server on `port` or, if `shards` is set, a cluster on consecutive ports from `port`."""
 
     port: int
     shards: int = 0
@@ -32,7 +32,7 @@ class Server:
 
 @contextmanager
 def running(servers: tuple[Server, ...], side: str) -> Iterator[None]:
-    """with running(servers, "redis"): they listen. On the side "gateway" a single server is a cluster's gateway."""
+    """Run the servers until the context exits. For side "gateway", a cluster's gateway replaces each standalone."""
     with ExitStack() as stack:
         for server in servers:
             if side == "redis":
@@ -71,7 +71,7 @@ def _redis(server: Server) -> Iterator[None]:
             command += [f"127.0.0.1:{port}" for port in ports]
             command += ["--cluster-replicas", str(server.replicas), "--cluster-yes"]
             subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
-            time.sleep(2)  # until the last one has heard of all others
+            time.sleep(2)  # Let every node learn about all the others.
         yield
 
 
