@@ -1,6 +1,6 @@
-"""The node's cached wall clock: read once for each batch of commands, so that a batch sees one time.
+"""The cached wall clock, read once per batch of commands so that the whole batch sees the same time.
 
-Law: nothing in the data plane calls `time.time` itself; tests set `now_ms` by hand.
+Commands use this clock instead of `time.time`, which also lets tests set `now_ms`.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from time import time_ns
 
 
 class Clock:
-    """`now_ms`: Unix time in milliseconds as of the last `update()`."""
+    """Caches the Unix time in milliseconds, as of the last `update`, in `now_ms`."""
 
     __slots__ = ("now_ms",)
 
@@ -17,11 +17,11 @@ class Clock:
         self.now_ms = time_ns() // 1_000_000
 
     def update(self) -> int:
-        """update() -> the present Unix time in milliseconds, now also in `now_ms`."""
+        """Refresh `now_ms` and return it."""
         self.now_ms = now_ms = time_ns() // 1_000_000
         return now_ms
 
     @staticmethod
     def present_us() -> int:
-        """present_us() -> the present Unix time in microseconds, for TIME."""
+        """Return the current Unix time in microseconds, bypassing the cache."""
         return time_ns() // 1000

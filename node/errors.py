@@ -1,18 +1,18 @@
-"""Typed command errors. Each knows its own reply line, with Redis's text; nothing else builds an error reply."""
+"""Command errors. Each encodes its own error reply, with Redis's wording."""
 
 from __future__ import annotations
 
 
 def as_text(value: bytes) -> str:
-    """as_text(bytes of a client) -> str, for errors that repeat them: `CommandError.encode` gives the same bytes."""
+    """Decode client bytes for an error message. `CommandError.encode` restores the original bytes."""
     return value.decode("utf-8", "surrogateescape")
 
 
 class CommandError(Exception):
-    """CommandError("message") or CommandError("message", "CODE"): an error reply, `-CODE message`.
+    """An error reply of the form `-CODE message`.
 
-    Raised by command functions; the dispatcher turns it into the reply. Nothing may have been changed
-    when it is raised, as in Redis: a command that fails has no effect.
+    Commands raise it and the dispatcher sends it. As in Redis, a failed command must have no effect, so raise it before
+    changing anything.
     """
 
     code = "ERR"
@@ -26,7 +26,7 @@ class CommandError(Exception):
         super().__init__(f"{self.code} {self.message}")
 
     def encode(self) -> bytes:
-        """encode() -> the RESP error line. Line breaks in the text become spaces (Redis: afterErrorReply)."""
+        """Return the RESP error line, with line breaks replaced by spaces (Redis: afterErrorReply)."""
         text = f"{self.code} {self.message}".replace("\r", " ").replace("\n", " ")
         return b"-" + text.encode("utf-8", "surrogateescape") + b"\r\n"
 
@@ -45,13 +45,13 @@ class SyntaxError_(CommandError):
 
 
 class NotIntegerError(CommandError):
-    """An argument or value is no 64-bit signed integer."""
+    """An argument or value is not a signed 64-bit integer."""
 
     message = "value is not an integer or out of range"
 
 
 class NotFloatError(CommandError):
-    """An argument or value is no finite-or-infinite float."""
+    """An argument or value is not a valid float. Infinity is valid; NaN is not."""
 
     message = "value is not a valid float"
 
@@ -63,24 +63,24 @@ class NoSuchKeyError(CommandError):
 
 
 class OutOfRangeError(CommandError):
-    """An index lies outside of the list, or an offset outside of what a string may hold."""
+    """A list index or string offset is out of range."""
 
     message = "index out of range"
 
 
 class RedirectError(CommandError):
-    """The cluster doesn't run the command here, or not now: MOVED, ASK, TRYAGAIN, CROSSSLOT, CLUSTERDOWN."""
+    """A cluster routing error: MOVED, ASK, TRYAGAIN, CROSSSLOT or CLUSTERDOWN."""
 
 
 OOM = CommandError("command not allowed when used memory > 'maxmemory'.", "OOM")
 
 
 def subcommand_error(args: list[bytes]) -> CommandError:
-    """subcommand_error(args) -> the error of a container whose subcommand got arguments that fit no form."""
+    """Return the error for a subcommand whose arguments match none of its forms."""
     name = as_text(args[1][:128])
     container = as_text(args[0].upper())
     return CommandError(f"unknown subcommand or wrong number of arguments for '{name}'. Try {container} HELP.")
 
 
 class ProtocolError(Exception):
-    """The client broke RESP; it gets `-ERR Protocol error: ...` and is disconnected."""
+    """The client sent invalid RESP. It receives `-ERR Protocol error: ...` and is disconnected."""

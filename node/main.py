@@ -11,7 +11,7 @@ from .config.config import Config, ConfigFileError
 from .encodings.errors import LoadError
 from .lifecycle.signals import watch_signals
 from .networking.listeners import ListenError
-from .process.affinity import run_on
+from .process.affinity import set_cpu_affinity
 from .process.banner import show_banner
 from .process.crash_log import CrashLog
 from .process.logging import configure_logging
@@ -26,15 +26,15 @@ log = logging.getLogger("pyredis")
 USAGE = """Usage: pyredis-node [redis.conf] [--name value ...] [-]
        pyredis-node --version | --help
 
-Directives are redis.conf's; `-` reads more of them from standard input.
+Options are redis.conf directives. `-` reads more directives from standard input.
 Examples:
        pyredis-node
        pyredis-node redis.conf --port 7777
        pyredis-node --port 7000 --cluster-enabled yes --save ''"""
 
 
-def _settle(server: Server, supervision: Supervision) -> None:
-    """What makes this process a node's, as the configuration says."""
+def _configure_process(server: Server, supervision: Supervision) -> None:
+    """Apply the process-wide settings of a dedicated server process."""
     config = server.config
     server.allocated.switch_on(lambda: server.scripting.evals.memory_bytes + server.scripting.calls.memory_bytes)
     server.eviction.review()
@@ -50,7 +50,7 @@ def _settle(server: Server, supervision: Supervision) -> None:
         warn_of_container_limit()
     if config.disable_thp:
         disable_huge_pages()
-    run_on(config.server_cpulist)
+    set_cpu_affinity(config.server_cpulist)
     show_banner(config)
 
 
@@ -64,7 +64,7 @@ async def _serve(server: Server, supervision: Supervision) -> int:
 
 
 def main(argv: list[str] | None = None) -> None:
-    """pyredis-node [redis.conf] [--name value ...]: runs one node until SIGTERM or SHUTDOWN."""
+    """Run one node until it receives SIGTERM, SIGINT or SHUTDOWN."""
     arguments = sys.argv[1:] if argv is None else argv
     if arguments[:1] in (["-v"], ["--version"]):
         print(f"Redis server v={REDIS_VERSION} sha=00000000:0 malloc=python bits=64 build=0")
@@ -88,13 +88,13 @@ def main(argv: list[str] | None = None) -> None:
     try:
         watch_open_files(config)
         server = Server(config)
-        _settle(server, supervision)
+        _configure_process(server, supervision)
         status = trio.run(_serve, server, supervision, strict_exception_groups=True)
     except (ConfigFileError, ListenError, LoadError, OpenFilesError) as error:
         log.warning("%s", error)
         sys.exit(1)
     except Exception:
-        log.critical("Internal error. This is a bug in pyredis-node, and it can't go on.", exc_info=True)
+        log.critical("Internal error. This is a bug in pyredis-node. Exiting.", exc_info=True)
         sys.exit(1)
     finally:
         supervision.stopping()

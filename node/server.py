@@ -67,7 +67,7 @@ from .pubsub.peers import Peers
 from .pubsub.tracking import Tracking
 from .replication.replication import Replication
 from .scripting.scripting import Scripting
-from .security.auth import begin_as_default
+from .security.auth import reset_to_default_user
 from .security.certificate_login import certificate_names, log_in_by_certificate
 from .security.tls import Tls
 from .security.users import Users
@@ -252,7 +252,7 @@ class Server:
         client = connection.client
         client.peer = peer
         client.created_ns = perf_counter_ns()
-        begin_as_default(client)
+        reset_to_default_user(client)
         self.clients[client.id] = client
         self.reactor.add(connection.fd, connection)
 

@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 class Outcome(enum.Enum):
-    """What became of a batch."""
+    """The outcome of a batch."""
 
     UNSENT = "the node could not be reached, so nothing ran"
     UNKNOWN = "the batch was sent but not answered, so any part may have run"

@@ -36,27 +36,27 @@ class _Phase(enum.Enum):
 
 
 class ShutdownOptions(Options):
-    """SHUTDOWN's, and the words of shutdown-on-sigterm. Without SAVE and NOSAVE the save points decide."""
+    """The options of SHUTDOWN and shutdown-on-sigterm. Without SAVE or NOSAVE, the save points decide."""
 
     save: bool = flag("SAVE", group="save")
     no_save: bool = flag("NOSAVE", group="save")
     now: bool = flag("NOW")
-    """Not to wait for replicas."""
+    """Do not wait for replicas."""
     force: bool = flag("FORCE")
     failover: bool = flag("FAILOVER")
-    """To let a replica take over first, if this is a primary in a cluster."""
+    """On a cluster primary, fail over to a replica first."""
     abort: bool = flag("ABORT")
 
 
 class Shutdown:
-    """`request(options)` begins it; `abort()` ends the wait for replicas and lets the node go on."""
+    """The shutdown sequence. `request` starts it, and `abort` cancels it while it is waiting."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
         self._options: ShutdownOptions | None = None
         self._phase = _Phase.CATCH_UP
         self.deadline_ms = 0
-        """When the current phase ends at the latest."""
+        """The deadline of the current phase."""
         self._waiting: list[Client] = []
 
     @property
@@ -90,7 +90,7 @@ class Shutdown:
         server = self._server
         server.blocking.pause(PausePurpose.SHUTDOWN, INT64_MAX, writes_only=True)
         timeout_ms = server.config.shutdown_timeout * 1000
-        if options.now or not timeout_ms or self._replicas_have_all():
+        if options.now or not timeout_ms or self._are_replicas_caught_up():
             return self._finish(options)
         self._enter(_Phase.CATCH_UP, timeout_ms)
         server.replication.primary.request_acks()
@@ -98,21 +98,21 @@ class Shutdown:
         return True
 
     def wait(self, client: Client) -> bytes:
-        """wait(client) -> no reply: SHUTDOWN's client hears only if it fails or is aborted."""
+        """Block the client that sent SHUTDOWN. It gets a reply only if the shutdown fails or is aborted."""
         if self.in_progress and client.may_block:
             self._waiting.append(client)
             return self._server.blocking.block(client, [], [], 0, lambda _: NO_REPLY, kind="shutdown")
         return NO_REPLY
 
     def abort(self) -> bool:
-        """abort() -> whether there was a shutdown to abort (SHUTDOWN ABORT); clients that asked for it get an error."""
+        """Cancel a pending shutdown (SHUTDOWN ABORT) and return whether there was one. Its callers get an error."""
         if self._options is None:
             return False
-        self._give_up()
+        self._cancel()
         log.info("Shutdown manually aborted.")
         return True
 
-    def _give_up(self) -> None:
+    def _cancel(self) -> None:
         self._options = None
         self._announce_stop(is_stopped=False)
         self._server.blocking.unpause(PausePurpose.SHUTDOWN)
@@ -121,7 +121,7 @@ class Shutdown:
             if client.blocked is not None:
                 self._server.blocking.complete(client, FAILED.encode())
 
-    def _replicas_have_all(self) -> bool:
+    def _are_replicas_caught_up(self) -> bool:
         offset = self._server.journal.offset
         return all(link.ack_offset >= offset for link in self._server.replication.primary.links.values())
 
@@ -138,7 +138,7 @@ class Shutdown:
                 self._catch_up(options)
             case _Phase.REDIRECTING if is_late:
                 self._catch_up(options)
-            case _Phase.CATCH_UP if is_late or self._replicas_have_all():
+            case _Phase.CATCH_UP if is_late or self._are_replicas_caught_up():
                 self._finish(options)
 
     def _announce_stop(self, *, is_stopped: bool) -> None:
@@ -164,7 +164,7 @@ class Shutdown:
         self._log_replicas()
         if not self._save(options) and not options.force:
             log.warning("Errors trying to shut down the server. Check the logs for more information.")
-            self._give_up()
+            self._cancel()
             return False
         self._options = None
         self._server.stop(0)
@@ -180,7 +180,7 @@ class Shutdown:
     def _save(self, options: ShutdownOptions) -> bool:
         server = self._server
         if server.append_only.is_waiting and server.append_only.rewriting.active:
-            # What it writes is all that the disk will have.
+            # Until the rewrite finishes, the AOF does not contain the dataset.
             log.warning("Writing initial AOF. Exit anyway." if options.force else "Writing initial AOF, can't exit.")
             if not options.force:
                 return False

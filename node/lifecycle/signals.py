@@ -1,7 +1,6 @@
-"""Signals: SIGTERM and SIGINT end the node in order, a second SIGINT at once; a hang-up is nothing to it.
+"""Signal handling: SIGTERM and SIGINT shut down gracefully, and SIGHUP is ignored (Redis: sigShutdownHandler).
 
-Law: a signal only asks; what is asked for happens in the Trio thread, but for the operator who insists (Redis:
-sigShutdownHandler).
+The shutdown runs in a Trio task. Only a SIGINT during a shutdown exits directly from the handler.
 """
 
 from __future__ import annotations
@@ -24,23 +23,23 @@ log = logging.getLogger("pyredis")
 
 
 def watch_signals(server: Server) -> Callable[[], Awaitable[None]]:
-    """watch_signals(server) -> the task that ends the server on SIGTERM and SIGINT, also those from before it ran."""
-    early: list[int] = []
-    ending = False
+    """Install the handlers and return the task that acts on signals, including any received before it starts."""
+    queued: list[int] = []
+    is_stopping = False
 
-    def outside(number: int, frame: Any) -> None:
-        """Before the receiver is there a signal is kept for it; after it, only who insists is heard."""
-        if not ending:
-            early.append(number)
+    def fallback_handler(number: int, frame: Any) -> None:
+        """Handle a signal while the task is not running: queue it before, and exit on SIGINT after."""
+        if not is_stopping:
+            queued.append(number)
         elif number == signal.SIGINT:
             _exit_now()
 
     def handle(number: int) -> None:
-        nonlocal ending
+        nonlocal is_stopping
         log.warning("Received %s scheduling shutdown...", signal.Signals(number).name)
         config = server.config
-        ending = True
-        ending = server.shutdown_on_signal(
+        is_stopping = True
+        is_stopping = server.shutdown_on_signal(
             config.shutdown_on_sigint if number == signal.SIGINT else config.shutdown_on_sigterm
         )
 
@@ -48,26 +47,26 @@ def watch_signals(server: Server) -> Callable[[], Awaitable[None]]:
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
             receive = signal.getsignal(signal.SIGINT)
 
-            def interrupted(number: int, frame: Any) -> None:
-                if ending or server.shutdown.in_progress:
+            def on_sigint(number: int, frame: Any) -> None:
+                if is_stopping or server.shutdown.in_progress:
                     _exit_now()
                 assert callable(receive)
                 receive(number, frame)
 
-            signal.signal(signal.SIGINT, interrupted)
-            for number in early:
+            signal.signal(signal.SIGINT, on_sigint)
+            for number in queued:
                 handle(number)
             async for number in signals:
                 handle(number)
 
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, outside)
+        signal.signal(number, fallback_handler)
     return run
 
 
 def _exit_now() -> None:
-    """Without the last save and without waiting for replicas; an error, for it is not a clean end."""
+    """Exit with an error status, without saving or waiting for replicas."""
     log.warning("You insist... exiting now.")
     with contextlib.suppress(OSError):
         os.unlink(temporary_rdb_path(os.getpid()))

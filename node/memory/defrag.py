@@ -1,7 +1,7 @@
-"""Active defragmentation: data move out of sparse slabs, so that these become free (Redis: defrag.c).
+"""Active defragmentation: move data out of sparse slabs so that they can be freed (Redis: defrag.c).
 
-Laws: a pass changes no value and no order. It waits while a forked child shares the memory. Fragmentation that a pass
-could not mend starts no other one. The C extension does the moving (defrag.c); pure Python can't.
+A pass changes no values and no iteration order, and pauses while a forked child shares memory. Fragmentation that one
+pass could not remove does not trigger another. Requires the C extension, which does the moving.
 """
 
 from __future__ import annotations
@@ -22,25 +22,25 @@ log = logging.getLogger("pyredis")
 IMPOSSIBLE = "Active defragmentation cannot be enabled: it requires the C extension and its allocator"
 
 ELEMENTS_PER_CHECK = 64
-"""So many elements are moved between two looks at the clock: 4 MB at most."""
+"""The number of elements moved between clock checks: at most 4 MB."""
 
 FUTILE_SHARE = 16
-"""A pass that moved less than this part of the fragmented bytes has found nothing to mend."""
+"""A pass is considered futile if it moves less than 1/FUTILE_SHARE of the fragmented bytes."""
 
 _OWN_REFERENCES = 2
-"""The pass's, and getrefcount's argument."""
+"""The references held by the pass and by the argument of `getrefcount`."""
 
 
 class Defragmenter:
-    """The reclaimer calls `step`. `cpu_percent` is the share of time that the running pass may have; 0: none runs."""
+    """Runs passes in steps, driven by the reclaimer. `cpu_percent` is the pass's CPU budget, or 0 if idle."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
         self._pending: list[tuple[object, int]] = []
-        """The containers that the pass has yet to walk, each with where it goes on."""
+        """The containers still to be scanned, each with its cursor."""
         self.cpu_percent = 0
-        self._lasting_bytes = 0
-        """Fragmentation around what can't move."""
+        self._unmovable_bytes = 0
+        """Fragmentation caused by blocks that cannot move."""
         self._at_start = self._at_reset = allocator_stats()
         self._started_ms = self._took_ms = 0
         server.config.on_change("activedefrag", self._configure)
@@ -51,7 +51,7 @@ class Defragmenter:
 
     @property
     def is_possible(self) -> bool:
-        """Whether the process has the C extension, and its allocator."""
+        """Whether the C extension's allocator is installed."""
         return self._server.allocated.is_current
 
     def _configure(self) -> None:
@@ -63,7 +63,7 @@ class Defragmenter:
             log.warning(IMPOSSIBLE)
 
     def step(self, duration_ns: int) -> bool:
-        """step(duration_ns) -> whether there is more to do now. It begins a pass if one is due."""
+        """Defragment for `duration_ns`, starting a pass if one is due. Return whether more work is ready."""
         server = self._server
         if not (server.config.activedefrag and self.is_possible):
             self._end()
@@ -71,7 +71,7 @@ class Defragmenter:
         self.release()
         if server.persistence.shares_memory or server.loading:
             return False
-        self.cpu_percent = max(self.cpu_percent, self._wanted_percent())
+        self.cpu_percent = max(self.cpu_percent, self._target_cpu_percent())
         if not self.cpu_percent:
             return False
         if not self._pending:
@@ -82,27 +82,27 @@ class Defragmenter:
             return True
         before, now = self._at_start, allocator_stats()
         if (now.moved_bytes - before.moved_bytes) * FUTILE_SHARE < now.fragmented_bytes:
-            self._lasting_bytes = min(before.fragmented_bytes, now.fragmented_bytes)
+            self._unmovable_bytes = min(before.fragmented_bytes, now.fragmented_bytes)
         self._end()
         return False
 
     def release(self) -> None:
-        """release(): the pass keeps nothing in memory that was deleted. O(depth of the data)."""
-        pending, at = self._pending, 0
-        while at < len(pending):  # a container stands before its elements, which go with it
-            if getrefcount(pending[at][0]) > _OWN_REFERENCES:
-                at += 1
+        """Drop the pass's references to deleted containers, so that they are freed. O(nesting depth)."""
+        pending, index = self._pending, 0
+        while index < len(pending):  # A container precedes its elements, so dropping it releases them too.
+            if getrefcount(pending[index][0]) > _OWN_REFERENCES:
+                index += 1
             else:
-                del pending[at]
+                del pending[index]
         if not pending:
             self._end()
 
-    def _wanted_percent(self) -> int:
-        """0 below the thresholds; between them it rises from cycle-min to cycle-max (Redis: computeDefragCycles)."""
+    def _target_cpu_percent(self) -> int:
+        """Return the CPU budget: 0 below the thresholds, then cycle-min to cycle-max (Redis: computeDefragCycles)."""
         config = self._server.config
         fragmented_bytes = allocator_stats().fragmented_bytes
-        self._lasting_bytes = min(self._lasting_bytes, fragmented_bytes)
-        fragmented_bytes -= self._lasting_bytes
+        self._unmovable_bytes = min(self._unmovable_bytes, fragmented_bytes)
+        fragmented_bytes -= self._unmovable_bytes
         above = 100 * fragmented_bytes / self._server.allocated.measure() - config.active_defrag_threshold_lower
         if fragmented_bytes < config.active_defrag_ignore_bytes or above < 0:
             return 0

@@ -1,14 +1,11 @@
-"""Pages of memory that was freed go back to the system, block after block.
+"""Return freed memory to the operating system in small steps of about 0.1 ms.
 
-Law: no step takes longer than a block does, 0.1 ms.
+The C extension's allocator tracks its free pages. The glibc heap, which holds Lua and TLS memory (and the data, without
+the extension), does not expose them. Its automatic trimming and `malloc_trim` release everything at once and block all
+allocating threads, for 20 to 50 ms per 250 MB. So automatic trimming is disabled, and only MEMORY PURGE trims.
 
-The C extension's allocator knows its free pages. The C library's heap, which has Lua's and TLS's memory and in
-pure Python the data, doesn't tell. Its `free` would give back all that is free at the heap's end at once, and
-malloc_trim what is free anywhere, and every thread that needs memory would wait: 20 to 50 ms for 250 MB. So the first
-is switched off, and the second is for MEMORY PURGE.
-
-A free block is found by asking for one: what malloc gives without moving the heap's end was free before. Its pages are
-dropped. It is freed again when no other is left, so that malloc gives each block once.
+Instead, free blocks are found by allocating them: a block that `malloc` returns without growing the heap was free, and
+its pages can be dropped. The blocks are held until the scan ends, so that each is found only once.
 """
 
 from __future__ import annotations
@@ -29,32 +26,31 @@ if TYPE_CHECKING:
     from ..keyspace.keyspace import Keyspace
 
 BLOCKS_BYTES = (1 << 20, 1 << 16, 1 << 14)
-"""Large blocks are taken first, then smaller ones from what lies between data."""
+"""The block sizes to probe: large ones first, then smaller ones that fit between live data."""
 
 FREE_MIN_BYTES = 16 << 20
-"""Less free memory than that is left to the next who needs some."""
+"""Less free memory than this is kept for reuse."""
 
 PURGED_BYTES = 1 << 18
-"""So much of the allocator's dirty pages goes back in a step."""
+"""The amount of the allocator's dirty pages released in one step."""
 
 INTERVAL_MS = 1000
-"""Between two looks. Only what is free at two of them in a row is given back: much is taken again at once."""
+"""The interval between scans. Memory is released only if two scans in a row find it free, as much is reused."""
 
 REST_FACTOR = 100
-"""After a look that took long there is none for so many times as long: it may all have been given back before."""
+"""After a scan, wait at least this multiple of its duration: the free memory may already have been released."""
 
 M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3
 NEVER = -1
 MMAP_THRESHOLD_BYTES = 32 << 20
-"""Smaller values come from the heap. The C library's own rule ends at this too; the other option switches it off."""
+"""Smaller blocks come from the heap. This is the cap of glibc's dynamic threshold, which `mallopt` disables."""
 
 LIMITED_MMAP_THRESHOLD_BYTES = 128 << 10
-"""With maxmemory: larger values have pages of their own, which go back with them. In the heap they would leave holes,
-which smaller ones that come later fill only in part."""
+"""The threshold with maxmemory. Larger values get their own mappings instead of leaving holes in the heap."""
 
 
 class Heap:
-    """`switch_on()` once at the start; then `step()`, again and again."""
+    """Releases free memory. Call `switch_on` once at startup, then `step` periodically."""
 
     def __init__(
         self,
@@ -70,20 +66,20 @@ class Heap:
         self._dispatcher = dispatcher
         self._counter_ns = counter_ns
         self._library: ctypes.PyDLL | None = None
-        self._look: Iterator[None] | None = None
-        """The one that is under way."""
+        self._scan: Iterator[None] | None = None
+        """The scan in progress."""
         self._took_ns = 0
-        self._next_look_ms = 0
+        self._next_scan_ms = 0
         self._was_free = False
-        self._seen: object = None
-        """What the node had done at the last look that left nothing to do."""
+        self._last_activity: object = None
+        """The activity counters at the last scan that left nothing to release."""
         self._next_purge_ms = 0
         self._idle_bytes = self._due_bytes = 0
-        """The least that was dirty in this interval; and in the last one, less what has gone back since."""
+        """The minimum of dirty bytes in this interval, and what remains to release of the previous minimum."""
 
     def switch_on(self) -> None:
-        """switch_on(): from now on, where the C library is glibc; for a process that is a node's."""
-        library = ctypes.PyDLL(None)  # its calls keep the GIL: they are short
+        """Take over heap trimming if the C library is glibc. Only for a dedicated server process."""
+        library = ctypes.PyDLL(None)  # PyDLL keeps the GIL, which suits these short calls.
         if hasattr(library, "gnu_get_libc_version"):
             library.malloc.argtypes, library.malloc.restype = [ctypes.c_size_t], ctypes.c_size_t
             library.sbrk.argtypes, library.sbrk.restype = [ctypes.c_ssize_t], ctypes.c_size_t
@@ -100,13 +96,13 @@ class Heap:
         self._library.mallopt(M_MMAP_THRESHOLD, threshold)
 
     def step(self, has_time: Callable[[], bool]) -> bool:
-        """step(has_time) -> whether there is more to do now. Stops soon after `has_time()` says no."""
+        """Release memory until `has_time()` is false. Return whether more work is ready."""
         if not self._config.jemalloc_bg_thread:
             return False
         return self._purge_dirty(has_time) or self._trim(has_time)
 
     def _purge_dirty(self, has_time: Callable[[], bool]) -> bool:
-        """A step for the allocator's pages."""
+        """Release the idle dirty pages of the C extension's allocator."""
         now_ms, dirty_bytes = self._clock.now_ms, allocator_stats().dirty_bytes
         self._idle_bytes = min(self._idle_bytes, dirty_bytes)
         if now_ms >= self._next_purge_ms:
@@ -119,41 +115,41 @@ class Heap:
         return False
 
     def _trim(self, has_time: Callable[[], bool]) -> bool:
-        """A step for the C library's heap."""
-        if self._look is None and not self._begin():
+        """Advance the scan of the glibc heap."""
+        if self._scan is None and not self._start_scan():
             return False
-        assert self._look is not None
-        began_ns = self._counter_ns()
-        for _ in self._look:
+        assert self._scan is not None
+        started_ns = self._counter_ns()
+        for _ in self._scan:
             if not has_time():
-                self._took_ns += self._counter_ns() - began_ns
+                self._took_ns += self._counter_ns() - started_ns
                 return True
-        self._took_ns += self._counter_ns() - began_ns
-        self._next_look_ms = self._clock.now_ms + max(INTERVAL_MS, self._took_ns * REST_FACTOR // 1_000_000)
-        self._look, self._took_ns = None, 0
+        self._took_ns += self._counter_ns() - started_ns
+        self._next_scan_ms = self._clock.now_ms + max(INTERVAL_MS, self._took_ns * REST_FACTOR // 1_000_000)
+        self._scan, self._took_ns = None, 0
         return False
 
     def purge(self) -> None:
-        """purge(): all that is free goes back now, while the node stands still (MEMORY PURGE)."""
-        self._look = None
+        """Release all free memory at once, blocking the server (MEMORY PURGE)."""
+        self._scan = None
         if native is not None:
             native.purge(allocator_stats().dirty_bytes)
         if self._library is not None:
             self._library.malloc_trim(0)
 
-    def _begin(self) -> bool:
-        """Begin a look if it's time for one, and the node has done anything since the last."""
-        if self._library is None or self._clock.now_ms < self._next_look_ms:
+    def _start_scan(self) -> bool:
+        """Start a scan if one is due and the node has been active since the last. Return whether it started."""
+        if self._library is None or self._clock.now_ms < self._next_scan_ms:
             return False
-        done = (self._dispatcher.commands_processed, self._keyspace.dirty)
-        if done == self._seen:
-            self._next_look_ms = self._clock.now_ms + INTERVAL_MS
+        activity = (self._dispatcher.commands_processed, self._keyspace.dirty)
+        if activity == self._last_activity:
+            self._next_scan_ms = self._clock.now_ms + INTERVAL_MS
             return False
-        self._look = self._give_back(self._library, done)
+        self._scan = self._release_free_blocks(self._library, activity)
         return True
 
-    def _give_back(self, library: ctypes.PyDLL, done: object) -> Iterator[None]:
-        """See how much is free. If that's much, for the second time, give it back."""
+    def _release_free_blocks(self, library: ctypes.PyDLL, activity: object) -> Iterator[None]:
+        """Measure the free memory, and release it if two scans in a row found at least FREE_MIN_BYTES."""
         free_bytes = 0
         for taken_bytes in _free_blocks(library):
             free_bytes += taken_bytes
@@ -164,7 +160,7 @@ class Heap:
         self._was_free = is_free
         if is_free and not was_free:
             return
-        self._seen = done
+        self._last_activity = activity
         if is_free:
             for database in self._keyspace.databases:
                 yield from database.drop_empty_slots()
@@ -173,9 +169,9 @@ class Heap:
 
 
 def _free_blocks(library: ctypes.PyDLL, *, drop_pages: bool = False) -> Iterator[int]:
-    """The sizes of the heap's free blocks. Each is taken until there are no more; then 0 for each that is freed again.
+    """Allocate the heap's free blocks and yield their sizes, then free them, yielding 0 for each.
 
-    They are freed in any case, also if nobody asks for the last one.
+    The blocks are also freed if the generator is closed early.
     """
     blocks: list[int] = []
     try:

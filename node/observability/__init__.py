@@ -1,1 +1,1 @@
-"""What the node tells about itself: INFO and the clients' list."""
+"""Introspection: INFO, command logs, latency monitoring, MONITOR and per-key and per-slot statistics."""

@@ -1,6 +1,6 @@
-"""The filters of CLIENT LIST and CLIENT KILL, Redis's and those that Valkey 9 added (networking.c).
+"""The filters of CLIENT LIST and CLIENT KILL, including those added in Valkey 9 (Redis: networking.c).
 
-Law: a client is chosen if it passes every filter that was given; of a filter given twice the last counts.
+A client must match every filter. If a filter is repeated, the last one applies.
 """
 
 from __future__ import annotations
@@ -26,56 +26,58 @@ from ..networking.client_info import (
 
 T = TypeVar("T")
 
-Test = Callable[[Client, Client], bool]
-"""(caller, other) -> whether the other passes."""
+Predicate = Callable[[Client, Client], bool]
+"""Takes (caller, other) and returns whether `other` matches."""
 
 FLAG_LETTERS = frozenset("OSMPxbtRBdcuAUreTN")
 
 
-def _same(read: Callable[[Client], T], parse: Callable[[bytes], T], negate: bool = False) -> Callable[[bytes], Test]:
-    """What makes a test of an option's argument: that a client's attribute is that, or with `negate` isn't."""
+def _equals(
+    read: Callable[[Client], T], parse: Callable[[bytes], T], negate: bool = False
+) -> Callable[[bytes], Predicate]:
+    """Return an option parser whose filter compares a client attribute with the option's argument."""
 
-    def test(text: bytes) -> Test:
+    def predicate(text: bytes) -> Predicate:
         wanted = parse(text)
         return lambda _, other: (read(other) == wanted) is not negate
 
-    return test
+    return predicate
 
 
-def _ids(args: list[bytes], first: int) -> int:
-    """ID takes one argument, and what integers follow."""
+def _count_id_args(args: list[bytes], first: int) -> int:
+    """Return the number of arguments of ID: one, plus any integers that follow."""
     stop = first + 1
     while stop < len(args) and integer_or_none(args[stop]) is not None:
         stop += 1
     return stop - first
 
 
-def _one_of(*texts: bytes, negate: bool = False, message: str = "client-id should be greater than 0") -> Test:
+def _one_of(*texts: bytes, negate: bool = False, message: str = "client-id should be greater than 0") -> Predicate:
     wanted = frozenset(parse_integer_between(text, 1, INT64_MAX, message) for text in texts)
     return lambda _, other: (other.id in wanted) is not negate
 
 
-def _at_least(read: Callable[[Client], int], name: str) -> Callable[[bytes], Test]:
-    def test(text: bytes) -> Test:
+def _at_least(read: Callable[[Client], int], name: str) -> Callable[[bytes], Predicate]:
+    def predicate(text: bytes) -> Predicate:
         seconds = parse_integer(text, f"{name} is not an integer or out of range")
         if seconds < 1:
             raise CommandError(f"{name} should be greater than 0")
         return lambda _, other: read(other) >= seconds
 
-    return test
+    return predicate
 
 
-def _flagged(letters: bytes, negate: bool = False) -> Test:
+def _has_flags(letters: bytes, negate: bool = False) -> Predicate:
     wanted = frozenset(as_text(letters))
     if not wanted <= FLAG_LETTERS:
-        place = "NOT-FLAGS" if negate else "provided"
-        raise CommandError(f"Unknown flags found in the {place} filter: {as_text(letters)}")
+        filter_name = "NOT-FLAGS" if negate else "provided"
+        raise CommandError(f"Unknown flags found in the {filter_name} filter: {as_text(letters)}")
     return lambda _, other: wanted.issubset(flag_letters(other)) is not negate
 
 
 @dataclass(frozen=True, slots=True)
-class _OfUser:
-    """A `Test` whose argument has to be a user that there is."""
+class _UserFilter:
+    """A filter on the client's user. The user must exist."""
 
     name: bytes
     negate: bool = False
@@ -92,18 +94,18 @@ def _database(text: bytes) -> int:
     return parse_integer(text, "DB is not an integer or out of range")
 
 
-def _everybody(caller: Client, other: Client) -> bool:
+def _match_all(caller: Client, other: Client) -> bool:
     return True
 
 
-def _all_but_me(caller: Client, other: Client) -> bool:
+def _match_others(caller: Client, other: Client) -> bool:
     return other is not caller
 
 
-def _skip_me(word: bytes) -> Test:
+def _skip_me(word: bytes) -> Predicate:
     if word.lower() not in (b"yes", b"no"):
         raise SyntaxError_
-    return _all_but_me if word.lower() == b"yes" else _everybody
+    return _match_others if word.lower() == b"yes" else _match_all
 
 
 def visible_clients(caller: Client) -> list[Client]:
@@ -112,46 +114,52 @@ def visible_clients(caller: Client) -> list[Client]:
 
 
 class ClientFilters(Options):
-    """CLIENT LIST's; each attribute is a test or None."""
+    """The filters of CLIENT LIST. Each attribute is a predicate, or None if the filter was not given."""
 
-    id: Test | None = option("ID", partial(_one_of, message="Invalid client ID"), None, takes=_ids)
-    not_id: Test | None = option("NOT-ID", partial(_one_of, negate=True), None, takes=_ids)
-    type: Test | None = option("TYPE", _same(client_type, parse_client_type), None)
-    not_type: Test | None = option("NOT-TYPE", _same(client_type, parse_client_type, negate=True), None)
-    address: Test | None = option("ADDR", _same(lambda other: other.peer, bytes), None)
-    not_address: Test | None = option("NOT-ADDR", _same(lambda other: other.peer, bytes, negate=True), None)
-    local: Test | None = option("LADDR", _same(local_address, bytes), None)
-    not_local: Test | None = option("NOT-LADDR", _same(local_address, bytes, negate=True), None)
-    host: Test | None = option("IP", _same(host_of, bytes), None)
-    not_host: Test | None = option("NOT-IP", _same(host_of, bytes, negate=True), None)
-    user: Test | None = option("USER", _OfUser, None)
-    not_user: Test | None = option("NOT-USER", partial(_OfUser, negate=True), None)
-    name: Test | None = option("NAME", _same(lambda other: other.name, bytes), None)
-    not_name: Test | None = option("NOT-NAME", _same(lambda other: other.name, bytes, negate=True), None)
-    library: Test | None = option("LIB-NAME", _same(lambda other: other.lib_name, bytes), None)
-    not_library: Test | None = option("NOT-LIB-NAME", _same(lambda other: other.lib_name, bytes, negate=True), None)
-    version: Test | None = option("LIB-VER", _same(lambda other: other.lib_version, bytes), None)
-    not_version: Test | None = option("NOT-LIB-VER", _same(lambda other: other.lib_version, bytes, negate=True), None)
-    database: Test | None = option("DB", _same(lambda other: other.db.index, _database), None)
-    not_database: Test | None = option("NOT-DB", _same(lambda other: other.db.index, _database, negate=True), None)
-    flags: Test | None = option("FLAGS", _flagged, None)
-    not_flags: Test | None = option("NOT-FLAGS", partial(_flagged, negate=True), None)
-    age: Test | None = option("MAXAGE", _at_least(age_seconds, "maxage"), None)
-    idle: Test | None = option("IDLE", _at_least(idle_seconds, "idle"), None)
-    skip_me: Test = option("SKIPME", _skip_me, _everybody)
+    id: Predicate | None = option("ID", partial(_one_of, message="Invalid client ID"), None, takes=_count_id_args)
+    not_id: Predicate | None = option("NOT-ID", partial(_one_of, negate=True), None, takes=_count_id_args)
+    type: Predicate | None = option("TYPE", _equals(client_type, parse_client_type), None)
+    not_type: Predicate | None = option("NOT-TYPE", _equals(client_type, parse_client_type, negate=True), None)
+    address: Predicate | None = option("ADDR", _equals(lambda other: other.peer, bytes), None)
+    not_address: Predicate | None = option("NOT-ADDR", _equals(lambda other: other.peer, bytes, negate=True), None)
+    local: Predicate | None = option("LADDR", _equals(local_address, bytes), None)
+    not_local: Predicate | None = option("NOT-LADDR", _equals(local_address, bytes, negate=True), None)
+    host: Predicate | None = option("IP", _equals(host_of, bytes), None)
+    not_host: Predicate | None = option("NOT-IP", _equals(host_of, bytes, negate=True), None)
+    user: Predicate | None = option("USER", _UserFilter, None)
+    not_user: Predicate | None = option("NOT-USER", partial(_UserFilter, negate=True), None)
+    name: Predicate | None = option("NAME", _equals(lambda other: other.name, bytes), None)
+    not_name: Predicate | None = option("NOT-NAME", _equals(lambda other: other.name, bytes, negate=True), None)
+    library: Predicate | None = option("LIB-NAME", _equals(lambda other: other.lib_name, bytes), None)
+    not_library: Predicate | None = option(
+        "NOT-LIB-NAME", _equals(lambda other: other.lib_name, bytes, negate=True), None
+    )
+    version: Predicate | None = option("LIB-VER", _equals(lambda other: other.lib_version, bytes), None)
+    not_version: Predicate | None = option(
+        "NOT-LIB-VER", _equals(lambda other: other.lib_version, bytes, negate=True), None
+    )
+    database: Predicate | None = option("DB", _equals(lambda other: other.db.index, _database), None)
+    not_database: Predicate | None = option(
+        "NOT-DB", _equals(lambda other: other.db.index, _database, negate=True), None
+    )
+    flags: Predicate | None = option("FLAGS", _has_flags, None)
+    not_flags: Predicate | None = option("NOT-FLAGS", partial(_has_flags, negate=True), None)
+    age: Predicate | None = option("MAXAGE", _at_least(age_seconds, "maxage"), None)
+    idle: Predicate | None = option("IDLE", _at_least(idle_seconds, "idle"), None)
+    skip_me: Predicate = option("SKIPME", _skip_me, _match_all)
 
     def chosen(self, caller: Client) -> list[Client]:
-        """chosen(caller) -> the connected clients that pass, in the order in which they came. O(n)."""
+        """Return the matching clients in connection order. O(clients)."""
         given = {"skip_me": self.skip_me, **vars(self)}
-        for test in given.values():
-            if isinstance(test, _OfUser):
-                test.check(caller)
+        for predicate in given.values():
+            if isinstance(predicate, _UserFilter):
+                predicate.check(caller)
         clients = visible_clients(caller)
-        return [other for other in clients if all(test(caller, other) for test in given.values())]
+        return [other for other in clients if all(predicate(caller, other) for predicate in given.values())]
 
 
 class KillFilters(ClientFilters):
-    """CLIENT KILL's, which spares the caller unless told otherwise."""
+    """The filters of CLIENT KILL, where SKIPME defaults to yes."""
 
-    id: Test | None = option("ID", _one_of, None, takes=_ids)
-    skip_me: Test = option("SKIPME", _skip_me, _all_but_me)
+    id: Predicate | None = option("ID", _one_of, None, takes=_count_id_args)
+    skip_me: Predicate = option("SKIPME", _skip_me, _match_others)

@@ -1,7 +1,6 @@
-"""The heaviest items of a stream in bounded memory: the Space-Saving algorithm (Metwally, Agrawal, El Abbadi, 2005).
+"""Find the heaviest items of a stream in bounded memory: Space-Saving (Metwally, Agrawal and El Abbadi, 2005).
 
-Law: an item whose weight is more than the total's share of one entry is there; what is said of an item is never more
-than it had.
+Every item that weighs more than `total / entries_max` is retained. Reported weights are lower bounds.
 """
 
 from __future__ import annotations
@@ -10,18 +9,18 @@ import heapq
 
 
 class HeavyHitters:
-    """`add(item, weight)`, `top(count)`. Holds `entries_max` items."""
+    """Tracks the approximate weights of up to `entries_max` items."""
 
     def __init__(self, entries_max: int) -> None:
         self._entries_max = entries_max
         self._weights: dict[bytes, list[int]] = {}
-        """Its weight, at most; and how much of that may have been that of the items in whose place it came."""
+        """For each item: an upper bound on its weight, and the part of that inherited from evicted items."""
         self._lightest: list[tuple[int, bytes]] = []
-        """A heap: each item with a weight that it had at some time."""
+        """A min-heap of (weight, item). The weights may be stale."""
         self.total = 0
 
     def add(self, item: bytes, weight: int) -> None:
-        """add(item, weight): it came once more. O(log entries), amortised."""
+        """Add `weight` to the item. Amortized O(log entries)."""
         self.total += weight
         known = self._weights.get(item)
         if known is not None:
@@ -32,18 +31,18 @@ class HeavyHitters:
         heapq.heappush(self._lightest, (inherited + weight, item))
 
     def _drop_lightest(self) -> int:
-        """The weight of the lightest item, which is gone."""
+        """Evict the lightest item and return its weight."""
         while True:
-            then, item = self._lightest[0]
-            now = self._weights[item][0]
-            if now == then:
+            heap_weight, item = self._lightest[0]
+            current = self._weights[item][0]
+            if current == heap_weight:
                 heapq.heappop(self._lightest)
                 del self._weights[item]
-                return now
-            heapq.heapreplace(self._lightest, (now, item))
+                return current
+            heapq.heapreplace(self._lightest, (current, item))
 
     def top(self, count: int) -> list[tuple[bytes, int]]:
-        """top(count) -> the heaviest items, each with the weight that it had at least. O(entries log entries)."""
+        """Return the heaviest items, each with a lower bound on its weight. O(entries log entries)."""
         certain = [(item, weight - inherited) for item, (weight, inherited) in self._weights.items()]
         found = heapq.nlargest(count, certain, key=lambda each: each[1])
         return [each for each in found if each[1]]

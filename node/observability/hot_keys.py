@@ -1,6 +1,6 @@
-"""HOTKEYS: which keys take the most processor time and network traffic (Redis 8.6: hotkeys.c).
+"""HOTKEYS: find the keys that use the most CPU time and network traffic (Redis 8.6: hotkeys.c).
 
-Law: a session's memory is bounded, whatever keys there are. While none runs, nothing is looked at.
+A session uses bounded memory. There is no overhead while none is active.
 """
 
 from __future__ import annotations
@@ -20,15 +20,18 @@ if TYPE_CHECKING:
     from ..clock import Clock
 
 ENTRIES_PER_KEY = 32
-"""So many keys are followed for each that is to be told, so that these are the right ones."""
+"""The number of keys tracked per reported key, which keeps the top results accurate."""
 
 KEY_MAX_BYTES = 4096
-"""Longer keys aren't followed."""
+"""Longer keys are not tracked."""
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What HOTKEYS START asks for. `duration_ms` 0: until STOP; `slots` None: all; one in `sample_ratio` commands."""
+    """The options of HOTKEYS START.
+
+    A `duration_ms` of 0 runs until STOP. `slots` is None for all slots. One in `sample_ratio` commands is sampled.
+    """
 
     cpu: bool
     net: bool
@@ -40,19 +43,18 @@ class Plan:
 
 @dataclass(slots=True)
 class Totals:
-    """Of some commands: nanoseconds and bytes."""
+    """The CPU time and network traffic of a group of commands."""
 
     cpu_ns: int = 0
     net_bytes: int = 0
 
     def add(self, cpu_ns: int, net_bytes: int) -> None:
-        """add(cpu_ns, net_bytes): one more command."""
         self.cpu_ns += cpu_ns
         self.net_bytes += net_bytes
 
 
 class HotKeys:
-    """One session. An observer of commands while `active`; its results stay."""
+    """A HOTKEYS session. It observes commands while `active` and keeps its results afterwards."""
 
     def __init__(self, plan: Plan, clock: Clock, rng: Random) -> None:
         self.plan = plan
@@ -61,52 +63,52 @@ class HotKeys:
         self.started_ms = clock.now_ms
         self.active = True
         self._ended_ms = 0
-        self._used_before_s = self._used_s()
-        self._used_after_s = (0.0, 0.0)
+        self._start_cpu_s = self._cpu_times_s()
+        self._end_cpu_s = (0.0, 0.0)
         self.by_cpu = HeavyHitters(plan.count * ENTRIES_PER_KEY)
         self.by_net = HeavyHitters(plan.count * ENTRIES_PER_KEY)
         self.all = Totals()
         self.selected = Totals()
         self.sampled = Totals()
-        self._served: Client | None = None
+        self._resumed: Client | None = None
 
     @staticmethod
-    def _used_s() -> tuple[float, float]:
+    def _cpu_times_s() -> tuple[float, float]:
         used = getrusage(RUSAGE_SELF)
         return used.ru_utime, used.ru_stime
 
     @property
     def duration_ms(self) -> int:
-        """duration_ms -> how long it has run."""
+        """How long the session has run."""
         return (self._clock.now_ms if self.active else self._ended_ms) - self.started_ms
 
     @property
     def is_due(self) -> bool:
-        """Whether its time is over."""
+        """Whether the session is active and has reached its duration."""
         return self.active and 0 < self.plan.duration_ms <= self.duration_ms
 
     @property
     def used_ms(self) -> tuple[int, int]:
-        """used_ms -> the process's time meanwhile: user's and system's."""
-        now = self._used_s() if self.active else self._used_after_s
-        user, system = (int((after - before) * 1000) for after, before in zip(now, self._used_before_s, strict=True))
+        """The process's user and system CPU time during the session."""
+        now = self._cpu_times_s() if self.active else self._end_cpu_s
+        user, system = (int((after - before) * 1000) for after, before in zip(now, self._start_cpu_s, strict=True))
         return user, system
 
     def stop(self) -> None:
-        """stop(): nothing is added any more."""
-        self._ended_ms, self._used_after_s = self._clock.now_ms, self._used_s()
+        """End the session."""
+        self._ended_ms, self._end_cpu_s = self._clock.now_ms, self._cpu_times_s()
         self.active = False
 
     def began(self, client: Client, command: Command, args: list[bytes]) -> None:
-        """A parked command that runs again was sent only once."""
-        self._served = client if client.blocked is not None else None
+        """Note whether this is a blocked command running again, so that its request is counted only once."""
+        self._resumed = client if client.blocked is not None else None
 
     def ended(self, client: Client, command: Command, args: list[bytes], took_ns: int, reply: bytes) -> None:
-        """A transaction's commands count one by one, a script as a whole."""
+        """Charge a command to its keys. Commands in a transaction count individually; a script counts as one."""
         keys = [args[at] for at in command.key_positions(args)]
         if not keys or client.flags & CLIENT_SCRIPT:
             return
-        net_bytes = len(reply) + (0 if client is self._served else request_bytes(args))
+        net_bytes = len(reply) + (0 if client is self._resumed else request_bytes(args))
         self.all.add(took_ns, net_bytes)
         plan = self.plan
         if plan.slots is not None and client.db.slot_of(keys[0]) not in plan.slots:

@@ -1,7 +1,6 @@
-"""MONITOR: clients that are sent every command as it runs (Redis: replicationFeedMonitors).
+"""MONITOR: stream commands to clients as they run (Redis: replicationFeedMonitors).
 
-Law: an administrator's commands aren't shown, and nothing secret is. The limits of a client's output bound what a
-monitor doesn't read.
+Admin commands are omitted and secrets are redacted. Output buffer limits apply to slow monitors.
 """
 
 from __future__ import annotations
@@ -20,23 +19,23 @@ _HIDDEN = frozenset({"admin", "skip_monitor"})
 
 
 class Monitors:
-    """The clients in MONITOR mode. An observer of commands while there are any."""
+    """The clients in MONITOR mode. Observes commands only while there are any."""
 
     def __init__(self, observation: Observation) -> None:
         self._observation = observation
         self._clients: dict[Client, None] = {}
-        self._served: Client | None = None
-        """Who was parked, and whose command runs again: it was shown before."""
+        self._resumed: Client | None = None
+        """The client whose blocked command is running again, and so has already been shown."""
 
     def add(self, client: Client) -> None:
-        """add(client): it is sent every command from now on."""
+        """Put the client in MONITOR mode."""
         if not self._clients:
             self._observation.watch(self)
         self._clients[client] = None
         client.flags |= CLIENT_MONITOR
 
     def remove(self, client: Client) -> None:
-        """remove(client): no longer; also if it never was."""
+        """Take the client out of MONITOR mode, if it is in it."""
         if client in self._clients:
             del self._clients[client]
             client.flags &= ~CLIENT_MONITOR
@@ -44,14 +43,14 @@ class Monitors:
                 self._observation.unwatch(self)
 
     def began(self, client: Client, command: Command, args: list[bytes]) -> None:
-        """A script is shown before its calls."""
-        self._served = client if client.blocked is not None else None
+        """Show a script before the commands that it calls."""
+        self._resumed = client if client.blocked is not None else None
         if "skip_monitor" in command.flags:
             self._show(client, command, args)
 
     def ended(self, client: Client, command: Command, args: list[bytes], took_ns: int, reply: bytes) -> None:
-        """Anything else is shown when it has run: EXEC after the transaction's commands."""
-        if client is not self._served and _HIDDEN.isdisjoint(command.flags):
+        """Show other commands after they run, so that EXEC follows the transaction's commands."""
+        if client is not self._resumed and _HIDDEN.isdisjoint(command.flags):
             self._show(client, command, args)
 
     def _show(self, client: Client, command: Command, args: list[bytes]) -> None:
@@ -60,14 +59,14 @@ class Monitors:
             return
         seconds, microseconds = divmod(server.clock.present_us(), 1_000_000)
         words = b" ".join(map(quote, redacted(command, args)))
-        line = b"+%d.%06d [%d %b] %b\r\n" % (seconds, microseconds, client.db.index, _place(client), words)
+        line = b"+%d.%06d [%d %b] %b\r\n" % (seconds, microseconds, client.db.index, _origin(client), words)
         for monitor in [*self._clients]:
             if monitor.frontend is None:  # A gateway client monitors every node through its upstream connections.
                 monitor.push(line)
 
 
-def _place(client: Client) -> bytes:
-    """Where a command came from: an address, `unix:path` or `lua`."""
+def _origin(client: Client) -> bytes:
+    """Return the source of a command: an address, `unix:path` or `lua`."""
     if client.flags & CLIENT_SCRIPT:
         return b"lua"
     return b"unix:" + client.peer.removesuffix(b":0") if client.peer.startswith(b"/") else client.peer

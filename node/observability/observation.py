@@ -1,7 +1,7 @@
-"""What the server remembers of the commands that ran, and who watches them.
+"""Command logs, the latency monitor and per-command observers.
 
-Law: what is off costs nothing. The dispatcher compares a command's time and its reply's size with one limit each; only
-what exceeds it comes here. Who wants to see every command closes a gate by `watch`, which sends them on the slow path.
+Disabled features cost nothing: the dispatcher compares a command's duration and reply size with one threshold each and
+calls this module only when one is exceeded. Registering an observer with `watch` sends all commands down the slow path.
 """
 
 from __future__ import annotations
@@ -27,19 +27,18 @@ if TYPE_CHECKING:
 
 _OBSERVERS_RANK = 0
 HOT_SLOTS_SHOWN = 3
-SEEN_ARRIVING_BYTES = 1 << 15
-"""A request of so much is noticed as it comes in, in several reads (Connection). To know smaller ones takes a look at
-every command."""
+MULTI_READ_REQUEST_BYTES = 1 << 15
+"""Requests of this size take several reads, so the connection reports them. Smaller ones need an observer."""
 
 
-def asker(client: Client) -> Client:
-    """asker(client) -> whose command it is: for a script's calls, the client that runs the script."""
+def originating_client(client: Client) -> Client:
+    """Return the client responsible for a command. For a script's calls, that is the script's caller."""
     running = client.server.scripting.running if client.flags & CLIENT_SCRIPT else None
     return running.caller or client if running is not None else client
 
 
 class _RequestSizes:
-    """Watches every command for requests that are not large enough to be noticed as they come in."""
+    """An observer that logs large requests when the threshold is too low for the connection to detect them."""
 
     def __init__(self, observation: Observation) -> None:
         self._observation = observation
@@ -48,14 +47,13 @@ class _RequestSizes:
         return None
 
     def ended(self, client: Client, command: Command, args: list[bytes], took_ns: int, reply: bytes) -> None:
-        """A script's calls are no requests; a parked command is one when it ends."""
+        """Log the request, unless it is a script's call or is still blocked."""
         if not client.flags & CLIENT_SCRIPT and (reply or client.blocked is None):
             self._observation.log_request(client, command, args)
 
 
 class Observation:
-    """`slow`, `large_requests`, `large_replies`: the command logs; `latency`: the latency monitor; `monitors`: who sent
-    MONITOR."""
+    """Owns the command logs, the latency monitor and the command observers."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
@@ -68,7 +66,7 @@ class Observation:
         self.recorder = Recorder(self)
         self.slot_stats = SlotStats()
         self.hot_keys: HotKeys | None = None
-        """The session of HOTKEYS, which may have ended."""
+        """The current or most recent HOTKEYS session."""
         self._request_sizes = _RequestSizes(self)
         for name in (
             *("slowlog-log-slower-than", "latency-monitor-threshold", "commandlog-reply-larger-than"),
@@ -77,17 +75,17 @@ class Observation:
             config.on_change(name, self._set_limits)
         config.on_change("commandlog-request-larger-than", self._watch_requests)
         config.on_change("cluster-slot-stats-enabled", self._watch_slots)
-        config.on_change("latency-tracking", self.forget_latencies)
-        server.info.on_reset += [self.forget_latencies, self.slot_stats.reset]
+        config.on_change("latency-tracking", self.reset_latencies)
+        server.info.on_reset += [self.reset_latencies, self.slot_stats.reset]
         server.info.contribute("stats", lambda: {"slowlog_len": len(self.slow)})
         server.info.contribute("cluster", self._hot_slots)
         self._set_limits()
         self._watch_requests()
         self._watch_slots()
-        self.forget_latencies()
+        self.reset_latencies()
 
     def _set_limits(self) -> None:
-        """The logs' lengths, and what the dispatcher compares with: the slow log's limit or the latency monitor's."""
+        """Apply the configured log lengths and the dispatcher's duration and reply-size thresholds."""
         config, dispatcher = self._config, self._server.dispatcher
         slow_us, monitor_ms = config.slowlog_log_slower_than, config.latency_monitor_threshold
         dispatcher.slow_ns = min(
@@ -102,7 +100,7 @@ class Observation:
 
     def _watch_requests(self) -> None:
         self.unwatch(self._request_sizes)
-        if 0 <= self._config.commandlog_request_larger_than < SEEN_ARRIVING_BYTES:
+        if 0 <= self._config.commandlog_request_larger_than < MULTI_READ_REQUEST_BYTES:
             self.watch(self._request_sizes)
 
     def _watch_slots(self) -> None:
@@ -110,8 +108,8 @@ class Observation:
         if self._config.cluster_enabled and self._config.cluster_slot_stats_enabled:
             self.watch(self.slot_stats)
 
-    def forget_latencies(self) -> None:
-        """forget_latencies(): the commands' histograms start anew, if latency-tracking is on."""
+    def reset_latencies(self) -> None:
+        """Reset the per-command latency histograms, or disable them if latency-tracking is off."""
         latencies = None if self._config.latency_tracking else UNTRACKED
         for command in self._server.dispatcher.table.original.values():
             command.latencies = latencies
@@ -119,7 +117,7 @@ class Observation:
     def log_slow_command(
         self, client: Client, command: Command, args: list[bytes], took_ns: int, reply_bytes: int
     ) -> None:
-        """log_slow_command(client, command, args, took_ns, reply_bytes): that took long, or has a large reply."""
+        """Record a command that exceeded the duration or reply-size threshold."""
         config = self._config
         self.latency.add("fast-command" if "fast" in command.flags else "command", took_ns)
         took_us = took_ns // 1000
@@ -129,8 +127,8 @@ class Observation:
             self._log(self.large_replies, client, command, args, reply_bytes)
 
     def on_large_request(self, client: Client, args: list[bytes]) -> None:
-        """on_large_request(client, args): a request that took several reads is whole. O(arguments)."""
-        if self._config.commandlog_request_larger_than >= SEEN_ARRIVING_BYTES:
+        """Log a complete request that took several reads, if it exceeds the threshold. O(arguments)."""
+        if self._config.commandlog_request_larger_than >= MULTI_READ_REQUEST_BYTES:
             try:
                 command = self._server.dispatcher.table.resolve(args)
             except CommandError:
@@ -138,32 +136,32 @@ class Observation:
             self.log_request(client, command, args)
 
     def log_request(self, client: Client, command: Command, args: list[bytes]) -> None:
-        """log_request(client, command, args): it is logged if it is large. O(arguments)."""
+        """Log a request if it exceeds the size threshold. O(arguments)."""
         size = request_bytes(args)
         if size >= self._config.commandlog_request_larger_than:
             self._log(self.large_requests, client, command, args, size)
 
     def _log(self, log: CommandLog, client: Client, command: Command, args: list[bytes], value: int) -> None:
         if "skip_slowlog" not in command.flags:
-            who = asker(client)
+            caller = originating_client(client)
             now_s = self._server.clock.present_us() // 1_000_000
-            log.add(now_s, value, redacted(command, args), who.peer, who.name)
+            log.add(now_s, value, redacted(command, args), caller.peer, caller.name)
 
     def _hot_slots(self) -> dict[str, object]:
-        """The slots whose commands took the most processor time: `866=1200,12=7`, in microseconds."""
+        """Return the INFO field for the slots with the most CPU time, in microseconds: `866=1200,12=7`."""
         hottest = self.slot_stats.hottest(HOT_SLOTS_SHOWN)
         shown = ",".join(f"{slot}={cost.cpu_ns // 1000}" for slot, cost in hottest)
         return {"cluster_hot_slots": shown} if shown else {}
 
     # -- HOTKEYS
 
-    def follow_keys(self, session: HotKeys) -> None:
-        """follow_keys(session): it takes the place of one that has ended."""
+    def start_hot_keys(self, session: HotKeys) -> None:
+        """Start a HOTKEYS session, replacing the previous one, which must have ended."""
         self.hot_keys = session
         self.watch(session)
 
-    def stop_following_keys(self) -> bool:
-        """stop_following_keys() -> whether a session was under way. Its results stay."""
+    def stop_hot_keys(self) -> bool:
+        """Stop the HOTKEYS session, keeping its results. Return whether one was active."""
         if self.hot_keys is None or not self.hot_keys.active:
             return False
         self.hot_keys.stop()
@@ -172,16 +170,16 @@ class Observation:
 
     def cron(self) -> None:
         if self.hot_keys is not None and self.hot_keys.is_due:
-            self.stop_following_keys()
+            self.stop_hot_keys()
 
-    # -- who watches every command
+    # -- Command observers
 
     def watch(self, observer: Observer) -> None:
-        """watch(observer): it is told of every command from now on."""
+        """Notify `observer` of every command."""
         self._observe((*self._server.dispatcher.observers, observer))
 
     def unwatch(self, observer: Observer) -> None:
-        """unwatch(observer): no longer. Nothing happens if it wasn't told."""
+        """Stop notifying `observer`, if it is registered."""
         self._observe(tuple(each for each in self._server.dispatcher.observers if each is not observer))
 
     def _observe(self, observers: tuple[Observer, ...]) -> None:

@@ -1,7 +1,4 @@
-"""The last commands that applications sent, for tests that ask what an application did.
-
-Law: what clients and tools ask about the server itself isn't shown, and nothing secret is.
-"""
+"""Record the latest data commands, so that an application's tests can check what it sent. Secrets are redacted."""
 
 from __future__ import annotations
 
@@ -10,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from ..dispatch.command import Command
 from ..networking.client import CLIENT_REPLICA, CLIENT_SCRIPT, CLIENT_TRUSTED, Client
-from .command_log import shortened
+from .command_log import truncate_args
 from .secrets import redacted
 
 if TYPE_CHECKING:
@@ -18,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class Recorder:
-    """record(1000, client) begins; `entries` are (Unix microseconds, arguments), the oldest first."""
+    """Records commands in `entries` as (Unix microseconds, arguments), oldest first."""
 
     def __init__(self, observation: Observation) -> None:
         self._observation = observation
@@ -26,7 +23,7 @@ class Recorder:
         self.entries: deque[tuple[int, list[bytes]]] = deque(maxlen=0)
 
     def record(self, entries_max: int, listener: Client) -> None:
-        """record(1000, client): begin anew, and keep so many of what others than this client send; 0: none."""
+        """Start over, keeping the last `entries_max` commands of clients other than `listener`. 0 stops recording."""
         self._listener = listener if entries_max else None
         self._observation.unwatch(self)
         self.entries = deque(maxlen=entries_max)
@@ -37,9 +34,9 @@ class Recorder:
         if client is self._listener:
             return
         if client.flags & (CLIENT_SCRIPT | CLIENT_TRUSTED | CLIENT_REPLICA) or client.blocked is not None:
-            return  # a script's calls, other nodes' streams, and a command that runs again
+            return  # Skip script calls, traffic between nodes and blocked commands that run again.
         if command.is_data_command:
-            self.entries.append((client.server.clock.present_us(), shortened(redacted(command, args))))
+            self.entries.append((client.server.clock.present_us(), truncate_args(redacted(command, args))))
 
     def ended(self, client: Client, command: Command, args: list[bytes], took_ns: int, reply: bytes) -> None:
         return None

@@ -1,7 +1,4 @@
-"""Which arguments of a command are secret: the one place that MONITOR and the command logs ask.
-
-Law: rather too much is hidden than too little; a command may be shown whole only if it isn't named here.
-"""
+"""Redact secret arguments for MONITOR and the command logs. When in doubt, redact too much."""
 
 from __future__ import annotations
 
@@ -17,26 +14,26 @@ if TYPE_CHECKING:
 REDACTED = b"(redacted)"
 _SENSITIVE = frozenset(name.encode() for name, found in by_name().items() if Flags.SENSITIVE in found.flags)
 
-Places = Callable[[list[bytes]], Iterable[int]]
+SecretFinder = Callable[[list[bytes]], Iterable[int]]
 
 
-def _all_from(first: int) -> Places:
+def _all_from(first: int) -> SecretFinder:
     return lambda args: range(first, len(args))
 
 
-def _after_login_word(first: int, words: dict[bytes, int]) -> Places:
+def _after_login_word(first: int, words: dict[bytes, int]) -> SecretFinder:
     def find(args: list[bytes]) -> Iterable[int]:
-        for at in range(first, len(args)):
-            yield from range(at + 1, min(at + 1 + words.get(args[at].upper(), 0), len(args)))
+        for index in range(first, len(args)):
+            yield from range(index + 1, min(index + 1 + words.get(args[index].upper(), 0), len(args)))
 
     return find
 
 
 def _sensitive_values(args: list[bytes]) -> Iterable[int]:
-    return [at + 1 for at in range(2, len(args) - 1, 2) if args[at].lower() in _SENSITIVE]
+    return [index + 1 for index in range(2, len(args) - 1, 2) if args[index].lower() in _SENSITIVE]
 
 
-_PLACES: dict[str, Places] = {
+_SECRET_FINDERS: dict[str, SecretFinder] = {
     "acl|dryrun": _all_from(4),
     "acl|setuser": _all_from(2),
     "auth": _all_from(1),
@@ -48,9 +45,9 @@ _PLACES: dict[str, Places] = {
 
 
 def redacted(command: Command, args: list[bytes]) -> list[bytes]:
-    """redacted(command, args) -> the same arguments with REDACTED in the place of what is secret. O(arguments)."""
-    find = _PLACES.get(command.full_name)
+    """Return the arguments with secrets replaced by REDACTED. O(arguments)."""
+    find = _SECRET_FINDERS.get(command.full_name)
     if find is None:
         return args
     secret = {*find(args)}
-    return [REDACTED if at in secret else arg for at, arg in enumerate(args)]
+    return [REDACTED if index in secret else arg for index, arg in enumerate(args)]

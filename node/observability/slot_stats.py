@@ -1,7 +1,6 @@
-"""What the commands on each hash slot cost, for CLUSTER SLOT-STATS (Valkey: cluster_slot_stats.c).
+"""Per-slot CPU time and network traffic, for CLUSTER SLOT-STATS (Valkey: cluster_slot_stats.c).
 
-Law: a command counts for a slot if all of its keys are there, with those of its transaction or script; nothing is
-shared out among several. Only slots that were used take memory.
+A command, transaction or script is counted only if all its keys are in one slot. Unused slots take no memory.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ _MULTI_BYTES = request_bytes([b"MULTI"])
 
 @dataclass(slots=True)
 class SlotCost:
-    """What one slot's commands took."""
+    """The total cost of one slot's commands."""
 
     cpu_ns: int = 0
     input_bytes: int = 0
@@ -27,28 +26,28 @@ class SlotCost:
 
 
 class SlotStats:
-    """`costs` by slot. An observer of commands while cluster-slot-stats-enabled is yes."""
+    """Costs by slot. Observes commands while cluster-slot-stats-enabled is on."""
 
     def __init__(self) -> None:
         self.costs: dict[int, SlotCost] = {}
-        self._under_way = 0
-        """How many commands have begun and not ended: a transaction or script, and one of its commands."""
+        self._depth = 0
+        """The nesting depth: 2 for a command inside a transaction or script."""
         self._inner_slots: set[int] = set()
         self._inner_bytes = 0
-        """Of the commands that a transaction or script has run so far."""
-        self._served: Client | None = None
+        """The request bytes of the nested commands so far."""
+        self._resumed: Client | None = None
 
     def began(self, client: Client, command: Command, args: list[bytes]) -> None:
-        """A parked command that runs again was sent only once."""
-        self._served = client if client.blocked is not None else None
-        self._under_way += 1
+        """Note whether this is a blocked command running again, so that its request is counted only once."""
+        self._resumed = client if client.blocked is not None else None
+        self._depth += 1
 
     def ended(self, client: Client, command: Command, args: list[bytes], took_ns: int, reply: bytes) -> None:
-        """What EXEC or a script runs counts as a part of it."""
+        """Charge a command to its slot. Nested commands count as part of their EXEC or script."""
         slots = {client.db.slot_of(args[at]) for at in command.key_positions(args)}
-        sent_bytes = 0 if client is self._served or client.flags & CLIENT_SCRIPT else request_bytes(args)
-        self._under_way -= 1
-        if self._under_way:
+        sent_bytes = 0 if client is self._resumed or client.flags & CLIENT_SCRIPT else request_bytes(args)
+        self._depth -= 1
+        if self._depth:
             self._inner_slots |= slots
             self._inner_bytes += sent_bytes
             return
@@ -62,14 +61,14 @@ class SlotStats:
             cost.output_bytes += len(reply)
 
     def hottest(self, count: int) -> list[tuple[int, SlotCost]]:
-        """hottest(3) -> the slots that took the most processor time. O(slots that were used)."""
+        """Return the `count` slots with the most CPU time. O(used slots)."""
         return nlargest(count, self.costs.items(), key=lambda item: item[1].cpu_ns)
 
     def keep(self, slots: Iterable[int]) -> None:
-        """keep(slots): what others are charged with is forgotten; this node doesn't have them any more."""
+        """Discard the statistics of all slots except `slots`."""
         kept = set(slots)
         self.costs = {slot: cost for slot, cost in self.costs.items() if slot in kept}
 
     def reset(self) -> None:
-        """reset(): CONFIG RESETSTAT."""
+        """Discard all statistics (CONFIG RESETSTAT)."""
         self.costs.clear()

@@ -1,1 +1,1 @@
-"""The RDB codec, saving and loading (Redis: rdb.c): the snapshot of a node on disk and on the wire."""
+"""Persistence: RDB snapshots, the append-only file and loading at startup (Redis: rdb.c, aof.c)."""

@@ -1,7 +1,7 @@
-"""A forked child that works on a frozen copy of the keyspace and reports through a pipe.
+"""Fork a child that works on a copy-on-write view of the keyspace and reports through a pipe.
 
-Laws: the child touches neither Trio nor the reactor, keeps no descriptor but those it was given, and leaves
-by `os._exit`; the parent learns of its end from the pipe, whatever killed it, and reaps it then.
+The child never uses Trio or the reactor, closes inherited descriptors that it does not need, and exits with `os._exit`.
+The parent reaps the child when the pipe closes, regardless of how the child died.
 """
 
 from __future__ import annotations
@@ -19,18 +19,22 @@ from ..networking.reactor import Reactor
 from ..process.logging import log_descriptors
 
 KILL_SIGNAL = signal.SIGUSR1
-"""Ends a child on purpose: it then counts as neither a success nor a failure (Redis: killRDBChild)."""
+"""Cancels a child. The result counts as neither success nor failure (Redis: killRDBChild)."""
 REPORT_MAX_BYTES = 4096
 _READ_BYTES = 65536
 
 Report = Callable[[int], None]
-"""Called by the child's work with the number of keys done so far."""
+"""Called in the child with the number of keys processed so far."""
 
 
 class Child:
-    """A running child. `on_end(child)` is called once; then `error` is None, or what went wrong.
+    """A running child process. `on_end(child)` is called once, after it exits.
 
-    `killed` is whether it was ended with `kill`. `cow_bytes` and `keys_done` are what it reported last.
+    Attributes:
+        error: Why the child failed, or None.
+        killed: Whether it was cancelled with `kill`.
+        cow_bytes: Copy-on-write memory at the last progress report.
+        keys_done: Keys processed at the last progress report.
     """
 
     def __init__(self, reactor: Reactor, pid: int, fd: int, fork_us: int, on_end: Callable[[Child], None]) -> None:
@@ -54,7 +58,7 @@ class Child:
         *lines, rest = (self._report + data).split(b"\n")
         self._report = rest[-REPORT_MAX_BYTES:]
         for line in lines:
-            self._take(line)
+            self._parse_report(line)
         if not data:
             self._reap()
 
@@ -65,7 +69,7 @@ class Child:
         os.kill(self.pid, signal.SIGKILL)
         self._reap()
 
-    def _take(self, line: bytes) -> None:
+    def _parse_report(self, line: bytes) -> None:
         word, _, rest = line.partition(b" ")
         if word == b"error":
             self.error = rest.decode("utf-8", "replace")
@@ -75,12 +79,12 @@ class Child:
             self.cow_bytes = int(cow)
 
     def kill(self) -> None:
-        """kill(): end it; `on_end` is called when it is gone."""
+        """Cancel the child. `on_end` is called after it exits."""
         with contextlib.suppress(ProcessLookupError):
             os.kill(self.pid, KILL_SIGNAL)
 
     def wait(self) -> None:
-        """wait(): block until it has ended, and call `on_end`. After `kill`, or where blocking is right."""
+        """Block until the child exits, then call `on_end`."""
         os.set_blocking(self._fd, True)
         while self._fd >= 0:
             self.on_readable()
@@ -102,15 +106,18 @@ class Child:
 def fork(
     reactor: Reactor, work: Callable[[Report], None], on_end: Callable[[Child], None], keep: Iterable[int] = ()
 ) -> Child:
-    """fork(reactor, work, on_end, keep=[fd]) -> the child, which runs `work` and ends. Raises OSError.
+    """Run `work` in a forked child. An exception in `work` becomes the child's `error`.
 
-    `work` sees the process as it is now. An exception in it is the child's error.
+    The descriptors in `keep` stay open in the child.
+
+    Raises:
+        OSError: If the fork fails.
     """
     read_fd, write_fd = os.pipe()
     started_ns = perf_counter_ns()
     try:
         with warnings.catch_warnings():
-            # Python warns of threads here; the child starts none and takes no lock that one may hold.
+            # Python warns about forking with threads. The child starts none and takes no lock that one may hold.
             warnings.simplefilter("ignore", DeprecationWarning)
             pid = os.fork()
     except OSError:
@@ -128,14 +135,14 @@ def fork(
 def _run_child(work: Callable[[Report], None], report_fd: int, keep: set[int]) -> None:
     status = 1
     try:
-        gc.disable()  # a collection would write to every object, and so copy every page
+        gc.disable()  # A collection would write to every object and so copy every page.
         signal.set_wakeup_fd(-1)
         signal.signal(signal.SIGINT, signal.SIG_IGN)
         for number in (signal.SIGTERM, KILL_SIGNAL):
             signal.signal(number, signal.SIG_DFL)
         signal.signal(signal.SIGPIPE, signal.SIG_IGN)
-        faulthandler.disable()  # its file is closed now, and the next one opened gets the same number
-        _close_others(keep | log_descriptors())
+        faulthandler.disable()  # Its descriptor is about to be closed, and the number may be reused.
+        _close_all_except(keep | log_descriptors())
 
         def report(keys_done: int) -> None:
             os.write(report_fd, b"progress %d %d\n" % (keys_done, private_dirty_bytes()))
@@ -150,19 +157,19 @@ def _run_child(work: Callable[[Report], None], report_fd: int, keep: set[int]) -
         os._exit(status)
 
 
-def _close_others(keep: set[int]) -> None:
-    """Close inherited sockets: a client that the parent closes must see that before this child ends."""
+def _close_all_except(keep: set[int]) -> None:
+    """Close inherited descriptors, so that the child does not hold connections open after the parent closes them."""
     try:
-        opened = {int(name) for name in os.listdir("/proc/self/fd")}
+        open_fds = {int(name) for name in os.listdir("/proc/self/fd")}
     except OSError:
-        opened = set(range(os.sysconf("SC_OPEN_MAX")))
-    for fd in opened - keep - {0, 1, 2}:
+        open_fds = set(range(os.sysconf("SC_OPEN_MAX")))
+    for fd in open_fds - keep - {0, 1, 2}:
         with contextlib.suppress(OSError):
             os.close(fd)
 
 
 def private_dirty_bytes() -> int:
-    """private_dirty_bytes() -> memory of this process that it shares with no other; 0 if unknown."""
+    """Return the size of this process's private dirty pages, or 0 if it is unknown."""
     try:
         with open("/proc/self/smaps_rollup", "rb") as smaps:
             return sum(int(line.split()[1]) for line in smaps if line.startswith(b"Private_Dirty:")) * 1024

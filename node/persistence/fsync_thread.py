@@ -1,6 +1,6 @@
-"""A thread for what the disk may keep waiting: fsync, and writes while one is under way.
+"""A background thread for disk operations that may block, such as fsync.
 
-Law: the thread runs one job at a time, in order; a job touches descriptors and bytes, never the node's state.
+Jobs run one at a time, in order. They may use descriptors and bytes, but never server state.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from threading import Lock, Thread
 
 
 class DiskJob:
-    """What `Disk.begin` began: `done`, and then `error` if it raised one."""
+    """A job submitted with `Disk.begin`. Once it is `done`, `error` holds its exception, if any."""
 
     __slots__ = ("_finished", "_work", "error")
 
@@ -23,11 +23,10 @@ class DiskJob:
 
     @property
     def done(self) -> bool:
-        """Whether it has ended."""
         return not self._finished.locked()
 
     def run(self) -> None:
-        """run(): the thread's part."""
+        """Run the job. Called on the disk thread."""
         try:
             self._work()
         except Exception as error:
@@ -42,14 +41,14 @@ class DiskJob:
 
 
 class Disk:
-    """begin(work) -> a `DiskJob` that the thread works on; the thread exists from the first one on, until `close`."""
+    """Runs jobs on a thread that starts with the first job and stops at `close`."""
 
     def __init__(self) -> None:
         self._jobs: SimpleQueue[DiskJob | None] = SimpleQueue()
         self._thread: Thread | None = None
 
     def begin(self, work: Callable[[], object]) -> DiskJob:
-        """begin(work) -> its job."""
+        """Queue `work` and return its job."""
         if self._thread is None:
             self._thread = Thread(target=self._run, name="disk", daemon=True)
             self._thread.start()
@@ -62,7 +61,7 @@ class Disk:
             job.run()
 
     def close(self) -> None:
-        """close(): the thread ends after its last job."""
+        """Wait for the queued jobs and stop the thread."""
         if self._thread is not None:
             self._jobs.put(None)
             self._thread.join()

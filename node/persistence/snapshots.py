@@ -1,7 +1,7 @@
-"""RDB files of a node: SAVE and BGSAVE, save points, the one child that works, and what INFO says of them.
+"""RDB snapshots: SAVE, BGSAVE, save points, forked children and their INFO fields.
 
-Laws: at most one child at a time; the RDB file is replaced only by a complete one; while the last background
-save failed, a node that is configured to save refuses writes (stop-writes-on-bgsave-error).
+At most one child saves, rewrites the AOF or serves a full sync at a time. The RDB file is only replaced by a complete
+one. With stop-writes-on-bgsave-error and save points, writes are rejected from a failed BGSAVE until a save succeeds.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from ..errors import CommandError
 from ..files import temporary_rdb_path, write_all, write_snapshot_file
 from ..networking.client import CLIENT_PRIMARY, Client
 from ..process import oom_score
-from ..process.affinity import run_on
+from ..process.affinity import set_cpu_affinity
 from ..process.logging import CHILD, set_role
 from ..process.memory import used_bytes
 from .fork import Child, Report, fork
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("pyredis")
 
 BGSAVE_RETRY_DELAY_MS: Final = 5000
-"""After a failed background save, the next automatic one waits so long (Redis: CONFIG_BGSAVE_RETRY_DELAY)."""
+"""Delay before the next automatic save after a failed one (Redis: CONFIG_BGSAVE_RETRY_DELAY)."""
 REPORT_INTERVAL_NS: Final = 1_000_000_000
 _DISK_ERROR_RANK: Final = 30
 _MISCONF = CommandError(
@@ -45,16 +45,16 @@ _MISCONF = CommandError(
     "RDB error.",
     "MISCONF",
 )
-Ended = Callable[[bool], None]
-"""Told once whether the child's work succeeded."""
+EndCallback = Callable[[bool], None]
+"""Called once with whether the child succeeded."""
 
 
 class ChildActiveError(OSError):
-    """A child is working already; there is one at a time."""
+    """Another persistence child is already running."""
 
 
 class Persistence:
-    """`save()`, `bgsave()`, `fork()`; `info()` for INFO's persistence section."""
+    """Writes RDB snapshots and manages the forked children."""
 
     def __init__(self, server: Server) -> None:
         self.server = server
@@ -68,30 +68,30 @@ class Persistence:
         self.last_fork_us = 0
         self.forks = 0
         self.more_aux: Callable[[], dict[bytes, bytes]] = dict
-        """What else a snapshot says about itself, in AUX fields of our own, which redis-server passes over."""
+        """Returns additional AUX fields for snapshots. Redis ignores fields that it does not know."""
         self.scheduled = False
-        """BGSAVE SCHEDULE: one is due as soon as no child is working."""
+        """Whether a background save starts as soon as no child is running (BGSAVE SCHEDULE)."""
         self._saved_dirty = server.keyspace.dirty
         self._dirty_at_fork = 0
         self._child_keys = 0
         self._child_started_ms = 0
         self._last_try_ms = 0
         for name in ("save", "stop-writes-on-bgsave-error"):
-            server.config.on_change(name, self.update_gate)
-        server.config.on_change("rdbcompression", self._choose_compression)
-        self._choose_compression()
+            server.config.on_change(name, self._update_admission_check)
+        server.config.on_change("rdbcompression", self._configure_compression)
+        self._configure_compression()
 
-    def _choose_compression(self) -> None:
+    def _configure_compression(self) -> None:
         lzf.enable(self.server.config.rdbcompression)
 
     @property
     def rdb_path(self) -> Path:
-        """Where the RDB file is: `dbfilename` in the working directory, which is `dir`."""
+        """The path of the RDB file, relative to the working directory (`dir`)."""
         return Path(self.server.config.dbfilename)
 
     @property
     def child_active(self) -> bool:
-        """Whether a forked child is working."""
+        """Whether a child is running for a save, an AOF rewrite or a full sync."""
         return self.child is not None
 
     @property
@@ -104,10 +104,10 @@ class Persistence:
         """Changes since the last save (rdb_changes_since_last_save)."""
         return self.server.keyspace.dirty - self._saved_dirty
 
-    # -- snapshots
+    # -- Snapshots
 
     def snapshot_without_keys(self, *, with_functions: bool) -> bytes:
-        """snapshot_without_keys(with_functions=True) -> an RDB file of the libraries alone, or of nothing."""
+        """Return an RDB file that is empty or contains only the function libraries."""
         return b"".join(self.snapshot(slots=(), with_functions=with_functions))
 
     def snapshot(
@@ -118,11 +118,11 @@ class Persistence:
         with_functions: bool = True,
         more_aux: Mapping[bytes, bytes] = MappingProxyType({}),
     ) -> Iterator[bytes]:
-        """snapshot() -> the chunks of an RDB file of the data set as of now, with the history that it belongs to."""
+        """Return the chunks of an RDB file of the current dataset, including its replication ID and offset."""
         replication = self.server.replication
         link = replication.link
         has_history = link is not None or replication.primary.backlog is not None
-        # A replica's stream goes on in the database that its primary has selected last.
+        # A replica's stream continues in the database that its primary selected last.
         database = link.client.db.index if link is not None else self.server.journal.database
         aux = (
             aux_fields(
@@ -143,7 +143,7 @@ class Persistence:
         )
 
     def save(self) -> bool:
-        """save() -> whether the RDB file was written, here and now (SAVE). Blocks. O(data)."""
+        """Write the RDB file in the foreground (SAVE) and return whether that succeeded. O(data)."""
         self.saves += 1
         try:
             fsync = self.server.config.rdb_save_incremental_fsync
@@ -152,71 +152,80 @@ class Persistence:
             log.warning("Failed saving the DB: %s", error)
             return False
         log.info("DB saved on disk")
-        self._saved(self.server.keyspace.dirty)
+        self._record_success(self.server.keyspace.dirty)
         return True
 
-    def _saved(self, dirty: int) -> None:
+    def _record_success(self, dirty: int) -> None:
         self._saved_dirty = dirty
         self.last_save_ms = self.server.clock.now_ms
         self.last_save_ok = True
-        self.update_gate()
+        self._update_admission_check()
 
-    def bgsave(self, on_end: Ended = lambda ok: None) -> None:
-        """bgsave(on_end) begins to write the RDB file in a child. Raises OSError, also if a child is active."""
+    def bgsave(self, on_end: EndCallback = lambda ok: None) -> None:
+        """Start writing the RDB file in a child.
+
+        Raises:
+            OSError: If the fork fails or a child is already running.
+        """
         path, fsync = self.rdb_path, self.server.config.rdb_save_incremental_fsync
 
         def work(report: Report) -> None:
-            write_snapshot_file(path, self.reported(self.snapshot, report), incremental_fsync=fsync)
+            write_snapshot_file(path, self.with_progress(self.snapshot, report), incremental_fsync=fsync)
 
-        def ended(child: Child) -> None:
-            self._save_ended(child)
+        def on_exit(child: Child) -> None:
+            self._on_save_exit(child)
             on_end(child.error is None)
 
         if self.child is None:
             self._last_try_ms = self.server.clock.now_ms
             self._dirty_at_fork = self.server.keyspace.dirty
         try:
-            self.fork("pyredis-rdb-bgsave", work, ended)
+            self.fork("pyredis-rdb-bgsave", work, on_exit)
         except ChildActiveError:
             raise
         except OSError as error:
             log.warning("Can't save in background: fork: %s", error.strerror)
-            self._failed()
+            self._record_failure()
             raise
         assert self.child is not None
         log.info("Background saving started by pid %d", self.child.pid)
 
-    def fork_to_pipe(self, write_fd: int, on_end: Ended = lambda ok: None) -> None:
-        """fork_to_pipe(fd, on_end): a child writes the snapshot to a blocking descriptor. Raises OSError.
+    def fork_to_pipe(self, write_fd: int, on_end: EndCallback = lambda ok: None) -> None:
+        """Fork a child that writes a snapshot to a blocking descriptor. Raises OSError like `fork`.
 
-        The caller closes its `fd` after the call, so that the reader sees the end when the child's is closed.
+        The caller must then close its own `write_fd`, so that the reader sees EOF when the child exits.
         """
 
         def work(report: Report) -> None:
-            write_all(write_fd, self.reported(self.snapshot, report))
+            write_all(write_fd, self.with_progress(self.snapshot, report))
 
-        def ended(child: Child) -> None:
+        def on_exit(child: Child) -> None:
             if child.error is None:
                 log.info("Background RDB transfer terminated with success")
             else:
                 log.warning("Background transfer error: %s", child.error)
             on_end(child.error is None)
 
-        self.fork("pyredis-rdb-to-slaves", work, ended, write_fd)
+        self.fork("pyredis-rdb-to-slaves", work, on_exit, write_fd)
         assert self.child is not None
         log.info("Background RDB transfer started by pid %d", self.child.pid)
 
-    def fork(self, title: str, work: Callable[[Report], None], ended: Callable[[Child], None], *keep: int) -> Child:
-        """fork(title, work, ended) -> the child, the only one. Raises OSError; ChildActiveError if there is one."""
+    def fork(self, title: str, work: Callable[[Report], None], on_exit: Callable[[Child], None], *keep: int) -> Child:
+        """Fork the exclusive persistence child.
+
+        Raises:
+            ChildActiveError: If one is already running.
+            OSError: If the fork fails.
+        """
         if self.child is not None:
-            raise ChildActiveError("a child is working already")
+            raise ChildActiveError("a child process is already running")
 
         def on_end(child: Child) -> None:
             self.child = None
             self.last_cow_bytes = child.cow_bytes
             seconds = (self.server.clock.now_ms - self._child_started_ms) // 1000
             self.last_duration_seconds = max(0, seconds)
-            ended(child)
+            on_exit(child)
 
         self.child = self.fork_concurrently(title, work, on_end, *keep)
         self.saves += 1
@@ -225,7 +234,7 @@ class Persistence:
         return self.child
 
     def fork_concurrently(
-        self, title: str, work: Callable[[Report], None], ended: Callable[[Child], None], *keep: int
+        self, title: str, work: Callable[[Report], None], on_exit: Callable[[Child], None], *keep: int
     ) -> Child:
         """Fork a child that neither waits for nor delays a save, an AOF rewrite or a full sync.
 
@@ -235,13 +244,13 @@ class Persistence:
 
         def on_end(child: Child) -> None:
             self._child_count -= 1
-            ended(child)
+            on_exit(child)
 
         def in_child(report: Report) -> None:
             self.server.oom_score.become(oom_score.CHILD)
             set_role(CHILD)
             self.server.title.show(title)
-            run_on(self.server.config.bgsave_cpulist)
+            set_cpu_affinity(self.server.config.bgsave_cpulist)
             work(report)
 
         child = fork(self.server.reactor, in_child, on_end, keep)
@@ -251,8 +260,8 @@ class Persistence:
         self.server.observation.latency.add("fork", self.last_fork_us * 1000)
         return child
 
-    def reported(self, content: Callable[[Progress], Iterator[bytes]], report: Report) -> Iterator[bytes]:
-        """reported(content, report) -> in the child: its chunks, with a report now and then and one at the end."""
+    def with_progress(self, content: Callable[[Progress], Iterator[bytes]], report: Report) -> Iterator[bytes]:
+        """Yield the chunks of `content` in the child, reporting progress once a second and at the end."""
         delay_us = self.server.config.rdb_key_save_delay
         progress = Progress((lambda: time.sleep(delay_us / 1e6)) if delay_us > 0 else None)
         reported_ns = time.monotonic_ns()
@@ -263,56 +272,56 @@ class Persistence:
                 report(progress.keys_done)
         report(progress.keys_done)
 
-    def _save_ended(self, child: Child) -> None:
+    def _on_save_exit(self, child: Child) -> None:
         if child.error is None:
             log.info("Background saving terminated with success")
-            self._saved(self._dirty_at_fork)
+            self._record_success(self._dirty_at_fork)
             return
         with contextlib.suppress(OSError):
             os.unlink(temporary_rdb_path(child.pid))
         log.warning("Background saving error: %s", child.error)
         if not child.killed:
-            self._failed()
+            self._record_failure()
 
-    def _failed(self) -> None:
+    def _record_failure(self) -> None:
         self.last_save_ok = False
-        self.update_gate()
+        self._update_admission_check()
 
     def kill_child(self) -> None:
-        """kill_child() ends the child, if there is one; its end is no failure."""
+        """Cancel the running child, if any. This does not count as a failed save."""
         if self.child is not None:
             self.child.kill()
 
     # -- stop-writes-on-bgsave-error
 
-    def update_gate(self) -> None:
-        """update_gate(): refuse writes while saving is configured, wanted for writes, and failing."""
+    def _update_admission_check(self) -> None:
+        """Reject writes if the last save failed and the configuration requires it; otherwise accept them."""
         config = self.server.config
         if config.stop_writes_on_bgsave_error and config.save and not self.last_save_ok:
-            self.server.dispatcher.add_admission_check("misconf", CHECK_ANY, _DISK_ERROR_RANK, self._refuse_write)
+            self.server.dispatcher.add_admission_check("misconf", CHECK_ANY, _DISK_ERROR_RANK, self._reject_write)
         else:
             self.server.dispatcher.remove_admission_check("misconf")
 
     @staticmethod
-    def _refuse_write(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
-        refused = (command.is_write or command.name == "ping") and not client.flags & CLIENT_PRIMARY
-        return _MISCONF if refused else None
+    def _reject_write(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
+        is_rejected = (command.is_write or command.name == "ping") and not client.flags & CLIENT_PRIMARY
+        return _MISCONF if is_rejected else None
 
-    # -- what others do with the data
+    # -- Dataset replacement
 
     def data_replaced(self) -> None:
-        """data_replaced(): the keyspace is as it was received from a primary; nothing is to be saved."""
+        """Reset the change counter and rebuild the AOF after a full sync."""
         self._saved_dirty = self.server.keyspace.dirty
         self.server.append_only.data_replaced()
 
     def reloaded(self, changes: int) -> None:
-        """reloaded(changes): the data set was loaded anew, which itself changes nothing."""
+        """Set the change counter to `changes` after a load, which does not itself count as a change."""
         self._saved_dirty = self.server.keyspace.dirty - changes
 
-    # -- what commands and cron do
+    # -- Commands and cron
 
     def flushed_all(self) -> None:
-        """flushed_all(): FLUSHALL ran. A running save is of no use any more, and the file must be empty too."""
+        """Handle FLUSHALL: cancel the running child and, if save points are configured, save the empty dataset."""
         self.kill_child()
         if self.server.config.save:
             self.save()
@@ -322,10 +331,9 @@ class Persistence:
         return not self.server.loading and (bool(self.server.config.save) if save is None else save)
 
     def prepare_shutdown(self, save: bool | None = None) -> bool:
-        """prepare_shutdown(save) -> whether the node may end; False if a save that is wanted failed.
+        """Kill the child and take the final snapshot. Return False if that save fails.
 
-        None saves if save points are configured (SHUTDOWN without SAVE and NOSAVE). The child is killed. A data
-        set that is only half loaded is never saved.
+        If `save` is None, save only when save points are configured. A partially loaded dataset is never saved.
         """
         if self.child is not None:
             log.warning("There is a child saving an .rdb. Killing it!")
@@ -339,14 +347,14 @@ class Persistence:
         return False
 
     def close(self) -> None:
-        """close(): kill the child and wait for its end."""
+        """Kill the child and wait for it to exit."""
         if self.child is not None:
             child = self.child
             child.kill()
             child.wait()
 
     def cron(self) -> None:
-        """cron(): save points, and a scheduled BGSAVE."""
+        """Start a background save if one is scheduled or a save point is reached."""
         if self.child is not None:
             return
         now_ms = self.server.clock.now_ms
@@ -359,14 +367,14 @@ class Persistence:
                 self.scheduled = True
                 break
         if self.scheduled:
-            with contextlib.suppress(OSError):  # logged and remembered by bgsave; tried again later
+            with contextlib.suppress(OSError):  # `bgsave` logs the failure, and a later call retries.
                 self.bgsave()
                 self.scheduled = False
 
     # -- INFO
 
     def info(self) -> dict[str, str | int]:
-        """info() -> the fields of INFO's persistence section that are about RDB files, in Redis's order."""
+        """Return the RDB fields of INFO persistence, in Redis's order."""
         child = self.child
         is_saving = child is not None and not self.server.append_only.rewriting.active
         now_ms = self.server.clock.now_ms

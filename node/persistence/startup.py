@@ -1,6 +1,6 @@
-"""Loading the data set at the start, from an RDB file or the append-only files, and anew for DEBUG RELOAD.
+"""Load the dataset from an RDB file or the AOF, at startup and for DEBUG RELOAD.
 
-Law: commands that need the data are refused until all of it is there; a file that can't be read ends the start.
+Commands that need data are rejected until loading finishes. An unreadable file aborts startup.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _LOADING = CommandError("Redis is loading the dataset in memory", "LOADING")
 
 
 class Loader:
-    """`prepare()` before the first client is served, then `await load()`; `reload()` later."""
+    """Loads the dataset. Call `prepare` before serving clients, then `load`."""
 
     def __init__(self, server: Server) -> None:
         self.loading: FileLoad | AofLoad | None = None
@@ -36,32 +36,33 @@ class Loader:
         self.keys_loaded = 0
         self.keys_expired = 0
         self.verify_checksums = True
-        """DEBUG SET-SKIP-CHECKSUM-VALIDATION clears it, for files and RESTORE alike."""
+        """Cleared by DEBUG SET-SKIP-CHECKSUM-VALIDATION. Applies to files and to RESTORE."""
         self._server = server
         self._persistence = server.persistence
 
     def prepare(self) -> None:
-        """prepare(): if there is a file, commands that need the data are refused until `load`. LoadError."""
+        """Choose what to load and, if there is anything, reject commands that need data until `load` ends."""
         if self._server.config.appendonly:
             self.loading = AofLoad(self._server, self._server.append_only.files)
-        elif self._has_file():
+        elif self._has_rdb_file():
             self.loading = self._file_load()
         if self.loading is not None:
-            self._refuse()
+            self._reject_commands()
 
-    def _refuse(self) -> None:
-        def refuse(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
-            return None if client.flags & CLIENT_PRIMARY else _LOADING  # a script in the file calls commands
+    def _reject_commands(self) -> None:
+        def reject(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
+            return None if client.flags & CLIENT_PRIMARY else _LOADING  # Scripts in the AOF call commands.
 
-        self._server.dispatcher.add_admission_check("loading", CHECK_NOT_LOADING, _LOADING_RANK, refuse)
+        self._server.dispatcher.add_admission_check("loading", CHECK_NOT_LOADING, _LOADING_RANK, reject)
 
-    def _has_file(self) -> bool:
+    def _has_rdb_file(self) -> bool:
         return bool(self._server.config.dbfilename) and self._persistence.rdb_path.exists()
 
     async def load(self) -> None:
-        """load(): the files into the empty keyspace; others get their turn meanwhile. Raises LoadError.
+        """Load the files chosen by `prepare` into the empty keyspace, yielding to other tasks between steps.
 
-        `prepare` comes before it, and before the first client is served.
+        Raises:
+            LoadError: If a file is unreadable or corrupt.
         """
         load = self.loading
         if load is None:
@@ -69,8 +70,8 @@ class Loader:
         started_ns = time.monotonic_ns()
         try:
             await self._run(load)
-            if isinstance(load, AofLoad) and not load.found and self._has_file():
-                log.warning("There is no append-only file yet: the data set is that of the RDB file.")
+            if isinstance(load, AofLoad) and not load.found and self._has_rdb_file():
+                log.warning("No append-only file exists yet. Loading the dataset from the RDB file.")
                 load = self.loading = self._file_load()
                 await self._run(load)
         except (OSError, RdbFormatError) as error:
@@ -80,7 +81,7 @@ class Loader:
             self.loading = None
         self._server.dispatcher.remove_admission_check("loading")
         if isinstance(load, FileLoad):
-            self._loaded(load)
+            self._finish_rdb_load(load)
         self._persistence.reloaded(0)
         source = "append only file" if isinstance(load, AofLoad) else "disk"
         log.info("DB loaded from %s: %.3f seconds", source, (time.monotonic_ns() - started_ns) / 1e9)
@@ -93,7 +94,7 @@ class Loader:
 
     def _file_load(self, *, may_replace: bool = False) -> FileLoad:
         config = self._server.config
-        # A replica waits for its primary's DEL.
+        # A replica keeps expired keys until its primary sends DEL.
         expired_before_ms = None if self._server.replication.is_replica else self._server.clock.now_ms
         return FileLoad(
             self._persistence.rdb_path,
@@ -105,13 +106,13 @@ class Loader:
         )
 
     def load_functions(self, codes: list[bytes], *, replace: bool = False) -> None:
-        """load_functions(codes): those of a file. Raises LoadError."""
+        """Load the function libraries found in an RDB file. Raises LoadError if one is invalid."""
         try:
             self._server.scripting.functions.load_all(codes, replace=replace)
         except CommandError as error:
             raise LoadError(f"Failed loading the functions of the RDB: {error.message}") from None
 
-    def _loaded(self, load: FileLoad, *, may_replace: bool = False) -> None:
+    def _finish_rdb_load(self, load: FileLoad, *, may_replace: bool = False) -> None:
         self.keys_loaded = load.keys_loaded
         self.keys_expired = len(load.expired)
         self._server.journal.open_slots.load_aux(load.aux)
@@ -122,9 +123,9 @@ class Loader:
         log.info("%s%s.", text, f", empty keys skipped: {skipped}" if skipped else "")
 
     def _restore_history(self, load: FileLoad | AofLoad) -> None:
-        """A file that names the history it belongs to lets this node, or its replicas, go on from there.
+        """Restore the replication ID and offset from the loaded file, which allows partial resynchronization.
 
-        The replicas still hold the keys that expired meanwhile: they are deleted in the journal.
+        Replicas still hold the keys that expired during the downtime, so their deletion is journaled.
         """
         self.loaded_aux = aux = load.aux
         replid = aux.get(b"repl-id", b"")
@@ -137,7 +138,7 @@ class Loader:
                 self._server.journal.append(index, [b"DEL", key])
 
     def reload(self, *, save: bool = True, flush: bool = True, merge: bool = False) -> bool:
-        """reload() -> whether saving the data set, emptying it and loading the file worked (DEBUG RELOAD)."""
+        """Save, flush and load the dataset (DEBUG RELOAD). Return whether that succeeded."""
         if save and not self._persistence.save():
             return False
         changes = self._persistence.changes
@@ -147,7 +148,7 @@ class Loader:
         load = self._file_load(may_replace=merge)
         try:
             load.run()
-            self._loaded(load, may_replace=merge)
+            self._finish_rdb_load(load, may_replace=merge)
         except (OSError, RdbFormatError, LoadError) as error:
             log.warning("DEBUG RELOAD failed: %s", error)
             return False
@@ -156,16 +157,16 @@ class Loader:
         return True
 
     def reload_append_only(self) -> bool:
-        """reload_append_only() -> whether emptying the data set and loading those files worked (DEBUG LOADAOF)."""
+        """Flush the dataset and load the AOF (DEBUG LOADAOF). Return whether that succeeded."""
         server = self._server
         server.append_only.flush(force=True)
         if server.append_only.error is not None:
             return False
         journal, subscribers = server.journal, server.journal.subscribers
-        for subscriber in subscribers:  # what is loaded is no news to them
+        for subscriber in subscribers:  # They have already seen the commands that are replayed.
             journal.unsubscribe(subscriber)
         self.loading = load = AofLoad(server, server.append_only.files)
-        self._refuse()
+        self._reject_commands()
         try:
             server.keyspace.flush()
             server.scripting.functions.flush()
@@ -183,13 +184,13 @@ class Loader:
         return True
 
     def info(self) -> dict[str, str | int]:
-        """info() -> the first fields of INFO's persistence section."""
+        """Return the loading fields of INFO persistence."""
         load = self.loading
         fields: dict[str, str | int] = {"loading": int(load is not None), "async_loading": 0}
         if load is None:
             return fields
         elapsed_seconds = max(0, self._server.clock.now_ms - load.started_ms) // 1000
-        left_bytes = load.bytes_total - load.bytes_loaded
+        remaining_bytes = load.bytes_total - load.bytes_loaded
         memory = load.aux.get(b"used-mem", b"")
         return fields | {
             "loading_start_time": load.started_ms // 1000,
@@ -197,5 +198,5 @@ class Loader:
             "loading_rdb_used_mem": int(memory) if memory.isdigit() else 0,
             "loading_loaded_bytes": load.bytes_loaded,
             "loading_loaded_perc": f"{load.bytes_loaded * 100 / max(1, load.bytes_total):.2f}",
-            "loading_eta_seconds": elapsed_seconds * left_bytes // (load.bytes_loaded + 1),
+            "loading_eta_seconds": elapsed_seconds * remaining_bytes // (load.bytes_loaded + 1),
         }

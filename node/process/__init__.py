@@ -1,1 +1,1 @@
-"""What concerns the process: memory, limits, log, garbage collector, signals and its end."""
+"""Process-level services: memory accounting, resource limits, logging, garbage collection and supervision."""

@@ -1,4 +1,4 @@
-"""On which processors a process runs: server_cpulist and bgsave_cpulist (Redis: setcpuaffinity.c)."""
+"""CPU affinity for server_cpulist and bgsave_cpulist (Redis: setcpuaffinity.c)."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from ..config.kinds import parse_cpu_list
 log = logging.getLogger("pyredis")
 
 
-def run_on(processors: str) -> None:
-    """run_on("0,2-3"): this process runs there only; "" changes nothing. What the system refuses is logged."""
+def set_cpu_affinity(processors: str) -> None:
+    """Pin this process to a CPU list such as "0,2-3". An empty list does nothing, and failures are logged."""
     if processors:
         try:
             os.sched_setaffinity(0, parse_cpu_list(processors))
         except OSError as error:
-            log.warning("Can't run on processors %s only: %s", processors, error.strerror)
+            log.warning("Failed to set the CPU affinity to %s: %s", processors, error.strerror)

@@ -1,11 +1,10 @@
-"""How much memory the data takes: what Python's allocators have given out since the node is ready.
+"""Measure `used_memory`: the bytes that Python has allocated since startup.
 
-Law: counted, not estimated. The C extension brings an allocator that counts each block as it comes and goes
-(native/src/alloc). The interpreter and the program, some 40 MB, don't count, nor does what the allocator keeps for
-later: `used_memory_rss` has all that.
+The C extension's allocator (native/src/alloc) counts every block. The interpreter and the program (about 40 MB) and
+cached free memory are excluded; `used_memory_rss` includes them.
 
-Without that allocator the C library's and Python's own statistics are read, all at each look. Where there are none
-(another C library, PYTHONMALLOC), the private resident memory stands in, which doesn't fall when data goes.
+Without that allocator, each measurement reads the statistics of glibc and pymalloc. If those are unavailable (another C
+library, PYTHONMALLOC), private resident memory is used instead, which does not shrink when data is deleted.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from ..native.binding import native
 from .memory import used_bytes
 
 USED_MIN_BYTES = 1 << 10
-"""A node without data has more in use; so with a limit of a byte nothing fits, as in Redis."""
+"""The minimum reported usage, so that nothing fits under a tiny maxmemory, as in Redis."""
 
 _SMALL_BYTES = re.compile(rb"bytes in allocated blocks +=([\s\d,]+)")
 
@@ -40,14 +39,14 @@ class _Mallinfo(ctypes.Structure):
 
 @cache
 def _library() -> ctypes.PyDLL:
-    """The C library. Each PyDLL is a reference cycle, so there is one."""
+    """Return the C library. Cached because every PyDLL is a reference cycle."""
     library = ctypes.PyDLL(None)
     library.open_memstream.restype = ctypes.c_void_p
     return library
 
 
-def described() -> bytes:
-    """described() -> what Python's allocator tells of itself. AttributeError where it doesn't. O(memory)."""
+def malloc_stats() -> bytes:
+    """Return pymalloc's statistics report. Raises AttributeError if it is unavailable. O(memory)."""
     library = _library()
     describe = ctypes.pythonapi._PyObject_DebugMallocStats
     text, size = ctypes.c_char_p(), ctypes.c_size_t()
@@ -60,9 +59,9 @@ def described() -> bytes:
         library.free(text)
 
 
-def _given_out() -> int:
-    """Bytes in use, by the allocators' own statistics. AttributeError where there are none. O(memory)."""
-    found = _SMALL_BYTES.search(described())
+def _allocated_bytes() -> int:
+    """Return the bytes in use according to pymalloc and glibc. Raises AttributeError if unavailable. O(memory)."""
+    found = _SMALL_BYTES.search(malloc_stats())
     if found is None:
         raise AttributeError("no statistics of small blocks")
     mallinfo = _library().mallinfo2
@@ -72,59 +71,59 @@ def _given_out() -> int:
 
 
 class AllocatorStats(NamedTuple):
-    """What the C extension's allocator holds beside the blocks in use, and what defragmentation did."""
+    """The overhead of the C extension's allocator, and its defragmentation counters."""
 
     fragmented_bytes: int = 0
-    """Free room in slabs."""
+    """Free space within slabs."""
     dirty_bytes: int = 0
     """Free pages that are still resident."""
     hits: int = 0
-    """Blocks that were moved."""
+    """Blocks that defragmentation moved."""
     misses: int = 0
-    """Blocks that were well where they were."""
+    """Blocks that did not need to move."""
     moved_bytes: int = 0
 
 
 def allocator_stats() -> AllocatorStats:
-    """allocator_stats() -> AllocatorStats; all 0 without that allocator. O(1)."""
+    """Return the allocator's statistics, or zeros without the C extension. O(1)."""
     return AllocatorStats() if native is None else AllocatorStats(*native.allocator_stats())
 
 
 def buffer_bytes(buffer: bytearray) -> int:
-    """buffer_bytes(buffer) -> what its content takes, with the room to grow and as the allocator rounds it."""
+    """Return the bytes allocated for a buffer, including spare capacity and allocator rounding."""
     return buffer.__alloc__() if native is None else native.block_bytes(buffer.__alloc__())
 
 
-def _is_allocator_chosen() -> bool:
-    """Whether Python was started with an allocator for debugging, which is to see every block."""
+def _has_debug_allocator() -> bool:
+    """Return whether Python was started with a debugging allocator, which must not be replaced."""
     return bool(sys.flags.dev_mode or os.environ.get("PYTHONMALLOC") or os.environ.get("PYTHONTRACEMALLOC"))
 
 
 class Allocated:
-    """`look()` -> the bytes in use. `latest()` is always cheap."""
+    """Tracks the bytes in use. `measure` is always up to date, and `latest` is always cheap."""
 
     def __init__(self) -> None:
         self._read: Callable[[], int] = used_bytes
         self.is_current = False
-        """Whether the C extension's allocator serves, so that `latest` is as of now."""
-        self._before_bytes = 0
-        """What was in use when the node was ready."""
+        """Whether the C extension's allocator is installed, which makes `latest` exact."""
+        self._baseline_bytes = 0
+        """The usage at startup."""
         self._last_bytes = 0
 
     def switch_on(self, lua_bytes: Callable[[], int]) -> None:
-        """switch_on(lua_bytes): what is in use now doesn't count, nor does Lua's; for a process that is a node's."""
-        if native is not None and not _is_allocator_chosen() and native.install_allocator():
+        """Start counting from the current usage, excluding Lua's memory. Only for a dedicated server process."""
+        if native is not None and not _has_debug_allocator() and native.install_allocator():
             self._read, self.is_current = native.allocated, True
             return
         with suppress(AttributeError):
-            self._before_bytes = _given_out() - lua_bytes()
-            self._read = lambda: _given_out() - lua_bytes()
+            self._baseline_bytes = _allocated_bytes() - lua_bytes()
+            self._read = lambda: _allocated_bytes() - lua_bytes()
 
     def measure(self) -> int:
-        """look() -> the bytes in use, at least USED_MIN_BYTES. O(1) if `is_current`, else O(memory)."""
-        self._last_bytes = max(USED_MIN_BYTES, self._read() - self._before_bytes)
+        """Return the bytes in use, at least USED_MIN_BYTES. O(1) if `is_current`, otherwise O(memory)."""
+        self._last_bytes = max(USED_MIN_BYTES, self._read() - self._baseline_bytes)
         return self._last_bytes
 
     def latest(self) -> int:
-        """latest() -> the bytes in use: as of now if `is_current`, else as of the last look."""
+        """Return the bytes in use: now if `is_current`, otherwise at the last `measure`."""
         return self._read() if self.is_current else self._last_bytes

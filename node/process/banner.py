@@ -1,4 +1,4 @@
-"""The picture that greets who starts a node by hand, and `always-show-logo` (Redis: redisAsciiArt)."""
+"""The startup logo (Redis: redisAsciiArt)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from ..version import REDIS_VERSION
 if TYPE_CHECKING:
     from ..config.config import Config
 
-_PICTURE = r"""
+_LOGO = r"""
       ___________
      /   /   /  /|     pyredis-node, compatible with Redis {version}
     /___/___/__/ |
@@ -23,9 +23,9 @@ _PICTURE = r"""
 
 
 def show_banner(config: Config) -> None:
-    """show_banner(config) on standard output, if somebody sees the log there, or always-show-logo is on."""
-    is_seen = not config.logfile and not config.syslog_enabled and sys.stdout.isatty()
-    if config.always_show_logo or is_seen:
+    """Print the logo if the log goes to a terminal or always-show-logo is on."""
+    logs_to_terminal = not config.logfile and not config.syslog_enabled and sys.stdout.isatty()
+    if config.always_show_logo or logs_to_terminal:
         mode = "cluster" if config.cluster_enabled else "standalone"
         port = config.port or config.tls_port
-        print(_PICTURE.format(version=REDIS_VERSION, mode=mode, port=port, pid=os.getpid()), flush=True)
+        print(_LOGO.format(version=REDIS_VERSION, mode=mode, port=port, pid=os.getpid()), flush=True)

@@ -1,7 +1,7 @@
-"""What a node that dies of a signal, or stands still, leaves in its log: each thread's Python stack (Redis: debug.c).
+"""Log each thread's Python stack when the process crashes or stalls (Redis: debug.c).
 
-Law: the stacks are written by the faulthandler, which needs neither the interpreter nor memory. The line
-before them, in Redis's words, takes the C extension.
+`faulthandler` writes the stacks without running Python code or allocating. The Redis-style "crashed by signal" line
+before them requires the C extension.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ if TYPE_CHECKING:
     from ..config.config import Config
 
 WATCHDOG_MIN_MS = 200
-"""Twice the time between two calls of `alive`, so that none is missed by chance."""
+"""Twice the interval between calls to `alive`, to avoid false alarms."""
 
 
 class CrashLog:
-    """`switch_on()` once at the start; `alive()` from cron, for `watchdog-period`."""
+    """The crash handler and the `watchdog-period` timer."""
 
     def __init__(self, config: Config) -> None:
         self._config = config
@@ -28,7 +28,7 @@ class CrashLog:
         self._watching = False
 
     def switch_on(self) -> None:
-        """switch_on(): from now on, as crash-log-enabled says, also when it changes."""
+        """Apply crash-log-enabled, now and whenever it changes, and start the watchdog."""
         self._enable()
         self._config.on_change("crash-log-enabled", self._enable)
         self.alive()
@@ -42,7 +42,7 @@ class CrashLog:
             faulthandler.disable()
 
     def alive(self) -> None:
-        """alive(): the node works. If it isn't called again within watchdog-period, the log shows why."""
+        """Restart the watchdog. Stacks are logged unless this is called again within watchdog-period."""
         period_ms: int = self._config.watchdog_period
         if period_ms:
             faulthandler.dump_traceback_later(max(period_ms, WATCHDOG_MIN_MS) / 1000, file=self._file)

@@ -1,9 +1,8 @@
-"""The cyclic garbage collector: off, for it stops the data plane as long as it looks through the data.
+"""Disable the cyclic garbage collector, whose pauses grow with the dataset.
 
-Law: nothing that the node does over and over leaves a reference cycle behind; reference counts free all there is.
-`tests/node/test_garbage.py` counts on a node that has done everything for a while. A full collection over a million
-values takes 200 ms, and even one of young objects visits each entry of a young table. An operator who wants to know
-asks for a collection: DEBUG COLLECT-GARBAGE.
+A full collection of a million values takes 200 ms, and even a young collection visits every entry of a young table. So
+no repeated operation may leave a reference cycle behind; `tests/node/test_garbage.py` checks this. DEBUG
+COLLECT-GARBAGE runs a collection on demand.
 """
 
 from __future__ import annotations
@@ -17,41 +16,41 @@ Fields = dict[str, object]
 
 
 class Garbage:
-    """`switch_off()` once at the start; `collect()` on demand; `info()` for INFO's memory section."""
+    """Controls the garbage collector and keeps its statistics for INFO."""
 
     def __init__(self, counter_ns: Callable[[], int] = perf_counter_ns) -> None:
         self._counter_ns = counter_ns
         self._started_ns = 0
         self.collections = [0, 0, 0]
-        """By generation, whoever asked for them."""
+        """The number of collections of each generation."""
         self.pause_max_ns = 0
         self.found = 0
-        """Objects in cycles that collections have freed."""
+        """The number of objects that collections have freed."""
 
     def switch_off(self) -> None:
-        """switch_off(): no collection from now on that isn't asked for; what there is, is never looked at."""
+        """Disable automatic collection and freeze the existing objects."""
         gc.disable()
         gc.freeze()
-        gc.callbacks.append(self._called)
+        gc.callbacks.append(self._on_gc_event)
 
     def collect(self) -> int:
-        """collect() -> how many objects in cycles were found, and freed. O(objects): it stops the node meanwhile."""
+        """Run a full collection and return the number of unreachable objects. Blocks for O(objects)."""
         gc.unfreeze()
         try:
             return gc.collect()
         finally:
             gc.freeze()
 
-    def _called(self, phase: Literal["start", "stop"], facts: dict[str, int]) -> None:
+    def _on_gc_event(self, phase: Literal["start", "stop"], details: dict[str, int]) -> None:
         if phase == "start":
             self._started_ns = self._counter_ns()
             return
         self.pause_max_ns = max(self.pause_max_ns, self._counter_ns() - self._started_ns)
-        self.collections[facts["generation"]] += 1
-        self.found += facts["collected"]
+        self.collections[details["generation"]] += 1
+        self.found += details["collected"]
 
     def info(self) -> Fields:
-        """info() -> what INFO tells of it."""
+        """Return the `gc_*` fields of INFO memory."""
         young, middle, old = self.collections
         return {
             "gc_enabled": int(gc.isenabled()),

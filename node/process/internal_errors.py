@@ -1,8 +1,7 @@
-"""What becomes of an exception that nobody expected: a bug in a handler, a cron hook or a Trio task.
+"""Contain unexpected exceptions in handlers, cron hooks and Trio tasks.
 
-Law: it is logged with its traceback, ends what it happened in (a connection, a link, a child, one datagram) and
-nothing else; a task is started again. A log can't be flooded: of the errors at one place the first, second,
-fourth, eighth ... are logged.
+The exception is logged with its traceback and ends only the affected connection, link, child or datagram. A task is
+restarted. To avoid flooding the log, only the 1st, 2nd, 4th, 8th... error at each place is logged.
 """
 
 from __future__ import annotations
@@ -17,20 +16,20 @@ log = logging.getLogger("pyredis")
 
 RESTART_DELAY_SECONDS = 1.0
 
-_seen: Counter[str] = Counter()
+_error_counts: Counter[str] = Counter()
 
 
 def report(place: str, error: BaseException) -> None:
-    """report("cron hook _check_clients", error): logs what was caught there, with its traceback."""
-    _seen[place] += 1
-    count = _seen[place]
+    """Log an unexpected exception with its traceback. `place` names where it was caught."""
+    _error_counts[place] += 1
+    count = _error_counts[place]
     if count & (count - 1) == 0:
-        text = "Internal error in %s (time %d). This is a bug in pyredis-node; it goes on."
+        text = "Internal error in %s (occurrence %d). This is a bug in pyredis-node. Continuing."
         log.error(text, place, count, exc_info=error)
 
 
 def contained(kind: str, work: Callable[[], object]) -> bool:
-    """contained("cron hook", hook) -> whether it ended without an unexpected exception; one is reported."""
+    """Run `work` and return whether it succeeded. An exception is reported instead of raised."""
     try:
         work()
     except Exception as error:
@@ -40,7 +39,7 @@ def contained(kind: str, work: Callable[[], object]) -> bool:
 
 
 async def supervised(task: Callable[[], Awaitable[None]]) -> None:
-    """supervised(task): runs the task; after an unexpected exception again, RESTART_DELAY_SECONDS later."""
+    """Run `task`, restarting it RESTART_DELAY_SECONDS after each unexpected exception."""
     while True:
         try:
             await task()

@@ -1,7 +1,6 @@
-"""The node's log: Redis's line format on standard output, in `logfile` or to syslog, at `loglevel`.
+"""Logging in Redis's line format to standard output, `logfile` or syslog.
 
-Law: every module logs through `logging.getLogger("pyredis")`, with the levels debug, VERBOSE, info (Redis's
-notice) and warning; only this module knows where lines go.
+All modules use `logging.getLogger("pyredis")` with the levels debug, VERBOSE, info (Redis's notice) and warning.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ LEVELS = {
 }
 
 PRIMARY, REPLICA, CHILD = "M", "S", "C"
-"""The role letters of a line: who wrote it."""
+"""The role letters in log lines."""
 
 
 logging.addLevelName(VERBOSE, "VERBOSE")
@@ -53,23 +52,23 @@ _formatter = LineFormatter()
 
 
 def set_role(letter: str) -> None:
-    """set_role(REPLICA): the role letter of this process's lines from now on."""
+    """Set the role letter for this process's log lines."""
     _formatter.role = letter
 
 
 def open_log(config: Config) -> TextIO:
-    """open_log(config) -> where lines go, to write to without a logger; a rotated log file is not followed."""
+    """Open the log destination for direct writes. The returned file does not follow log rotation."""
     return open(config.logfile, "a") if config.logfile else sys.stdout
 
 
 def log_descriptors() -> set[int]:
-    """log_descriptors() -> the log's open files, which a forked child that closes the others must keep."""
+    """Return the log's file descriptors, which a forked child must keep open."""
     streams = (getattr(handler, "stream", None) for handler in logging.getLogger("pyredis").handlers)
     return {stream.fileno() for stream in streams if stream is not None}
 
 
 def configure_logging(config: Config) -> None:
-    """configure_logging(config): lines go where the configuration says; CONFIG SET loglevel takes effect."""
+    """Set up the configured log handlers, and follow changes to `loglevel`."""
     logger = logging.getLogger("pyredis")
     for handler in logger.handlers[:]:
         logger.removeHandler(handler)
@@ -89,7 +88,7 @@ def configure_logging(config: Config) -> None:
 
 
 class _SysLog(SysLogHandler):
-    """Knows our levels by name."""
+    """A syslog handler that maps our levels to syslog priorities."""
 
     priority_map = SysLogHandler.priority_map | {"VERBOSE": "info", "INFO": "notice"}
 

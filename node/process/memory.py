@@ -1,8 +1,4 @@
-"""What the operating system knows about this process and its host: memory, as INFO and MEMORY show it.
-
-Law: measured when asked; nothing is estimated. The memory used is the private resident memory: what the process
-holds itself, without the pages that it shares (program text, libraries, pages shared with a saving child).
-"""
+"""Process and host memory as reported by the operating system, and related startup checks."""
 
 from __future__ import annotations
 
@@ -19,10 +15,10 @@ log = logging.getLogger("pyredis")
 OVERCOMMIT = Path("/proc/sys/vm/overcommit_memory")
 HUGE_PAGES = Path("/sys/kernel/mm/transparent_hugepage/enabled")
 CGROUP_LIMITS = (Path("/sys/fs/cgroup/memory.max"), Path("/sys/fs/cgroup/memory/memory.limit_in_bytes"))
-"""Of cgroups in their second and first version, as a container sees its own."""
+"""A container's own memory limit, under cgroup v2 and v1."""
 
 MAXMEMORY_SHARE = 0.6
-"""The rest is for the program, fragmentation, and what a saving child copies."""
+"""The suggested share of a container's limit. The rest covers the program, fragmentation and copy-on-write."""
 
 PR_SET_THP_DISABLE = 41
 
@@ -49,7 +45,7 @@ def system_memory_bytes() -> int:
 
 
 def warn_of_overcommit() -> None:
-    """warn_of_overcommit(): a saving child may need as much memory as the node has, though it uses little of it."""
+    """Warn if overcommit is off: a fork then reserves as much memory as the parent has, and may fail."""
     if OVERCOMMIT.exists() and int(OVERCOMMIT.read_text()) != 1:
         log.warning(
             "Memory overcommit isn't enabled: a background save or a replica's sync may fail when memory is low. "
@@ -59,7 +55,7 @@ def warn_of_overcommit() -> None:
 
 @functools.cache
 def container_limit_bytes() -> int:
-    """container_limit_bytes() -> what this process's cgroup may use, 0 if that is no less than the host has."""
+    """Return the cgroup's memory limit, or 0 if it is not below the host's memory."""
     for path in CGROUP_LIMITS:
         if path.exists():
             text = path.read_text().strip()
@@ -69,32 +65,32 @@ def container_limit_bytes() -> int:
 
 
 def warn_of_container_limit() -> None:
-    """warn_of_container_limit(): without maxmemory the kernel ends a node that reaches it."""
+    """Warn that the container has a memory limit. Call this only if maxmemory is not set."""
     if limit_bytes := container_limit_bytes():
         log.warning(
-            "The container's memory is limited to %s, and maxmemory isn't set: the kernel will end this process when "
-            "the data no longer fits. Set maxmemory to %s or less, and a policy.",
+            "The container's memory is limited to %s, and maxmemory isn't set: the kernel will kill this process when "
+            "the data no longer fits. Set maxmemory to %s or less, and choose a maxmemory-policy.",
             human_bytes(limit_bytes),
             human_bytes(int(limit_bytes * MAXMEMORY_SHARE)),
         )
 
 
 def disable_huge_pages() -> None:
-    """disable_huge_pages(), for this process, where the system gives them to all.
+    """Disable transparent huge pages for this process if the system enables them for all.
 
-    While a forked child saves, a write copies its page: 2 MB in place of 4 KB.
+    With huge pages, each copy-on-write during a save copies 2 MB instead of 4 KB.
     """
     if not HUGE_PAGES.exists() or "[always]" not in HUGE_PAGES.read_text():
         return
     if ctypes.CDLL(None, use_errno=True).prctl(PR_SET_THP_DISABLE, 1, 0, 0, 0):
         log.warning(
-            "Transparent huge pages stay enabled (%s): expect latency and memory use while saving.",
+            "Failed to disable transparent huge pages (%s). Expect higher latency and memory use while saving.",
             os.strerror(ctypes.get_errno()),
         )
 
 
 def human_bytes(count: int) -> str:
-    """human_bytes(1536) -> "1.50K" (Redis: bytesToHuman)."""
+    """Format a size, for example 1536 as "1.50K" (Redis: bytesToHuman)."""
     if count < 1024:
         return f"{count}B"
     size = float(count)

@@ -1,6 +1,6 @@
-"""oom-score-adj: how readily the kernel's out-of-memory killer takes this process (Redis: setOOMScoreAdj).
+"""oom-score-adj: this process's priority for the kernel's out-of-memory killer (Redis: setOOMScoreAdj).
 
-Law: with `no` the value from before the start is restored; a refused write refuses the CONFIG SET.
+Setting it to `no` restores the original score. CONFIG SET fails if the score cannot be written.
 """
 
 from __future__ import annotations
@@ -24,24 +24,24 @@ PRIMARY, REPLICA, CHILD = range(3)
 
 
 class OomScore:
-    """Keeps the process's score as `oom-score-adj` and `oom-score-adj-values` say for the node's role."""
+    """Applies `oom-score-adj` and `oom-score-adj-values` for the process's current role."""
 
     def __init__(self, config: Config) -> None:
         self._config = config
         self._base: int | None = None
-        """The score from before we changed it."""
+        """The original score."""
         self._process = PRIMARY
         for name in ("oom-score-adj", "oom-score-adj-values"):
             config.on_change(name, self.apply)
 
     def become(self, process: int) -> None:
-        """become(REPLICA): this process's score from now on; what the kernel refuses is logged."""
+        """Apply the score for a new role: PRIMARY, REPLICA or CHILD. Failures are only logged."""
         self._process = process
         with contextlib.suppress(ConfigError):
             self.apply()
 
     def apply(self) -> None:
-        """apply() sets the score; ConfigError if the kernel refuses."""
+        """Write the score. Raises ConfigError on failure."""
         config = self._config
         mode: str = config.oom_score_adj
         if mode == "no" and self._base is None:

@@ -1,7 +1,6 @@
-"""How many files this process may open, and so how many clients it can take (Redis: adjustOpenFilesLimit).
+"""Keep the open-file limit and `maxclients` consistent (Redis: adjustOpenFilesLimit).
 
-Law: `maxclients` never promises more than the system's limit allows, with RESERVED descriptors kept for the
-node's own files, listeners, children and links.
+Some descriptors are reserved for the node's own files, listeners, children and links.
 """
 
 from __future__ import annotations
@@ -19,39 +18,40 @@ log = logging.getLogger("pyredis")
 
 RESERVED = 32
 RESERVED_CLUSTER = 128
-"""In a cluster there are the bus's sockets and exchanges, and the links of slot migrations and MIGRATE."""
+"""Cluster mode also needs descriptors for the bus, slot migrations and MIGRATE."""
 
 
 class OpenFilesError(Exception):
-    """The limit is too low to start at all."""
+    """The open-file limit is too low to start."""
 
 
 def watch_open_files(config: Config) -> None:
-    """watch_open_files(config): fit the limit and `maxclients` to each other, now and at each CONFIG SET.
+    """Raise the open-file limit or lower `maxclients` as needed, now and on every CONFIG SET.
 
-    Raises OpenFilesError where the limit leaves no room for any client.
+    Raises:
+        OpenFilesError: If the limit does not allow a single client.
     """
-    _fit(config)
+    _adjust_limit(config)
 
-    def changed() -> None:
+    def on_change() -> None:
         wanted = config.maxclients
-        _fit(config)
+        _adjust_limit(config)
         if config.maxclients != wanted:
             raise ConfigError(
                 "The operating system is not able to handle the specified number of clients, "
                 f"try with {config.maxclients}"
             )
 
-    config.on_change("maxclients", changed)
+    config.on_change("maxclients", on_change)
 
 
-def _fit(config: Config) -> None:
+def _adjust_limit(config: Config) -> None:
     reserved = RESERVED_CLUSTER if config.cluster_enabled else RESERVED
     wanted = config.maxclients + reserved
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft >= wanted or soft == resource.RLIM_INFINITY:
         return
-    reached, reason = _raise(wanted, soft, hard)
+    reached, reason = _raise_limit(wanted, soft, hard)
     if reached >= wanted:
         log.info("Increased maximum number of open files to %d (it was originally set to %d).", reached, soft)
         return
@@ -71,8 +71,8 @@ def _fit(config: Config) -> None:
     )
 
 
-def _raise(wanted: int, soft: int, hard: int) -> tuple[int, str]:
-    """The limit as it is after trying to raise it to `wanted`, and why it could not go further."""
+def _raise_limit(wanted: int, soft: int, hard: int) -> tuple[int, str]:
+    """Try to raise the limit to `wanted`. Return the resulting limit and the error message, if any."""
     reason = ""
     for limit in (wanted, *([hard] if hard != resource.RLIM_INFINITY else [])):
         try:

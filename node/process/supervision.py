@@ -1,7 +1,7 @@
-"""How the process stands to who started it: in the background or not, its PID file, and what a supervisor is told.
+"""Daemonizing, the PID file, and notifications to systemd and upstart.
 
-Laws: the pid that was started stays the server's unless `daemonize` is on; a supervisor wins over `daemonize`, for it
-would take the end of the first process for the server's. What can't be written is logged; the node runs anyway.
+A supervisor overrides `daemonize`, because it would mistake the parent's exit for the server's. Failures to write the
+PID file or to notify are logged and otherwise ignored.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ if TYPE_CHECKING:
 log = logging.getLogger("pyredis")
 
 PID_FILE_DEFAULT = "/var/run/redis.pid"
-"""Where a node in the background writes its pid if `pidfile` doesn't say."""
+"""The PID file of a daemonized node if `pidfile` is not set."""
 
 SYSTEMD_SOCKET, UPSTART_JOB = "NOTIFY_SOCKET", "UPSTART_JOB"
-"""The environment variables by which a supervisor shows itself."""
+"""The environment variables that indicate a supervisor."""
 
 
 class Supervision:
-    """`detach()` before anything else is started, then `started()`, `ready()` and `stopping()`."""
+    """Reports the process's lifecycle. Call `detach` first, then `started`, `ready` and `stopping`."""
 
     def __init__(self, config: Config) -> None:
         self._config = config
@@ -37,23 +37,23 @@ class Supervision:
         self._in_background = config.daemonize and not (self._by_upstart or self._by_systemd)
 
     def detach(self) -> None:
-        """detach(): with `daemonize`, the caller goes on in a child without a terminal, and the parent ends here."""
+        """With `daemonize`, fork, exit the parent and continue in a child without a terminal."""
         if not self._in_background:
             return
         if os.fork():
             os._exit(0)
         os.setsid()
-        nowhere = os.open(os.devnull, os.O_RDWR)
-        for standard in (0, 1, 2):
-            os.dup2(nowhere, standard)
-        os.close(nowhere)
+        devnull = os.open(os.devnull, os.O_RDWR)
+        for fd in (0, 1, 2):
+            os.dup2(devnull, fd)
+        os.close(devnull)
 
     def started(self) -> None:
-        """started(): the log is open; the PID file is written."""
+        """Write the PID file and report that loading has begun. Logging must already be configured."""
         if self._config.supervised in ("upstart", "systemd") and not (self._by_upstart or self._by_systemd):
             variable = UPSTART_JOB if self._config.supervised == "upstart" else SYSTEMD_SOCKET
             log.warning("%s supervision requested, but %s isn't set", self._config.supervised, variable)
-        self._tell("STATUS=Loading the data set")
+        self._notify_systemd("STATUS=Loading the data set")
         path = self._config.pidfile or (PID_FILE_DEFAULT if self._in_background else "")
         if path:
             try:
@@ -64,25 +64,25 @@ class Supervision:
                 log.warning("Failed to write PID file: %s", error.strerror)
 
     def ready(self) -> None:
-        """ready(): clients are served from now on."""
-        self._tell("READY=1\nSTATUS=Ready to accept connections")
+        """Report that the node accepts connections."""
+        self._notify_systemd("READY=1\nSTATUS=Ready to accept connections")
         if self._by_upstart:
             self._by_upstart = False
-            os.kill(os.getpid(), signal.SIGSTOP)  # upstart's "expect stop": it sends SIGCONT
+            os.kill(os.getpid(), signal.SIGSTOP)  # Upstart's "expect stop" protocol: it responds with SIGCONT.
 
     def stopping(self) -> None:
-        """stopping(): the node ends; its PID file goes."""
-        self._tell("STOPPING=1")
+        """Report the shutdown and remove the PID file."""
+        self._notify_systemd("STOPPING=1")
         if self._pid_file:
             with contextlib.suppress(OSError):
                 os.unlink(self._pid_file)
 
     def info(self) -> dict[str, object]:
-        """info() -> what INFO's section `server` tells of it."""
+        """Return the supervision field of INFO server."""
         return {"process_supervised": "systemd" if self._by_systemd else "upstart" if self._by_upstart else "no"}
 
-    def _tell(self, state: str) -> None:
-        """Tell systemd (sd_notify): a datagram to the socket that it names; `@` stands for an abstract one's NUL."""
+    def _notify_systemd(self, state: str) -> None:
+        """Send a state to systemd (sd_notify). A leading `@` denotes an abstract socket."""
         if not self._by_systemd:
             return
         address = os.environ[SYSTEMD_SOCKET]

@@ -1,6 +1,6 @@
-"""What `ps` and `top` show for this process: `proc-title-template`, filled in.
+"""The process title shown by `ps` and `top`, from `proc-title-template`.
 
-Law: nothing is changed before `switch_on`: a process that only holds a `Server` (a test, a profile) keeps its name.
+The title is unchanged until `switch_on`, so a process that only embeds a `Server`, such as a test, keeps its name.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ PROGRAM = "pyredis-node"
 
 
 class ProcessTitle:
-    """`show(title)` is {title} in the template: the program, or what a forked child does."""
+    """Sets the process title of the server or of a forked child."""
 
     def __init__(self, config: Config) -> None:
         self._config = config
@@ -27,17 +27,17 @@ class ProcessTitle:
         config.on_change("proc-title-template", self.show)
 
     def switch_on(self) -> None:
-        """switch_on(): this process is a node's, unless set-proc-title says that it keeps its command line."""
+        """Start managing the title, unless set-proc-title is off."""
         self._on = bool(self._config.set_proc_title)
         self.show()
 
     def show(self, title: str = "") -> None:
-        """show("pyredis-rdb-bgsave"): without a title it's the program as it was called."""
+        """Set the title. `title` fills in `{title}` and defaults to the program name."""
         if self._on:
             setproctitle.setproctitle(self.text(title or _program()))
 
     def text(self, title: str) -> str:
-        """text("pyredis-node") -> the filled-in template, e.g. `pyredis-node 127.0.0.1:7000 [cluster]`."""
+        """Expand the template, for example to `pyredis-node 127.0.0.1:7000 [cluster]`."""
         config = self._config
         port = config.port or config.tls_port
         address = f"{config.bind[0] if config.bind else '*'}:{port}"

@@ -1,1 +1,1 @@
-"""Messages to clients that they did not ask for just now: channels, keyspace events, client tracking."""
+"""Messages pushed to clients: pub/sub, keyspace notifications and client tracking."""

@@ -1,7 +1,7 @@
-"""Who is subscribed to what on this node, and how a message reaches them (Redis: pubsub.c).
+"""Subscriptions and message delivery on this node (Redis: pubsub.c).
 
-Laws: a message is encoded once for each protocol, however many get it. A channel or pattern is known while it has
-subscribers, and no longer. Nothing here knows other nodes: `Peers` carries messages between them.
+A message is encoded once per protocol, regardless of the number of subscribers. A channel or pattern exists only while
+it has subscribers. `Peers` carries messages between nodes.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ if TYPE_CHECKING:
     from .peers import Peers
 
 Subscribers = dict[Client, None]
-"""In the order in which they came."""
+"""An ordered set of clients, in subscription order."""
 
 
 class Topic:
-    """One of the three kinds of subscription: names, and who is subscribed to each.
+    """The subscriptions of one kind: channels, patterns or shard channels.
 
-    `word` begins what its subscribers hear: b"s" of ssubscribe, sunsubscribe, smessage.
+    `word` is the prefix of the kind's push messages, such as the `s` of `ssubscribe`.
     """
 
     __slots__ = ("subscribers", "word")
@@ -37,15 +37,15 @@ class Topic:
         return len(self.subscribers)
 
     def count(self, name: bytes) -> int:
-        """count(name) -> how many are subscribed to it. O(1)."""
+        """Return the number of subscribers to `name`. O(1)."""
         return len(self.subscribers.get(name, ()))
 
     def names_of(self, client: Client) -> dict[bytes, None]:
-        """names_of(client) -> what it is subscribed to, in order."""
+        """Return the client's subscriptions, in subscription order."""
         return client.subscriptions.get(self, {})
 
     def add(self, client: Client, name: bytes) -> bool:
-        """add(client, name) -> whether it is the first one subscribed to that. O(1)."""
+        """Subscribe the client and return whether `name` now has exactly one subscriber. O(1)."""
         client.subscriptions.setdefault(self, {})[name] = None
         if client.frontend is not None:
             return False  # A gateway client receives messages through its upstream connections.
@@ -54,7 +54,7 @@ class Topic:
         return len(subscribers) == 1
 
     def discard(self, client: Client, name: bytes) -> bool:
-        """discard(client, name) -> whether it was the last one subscribed to that. O(1)."""
+        """Unsubscribe the client and return whether it was the last subscriber. O(1)."""
         names = self.names_of(client)
         if name not in names:
             return False
@@ -71,7 +71,7 @@ class Topic:
 
 
 class PubSub:
-    """PubSub(server): `publish` reaches the subscribers on this node."""
+    """This node's subscriptions. `publish` delivers to local subscribers only."""
 
     __slots__ = ("_matchers", "_of_channels", "channels", "on_change", "patterns", "peers", "shard_channels")
 
@@ -81,11 +81,11 @@ class PubSub:
         self.patterns = Topic(b"p")
         self.shard_channels = Topic(b"s")
         self._matchers: dict[bytes, Matcher] = {}
-        """Of the patterns that have subscribers."""
+        """The compiled form of each subscribed pattern."""
         self.on_change: Callable[[Topic, bytes, bool], None] = lambda topic, name, present: None
-        """Called when a channel or pattern has got its first subscriber (`present`), or lost its last one."""
+        """Called with True when a name gains its first subscriber, and with False when it loses its last."""
         self.peers: Peers | None = None
-        """The other nodes; None outside of a cluster."""
+        """The links to other nodes, or None outside cluster mode."""
 
     def info_fields(self) -> dict[str, object]:
         return {
@@ -94,14 +94,11 @@ class PubSub:
             "pubsubshard_channels": len(self.shard_channels),
         }
 
-    # -- messages
+    # -- Messages
 
     @overridden_in_c("pubsub_publish")
     def publish(self, channel: bytes, message: bytes) -> int:
-        """publish(channel, message) -> how many subscriptions on this node got it.
-
-        O(subscribers of the channel + patterns).
-        """
+        """Deliver a message locally and return the number of deliveries. O(subscribers + patterns)."""
         count = 0
         subscribers = self._of_channels.get(channel)
         if subscribers is not None:
@@ -114,15 +111,15 @@ class PubSub:
         return count
 
     def publish_in_shard(self, channel: bytes, message: bytes) -> int:
-        """publish_in_shard(channel, message) -> as `publish`, for SPUBLISH, which knows no patterns."""
+        """Like `publish`, but for a shard channel (SPUBLISH). Patterns do not apply."""
         subscribers = self.shard_channels.subscribers.get(channel)
         return 0 if subscribers is None else self._deliver(subscribers, bulk_array([b"smessage", channel, message]))
 
     @overridden_in_c("pubsub__deliver")
     def _deliver(self, subscribers: Subscribers, message: bytes) -> int:
-        """How many they were. The message is an array; in RESP3 it has another first byte."""
+        """Send a RESP2 array to each subscriber, as a push in RESP3, and return the number of subscribers."""
         pushed = b""
-        receivers = [*subscribers]  # one that is closed on the way leaves them
+        receivers = [*subscribers]  # Copied because a push can close a client, which unsubscribes it.
         for client in receivers:
             if client.resp is RESP2:
                 client.push(message)
@@ -131,19 +128,16 @@ class PubSub:
                 client.push(pushed)
         return len(receivers)
 
-    # -- subscriptions
+    # -- Subscriptions
 
     def count_of(self, client: Client, topic: Topic) -> int:
-        """count_of(client, topic) -> the number in its confirmations: channels and patterns count together."""
+        """Return the subscription count for confirmations. Channels and patterns are counted together."""
         if topic is self.shard_channels:
             return len(topic.names_of(client))
         return len(self.channels.names_of(client)) + len(self.patterns.names_of(client))
 
     def subscribe(self, client: Client, topic: Topic, names: Iterable[bytes]) -> bytes:
-        """subscribe(client, topic, names) -> the confirmations, one for each name. CommandError for a pattern too long.
-
-        O(names)
-        """
+        """Subscribe the client and return one confirmation per name. Raises CommandError for an overlong pattern."""
         confirmations = []
         for name in names:
             matches = matcher(name) if topic is self.patterns else None
@@ -158,7 +152,7 @@ class PubSub:
         return b"".join(confirmations)
 
     def unsubscribe(self, client: Client, topic: Topic, names: Iterable[bytes] | None = None) -> bytes:
-        """unsubscribe(client, topic, names) -> the confirmations; without names, from all. O(names)."""
+        """Unsubscribe the client from `names`, or from all if None, and return the confirmations. O(names)."""
         chosen: list[bytes | None] = [*(topic.names_of(client) if names is None else names)]
         confirmations = []
         for name in chosen or [None]:
@@ -177,7 +171,7 @@ class PubSub:
 
     @staticmethod
     def _leave(client: Client) -> None:
-        """Its last subscription has ended."""
+        """Leave pub/sub mode after the client's last subscription ends."""
         client.stop_pushes(CLIENT_PUBSUB)
         if client.connection is not None:
             client.connection.kind = "normal"
@@ -187,7 +181,7 @@ class PubSub:
         return client.resp.push([bulk(topic.word + word), client.resp.bulk_or_null(name), count])
 
     def forget(self, client: Client) -> None:
-        """forget(client): it is gone, or reset: no confirmations."""
+        """Remove the subscriptions of a closed or reset client, without confirmations."""
         if self.peers is not None:
             self.peers.forget(client)
         for topic, names in [*client.subscriptions.items()]:
@@ -197,10 +191,7 @@ class PubSub:
             self._leave(client)
 
     def close_shard_channels(self, is_ours: Callable[[bytes], bool]) -> None:
-        """close_shard_channels(is_ours): the subscriptions to all others end, and their clients are told so.
-
-        O(shard channels).
-        """
+        """Unsubscribe and notify the subscribers of shard channels that fail `is_ours`. O(shard channels)."""
         for channel in [*self.shard_channels.subscribers]:
             if not is_ours(channel):
                 for client in [*self.shard_channels.subscribers[channel]]:

@@ -1,9 +1,8 @@
-"""Messages between the nodes of a cluster: a node with subscribers asks the others for what these may want.
+"""Pub/sub across a cluster: a node with subscribers asks the other nodes for the slots that it needs.
 
-Laws: a message crosses each connection once, in the order in which it was published, and only to nodes that asked for
-its channel's slot. Nothing is sent twice: what was on its way when a connection broke is lost, as in Redis, and
-counted.
-Nobody who publishes waits for another node; who subscribes waits until the others know, or SUBSCRIBE_WAIT_MS.
+Messages cross each connection once, in publication order, and only to nodes that asked for the channel's slot. Nothing
+is retransmitted: messages in flight on a broken connection are lost, as in Redis, and counted. Publishers never wait.
+A subscriber waits until the other nodes acknowledge the subscription, for at most SUBSCRIBE_WAIT_MS.
 """
 
 from __future__ import annotations
@@ -33,58 +32,58 @@ if TYPE_CHECKING:
 log = logging.getLogger("pyredis")
 
 SUBSCRIBE_WAIT_MS = 500
-"""A node that hasn't taken note of a subscription by then isn't waited for again until it answers."""
+"""How long to wait for an acknowledgement. A node that misses it is not waited for again until it replies."""
 
 SLOTS_LISTED_MAX = 1024
-"""Who wants channels of more slots than that gets all messages."""
+"""A node that needs more slots than this asks for all messages."""
 
 FEED_IDLE_MS = 10_000
-"""How long a connection is kept when nobody here is subscribed to anything any more."""
+"""How long connections stay open after the last local subscription ends."""
 
 REVIEW_DELAY_MS = 2 * SUBSCRIBE_WAIT_MS
-"""So long after the last change the others are told what is not wanted any more."""
+"""The delay before other nodes are notified of slots that are no longer needed."""
 
 ASK_INTERVAL_MS = 1000
 SILENCE_TIMEOUT_MS = 5000
 
 
 class Feed:
-    """Feed(peers, node): the messages of one other node. `start` connects.
+    """An outgoing connection that receives the messages of one other node.
 
-    It answers each request with an integer; all else that comes is a message.
+    The node acknowledges each request with an integer. Everything else that it sends is a message.
     """
 
     def __init__(self, peers: Peers, node: Node) -> None:
         self.node_id = node.id
         self.is_late = False
-        """Whether it was waited for in vain."""
-        self.known_version = -1
-        """What the other node knows: a version of `Peers.wanted`."""
+        """Whether the node missed an acknowledgement deadline."""
+        self.acked_version = -1
+        """The last version of `Peers.wanted` that the node acknowledged."""
         self._peers = peers
         self._reader = hiredis.Reader()
-        self._asked: deque[int] = deque()
-        """The versions that it was told of, and hasn't taken note of yet."""
-        self._asked_ms = 0
+        self._unacked_versions: deque[int] = deque()
+        """The versions that were sent but not yet acknowledged."""
+        self._last_request_ms = 0
         tls = peers.server.config.tls_cluster
         address = peers.server.cluster.router.ip(node), node.record.client_port(tls)
         self._connection = outgoing(peers.server, self, address, tls=tls)
 
     def start(self) -> None:
-        """start(): a failure is told to `Peers.lost`, maybe at once."""
+        """Connect. A failure is reported to `Peers.lost`, possibly before this returns."""
         self._connection.connect()
 
     def on_connected(self) -> None:
         self.ask()
 
     def ask(self) -> None:
-        """ask(): the other node is told what is wanted here now, unless it was, and how many messages have come."""
+        """Send the wanted slots and the received count, if the slots changed or a heartbeat is due."""
         peers = self._peers
         now_ms = peers.server.clock.now_ms
-        is_told = peers.version == (self._asked[-1] if self._asked else self.known_version)
-        if not self._connection.connected or (is_told and now_ms - self._asked_ms < ASK_INTERVAL_MS):
+        is_current = peers.version == (self._unacked_versions[-1] if self._unacked_versions else self.acked_version)
+        if not self._connection.connected or (is_current and now_ms - self._last_request_ms < ASK_INTERVAL_MS):
             return
-        self._asked.append(peers.version)
-        self._asked_ms = now_ms
+        self._unacked_versions.append(peers.version)
+        self._last_request_ms = now_ms
         me = [peers.server.cluster.my_id.encode(), peers.server.run_id.encode()]
         words = [*me, slot_set.encode(peers.wanted), b"%d" % peers.received[self.node_id]]
         self._connection.send(encode_command([b"CLUSTER", b"SYNCCHANNELS", *words]))
@@ -93,25 +92,25 @@ class Feed:
         try:
             self._reader.feed(data)
             while self._connection.connected and (reply := self._reader.gets()) is not False:
-                self._take(reply)
+                self._handle_reply(reply)
         except hiredis.ProtocolError:
-            self._give_up("it doesn't answer in RESP")
+            self._drop("invalid RESP in reply")
 
-    def _take(self, reply: object) -> None:
+    def _handle_reply(self, reply: object) -> None:
         if isinstance(reply, list) and len(reply) == 3:
             self._peers.received[self.node_id] += 1
             self._peers.deliver(*reply)
-        elif isinstance(reply, int) and self._asked:
-            self.known_version = self._asked.popleft()
+        elif isinstance(reply, int) and self._unacked_versions:
+            self.acked_version = self._unacked_versions.popleft()
             self.is_late = False
             self._peers.server.blocking.check_conditions()
         else:
-            self._give_up(f"it refused: {reply!r}")
+            self._drop(f"request rejected: {reply!r}")
 
     def cron(self) -> None:
-        """cron(): a word now and then, so that a connection that is gone without one is noticed."""
+        """Send a heartbeat and time out a silent connection."""
         self.ask()
-        if self._asked:
+        if self._unacked_versions:
             self._connection.expire(SILENCE_TIMEOUT_MS)
 
     def on_drained(self) -> None:
@@ -121,77 +120,76 @@ class Feed:
         self._peers.lost(self)
 
     def on_lost(self, why: Lost, detail: str) -> None:
-        log.debug("Messages of node %s: %s %s", self.node_id, why.value, detail)
+        log.debug("Lost the pub/sub link to node %s: %s %s", self.node_id, why.value, detail)
         self._peers.lost(self)
 
-    def _give_up(self, reason: str) -> None:
+    def _drop(self, reason: str) -> None:
         self.close()
         self.on_lost(Lost.CLOSED, reason)
 
     def close(self) -> None:
-        """close(): no more messages."""
         self._connection.close()
 
 
 class Listener:
-    """Another node that wants messages of ours, on connections that it makes."""
+    """Another node that connects to this one to receive messages."""
 
     def __init__(self, node_id: str, run_id: str) -> None:
         self.node_id = node_id
         self.run_id = run_id
-        """Of its process: another one knows nothing of what this one received."""
+        """Identifies the node's process. Its received count starts over after a restart."""
         self.client: Client | None = None
-        """Its connection."""
+        """The node's current connection, if any."""
         self.wants = bytearray(SLOT_COUNT)
-        """A flag for each slot."""
+        """One flag per slot: whether the node wants its messages."""
         self.sent = self.received = 0
-        """Messages, by our count, and by what it has said of its own."""
+        """The number of messages sent to the node, and the number that it has confirmed."""
 
 
 class Peers:
-    """Peers(server, pubsub): `publish` reaches the subscribers of other nodes, `announce` has theirs reach ours."""
+    """Forwards local messages to other nodes, and fetches theirs for local subscribers."""
 
     def __init__(self, server: Server, pubsub: PubSub) -> None:
         self.server = server
         self._pubsub = pubsub
         self._feeds: dict[str, Feed] = {}
         self._listeners: dict[str, Listener] = {}
-        """By the node's id."""
+        """Keyed by node ID."""
         self._channels = array("L", bytes(array("L").itemsize * SLOT_COUNT))
-        """How many channels with subscribers each slot has."""
+        """The number of subscribed channels in each slot."""
         self.wanted = 0
-        """The slots whose messages the others send: those of subscribed channels, and for a while of others."""
+        """A bitmask of the slots requested from other nodes. It may briefly include slots no longer needed."""
         self.version = 0
         self._idle_since_ms = self._review_at_ms = 0
         self.received: Counter[str] = Counter()
-        """Node id -> messages that came from it."""
+        """The number of messages received from each node ID."""
         self.lost_messages = 0
-        """Those that were on their way to another node when its connection, or itself, ended."""
+        """The number of messages lost because the receiving node or its connection failed."""
         self.is_delivering = False
         """True while a message that was published on another node is passed to local subscribers."""
-        pubsub.on_change = self._changed
+        pubsub.on_change = self._on_subscription_change
         server.info.contribute("stats", lambda: {"pubsub_messages_lost": self.lost_messages})
 
-    # -- what is wanted here
+    # -- Receiving from other nodes
 
-    def _changed(self, topic: Topic, name: bytes, present: bool) -> None:
+    def _on_subscription_change(self, topic: Topic, name: bytes, present: bool) -> None:
         if topic is not self._pubsub.patterns:
             self._channels[key_slot(name)] += 1 if present else -1
         if not present or topic is self._pubsub.shard_channels:
             self._review_at_ms = self._review_at_ms or self.server.clock.now_ms + REVIEW_DELAY_MS
 
-    def _needed(self) -> int:
-        """The slots of what is subscribed to now."""
+    def _needed_slots(self) -> int:
+        """Return the bitmask of the slots that the current subscriptions need."""
         slots = [slot for slot, count in enumerate(self._channels) if count]
         is_all = len(self._pubsub.patterns) or len(slots) > SLOTS_LISTED_MAX
         return slot_set.ALL_SLOTS if is_all else slot_set.mask_of(slots)
 
     def subscribe(self, client: Client, args: list[bytes], topic: Topic) -> bytes:
-        """subscribe(client, [b"SUBSCRIBE", channel], topic) -> the confirmations, or NO_REPLY while others don't know.
+        """Subscribe and return the confirmations, or block and return NO_REPLY until other nodes acknowledge.
 
-        So a message that anybody publishes after the confirmation gets here, on whatever node that is.
+        Waiting ensures that a message published on any node after the confirmation reaches this client.
         """
-        self._idle_since_ms = self.server.clock.now_ms  # connections that are made for this are not idle
+        self._idle_since_ms = self.server.clock.now_ms  # Keep the new connections from being closed as idle.
         more = slot_set.ALL_SLOTS if topic is self._pubsub.patterns else 0
         if topic is self._pubsub.channels:
             more = slot_set.mask_of(map(key_slot, args[1:]))
@@ -199,27 +197,27 @@ class Peers:
             wanted = self.wanted | more
             self.wanted = wanted if wanted.bit_count() <= SLOTS_LISTED_MAX else slot_set.ALL_SLOTS
             self.version += 1
-            self._review_at_ms = self.server.clock.now_ms + REVIEW_DELAY_MS  # it may never be subscribed to
+            self._review_at_ms = self.server.clock.now_ms + REVIEW_DELAY_MS  # The subscription may never complete.
         self._connect(only_shard=topic is self._pubsub.shard_channels)
         for feed in [*self._feeds.values()]:
             feed.ask()
         version = self.version
 
-        def when_known() -> bytes | None:
-            return self._pubsub.subscribe(client, topic, args[1:]) if self._is_known(version) else None
+        def subscribe_if_acknowledged() -> bytes | None:
+            return self._pubsub.subscribe(client, topic, args[1:]) if self._is_acknowledged(version) else None
 
-        def anyway(_: Client) -> bytes:
+        def on_timeout(_: Client) -> bytes:
             for feed in self._feeds.values():
-                feed.is_late = feed.is_late or feed.known_version < version
+                feed.is_late = feed.is_late or feed.acked_version < version
             return self._pubsub.subscribe(client, topic, args[1:])
 
-        if self._is_known(version) or not client.may_block:
+        if self._is_acknowledged(version) or not client.may_block:
             return self._pubsub.subscribe(client, topic, args[1:])
-        return self.server.blocking.block_until(client, args, SUBSCRIBE_WAIT_MS, when_known, anyway)
+        return self.server.blocking.block_until(client, args, SUBSCRIBE_WAIT_MS, subscribe_if_acknowledged, on_timeout)
 
-    def _is_known(self, version: int) -> bool:
-        """Whether every node that answers knows what was wanted then."""
-        return all(feed.known_version >= version or feed.is_late for feed in self._feeds.values())
+    def _is_acknowledged(self, version: int) -> bool:
+        """Return whether every responsive node has acknowledged `version`."""
+        return all(feed.acked_version >= version or feed.is_late for feed in self._feeds.values())
 
     def _in_my_shard(self, node_id: str) -> bool:
         core = self.server.cluster.core
@@ -227,7 +225,7 @@ class Peers:
         return node is not None and (node.primary_id or node.id) == (me.primary_id or me.id)
 
     def _connect(self, *, only_shard: bool) -> None:
-        """Connect to all who may have messages for the subscribers here."""
+        """Connect to every node that may have messages for local subscribers."""
         core = self.server.cluster.core
         for node in core.nodes.values():
             if node.id in self._feeds or node is core.myself or node.failed:
@@ -237,7 +235,7 @@ class Peers:
                 feed.start()
 
     def lost(self, feed: Feed) -> None:
-        """lost(feed): its connection ended; cron makes another."""
+        """Drop a feed whose connection has ended. `cron` reconnects."""
         if self._feeds.get(feed.node_id) is feed:
             del self._feeds[feed.node_id]
             self.server.blocking.check_conditions()
@@ -249,7 +247,7 @@ class Peers:
             self._connect(only_shard=not (pubsub.channels or pubsub.patterns))
         if self._review_at_ms and now_ms >= self._review_at_ms:
             self._review_at_ms = 0
-            needed = self._needed()
+            needed = self._needed_slots()
             if needed != self.wanted:
                 self.wanted = needed
                 self.version += 1
@@ -264,10 +262,10 @@ class Peers:
         for listener in [*self._listeners.values()]:
             node = nodes.get(listener.node_id)
             if node is None or node.failed:
-                self._give_up(listener)
+                self._drop(listener)
 
     def deliver(self, kind: bytes, channel: bytes, message: bytes) -> None:
-        """deliver(b"message", channel, message): another node's subscribers and ours hear the same."""
+        """Deliver a message from another node to local subscribers."""
         self.is_delivering = True
         try:
             if kind == b"smessage":
@@ -277,10 +275,10 @@ class Peers:
         finally:
             self.is_delivering = False
 
-    # -- what the others want
+    # -- Sending to other nodes
 
     def publish(self, channel: bytes, message: bytes, *, in_shard: bool = False) -> None:
-        """publish(channel, message): to the nodes that want it; `in_shard`: to this shard's that listen. O(nodes)."""
+        """Forward a message to the nodes that want its slot, or with `in_shard` to this shard's nodes. O(nodes)."""
         if not self._listeners:
             return
         slot = key_slot(channel)
@@ -299,9 +297,12 @@ class Peers:
             client.push(encoded)
 
     def listen(self, client: Client, node_id: str, run_id: str, wanted: bytes, received: int) -> None:
-        """listen(client, id, run_id, wanted, received): that node wants those slots' messages, on this connection.
+        """Register `client` as the connection on which a node receives the messages of the `wanted` slots.
 
-        `received`: how many its process ever got from here. CommandError for what is no set of slots.
+        `received` is the total number of messages that the node's process has received from this node.
+
+        Raises:
+            CommandError: If `wanted` is not a valid slot set.
         """
         try:
             slots = slot_set.decode(wanted)
@@ -309,15 +310,15 @@ class Peers:
             raise CommandError("Invalid set of slots") from None
         listener = self._listeners.get(node_id)
         if listener is not None and listener.run_id != run_id:
-            self._give_up(listener)
+            self._drop(listener)
             listener = None
         if listener is None:
             listener = self._listeners[node_id] = Listener(node_id, run_id)
             listener.sent = received
         if listener.client is not client:
-            before, listener.client = listener.client, client
-            if before is not None and before.connection is not None:
-                before.connection.close("the node has another connection for messages")
+            previous, listener.client = listener.client, client
+            if previous is not None and previous.connection is not None:
+                previous.connection.close("replaced by a newer pub/sub link")
             self.lost_messages += listener.sent - received
             listener.sent = received
             if client.connection is not None:
@@ -327,15 +328,15 @@ class Peers:
         for slot in slot_set.slots_of(slots):
             listener.wants[slot] = 1
 
-    def _give_up(self, listener: Listener) -> None:
-        """Its process has ended, with whatever it has not confirmed."""
+    def _drop(self, listener: Listener) -> None:
+        """Drop a failed or restarted node, and count its unconfirmed messages as lost."""
         del self._listeners[listener.node_id]
         self.lost_messages += listener.sent - listener.received
         if listener.client is not None and listener.client.connection is not None:
-            listener.client.connection.close("the node it belongs to has failed")
+            listener.client.connection.close("peer node failed")
 
     def forget(self, client: Client) -> None:
-        """forget(client): it is gone. If it was a node's, that one makes another and says what it got."""
+        """Detach a closed client. If it was a node's link, the node reconnects and reports its received count."""
         for listener in self._listeners.values():
             if listener.client is client:
                 listener.client = None

@@ -1,7 +1,7 @@
-"""Client-side caching: which client may hold which keys, and who is told when they change (Redis: tracking.c).
+"""Client-side caching: track the keys that clients may have cached and send invalidations (Redis: tracking.c).
 
-Laws: a key is remembered before the reply that holds its value leaves, and forgotten with the message that it changed.
-What is remembered is bounded by `tracking-table-max-keys`. A client that can't be told any more has to be told that.
+A key is tracked before its value is sent, and untracked when its invalidation is sent. The table is bounded by
+`tracking-table-max-keys`. A RESP3 client is notified when its redirect target is gone.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ if TYPE_CHECKING:
     from ..server import Server
 
 CHANNEL = b"__redis__:invalidate"
-"""Where clients of RESP2 hear it, on the connection that it is redirected to."""
+"""The channel on which a RESP2 redirect target receives invalidations."""
 
-FORGOTTEN_AT_ONCE_MAX = 100
-"""So many keys over the limit are given up for each one that comes."""
+EVICTION_BATCH_MAX = 100
+"""The most keys evicted from the table in one call when it is over its limit."""
 
 
 class Tracked:
-    """CLIENT TRACKING ON of one client: its options, and whom to tell."""
+    """One client's CLIENT TRACKING options."""
 
     __slots__ = ("alone", "client", "is_broadcast", "no_loop", "opt_in", "opt_out", "prefixes",
                  "redirect_broken", "redirect_id")  # fmt: skip
@@ -38,21 +38,21 @@ class Tracked:
     def __init__(self, client: Client) -> None:
         self.client = client
         self.redirect_id = 0
-        """The client that is told; 0: this one."""
+        """The ID of the client that receives the invalidations, or 0 for this client."""
         self.redirect_broken = False
         self.is_broadcast = self.opt_in = self.opt_out = self.no_loop = False
         self.prefixes: dict[bytes, None] = {}
         self.alone = (self,)
-        """What most keys have, in common."""
+        """A tuple shared by all keys that only this client tracks, to save memory."""
 
     @property
     def caching(self) -> bool:
-        """caching -> whether CLIENT CACHING said the opposite of the rule for the command that runs."""
+        """Whether CLIENT CACHING overrides the OPTIN or OPTOUT default for the current command."""
         return bool(self.client.flags & CLIENT_CACHING)
 
     @property
     def flags(self) -> list[bytes]:
-        """flags -> as CLIENT TRACKINGINFO has them."""
+        """The flags for CLIENT TRACKINGINFO."""
         marks = (
             (b"on", True),
             (b"bcast", self.is_broadcast),
@@ -67,58 +67,68 @@ class Tracked:
 
 
 class _Prefix:
-    """What clients in broadcasting mode hear of the keys that begin alike."""
+    """The BCAST listeners and pending invalidations of one key prefix."""
 
     __slots__ = ("changed", "listeners")
 
     def __init__(self) -> None:
         self.listeners: dict[Tracked, None] = {}
         self.changed: dict[bytes, Tracked | None] = {}
-        """Keys that changed in this round, and by whom."""
+        """The keys changed in this event-loop iteration, each with the tracking client that changed it."""
 
 
 Holders = dict[bytes, tuple[Tracked, ...]]
-_NOBODY: Holders = {}
-"""Stands in every slot of whose keys none was read; it is never written itself."""
+_NO_KEYS: Holders = {}
+"""A shared placeholder for slots without tracked keys. Never modified."""
 
 
 class Tracking:
-    """Tracking(server): an observer of the keyspace while any client tracks."""
+    """The tracking table. It observes the keyspace while any client has tracking enabled."""
 
-    __slots__ = ("_clients", "_emptied", "_items", "_keys", "_keys_max", "_prefixes", "_server", "_shrinking", "_slots")
+    __slots__ = (
+        "_clients",
+        "_emptied",
+        "_eviction_slot",
+        "_items",
+        "_keys",
+        "_keys_max",
+        "_prefixes",
+        "_server",
+        "_slots",
+    )
 
     def __init__(self, server: Server) -> None:
         self._server = server
         self._clients: dict[Tracked, None] = {}
-        self._slots: list[Holders] = [_NOBODY] * SLOT_COUNT
-        """For each slot, key -> who may hold it."""
+        self._slots: list[Holders] = [_NO_KEYS] * SLOT_COUNT
+        """For each slot, maps keys to the clients that may have cached them."""
         self._prefixes: dict[bytes, _Prefix] = {}
         self._keys = self._items = 0
         self._keys_max = 0
-        self._shrinking = 0
-        """The slot whose keys are given up next."""
+        self._eviction_slot = 0
+        """The slot to evict keys from next."""
         self._emptied = False
-        """Whether the databases were emptied in this round."""
-        self._limit()
-        server.config.on_change("tracking-table-max-keys", self._limit)
+        """Whether a database was flushed in this event-loop iteration."""
+        self._apply_limit()
+        server.config.on_change("tracking-table-max-keys", self._apply_limit)
         server.info.contribute("clients", lambda: {"tracking_clients": len(self._clients)})
-        server.info.contribute("stats", self._facts)
+        server.info.contribute("stats", self._info_fields)
 
-    def _limit(self) -> None:
+    def _apply_limit(self) -> None:
         self._keys_max = self._server.config.tracking_table_max_keys or sys.maxsize
         self.cron()
 
-    def _facts(self) -> dict[str, object]:
+    def _info_fields(self) -> dict[str, object]:
         return {
             "tracking_total_keys": self._keys,
             "tracking_total_items": self._items,
             "tracking_total_prefixes": len(self._prefixes),
         }
 
-    # -- who tracks
+    # -- Enabling and disabling
 
     def enable(self, wanted: Tracked) -> None:
-        """enable(wanted): its client tracks from now on, as `wanted` says. CommandError if prefixes overlap."""
+        """Enable tracking for `wanted.client` with the options in `wanted`."""
         client = wanted.client
         # Update the existing object in place: the keys that the client has read refer to it.
         tracked = client.tracking = client.tracking or wanted
@@ -134,7 +144,7 @@ class Tracking:
         self._server.keyspace.observe(self, wanted=True)
 
     def disable(self, client: Client) -> None:
-        """disable(client): nothing changes if it doesn't track. What it may hold is forgotten as the keys change."""
+        """Disable tracking, if enabled. The client's table entries are removed lazily, as the keys change."""
         tracked, client.tracking = client.tracking, None
         if tracked is None:
             return
@@ -153,13 +163,13 @@ class Tracking:
             self._server.keyspace.observe(self, wanted=False)
 
     def _forget_all(self) -> None:
-        self._slots = [_NOBODY] * SLOT_COUNT
+        self._slots = [_NO_KEYS] * SLOT_COUNT
         self._keys = self._items = 0
 
-    # -- what they read
+    # -- Reads
 
     def remember(self, client: Client, command: Command, args: list[bytes]) -> None:
-        """remember(client, command, args): it has read these keys, unless the command is none that reads. O(keys)."""
+        """Track the keys that a read command has accessed, subject to the client's options. O(keys)."""
         tracked = client.tracking
         if tracked is None or tracked.is_broadcast or not command.reads_keys:
             return
@@ -172,7 +182,7 @@ class Tracking:
     def _add(self, tracked: Tracked, key: bytes) -> None:
         slot = key_slot(key)
         keys = self._slots[slot]
-        if keys is _NOBODY:
+        if keys is _NO_KEYS:
             keys = self._slots[slot] = {}
         known = keys.get(key)
         if known is None:
@@ -185,39 +195,39 @@ class Tracking:
         self._items += 1
 
     def cron(self) -> None:
-        """Keys that aren't remembered any more count as changed: nobody would hear of the next change."""
-        for _ in range(min(self._keys - self._keys_max, FORGOTTEN_AT_ONCE_MAX)):
-            while not self._slots[self._shrinking]:
-                self._shrinking = (self._shrinking + 1) % SLOT_COUNT
-            self._forgotten(*self._slots[self._shrinking].popitem(), author=None)
+        """Evict keys over the limit. They are invalidated, because later changes would go unreported."""
+        for _ in range(min(self._keys - self._keys_max, EVICTION_BATCH_MAX)):
+            while not self._slots[self._eviction_slot]:
+                self._eviction_slot = (self._eviction_slot + 1) % SLOT_COUNT
+            self._invalidate_removed_key(*self._slots[self._eviction_slot].popitem(), author=None)
 
-    # -- what changed: the keyspace's `Observer`
+    # -- Changes: the keyspace's `Observer` interface
 
     def changed(self, database: Database, key: bytes, created: bool, event: Event) -> None:
         holders = self._slots[key_slot(key)].pop(key, None) if self._keys else None
         if holders is not None:
-            self._forgotten(key, holders, self._author)
+            self._invalidate_removed_key(key, holders, self._author)
         if self._prefixes:
             has_author = event not in (b"expired", b"hexpired")
-            self._note(key, self._author if has_author else None)
+            self._queue_broadcast(key, self._author if has_author else None)
 
-    def _forgotten(self, key: bytes, holders: tuple[Tracked, ...], author: Tracked | None) -> None:
-        """The key is in the table no more: its holders are told."""
+    def _invalidate_removed_key(self, key: bytes, holders: tuple[Tracked, ...], author: Tracked | None) -> None:
+        """Update the counters and notify the holders of a key that was removed from the table."""
         self._keys -= 1
         self._items -= len(holders)
         for tracked in holders:
-            has_it = tracked.client.tracking is tracked and not tracked.is_broadcast
-            if has_it and not (tracked.no_loop and tracked is author):
+            is_tracking = tracked.client.tracking is tracked and not tracked.is_broadcast
+            if is_tracking and not (tracked.no_loop and tracked is author):
                 self.invalidate(tracked, bulk_array([key]))
 
     @property
     def _author(self) -> Tracked | None:
-        """Whose command runs now, if that client tracks."""
+        """The tracking state of the client whose command is running, if any."""
         caller = self._server.dispatcher.caller
         return caller.tracking if caller is not None else None
 
-    def _note(self, key: bytes, author: Tracked | None) -> None:
-        """For the clients in broadcasting mode, who hear of all changes of a round at its end."""
+    def _queue_broadcast(self, key: bytes, author: Tracked | None) -> None:
+        """Queue a change for BCAST clients, which are notified at the end of the event-loop iteration."""
         for name, prefix in self._prefixes.items():
             if key.startswith(name):
                 prefix.changed[key] = author
@@ -229,14 +239,14 @@ class Tracking:
         self._server.reactor.schedule(self)
 
     def flush(self) -> None:
-        """flush(): the end of a round, before what was written to clients is sent."""
+        """Send queued invalidations at the end of an event-loop iteration, before output is flushed."""
         if self._emptied:
             self._emptied = False
-            self._invalidate_all(self._audience(self._clients))
+            self._invalidate_all(self._recipients(self._clients))
         for prefix in self._prefixes.values():
             changed, prefix.changed = prefix.changed, {}
             everything = bulk_array([*changed]) if changed else b""
-            for tracked in self._audience(prefix.listeners) if changed else ():
+            for tracked in self._recipients(prefix.listeners) if changed else ():
                 if tracked.no_loop:
                     others = [key for key, author in changed.items() if author is not tracked]
                     if others:
@@ -244,7 +254,7 @@ class Tracking:
                 else:
                     self.invalidate(tracked, everything)
 
-    def _audience(self, clients: Iterable[Tracked]) -> list[Tracked]:
+    def _recipients(self, clients: Iterable[Tracked]) -> list[Tracked]:
         """On a replica, leave out gateways: the primary reports the same changes to them."""
         return [each for each in clients if each.client.backend is None or not self._server.is_replica]
 
@@ -252,13 +262,10 @@ class Tracking:
         return None
 
     def lose_slots(self, slots: Sequence[int]) -> None:
-        """lose_slots(slots): their keys change at another node from now on. What was read of them is told at once.
-
-        O(slots + keys remembered of them)
-        """
+        """Invalidate the tracked keys of slots that have moved to another node. O(slots + their tracked keys)."""
         held: dict[Tracked, list[bytes]] = {}
         for slot in slots:
-            keys, self._slots[slot] = self._slots[slot], _NOBODY
+            keys, self._slots[slot] = self._slots[slot], _NO_KEYS
             for key, holders in keys.items():
                 self._keys -= 1
                 self._items -= len(holders)
@@ -275,7 +282,7 @@ class Tracking:
         for connection in idle:
             connection.flush()
 
-    # -- messages
+    # -- Messages
 
     def _invalidate_all(self, clients: Iterable[Tracked]) -> None:
         for tracked in clients:
@@ -303,15 +310,15 @@ class Tracking:
 
 
 def check_prefixes(known: Iterable[bytes], wanted: Sequence[bytes]) -> None:
-    """check_prefixes(known, wanted): CommandError if a key could begin with two of them."""
-    for place, prefix in enumerate(wanted):
+    """Raise CommandError if a `wanted` prefix overlaps another one or a `known` one."""
+    for index, prefix in enumerate(wanted):
         for other in known:
             if prefix.startswith(other) or other.startswith(prefix):
                 raise CommandError(
                     f"Prefix '{as_text(prefix)}' overlaps with an existing prefix '{as_text(other)}'. "
                     "Prefixes for a single client must not overlap."
                 )
-        for other in wanted[place + 1 :]:
+        for other in wanted[index + 1 :]:
             if prefix.startswith(other) or other.startswith(prefix):
                 raise CommandError(
                     f"Prefix '{as_text(prefix)}' overlaps with another provided prefix '{as_text(other)}'. "

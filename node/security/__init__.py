@@ -1,1 +1,1 @@
-"""Who may talk to the node: passwords and protected mode."""
+"""Authentication, ACLs and TLS."""

@@ -1,4 +1,4 @@
-"""ACL LOG: what was denied of late, alike events in one entry; and how often (Redis: addACLLogEntry)."""
+"""ACL LOG and the denial counters in INFO (Redis: addACLLogEntry)."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ if TYPE_CHECKING:
     from ..server import Server
 
 GROUPED_MS = 60_000
-"""Alike events are one entry if they are no further apart,"""
+"""Identical denials share an entry if they are at most this far apart."""
 
 GROUPED_ENTRIES = 10
-"""and no more entries are between them."""
+"""The number of recent entries that are searched for an identical denial."""
 
 _COUNTERS = {
     Reason.AUTH: "acl_access_denied_auth",
@@ -33,7 +33,7 @@ _COUNTERS = {
 
 @dataclass(slots=True)
 class Entry:
-    """One entry; `what` are its reason, context, object and the user's name."""
+    """A log entry. `what` is (reason, context, object, username)."""
 
     what: tuple[Reason, bytes, bytes, bytes]
     number: int
@@ -44,46 +44,46 @@ class Entry:
 
 
 class AclLog:
-    """The entries, the newest first, `acllog-max-len` at most."""
+    """The most recent denials, newest first, limited to `acllog-max-len`."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
         self._entries: deque[Entry] = deque()
-        self._made = 0
+        self._next_id = 0
         self.counts = dict.fromkeys(_COUNTERS.values(), 0)
-        """INFO's counters."""
+        """The denial counters for INFO."""
         server.info.contribute("stats", lambda: {**self.counts})
 
     def add(self, client: Client, command: Command | None, reason: Reason, about: bytes, user: bytes) -> None:
-        """add(client, command, Reason.KEY, key, user's name): one more denial; without a command, of a connection."""
+        """Record that `user` was denied access to `about`. `command` is None for a denial at connection time."""
         self.counts[_COUNTERS[reason]] += 1
         in_script = bool(client.flags & CLIENT_SCRIPT)
         context = b"lua" if in_script else b"multi" if client.transaction is not None else b"toplevel"
         caller = self._server.dispatcher.caller if in_script else None
         what = reason, context, about, user
-        now_ms, info = self._server.clock.now_ms, _info_of(caller or client, command)
+        now_ms, info = self._server.clock.now_ms, _client_info(caller or client, command)
         for entry in islice(self._entries, GROUPED_ENTRIES):
             if entry.what == what and abs(now_ms - entry.updated_ms) <= GROUPED_MS:
                 self._entries.remove(entry)
                 entry.count, entry.updated_ms, entry.client_info = entry.count + 1, now_ms, info
                 self._entries.appendleft(entry)
                 return
-        self._entries.appendleft(Entry(what, self._made, now_ms, now_ms, info))
-        self._made += 1
+        self._entries.appendleft(Entry(what, self._next_id, now_ms, now_ms, info))
+        self._next_id += 1
         while len(self._entries) > self._server.config.acllog_max_len:
             self._entries.pop()
 
     def newest(self, count: int) -> list[Entry]:
-        """newest(10) -> so many entries at most. O(count)."""
+        """Return up to `count` entries, newest first. O(count)."""
         return [*islice(self._entries, count)]
 
     def clear(self) -> None:
-        """clear(): ACL LOG RESET; INFO goes on counting."""
+        """Remove all entries (ACL LOG RESET). The INFO counters are kept."""
         self._entries.clear()
 
 
-def _info_of(client: Client, command: Command | None) -> bytes:
-    """The client's line, as if it ran that command: it was denied before it began."""
+def _client_info(client: Client, command: Command | None) -> bytes:
+    """Return the CLIENT INFO line as if the client were running `command`, which was denied before it started."""
     running = client.command
     client.command = running or command
     try:

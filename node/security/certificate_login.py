@@ -1,4 +1,4 @@
-"""tls-auth-clients-user: who shows a certificate is the user that it names (Valkey: autoAuthenticateClientFromCert)."""
+"""Log clients in by their TLS certificate: tls-auth-clients-user (Valkey: autoAuthenticateClientFromCert)."""
 
 from __future__ import annotations
 
@@ -34,6 +34,6 @@ def log_in_by_certificate(client: Client, names: list[bytes]) -> None:
         if name and user is not None and user.enabled:
             client.become(user)
             set_authenticated(client, True)
-            log.debug("TLS: client %d is the user %s by its certificate", client.id, name.decode(errors="replace"))
+            log.debug("TLS: client %d logged in as %s by certificate", client.id, name.decode(errors="replace"))
             return
     users.log.add(client, None, Reason.TLS_CERT, b"", names[0])

@@ -1,4 +1,4 @@
-"""What a node reads of certificates by itself: until when one is valid, and whom a client's stands for."""
+"""Read the expiry time and the user names from X.509 certificates."""
 
 from __future__ import annotations
 
@@ -14,23 +14,27 @@ _PEM_END = "-----END CERTIFICATE-----"
 
 
 def _elements(data: bytes) -> Iterator[tuple[int, bytes]]:
-    """The (tag, content) of each DER element in `data`."""
-    at = 0
-    while at < len(data):
-        tag, length = data[at], data[at + 1]
-        at += 2
+    """Yield the tag and content of each DER element in `data`."""
+    offset = 0
+    while offset < len(data):
+        tag, length = data[offset], data[offset + 1]
+        offset += 2
         if length & _LONG_FORM:
             size = length & ~_LONG_FORM
-            length = int.from_bytes(data[at : at + size], "big")
-            at += size
-        yield tag, data[at : at + length]
-        at += length
+            length = int.from_bytes(data[offset : offset + size], "big")
+            offset += size
+        yield tag, data[offset : offset + length]
+        offset += length
 
 
 def expires_ms(path: str) -> int:
-    """expires_ms("server.crt") -> Unix milliseconds at which the file's first certificate ends (RFC 5280, 4.1.2.5).
+    """Return when the first certificate in a PEM file expires, in Unix milliseconds (RFC 5280, 4.1.2.5).
 
-    Raises OSError, and ValueError for what is no certificate. Python's ssl tells this of a peer's certificate only.
+    The `ssl` module only exposes this for a peer's certificate.
+
+    Raises:
+        OSError: If the file cannot be read.
+        ValueError: If it does not contain a certificate.
     """
     text = Path(path).read_text("ascii", "replace")
     begin, end = text.find("-----BEGIN CERTIFICATE-----"), text.find(_PEM_END)
@@ -38,9 +42,9 @@ def expires_ms(path: str) -> int:
         _, certificate = next(_elements(ssl.PEM_cert_to_DER_cert(text[begin : end + len(_PEM_END)])))
         _, content = next(_elements(certificate))
         fields = [value for tag, value in _elements(content) if tag == _SEQUENCE]
-        _, (tag, value) = _elements(fields[2])  # behind the signature's algorithm and the issuer: from when, until when
+        _, (tag, value) = _elements(fields[2])  # The validity period follows the signature algorithm and the issuer.
     except (IndexError, StopIteration) as error:
-        raise ValueError(f"{path} is no certificate") from error
+        raise ValueError(f"{path} is not a certificate") from error
     when = value.decode("ascii")
     if tag == _UTC_TIME:
         when = ("20" if when < "50" else "19") + when
@@ -48,9 +52,7 @@ def expires_ms(path: str) -> int:
 
 
 def names_in(certificate: Mapping[str, Any], field: str) -> list[bytes]:
-    """names_in(SSLObject.getpeercert(), "CN") -> the user names there: the subject's common name, or with "URI" those
-    of its alternative names.
-    """
+    """Return the common name from a `getpeercert()` result, or its URI alternative names if `field` is "URI"."""
     if field == "URI":
         return [value.encode() for kind, value in certificate.get("subjectAltName", ()) if kind == "URI"]
     parts = [part for parts in certificate.get("subject", ()) for part in parts]

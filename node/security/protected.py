@@ -1,4 +1,4 @@
-"""Actions that the configuration allows to everybody, to local connections or to nobody (Redis: enable-*)."""
+"""The `enable-*` directives, which allow an action for all clients, local clients or none."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from ..networking.client import CLIENT_CLOSING, Client
 
 
 def is_local(client: Client) -> bool:
-    """is_local(client) -> whether it is connected by loopback or unix socket."""
+    """Return whether the client is connected over loopback or a Unix socket."""
     connection = client.connection
     if connection is None:
         return not client.flags & CLIENT_CLOSING
@@ -23,5 +23,5 @@ def is_local(client: Client) -> bool:
 
 
 def is_allowed(client: Client, setting: str) -> bool:
-    """is_allowed(client, "local") -> whether a `yes|no|local` directive lets this client do it."""
+    """Return whether a `yes|no|local` setting allows the action for this client."""
     return setting == "yes" or (setting == "local" and is_local(client))

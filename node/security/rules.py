@@ -1,8 +1,7 @@
-"""ACL rules: what a set of them allows, read from and written in the language of ACL SETUSER (Redis: acl.c).
+"""ACL selectors: parsing, describing and checking the rules of ACL SETUSER (Redis: acl.c).
 
-Laws: nothing here knows clients or a server. What a rule means for each command is worked out when it is set; to decide
-costs a look into a set, and a match for each key. Rules act from left to right, and those that describe what is allowed
-give the same again when they are read.
+Rules apply from left to right and are resolved to a set of commands when they are set, so a check costs one set lookup
+plus pattern matching for each key. Parsing a selector's description gives an equivalent selector.
 """
 
 from __future__ import annotations
@@ -18,11 +17,11 @@ from ..resp.quoting import split_args
 from .database_rules import databases_used, parse_databases
 
 BLANKS = b" \t\n\v\f\r\0"
-"""What names and patterns can't hold: a line of rules could not be read back."""
+"""Bytes that are forbidden in user names and patterns, because the rule line could not be parsed again."""
 
 
 class Permission(IntFlag):
-    """What may be done with a key."""
+    """Access rights to a key."""
 
     NONE = 0
     READ = 1
@@ -34,7 +33,7 @@ _SIGNS = {Permission.READ | Permission.WRITE: b"~", Permission.READ: b"%R~", Per
 
 UNKNOWN_COMMAND = "Unknown command or category name in ACL"
 SYNTAX_ERROR = "Syntax error"
-_AFTER_ALL = (
+_PATTERN_AFTER_WILDCARD = (
     "Adding a pattern after the * pattern (or the '{0}' flag) is not valid and does not have any effect. "
     "Try '{1}' to start with an empty list of {2}"
 )
@@ -42,7 +41,7 @@ _AFTER_ALL = (
 
 @lru_cache
 def permission_for(flags: str) -> Permission:
-    """permission_for("RW access update") -> READ | WRITE: what a key spec's flags need. Metadata needs neither."""
+    """Return the permissions that a key spec's flags require. Reading only metadata requires none."""
     words = {*flags.split()}
     return (Permission.READ if "access" in words else Permission.NONE) | (
         Permission.NONE if words.isdisjoint(("insert", "update", "delete")) else Permission.WRITE
@@ -50,11 +49,11 @@ def permission_for(flags: str) -> Permission:
 
 
 class RuleError(Exception):
-    """The rule can't be followed; the text is Redis's."""
+    """A rule is invalid. The message matches Redis's."""
 
 
 class Reason(IntEnum):
-    """Why a command is denied. Of several selectors' reasons the highest is told."""
+    """Why access was denied. If several selectors deny it, the highest value is reported."""
 
     DATABASE = 0
     COMMAND = 1
@@ -65,7 +64,7 @@ class Reason(IntEnum):
 
 
 Denial = tuple[Reason, int]
-"""The reason, and the position of the argument that it is about: 0 for the command itself."""
+"""The reason and the position of the offending argument, or 0 for the command itself."""
 
 CHANNEL_COMMANDS = {
     "subscribe": False,
@@ -74,60 +73,63 @@ CHANNEL_COMMANDS = {
     "publish": False,
     "spublish": False,
 }
-"""Which commands name channels, and whether these are patterns. To leave a channel takes no permission."""
+"""Maps commands that take channels to whether those are patterns. Unsubscribing needs no permission."""
 
 
 def channel_positions(command: Command, args: Sequence[bytes]) -> range:
-    """channel_positions(command, args) -> where the channels are that the command would use."""
+    """Return the positions of the command's channel arguments."""
     return range(1, 2 if command.name.endswith("publish") else len(args))
 
 
 class Selector:
-    """One set of rules. A user has one at least; a command that any of them allows is allowed."""
+    """A set of ACL rules. A user has one or more, and may run a command if any of them allows it."""
 
     __slots__ = (
         "_commands",
         "all_channels",
         "all_keys",
         "allowed",
+        "allows_future_commands",
         "channels",
         "databases",
         "first_arguments",
-        "follows_new",
         "patterns",
         "rules",
     )
 
     def __init__(self, commands: CommandTable, *, all_channels: bool = False) -> None:
-        """Selector(table) allows nothing; `all_channels` is what acl-pubsub-default says."""
+        """Create a selector that allows no commands or keys. `all_channels` comes from acl-pubsub-default."""
         self._commands = commands
         self.allowed: set[Command] = set()
         self.first_arguments: dict[Command, set[bytes]] = {}
-        """What commands that aren't allowed may have as first argument all the same."""
-        self.follows_new = False
-        """Whether it began with all commands, those of a later version included."""
+        """First arguments with which otherwise forbidden commands are allowed, as in `+select|0`."""
+        self.allows_future_commands = False
+        """Whether the rules start from +@all, which includes commands added in later versions."""
         self.rules: list[bytes] = []
-        """The rules on commands since the last +@all or -@all."""
+        """The command rules since the last +@all or -@all."""
         self.all_keys = False
         self.patterns: dict[bytes, Permission] = {}
         self.all_channels = all_channels
         self.channels: dict[bytes, None] = {}
         self.databases: frozenset[int] | None = None
-        """None: all of them."""
+        """The allowed databases, or None for all."""
 
     def copy(self) -> Selector:
-        """copy() -> another one with the same rules."""
         other = Selector(self._commands, all_channels=self.all_channels)
-        other.allowed, other.follows_new, other.rules = {*self.allowed}, self.follows_new, [*self.rules]
+        other.allowed, other.allows_future_commands, other.rules = (
+            {*self.allowed},
+            self.allows_future_commands,
+            [*self.rules],
+        )
         other.first_arguments = {command: {*words} for command, words in self.first_arguments.items()}
         other.all_keys, other.patterns, other.channels = self.all_keys, {**self.patterns}, {**self.channels}
         other.databases = self.databases
         return other
 
-    # -- rules
+    # -- Rules
 
     def apply(self, rule: bytes) -> None:
-        """apply(b"+get") changes what is allowed. Raises RuleError; then nothing was changed."""
+        """Apply one rule, such as `+get`. On RuleError, the selector is unchanged."""
         word = rule.lower()
         if word in (b"allkeys", b"~*", b"resetkeys"):
             self.all_keys = word != b"resetkeys"
@@ -136,8 +138,8 @@ class Selector:
             self.all_channels = word != b"resetchannels"
             self.channels.clear()
         elif word in (b"allcommands", b"+@all", b"nocommands", b"-@all"):
-            self.follows_new = word in (b"allcommands", b"+@all")
-            self.allowed = {*self._commands.original.values()} if self.follows_new else set()
+            self.allows_future_commands = word in (b"allcommands", b"+@all")
+            self.allowed = {*self._commands.original.values()} if self.allows_future_commands else set()
             self.first_arguments.clear()
             self.rules.clear()
         elif word in (b"alldbs", b"resetdbs"):
@@ -152,15 +154,15 @@ class Selector:
         elif rule[:1] == b"&":
             self._allow_channels(rule[1:])
         elif rule[:2] in (b"+@", b"-@"):
-            self._change_category(word)
+            self._apply_category_rule(word)
         elif rule[:1] in (b"+", b"-"):
-            self._change_command(word)
+            self._apply_command_rule(word)
         else:
             raise RuleError(SYNTAX_ERROR)
 
     def _allow_keys(self, rule: bytes) -> None:
         if self.all_keys:
-            raise RuleError(_AFTER_ALL.format("allkeys", "resetkeys", "patterns"))
+            raise RuleError(_PATTERN_AFTER_WILDCARD.format("allkeys", "resetkeys", "patterns"))
         signs, _, pattern = rule.partition(b"~")
         letters = [signs[at : at + 1].upper() for at in range(1, len(signs))]
         if (signs and not letters) or len({*letters}) != len(letters):
@@ -175,25 +177,25 @@ class Selector:
 
     def _allow_channels(self, pattern: bytes) -> None:
         if self.all_channels:
-            raise RuleError(_AFTER_ALL.format("allchannels", "resetchannels", "channels"))
+            raise RuleError(_PATTERN_AFTER_WILDCARD.format("allchannels", "resetchannels", "channels"))
         _check_blanks(pattern)
         self.channels[pattern] = None
 
-    def _change_category(self, rule: bytes) -> None:
+    def _apply_category_rule(self, rule: bytes) -> None:
         category = rule[2:].decode("utf-8", "replace")
         if category not in all_categories():
             raise RuleError(UNKNOWN_COMMAND)
         for command in [*self._commands.original.values()]:
             if category in acl_categories(command):
-                self._change(command, rule[:1] == b"+")
-        self._remember(rule)
+                self._set_allowed(command, rule[:1] == b"+")
+        self._record_rule(rule)
 
-    def _change_command(self, rule: bytes) -> None:
+    def _apply_command_rule(self, rule: bytes) -> None:
         find = self._commands.original.get
         name, bar, argument = rule[1:].rpartition(b"|")
         command = find(rule[1:])
         if command is not None:
-            self._change(command, rule[:1] == b"+")
+            self._set_allowed(command, rule[:1] == b"+")
         elif rule[:1] == b"-" or not bar or (parent := find(name)) is None or parent.subcommands:
             raise RuleError(UNKNOWN_COMMAND)
         elif parent.parent is not None:
@@ -202,77 +204,77 @@ class Selector:
             raise RuleError(SYNTAX_ERROR)
         else:
             self.first_arguments.setdefault(parent, set()).add(argument)
-        self._remember(rule)
+        self._record_rule(rule)
 
-    def _change(self, command: Command, allow: bool) -> None:
-        """A container stands for its subcommands, too."""
+    def _set_allowed(self, command: Command, allow: bool) -> None:
+        """Allow or forbid a command together with its subcommands."""
         self.first_arguments.pop(command, None)
         (self.allowed.update if allow else self.allowed.difference_update)((command, *command.subcommands.values()))
 
-    def _remember(self, rule: bytes) -> None:
-        """The rule takes the place of those that it makes void: on the same name, and on a command's subcommands."""
+    def _record_rule(self, rule: bytes) -> None:
+        """Record a rule, dropping earlier rules for the same name or its subcommands."""
         name = rule[1:]
         self.rules = [old for old in self.rules if old[1:] != name and not old[1:].startswith(name + b"|")]
         self.rules.append(rule)
 
-    # -- description
+    # -- Description
 
     @property
     def commands_text(self) -> bytes:
-        """commands_text -> the rules on commands: b"-@all +get"."""
-        return b" ".join([b"+@all" if self.follows_new else b"-@all", *self.rules])
+        """The command rules, such as `-@all +get`."""
+        return b" ".join([b"+@all" if self.allows_future_commands else b"-@all", *self.rules])
 
     @property
     def keys_text(self) -> bytes:
-        """keys_text -> the rules on keys: b"~a* %R~b*"."""
+        """The key rules, such as `~a* %R~b*`."""
         if self.all_keys:
             return b"~*"
         return b" ".join(_SIGNS[permission] + pattern for pattern, permission in self.patterns.items())
 
     @property
     def channels_text(self) -> bytes:
-        """channels_text -> the rules on channels: b"&news.*"."""
+        """The channel rules, such as `&news.*`."""
         return b"&*" if self.all_channels else b" ".join(b"&" + pattern for pattern in self.channels)
 
     @property
     def databases_text(self) -> bytes:
-        """databases_text -> the rule on databases: b"db=0,2"; nothing where all are allowed."""
+        """The database rule, such as `db=0,2`. Empty if all databases are allowed."""
         if self.databases is None:
             return b""
         return b"db=" + b",".join(b"%d" % each for each in sorted(self.databases)) if self.databases else b"resetdbs"
 
     def describe(self) -> bytes:
-        """describe() -> all of its rules, as ACL LIST shows them and `apply` reads them."""
+        """Return all rules in the format of ACL LIST."""
         channels = self.channels_text
         if not self.all_channels:
             channels = b"resetchannels " + channels
         parts = (self.keys_text, channels.rstrip(b" "), self.databases_text, self.commands_text)
         return b" ".join(filter(None, parts))
 
-    # -- decisions
+    # -- Permission checks
 
     @property
     def allows_all(self) -> bool:
-        """allows_all -> whether there is nothing that it forbids."""
-        every = self.all_keys and self.all_channels and self.databases is None
-        return every and len(self.allowed) == len({*self._commands.original.values()})
+        """Whether the selector has no restrictions."""
+        is_unrestricted = self.all_keys and self.all_channels and self.databases is None
+        return is_unrestricted and len(self.allowed) == len({*self._commands.original.values()})
 
     def allows_command(self, command: Command) -> bool:
-        """allows_command(command) -> whether it may be called at all; what needs no login always may."""
+        """Return whether the command is allowed. Commands that need no login always are."""
         return command in self.allowed or "no_auth" in command.flags
 
     def allows_key(self, key: bytes, wanted: Permission) -> bool:
-        """allows_key(key, Permission.READ) -> whether that may be done with it. O(patterns)."""
+        """Return whether the selector grants `wanted` on the key. O(patterns)."""
         return self.all_keys or any(
             permission & wanted == wanted and matches(pattern, key) for pattern, permission in self.patterns.items()
         )
 
     def allows_every_key(self, wanted: Permission) -> bool:
-        """allows_every_key(Permission.READ) -> whether that may be done with any key."""
+        """Return whether the selector grants `wanted` on all keys."""
         return self.all_keys or self.patterns.get(b"*", Permission.NONE) & wanted == wanted
 
     def allows_channel(self, name: bytes, *, is_pattern: bool) -> bool:
-        """allows_channel(name, is_pattern=...) -> whether it may be used. A pattern has to be one of those named."""
+        """Return whether the channel is allowed. A pattern must equal one of the allowed patterns."""
         if self.all_channels:
             return True
         return name in self.channels if is_pattern else any(matches(pattern, name) for pattern in self.channels)
@@ -280,7 +282,7 @@ class Selector:
     def denial(
         self, command: Command, args: Sequence[bytes], accesses: Iterable[KeyAccess], database: int
     ) -> Denial | None:
-        """denial(command, args, its keys, the selected database) -> why it may not run; None: it may."""
+        """Return why the command is denied in the selected `database`, or None if it is allowed."""
         if self.databases is not None:
             for used, position in databases_used(command, args, database):
                 if used not in self.databases:
@@ -301,8 +303,8 @@ class Selector:
         return None
 
 
-def selector_of(text: bytes, commands: CommandTable, *, all_channels: bool) -> Selector:
-    """selector_of(b"(+get ~a*)", table, ...) -> the selector of these rules. Raises RuleError."""
+def parse_selector(text: bytes, commands: CommandTable, *, all_channels: bool) -> Selector:
+    """Parse a parenthesized selector, such as `(+get ~a*)`. Raises RuleError."""
     rules = split_args(text[1:-1])
     if rules is None:
         raise RuleError(SYNTAX_ERROR)
@@ -312,10 +314,11 @@ def selector_of(text: bytes, commands: CommandTable, *, all_channels: bool) -> S
     return selector
 
 
-def joined(words: Sequence[bytes]) -> list[bytes]:
-    """joined([b"on", b"(+get", b"~a*)"]) -> [b"on", b"(+get ~a*)"]: selectors may come in parts.
+def merge_selector_args(words: Sequence[bytes]) -> list[bytes]:
+    """Join selectors that span several arguments, such as `(+get` and `~a*)`, into single rules.
 
-    Raises RuleError where one isn't closed.
+    Raises:
+        RuleError: If a parenthesis is not closed.
     """
     rules: list[bytes] = []
     parts: list[bytes] = []
@@ -339,5 +342,5 @@ def _check_blanks(text: bytes) -> None:
 
 
 def has_blanks(text: bytes) -> bool:
-    """has_blanks(b"a b") -> True: it can't be a user's name, or a pattern."""
+    """Return whether `text` contains whitespace or NUL, which user names and patterns must not."""
     return any(byte in BLANKS for byte in text)

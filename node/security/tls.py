@@ -1,8 +1,7 @@
-"""TLS as redis.conf describes it: the contexts for connections that come in and for those to other nodes.
+"""TLS contexts for incoming and outgoing connections, built from the `tls-*` directives.
 
-Laws: contexts are made when the configuration changes, never for a connection; one that can't be made leaves those in
-use as they were. Who is connected keeps what its handshake agreed on. What Python's ssl can't carry out is refused by
-the directive's name.
+Contexts are rebuilt when the configuration changes. If that fails, the previous ones stay in use. Existing connections
+are unaffected. A directive that Python's `ssl` module cannot honor is rejected by name.
 """
 
 from __future__ import annotations
@@ -22,8 +21,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("pyredis")
 
-EXPIRY_TOLD_MS = 14 * 24 * 3600 * 1000
-"""So long before a certificate ends the log says so, and once more when it has ended."""
+EXPIRY_WARNING_MS = 14 * 24 * 3600 * 1000
+"""How long before a certificate expires a warning is logged. A second one follows at expiry."""
 
 _PROTOCOLS = {
     "tlsv1": ssl.TLSVersion.TLSv1,
@@ -34,7 +33,7 @@ _PROTOCOLS = {
 _PROTOCOLS_DEFAULT = "TLSv1.2 TLSv1.3"
 _VERIFY = {"yes": ssl.CERT_REQUIRED, "optional": ssl.CERT_OPTIONAL, "no": ssl.CERT_NONE}
 _CIPHERS_DEFAULT = "DEFAULT"
-"""OpenSSL's own choice, as in Redis; Python's leaves some out."""
+"""OpenSSL's default list, as in Redis. Python's own default omits some ciphers."""
 
 FILES = (
     *("tls-cert-file", "tls-key-file", "tls-ca-cert-file"),
@@ -53,14 +52,14 @@ def _set_protocols(context: ssl.SSLContext, words: str) -> None:
         raise ConfigError(
             "Invalid tls-protocols specified. Use a combination of 'TLSv1', 'TLSv1.1', 'TLSv1.2' and 'TLSv1.3'."
         )
-    places = [place for place, word in enumerate(_PROTOCOLS) if word in wanted]
-    if len(places) != places[-1] - places[0] + 1:
+    indexes = [index for index, word in enumerate(_PROTOCOLS) if word in wanted]
+    if len(indexes) != indexes[-1] - indexes[0] + 1:
         raise ConfigError("tls-protocols can't leave out a version between others")
     versions = [*_PROTOCOLS.values()]
     with warnings.catch_warnings():
-        warnings.simplefilter("ignore", DeprecationWarning)  # who asks for TLS 1.0 has been told by others
-        context.minimum_version = versions[places[0]]
-        context.maximum_version = versions[places[-1]]
+        warnings.simplefilter("ignore", DeprecationWarning)  # TLS 1.0 and 1.1 are only used on explicit request.
+        context.minimum_version = versions[indexes[0]]
+        context.maximum_version = versions[indexes[-1]]
 
 
 def _set_sessions(context: ssl.SSLContext, config: Config) -> None:
@@ -71,14 +70,14 @@ def _set_sessions(context: ssl.SSLContext, config: Config) -> None:
     context.num_tickets = 0
 
 
-def _context(config: Config, protocol: int, certificate: tuple[str, str, str]) -> ssl.SSLContext:
-    """What the contexts of both directions have in common."""
+def _build_context(config: Config, protocol: int, certificate: tuple[str, str, str]) -> ssl.SSLContext:
+    """Build a context with the settings that both directions share."""
     context = ssl.SSLContext(protocol)
-    context.check_hostname = False  # as in Redis: a node is who has a certificate of the authority
+    context.check_hostname = False  # As in Redis, any certificate signed by the CA is accepted.
     _set_protocols(context, config.tls_protocols)
     context.set_ciphers(config.tls_ciphers or _CIPHERS_DEFAULT)
     if config.tls_ciphersuites:
-        set_ciphersuites = getattr(context, "set_ciphersuites", None)  # Python 3.15 has it
+        set_ciphersuites = getattr(context, "set_ciphersuites", None)  # Added in Python 3.15.
         if set_ciphersuites is None:
             raise ConfigError("tls-ciphersuites can't be set with this version of Python")
         set_ciphersuites(config.tls_ciphersuites)
@@ -86,13 +85,13 @@ def _context(config: Config, protocol: int, certificate: tuple[str, str, str]) -
     if config.tls_ca_cert_file or config.tls_ca_cert_dir:
         context.load_verify_locations(config.tls_ca_cert_file or None, config.tls_ca_cert_dir or None)
     path, key_path, password = certificate
-    context.load_cert_chain(path, key_path, password)  # without a password OpenSSL would ask on the terminal
+    context.load_cert_chain(path, key_path, password)  # Without a password, OpenSSL would prompt on the terminal.
     return context
 
 
-def _accepting(config: Config) -> ssl.SSLContext:
+def _build_server_context(config: Config) -> ssl.SSLContext:
     certificate = config.tls_cert_file, config.tls_key_file, config.tls_key_file_pass
-    context = _context(config, ssl.PROTOCOL_TLS_SERVER, certificate)
+    context = _build_context(config, ssl.PROTOCOL_TLS_SERVER, certificate)
     context.verify_mode = _VERIFY[config.tls_auth_clients]
     if not config.tls_prefer_server_ciphers:
         context.options &= ~ssl.OP_CIPHER_SERVER_PREFERENCE
@@ -102,17 +101,17 @@ def _accepting(config: Config) -> ssl.SSLContext:
     return context
 
 
-def _connecting(config: Config) -> ssl.SSLContext:
+def _build_client_context(config: Config) -> ssl.SSLContext:
     certificate = config.tls_cert_file, config.tls_key_file, config.tls_key_file_pass
     if config.tls_client_cert_file and config.tls_client_key_file:
         certificate = config.tls_client_cert_file, config.tls_client_key_file, config.tls_client_key_file_pass
-    context = _context(config, ssl.PROTOCOL_TLS_CLIENT, certificate)
+    context = _build_context(config, ssl.PROTOCOL_TLS_CLIENT, certificate)
     context.verify_mode = ssl.CERT_REQUIRED if config.tls_ca_cert_file or config.tls_ca_cert_dir else ssl.CERT_NONE
     return context
 
 
-def _check(config: Config) -> None:
-    """What Redis asks for before it looks at any file, and whether the files are there."""
+def _check_config(config: Config) -> None:
+    """Check that the required directives are set and that the files are readable. Raises ConfigError."""
     for name in ("tls-cert-file", "tls-key-file"):
         if not config.text(name):
             raise ConfigError(f"No {name} configured!")
@@ -133,7 +132,11 @@ def _check(config: Config) -> None:
 
 
 class Tls:
-    """Tls(server): `accepting` and `connecting` are None where no directive asks for TLS. ConfigFileError."""
+    """The `accepting` and `connecting` TLS contexts, which are None until TLS is enabled.
+
+    Raises:
+        ConfigFileError: If the initial TLS configuration is invalid.
+    """
 
     def __init__(self, config: Config, clock: Clock) -> None:
         self._config = config
@@ -141,7 +144,7 @@ class Tls:
         self.accepting: ssl.SSLContext | None = None
         self.connecting: ssl.SSLContext | None = None
         self._expiries: list[tuple[int, str]] = []
-        """When the log is to tell something of a certificate, and what; the next one last."""
+        """Pending expiry warnings as (time, message), soonest last."""
         try:
             self._configure()
         except ConfigError as error:
@@ -154,8 +157,8 @@ class Tls:
         if not (config.tls_port or config.tls_replication or config.tls_cluster):
             return
         try:
-            _check(config)
-            accepting, connecting = _accepting(config), _connecting(config)
+            _check_config(config)
+            accepting, connecting = _build_server_context(config), _build_client_context(config)
             expiries = self._read_expiries()
         except (OSError, ValueError, ConfigError) as error:
             log.warning("Unable to update TLS configuration: %s", error)
@@ -165,12 +168,12 @@ class Tls:
     def _read_expiries(self) -> list[tuple[int, str]]:
         config, found = self._config, []
         for path in {config.tls_cert_file, config.tls_client_cert_file} - {""}:
-            ends_ms = expires_ms(path)
-            if ends_ms > self._clock.now_ms:
-                found.append((ends_ms - EXPIRY_TOLD_MS, f"The certificate {path} expires within 14 days"))
-            found.append((ends_ms, f"The certificate {path} has expired: new TLS connections will fail"))
+            expiry_ms = expires_ms(path)
+            if expiry_ms > self._clock.now_ms:
+                found.append((expiry_ms - EXPIRY_WARNING_MS, f"The certificate {path} expires within 14 days"))
+            found.append((expiry_ms, f"The certificate {path} has expired: new TLS connections will fail"))
         return sorted(found, reverse=True)
 
     def cron(self) -> None:
         while self._expiries and self._expiries[-1][0] <= self._clock.now_ms:
-            log.warning("%s. CONFIG SET tls-cert-file takes a new one without a restart.", self._expiries.pop()[1])
+            log.warning("%s. Use CONFIG SET tls-cert-file to replace it without a restart.", self._expiries.pop()[1])

@@ -1,7 +1,7 @@
-"""One ACL user: a name, passwords as hashes, and selectors; and what dispatch reads of that (Redis: acl.c).
+"""An ACL user: a name, password hashes and selectors (Redis: acl.c).
 
-Law: `update` is called after each change, so that `commands`, `reads` and `writes` say the same as the rules. They only
-ever say yes: whatever they leave open is decided by `denial`.
+`commands`, `databases`, `reads` and `writes` cache the rules for the dispatch fast path; call `update` after a change.
+The cache can only allow a command. Anything that it does not cover is decided by `denial`.
 """
 
 from __future__ import annotations
@@ -18,26 +18,26 @@ from .rules import (
     Permission,
     RuleError,
     Selector,
+    parse_selector,
     permission_for,
-    selector_of,
 )
 
 _HASH = re.compile(rb"[0-9a-f]{64}")
 _FULL = Permission.READ | Permission.WRITE
 
 Patterns = tuple[bytes, ...] | None
-"""One of them has to match a key; None: any key will do. `*` and `?` are all that is special in them."""
+"""Key patterns of which one must match, or None to allow any key. Only `*` and `?` are special."""
 
-_NOTHING: dict[bytes, Command] = {}
+_NO_COMMANDS: dict[bytes, Command] = {}
 
 
-def hashed(password: bytes) -> bytes:
-    """hashed(b"secret") -> its SHA-256 in hexadecimal digits, as rules have it behind `#`."""
+def hash_password(password: bytes) -> bytes:
+    """Return the hexadecimal SHA-256 digest of a password, as used in `#` rules."""
     return sha256(password).hexdigest().encode()
 
 
 class User:
-    """A user. New ones are off, and may do nothing."""
+    """An ACL user. A new user is disabled and has no permissions."""
 
     __slots__ = (
         *("_table", "commands", "databases", "enabled", "name", "nopass", "passwords", "reads", "sanitizes"),
@@ -50,38 +50,38 @@ class User:
         self.enabled = False
         self.nopass = False
         self.sanitizes = True
-        """Whether what it RESTOREs is checked; kept for those who read it."""
+        """The sanitize-payload flag. It is stored only to be reported."""
         self.passwords: dict[bytes, None] = {}
         self.selectors = [Selector(table, all_channels=all_channels)]
         self.commands: dict[bytes, Command] = {}
-        """By name, what it may call without another thought, given that database and keys are right."""
+        """The commands, by name, that need only a database check and a key check."""
         self.databases: frozenset[int] | None = None
-        """Where it may; None: everywhere."""
+        """The databases in which `commands` applies, or None for all."""
         self.reads: Patterns = ()
-        """The keys with which it may call those of `commands` that don't write."""
+        """The key patterns for the read-only commands in `commands`."""
         self.writes: Patterns = ()
-        """The keys for those that write."""
+        """The key patterns for the write commands in `commands`."""
 
     def take(self, other: User) -> None:
-        """take(other): it may do from now on what the other one may, which nobody uses any more."""
+        """Adopt the rules of `other`, which must not be used afterwards."""
         for name in self.__slots__:
             if name != "name":
                 setattr(self, name, getattr(other, name))
 
     def copy(self) -> User:
-        """copy() -> another one with its rules, to change and `take`."""
+        """Return a copy of the rules, which can be changed and then committed with `take`."""
         other = User(self.name, self._table)
         other.enabled, other.nopass, other.sanitizes = self.enabled, self.nopass, self.sanitizes
         other.passwords = {**self.passwords}
         other.selectors = [selector.copy() for selector in self.selectors]
         return other
 
-    # -- rules
+    # -- Rules
 
     def apply(self, rule: bytes, *, all_channels: bool) -> None:
-        """apply(b">secret", all_channels=...) -> as ACL SETUSER does; RuleError. `update` has to follow.
+        """Apply one ACL SETUSER rule, or raise RuleError. Call `update` afterwards.
 
-        `all_channels`: what acl-pubsub-default says of new selectors.
+        `all_channels` is the acl-pubsub-default setting for new selectors.
         """
         word, sign = rule.lower(), rule[:1]
         if word in (b"on", b"off"):
@@ -92,14 +92,14 @@ class User:
             self.nopass = word == b"nopass"
             self.passwords.clear()
         elif sign in (b">", b"#"):
-            self.passwords[_hash_in(rule)] = None
+            self.passwords[_parse_hash(rule)] = None
             self.nopass = False
         elif sign in (b"<", b"!"):
-            if _hash_in(rule) not in self.passwords:
+            if _parse_hash(rule) not in self.passwords:
                 raise RuleError("The password you are trying to remove from the user does not exist")
-            del self.passwords[_hash_in(rule)]
+            del self.passwords[_parse_hash(rule)]
         elif sign == b"(" and rule[-1:] == b")":
-            self.selectors.append(selector_of(rule, self._table, all_channels=all_channels))
+            self.selectors.append(parse_selector(rule, self._table, all_channels=all_channels))
         elif word == b"clearselectors":
             del self.selectors[1:]
         elif word == b"reset":
@@ -109,7 +109,7 @@ class User:
 
     @property
     def flags(self) -> list[bytes]:
-        """flags -> [b"on", b"nopass", b"sanitize-payload"], in the order in which ACL GETUSER shows them."""
+        """The flags in the order of ACL GETUSER."""
         return [
             b"on" if self.enabled else b"off",
             *([b"nopass"] if self.nopass else []),
@@ -117,25 +117,25 @@ class User:
         ]
 
     def describe(self) -> bytes:
-        """describe() -> all its rules: b"on #2bb8... sanitize-payload ~a* resetchannels -@all +get"."""
+        """Return all rules in the format of ACL LIST."""
         words = [*self.flags, *(b"#" + each for each in self.passwords), self.selectors[0].describe()]
         return b" ".join([*words, *(b"(%b)" % selector.describe() for selector in self.selectors[1:])])
 
-    # -- decisions
+    # -- Permission checks
 
     def accepts(self, password: bytes) -> bool:
-        """accepts(password) -> whether it can log in with it. Takes as long for a wrong one as for a right one."""
-        digest = hashed(password)
-        right = sum([hmac.compare_digest(digest, each) for each in self.passwords])
-        return self.enabled and (self.nopass or right > 0)
+        """Return whether the user can log in with `password`. The comparison takes constant time."""
+        digest = hash_password(password)
+        match_count = sum([hmac.compare_digest(digest, each) for each in self.passwords])
+        return self.enabled and (self.nopass or match_count > 0)
 
     @property
     def needs_password(self) -> bool:
-        """needs_password -> whether who is to be this user has to log in."""
+        """Whether a client must authenticate to act as this user."""
         return not (self.enabled and self.nopass)
 
     def denial(self, command: Command, args: list[bytes], database: int) -> Denial | None:
-        """denial(command, args, the selected database) -> why it may not; None: it may. O(keys * patterns)."""
+        """Return why the command is denied in `database`, or None if it is allowed. O(keys * patterns)."""
         limits_keys = command.has_keys and not all(selector.all_keys for selector in self.selectors)
         accesses = command.key_accesses(args) if limits_keys else ()
         denials = []
@@ -147,7 +147,7 @@ class User:
         return max(denials)
 
     def reads_every_key(self, command: Command, args: list[bytes], database: int) -> bool:
-        """reads_every_key(command, args, database) -> whether it may run that, and read any key besides (SORT BY)."""
+        """Return whether one selector allows both the command and reading any key, as SORT BY requires."""
         accesses = command.key_accesses(args)
         return any(
             selector.allows_every_key(Permission.READ) and selector.denial(command, args, accesses, database) is None
@@ -155,18 +155,18 @@ class User:
         )
 
     def allows_channel(self, name: bytes, *, is_pattern: bool) -> bool:
-        """allows_channel(name, is_pattern=...) -> whether it may listen to that channel, or pattern."""
+        """Return whether any selector allows the channel or pattern."""
         return any(selector.allows_channel(name, is_pattern=is_pattern) for selector in self.selectors)
 
-    # -- what dispatch reads
+    # -- Dispatch fast path
 
     def fast_path_rules(self, database: int) -> tuple[dict[bytes, Command], Patterns, Patterns]:
-        """fast_path_rules(the selected database) -> `commands`, if they may be called there, `reads` and `writes`."""
-        is_free = self.databases is None or database in self.databases
-        return self.commands if is_free else _NOTHING, self.reads, self.writes
+        """Return `commands`, `reads` and `writes`. The command table is empty if `database` is not allowed."""
+        is_allowed = self.databases is None or database in self.databases
+        return self.commands if is_allowed else _NO_COMMANDS, self.reads, self.writes
 
     def update(self) -> None:
-        """update(): works out anew what needs no `denial`. O(commands)."""
+        """Rebuild the fast-path cache from the rules. O(commands)."""
         selector = next((each for each in self.selectors if each.allowed), self.selectors[0])
         if selector.allows_all:
             self.commands, self.databases, self.reads, self.writes = self._table.by_name, None, None, None
@@ -174,13 +174,15 @@ class User:
         self.databases = selector.databases
         self.reads = _patterns(selector, Permission.READ)
         self.writes = _patterns(selector, _FULL)
-        self.commands = {name: command for name, command in self._table.by_name.items() if _is_plain(selector, command)}
+        self.commands = {
+            name: command for name, command in self._table.by_name.items() if _can_use_fast_path(selector, command)
+        }
 
 
-def _hash_in(rule: bytes) -> bytes:
-    """What `>password`, `<password`, `#hash` and `!hash` stand for."""
+def _parse_hash(rule: bytes) -> bytes:
+    """Return the hash that a `>password`, `<password`, `#hash` or `!hash` rule refers to."""
     if rule[:1] in (b">", b"<"):
-        return hashed(rule[1:])
+        return hash_password(rule[1:])
     if _HASH.fullmatch(rule, 1) is None:
         text = "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters"
         raise RuleError(text)
@@ -197,16 +199,16 @@ def _patterns(selector: Selector, wanted: Permission) -> Patterns:
     )
 
 
-def _is_plain(selector: Selector, command: Command) -> bool:
-    """Whether the selector allows the command, whatever its arguments, if database and keys are right."""
+def _can_use_fast_path(selector: Selector, command: Command) -> bool:
+    """Return whether checking the database and the keys is enough to allow the command."""
     if not selector.allows_command(command):
         return False
     if not selector.all_channels and command.name in CHANNEL_COMMANDS:
         return False
     if selector.databases is not None and (names_databases(command) or command.name == "reset"):
-        return False  # what goes to another database is looked at, and what follows it
+        return False  # Commands that can switch databases need the full check.
     if selector.all_keys or not command.has_keys:
         return True
     may_write = any(permission_for(spec.flags) & Permission.WRITE for spec in command.key_specs)
-    has_plain_keys = command.single_key or command.key_first or command.key_count
-    return bool(has_plain_keys) and (command.is_write or not may_write)
+    has_simple_keys = command.single_key or command.key_first or command.key_count
+    return bool(has_simple_keys) and (command.is_write or not may_write)

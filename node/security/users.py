@@ -1,7 +1,6 @@
-"""The users of a server: from redis.conf, the ACL file and ACL SETUSER; who of the clients is affected by a change.
+"""The server's ACL users, from redis.conf, the ACL file and ACL SETUSER.
 
-Laws: there always is a default user, one object for the server's whole life. A change that can't be made whole isn't
-made.
+The default user always exists and is the same object for the server's lifetime. Changes are atomic.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from ..files import write_atomically
 from ..networking.client import CLIENT_AUTH, CLIENT_CLOSING, Client
 from .acl_log import AclLog
 from .failed_logins import FailedLogins
-from .rules import UNKNOWN_COMMAND, Reason, RuleError, has_blanks, joined
+from .rules import UNKNOWN_COMMAND, Reason, RuleError, has_blanks, merge_selector_args
 from .user import User
 
 if TYPE_CHECKING:
@@ -28,9 +27,9 @@ if TYPE_CHECKING:
 log = logging.getLogger("pyredis")
 
 DEFAULT_USER = b"default"
-_EVERYTHING = (b"+@all", b"~*", b"&*", b"on", b"nopass")
+_UNRESTRICTED_RULES = (b"+@all", b"~*", b"&*", b"on", b"nopass")
 _SECRET_SIGNS = (b">", b"<", b"#", b"!")
-_BOTH_KINDS = (
+_CONFLICTING_SOURCES = (
     "Configuring Redis with users defined in redis.conf and at the same setting an ACL file path is invalid. This"
     " setup is very likely to lead to configuration errors and security holes, please define either an ACL file or"
     " declare users directly in your redis.conf, but not both."
@@ -41,127 +40,126 @@ _DENIED = {
     Reason.CHANNEL: ("a channel", "access one of the channels used as arguments"),
     Reason.DATABASE: ("database", "access the database"),
 }
-"""What a client hears that there is no permission to access, and in EXEC, to do."""
+"""Wording for NOPERM errors: (the object, for a direct call; the action, for EXEC)."""
 
 
 class Users:
-    """All users by name. ConfigFileError if the configured ones can't be had."""
+    """All users by name. Raises ConfigFileError if the configured users are invalid."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
         self._table = server.dispatcher.table
         self.log = AclLog(server)
         self.failed_logins = FailedLogins()
-        self.default = self._almighty(DEFAULT_USER)
-        self.superuser = self._almighty(b"(superuser)")
-        """Whom the streams from other nodes run as; nobody can log in as that."""
+        self.default = self._create_unrestricted(DEFAULT_USER)
+        self.superuser = self._create_unrestricted(b"(superuser)")
+        """The user that replicated and replayed commands run as. Clients cannot log in as it."""
         self._by_name = {DEFAULT_USER: self.default}
         self._set_default_password()
         server.config.on_change("requirepass", self._set_default_password)
         self._load_configured()
 
     def __iter__(self) -> Iterator[User]:
-        """By name."""
+        """Iterate over the users in name order."""
         return (self._by_name[name] for name in sorted(self._by_name))
 
     def get(self, name: bytes) -> User | None:
-        """get(b"alice") -> the user of that name, or None."""
         return self._by_name.get(name)
 
     def lines(self) -> list[bytes]:
-        """lines() -> [b"user alice on ...", ...], as files and ACL LIST have them."""
+        """Return one line per user, in the format of ACL LIST and the ACL file."""
         return [b"user %b %b" % (user.name, user.describe()) for user in self]
 
-    # -- changes
+    # -- Changes
 
     @property
     def _all_channels(self) -> bool:
         return bool(self._server.config.acl_pubsub_default == "allchannels")
 
-    def _almighty(self, name: bytes) -> User:
+    def _create_unrestricted(self, name: bytes) -> User:
         user = User(name, self._table)
-        for rule in _EVERYTHING:
+        for rule in _UNRESTRICTED_RULES:
             user.apply(rule, all_channels=True)
         user.update()
         return user
 
     def set(self, name: bytes, words: list[bytes]) -> None:
-        """set(b"alice", [b"on", b"+get", ...]) makes or changes a user; CommandError, with all as it was."""
+        """Create or modify a user (ACL SETUSER). On CommandError, nothing is changed."""
         if has_blanks(name):
             raise CommandError("Usernames can't contain spaces or null characters")
         user = self._by_name.get(name)
-        changed = user.copy() if user is not None else self._new(name)
+        changed = user.copy() if user is not None else self._create_user(name)
         try:
-            rules = joined(words)
+            rules = merge_selector_args(words)
         except RuleError as error:
             raise CommandError(str(error)) from None
         for rule in rules:
             try:
                 changed.apply(rule, all_channels=self._all_channels)
             except RuleError as error:
-                raise CommandError(f"Error in ACL SETUSER modifier '{_shown(rule)}': {error}") from None
+                raise CommandError(f"Error in ACL SETUSER modifier '{_redact(rule)}': {error}") from None
         changed.update()
         if user is None:
             self._by_name[name] = changed
         else:
             user.take(changed)
-            self._close_listeners(user)
+            self._close_forbidden_subscribers(user)
         if user is self.default:
-            self._let_in()
+            self._authenticate_all_if_nopass()
 
-    def _new(self, name: bytes) -> User:
+    def _create_user(self, name: bytes) -> User:
         return User(name, self._table, all_channels=self._all_channels)
 
     def delete(self, names: Iterable[bytes]) -> int:
-        """delete(names) -> how many there were; their clients are closed. CommandError for the default user."""
+        """Delete users, disconnect their clients and return how many existed. The default user is an error."""
         names = [*names]
         if DEFAULT_USER in names:
             raise CommandError("The 'default' user cannot be removed")
-        gone = [self._by_name.pop(name) for name in dict.fromkeys(names) if name in self._by_name]
-        self._close_clients(gone)
-        return len(gone)
+        removed = [self._by_name.pop(name) for name in dict.fromkeys(names) if name in self._by_name]
+        self._close_clients(removed)
+        return len(removed)
 
     def _set_default_password(self) -> None:
-        """What `requirepass` says holds until a rule says otherwise."""
+        """Apply `requirepass` to the default user. Later ACL rules can override it."""
         password = self._server.config.requirepass.encode("utf-8", "surrogateescape")
         for rule in (b"resetpass", b">" + password if password else b"nopass"):
             self.default.apply(rule, all_channels=False)
-        self._let_in()
+        self._authenticate_all_if_nopass()
 
-    # -- clients
+    # -- Clients
 
-    def _let_in(self) -> None:
-        """Once the default user needs no password, nobody has to log in any more."""
+    def _authenticate_all_if_nopass(self) -> None:
+        """Mark all clients as authenticated if the default user needs no password."""
         if not self.default.needs_password:
             for client in self._server.clients.values():
                 set_authenticated(client, True)
 
-    def _close_clients(self, gone: list[User]) -> None:
+    def _close_clients(self, removed: list[User]) -> None:
         for client in [*self._server.clients.values()]:
-            if client.user in gone:
+            if client.user in removed:
                 client.become(self.default)
                 set_authenticated(client, False)
-                _end(client, "user deleted")
+                _disconnect(client, "user deleted")
 
-    def _close_listeners(self, user: User) -> None:
-        """Who is subscribed to what the user may not hear any more is closed (Redis: ACLKillPubsubClientsIfNeeded)."""
+    def _close_forbidden_subscribers(self, user: User) -> None:
+        """Disconnect the user's clients that have a forbidden subscription (Redis: ACLKillPubsubClientsIfNeeded)."""
         for client in [*self._server.clients.values()]:
             if client.user is user and not all(
                 user.allows_channel(name, is_pattern=topic is client.pubsub.patterns)
                 for topic, names in client.subscriptions.items()
                 for name in names
             ):
-                _end(client, "channel no longer allowed")
+                _disconnect(client, "channel no longer allowed")
 
-    # -- files
+    # -- Files
 
     def _load_configured(self) -> None:
-        """The `user` lines of redis.conf, or the ACL file."""
+        """Load the `user` lines of redis.conf, or the ACL file."""
         config = self._server.config
         if config.aclfile and config.users:
-            raise ConfigFileError(_BOTH_KINDS)
+            raise ConfigFileError(_CONFLICTING_SOURCES)
         for name, words in config.users.items():
-            user = self._configured(name, words)
+            user = self._parse_configured_user(name, words)
             self.default.take(user) if name == DEFAULT_USER else self._by_name.update({name: user})
             if not user.enabled:
                 log.info(
@@ -175,24 +173,25 @@ class Users:
             except CommandError as error:
                 raise ConfigFileError(f"Aborting Redis startup because of ACL errors: {error.message}") from None
 
-    def _configured(self, name: bytes, words: list[bytes]) -> User:
+    def _parse_configured_user(self, name: bytes, words: list[bytes]) -> User:
         if has_blanks(name):
             raise ConfigFileError("Spaces not allowed in ACL usernames")
-        user = self._new(name)
+        user = self._create_user(name)
         rule = b""
         try:
-            for rule in joined(words):
+            for rule in merge_selector_args(words):
                 user.apply(rule, all_channels=self._all_channels)
         except RuleError as error:
-            text = f"Error loading ACL rule '{_shown(rule)}' for the user named '{as_text(name)}': {error}"
+            text = f"Error loading ACL rule '{_redact(rule)}' for the user named '{as_text(name)}': {error}"
             raise ConfigFileError(text) from None
         user.update()
         return user
 
     def load(self) -> None:
-        """load(): the users of the ACL file take the place of all others, whose clients are closed.
+        """Replace all users with those in the ACL file, and disconnect the clients of non-default users.
 
-        CommandError tells all that is wrong with the file; then nothing was changed.
+        Raises:
+            CommandError: Listing every error in the file. Nothing is changed.
         """
         path = self._server.config.aclfile
         try:
@@ -207,42 +206,42 @@ class Users:
         if errors:
             end = "WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
             raise CommandError(errors + end)
-        self.default.take(found.get(DEFAULT_USER) or self._almighty(DEFAULT_USER))
-        gone = [user for user in self._by_name.values() if user is not self.default]
+        self.default.take(found.get(DEFAULT_USER) or self._create_unrestricted(DEFAULT_USER))
+        removed = [user for user in self._by_name.values() if user is not self.default]
         self._by_name = {**found, DEFAULT_USER: self.default}
-        self._close_clients(gone)
-        self._close_listeners(self.default)
-        self._let_in()
+        self._close_clients(removed)
+        self._close_forbidden_subscribers(self.default)
+        self._authenticate_all_if_nopass()
 
-    def _read_line(self, line: bytes, place: str, number: int, found: dict[bytes, User]) -> str:
-        """What is wrong with a line; nothing if it has made a user."""
+    def _read_line(self, line: bytes, location: str, number: int, found: dict[bytes, User]) -> str:
+        """Parse a line into `found`. Return its error messages, or an empty string if it is valid."""
         words = line.split(b" ")
         if words[0] != b"user" or len(words) < 2:
-            return f"{place} should start with user keyword followed by the username. "
+            return f"{location} should start with user keyword followed by the username. "
         name = words[1]
         if has_blanks(name):
-            return f"'{place}: username '{as_text(name)}' contains invalid characters. "
+            return f"'{location}: username '{as_text(name)}' contains invalid characters. "
         if name in found:
             return f"WARNING: Duplicate user '{as_text(name)}' found on line {number}. "
-        user = found[name] = self._new(name)
+        user = found[name] = self._create_user(name)
         errors: dict[str, None] = {}
         try:
-            rules = joined(words[2:])
+            rules = merge_selector_args(words[2:])
         except RuleError:
-            return f"{place}: Unmatched parenthesis in selector definition."
+            return f"{location}: Unmatched parenthesis in selector definition."
         for rule in rules:
             try:
                 user.apply(rule.strip(b"\t\r\n"), all_channels=self._all_channels)
             except RuleError as error:
                 if str(error) == UNKNOWN_COMMAND:
-                    errors[f"{place}: Error in applying operation '{as_text(rule)}': {error}. "] = None
+                    errors[f"{location}: Error in applying operation '{as_text(rule)}': {error}. "] = None
                 elif not errors:
-                    errors[f"{place}: {error}. "] = None
+                    errors[f"{location}: {error}. "] = None
         user.update()
         return "".join(errors)
 
     def save(self) -> None:
-        """save(): the ACL file holds the present users, whole or not at all. CommandError."""
+        """Write the users to the ACL file atomically. Raises CommandError on failure."""
         path = Path(self._server.config.aclfile)
         try:
             write_atomically(path, (line + b"\n" for line in self.lines()))
@@ -251,14 +250,14 @@ class Users:
             text = "There was an error trying to save the ACLs. Please check the server logs for more information"
             raise CommandError(text) from None
 
-    # -- decisions
+    # -- Permission checks
 
     def refusal(
         self, client: Client, command: Command, args: list[bytes], *, queued: bool = False
     ) -> CommandError | None:
-        """refusal(client, command, args) -> NOPERM if its user may not run that, which is logged then; else None.
+        """Log and return a NOPERM error if the client may not run the command; otherwise return None.
 
-        `queued`: it was allowed when MULTI queued it.
+        `queued` means that the command was allowed when it was queued in MULTI.
         """
         denial = client.user.denial(command, args, client.db.index)
         if denial is None:
@@ -267,11 +266,11 @@ class Users:
         name = command.full_name
         about = name.encode() if reason is Reason.COMMAND else args[position]
         self.log.add(client, command, reason, about, client.user.name)
-        accessed, done = _DENIED[reason]
+        accessed, action = _DENIED[reason]
         if queued:
             text = (
                 "ACLs rules changed between the moment the transaction was accumulated and the EXEC call. "
-                f"This command is no longer allowed for the following reason: no permission to {done}"
+                f"This command is no longer allowed for the following reason: no permission to {action}"
             )
         elif reason is Reason.COMMAND:
             text = f"User {as_text(client.user.name)} has no permissions to run the '{name}' command"
@@ -281,7 +280,7 @@ class Users:
 
 
 def set_authenticated(client: Client, authenticated: bool) -> None:
-    """set_authenticated(client, False): it must AUTH before anything else, and has the narrow request limits."""
+    """Set the client's login state. Unauthenticated clients must AUTH first and have lower request limits."""
     client.authenticated = authenticated
     if authenticated:
         client.flags &= ~CLIENT_AUTH
@@ -291,14 +290,14 @@ def set_authenticated(client: Client, authenticated: bool) -> None:
         client.connection.parser.authenticated = authenticated or client.backend is not None
 
 
-def _end(client: Client, reason: str) -> None:
-    """The client that causes this still gets its reply."""
+def _disconnect(client: Client, reason: str) -> None:
+    """Disconnect a client. If its own command caused this, it receives the reply first."""
     if client.frontend is not None and client.frontend.session.is_broadcasting:
         client.flags |= CLIENT_CLOSING  # It may be the cause. The gateway disconnects it after the reply.
     elif client.connection is not None:
         (client.connection.finish if client.running else client.connection.close)(reason)
 
 
-def _shown(rule: bytes) -> str:
-    """The rule as an error repeats it: without what may be a password."""
+def _redact(rule: bytes) -> str:
+    """Format a rule for an error message, redacting passwords and hashes."""
     return as_text(rule[:1]) + "(redacted)" if rule.startswith(_SECRET_SIGNS) else as_text(rule)

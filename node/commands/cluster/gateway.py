@@ -8,7 +8,7 @@ from ...gateway import identity
 from ...gateway.backend import Backend
 from ...networking.client import Client
 from ...resp.reply import NO_REPLY, OK, simple
-from ...security.auth import begin_as_default, has_to_wait
+from ...security.auth import block_if_throttled, reset_to_default_user
 from ...security.certificate_login import log_in_by_certificate
 from .admin import require_cluster
 
@@ -31,7 +31,9 @@ def cluster_gateway(client: Client, args: list[bytes]) -> bytes:
     address = identity.proxied_address(client, args[3], is_trusted=is_trusted)
     match [args[2].upper(), *args[4:]]:
         case [b"UPSTREAM", name, password, digest]:
-            if identity.needs_password(client, name, digest, is_trusted=is_trusted) and has_to_wait(client, args, name):
+            if identity.needs_password(client, name, digest, is_trusted=is_trusted) and block_if_throttled(
+                client, args, name
+            ):
                 return NO_REPLY
             identity.log_in(client, name, password, digest, is_trusted=is_trusted)
             connection.dispatcher = client.backend = backend = Backend(connection, is_trusted=is_trusted)
@@ -39,7 +41,7 @@ def cluster_gateway(client: Client, args: list[bytes]) -> bytes:
         case [b"RELAY", *certificate_names]:
             if certificate_names and not is_trusted:
                 raise CommandError("The gateway must log in as masteruser to pass on certificate logins", "NOPERM")
-            begin_as_default(client)
+            reset_to_default_user(client)
             log_in_by_certificate(client, certificate_names)
             gateway.attach(connection)
             reply = OK

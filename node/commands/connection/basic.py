@@ -9,7 +9,7 @@ from ...errors import CommandError, SyntaxError_, as_text
 from ...networking.client import CLIENT_ASKING, CLIENT_NO_TOUCH, CLIENT_PUBSUB, CLIENT_READONLY, CLIENT_REPLY, Client
 from ...networking.client_info import check_client_name
 from ...resp.reply import EMPTY_ARRAY, NO_REPLY, OK, PONG, RESP2, RESP3, bulk, bulk_array, integer, simple
-from ...security.auth import authenticate, begin_as_default, has_to_wait
+from ...security.auth import authenticate, block_if_throttled, reset_to_default_user
 from ...security.users import DEFAULT_USER
 from ...version import REDIS_VERSION
 
@@ -96,7 +96,7 @@ def reset(client: Client, args: list[bytes]) -> bytes:
     is_skipped, client.reply_mode = client.reply_mode == b"skipped", b"on"
     client.no_evict = False
     client.flags &= ~(CLIENT_REPLY | CLIENT_ASKING | CLIENT_READONLY | CLIENT_NO_TOUCH)
-    begin_as_default(client)
+    reset_to_default_user(client)
     return NO_REPLY if is_skipped else simple(b"RESET")
 
 
@@ -115,7 +115,7 @@ def auth(client: Client, args: list[bytes]) -> bytes:
             "Are you sure your configuration is correct?"
         )
     name = DEFAULT_USER if len(args) == 2 else args[1]
-    if has_to_wait(client, args, name):
+    if block_if_throttled(client, args, name):
         return NO_REPLY
     authenticate(client, args, name, args[-1])
     return OK
@@ -154,7 +154,7 @@ def hello(client: Client, args: list[bytes]) -> bytes:
             raise CommandError("unsupported protocol version", "NOPROTO")
     options = _HelloOptions.parse(args, 2) if len(args) > 2 else _HelloOptions()
     if options.login is not None:
-        if has_to_wait(client, args, options.login[0]):
+        if block_if_throttled(client, args, options.login[0]):
             return NO_REPLY
         authenticate(client, args, *options.login)
     if not client.authenticated:

@@ -100,7 +100,7 @@ def hotkeys_start(client: Client, args: list[bytes]) -> bytes:
         sample_ratio=options.sample_ratio,
         slots=slots,
     )
-    server.observation.follow_keys(HotKeys(plan, server.clock, server.rng))
+    server.observation.start_hot_keys(HotKeys(plan, server.clock, server.rng))
     return OK
 
 
@@ -111,7 +111,7 @@ def hotkeys_stop(client: Client, args: list[bytes]) -> bytes:
     Stops tracking and keeps the results.
     Complexity: O(1)
     """
-    return OK if client.server.observation.stop_following_keys() else client.resp.null
+    return OK if client.server.observation.stop_hot_keys() else client.resp.null
 
 
 @command("hotkeys|reset", arity=2, flags=FLAGS, since="8.6.0", group=GROUP)

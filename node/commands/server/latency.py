@@ -7,7 +7,7 @@ from ...dispatch.docs import container_help
 from ...dispatch.histogram import cumulative_us
 from ...errors import CommandError, as_text
 from ...networking.client import Client
-from ...observability.latency_report import doctors_report, graph
+from ...observability.latency_report import doctor_report, graph
 from ...resp.reply import array, bulk, integer
 
 ADMIN = "admin noscript loading stale"
@@ -80,7 +80,7 @@ def latency_doctor(client: Client, args: list[bytes]) -> bytes:
     """
     server = client.server
     return client.resp.verbatim(
-        doctors_report(server.observation.latency.events, server.config, _now_s(client)).encode()
+        doctor_report(server.observation.latency.events, server.config, _now_s(client)).encode()
     )
 
 

@@ -12,8 +12,8 @@ from ...errors import SyntaxError_
 from ...keyspace.sizes import key_bytes
 from ...networking.client import Client
 from ...observability.info.sections import memory_overhead
-from ...observability.memory_report import doctors_report
-from ...process.allocated import allocator_stats, described
+from ...observability.memory_report import doctor_report
+from ...process.allocated import allocator_stats, malloc_stats
 from ...process.memory import resident_bytes
 from ...resp.reply import OK, bulk, integer
 
@@ -115,7 +115,7 @@ def memory_malloc_stats(client: Client, args: list[bytes]) -> bytes:
         fields = {"allocated_bytes": allocated.measure(), **allocator_stats()._asdict()}
         return client.resp.verbatim("".join(f"{name}: {value}\n" for name, value in fields.items()).encode())
     with suppress(AttributeError):
-        return client.resp.verbatim(described())
+        return client.resp.verbatim(malloc_stats())
     return client.resp.verbatim(b"Stats not supported for the current allocator")
 
 
@@ -126,7 +126,7 @@ def memory_doctor(client: Client, args: list[bytes]) -> bytes:
     Returns a report on memory problems, with advice.
     Complexity: O(N) where N is the number of connections
     """
-    return client.resp.verbatim(doctors_report(client.server).encode())
+    return client.resp.verbatim(doctor_report(client.server).encode())
 
 
 @command("memory|help", arity=2, flags="loading stale", since="4.0.0", group=GROUP)

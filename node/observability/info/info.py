@@ -1,7 +1,7 @@
-"""INFO: sections of fields, gathered from the parts of the node when somebody asks.
+"""INFO: sections of fields, collected on demand.
 
-Law: Redis 7.2's section and field names; every value is true. Parts that own facts (replication, persistence, the
-cluster) give them by `contribute`; a field whose feature isn't there says so by a zero that is true.
+Section and field names follow Redis. Components add their own fields with `contribute`. Fields of features that this
+server lacks are zero.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ def format_sections(sections: dict[str, Fields]) -> str:
 
 
 class Info:
-    """The node's facts. `contribute` adds to a section, `text` gives INFO's reply, `reset` is CONFIG RESETSTAT."""
+    """Collects the INFO sections and samples the rates that they report."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
@@ -73,20 +73,20 @@ class Info:
         self.contribute("keyspace", self._keyspace)
 
     def contribute(self, section: str, provider: Provider) -> None:
-        """contribute("stats", lambda: {"sync_full": 3}): these fields replace those of the same name, or follow."""
+        """Add a provider to a section. Its fields replace earlier ones of the same name, or are appended."""
         self._sections.setdefault(section, []).append(provider)
 
     def fields(self, section: str) -> Fields:
-        """fields("memory") -> the section's fields in order."""
+        """Return a section's fields in order."""
         merged: Fields = {}
         for provider in self._sections[section]:
             merged.update(provider())
         return merged
 
     def text(self, names: Iterable[str] = ()) -> str:
-        """text(["memory", "stats"]) -> INFO's text of those sections, in INFO's order; unknown ones give nothing.
+        """Return the named sections as text, in INFO's order. Unknown names are ignored.
 
-        `default` (also: no names) is what INFO shows without arguments; `all` and `everything` are all sections.
+        No names means `default`. `all` and `everything` select every section.
         """
         wanted = {_ALIASES.get(name.lower(), name.lower()) for name in names} or {"default"}
         if wanted & {"all", "everything"}:
@@ -96,7 +96,7 @@ class Info:
         return format_sections({section: self.fields(section) for section in self._sections if section in wanted})
 
     def reset(self) -> None:
-        """reset(): CONFIG RESETSTAT sets the counters to zero; gauges and what the data says stay."""
+        """Reset the counters (CONFIG RESETSTAT). Gauges are unaffected."""
         server = self._server
         server.reset_stats()
         keyspace = server.keyspace
@@ -124,7 +124,7 @@ class Info:
         self.note_peak()
 
     def note_peak(self) -> int:
-        """note_peak() -> the memory used now; the peak is never less."""
+        """Measure the used memory, update the peak and return the measurement."""
         used = self._server.allocated.measure()
         self.peak_bytes = max(self.peak_bytes, used)
         return used
@@ -143,13 +143,13 @@ class Info:
 
     def _latencystats(self) -> Fields:
         config = self._server.config
-        shown = [f"p{percentile:f}".rstrip("0").rstrip(".") for percentile in config.latency_tracking_info_percentiles]
+        labels = [f"p{percentile:f}".rstrip("0").rstrip(".") for percentile in config.latency_tracking_info_percentiles]
         fields: Fields = {}
         for command in self._server.dispatcher.table.each():
             if command.tracked is None:
                 continue
             times = percentiles_us(command.tracked, config.latency_tracking_info_percentiles)
-            texts = [f"{name}={time_us:.3f}" for name, time_us in zip(shown, times, strict=True)]
+            texts = [f"{name}={time_us:.3f}" for name, time_us in zip(labels, times, strict=True)]
             fields[f"latency_percentiles_usec_{command.full_name.translate(_UNSAFE)}"] = ",".join(texts)
         return fields
 

@@ -1,7 +1,4 @@
-"""The fields of INFO that tell about replication: the section `replication`, and its counters in `stats` and `memory`.
-
-Law: read-only view of `server.replication`; Redis's field names, with its words for the roles.
-"""
+"""The replication fields of INFO, with Redis's names for fields and roles."""
 
 from __future__ import annotations
 
@@ -16,7 +13,7 @@ Fields = dict[str, object]
 
 
 def replication_fields(server: Server) -> Fields:
-    """replication_fields(server) -> the section `replication`."""
+    """Return INFO replication."""
     replication, config = server.replication, server.config
     primary, identity = replication.primary, replication.identity
     fields: Fields = {"role": "slave" if replication.is_replica else "master"}
@@ -48,7 +45,7 @@ def replication_fields(server: Server) -> Fields:
 
 
 def _link_fields(server: Server, link: PrimaryLink) -> Fields:
-    """What a replica tells about its primary."""
+    """Return a replica's fields about its primary."""
     config, now_ms = server.config, server.clock.now_ms
     up = link.state is LinkState.CONNECTED
     fields: Fields = {
@@ -79,7 +76,7 @@ def _link_fields(server: Server, link: PrimaryLink) -> Fields:
 
 
 def replication_stats(server: Server) -> Fields:
-    """replication_stats(server) -> what replication counts, in the section `stats`."""
+    """Return the replication counters of INFO stats."""
     primary = server.replication.primary
     return {
         "sync_full": sum(primary.full_syncs.values()),
@@ -90,7 +87,7 @@ def replication_stats(server: Server) -> Fields:
 
 
 def replication_memory(server: Server) -> Fields:
-    """replication_memory(server) -> what the backlog occupies, in the section `memory`."""
+    """Return the replication buffer sizes of INFO memory."""
     backlog = server.replication.primary.backlog
     size = len(backlog) if backlog is not None else 0
     links = server.replication.primary.links.values()
@@ -99,7 +96,7 @@ def replication_memory(server: Server) -> Fields:
 
 
 def replication_loading(server: Server) -> Fields:
-    """replication_loading(server) -> in the section `persistence`, a full sync that is loaded as it comes in."""
+    """Return the fields of INFO persistence for a full sync that is loaded as it arrives."""
     replication = server.replication
     link = replication.link
     if link is None or link.transfer is None or not (replication.loading or replication.async_loading):

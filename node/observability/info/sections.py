@@ -1,7 +1,6 @@
-"""The fields of INFO's sections that no other part of the node owns.
+"""The INFO fields that do not belong to a specific component.
 
-Law: as in info: Redis's names, true values. Fields that describe tracking or pub/sub are zero where there is none.
-Python's own allocator doesn't tell its fragmentation: that shows in `rss_overhead_bytes` then.
+Python's own allocator does not report fragmentation, so without the C extension it appears in `rss_overhead_bytes`.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ LRU_CLOCK_MASK = (1 << 24) - 1
 
 
 def server_fields(server: Server) -> Fields:
-    """server_fields(server) -> the section `server`."""
+    """Return INFO server."""
     config = server.config
     uptime_seconds = (server.clock.now_ms - server.started_ms) // 1000
     system = platform.uname()
@@ -76,7 +75,7 @@ def server_fields(server: Server) -> Fields:
 
 
 def clients_fields(server: Server) -> Fields:
-    """clients_fields(server) -> the section `clients`."""
+    """Return INFO clients."""
     clients = [*server.clients.values()]
     pauses = server.blocking.pauses
     blocked = [client for client in clients if client.blocked is not None]
@@ -98,10 +97,11 @@ def clients_fields(server: Server) -> Fields:
 
 
 def memory_overhead(server: Server) -> dict[str, int]:
-    """memory_overhead(server) -> bytes in use that aren't data, by what they are for, and the total.
+    """Return the bytes used for things other than data, by purpose, and their total.
 
-    What the backlog has beyond its size is there for replicas that are behind, and counts as theirs. Of the rest,
-    what the AOF has yet to write counts as its buffer.
+    Backlog data beyond the configured size is charged to lagging replicas. Of the remainder, data not yet written to
+    the
+    AOF is charged to the AOF buffer.
     """
     clients = [*server.clients.values()]
     primary = server.replication.primary
@@ -120,7 +120,7 @@ def memory_overhead(server: Server) -> dict[str, int]:
 
 
 def _script_fields(server: Server) -> Fields:
-    """What the section `memory` says of scripts and functions."""
+    """Return the script and function fields of INFO memory."""
     scripting = server.scripting
     evals, calls = scripting.evals.memory_bytes, scripting.calls.memory_bytes
     scripts, functions = scripting.scripts.memory_bytes, sum(map(len, scripting.functions.codes))
@@ -142,7 +142,7 @@ def _script_fields(server: Server) -> Fields:
 
 
 def memory_fields(server: Server) -> Fields:
-    """memory_fields(server) -> the section `memory`."""
+    """Return INFO memory."""
     config = server.config
     server.reclaimer.free_now()
     used = server.info.note_peak()
@@ -201,7 +201,7 @@ _ZERO_STATS_AFTER = ("slave_expires_tracked_keys", "unexpected_error_replies")
 
 
 def stats_fields(server: Server) -> Fields:
-    """stats_fields(server) -> the section `stats`; replication and persistence contribute theirs."""
+    """Return INFO stats, without the fields that other components contribute."""
     stats, info, keyspace = server.stats, server.info, server.keyspace
     fields: Fields = {
         "total_connections_received": stats.connections_received,
@@ -237,7 +237,7 @@ def stats_fields(server: Server) -> Fields:
 
 
 def _event_loop_fields(server: Server) -> Fields:
-    """What the reactor did: rounds with ready sockets, and the microseconds they and their commands took."""
+    """Return the number of event-loop iterations with ready sockets, and the time spent in them and in commands."""
     cycles_per_second = server.info.cycles_rate.per_second()
     busy_us_per_second = server.info.busy_rate.per_second() / 1000
     command_ns = sum([command.nanoseconds for command in server.dispatcher.table.original.values()])
@@ -253,7 +253,7 @@ def _event_loop_fields(server: Server) -> Fields:
 
 
 def cpu_fields() -> Fields:
-    """cpu_fields() -> the section `cpu`."""
+    """Return INFO cpu."""
     own = resource.getrusage(resource.RUSAGE_SELF)
     children = resource.getrusage(resource.RUSAGE_CHILDREN)
     thread = resource.getrusage(resource.RUSAGE_THREAD)

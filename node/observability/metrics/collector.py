@@ -1,7 +1,6 @@
-"""The node's metrics for Prometheus, in families: what INFO says, the commands' times, and the cluster's own.
+"""Prometheus metrics: INFO fields, command statistics and cluster state.
 
-Law: what is computed at once takes well under a millisecond, so that others have their turn in between.
-Imported only where metrics-port is set.
+Each step takes well under a millisecond, so rendering can yield often. Imported only if metrics-port is set.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ CONTENT_TYPE: str = CONTENT_TYPE_LATEST
 END = b"# EOF\n"
 _generate: Callable[..., bytes] = generate_latest
 COMMANDS_AT_ONCE = 8
-"""A part of a family is about so many commands."""
+"""The number of commands covered by one part of a metric family."""
 
 _HEADER_LINES = 2
 Samples = Iterable[tuple[Mapping[str, str], float]]
@@ -36,25 +35,24 @@ _INSTANCE = (
 )
 
 
-class _One:
-    """What `generate_latest` takes: a registry, of one family."""
+class _SingleFamilyRegistry:
+    """A registry of one metric family, as `generate_latest` expects."""
 
     def __init__(self, family: Metric) -> None:
         self._family = family
 
     def collect(self) -> list[Metric]:
-        """collect() -> its families."""
         return [self._family]
 
 
-def encoded(family: Metric, *, goes_on: bool = False) -> bytes:
-    """encoded(family) -> its lines; END follows the last family. `goes_on`: what it is has been said before."""
-    text = _generate(_One(family)).removesuffix(END)
-    return text.split(b"\n", _HEADER_LINES)[_HEADER_LINES] if goes_on else text
+def encoded(family: Metric, *, is_continuation: bool = False) -> bytes:
+    """Encode a family without the END marker, and without its header if it continues the previous part."""
+    text = _generate(_SingleFamilyRegistry(family)).removesuffix(END)
+    return text.split(b"\n", _HEADER_LINES)[_HEADER_LINES] if is_continuation else text
 
 
 def _family(name: str, text: str, samples: Samples) -> Metric:
-    """A gauge, or a counter if its name says so."""
+    """Build a counter if the name ends in `_total`, and a gauge otherwise."""
     full_name = f"redis_{name}"
     is_counter = name.endswith("_total")
     family = Metric(full_name.removesuffix("_total"), text, "counter" if is_counter else "gauge")
@@ -64,7 +62,7 @@ def _family(name: str, text: str, samples: Samples) -> Metric:
 
 
 def _number(value: object) -> float | None:
-    """What a field's value counts as; None if it is none."""
+    """Convert an INFO value to a number, or return None if it has no numeric meaning."""
     if isinstance(value, int | float):
         return value
     try:
@@ -74,12 +72,12 @@ def _number(value: object) -> float | None:
 
 
 def _pairs(value: object) -> dict[str, str]:
-    """`keys=1,expires=0` as a dict."""
+    """Parse a value such as `keys=1,expires=0`."""
     return dict(part.split("=", 1) for part in str(value).split(",") if "=" in part)
 
 
 def _info(server: Server) -> Iterator[Metric]:
-    """The fields of INFO that have a name of their own."""
+    """Yield the INFO fields that have a metric name."""
     fields: dict[str, object] = {}
     for section in _SECTIONS:
         found = server.info.fields(section)
@@ -124,7 +122,7 @@ def _databases(server: Server) -> Iterator[Metric]:
 
 
 def _commands(server: Server) -> Iterator[Metric]:
-    """What INFO commandstats and latencystats, and LATENCY HISTOGRAM, tell."""
+    """Yield the data of INFO commandstats, INFO latencystats and LATENCY HISTOGRAM."""
     used = [each for each in server.dispatcher.table.each() if each.calls or each.rejected or each.failed]
     measures: dict[str, Callable[[Command], float]] = {
         "commands_total": lambda each: each.calls,
@@ -169,7 +167,7 @@ def _percentiles(commands: Iterable[Command], percentiles: Sequence[float]) -> M
 
 
 def _events(server: Server) -> Iterator[Metric]:
-    """Errors, the command logs and the latency monitor."""
+    """Yield the metrics for errors, the command logs and the latency monitor."""
     errors = [({"err": code}, count) for code, count in server.dispatcher.errors.items()]
     yield _family("errors_total", "Error replies by code", errors)
     observation = server.observation
@@ -192,7 +190,7 @@ def _events(server: Server) -> Iterator[Metric]:
 
 
 def _cluster(server: Server) -> Iterator[Metric]:
-    """CLUSTER INFO, with this node's elections and failovers, and its slot migrations by state."""
+    """Yield CLUSTER INFO, this node's elections and failovers, and its slot migrations by state."""
     for field, value in info_fields(server.cluster).items():
         number = _number(value)
         if number is not None:
@@ -205,7 +203,7 @@ def _cluster(server: Server) -> Iterator[Metric]:
 
 
 def families(server: Server) -> Iterator[Metric]:
-    """families(server) -> all that there is to tell. A large family comes in several parts, one after the other."""
+    """Yield all metric families. A large family comes in several consecutive parts."""
     yield _family("up", "Whether the server answers", [({}, 1)])
     yield from _info(server)
     for name in ("maxmemory", "maxclients"):
@@ -218,9 +216,9 @@ def families(server: Server) -> Iterator[Metric]:
 
 
 def text(server: Server) -> Iterator[bytes]:
-    """text(server) -> the same as OpenMetrics, in small parts."""
-    before = ""
+    """Yield all metrics in the OpenMetrics format, in small chunks."""
+    previous_name = ""
     for family in families(server):
-        yield encoded(family, goes_on=family.name == before)
-        before = family.name
+        yield encoded(family, is_continuation=family.name == previous_name)
+        previous_name = family.name
     yield END

@@ -1,6 +1,6 @@
-"""Under which names metrics show the fields of INFO: those of redis_exporter, so that its dashboards work.
+"""Metric names for INFO fields. They match redis_exporter's, so that its dashboards work.
 
-Law: a field that isn't here has no metric. redis_exporter puts `redis_` before each name; so do we.
+Each name is exported with the prefix `redis_`. Fields that are not listed here are not exported.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ GAUGES = {
     "sync_full": "replica_resyncs_full",
     "sync_partial_ok": "replica_partial_resync_accepted",
     "sync_partial_err": "replica_partial_resync_denied",
-    # Counters, but OpenMetrics wants theirs to end in `_total`, and the exporter's don't.
+    # These are counters, but OpenMetrics requires a `_total` suffix, which redis_exporter's names lack.
     **{name: name for name in ("unexpected_error_replies", "total_error_replies", "dump_payload_sanitizations")},
     "total_reads_processed": "total_reads_processed",
 }
@@ -103,4 +103,4 @@ COUNTERS = {
     "cluster_stats_messages_received": "cluster_messages_received_total",
 }
 WORDS = {"ok": 1, "true": 1, "err": 0, "fail": 0, "false": 0}
-"""What states count as."""
+"""The numeric values of status words."""

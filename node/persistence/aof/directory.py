@@ -1,4 +1,4 @@
-"""The append-only directory on the disk: its manifest, atomically, and the upgrade of what Redis before 7 left."""
+"""The AOF directory: atomic manifest updates, and the upgrade from the single file used before Redis 7."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ log = logging.getLogger("pyredis")
 
 
 class AofFiles:
-    """`manifest` is what the directory holds; `put(manifest)` makes another one count."""
+    """The files in the AOF directory. `manifest` lists them, and `put` replaces it."""
 
     def __init__(self, config: Config) -> None:
         self._config = config
@@ -26,25 +26,24 @@ class AofFiles:
 
     @property
     def directory(self) -> Path:
-        """appenddirname, in the working directory."""
+        """The `appenddirname` directory, relative to the working directory."""
         return Path(self._config.appenddirname)
 
     @property
     def name(self) -> str:
-        """appendfilename, with which all names begin."""
+        """The prefix of the file names (`appendfilename`)."""
         return str(self._config.appendfilename)
 
     @property
     def temporary_increment(self) -> Path:
-        """What is appended while the first base is being written."""
+        """The file that receives writes while the first base file is being created."""
         return self.directory / f"temp-{self.name}.incr"
 
     def path(self, entry: FileEntry) -> Path:
-        """path(entry) -> where that file is."""
         return self.directory / entry.name
 
     def read(self, *, upgrade: bool = True) -> None:
-        """read(): the manifest, if there is one, or a file of an older Redis in its place. Raises LoadError."""
+        """Read the manifest, if any, and upgrade a single-file AOF if `upgrade` is set. Raises LoadError."""
         path = self.directory / f"{self.name}.manifest"
         try:
             self.manifest = Manifest.parse(path.read_bytes())
@@ -64,12 +63,12 @@ class AofFiles:
             self._upgrade()
 
     def _upgrade(self) -> None:
-        """One file in the working directory is Redis 6's: it becomes the base. Goes on where an upgrade was cut off."""
+        """Make a Redis 6 AOF in the working directory the base file. Resumes an interrupted upgrade."""
         old, manifest = Path(self.name), self.manifest
         new = self.directory / self.name
         files = manifest.files
-        begun = len(files) == 1 and files[0].kind == BASE and files[0].name == self.name and not new.exists()
-        if not old.is_file() or (files and not begun):
+        was_interrupted = len(files) == 1 and files[0].kind == BASE and files[0].name == self.name and not new.exists()
+        if not old.is_file() or (files and not was_interrupted):
             return
         try:
             self.make_directory()
@@ -82,17 +81,17 @@ class AofFiles:
         log.info("Successfully migrated an old-style AOF file (%s) into the AOF directory (%s).", old, self.directory)
 
     def make_directory(self) -> None:
-        """make_directory() unless it is there; what is in it survives only with its name. Raises OSError."""
+        """Create the directory if needed and fsync its parent, so that it survives a crash. Raises OSError."""
         self.directory.mkdir(0o755, exist_ok=True)
         sync_directory(self.directory.parent)
 
     def put(self, manifest: Manifest) -> None:
-        """put(manifest): from now on it counts, after a crash too. Raises OSError; then the former one does."""
+        """Replace the manifest atomically and durably. On OSError, the previous manifest stays in effect."""
         write_atomically(self.directory / f"{self.name}.manifest", [manifest.text()])
         self.manifest = manifest
 
     def delete_history(self) -> None:
-        """delete_history(): files that no load needs any more. Raises OSError."""
+        """Delete the files that a rewrite has made obsolete. Raises OSError."""
         if self._config.aof_disable_auto_gc or not self.manifest.history:
             return
         for entry in self.manifest.history:
@@ -102,7 +101,7 @@ class AofFiles:
         self.put(self.manifest.without_history())
 
     def size(self, entry: FileEntry | None) -> int:
-        """size(entry) -> its bytes; 0 for None and for what isn't there."""
+        """Return the file's size in bytes, or 0 if `entry` is None or the file is missing."""
         try:
             return 0 if entry is None else self.path(entry).stat().st_size
         except OSError:

@@ -1,7 +1,7 @@
-"""Loading an append-only directory: its base, then its increments, in bounded steps (Redis: loadAppendOnlyFiles).
+"""Load the AOF in bounded steps: the base file, then the incremental files (Redis: loadAppendOnlyFiles).
 
-Laws: a transaction that isn't whole is not applied; only the last file may be cut short, and it is truncated to what
-was read of it; damage in the middle of a file ends the start with the offset.
+An incomplete transaction is never applied. Only the last file may end early; it is then truncated to its valid prefix.
+Corruption elsewhere aborts startup with an error that gives the offset.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ log = logging.getLogger("pyredis")
 
 RDB_MARK: Final = b"REDIS"
 BULK_MAX_BYTES: Final = 1 << 40
-"""A value was accepted when it was written, whatever proto-max-bulk-len is now."""
+"""Effectively unlimited: a value that was once accepted must load, whatever proto-max-bulk-len is now."""
 
 
 class AofLoad:
-    """Loads the files in steps: `for _ in load.steps(): ...`; counts what it did. `found` is whether there were any."""
+    """An AOF load, driven by iterating over `steps()`. `found` is whether the manifest lists any files."""
 
     def __init__(self, server: Server, files: AofFiles) -> None:
         self.found = False
@@ -43,13 +43,13 @@ class AofLoad:
         self.bytes_loaded = 0
         self.started_ms = server.clock.now_ms
         self.aux: dict[bytes, bytes] = {}
-        """As an RDB file's: with `repl-id` and `repl-offset` if the files tell whose history they hold, and its end."""
+        """RDB AUX fields. Includes `repl-id` and the final `repl-offset` if the files record them."""
         self.expired: list[tuple[int, bytes]] = []
         self._server = server
         self._files = files
 
     def steps(self) -> Iterator[int]:
-        """steps() -> after each bounded part of the load, how much it had. Raises LoadError."""
+        """Load the files, yielding the number of keys or commands after each step. Raises LoadError."""
         self._files.read()
         files = self._files.manifest.files
         self.found = bool(files)
@@ -63,53 +63,53 @@ class AofLoad:
         for entry in files:
             started = perf_counter()
             is_last = entry is files[-1]
-            yield from self._file(entry, is_last)
+            yield from self._load_file(entry, is_last)
             kind = "base" if entry.kind == BASE else "incr"
             log.info("DB loaded from %s file %s: %.3f seconds", kind, entry.name, perf_counter() - started)
 
-    def _file(self, entry: FileEntry, is_last: bool) -> Iterator[int]:
+    def _load_file(self, entry: FileEntry, is_last: bool) -> Iterator[int]:
         path = self._files.path(entry)
         try:
             with open(path, "rb", buffering=0) as file:
                 rest = b""
                 if file.read(len(RDB_MARK)) == RDB_MARK:
                     file.seek(0)
-                    load = self._snapshot(path)
+                    load = self._create_snapshot_load(path)
                     yield from self._read_snapshot(load, file, entry.name)
                     rest = load.reader.leftover
                 else:
                     file.seek(0)
-                reading = _Commands(self._server, entry.name, file.tell() - len(rest))
+                commands = _CommandReader(self._server, entry.name, file.tell() - len(rest))
                 while rest or (rest := file.read(READ_BYTES)):
                     self.bytes_loaded += len(rest)
-                    yield reading.feed(rest)
+                    yield commands.feed(rest)
                     rest = b""
         except OSError as error:
             log.warning("Unrecoverable error reading the append only file %s: %s", entry.name, error.strerror)
             raise LoadError("Fatal error reading the append-only file, check server logs.") from error
-        self._end(path, reading, is_last)
-        self._keep_history(reading)
+        self._handle_truncation(path, commands, is_last)
+        self._adopt_history(commands)
 
-    def _keep_history(self, reading: _Commands) -> None:
-        """What the file's last line about it says; commands without one belong to a history that nobody knows."""
-        if reading.history:
-            replid, *primary = reading.history[0].split(b" ", 1)
+    def _adopt_history(self, commands: _CommandReader) -> None:
+        """Adopt the file's last history annotation. Commands without one make the replication ID unknown."""
+        if commands.history:
+            replid, *primary = commands.history[0].split(b" ", 1)
             self.aux |= {
                 b"repl-id": replid,
-                b"repl-offset": b"%d" % reading.history[1],
-                b"repl-stream-db": b"%d" % reading.database,
+                b"repl-offset": b"%d" % commands.history[1],
+                b"repl-stream-db": b"%d" % commands.database,
                 **({b"cluster-primary": primary[0]} if primary else {}),
             }
-        elif reading.count:
+        elif commands.count:
             self.aux.pop(b"repl-id", None)
 
-    def _snapshot(self, path: Path) -> FileLoad:
+    def _create_snapshot_load(self, path: Path) -> FileLoad:
         server = self._server
         return FileLoad(
             path,
             server.keyspace,
             server.config,
-            # What expired since is deleted by an entry of an increment, or when it is met.
+            # Expired keys are deleted by a command in an incremental file, or by normal expiry.
             expired_before_ms=None,
             verify_checksum=server.config.rdbchecksum and server.loader.verify_checksums,
         )
@@ -131,22 +131,22 @@ class AofLoad:
         self._server.loader.load_functions(load.reader.functions)
         log_metadata(load.reader, self._server.clock.now_ms)
 
-    def _end(self, path: Path, reading: _Commands, is_last: bool) -> None:
-        """The file is read: what is left over at its end is cut off, where that may be."""
-        if not reading.unfinished_bytes:
+    def _handle_truncation(self, path: Path, commands: _CommandReader, is_last: bool) -> None:
+        """Truncate an incomplete tail if that is allowed, and raise LoadError otherwise."""
+        if not commands.unfinished_bytes:
             return
-        name, whole = path.name, reading.end
-        if reading.in_transaction:
+        name, valid_size = path.name, commands.end
+        if commands.in_transaction:
             log.warning("Revert incomplete MULTI/EXEC transaction in AOF file %s", name)
-            whole = _transaction_start(path, reading.applied)
+            valid_size = _transaction_start(path, commands.applied)
         if self._server.config.aof_load_truncated:
             log.warning("!!! Warning: short read while loading the AOF file %s!!!", name)
-            log.warning("!!! Truncating the AOF %s at offset %d !!!", name, whole)
+            log.warning("!!! Truncating the AOF %s at offset %d !!!", name, valid_size)
             if not is_last:
                 log.warning("Fatal error: the truncated file is not the last file")
                 raise LoadError("Fatal error loading the append-only file, check server logs.")
             try:
-                os.truncate(path, whole)
+                os.truncate(path, valid_size)
             except OSError as error:
                 log.warning("Error truncating the AOF file %s: %s", name, error.strerror)
             else:
@@ -159,8 +159,8 @@ class AofLoad:
         )
 
 
-class _Commands:
-    """The commands of one file, run as they come."""
+class _CommandReader:
+    """Parses and replays the commands of one file."""
 
     def __init__(self, server: Server, name: str, start: int) -> None:
         self._name = name
@@ -169,22 +169,22 @@ class _Commands:
         self._client = Client(server, next(server.client_ids))
         self._client.flags |= CLIENT_PRIMARY
         self._client.user = server.users.superuser
-        self._stream = Replayer(server, self._client, self._failed)
-        self._read_to = start
+        self._stream = Replayer(server, self._client, self._on_command_error)
+        self._read_offset = start
         self.applied = start
-        """Everything before this offset was applied; a transaction that is open begins behind it."""
+        """The file offset up to which commands were applied. An open transaction starts at or after it."""
         self._warned = False
         self.count = 0
-        self._told: tuple[bytes, int, int] | None = None
-        """The history, the journal's offset at the line that says so, and the file's behind that."""
+        self._history_mark: tuple[bytes, int, int] | None = None
+        """From the last history annotation: the history, its journal offset and the file offset after it."""
 
     def feed(self, data: bytes) -> int:
-        """feed(data) -> how many commands that completed. Raises LoadError."""
+        """Replay the commands that `data` completes and return their number. Raises LoadError."""
         commands = self._parser.feed(data)
-        self._read_to += len(data)
+        self._read_offset += len(data)
         self.count += len(commands)
         if self._parser.annotations:
-            self._annotated()
+            self._read_annotations()
         try:
             self._stream.apply(commands)
         except ReplayError as error:
@@ -198,63 +198,64 @@ class _Commands:
             self.applied = self.end
         return len(commands)
 
-    def _annotated(self) -> None:
+    def _read_annotations(self) -> None:
         for line, after in self._parser.annotations:
-            place = self._read_to - after
+            position = self._read_offset - after
             if line.startswith(HISTORY_MARK):
                 offset, _, history = line.removeprefix(HISTORY_MARK).partition(b" ")
-                self._told = history, int(offset), place
-            elif self._told is not None:
-                history, offset_there, start = self._told
-                self._told = history, offset_there, start + len(line) + 2  # such a line is no part of the journal
+                self._history_mark = history, int(offset), position
+            elif self._history_mark is not None:
+                history, journal_offset, start = self._history_mark
+                # Annotations do not advance the journal offset.
+                self._history_mark = history, journal_offset, start + len(line) + 2
         self._parser.annotations.clear()
 
     @property
     def history(self) -> tuple[bytes, int] | None:
-        """(history, the journal's offset at the end of the file) if the file says so."""
-        if self._told is None:
+        """The replication history and the journal offset at the end of the file, or None if not recorded."""
+        if self._history_mark is None:
             return None
-        history, offset, start = self._told
+        history, offset, start = self._history_mark
         return history, offset + self.applied - start
 
     @property
     def database(self) -> int:
-        """The one that the stream has selected at the end."""
+        """The index of the currently selected database."""
         return self._client.db.index
 
     @property
     def end(self) -> int:
-        """The offset after the last whole command."""
-        return self._read_to - self._parser.tail_bytes
+        """The file offset after the last complete command."""
+        return self._read_offset - self._parser.tail_bytes
 
     @property
     def in_transaction(self) -> bool:
-        """Whether a transaction has begun that has no EXEC."""
+        """Whether a MULTI is waiting for its EXEC."""
         return bool(self._stream.held_bytes)
 
     @property
     def unfinished_bytes(self) -> int:
-        """How much was read that can't be applied without more."""
+        """The size of the incomplete command or transaction at the end of the input."""
         return self._parser.tail_bytes + self._stream.held_bytes
 
-    def _failed(self, reply: bytes, name: str) -> None:
-        """As in Redis, a command that fails changes nothing; one that doesn't exist ends the start."""
+    def _on_command_error(self, reply: bytes, name: str) -> None:
+        """Skip a failed command, as Redis does, but abort the load on an unknown one."""
         if name == UNKNOWN and b"unknown command" in reply:
             command = reply.partition(b"'")[2].partition(b"'")[0].decode("utf-8", "backslashreplace")
             raise ReplayError(f"Unknown command '{command}' reading the append only file {self._name}")
         if not self._warned:
             self._warned = True
-            log.warning("A command of the AOF file %s failed, as it must have when it was written: %s: %s",
+            log.warning("A command in the AOF file %s failed and was skipped: %s: %s",
                         self._name, name, reply[1:-2].decode(errors="replace"))  # fmt: skip
 
 
 def _transaction_start(path: Path, offset: int) -> int:
-    """Where the MULTI stands whose transaction isn't whole; all before `offset` was applied.
+    """Return the file offset of the MULTI that opens the incomplete transaction.
 
-    The commands are gone through from there: a value may look like one.
+    Parses commands from `offset` instead of searching, because a value may look like a MULTI command.
     """
     found = offset
-    with open(path, "rb") as file, contextlib.suppress(ValueError):  # the end may be torn, too
+    with open(path, "rb") as file, contextlib.suppress(ValueError):  # The last command may be truncated too.
         file.seek(offset)
         while line := file.readline():
             start = file.tell() - len(line)

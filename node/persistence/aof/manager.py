@@ -1,7 +1,7 @@
-"""The append-only file: on and off, written before replies are sent, and what becomes of errors (Redis: aof.c).
+"""The append-only file: enabling it, flushing it before replies, and handling disk errors (Redis: aof.c).
 
-Laws: with `appendfsync always` no reply leaves before its write is on the disk; while the disk fails, writes are
-refused, and nothing that was acknowledged is lost.
+With `appendfsync always`, no reply is sent before its write is on disk. While the disk is failing, writes are rejected
+and unwritten data is kept for a retry.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from ...files import write_snapshot_file
 from ...networking.client import CLIENT_PRIMARY, Client
 from ..fsync_thread import Disk
 from .directory import AofFiles
-from .rewrite import Rewriting
+from .rewrite import AofRewriter
 from .writer import AofWriter
 
 if TYPE_CHECKING:
@@ -34,47 +34,47 @@ log = logging.getLogger("pyredis")
 
 SYNC_INTERVAL_MS: Final = 1000
 POSTPONED_MAX_MS: Final = 2000
-"""With `everysec` a write waits so long for an fsync that is under way."""
+"""With `everysec`, the longest that a write is postponed for a running fsync."""
 
 LOG_INTERVAL_MS: Final = 30_000
-"""How often an error that lasts is logged."""
+"""The interval between log messages about a persistent error."""
 
 _DISK_ERROR_RANK: Final = 31
 _REBUILDING = CommandError("The append-only file is being rebuilt after a full sync", "TRYAGAIN")
 
 
 class State(enum.Enum):
-    """What `appendonly` has come to."""
+    """The state of the append-only file."""
 
     OFF = 0
     FIRST_REWRITE = 1
-    """It was switched on, and there is no base yet that what is written belongs to."""
+    """Enabled, but waiting for the rewrite that creates the base file."""
     ON = 2
 
 
 class AppendOnlyFile:
-    """`open()` at the start; `flush()` before replies are sent; `rewriting` makes it small again."""
+    """Writes the journal to the AOF. Call `open` at startup; `flush` then runs before replies are sent."""
 
     def __init__(self, server: Server) -> None:
         self.state = State.OFF
         self.flush_sleep_us = 0
-        """DEBUG AOF-FLUSH-SLEEP: so long each write is held up."""
+        """An artificial delay before each write (DEBUG AOF-FLUSH-SLEEP)."""
         self.error: OSError | None = None
-        """Why writing fails; None if it doesn't."""
+        """The current write error, if any."""
         self.delayed_fsyncs = 0
         self.files = AofFiles(server.config)
-        self.rewriting = Rewriting(server, self)
+        self.rewriting = AofRewriter(server, self)
         self._server = server
         self._disk = Disk()
         self._writer: AofWriter | None = None
         self._synced_ms = self._postponed_since_ms = self._logged_ms = 0
-        server.config.on_change("appendonly", self._switched)
+        server.config.on_change("appendonly", self._on_appendonly_change)
         server.config.on_change("aof-disable-auto-gc", self.rewriting.clean)
 
-    # -- at the start
+    # -- Startup
 
     def open(self) -> None:
-        """open(): the data set is loaded; with `appendonly yes` it is appended to from now on. Raises LoadError."""
+        """Start appending after the dataset has been loaded, if `appendonly` is set. Raises LoadError."""
         if not self._server.config.appendonly:
             self.files.read(upgrade=False)
             return
@@ -100,17 +100,19 @@ class AppendOnlyFile:
         self.rewriting.measure()
 
     def _write_to(self, path: Path, *, is_new: bool = False) -> None:
-        """From now on the stream goes into that file; the one before is closed. Raises OSError."""
+        """Switch to writing to `path` and close the previous file. Raises OSError."""
         self._server.replication.primary.open_backlog()
-        writer = AofWriter(self._server, self._disk, path, header=self._selection() if is_new else b"", is_new=is_new)
+        writer = AofWriter(
+            self._server, self._disk, path, header=self._select_header() if is_new else b"", is_new=is_new
+        )
         if self._writer is None:
             self._server.reactor.commit_barrier.append(self.flush)
         else:
             self._writer.close()
         self._writer = writer
 
-    def _selection(self) -> bytes:
-        """A new file begins with a SELECT: ours, or on a replica, whose stream goes on as it was, this one."""
+    def _select_header(self) -> bytes:
+        """Return the SELECT that starts a new file on a replica. On a primary, make the journal emit one."""
         link = self._server.replication.link
         if link is None:
             self._server.journal.database = -1
@@ -118,13 +120,13 @@ class AppendOnlyFile:
         return encode_command([b"SELECT", b"%d" % link.client.db.index])
 
     def next_file(self) -> None:
-        """next_file(): a rewrite begins: what comes from now on goes into a new file. Raises OSError."""
+        """Switch to a new incremental file at the start of a rewrite. Raises OSError."""
         files = self.files
         if self.state is State.FIRST_REWRITE:
             self._write_to(files.temporary_increment, is_new=True)
             log.info("Creating AOF incr file %s on background rewrite", files.temporary_increment.name)
         elif self._writer is not None:
-            # The next file begins where this one ends, and only the last may be cut short.
+            # Complete this file first: only the last file may be truncated after a crash.
             self.flush(force=True)
             if self.error is not None:
                 raise self.error
@@ -138,16 +140,16 @@ class AppendOnlyFile:
 
     @property
     def is_on(self) -> bool:
-        """Whether the files hold the data set."""
+        """Whether the files contain the dataset."""
         return self.state is State.ON
 
     @property
     def is_waiting(self) -> bool:
-        """Whether the files will hold the data set once a first rewrite is done."""
+        """Whether the AOF is enabled but its first rewrite has not finished."""
         return self.state is State.FIRST_REWRITE
 
     def rewritten(self) -> None:
-        """rewritten(): the files hold the data set."""
+        """Record that a rewrite has finished, so the files now contain the dataset."""
         if self.is_waiting:
             self.state = State.ON
             self._server.dispatcher.remove_admission_check("aof-rebuild")
@@ -155,33 +157,33 @@ class AppendOnlyFile:
 
     @property
     def size(self) -> int:
-        """The size of the file that is written to."""
+        """The size of the current incremental file."""
         return 0 if self._writer is None else self._writer.size
 
     @property
     def syncing(self) -> bool:
-        """Whether an fsync is under way."""
+        """Whether an fsync is in progress."""
         return self._writer is not None and self._writer.syncing
 
     @property
     def unwritten_bytes(self) -> int:
-        """What of the journal waits for its write."""
+        """The number of journal bytes not yet written to the file."""
         return 0 if self._writer is None else self._server.journal.offset - self._writer.offset
 
     @property
     def needed_from(self) -> int | None:
-        """The offset from which the backlog must keep the stream; None if nothing is written."""
+        """The first offset that the backlog must retain for the AOF, or None if no file is open."""
         return None if self._writer is None else self._writer.synced_offset + 1
 
     @property
     def synced_offset(self) -> int:
-        """Up to which offset of the journal everything is on the disk; -1 without a whole append-only file."""
+        """The journal offset up to which data is on disk, or -1 if the AOF is off or incomplete."""
         return -1 if self._writer is None or self.state is not State.ON else self._writer.synced_offset
 
-    # -- writing
+    # -- Writing
 
     def flush(self, *, force: bool = False) -> None:
-        """flush(): the reactor is about to send replies: what they answer to is written, as `appendfsync` says."""
+        """Write pending journal data and fsync according to `appendfsync`. Runs before replies are sent."""
         writer = self._writer
         if writer is None or (self.error is not None and not force):
             return
@@ -190,18 +192,18 @@ class AppendOnlyFile:
         try:
             self._write(writer, force=force)
         except OSError as error:
-            self._failed(error)
+            self._on_write_error(error)
         else:
             if self.error is not None and writer.offset == self._server.journal.offset:
                 log.info("AOF write error looks solved, Redis can write again.")
                 self.error = None
-                self.update_gate()
+                self._update_admission_check()
 
     def _write(self, writer: AofWriter, *, force: bool) -> None:
         config = self._server.config
         policy = config.appendfsync
         latency = self._server.observation.latency
-        if writer.settle():
+        if writer.poll_sync():
             self._server.blocking.check_conditions()
         if writer.offset != self._server.journal.offset:
             if policy == "everysec" and writer.syncing and not force and self._may_postpone():
@@ -209,16 +211,16 @@ class AppendOnlyFile:
             if self.flush_sleep_us:
                 sleep(self.flush_sleep_us / 1e6)
             self._postponed_since_ms = 0
-            began_ns = perf_counter_ns()
+            started_ns = perf_counter_ns()
             writer.write()
-            latency.add("aof-write", perf_counter_ns() - began_ns)
-        spared = config.no_appendfsync_on_rewrite and self._server.persistence.child_active
-        if spared or writer.offset == writer.synced_offset:
+            latency.add("aof-write", perf_counter_ns() - started_ns)
+        skips_fsync = config.no_appendfsync_on_rewrite and self._server.persistence.child_active
+        if skips_fsync or writer.offset == writer.synced_offset:
             return
         if policy == "always":
-            began_ns = perf_counter_ns()
+            started_ns = perf_counter_ns()
             self._sync(writer)
-            latency.add("aof-fsync-always", perf_counter_ns() - began_ns)
+            latency.add("aof-fsync-always", perf_counter_ns() - started_ns)
         elif policy == "everysec" and not writer.syncing:
             now_ms = self._server.clock.now_ms
             if not 0 <= now_ms - self._synced_ms < SYNC_INTERVAL_MS:
@@ -230,7 +232,7 @@ class AppendOnlyFile:
         self._server.blocking.check_conditions()
 
     def _may_postpone(self) -> bool:
-        """Whether a write waits for the fsync under way, which would hold it up."""
+        """Return whether to postpone a write that the running fsync would block."""
         now_ms = self._server.clock.now_ms
         self._postponed_since_ms = self._postponed_since_ms or now_ms
         if now_ms - self._postponed_since_ms < POSTPONED_MAX_MS:
@@ -240,37 +242,37 @@ class AppendOnlyFile:
                  "for fsync to complete, this may slow down Redis.")  # fmt: skip
         return False
 
-    def _failed(self, error: OSError) -> None:
-        """What isn't on the disk stays in the backlog, and is tried again by `cron`."""
+    def _on_write_error(self, error: OSError) -> None:
+        """Record a write error. The unsynced data stays in the backlog, and `cron` retries it."""
         now_ms = self._server.clock.now_ms
         if self.error is None or now_ms - self._logged_ms > LOG_INTERVAL_MS:
             self._logged_ms = now_ms
             log.warning("Error writing to the AOF file: %s", error.strerror)
         is_first, self.error = self.error is None, error
-        self.update_gate()
+        self._update_admission_check()
         if is_first and self._server.config.appendfsync == "always":
-            # Who gets no reply knows that the write may have been lost; an OK would say that it was not.
+            # Disconnect instead of replying: an OK would promise durability for a write that may be lost.
             for client in [*self._server.clients.values()]:
                 if client.connection is not None and client.connection.has_pending_replies:
-                    client.connection.close("its write can't be put on the disk")
+                    client.connection.close("AOF write failed")
 
-    def update_gate(self) -> None:
-        """update_gate(): a primary refuses writes while they can't be put on the disk."""
+    def _update_admission_check(self) -> None:
+        """Reject writes on a primary while there is a write error; otherwise accept them."""
         if self.error is not None:
-            self._server.dispatcher.add_admission_check("misconf-aof", CHECK_ANY, _DISK_ERROR_RANK, self._refuse_write)
+            self._server.dispatcher.add_admission_check("misconf-aof", CHECK_ANY, _DISK_ERROR_RANK, self._reject_write)
         else:
             self._server.dispatcher.remove_admission_check("misconf-aof")
 
-    def _refuse_write(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
-        refused = (command.is_write or command.name == "ping") and not client.flags & CLIENT_PRIMARY
-        if not refused or self.error is None or self._server.is_replica:
+    def _reject_write(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
+        is_rejected = (command.is_write or command.name == "ping") and not client.flags & CLIENT_PRIMARY
+        if not is_rejected or self.error is None or self._server.is_replica:
             return None
         return CommandError(f"Errors writing to the AOF file: {self.error.strerror}", "MISCONF")
 
-    # -- on and off
+    # -- Enabling and disabling
 
-    def _switched(self) -> None:
-        """CONFIG SET appendonly."""
+    def _on_appendonly_change(self) -> None:
+        """Apply CONFIG SET appendonly."""
         if self._server.config.appendonly and self.state is State.OFF:
             self.state = State.FIRST_REWRITE
             if not self.rewriting.begin_or_schedule():
@@ -280,7 +282,7 @@ class AppendOnlyFile:
             self.stop()
 
     def stop(self) -> None:
-        """stop(): what was written is put on the disk; nothing more is written."""
+        """Flush and fsync the file, then stop appending."""
         self.flush(force=True)
         self._write_history()
         if self._writer is not None and self.error is None:
@@ -294,17 +296,17 @@ class AppendOnlyFile:
         self._server.dispatcher.remove_admission_check("aof-rebuild")
 
     def discard(self) -> None:
-        """discard(): the file is closed as it is, what it lacks is not written, and no reason to refuse writes."""
+        """Close the file without writing pending data, and clear any write error."""
         if self._writer is not None:
             self._writer.close()
             self._writer = None
             self.error = None
-            self.update_gate()
+            self._update_admission_check()
             self._server.reactor.commit_barrier.remove(self.flush)
             self._server.blocking.check_conditions()
 
     def data_replaced(self) -> None:
-        """data_replaced(): a full sync gave this node other data; until a rewrite is done the files hold the former."""
+        """Rebuild the AOF after a full sync. The files contain the old dataset until the rewrite finishes."""
         if self.state is not State.OFF:
             self.rewriting.abandon()
             self.discard()
@@ -316,11 +318,11 @@ class AppendOnlyFile:
 
     def _reject_until_rebuilt(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         """Keep a replica that is promoted before its rewrite ends from acknowledging what a restart would not load."""
-        is_promised = self._server.config.appendfsync == "always" and not self._server.is_replica
-        return _REBUILDING if is_promised and command.is_write else None
+        must_be_durable = self._server.config.appendfsync == "always" and not self._server.is_replica
+        return _REBUILDING if must_be_durable and command.is_write else None
 
     def cron(self) -> None:
-        """cron(): a write that failed or was put off is tried again, and each second's are put on the disk."""
+        """Retry failed or postponed writes, run the `everysec` fsync and start any rewrite that is due."""
         self.flush(force=self.error is not None)
         self._write_history()
         self.rewriting.cron()
@@ -331,7 +333,7 @@ class AppendOnlyFile:
                 self._writer.write_history()
 
     def close(self) -> None:
-        """close(): the node ends."""
+        """Flush and close the file at shutdown."""
         if self._writer is not None:
             log.info("Calling fsync() on the AOF file.")
             self.stop()

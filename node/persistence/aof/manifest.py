@@ -1,6 +1,6 @@
-"""The manifest of an append-only directory: which files hold the data set, in which order (Redis: aof.c).
+"""The AOF manifest, which lists the files that make up the dataset in load order (Redis: aof.c).
 
-Law: a `Manifest` is a value; each change gives a new one, which counts once it is written. Nothing here touches a disk.
+Manifests are immutable, and this module does no I/O. A change takes effect when `AofFiles.put` writes it.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ _PRINTABLE: Final = frozenset(range(33, 127)) - {34, 39, 92}
 
 
 class ManifestError(Exception):
-    """The manifest can't be used; `line` is where, from 1 on, and `text` what stands there (0 and "" for none)."""
+    """The manifest is invalid. `line` (1-based) and `text` identify the bad line, or are 0 and ""."""
 
     def __init__(self, reason: str, line: int = 0, text: str = "") -> None:
         self.reason, self.line, self.text = reason, line, text
@@ -25,58 +25,58 @@ class ManifestError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class FileEntry:
-    """One line: a file's name, its number, and whether it is a BASE, an INCREMENT, or HISTORY that may be deleted."""
+    """A manifest line: a file's name, sequence number and kind (BASE, INCREMENT, or HISTORY if obsolete)."""
 
     name: str
     number: int
     kind: str
 
     def line(self) -> bytes:
-        """line() -> b"file appendonly.aof.1.incr.aof seq 1 type i\\n"."""
+        """Encode the entry, for example as `file appendonly.aof.1.incr.aof seq 1 type i` plus a newline."""
         name = self.name.encode("utf-8", "surrogateescape")
-        written = name if name and _PRINTABLE.issuperset(name) else quote(name)
-        return b"file %b seq %d type %b\n" % (written, self.number, self.kind.encode())
+        encoded = name if name and _PRINTABLE.issuperset(name) else quote(name)
+        return b"file %b seq %d type %b\n" % (encoded, self.number, self.kind.encode())
 
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """What to load: the base, then the increments; and what to delete."""
+    """The base and incremental files to load, and the history files to delete."""
 
     base: FileEntry | None = None
     increments: tuple[FileEntry, ...] = ()
     history: tuple[FileEntry, ...] = ()
     base_number: int = 0
-    """The last base's number."""
+    """The sequence number of the latest base file."""
     increment_number: int = 0
 
     @property
     def files(self) -> tuple[FileEntry, ...]:
-        """The files that hold the data set, in the order of loading."""
+        """The files that contain the dataset, in load order."""
         return self.increments if self.base is None else (self.base, *self.increments)
 
     def text(self) -> bytes:
-        """text() -> the file's content."""
+        """Return the contents of the manifest file."""
         entries = (*((self.base,) if self.base is not None else ()), *self.history, *self.increments)
         return b"".join(entry.line() for entry in entries)
 
     @classmethod
     def parse(cls, data: bytes) -> Self:
-        """parse(data) -> the manifest. Raises ManifestError with Redis's text."""
+        """Parse a manifest file. Raises ManifestError with Redis's message if it is invalid."""
         if not data:
             raise ManifestError("Found an empty AOF manifest")
-        made = cls()
+        manifest = cls()
         for number, line in enumerate(data.split(b"\n")[: -1 if data.endswith(b"\n") else None], 1):
             if not line.startswith(b"#"):
-                shown = line.strip().decode("utf-8", "backslashreplace")
+                line_text = line.strip().decode("utf-8", "backslashreplace")
                 if len(line) >= LINE_MAX_BYTES or not data.endswith(b"\n"):
-                    raise ManifestError("The AOF manifest file contains too long line", number, shown)
+                    raise ManifestError("The AOF manifest file contains too long line", number, line_text)
                 try:
-                    made = made._with(_parse_line(line.strip()))
+                    manifest = manifest._with_entry(_parse_line(line.strip()))
                 except ManifestError as error:
-                    raise ManifestError(error.reason, number, shown) from None
-        return made
+                    raise ManifestError(error.reason, number, line_text) from None
+        return manifest
 
-    def _with(self, entry: FileEntry) -> Self:
+    def _with_entry(self, entry: FileEntry) -> Self:
         if entry.kind == BASE:
             if self.base is not None:
                 raise ManifestError("Found duplicate base file information")
@@ -90,13 +90,13 @@ class Manifest:
         return replace(self, increments=(*self.increments, entry), increment_number=entry.number)
 
     def with_increment(self, file_name: str) -> Self:
-        """with_increment("appendonly.aof") -> one more file to append to, the last of `increments`."""
+        """Return a copy with a new incremental file at the end."""
         number = self.increment_number + 1
         entry = FileEntry(f"{file_name}.{number}.incr.aof", number, INCREMENT)
         return replace(self, increments=(*self.increments, entry), increment_number=number)
 
     def with_base(self, file_name: str, *, is_rdb: bool, kept: int) -> Self:
-        """with_base("appendonly.aof", is_rdb=True, kept=1) -> a new base for all but the last `kept` increments."""
+        """Return a copy in which a new base replaces the old base and all but the last `kept` incremental files."""
         number = self.base_number + 1
         entry = FileEntry(f"{file_name}.{number}.base.{'rdb' if is_rdb else 'aof'}", number, BASE)
         split = len(self.increments) - kept
@@ -105,7 +105,7 @@ class Manifest:
         return replace(self, base=entry, base_number=number, increments=self.increments[split:], history=history)
 
     def without_history(self) -> Self:
-        """without_history() -> the same once those files are deleted."""
+        """Return a copy without the history files."""
         return replace(self, history=())
 
 

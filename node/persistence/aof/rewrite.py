@@ -1,6 +1,6 @@
-"""Rewriting the append-only file: a child writes a new base, which takes the place of all that came before it.
+"""AOF rewrite: a child writes a new base file that replaces all earlier files.
 
-Law: until the manifest that names the new base is on the disk, the old files are the data set.
+The old files stay authoritative until the manifest that names the new base is on disk.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ log = logging.getLogger("pyredis")
 
 FAILURES_BEFORE_DELAY: Final = 3
 DELAY_MAX_MINUTES: Final = 60
-"""After so many failed rewrites the next automatic one waits: a minute, then twice as long each time, up to this."""
+"""After repeated failures, automatic rewrites back off exponentially from one minute up to this limit."""
 
 CHUNK_BYTES: Final = 1 << 16
 
@@ -36,32 +36,32 @@ def _child_file(pid: int) -> Path:
     return Path(f"temp-rewriteaof-bg-{pid}.aof")
 
 
-class Rewriting:
-    """begin() forks the child; `cron` begins what is scheduled, and what auto-aof-rewrite-percentage asks for."""
+class AofRewriter:
+    """Runs AOF rewrites: on request, when scheduled, or according to auto-aof-rewrite-percentage."""
 
     def __init__(self, server: Server, file: AppendOnlyFile) -> None:
         self.scheduled = False
         self.active = False
         self.cow_bytes = 0
-        """What the last child copied of this process's memory."""
+        """The copy-on-write memory used by the last child."""
         self._server = server
         self._file = file
         self._count = 0
         self._failures = 0
         self._delay_minutes = 0
-        self._next_ms = 0
+        self._retry_at_ms = 0
         self._ok = True
-        self._began_ms = 0
-        self._seconds = -1
+        self._started_ms = 0
+        self._last_duration_seconds = -1
         self._base_size = 0
-        """All files' size after the last rewrite, or at the start."""
+        """The total size of the files after the last rewrite, or at startup."""
         self._older_size = 0
-        """The size of all files but the one that is written to."""
+        """The total size of all files except the current incremental file."""
 
-    # -- what is written
+    # -- Base file contents
 
     def base(self, progress: Progress | None = None) -> Iterator[bytes]:
-        """base() -> the chunks of a base: a snapshot, or with `aof-use-rdb-preamble no` the commands that make it."""
+        """Return the chunks of a base file: an RDB snapshot, or commands with `aof-use-rdb-preamble no`."""
         if self._server.config.aof_use_rdb_preamble:
             return self._server.persistence.snapshot(progress, more_aux={b"aof-base": b"1"})
         return self._commands(progress or Progress())
@@ -77,7 +77,7 @@ class Rewriting:
         for database in server.keyspace.databases:
             if len(database):
                 chunk += encode_command([b"SELECT", b"%d" % database.index])
-            for key in database.keys():  # noqa: SIM118 - it is no dict
+            for key in database.keys():  # noqa: SIM118 - not a dict
                 for args in rewrite_key(key, database.get_raw(key), database.expiry_ms(key)):
                     chunk += encode_command(args)
                     if len(chunk) >= CHUNK_BYTES:
@@ -88,10 +88,10 @@ class Rewriting:
                     progress.after_key()
         yield bytes(chunk)
 
-    # -- beginning
+    # -- Starting
 
     def begin(self) -> None:
-        """begin(): the child starts, and a new file takes what comes from now on. Raises OSError."""
+        """Switch to a new incremental file and fork the child. Raises OSError."""
         server = self._server
         fsync = server.config.aof_rewrite_incremental_fsync
         try:
@@ -100,10 +100,10 @@ class Rewriting:
             self._file.next_file()
 
             def work(report: Report) -> None:
-                chunks = server.persistence.reported(self.base, report)
+                chunks = server.persistence.with_progress(self.base, report)
                 write_snapshot_file(_child_file(os.getpid()), chunks, incremental_fsync=fsync)
 
-            child = server.persistence.fork("pyredis-aof-rewrite", work, self._ended)
+            child = server.persistence.fork("pyredis-aof-rewrite", work, self._on_child_exit)
         except OSError as error:
             log.warning("Can't rewrite append only file in background: %s", error)
             self._ok = False
@@ -111,10 +111,10 @@ class Rewriting:
         log.info("Background append only file rewriting started by pid %d", child.pid)
         self.active, self.scheduled = True, False
         self._count += 1
-        self._began_ms = server.clock.now_ms
+        self._started_ms = server.clock.now_ms
 
     def begin_or_schedule(self) -> bool:
-        """begin_or_schedule() -> False if it can't be done; it waits for another child, and for a transaction's end."""
+        """Start a rewrite, or schedule it if a child or a transaction is running. Return False on failure."""
         if self._server.persistence.child_active or self._server.journal.held is not None:
             log.info("AOF was enabled but there is already another background operation. An AOF background was "
                      "scheduled to start when possible.")  # fmt: skip
@@ -127,28 +127,28 @@ class Rewriting:
         return True
 
     def schedule(self) -> None:
-        """schedule(): as soon as no child works; asked for, it waits for no delay after failures."""
+        """Rewrite as soon as no child is running, ignoring any backoff from earlier failures."""
         self.scheduled = True
         self._failures = 0
 
     def abandon(self) -> None:
-        """abandon(): the child is killed, and nothing is scheduled."""
+        """Cancel any running or scheduled rewrite."""
         self.scheduled = False
         if self.active:
             log.info("Killing running AOF rewrite child")
             self._server.persistence.close()
 
-    # -- the end
+    # -- Finishing
 
-    def _ended(self, child: Child) -> None:
+    def _on_child_exit(self, child: Child) -> None:
         self.active = False
         self.cow_bytes = child.cow_bytes
-        self._seconds = max(0, self._server.clock.now_ms - self._began_ms) // 1000
-        written = _child_file(child.pid)
+        self._last_duration_seconds = max(0, self._server.clock.now_ms - self._started_ms) // 1000
+        temp_path = _child_file(child.pid)
         try:
             if child.error is None:
                 log.info("Background AOF rewrite terminated with success")
-                self._install(written)
+                self._install(temp_path)
                 self._ok, self._failures = True, 0
                 log.info("Background AOF rewrite finished successfully")
             else:
@@ -157,10 +157,10 @@ class Rewriting:
                     self._ok = False
                     self._failures += 1
         except OSError as error:
-            log.warning("The rewritten AOF can't take its place: %s", error)
+            log.warning("Failed to install the rewritten AOF: %s", error)
             self._ok = False
             self._failures += 1
-        for path in (written, temporary_rdb_path(child.pid)):
+        for path in (temp_path, temporary_rdb_path(child.pid)):
             with contextlib.suppress(OSError):
                 path.unlink()
         if self._file.is_waiting:
@@ -171,15 +171,15 @@ class Rewriting:
                 temporary.unlink()
             self.scheduled = True
 
-    def _install(self, written: Path) -> None:
-        """The child's file becomes the base. Raises OSError; then the old files are still the data set."""
+    def _install(self, temp_path: Path) -> None:
+        """Make the child's file the new base. On OSError, the old files stay authoritative."""
         file, files = self._file, self._file.files
         is_first = file.is_waiting
         is_rdb = self._server.config.aof_use_rdb_preamble
         manifest = files.manifest.with_base(files.name, is_rdb=is_rdb, kept=int(file.is_on))
         assert manifest.base is not None
-        written.rename(files.path(manifest.base))
-        log.info("Successfully renamed the temporary AOF base file %s into %s", written, manifest.base.name)
+        temp_path.rename(files.path(manifest.base))
+        log.info("Successfully renamed the temporary AOF base file %s into %s", temp_path, manifest.base.name)
         if is_first:
             manifest = manifest.with_increment(files.name)
             temporary, name = files.temporary_increment, manifest.increments[-1].name
@@ -191,14 +191,14 @@ class Rewriting:
         self.clean()
 
     def clean(self) -> None:
-        """clean(): files that no load needs any more are deleted; those that can't be, after the next rewrite."""
+        """Delete obsolete files. Failures are retried after the next rewrite."""
         with contextlib.suppress(OSError):
             self._file.files.delete_history()
 
-    # -- what begins it
+    # -- Automatic rewrites
 
     def cron(self) -> None:
-        """cron(): a rewrite that is due, unless a child works or too many have failed."""
+        """Start a rewrite that is due, unless a child is running or the backoff applies."""
         if self._server.persistence.child_active:
             return
         if not self.scheduled:
@@ -212,33 +212,33 @@ class Rewriting:
             log.info("Starting automatic rewriting of AOF on %d%% growth", growth)
         elif self._is_delayed():
             return
-        with contextlib.suppress(OSError):  # logged by begin, and tried again
+        with contextlib.suppress(OSError):  # `begin` logs the failure, and a later call retries.
             self.begin()
 
     def _is_delayed(self) -> bool:
-        """Whether rewrites failed too often for another one now: each would leave a file behind."""
+        """Return whether to back off after repeated failures, each of which leaves an extra file behind."""
         now_ms = self._server.clock.now_ms
         if self._failures < FAILURES_BEFORE_DELAY:
-            self._delay_minutes = self._next_ms = 0
+            self._delay_minutes = self._retry_at_ms = 0
             return False
-        if self._next_ms:
-            if now_ms < self._next_ms:
+        if self._retry_at_ms:
+            if now_ms < self._retry_at_ms:
                 return True
-            self._next_ms = 0
+            self._retry_at_ms = 0
             return False
         self._delay_minutes = min(2 * self._delay_minutes or 1, DELAY_MAX_MINUTES)
-        self._next_ms = now_ms + self._delay_minutes * 60_000
+        self._retry_at_ms = now_ms + self._delay_minutes * 60_000
         log.warning("Background AOF rewrite has repeatedly failed and triggered the limit, will retry in %d minutes",
                     self._delay_minutes)  # fmt: skip
         return True
 
     @property
     def size(self) -> int:
-        """The size of all files that hold the data set."""
+        """The total size of the base and incremental files."""
         return self._older_size + self._file.size
 
     def info(self) -> dict[str, str | int]:
-        """info() -> the fields of INFO's persistence section that are about the append-only file, in Redis's order."""
+        """Return the AOF fields of INFO persistence, in Redis's order."""
         file = self._file
         now_ms = self._server.clock.now_ms
         fields: dict[str, str | int] = {
@@ -246,8 +246,8 @@ class Rewriting:
             "aof_rewrite_in_progress": int(self.active),
             "aof_rewrite_scheduled": int(self.scheduled),
             "aof_initial_rewrite_pending": int(file.is_waiting),
-            "aof_last_rewrite_time_sec": self._seconds,
-            "aof_current_rewrite_time_sec": (now_ms - self._began_ms) // 1000 if self.active else -1,
+            "aof_last_rewrite_time_sec": self._last_duration_seconds,
+            "aof_current_rewrite_time_sec": (now_ms - self._started_ms) // 1000 if self.active else -1,
             "aof_last_bgrewrite_status": "ok" if self._ok else "err",
             "aof_rewrites": self._count,
             "aof_rewrites_consecutive_failures": self._failures,
@@ -268,7 +268,7 @@ class Rewriting:
         }
 
     def measure(self) -> None:
-        """measure(): the files have changed, and their size is what the next rewrite is measured by."""
+        """Record the current file sizes as the baseline for automatic rewrites."""
         files = self._file.files
         self._older_size = sum(map(files.size, files.manifest.files)) - self._file.size
         self._base_size = self._older_size + self._file.size

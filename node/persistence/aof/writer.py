@@ -1,7 +1,7 @@
-"""One append-only file that is written to: the journal's stream goes into it, and it goes onto the disk.
+"""Append the journal to one AOF file and fsync it.
 
-Laws: the file holds the stream up to `offset`, and is on the disk up to `synced_offset`; the backlog keeps what comes
-after that, for a disk that failed may have lost it: it is written again then.
+The file contains the journal up to `offset` and is durable up to `synced_offset`. The backlog retains everything after
+`synced_offset`, so that it can be written again after a disk error.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ if TYPE_CHECKING:
     from ...server import Server
 
 WRITE_MAX_BYTES: Final = 1 << 20
-"""One write takes so much of the stream at most."""
+"""The most journal data to pass to one write call."""
 
 
 HISTORY_MARK: Final = b"#HISTORY:"
-"""Begins a line of ours: the journal's offset before what follows, the history's name, and whose data a replica has."""
+"""Starts our annotation with the journal offset, the replication ID and, on a cluster replica, its primary."""
 
 
 class AofWriter:
-    """Writes to the file at `path`; `header` begins it where it is new. Raises OSError.
+    """Appends to the file at `path`, starting with `header` if the file is empty.
 
-    `write()` and `sync()` raise OSError too; then what isn't on the disk is taken back, and written by the next call.
+    The constructor, `write` and `sync` raise OSError. Data affected by a failure is truncated and written again later.
     """
 
     def __init__(self, server: Server, disk: Disk, path: Path, *, header: bytes = b"", is_new: bool = False) -> None:
@@ -38,7 +38,7 @@ class AofWriter:
         self._disk = disk
         self._header = header
         self._job: DiskJob | None = None
-        self._job_reaches = (0, 0)
+        self._sync_target = (0, 0)
         self._timestamp = 0
         self._history = b""
         self.size = self.synced_size = os.fstat(self._fd).st_size
@@ -46,11 +46,11 @@ class AofWriter:
 
     @property
     def syncing(self) -> bool:
-        """Whether the disk is at it."""
+        """Whether an fsync is in progress."""
         return self._job is not None and not self._job.done
 
     def write(self) -> None:
-        """write(): what the journal has more. O(bytes)."""
+        """Append the journal data after `offset`. O(bytes)."""
         backlog = self._server.replication.primary.backlog
         end = self._server.journal.offset
         assert backlog is not None
@@ -67,8 +67,10 @@ class AofWriter:
             self._append((b"" if self.size else self._header) + self._annotation())
 
     def _annotation(self) -> bytes:
-        """Lines before the next commands: whose history they belong to, where that has changed or is new, and with
-        aof-timestamp-enabled when they came, once a second. Redis passes over what begins with `#`."""
+        """Return the annotations to write before the next commands. Redis skips lines that start with `#`.
+
+        These are the replication history, if it changed, and with aof-timestamp-enabled one timestamp per second.
+        """
         lines = b""
         history = self._server.replication.history()
         if history != self._history:
@@ -86,32 +88,32 @@ class AofWriter:
             while view:
                 view = view[os.write(self._fd, view) :]
         except OSError:
-            self._take_back(self.size)
+            self._truncate(self.size)
             raise
         self.size += len(data)
 
-    def _take_back(self, size: int) -> None:
-        # Where that fails too, the disk is gone for good: the next start cuts off what is torn.
+    def _truncate(self, size: int) -> None:
+        # If this fails too, the next startup truncates the incomplete tail.
         with contextlib.suppress(OSError):
             os.ftruncate(self._fd, size)
 
     def begin_sync(self) -> None:
-        """begin_sync(): what is written now is put on the disk, in the disk's thread."""
-        self._job_reaches = self.size, self.offset
+        """Start an fsync of everything written so far on the disk thread."""
+        self._sync_target = self.size, self.offset
         self._job = self._disk.begin(partial(os.fdatasync, self._fd))
 
-    def settle(self) -> bool:
-        """settle() -> whether a sync has ended since the last call. Raises its error."""
+    def poll_sync(self) -> bool:
+        """Return whether an fsync has finished since the last call, or raise its error."""
         job = self._job
         if job is None or not job.done:
             return False
         self._job = None
         if job.error is not None:
-            # The kernel may have dropped the pages that it could not write, and say nothing of it the next time.
-            self._take_back(self.synced_size)
+            # The kernel may have dropped the pages that it could not write, and a later fsync would not report that.
+            self._truncate(self.synced_size)
             self.size, self.offset = self.synced_size, self.synced_offset
             raise job.error
-        self.synced_size, self.synced_offset = self._job_reaches
+        self.synced_size, self.synced_offset = self._sync_target
         return True
 
     def wait(self) -> None:
@@ -120,16 +122,16 @@ class AofWriter:
             self._job.wait()
 
     def sync(self) -> None:
-        """sync(): all that is written is on the disk now."""
+        """Block until everything written so far is on disk."""
         self.wait()
-        self.settle()
+        self.poll_sync()
         if self.synced_size != self.size:
             self.begin_sync()
             self.wait()
-            self.settle()
+            self.poll_sync()
 
     def close(self) -> None:
-        """close(): the disk gets the rest in its own time, and then the file is closed."""
+        """Fsync and close the file in the background."""
 
         def finish(fd: int = self._fd) -> None:
             try:

@@ -12,7 +12,7 @@ from pyredis_cluster.node.lifecycle.shutdown import Shutdown
 def lagging(node: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
     """A node whose replicas lag until `node.caught_up` is True."""
     node.caught_up = False
-    monkeypatch.setattr(Shutdown, "_replicas_have_all", lambda self: node.caught_up)
+    monkeypatch.setattr(Shutdown, "_are_replicas_caught_up", lambda self: node.caught_up)
     return node
 
 
@@ -21,7 +21,7 @@ def ended(node: Any) -> bool:
 
 
 def cron(node: Any) -> None:
-    node.server.shutdown._check()
+    node.server.shutdown.cron()
 
 
 @pytest.mark.parametrize("words", [b"SAVE NOSAVE", b"ABORT NOW", b"nosave abort", b"LATER"])

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.node.journal.replay import Replayer
-from pyredis_cluster.node.observability.observation import SEEN_ARRIVING_BYTES
+from pyredis_cluster.node.observability.observation import MULTI_READ_REQUEST_BYTES
 
 pytestmark = pytest.mark.usefixtures("plane")
 
@@ -164,7 +164,7 @@ def test_valkey_directive_is_an_alias_of_the_redis_one(node: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    ("limit", "size"), [(100, 200), (SEEN_ARRIVING_BYTES, SEEN_ARRIVING_BYTES + 1), (1 << 20, 3 << 20)]
+    ("limit", "size"), [(100, 200), (MULTI_READ_REQUEST_BYTES, MULTI_READ_REQUEST_BYTES + 1), (1 << 20, 3 << 20)]
 )
 def test_large_requests_are_logged_separately(connected: Any, limit: int, size: int) -> None:
     connected.call("CONFIG", "SET", "commandlog-request-larger-than", limit)

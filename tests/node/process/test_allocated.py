@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 from pathlib import Path
 
-from pyredis_cluster.node.process.allocated import described
+from pyredis_cluster.node.process.allocated import malloc_stats
 
 from tests.support.processes import Processes, ServerProcess, wait_until
 
@@ -37,11 +37,11 @@ def test_used_memory_tracks_process_growth_and_falls_after_flushall(processes: P
 
 
 def test_reading_allocator_statistics_creates_no_cycles() -> None:
-    described()
+    malloc_stats()
     # Collect until nothing is left: finalizers of earlier tests' objects can create more garbage.
     assert any(not gc.collect() for _ in range(100))
     for _ in range(10):
-        described()
+        malloc_stats()
     assert gc.collect() < 10
 
 

@@ -16,7 +16,7 @@ from pyredis_cluster.node.process.internal_errors import RESTART_DELAY_SECONDS, 
 
 @pytest.fixture(autouse=True)
 def fresh(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
-    internal_errors._seen.clear()
+    internal_errors._error_counts.clear()
     monkeypatch.setattr(logging.getLogger("pyredis"), "propagate", True)
 
 

@@ -11,7 +11,7 @@ import pytest
 from pyredis_cluster.node.config.config import Config, ConfigFileError
 from pyredis_cluster.node.config.kinds import parse_cpu_list
 from pyredis_cluster.node.native.binding import native
-from pyredis_cluster.node.process.affinity import run_on
+from pyredis_cluster.node.process.affinity import set_cpu_affinity
 from pyredis_cluster.node.process.banner import show_banner
 from pyredis_cluster.node.process.title import ProcessTitle
 
@@ -49,9 +49,9 @@ def test_cpu_list_uses_taskset_syntax() -> None:
 def test_cpu_affinity_is_applied_and_failures_are_logged(caplog: pytest.LogCaptureFixture) -> None:
     before = os.sched_getaffinity(0)
     try:
-        run_on(str(min(before)))
+        set_cpu_affinity(str(min(before)))
         assert os.sched_getaffinity(0) == {min(before)}
-        run_on("99999")
+        set_cpu_affinity("99999")
         assert "99999" in caplog.text
     finally:
         os.sched_setaffinity(0, before)

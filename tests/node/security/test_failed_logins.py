@@ -5,9 +5,9 @@ from __future__ import annotations
 from pyredis_cluster.node.security.failed_logins import (
     DELAY_MAX_MS,
     DELAY_MS,
-    FORGOTTEN_AFTER_MS,
     FREE_FAILURES,
-    PLACES_MAX,
+    RECORD_TTL_MS,
+    RECORDS_MAX,
     FailedLogins,
 )
 
@@ -23,13 +23,13 @@ def test_delay_starts_after_ten_failures_and_grows() -> None:
     assert delays[: FREE_FAILURES + 2] == [0] * FREE_FAILURES + [DELAY_MS, 2 * DELAY_MS]
     assert delays[-1] == DELAY_MAX_MS
     assert logins.delay_ms((b"10.0.0.2", b"default"), 0) == 0
-    assert logins.delay_ms(PLACE, FORGOTTEN_AFTER_MS + 1) == 0
+    assert logins.delay_ms(PLACE, RECORD_TTL_MS + 1) == 0
     logins.succeeded(PLACE)
     assert logins.delay_ms(PLACE, 0) == 0
 
 
 def test_number_of_tracked_addresses_is_bounded() -> None:
     logins = FailedLogins()
-    for number in range(PLACES_MAX + 5):
+    for number in range(RECORDS_MAX + 5):
         logins.failed((b"%d" % number, b""), 0)
-    assert len(logins._failures) == PLACES_MAX
+    assert len(logins._failures) == RECORDS_MAX

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from pyredis_cluster.node.dispatch.command import CommandTable, discover
-from pyredis_cluster.node.security.rules import Reason, RuleError, joined
+from pyredis_cluster.node.security.rules import Reason, RuleError, merge_selector_args
 from pyredis_cluster.node.security.user import User
 
 
@@ -15,7 +15,7 @@ def table() -> CommandTable:
 
 def made(table: CommandTable, rules: str) -> User:
     user = User(b"alice", table)
-    for rule in joined(rules.encode().split()):
+    for rule in merge_selector_args(rules.encode().split()):
         user.apply(rule, all_channels=False)
     user.update()
     return user
