@@ -36,6 +36,6 @@ tracemalloc.start = lambda nframe=1: None  # redis-py's suite enables tracemallo
 @pytest.hookimpl(trylast=True)
 def pytest_sessionstart() -> None:
     """Override the server version after the suite's own hook has recorded it."""
-    conftest = sys.modules.get("tests.support.processes")
+    conftest = sys.modules.get("tests.conftest")
     if hasattr(conftest, "REDIS_INFO"):
         conftest.REDIS_INFO["version"] = TOLD_VERSION
