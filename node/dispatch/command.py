@@ -342,6 +342,9 @@ def command(
         since: The Redis version that introduced the command.
         group: The group in COMMAND DOCS. A value type's group determines the ACL category and the event class.
         event: The keyspace event, if it differs from the name. Use "" if each change names its own.
+        tips: Routing hints for clients, as in COMMAND INFO.
+        find_keys: Finds keys that `keys` cannot describe.
+        effective_flags: Determines the flags of a particular call, as for EVAL.
     """
 
     def register(function: Function) -> Function:
