@@ -5,8 +5,9 @@ PIP := $(BIN)/pip install --quiet --disable-pip-version-check
 C_SOURCES := $(shell find node/native/src -name '*.[ch]')
 BUILD_INPUTS := pyproject.toml node/version.py $(C_SOURCES)
 PACKAGE_LINKS := build/typing/pyredis_cluster
-FAST_TESTS := tests/gossip $(addprefix tests/client/,core protocol) \
-	$(addprefix tests/node/,arguments commands config dispatch encodings pubsub resp security)
+FAST_TESTS := $(addprefix tests/gossip/,detection failover membership) tests/client/protocol \
+	$(addprefix tests/node/,arguments commands config dispatch encodings pubsub security) \
+	--ignore tests/node/commands/test_packed_values.py --ignore tests/node/commands/string/test_lcs.py
 
 # Without cached bytecode, every node process would compile the package again.
 unexport PYTHONDONTWRITEBYTECODE
