@@ -77,18 +77,18 @@ class Backend:
         names = [args[0] for args in commands]
         names.append(CONTROL)
         done, count = 0, len(commands)
-        while done < count:
+        while done < count and not client.flags & CLIENT_CLOSING:
             if commands[done] == _END:
-                self._end_batch()  # Also when closing: a user that deletes itself still gets the reply.
+                self._end_batch()
                 done += 1
-            elif client.flags & CLIENT_CLOSING:
-                break
             elif names[done] == CONTROL:
                 self._run_control(commands[done][1:])
                 done += 1
             else:
                 done += self._run_commands(commands[done : names.index(CONTROL, done)])
-                if client.blocked is not None:
+                if client.flags & CLIENT_CLOSING:
+                    self._send(Frame.CLOSING)  # END may not have been read yet, and now never will be.
+                elif client.blocked is not None:
                     # The short pauses of migrations and failovers do not count as blocking.
                     if client.blocked.kind != "pause" or self._server.blocking.pauses.holds(PausePurpose.CLIENT):
                         self._send(Frame.BLOCKED)

@@ -39,6 +39,8 @@ class Frame:
     """Payload: a RESP array of tracked keys, or nothing for all keys."""
     RESTORED: Final = b"S"
     """The client's state is in place on a new connection. Payload: b"1" if the node owns slots."""
+    CLOSING: Final = b"C"
+    """The last command has closed its own connection, for example by deleting its user. Nothing more runs."""
     DENIED: Final = b"X"
     """A control command failed and the node is closing the connection. Payload: the error."""
 

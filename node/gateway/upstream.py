@@ -120,6 +120,10 @@ class Upstream:
                 self._owner.on_replies(self.batch, replies)
             if kind in (Frame.DONE, Frame.REJECTED):
                 self._end_batch(kind, payload)
+            elif kind == Frame.CLOSING:
+                # In a longer batch, it is not known which command was the last to run.
+                if self.batch is not None and len(self.batch.commands) == 1 and replies:
+                    self._end_batch(kind, payload)
             else:
                 self._owner.on_frame(self, kind, payload)
 

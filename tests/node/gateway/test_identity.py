@@ -7,7 +7,7 @@ from hashlib import sha256
 import pytest
 import redis
 from pyredis_cluster.client.protocol.resp import encode_commands
-from pyredis_cluster.node.gateway.protocol import control
+from pyredis_cluster.node.gateway.protocol import Frame, FrameParser, control
 
 from tests.support.processes import Certificates, Processes, free_port, wait_until
 
@@ -126,6 +126,15 @@ def test_large_command_may_follow_auth_in_one_packet(gateway: Deployment) -> Non
 def test_subscriber_that_revokes_its_own_channels_gets_the_reply(gateway: Deployment) -> None:
     client = gateway.connect("ACL SETUSER bob on >pw &* +@all", "HELLO 3 AUTH bob pw", "SUBSCRIBE a")
     assert client.pipeline("ACL SETUSER bob resetchannels", "PING") == ["OK", CLOSED]
+
+
+def test_node_releases_the_reply_of_a_command_that_closes_its_connection(gateway: Deployment) -> None:
+    gateway.connect("ACL SETUSER bob on >pw +@all")
+    upstream = gateway.connect("AUTH bob pw", port=gateway.far.port)
+    _, boundary = upstream.call("CLUSTER GATEWAY UPSTREAM x bob pw x").split()
+    upstream.send("ACL DELUSER bob")  # Without END, as when a time slice ends before it.
+    with upstream.sock.makefile("rb") as output:
+        assert FrameParser(bytes.fromhex(boundary)).feed(output.read()) == [(b":1\r\n", Frame.CLOSING, b"")]
 
 
 def test_listener_needs_permission_on_every_primary(gateway: Deployment) -> None:
