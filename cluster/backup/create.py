@@ -16,6 +16,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
+from pyredis_cluster.node.files import sync_directory
 
 from ..admin.connections import Access, NodeLink, in_parallel
 from ..admin.plan import Address
@@ -106,22 +107,14 @@ def take_backup(seeds: Sequence[Address], access: Access, directory: Path, on_pr
             file.write(manifest.render())
             file.flush()
             os.fsync(file.fileno())
-        _sync_directory(unfinished)
+        sync_directory(unfinished)
         unfinished.replace(directory)
-        _sync_directory(directory.parent)
+        sync_directory(directory.parent)
     except OSError as error:
         raise OperatorError(f"cannot write the backup: {error}") from error
     finally:
         shutil.rmtree(unfinished, ignore_errors=True)
     return manifest
-
-
-def _sync_directory(directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 ShardSnapshot = tuple[Member, SnapshotLink]

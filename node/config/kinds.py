@@ -10,12 +10,12 @@ from collections.abc import Callable, Sequence
 from enum import Flag, auto
 from typing import Any, NamedTuple
 
+from ..arguments.numbers import integer_or_none
 from ..resp.quoting import quote
 
 LONG_MAX = (1 << 63) - 1
 ULONG_MAX = (1 << 64) - 1
 
-_INTEGER = re.compile(r"0|-?[1-9][0-9]*")
 _MEMORY = re.compile(r"([0-9]*)(b|k|kb|m|mb|g|gb|)", re.IGNORECASE)
 _CPU_RANGE = re.compile(r"([0-9]{1,6})(?:-([0-9]{1,6})(?::([1-9][0-9]{0,5}))?)?")
 _UNITS = {"": 1, "b": 1, "k": 1000, "kb": 1 << 10, "m": 10**6, "mb": 1 << 20, "g": 10**9, "gb": 1 << 30}
@@ -66,10 +66,7 @@ def parse_memory(text: str) -> int | None:
 
 def parse_integer(text: str) -> int | None:
     """Parse a canonical 64-bit integer, or return None (Redis: string2ll)."""
-    if _INTEGER.fullmatch(text) is None or len(text) > 20:
-        return None
-    value = int(text)
-    return value if -LONG_MAX - 1 <= value <= LONG_MAX else None
+    return integer_or_none(text.encode()) if text.isascii() else None
 
 
 def parse_cpu_list(text: str) -> set[int]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import chain
-from math import inf, isinf, isnan, nan
+from math import inf, isnan, nan
 from typing import Final
 
 from ..encodings import listpack, rdb, ziplist
@@ -62,7 +62,7 @@ class SortedSetType(ValueType[SortedSet]):
         return read_blob(buffer, position, lambda blob: _build_from_pairs(decode(blob), limits))
 
     def rewrite(self, key: bytes, value: SortedSet) -> Commands:
-        pairs = ((_format_score(score), member) for member, score in value.scores.items())
+        pairs = ((format_double(score), member) for member, score in value.scores.items())
         return batched_commands([b"ZADD", key], chain.from_iterable(pairs))
 
 
@@ -83,10 +83,6 @@ def _build_from_pairs(elements: list[bytes], limits: Limits) -> SortedSet | None
     if len(elements) & 1:
         raise RdbFormatError("sorted set member has no score")
     return build_sorted_set(elements[::2], [*map(_parse_score, elements[1::2])], limits)
-
-
-def _format_score(score: float) -> bytes:
-    return (b"inf" if score > 0 else b"-inf") if isinf(score) else format_double(score)
 
 
 def _parse_score(score: bytes) -> float:

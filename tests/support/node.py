@@ -91,3 +91,20 @@ class Node:
         """Return the commands journalled since the last call, except SELECT, MULTI and EXEC."""
         commands, self.recorder.commands = self.recorder.commands, []
         return [args for args in commands if args not in ([b"MULTI"], [b"EXEC"])]
+
+
+def wait(node: Node, *args: str) -> Client:
+    """Return a new client that is blocked on the command."""
+    client = node.connect()
+    assert node.run(*(arg.encode() for arg in args), client=client) == b""
+    assert client.blocked is not None
+    return client
+
+
+def served(client: Client) -> Any:
+    """Return the client's pending reply, or None. An error is returned as its message."""
+    reader = hiredis.Reader()
+    reader.feed(bytes(client.out))
+    client.out.clear()
+    reply = reader.gets()
+    return None if reply is False else str(reply) if isinstance(reply, Exception) else reply

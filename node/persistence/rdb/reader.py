@@ -257,10 +257,8 @@ class SnapshotReader:
         self._position = position
 
     def _read_integer(self, position: int, width: int) -> tuple[int, int]:
-        stop = position + width
-        if stop > len(self._buffer):
-            raise rdb.NeedMoreData(stop)
-        return int.from_bytes(self._buffer[position:stop], "little", signed=True), stop
+        data, stop = rdb.read_bytes(self._buffer, position, width)
+        return int.from_bytes(data, "little", signed=True), stop
 
     def _read_metadata(self, opcode: int, position: int) -> int:
         buffer = self._buffer
@@ -283,11 +281,9 @@ class SnapshotReader:
 
     def _read_checksum(self, entries: list[Entry]) -> None:
         start = self._position
-        stop = start + CHECKSUM_BYTES
-        if stop > len(self._buffer):
-            raise rdb.NeedMoreData(stop)
+        checksum, stop = rdb.read_bytes(self._buffer, start, CHECKSUM_BYTES)
         self._update_checksum(start)
-        expected = int.from_bytes(self._buffer[start:stop], "little")
+        expected = int.from_bytes(checksum, "little")
         # A checksum of 0 means that none was computed (`rdbchecksum no`).
         if self._verify_checksum and expected not in (0, self._crc):
             raise RdbFormatError(f"RDB CRC error: {expected:016x} but computed {self._crc:016x}", start)

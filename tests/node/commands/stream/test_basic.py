@@ -2,17 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
-
-import hiredis
 import pytest
 from pyredis_cluster.node.datatypes.payload import seal
 from pyredis_cluster.node.datatypes.rewrite import rewrite_key
 
-from tests.support.node import START_MS, Node
-
-if TYPE_CHECKING:
-    from pyredis_cluster.node.networking.client import Client
+from tests.support.node import START_MS, Node, served, wait
 
 NOW = b"%d" % START_MS
 ID_TOP = "18446744073709551615"
@@ -27,23 +21,6 @@ def filled(node: Node) -> Node:
     node.ask("XGROUP", "CREATE", "s", "g", "0")
     node.propagated()
     return node
-
-
-def wait(node: Node, *args: str) -> Client:
-    """Return a new client that is blocked on the command."""
-    client = node.connect()
-    assert node.run(*(arg.encode() for arg in args), client=client) == b""
-    assert client.blocked is not None
-    return client
-
-
-def served(client: Client) -> Any:
-    """Return the client's pending reply, or None."""
-    reader = hiredis.Reader()
-    reader.feed(bytes(client.out))
-    client.out.clear()
-    reply = reader.gets()
-    return None if reply is False else str(reply) if isinstance(reply, Exception) else reply
 
 
 # Adding and trimming

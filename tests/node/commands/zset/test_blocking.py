@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-import hiredis
 import pytest
 
-if TYPE_CHECKING:
-    from pyredis_cluster.node.networking.client import Client
+from tests.support.node import served, wait
 
+if TYPE_CHECKING:
     from tests.support.node import Node
 
 NULL_ARRAY = b"*-1\r\n"
@@ -21,23 +20,6 @@ def filled(node: Node) -> Node:
     node.ask("ZADD", "z", 1, "a", 2, "b", 3, "c")
     node.propagated()
     return node
-
-
-def wait(node: Node, *args: str) -> Client:
-    """Return a new client that is blocked on the command."""
-    client = node.connect()
-    assert node.run(*(arg.encode() for arg in args), client=client) == b""
-    assert client.blocked is not None
-    return client
-
-
-def served(client: Client) -> object:
-    """Return the client's pending reply, or None."""
-    reader = hiredis.Reader()
-    reader.feed(bytes(client.out))
-    client.out.clear()
-    reply = reader.gets()
-    return None if reply is False else reply
 
 
 def test_pops_return_members_in_score_order(filled: Node) -> None:
