@@ -38,8 +38,8 @@ class PrimarySide:
 
     __slots__ = (
         "_acks_wanted",
+        "_backlog_needed_at_ms",
         "_last_ping_ms",
-        "_no_replicas_since_ms",
         "_waiting_since_ms",
         "backlog",
         "full_sync",
@@ -61,7 +61,7 @@ class PrimarySide:
         self.full_syncs = dict.fromkeys(FULL_SYNC_REASONS, 0)
         self.partial_syncs = 0
         self.partial_refused = 0
-        self._no_replicas_since_ms: int | None = None
+        self._backlog_needed_at_ms = 0
         self._last_ping_ms = server.clock.now_ms
         self._waiting_since_ms = 0
         self._acks_wanted = False
@@ -119,8 +119,7 @@ class PrimarySide:
             size_bytes = self.server.config.repl_backlog_size
             self.backlog = Backlog(size_bytes, self.server.journal.offset + 1, self._needed_from, self._on_backlog_data)
             self.server.journal.subscribe(self.backlog)
-            if not self.links:
-                self._no_replicas_since_ms = self.server.clock.now_ms
+            self._backlog_needed_at_ms = self.server.clock.now_ms
 
     def close_backlog(self) -> None:
         """Free the backlog and take a new replication ID."""
@@ -205,7 +204,6 @@ class PrimarySide:
     def _enter(self, link: ReplicaLink) -> None:
         link.enter(no_delay=not self.server.config.repl_disable_tcp_nodelay)
         self.links[link.client] = link
-        self._no_replicas_since_ms = None
 
     def _attach(self, link: ReplicaLink, sync: FullSync) -> None:
         """Let a replica share the RDB file that is being written for others."""
@@ -224,8 +222,7 @@ class PrimarySide:
             self.server.cluster.durability.on_link_closed(link.node_id)
         if self.full_sync is not None and link in self.full_sync.links:
             self.full_sync.forget(link)
-        if not self.links:
-            self._no_replicas_since_ms = self.server.clock.now_ms
+        self._backlog_needed_at_ms = self.server.clock.now_ms
         if self.backlog is not None:
             self.backlog.trim()
         self.update_admission_check()
@@ -382,12 +379,11 @@ class PrimarySide:
             self._ping()
         self.start_full_sync()
         self.update_admission_check()
-        since_ms = self._no_replicas_since_ms
         ttl_ms = config.repl_backlog_ttl * 1000
-        is_read = bool(self.links) or self.server.append_only.needed_from is not None
-        is_read |= config.cluster_enabled  # Recovery compares offsets, so they must keep advancing.
-        idle = not is_read and self.backlog is not None and not self.server.replication.is_replica
-        if idle and ttl_ms and since_ms is not None and now_ms - since_ms > ttl_ms:
+        is_needed = self.links or self.server.is_replica or self.server.append_only.needed_from is not None
+        if is_needed or config.cluster_enabled:  # A cluster's recovery compares offsets, so they must keep advancing.
+            self._backlog_needed_at_ms = now_ms
+        elif self.backlog is not None and 0 < ttl_ms < now_ms - self._backlog_needed_at_ms:
             self.close_backlog()
             log.info("Replication backlog freed after %d seconds without connected replicas.", config.repl_backlog_ttl)
 

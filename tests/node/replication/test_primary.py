@@ -219,6 +219,19 @@ def test_idle_backlog_expires_and_changes_the_replication_id(primary: Any) -> No
     assert primary.server.replication.identity.replid != replid
 
 
+def test_backlog_ttl_starts_at_the_promotion(primary: Any) -> None:
+    replication = primary.server.replication
+    primary.ask("CONFIG", "SET", "repl-backlog-ttl", 5)
+    replication.primary.open_backlog()
+    replication.follow("127.0.0.1", 1, connect=False)
+    primary.advance(10_000)
+    replication.primary.cron()
+    replication.promote()
+    primary.advance(4_000)
+    replication.primary.cron()
+    assert replication.primary.backlog is not None
+
+
 def test_writes_are_rejected_without_enough_good_replicas(primary: Any) -> None:
     primary.ask("CONFIG", "SET", "min-replicas-to-write", 1)
     assert primary.error("SET", "k", "v") == "NOREPLICAS Not enough good replicas to write."
