@@ -117,9 +117,9 @@ def _require_dispensable(topology: Topology, node_id: str, address: Address | No
         return
     primary = topology.members.get(view.primary_id)
     if not topology.is_sync:
-        if member is not None and primary is not None and _is_ahead(member, primary):
+        if member is not None and (reason := describe_irreplaceable(topology, member)):
             raise OperatorError(
-                f"{member.address} has more data than its restarted primary. Nothing was changed. "
+                f"{reason}. Nothing was changed. "
                 "Promote it with `failover --force`, or use --allow-data-loss to proceed anyway."
             )
         return
@@ -134,9 +134,20 @@ def _require_dispensable(topology: Topology, node_id: str, address: Address | No
         )
 
 
-def _is_ahead(replica: Member, primary: Member) -> bool:
-    is_waiting = primary.cluster_info["cluster_state"] != "ok" and replica.info["master_link_status"] != "up"
-    return is_waiting and int(replica.info["master_repl_offset"]) > int(primary.info["master_repl_offset"])
+def describe_irreplaceable(topology: Topology, replica: Member) -> str | None:
+    """Return why a replica in async mode may have the only copy of some writes, or None if another node has them."""
+    primary_id = replica.myself.primary_id
+    if primary_id is None or primary_id not in topology.owners.values():
+        return None
+    primary = topology.members.get(primary_id)
+    if primary is not None and (primary.state_ok or replica.link_up):
+        return None
+    others = [each for each in (primary, *topology.replicas_of(primary_id)) if each is not None and each is not replica]
+    if replica.replication_offset <= max((each.replication_offset for each in others), default=0):
+        return None
+    if primary is None:
+        return f"{replica.address} has the best reachable copy of a shard whose primary is unreachable"
+    return f"{replica.address} has more data than its restarted primary"
 
 
 def fail_over(topology: Topology, node: Member, mode: str | None, *, allow_data_loss: bool = False) -> Member:

@@ -9,6 +9,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT, slot_ranges
 
 from ..admin.connections import in_parallel
 from ..admin.durability import ALLOW_DATA_LOSS, MIN_REPLICAS, describe_replica_shortage
+from ..admin.membership import describe_irreplaceable
 from ..admin.placement import find_placement_warnings
 from ..admin.topology import Member, Topology
 from ..admin.waiting import describe_disagreement
@@ -42,6 +43,8 @@ def check_cluster(topology: Topology) -> Findings:
             findings.problems.append(f"{member.address} reports cluster_state:{state}")
         if not member.link_up:
             findings.problems.append(f"replica {member.address} is not in sync with its primary")
+        if not topology.is_sync and (reason := describe_irreplaceable(topology, member)):
+            findings.problems.append(f"{reason}. If it is not elected, promote it with `failover --force`.")
         failing = sum(1 for view in member.views.values() if view.failed or "pfail" in view.flags)
         if failing:
             findings.problems.append(f"{member.address} sees {failing} failing node{'s' * (failing != 1)}")

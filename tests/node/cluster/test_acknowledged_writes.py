@@ -203,15 +203,18 @@ def test_replica_saves_a_snapshot_after_its_full_sync(processes: Processes) -> N
     wait_until((shard.replica.directory / "dump.rdb").exists, "the snapshot exists")
 
 
-def test_replica_with_the_only_copy_is_not_removed(processes: Processes) -> None:
+@pytest.mark.parametrize(("is_back", "reason"), [(True, "more data"), (False, "best reachable copy")])
+def test_replica_with_the_only_copy_is_not_removed(processes: Processes, is_back: bool, reason: str) -> None:
     shard = Shard(processes, save="")
     with Connection("127.0.0.1", shard.primary.port) as link:
         assert link.pipeline([("INCR", KEY), ("WAIT", 1, 0)]) == [1, 1]
     shard.replica.call("CONFIG", "SET", "cluster-replica-no-failover", "yes")
     shard.primary.kill()
-    shard.primary.start()
-    result = run("del-node", f"127.0.0.1:{shard.replica.port}", "--cluster", f"127.0.0.1:{shard.voter.port}")
-    assert "more data" in result.output
+    if is_back:
+        shard.primary.start()
+    cluster = ["--cluster", f"127.0.0.1:{shard.voter.port}"]
+    assert reason in run("check", *cluster).output
+    assert reason in run("del-node", f"127.0.0.1:{shard.replica.port}", *cluster).output
     assert shard.replica.call("DBSIZE") == 1
 
 
