@@ -86,6 +86,15 @@ class Cluster:
             return False
         return not owner.failed and bool(owner.record.slots >> slot & 1)
 
+    def slots_of_other_shards(self) -> int:
+        """Return the bitmap of slots that other shards own, except those that CLUSTER SETSLOT has opened for import."""
+        core, slots = self.core, 0
+        for node in core.nodes.values():
+            if node.record.shard_id != core.myself.record.shard_id:
+                slots |= node.owned
+        replicated = self._server.journal.open_slots.by_slot
+        return slots & ~slot_set.mask_of(core.slot_map.importing if core.myself.is_primary else replicated)
+
     def start_convergence_check(self) -> ConvergenceCheck:
         """Start checking that a majority shares this node's view of the cluster."""
         self.core.advance(self.bus.now_ms())

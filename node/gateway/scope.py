@@ -1,8 +1,8 @@
 """Keyspace-wide commands and scan cursors for gateway clients.
 
 During a migration a node stores keys of slots that it does not serve, and after one a scan continues in another
-process. These helpers hide both from gateway clients. From direct clients they hide only slots that an atomic migration
-is still importing, as Valkey does.
+process. These helpers hide both from gateway clients. From direct clients they hide only the slots that an atomic
+migration is still importing or purging, as Valkey does.
 """
 
 from __future__ import annotations
@@ -46,10 +46,10 @@ def visible_slots(client: Client) -> list[Mapping[Value]] | None:
     """Return the part of the selected database that a keyspace-wide command covers, or None for all of it."""
     scope = _scope(client)
     if scope is None:
-        importing, pinned_slot = client.db.keyspace.importing_slots, client.db.pinned_slot
-        if not importing or pinned_slot is not None:
-            return [] if pinned_slot in importing else None
-        scope = slot_set.ALL_SLOTS & ~slot_set.mask_of(importing)
+        hidden = client.server.migrations.hidden_slots() & database_slots(client.db.pinned_slot)
+        if not hidden:
+            return None
+        scope = database_slots(client.db.pinned_slot) & ~hidden
     return [keys for first, last in slot_set.ranges(scope) for keys in client.db.slots[first : last + 1] if keys]
 
 
@@ -61,8 +61,8 @@ def scan_database(client: Client, cursor: int, count: int, prefix: bytes) -> tup
         stop = next((last + 1 for first, last in slot_set.ranges(scope) if first <= slot <= last), slot)
     cursor = import_cursor(client, position) * SLOT_COUNT + slot
     cursor, keys = scan_slots(client.db.slots, cursor, count, stop, prefix)
-    if client.db.keyspace.importing_slots:
-        keys = [key for key in keys if not client.db.is_importing(key)]
+    if hidden := client.server.migrations.hidden_slots():
+        keys = [key for key in keys if not hidden >> client.db.slot_of(key) & 1]
     position, slot = divmod(cursor, SLOT_COUNT)
     return export_cursor(client, position) * SLOT_COUNT + slot, keys
 

@@ -104,6 +104,16 @@ class Migrations:
         every = [*self._active_jobs(), *self._cleaning, *self._ended]
         return sorted(every, key=lambda job: job.created_ms, reverse=True)
 
+    def hidden_slots(self) -> int:
+        """Return the bitmap of slots that KEYS, SCAN and related commands skip, because another shard has their keys.
+
+        Local keys of those slots are half imported or about to be purged. A replica is not told when that is the case.
+        """
+        server = self._server
+        is_cluster_replica = server.is_replica and server.config.cluster_enabled
+        is_moving_keys = self._imports or self.purge.is_active or self._promotion_check is not None
+        return server.cluster.slots_of_other_shards() if is_cluster_replica or is_moving_keys else 0
+
     # Source side
 
     def _export_ended(self, export: SlotExport) -> None:

@@ -41,6 +41,11 @@ class SlotPurge:
         """Empty the queue."""
         self._slots.clear()
 
+    @property
+    def is_active(self) -> bool:
+        """Whether any slot is queued."""
+        return bool(self._slots)
+
     def has_pending(self, slots: Iterable[int]) -> bool:
         """Return whether any of `slots` is still queued."""
         return bool(self._slots) and any(slot in self._slots for slot in slots)

@@ -8,6 +8,7 @@ from typing import Any
 
 import hiredis
 from pyredis_cluster.client.protocol.resp import encode_command
+from pyredis_cluster.gossip.model.slot_set import mask_of
 from pyredis_cluster.node.cluster.cluster import STALE_EPOCH
 from pyredis_cluster.node.errors import CommandError
 from pyredis_cluster.node.migration.export import SlotExport
@@ -83,6 +84,9 @@ class FakeCluster:
 
     def is_foreign(self, slot: int) -> bool:
         return slot in self.owners and not self.is_ours(slot) and slot not in self.unconfirmed
+
+    def slots_of_other_shards(self) -> int:
+        return mask_of(slot for slot in self.owners if not self.is_ours(slot))
 
     def start_convergence_check(self) -> FakeCluster:
         return self

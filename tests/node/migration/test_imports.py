@@ -316,8 +316,9 @@ def test_keys_of_foreign_slots_are_removed_and_propagated(node: Node, cluster: F
     node.run(b"SET", b"{b}k", b"1")
     node.propagated()
     node.server.migrations.purge.add([SLOT, OTHER_SLOT])
+    assert node.ask("KEYS", "*") == [b"{b}k"]
     purge(node)
-    assert node.ask("DBSIZE") == 1
+    assert node.server.keyspace.count_in_slot(SLOT) == 0
     assert [args[0] for args in node.propagated()] == [b"DEL", b"DEL"]
 
 
@@ -361,11 +362,11 @@ def test_a_promoted_replica_removes_foreign_keys_once_the_others_agree(node: Nod
     migrations.on_promotion()
     migrations.cron()
     purge(node)
-    assert node.ask("DBSIZE") == 2
+    assert (node.server.keyspace.count_in_slot(SLOT), node.ask("DBSIZE")) == (1, 1)
     cluster.agreed = True
     migrations.cron()
     purge(node)
-    assert node.ask("DBSIZE") == 1
+    assert node.server.keyspace.count_in_slot(SLOT) == 0
     assert node.ask("EXISTS", "{b}k") == 1
 
 

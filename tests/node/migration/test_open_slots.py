@@ -117,6 +117,25 @@ def test_promoted_replica_continues_the_migration(processes: Processes, side: st
     assert_all_keys_are_served(migration.source, migration.target)
 
 
+def test_replica_of_the_target_hides_the_keys_of_an_atomic_import(processes: Processes) -> None:
+    migration = Migration(processes)
+    migration.add_replica(migration.target)
+    replica = migration.spare
+
+    def visible() -> list[object]:
+        scanned = replica.call("SCAN", 0, "COUNT", SLOT_COUNT)[1]
+        return [replica.call("DBSIZE"), sorted(replica.call("KEYS", "*")), sorted(scanned)]
+
+    with Connection("127.0.0.1", migration.target.port) as link:
+        link.call("CLUSTER", "SYNCSLOTS", "ESTABLISH", node_id(migration.source), "job", "SLOTSRANGE", SLOT, SLOT)
+        link.call("SET", KEYS[0], "partial")
+        wait_until(lambda: replica.call("CLUSTER", "COUNTKEYSINSLOT", SLOT), "the replica has the key")
+        assert (visible(), replica.call("RANDOMKEY")) == ([0, [], []], None)
+    wait_until(lambda: "db0" not in replica.info("keyspace"), "the abandoned import is purged")
+    assert migration.migrate_atomically(SLOT, migration.source, migration.target)[b"state"] == b"success"
+    wait_until(lambda: visible() == [len(KEYS), KEYS, KEYS], "the replica lists the keys")
+
+
 def test_replica_of_the_source_redirects_reads_of_moved_keys(processes: Processes) -> None:
     migration = Migration(processes)
     migration.add_replica(migration.source)
@@ -186,7 +205,9 @@ def test_primary_that_loses_its_slots_in_two_steps_becomes_a_complete_replica(
     wait_until(lambda: " connected 0\n" in nodes_file.read_text(), "the old primary has only one slot left")
     if not is_loading:
         old.call("CONFIG", "SET", "key-load-delay", 0)
-        wait_until(lambda: old.is_responding() and old.call("DBSIZE") == 0, "the old primary has purged its keys")
+        wait_until(
+            lambda: old.is_responding() and "db0" not in old.info("keyspace"), "the old primary has purged its keys"
+        )
     with Connection("127.0.0.1", new.port) as link:
         link.pipeline([("MULTI",), ("CLUSTER", "DELSLOTS", 0), ("CLUSTER", "ADDSLOTS", 0), ("EXEC",)])
     wait_until(lambda: not is_primary(old), "the old primary has lost its last slot")
