@@ -52,7 +52,11 @@ def _run_queued(client: Client, transaction: Transaction) -> list[bytes]:
                 denial = router.redirect(client, queued, args)
             if denial is None and dispatcher.journal.frozen and not was_replica:
                 denial = READONLY if queued.may_write else None  # After REPLICAOF, no write would be propagated.
-            replies.append(dispatcher.call(client, queued, args) if denial is None else dispatcher.fail(queued, denial))
+            if denial is None:
+                replies.append(dispatcher.call(client, queued, args))
+            else:
+                dispatcher.count_error(denial.code)
+                replies.append(denial.encode())
     finally:
         dispatcher.journal.commit()
         if dispatcher.keyspace.dirty != before:

@@ -90,6 +90,8 @@ def test_exec_rechecks_permissions_of_queued_commands(node: Any) -> None:
     assert str(refused).endswith("for the following reason: no permission to touch the specified keys")
     assert found is None
     assert node.ask("GET", "a") is None
+    assert b"failed_calls=1" not in node.ask("INFO", "commandstats")
+    assert b"errorstat_NOPERM:count=1" in node.ask("INFO", "errorstats")
 
 
 def test_script_has_its_callers_permissions_even_after_a_write(node: Any) -> None:
