@@ -589,8 +589,9 @@ class Bus(LocalReplication):
             return
         if self.server.is_replica:
             self._become_primary()
-        self.durability.end_term()
-        self._replicate_open_slots()
+        else:
+            self.durability.end_term()
+            self._replicate_open_slots()
         self.server.migrations.purge.add(adopt_loaded_slots(self.core, self.server.keyspace))
         self.core.advance(self.now_ms())
         self.apply_effects()

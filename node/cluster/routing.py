@@ -136,20 +136,18 @@ class ClusterRouter:
             keys, moves_keys = [b""], True
         located = [(client.db, key) for key in keys]
         error = self._route(client, located, command.is_write, command.may_write, asking, moves_keys=moves_keys)
-        return error or self._check_hidden_keys(client.db, command, args)
+        return error or self._check_implicit_keys(client.db, command, args)
 
     def _redirect_transaction(self, client: Client, transaction: Transaction, asking: bool) -> RedirectError | None:
         keys: list[Located] = []
         channel_slots: set[int] = set()
-        hidden_keys_error = None
-        has_open_slots = self._core.slot_map.migrating or self._core.slot_map.importing
+        implicit_keys_error = None
         database = transaction.first_database
         for position, (command, args) in enumerate(transaction.commands):
             database = transaction.selections.get(position, database)
             if "pubsub" not in command.flags:
                 keys += [(database, args[at]) for at in command.key_positions(args)]
-                if has_open_slots:
-                    hidden_keys_error = hidden_keys_error or self._check_hidden_keys(database, command, args)
+                implicit_keys_error = implicit_keys_error or self._check_implicit_keys(database, command, args)
                 continue
             names = [args[at] for at in command.key_positions(args)]
             if (error := self._redirect_channels(client, names)) is not None:
@@ -158,21 +156,23 @@ class ClusterRouter:
                 channel_slots.update(map(key_slot, names))
         if channel_slots and len(channel_slots | _slots_of(keys)) > 1:
             return CROSSSLOT
-        return self._route(client, keys, transaction.has_write, transaction.may_write, asking) or hidden_keys_error
+        return self._route(client, keys, transaction.has_write, transaction.may_write, asking) or implicit_keys_error
 
-    def _check_hidden_keys(self, database: Database, command: Command, args: list[bytes]) -> RedirectError | None:
+    def _check_implicit_keys(self, database: Database, command: Command, args: list[bytes]) -> RedirectError | None:
         """Reject a command in a half-migrated slot if it uses keys besides its arguments, which may have moved.
 
         Those are the keys of SORT's patterns, and the destination of MOVE or COPY in another database.
         """
         if command.name in ("sort", "sort_ro"):
-            has_hidden_keys = any(b"*" in arg for arg in args[2:])
+            has_implicit_keys = any(b"*" in arg for arg in args[2:])
         elif command.name in ("copy", "move"):
-            has_hidden_keys = any(index != database.index for index, _ in databases_used(command, args, database.index))
+            has_implicit_keys = any(
+                index != database.index for index, _ in databases_used(command, args, database.index)
+            )
         else:
             return None
         slot, slot_map = database.slot_of(args[1]), self._core.slot_map
-        return TRYAGAIN if has_hidden_keys and (slot in slot_map.migrating or slot in slot_map.importing) else None
+        return TRYAGAIN if has_implicit_keys and (slot in slot_map.migrating or slot in slot_map.importing) else None
 
     def _route(
         self,
