@@ -98,6 +98,8 @@ GENERAL: tuple[Directive, ...] = (
     Bool("syslog-enabled", False, IMMUTABLE),
     String("syslog-ident", "redis", IMMUTABLE, nullable=False),
     Enum("syslog-facility", "local0", ("user", *(f"local{n}" for n in range(8))), IMMUTABLE),
+    # From Redis 7.4 and Valkey. Hidden for the same reason as EXTENSIONS.
+    Bool("hide-user-data-from-log", False, HIDDEN),
     Bool("crash-log-enabled", True),
     Bool("crash-memcheck-enabled", True, IGNORED),
     Bool("use-exit-on-panic", False, HIDDEN | IGNORED),
@@ -192,6 +194,8 @@ PERSISTENCE: tuple[Directive, ...] = (
     ),
     Bool("rdbchecksum", True, IMMUTABLE),
     Bool("rdbcompression", True),
+    # From Valkey. A snapshot in an unknown format version is never loaded.
+    Enum("rdb-version-check", "strict", ("strict", "relaxed"), HIDDEN | REJECTED),
     Bool("rdb-del-sync-files", False, IGNORED),
     Bool("rdb-save-incremental-fsync", True),
     Int("rdb-key-save-delay", 0, INT_MIN, INT_MAX, HIDDEN),
@@ -240,6 +244,8 @@ REPLICATION: tuple[Directive, ...] = (
     Int("repl-diskless-sync-delay", 5, 0, INT_MAX),
     Int("repl-diskless-sync-max-replicas", 0, 0, INT_MAX),
     Enum("repl-diskless-load", "disabled", ("disabled", "on-empty-db", "swapdb"), DENY_LOADING),
+    # From Valkey. A full sync always uses one connection.
+    Bool("dual-channel-replication-enabled", False, HIDDEN | REJECTED),
     Bool("repl-disable-tcp-nodelay", False),
     Memory("repl-backlog-size", 1 << 20, 1, LONG_MAX),
     Int("repl-backlog-ttl", 3600, 0, LONG_MAX),
@@ -307,6 +313,10 @@ ENCODINGS: tuple[Directive, ...] = (
     # From Redis 8.6. Hidden for the same reason as EXTENSIONS.
     Int("stream-idmp-duration", 100, 1, 86_400, HIDDEN),
     Int("stream-idmp-maxsize", 100, 1, 10_000, HIDDEN),
+    # The stock redis.conf of Redis 8.8 sets these. There is no array type to tune.
+    Int("array-slice-size", 4096, 0, INT_MAX, HIDDEN | REJECTED),
+    Int("array-sparse-kmax", 10, 0, INT_MAX, HIDDEN | REJECTED),
+    Int("array-sparse-kmin", 5, 0, INT_MAX, HIDDEN | REJECTED),
 )
 OBSERVABILITY: tuple[Directive, ...] = (
     Int("slowlog-log-slower-than", 10000, -1, LONG_MAX, ALIAS_HIDDEN, alias="commandlog-execution-slower-than"),

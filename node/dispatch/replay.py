@@ -19,6 +19,7 @@ from ..journal.open_slots import is_setslot
 from ..journal.optional import unwrap_optional
 from ..journal.term import TERM
 from ..native.binding import overridden_in_c
+from ..process.logging import user_data
 
 if TYPE_CHECKING:
     from ..networking.client import Client
@@ -201,7 +202,7 @@ class Replayer:
         """Report a command that succeeded on the primary but failed here (Redis: afterErrorReply)."""
         log.critical(
             "== CRITICAL == This replica is sending an error to its master: '%s' after processing the command '%s'",
-            reply[1:-2].decode(errors="replace"), name,
+            user_data(reply[1:-2].decode(errors="replace")), name,
         )  # fmt: skip
         config = self._server.config
         if config.propagation_error_behavior in _PANICS and config.replica_read_only:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from ..errors import as_text
 from ..networking.client import CLIENT_BLOCKED, CLIENT_CLOSING, CLIENT_FORWARDING, Client
 from ..networking.connection import TIME_SLICE_OUTPUT_BYTES, Connection
+from ..process.logging import user_data
 from ..resp.reply import RESP2
 from .effects import Batch, Disconnect, Wait
 from .identity import credentials_digest, node_credentials
@@ -252,7 +253,9 @@ class Frontend:
                 self._on_missed_messages()
             case Frame.DENIED:
                 address = self._topology.describe(upstream.node)
-                log.warning("Gateway: %s denied client id=%d: %s", address, self._client.id, as_text(payload))
+                log.warning(
+                    "Gateway: %s denied client id=%d: %s", address, self._client.id, user_data(as_text(payload))
+                )
                 if self._topology.slots(upstream.node):
                     self.disconnect("a primary denied access")
                 else:

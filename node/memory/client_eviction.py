@@ -16,6 +16,7 @@ from ..networking.output_limits import OutputLimits
 from ..networking.reactor import Reactor
 from ..networking.traffic import request_bytes
 from ..process.allocated import Allocated
+from ..process.logging import user_data
 
 log = logging.getLogger("pyredis")
 
@@ -129,7 +130,7 @@ class ClientEviction:
         self._next_ns = now_ns + REST_FACTOR * (now_ns - began_ns) if is_near else NEVER_NS
 
     def _evict(self, client: Client) -> None:
-        log.info("Evicting client: %s", info_line(client).decode("ascii", "replace"))
+        log.info("Evicting client: %s", user_data(info_line(client).decode("ascii", "replace")))
         self.evicted += 1
         assert client.connection is not None
         client.connection.close("evicted: maxmemory-clients")

@@ -20,6 +20,7 @@ from ..cluster.cluster import STALE_EPOCH
 from ..errors import CommandError
 from ..networking.outgoing import Address, Lost
 from ..process.allocated import buffer_bytes
+from ..process.logging import user_data
 from .job import Job, JobState
 from .snapshot import Batch, ForkedSnapshot, take_small_snapshot
 from .tail import FLUSHES, JournalTail
@@ -350,7 +351,7 @@ class SlotExport:
         self.job.transition(state, self._server.clock.now_ms, reason)
         self._close()
         self._resume_writes()
-        log.warning("Slot migration %s to %s %s: %s", self.job.name, self.job.target_id, state.value, reason)
+        log.warning("Slot migration %s to %s %s: %s", self.job.name, self.job.target_id, state.value, user_data(reason))
         self._on_end(self)
 
     def _close(self) -> None:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from ..errors import CommandError
 from ..networking.client import CLIENT_BLOCKED, CLIENT_IMPORT, Client
 from ..networking.connection import Connection
+from ..process.logging import user_data
 from ..resp.parser import RequestParser
 from ..resp.reply import NO_REPLY
 from .job import Job, JobState
@@ -231,7 +232,7 @@ class SlotImport:
     def _fail(self, reason: str) -> None:
         if not self.job.state.is_final:
             self.job.transition(JobState.FAILED, self._server.clock.now_ms, reason)
-            log.warning("Slot migration %s from %s failed: %s", self.job.name, self.job.source_id, reason)
+            log.warning("Slot migration %s from %s failed: %s", self.job.name, self.job.source_id, user_data(reason))
             self._leave()
 
     def _leave(self) -> None:

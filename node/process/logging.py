@@ -1,6 +1,7 @@
 """Logging in Redis's line format to standard output, `logfile` or syslog.
 
 All modules use `logging.getLogger("pyredis")` with the levels debug, VERBOSE, info (Redis's notice) and warning.
+Anything that may contain keys, values, client names or user names is passed through `user_data`.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ import logging
 import os
 import sys
 import time
+import traceback
 from logging.handlers import SysLogHandler, WatchedFileHandler
 from typing import TYPE_CHECKING, TextIO
 
@@ -28,6 +30,8 @@ LEVELS = {
 PRIMARY, REPLICA, CHILD = "M", "S", "C"
 """The role letters in log lines."""
 
+REDACTED = "*redacted*"
+
 
 logging.addLevelName(VERBOSE, "VERBOSE")
 
@@ -36,6 +40,7 @@ class LineFormatter(logging.Formatter):
     """`pid:role date time level text`, e.g. `71:M 20 Nov 2026 20:38:49.012 * Ready` (Redis: serverLogRaw)."""
 
     role = PRIMARY
+    hides_user_data = False
 
     def format(self, record: logging.LogRecord) -> str:
         when = time.strftime("%d %b %Y %H:%M:%S", time.localtime(record.created))
@@ -43,12 +48,27 @@ class LineFormatter(logging.Formatter):
         if record.levelno < VERBOSE:
             mark = "."
         text = record.getMessage()
-        if record.exc_info:
+        if record.exc_info and record.exc_info[1] and self.hides_user_data:
+            text += "\n" + _format_without_messages(record.exc_info[1])
+        elif record.exc_info:
             text += "\n" + self.formatException(record.exc_info)
         return f"{os.getpid()}:{self.role} {when}.{int(record.msecs):03d} {mark} {text}"
 
 
+def _format_without_messages(error: BaseException) -> str:
+    """Format a traceback without the exception's message, which may quote a key or a value."""
+    frames = "".join(traceback.format_tb(error.__traceback__))
+    members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
+    text = f"Traceback (most recent call last):\n{frames}{type(error).__name__}: {REDACTED}"
+    return "\n".join([text, *map(_format_without_messages, members)])
+
+
 _formatter = LineFormatter()
+
+
+def user_data(text: str) -> str:
+    """Return `text` for a log line, or a placeholder under `hide-user-data-from-log yes`."""
+    return REDACTED if _formatter.hides_user_data else text
 
 
 def set_role(letter: str) -> None:
@@ -68,7 +88,7 @@ def log_descriptors() -> set[int]:
 
 
 def configure_logging(config: Config) -> None:
-    """Set up the configured log handlers, and follow changes to `loglevel`."""
+    """Set up the configured log handlers, and follow changes to `loglevel` and `hide-user-data-from-log`."""
     logger = logging.getLogger("pyredis")
     for handler in logger.handlers[:]:
         logger.removeHandler(handler)
@@ -80,11 +100,13 @@ def configure_logging(config: Config) -> None:
         logger.addHandler(_syslog(config.syslog_ident, config.syslog_facility))
     logger.propagate = False
 
-    def apply_level() -> None:
+    def apply() -> None:
         logger.setLevel(LEVELS[config.loglevel])
+        _formatter.hides_user_data = config.hide_user_data_from_log
 
-    apply_level()
-    config.on_change("loglevel", apply_level)
+    apply()
+    config.on_change("loglevel", apply)
+    config.on_change("hide-user-data-from-log", apply)
 
 
 class _SysLog(SysLogHandler):

@@ -15,6 +15,7 @@ from ..errors import CommandError
 from ..journal.backlog import Backlog
 from ..native.binding import overridden_in_c
 from ..networking.client import Client
+from ..process.logging import user_data
 from ..resp.reply import NO_REPLY
 from .full_sync import FullSync
 from .identity import ID_LENGTH, Identity
@@ -238,7 +239,7 @@ class PrimarySide:
         name = command.full_name if command is not None else "<unknown>"
         if reply.startswith(b"-"):
             log.critical("== CRITICAL == This master is sending an error to its replica: '%s' after processing the "
-                         "command '%s'", reply[1:-2].decode(errors="replace"), name)  # fmt: skip
+                         "command '%s'", user_data(reply[1:-2].decode(errors="replace")), name)  # fmt: skip
         log.warning("Replica generated a reply to command '%s', disconnecting it: %s", name, client.peer.decode())
         if client.connection is not None:
             client.out.clear()

@@ -6,6 +6,7 @@ import logging
 import ssl
 
 from ..networking.client import Client
+from ..process.logging import user_data
 from .certificates import names_in
 from .rules import Reason
 from .users import set_authenticated
@@ -34,6 +35,8 @@ def log_in_by_certificate(client: Client, names: list[bytes]) -> None:
         if name and user is not None and user.enabled:
             client.switch_user(user)
             set_authenticated(client, True)
-            log.debug("TLS: client %d logged in as %s by certificate", client.id, name.decode(errors="replace"))
+            log.debug(
+                "TLS: client %d logged in as %s by certificate", client.id, user_data(name.decode(errors="replace"))
+            )
             return
     users.log.add(client, None, Reason.TLS_CERT, b"", names[0])

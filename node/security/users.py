@@ -16,6 +16,7 @@ from ..dispatch.command import Command, CommandTable
 from ..errors import CommandError, as_text
 from ..files import write_atomically
 from ..networking.client import CLIENT_AUTH, CLIENT_CLOSING, Client
+from ..process.logging import user_data
 from .acl_log import AclLog
 from .failed_logins import FailedLogins
 from .rules import UNKNOWN_COMMAND, Reason, RuleError, has_blanks, merge_selector_args
@@ -163,7 +164,7 @@ class Users:
                 log.info(
                     "The user '%s' is disabled (there is no 'on' modifier in the user description). Make sure this is"
                     " not a configuration error.",
-                    as_text(name),
+                    user_data(as_text(name)),
                 )
         if config.aclfile:
             try:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 from ...dispatch.replay import UNKNOWN, Replayer, ReplayError
 from ...encodings.errors import LoadError, RdbFormatError
 from ...networking.client import CLIENT_PRIMARY, Client
+from ...process.logging import user_data
 from ...resp.parser import RequestParser
 from ..rdb.load import READ_BYTES, FileLoad, log_metadata
 from .manifest import BASE, FileEntry
@@ -248,7 +249,7 @@ class _CommandReader:
         if not self._warned:
             self._warned = True
             log.warning("A command in the AOF file %s failed and was skipped: %s: %s",
-                        self._name, name, reply[1:-2].decode(errors="replace"))  # fmt: skip
+                        self._name, name, user_data(reply[1:-2].decode(errors="replace")))  # fmt: skip
 
 
 def _transaction_start(path: Path, offset: int) -> int:

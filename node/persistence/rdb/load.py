@@ -12,6 +12,7 @@ from ...encodings.errors import RdbFormatError
 from ...keyspace.field_expiry import index_hash
 from ...keyspace.keyspace import Keyspace
 from ...native.binding import native
+from ...process.logging import user_data
 from ...values.expiring_hash import ExpiringHash
 from ...values.packed import COLLECTIONS, packed
 from .reader import Entry, SnapshotReader
@@ -46,7 +47,7 @@ def load_entries(
         else:
             database.put(key, stored)
             if database.size == size:
-                raise RdbFormatError(f"duplicated key {key[:128]!r} in database {index}")
+                raise RdbFormatError(f"duplicated key {user_data(repr(key[:128]))} in database {index}")
         if type(value) is ExpiringHash and not may_replace:
             index_hash(database, key, value)
         if expiry_ms is not None:
@@ -126,4 +127,4 @@ def log_metadata(reader: SnapshotReader, now_ms: int) -> None:
     if reader.module_aux_skipped:
         log.warning("Skipped the auxiliary data of %d modules in the RDB", reader.module_aux_skipped)
     for key in reader.empty_keys:
-        log.info("Loading the RDB: skipping empty key: %s", key.decode("utf-8", "backslashreplace"))
+        log.info("Loading the RDB: skipping empty key: %s", user_data(key.decode("utf-8", "backslashreplace")))

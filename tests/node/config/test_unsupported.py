@@ -63,3 +63,21 @@ def test_ignored_directive_is_logged_once(caplog: pytest.LogCaptureFixture) -> N
     for value in ("no", "yes", "no"):
         config.set({IGNORED: value})
     assert [IGNORED in record.getMessage() for record in caplog.records] == [True]
+
+
+@pytest.mark.parametrize(
+    ("name", "stock", "other"),
+    [
+        ("dual-channel-replication-enabled", "no", "yes"),
+        ("rdb-version-check", "strict", "relaxed"),
+        ("array-slice-size", "4096", "1024"),
+        ("array-sparse-kmax", "10", "0"),
+        ("array-sparse-kmin", "5", "0"),
+    ],
+)
+def test_stock_line_for_a_missing_feature_loads_only_unchanged(
+    tmp_path: Path, name: str, stock: str, other: str
+) -> None:
+    assert load(tmp_path, f"{name} {stock}\n").text(name) == stock
+    with pytest.raises(ConfigFileError, match=f"'{name}' is not supported"):
+        load(tmp_path, f"{name} {other}\n")

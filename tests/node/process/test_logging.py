@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from pyredis_cluster.node.config.config import Config
-from pyredis_cluster.node.process.logging import PRIMARY, REPLICA, VERBOSE, configure_logging, set_role
+from pyredis_cluster.node.process.logging import PRIMARY, REPLICA, VERBOSE, configure_logging, set_role, user_data
 
 log = logging.getLogger("pyredis")
 
@@ -20,6 +20,7 @@ def _restored() -> Iterator[None]:
     handlers, level, propagate = log.handlers[:], log.level, log.propagate
     set_role(PRIMARY)
     yield
+    configure_logging(Config())
     for handler in log.handlers[:]:
         log.removeHandler(handler)
         handler.close()
@@ -74,3 +75,23 @@ def test_without_a_log_file_lines_go_to_standard_output(capsys: pytest.CaptureFi
     configure_logging(Config())
     log.warning("hello")
     assert capsys.readouterr().out.endswith("# hello\n")
+
+
+def test_user_data_is_hidden_on_request(capsys: pytest.CaptureFixture[str]) -> None:
+    config = Config()
+    configure_logging(config)
+    log.warning("key %s", user_data("card:7"))
+    config.set({"hide-user-data-from-log": "yes"})
+    log.warning("key %s", user_data("card:8"))
+    assert re.findall(r"key (.*)", capsys.readouterr().out) == ["card:7", "*redacted*"]
+
+
+def test_hiding_user_data_keeps_tracebacks_but_not_their_messages(capsys: pytest.CaptureFixture[str]) -> None:
+    configure_logging(Config(hide_user_data_from_log="yes"))
+    key = "card:7"
+    with pytest.raises(KeyError) as caught:
+        raise KeyError(key)
+    log.error("failed", exc_info=ExceptionGroup(key, [caught.value]))
+    text = capsys.readouterr().out
+    assert "    raise KeyError(key)\nKeyError: *redacted*" in text
+    assert key not in text
