@@ -33,6 +33,10 @@ class Faults:
         self._failing[command.full_name] = [error] * count
         self._dispatcher.add_admission_check(_FAILING, CHECK_ANY, _RANK, self._fail)
 
+    def unused_failures(self) -> dict[str, int]:
+        """Return how many more calls of each command `fail_next` will fail, by the command's full name."""
+        return {name: len(errors) for name, errors in self._failing.items() if errors}
+
     def _fail(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         errors = self._failing.get(command.full_name)
         if not errors or client.flags & CLIENT_TRUSTED:

@@ -414,6 +414,13 @@ def _fail_next(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
+@subcommand("FAILING", 2)
+def _failing(client: Client, args: list[bytes]) -> bytes:
+    """Return each command that FAIL-NEXT has yet to fail, and the number of calls left."""
+    unused = client.server.faults.unused_failures()
+    return array([array([bulk(name.encode()), integer(count)]) for name, count in unused.items()])
+
+
 @subcommand("FULL-MEMORY <0|1>", 3)
 def _full_memory(client: Client, args: list[bytes]) -> bytes:
     """Reject commands that may allocate memory, as if maxmemory were reached and nothing could be evicted."""

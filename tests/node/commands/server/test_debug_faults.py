@@ -23,6 +23,15 @@ def test_fail_next_fails_count_calls_without_running_them(debug: Node) -> None:
     assert debug.server.dispatcher.check_mask == 0, "nothing is left that would cost time"
 
 
+def test_failing_lists_the_failures_that_are_left(debug: Node) -> None:
+    debug.ask("DEBUG", "FAIL-NEXT", "INCR", "no", 3)
+    debug.ask("DEBUG", "FAIL-NEXT", "CLIENT|ID", "no")
+    debug.error("INCR", "n")
+    assert debug.ask("DEBUG", "FAILING") == [[b"incr", 2], [b"client|id", 1]]
+    debug.error("CLIENT", "ID")
+    assert debug.ask("DEBUG", "FAILING") == [[b"incr", 2]]
+
+
 def test_fail_next_defaults_to_err_and_accepts_subcommands(debug: Node) -> None:
     debug.ask("DEBUG", "FAIL-NEXT", "CLIENT|ID", "no")
     assert debug.error("CLIENT", "ID") == "ERR no"
