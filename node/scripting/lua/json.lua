@@ -41,7 +41,7 @@ end
 local function array_length(config, table)
     local last, count = 0, 0
     for key in next, table do
-        if type(key) ~= "number" or key < 1 or floor(key) ~= key then return nil end
+        if type(key) ~= "number" or key < 1 or key >= 2 ^ 31 or floor(key) ~= key then return nil end
         if key > last then last = key end
         count = count + 1
     end

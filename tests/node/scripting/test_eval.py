@@ -193,6 +193,10 @@ def test_large_numbers_are_formatted_as_in_redis(node: Any, number: str, text: b
     assert node.ask("EVAL", f"return {{double = {number}}}", 0) == text
 
 
+def test_table_keyed_by_timestamps_is_encoded_as_a_json_object(node: Any) -> None:
+    assert node.ask("EVAL", "return cjson.encode({[1700000000000] = 1})", 0) == b'{"1700000000000":1}'
+
+
 def test_incrby_accepts_a_lua_number_above_2_to_the_53(node: Any) -> None:
     assert node.ask("EVAL", "return redis.call('incrby', 'n', 1e16)", 0) == 10**16
 
