@@ -368,6 +368,7 @@ class Server:
             await self.loader.load()
             self.append_only.open()
         except LoadError as error:
+            self.loader.reject_commands()  # Clients are served until the tasks have been cancelled.
             self._load_failure = error
             self._stop.set()
             return

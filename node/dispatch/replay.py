@@ -191,7 +191,7 @@ class Replayer:
             self._on_error_reply(reply, command.full_name)
 
     def _on_error_reply(self, reply: bytes, name: str) -> None:
-        if name == "select":  # The commands after it would overwrite another database's keys.
+        if name == "select" or reply == b"-ERR DB index is out of range\r\n":  # Keys would end up in another database.
             raise ReplayError("a replicated command selects a database that this node lacks: configure more databases")
         if self._on_error is not None:
             self._on_error(reply, name)

@@ -47,9 +47,11 @@ class Loader:
         elif self._has_rdb_file():
             self.loading = self._file_load()
         if self.loading is not None:
-            self._reject_commands()
+            self.reject_commands()
 
-    def _reject_commands(self) -> None:
+    def reject_commands(self) -> None:
+        """Answer commands that need data with LOADING."""
+
         def reject(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
             return None if client.flags & CLIENT_PRIMARY else _LOADING  # Scripts in the AOF call commands.
 
@@ -62,7 +64,8 @@ class Loader:
         """Load the files chosen by `prepare` into the empty keyspace, yielding to other tasks between steps.
 
         Raises:
-            LoadError: If a file is unreadable or corrupt.
+            LoadError: If a file is unreadable or corrupt. The node then counts as loading until it exits, so that
+                the partial dataset is neither served nor saved.
         """
         load = self.loading
         if load is None:
@@ -77,11 +80,10 @@ class Loader:
         except (OSError, RdbFormatError) as error:
             log.warning("%s: %s. Terminating server after rdb file reading failure.", self._persistence.rdb_path, error)
             raise LoadError("Fatal error loading the DB, check server logs. Exiting.") from error
-        finally:
-            self.loading = None
-        self._server.dispatcher.remove_admission_check("loading")
         if isinstance(load, FileLoad):
             self._finish_rdb_load(load)
+        self.loading = None
+        self._server.dispatcher.remove_admission_check("loading")
         self._persistence.reloaded(0)
         source = "append only file" if isinstance(load, AofLoad) else "disk"
         log.info("DB loaded from %s: %.3f seconds", source, (time.monotonic_ns() - started_ns) / 1e9)
@@ -169,7 +171,7 @@ class Loader:
         for subscriber in subscribers:  # They have already seen the commands that are replayed.
             journal.unsubscribe(subscriber)
         self.loading = load = AofLoad(server, server.append_only.files)
-        self._reject_commands()
+        self.reject_commands()
         try:
             server.keyspace.flush()
             server.scripting.functions.flush()

@@ -48,6 +48,7 @@ class AofLoad:
         self.expired: list[tuple[int, bytes]] = []
         self._server = server
         self._files = files
+        self._has_skipped = False
 
     def steps(self) -> Iterator[int]:
         """Load the files, yielding the number of keys or commands after each step. Raises LoadError."""
@@ -92,10 +93,14 @@ class AofLoad:
         self._adopt_history(commands)
 
     def _adopt_history(self, commands: _CommandReader) -> None:
-        """Adopt the file's last history annotation. Commands without one make the replication ID unknown."""
+        """Adopt the file's last history annotation.
+
+        The replication ID is unknown after commands without an annotation, or if any command was skipped.
+        """
+        self._has_skipped |= commands.has_skipped
         if commands.history or commands.count:
             self.aux.pop(b"cluster-primary", None)
-        if commands.history:
+        if commands.history and not self._has_skipped:
             replid, *primary = commands.history[0].split(b" ", 1)
             self.aux |= {
                 b"repl-id": replid,
@@ -176,7 +181,7 @@ class _CommandReader:
         self._read_offset = start
         self.applied = start
         """The file offset up to which commands were applied. An open transaction starts at or after it."""
-        self._warned = False
+        self.has_skipped = False
         self.count = 0
         self._history_mark: tuple[bytes, int, int] | None = None
         """From the last history annotation: the history, its journal offset and the file offset after it."""
@@ -242,14 +247,16 @@ class _CommandReader:
         return self._parser.tail_bytes + self._stream.held_bytes
 
     def _on_command_error(self, reply: bytes, name: str) -> None:
-        """Skip a failed command, as Redis does, but abort the load on an unknown one."""
+        """Skip a failed command, as Redis does, but abort the load on an unknown one or a lost function library."""
         if name == UNKNOWN and b"unknown command" in reply:
             command = reply.partition(b"'")[2].partition(b"'")[0].decode("utf-8", "backslashreplace")
             raise ReplayError(f"Unknown command '{command}' reading the append only file {self._name}")
-        if not self._warned:
-            self._warned = True
-            log.warning("A command in the AOF file %s failed and was skipped: %s: %s",
-                        self._name, name, user_data(reply[1:-2].decode(errors="replace")))  # fmt: skip
+        reason = user_data(reply[1:-2].decode(errors="replace"))
+        if name in ("function|load", "function|restore"):
+            raise ReplayError(f"Failed loading the functions of the append only file {self._name}: {reason}")
+        if not self.has_skipped:
+            self.has_skipped = True
+            log.warning("A command in the AOF file %s failed and was skipped: %s: %s", self._name, name, reason)
 
 
 def _transaction_start(path: Path, offset: int) -> int:

@@ -177,6 +177,50 @@ def test_unknown_command_fails_startup(start: Start) -> None:
         start()
 
 
+LARGE_LIBRARY = "#!lua name=f\nlocal t = {} for i = 1, 4e5 do t[i] = i end redis.register_function('f', function() end)"
+
+
+@pytest.mark.parametrize(
+    ("args", "limit", "reason"),
+    [
+        (["FUNCTION", "LOAD", LARGE_LIBRARY], {"lua_memory_max": "4mb"}, "Failed loading the functions"),
+        (["MOVE", "a", 9], {"databases": "2"}, "configure more databases"),
+        (["COPY", "a", "b", "DB", 9], {"databases": "2"}, "configure more databases"),
+        (["SWAPDB", 0, 9], {"databases": "2"}, "configure more databases"),
+    ],
+)
+def test_write_that_exceeds_a_lowered_limit_fails_startup(
+    start: Start, args: list[object], limit: dict[str, str], reason: str
+) -> None:
+    node = start()
+    write(node, "SET", "a", 1)
+    write(node, *args)
+    with pytest.raises(LoadError, match=reason):
+        start(**limit)
+
+
+@pytest.mark.parametrize("file", ["rdb", "aof"])
+def test_node_serves_nothing_after_a_failed_load(start: Start, file: str) -> None:
+    appendonly = "yes" if file == "aof" else "no"
+    node, restarted = start(appendonly=appendonly), []
+    write(node, "FUNCTION", "LOAD", LARGE_LIBRARY)
+    node.ask("SAVE")
+    with pytest.raises(LoadError):
+        start(restarted.append, appendonly=appendonly, lua_memory_max="4mb")
+    assert restarted[0].error("SET", "a", 1).startswith("LOADING")
+    assert restarted[0].server.loading
+
+
+@pytest.mark.parametrize("is_skipped", [False, True])
+def test_skipped_command_rules_out_a_partial_sync(start: Start, is_skipped: bool) -> None:
+    node = start()
+    node.server.replication.primary.psync(node.connect(), node.server.replication.identity.replid, 1)
+    write(node, "SET", "a", "text")
+    with INCREMENT.open("ab") as file:
+        file.write(encode_command([b"INCR", b"a" if is_skipped else b"b"]))
+    assert (b"repl-id" in start().server.loader.loaded_aux) != is_skipped
+
+
 @pytest.mark.parametrize("preamble", ["yes", "no"])
 def test_rewrite_replaces_the_earlier_files(start: Start, preamble: str) -> None:
     node = start(aof_use_rdb_preamble=preamble)
