@@ -280,19 +280,21 @@ class Backend:
 
     def push(self, message: bytes) -> None:
         """Forward a message if it originates here. The gateway listens to every node and must get each one once."""
-        peers, caller = self._server.pubsub.peers, self._dispatcher.caller
-        if (peers is not None and peers.is_delivering) or (caller is not None and _is_copying_data(caller)):
-            return
-        self._send(Frame.PUSH, message)
+        peers = self._server.pubsub.peers
+        if not (peers is not None and peers.is_delivering) and not self._is_copying_data():
+            self._send(Frame.PUSH, message)
+
+    def _is_copying_data(self) -> bool:
+        """Return whether the current change only repeats one that was made on another node."""
+        server, caller = self._server, self._dispatcher.caller
+        if caller is None or (server.keyspace.is_reclaiming and not server.is_replica):
+            return False
+        is_migrating = caller.command is not None and caller.command.name in ("migrate", "restore-asking")
+        return is_migrating or bool(caller.flags & CLIENT_TRUSTED)
 
     def invalidate(self, keys: bytes | None) -> None:
         """Forward an invalidation. The gateway applies the client's protocol version and REDIRECT."""
         self._send(Frame.INVALIDATE, keys or b"")
-
-
-def _is_copying_data(client: Client) -> bool:
-    is_migrating = client.command is not None and client.command.name in ("migrate", "restore-asking")
-    return is_migrating or bool(client.flags & CLIENT_TRUSTED)
 
 
 def _resume_args(blocked: BlockedState, now_ms: int) -> Args:

@@ -309,10 +309,26 @@ class Database(PackedValues):
         else:
             self.mark_modified(key, event)
 
+    def reclaim(self, key: bytes, counted: int, event: bytes, shrunk: Any = None) -> None:
+        """Drop an expired or evicted key or, given its `shrunk` hash, record the expiry of fields.
+
+        A stale copy emits no event, because the key may live on in another shard.
+        """
+        keyspace = self.keyspace
+        is_silent = keyspace.observers and keyspace.is_leftover(self.slot_of(key))
+        keyspace.is_reclaiming = True
+        try:
+            if shrunk is None or (is_silent and not len(shrunk)):
+                self.drop(key, counted, b"" if is_silent else event)
+            else:
+                self.mark_shrunk(key, shrunk, b"" if is_silent else event)
+        finally:
+            keyspace.is_reclaiming = False
+
     def expire(self, key: bytes) -> None:
         """Delete an expired key, count it and propagate the deletion."""
         keyspace = self.keyspace
-        self.drop(key, 1, b"expired")
+        self.reclaim(key, 1, b"expired")
         keyspace.dirty -= 1  # the deletion is propagated separately from the current command
         keyspace.expired_keys += 1
         keyspace.on_expired(self, key, [])

@@ -61,7 +61,7 @@ def expire_fields(database: Database, key: bytes, fields: list[bytes], event: by
         value.fields.pop(field, None)
     keyspace.expired_subkeys += len(fields)
     dirty = keyspace.dirty
-    database.mark_shrunk(key, value, event)
+    database.reclaim(key, 0, event, shrunk=value)
     keyspace.dirty = dirty  # the deletion is propagated separately from the current command
     keyspace.on_expired(database, key, fields)
 

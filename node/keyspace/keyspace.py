@@ -28,6 +28,8 @@ class Keyspace:
         "free_later",
         "hits",
         "importing_slots",
+        "is_leftover",
+        "is_reclaiming",
         "misses",
         "observers",
         "on_expired",
@@ -49,6 +51,10 @@ class Keyspace:
         self.expiry_policy = ExpiryPolicy.DELETE
         self.importing_slots: set[int] = set()
         """Slots that an atomic migration is filling. Their keys are incomplete and must not expire or be evicted."""
+        self.is_leftover: Callable[[int], bool] = lambda slot: False
+        """Return whether a slot's keys are stale copies that await a purge after a migration."""
+        self.is_reclaiming = False
+        """Whether the current change is an expiry or an eviction, and so not the running command's own."""
         self.ready: dict[tuple[int, bytes], None] = {}
         """The changed keys that clients are blocked on, as (database index, key), in order."""
         self.expiring_here: dict[tuple[int, bytes], None] = {}

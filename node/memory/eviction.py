@@ -293,7 +293,7 @@ class Eviction:
         # Allocations by observers, such as invalidation messages, would distort the measurement.
         is_measured = server.allocated.is_current and not server.keyspace.observers
         before_bytes = server.allocated.latest() if is_measured else key_bytes(database, key, SAMPLES)
-        database.drop(key, int(is_lazy), b"evicted")
+        database.reclaim(key, int(is_lazy), b"evicted")
         database.release_empty_slot(key)
         self._excess_bytes -= before_bytes - (server.allocated.latest() if is_measured else 0)
         server.keyspace.dirty -= 1  # the deletion is propagated separately from the current command

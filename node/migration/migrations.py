@@ -54,6 +54,7 @@ class Migrations:
         self._promotion_check: ConvergenceCheck | None = None
         """After a promotion, leftover keys are purged once this check has confirmed the slot map."""
         self.purge = SlotPurge(server)
+        server.keyspace.is_leftover = self._is_leftover
 
     # Admin commands
 
@@ -218,9 +219,11 @@ class Migrations:
 
     def require_no_leftovers(self, slot: int) -> None:
         """Raise CommandError if `slot` has keys that await a purge. They may be stale, so no import may adopt them."""
-        server = self._server
-        if self._is_purge_due(slot) and server.keyspace.count_in_slot(slot) and not server.cluster.is_ours(slot):
+        if self._is_leftover(slot) and self._server.keyspace.count_in_slot(slot):
             raise _NOT_PURGED
+
+    def _is_leftover(self, slot: int) -> bool:
+        return self._is_purge_due(slot) and not self._server.cluster.is_ours(slot)
 
     def _is_purge_due(self, slot: int) -> bool:
         return self._promotion_check is not None or self.purge.has_pending([slot])

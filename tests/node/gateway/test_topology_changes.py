@@ -118,6 +118,15 @@ def test_subscriptions_continue_without_duplicates(gateway: Deployment, change: 
     assert subscriber.call("RESET") == "RESET"
 
 
+def test_expiry_that_migrate_triggers_is_published(gateway: Deployment) -> None:
+    gateway.far.call("DEBUG", "SET-ACTIVE-EXPIRE", 0)
+    gateway.connect("CONFIG SET notify-keyspace-events Kx", "SET a 0 PX 1")
+    subscriber = gateway.connect("SUBSCRIBE __keyspace@0__:a")
+    wait_until(lambda: not gateway.far.call("KEYS", "a"), "the key has expired")
+    assert gateway.far.call("MIGRATE", "127.0.0.1", gateway.near.port, "a", 0, 10_000) == b"NOKEY"
+    assert subscriber.read() == ["message", "__keyspace@0__:a", "expired"]
+
+
 def test_subscriber_survives_a_replicas_crash_but_not_a_primarys(gateway: Deployment) -> None:
     subscriber = gateway.connect("SUBSCRIBE news")
     [replica] = gateway.cluster.replicas_of(gateway.far)
