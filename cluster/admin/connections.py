@@ -8,7 +8,7 @@ from __future__ import annotations
 import ssl
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import islice
 from typing import Any, TypeVar
@@ -79,7 +79,7 @@ class Access:
     """The credentials, per-call timeout and TLS settings for connecting to nodes."""
 
     username: str = "default"
-    password: str | None = None
+    password: str | None = field(default=None, repr=False)
     timeout_ms: float = CALL_TIMEOUT_MS
     tls: TlsFiles | None = None
 

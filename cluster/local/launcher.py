@@ -6,6 +6,7 @@ A failed start leaves no process running.
 from __future__ import annotations
 
 import json
+import os
 import secrets
 import shutil
 import socket
@@ -20,6 +21,7 @@ from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.gossip.model.member import WITNESS, NodeRecord
 from pyredis_cluster.gossip.model.nodes_conf import initial_text
 from pyredis_cluster.gossip.model.slot_set import range_mask
+from pyredis_cluster.node.resp.quoting import split_args
 
 from .._util import interrupts
 from .._util.files import write_atomically
@@ -160,24 +162,14 @@ class LaunchedCluster:
 
     @property
     def password(self) -> str | None:
-        """The password from `--set requirepass=...`, if any."""
-        return dict(self.settings).get("requirepass")
+        """The default user's password from the `requirepass` setting, if any."""
+        words = split_args(os.fsencode(dict(self.settings).get("requirepass", "")))
+        return os.fsdecode(words[0]) if words and words[0] else None
 
     @property
     def tls_files(self) -> TlsFiles | None:
         """The TLS files for clients, or None without TLS."""
-        if not self.tls:
-            return None
-        directory = self.directory / TLS_NAME
-        return TlsFiles(str(directory / "ca.crt"), str(directory / "client.crt"), str(directory / "client.key"))
-
-    def make_certificates(self) -> None:
-        """Create a CA and certificates for the nodes and their clients."""
-        directory = self.directory / TLS_NAME
-        directory.mkdir(mode=0o700)
-        authority = Authority(directory)
-        authority.issue("node", ["localhost", "127.0.0.1", "::1", self.host, socket.gethostname()])
-        authority.issue("client")
+        return client_tls_files(self.directory / TLS_NAME) if self.tls else None
 
     def node_directory(self, port: int) -> Path:
         return self.directory / str(port)
@@ -253,7 +245,8 @@ class LaunchedCluster:
 
     def _config_text(self, port: int, *, witness: bool) -> str:
         directives = [
-            *(self._tls_directives(port) if self.tls else [("port", str(port))]),
+            *([("port", "0"), ("tls-port", str(port))] if self.tls else [("port", str(port))]),
+            *(tls_directives(self.directory / TLS_NAME) if self.tls else []),
             ("bind", self.bind),
             ("dir", quote_argument(str(self.node_directory(port)))),
         ]
@@ -274,15 +267,8 @@ class LaunchedCluster:
             directives.append(("repl-diskless-sync-delay", "0"))
         if self.password is not None and "masterauth" not in given:
             # Replicas need the same password to connect to their primary.
-            directives.append(("masterauth", self.password))
-        return "".join(f"{name} {value}\n" for name, value in [*directives, *self.settings])
-
-    def _tls_directives(self, port: int) -> list[tuple[str, str]]:
-        files = {"cert-file": "node.crt", "key-file": "node.key", "ca-cert-file": "ca.crt"}
-        return [
-            *(("port", "0"), ("tls-port", str(port)), ("tls-cluster", "yes"), ("tls-replication", "yes")),
-            *((f"tls-{name}", quote_argument(str(self.directory / TLS_NAME / file))) for name, file in files.items()),
-        ]
+            directives.append(("masterauth", quote_argument(self.password)))
+        return format_config([*directives, *self.settings])
 
     def start(self, nodes: Iterable[LaunchedNode], access: Access) -> None:
         """Start nodes in parallel and wait until each answers PING.
@@ -397,10 +383,12 @@ def prepare(
     *,
     standalone: bool = False,
     tls: bool = False,
+    certificates: Path | None = None,
 ) -> LaunchedCluster:
     """Create the files of a new cluster, without starting it.
 
-    The last `witnesses` ports are for witnesses.
+    The last `witnesses` ports are for witnesses. With `tls`, new certificates are generated unless `certificates`
+    names the directory of an earlier `make_certificates`.
 
     Raises:
         LaunchError: If the directory already holds a cluster, a port is in use or a setting is reserved.
@@ -424,8 +412,10 @@ def prepare(
         raise LaunchError(f"cannot use {directory}: {error.strerror}") from error
     try:
         write_atomically(directory / SECRET_NAME, secrets.token_hex(SECRET_BYTES) + "\n", 0o600)
-        if tls:
-            cluster.make_certificates()
+        if tls and certificates is not None:
+            shutil.copytree(certificates, cluster.directory / TLS_NAME)
+        elif tls:
+            make_certificates(cluster.directory / TLS_NAME, cluster.host)
         for index, port in enumerate(ports):
             cluster.add_node(port, witness=index >= len(ports) - witnesses)
         cluster.save()
@@ -443,6 +433,26 @@ def _already_exists_error(directory: Path) -> LaunchError:
         f"{directory} already holds a cluster. Use `start` to start it, `destroy` to delete it, "
         "or --dir to choose another directory."
     )
+
+
+def make_certificates(directory: Path, host: str) -> None:
+    """Create a directory with a CA, and with certificates for the nodes on `host` and for their clients."""
+    directory.mkdir(mode=0o700)
+    authority = Authority(directory)
+    authority.issue("node", ["localhost", "127.0.0.1", "::1", host, socket.gethostname()])
+    authority.issue("client")
+
+
+def client_tls_files(directory: Path) -> TlsFiles:
+    """Return the client's files in a directory of `make_certificates`."""
+    return TlsFiles(str(directory / "ca.crt"), str(directory / "client.crt"), str(directory / "client.key"))
+
+
+def tls_directives(directory: Path) -> list[tuple[str, str]]:
+    """Return the directives that make a node use a directory of `make_certificates`."""
+    files = {"cert-file": "node.crt", "key-file": "node.key", "ca-cert-file": "ca.crt"}
+    paths = [(f"tls-{name}", quote_argument(str(directory / file))) for name, file in files.items()]
+    return [("tls-cluster", "yes"), ("tls-replication", "yes"), *paths]
 
 
 def make_private_directory(directory: Path) -> None:
@@ -469,8 +479,15 @@ def check_setting(name: str, value: str) -> None:
     """Raise LaunchError if a `--set` option is malformed or reserved."""
     if name.lower() in RESERVED_DIRECTIVES:
         raise LaunchError(f"--set cannot change '{name}': the launcher sets it for each node")
-    if not name.replace("-", "").isalnum() or "\n" in value or "\r" in value:
-        raise LaunchError(f"'{name}={value}' is not a setting of the form NAME=VALUE")
+    if not name.replace("-", "").isalnum():
+        raise LaunchError(f"'{name}' is not the name of a directive")
+    if "\n" in value or "\r" in value:
+        raise LaunchError(f"the value of '{name}' must not contain a line break")
+
+
+def format_config(directives: Iterable[tuple[str, str]]) -> str:
+    """Return the text of a redis.conf. The values must already be quoted."""
+    return "".join(f"{name} {value}\n" for name, value in directives)
 
 
 def quote_argument(text: str) -> str:
