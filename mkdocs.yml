@@ -29,6 +29,7 @@ nav:
   - index.md
   - Guides:
       - testing.md
+      - migrating-tests.md
       - client.md
       - gateway.md
       - sentinel.md

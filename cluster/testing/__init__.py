@@ -6,7 +6,7 @@ with LocalCluster(shards=3, replicas=1) as cluster:
     cluster.primary_for("cart:7").kill()
 ```
 
-The bundled pytest plugin provides them as the fixtures `redis_cluster`, `redis_node` and `redis_cluster_factory`.
+The bundled pytest plugin provides them as fixtures such as `redis_cluster` and `redis_node`.
 """
 
 from __future__ import annotations

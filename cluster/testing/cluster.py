@@ -14,10 +14,13 @@ from ..admin.plan import Address
 from ..admin.topology import Member, Topology, UnreachableNode, read_member
 from ..admin.waiting import READY_TIMEOUT_S, describe_unready, wait_until_members
 from ..errors import OperatorError
-from ..local.ports import GATEWAY_PORT_OFFSET
 from ..resharding.migrate_keys import finish_slot, migrate, open_slot
-from .group import Lifecycle, NodeGroup, Settings
+from ..resharding.slot_keys import each_database, unsharded_databases
+from .group import Lifecycle, NodeGroup, Settings, Users
 from .node import Node
+
+GATEWAY_DATABASE = 1
+_MISSING_KEY_DIGEST = b"0" * 40
 
 
 class LocalCluster(Lifecycle):
@@ -38,6 +41,9 @@ class LocalCluster(Lifecycle):
         durability: With "sync", no failover loses an acknowledged write, as with `create --durability sync`.
         settings: redis.conf directives for all nodes.
         port: The first node's port. The others use the following ports. By default, free ports are chosen.
+        tls: Whether to accept only TLS, with generated certificates. This requires the `tls` extra.
+        password: The default user's password.
+        users: Further ACL users and their rules. Each is enabled and gets a random password: see `url_for`.
     """
 
     def __init__(
@@ -48,10 +54,12 @@ class LocalCluster(Lifecycle):
         durability: Durability = "async",
         settings: Settings | None = None,
         port: int | None = None,
+        tls: bool = False,
+        password: str | None = None,
+        users: Users | None = None,
     ) -> None:
-        self._group = NodeGroup(
-            shards, replicas, {**durability_settings(durability, replicas), **(settings or {})}, port
-        )
+        directives = {**durability_settings(durability, replicas), **(settings or {})}
+        self._group = NodeGroup(shards, replicas, directives, port, tls=tls, password=password, users=users)
         self.nodes: Sequence[Node] = tuple(Node(self._group, index) for index in range(self._group.size))
         """All nodes. The initial primaries come first, in slot order."""
 
@@ -60,16 +68,37 @@ class LocalCluster(Lifecycle):
 
     @property
     def url(self) -> str:
-        """The `redis://` URL of a responsive node, for cluster clients."""
-        return next((node for node in self.nodes if node.responsive), self.nodes[0]).url
+        """The URL of a responsive node, for cluster clients. It includes the password and the TLS files, if any."""
+        return self.url_for("default")
+
+    def url_for(self, user: str) -> str:
+        """Return `url` with the name and password of one of the `users`.
+
+        Raises:
+            OperatorError: If there is no such user.
+        """
+        self._group.url_database = 0
+        return next((node for node in self.nodes if node.responsive), self.nodes[0]).url_for(user)
 
     @property
     def gateway_url(self) -> str:
-        """The `redis://` URL for standalone clients such as Celery: an unsharded database through a gateway."""
-        node = next((node for node in self.nodes if node.responsive), self.nodes[0])
-        return f"redis://127.0.0.1:{node.port + GATEWAY_PORT_OFFSET}/1"
+        """The URL for clients without cluster support, such as `redis.Redis` and Celery.
 
-    def primary_for(self, key: str | bytes, database: int = 0) -> Node:
+        It selects database 1, which is unsharded, and includes the password and the TLS files, if any. It leads to a
+        gateway process that starts on first use and keeps its address, whichever nodes are killed or replaced.
+        """
+        return self.gateway_url_for("default")
+
+    def gateway_url_for(self, user: str) -> str:
+        """Return `gateway_url` with the name and password of one of the `users`.
+
+        Raises:
+            OperatorError: If there is no such user.
+        """
+        self._group.url_database = GATEWAY_DATABASE
+        return self._group.url(self._group.ensure_gateway(), user, GATEWAY_DATABASE)
+
+    def primary_for(self, key: str | bytes, database: int | None = None) -> Node:
         """Return the primary that currently owns a key's slot.
 
         After `Node.kill` this is the dead node until a replica takes over. Call `wait_until_ok` to wait for that.
@@ -77,18 +106,29 @@ class LocalCluster(Lifecycle):
         Args:
             key: The key.
             database: The key's database. Databases 1 to 15 are unsharded, so all of their keys are on one node.
+                The default is the database that holds the key. For a new key, it is 1 if `gateway_url` is the last URL
+                that was requested since the cluster was started or reset, and otherwise 0.
 
         Raises:
             OperatorError: If the slot has no owner or no node is running.
         """
-        slot = pinned_slot_of(database) if database else _slot_of(key)
         with self._topology() as topology:
+            _, slot = self._locate(topology, key, database)
             owner = topology.owners.get(slot)
             if owner is None:
-                message = f"slot {slot} of key {key!r} has no owner"
-                raise OperatorError(message if topology.members else "no node of the cluster is running")
+                raise OperatorError(f"slot {slot} of key {key!r} has no owner")
             view = topology.members[owner].myself if owner in topology.members else topology.unreachable[owner].view
             return self._node_at(view.address)
+
+    def _locate(self, topology: Topology, key: str | bytes, database: int | None) -> tuple[int, int]:
+        """Return a key's database and slot."""
+        members = list(topology.members.values())
+        if not members:
+            raise OperatorError("no node of the cluster is running")
+        if database is None:
+            database = _find_database(members, key, self._group.url_database)
+        is_unsharded = database in unsharded_databases(members[0].link)
+        return database, pinned_slot_of(database) if is_unsharded else key_slot(_as_bytes(key))
 
     def replicas_of(self, primary: Node) -> list[Node]:
         """Return the responsive replicas of a primary."""
@@ -96,8 +136,12 @@ class LocalCluster(Lifecycle):
             node_id = topology.find_id(str(primary.port))
             return [self._node_at(replica.address) for replica in topology.replicas_of(node_id)]
 
-    def failover(self, key: str | bytes) -> Node:
+    def failover(self, key: str | bytes, database: int | None = None) -> Node:
         """Fail over the shard that owns a key, without losing any write.
+
+        Args:
+            key: Any key of the shard.
+            database: The key's database. The default is that of `primary_for`.
 
         Returns:
             The new primary.
@@ -106,7 +150,7 @@ class LocalCluster(Lifecycle):
             OperatorError: If the primary or all of its replicas are down.
         """
         self._group.is_tainted = True
-        old = self.primary_for(key)
+        old = self.primary_for(key, database)
         with self._topology() as topology:
             return self._node_at(fail_over(topology, topology.find(str(old.port)), None).address)
 
@@ -130,22 +174,23 @@ class LocalCluster(Lifecycle):
         """End a partition. Call `wait_until_ok` to wait for the nodes to agree again."""
         self._group.call_all("DEBUG", "CUT-OFF")
 
-    def move_slot(self, key: str | bytes, to: Node) -> None:
+    def move_slot(self, key: str | bytes, to: Node, database: int | None = None) -> None:
         """Migrate a key's slot to another primary. Clients with an old slot map then get MOVED.
 
         Args:
             key: Any key in the slot.
             to: The new owner.
+            database: The key's database. The default is that of `primary_for`.
 
         Raises:
             OperatorError: If `to` already owns the slot.
         """
-        with self.moving_slot(key, to):
+        with self.moving_slot(key, to, database):
             pass
         self.wait_until_ok()
 
     @contextmanager
-    def moving_slot(self, key: str | bytes, to: Node) -> Iterator[None]:
+    def moving_slot(self, key: str | bytes, to: Node, database: int | None = None) -> Iterator[None]:
         """Keep a key's slot half-migrated for the duration of a `with` block, then finish the migration.
 
         Inside the block, `key` is on the target and the slot's other keys are on the source. The source answers ASK for
@@ -155,27 +200,25 @@ class LocalCluster(Lifecycle):
         Args:
             key: The key to migrate first.
             to: The new owner.
+            database: The key's database. The default is that of `primary_for`.
 
         Raises:
             OperatorError: If `to` already owns the slot.
         """
         self._group.is_tainted = True
-        slot, name = _slot_of(key), key.encode() if isinstance(key, str) else key
-        owner = self.primary_for(key)
+        owner = self.primary_for(key, database)
         if owner is to:
             raise OperatorError(f"{key!r} already belongs to the node on port {to.port}")
         with self._topology() as topology, allowing_data_loss(topology.primaries):
+            database, slot = self._locate(topology, key, database)
             source, target = topology.find(str(owner.port)), topology.find(str(to.port))
             open_slot(slot, source, target)
-            migrate(slot, [name], 0, source, target, replace=False)
+            source.link.call("SELECT", database)
+            migrate(slot, [_as_bytes(key)], database, source, target, replace=False)
+            source.link.call("SELECT", 0)
             yield
             others = [primary for primary in topology.primaries if primary not in (source, target)]
             finish_slot(slot, source, target, others, False, lambda count: None)
-
-    def expire_now(self, *keys: str | bytes) -> None:
-        """Expire keys immediately, whether or not they have a TTL."""
-        for key in keys:
-            self.primary_for(key).call("DEBUG", "EXPIRE", key)
 
     def describe(self) -> str:
         """Return the cluster's status, last commands and last log lines, as shown for a failed test."""
@@ -228,5 +271,17 @@ class LocalCluster(Lifecycle):
                 link.close()
 
 
-def _slot_of(key: str | bytes) -> int:
-    return key_slot(key.encode() if isinstance(key, str) else key)
+def _find_database(members: Iterable[Member], key: str | bytes, preferred: int) -> int:
+    """Return the lowest database that holds a key, or `preferred` if that one holds it too or none does."""
+    holding = {
+        database
+        for member in members  # including replicas, because the key's primary may be dead
+        for database in each_database(member.link)
+        # Unlike EXISTS, this is not redirected, recorded or affected by injected faults.
+        if f"db{database}" in member.info and member.link.call("DEBUG", "DIGEST-VALUE", key) != [_MISSING_KEY_DIGEST]
+    }
+    return preferred if preferred in holding else min(holding, default=preferred)
+
+
+def _as_bytes(key: str | bytes) -> bytes:
+    return key.encode() if isinstance(key, str) else key

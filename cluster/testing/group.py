@@ -5,31 +5,50 @@ Addresses stay the same until `stop`, even when nodes are replaced, because the 
 
 from __future__ import annotations
 
+import secrets
+import shutil
 import sys
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import closing, suppress
+from datetime import timedelta
+from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
+from urllib.parse import quote, urlencode
 
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.client.protocol.resp import Argument
 
-from ..admin.connections import Access, NodeLink, command_text
-from ..admin.plan import plan_layout
+from ..admin.connections import Access, NodeLink, TlsFiles, command_text
+from ..admin.plan import Address, plan_layout
 from ..admin.waiting import READY_TIMEOUT_S, wait_for
 from ..errors import NodeRefused, OperatorError
 from ..local import processes
-from ..local.launcher import LaunchedCluster, NodeCommand, prepare
+from ..local.launcher import (
+    LaunchedCluster,
+    NodeCommand,
+    client_tls_files,
+    make_certificates,
+    prepare,
+    quote_argument,
+    tls_directives,
+)
 from ..local.ports import PortClaims
+from ..resharding.slot_keys import each_database
+from .gateway import Gateway
 from .workspace import get_workspace
 
 HOST = "127.0.0.1"
 Settings = Mapping[str, str | int]
 """redis.conf directives and their values."""
+Users = Mapping[str, str]
+"""ACL user names and their rules, such as `{"reader": "~* +@read +@connection"}`."""
 SETTINGS: Settings = {"enable-debug-command": "yes", "save": "''", "shutdown-on-sigterm": "save"}
 RECORDED_MAX = 10_000
 """The number of recent commands that each node records."""
+_PASSWORD_BYTES = 16
 
 _LASTING_COMMANDS = frozenset(
     name.encode()
@@ -47,9 +66,29 @@ _NOT_STARTED = OperatorError("not started: use a `with` block or call `start` fi
 class NodeGroup:
     """A group of nodes on free ports, or on consecutive ports from `port`. `replicas=None` means standalone mode."""
 
-    def __init__(self, shards: int, replicas: int | None, settings: Settings | None, port: int | None = None) -> None:
+    def __init__(
+        self,
+        shards: int,
+        replicas: int | None,
+        settings: Settings | None,
+        port: int | None,
+        *,
+        tls: bool,
+        password: str | None,
+        users: Users | None,
+    ) -> None:
+        users = users or {}
+        if "default" in users:
+            raise ValueError("`users` cannot define 'default', which manages the nodes: use `password` to protect it")
+        login = {} if password is None else {"requirepass": quote_argument(password)}
+        self._passwords = {name: secrets.token_hex(_PASSWORD_BYTES) for name in users}
+        self._settings = [(name, str(value)) for name, value in {**SETTINGS, **(settings or {}), **login}.items()]
+        self._settings += [("user", f"{name} on >{self._passwords[name]} {rules}") for name, rules in users.items()]
+        self._tls = tls
+        self._certificates: Path | None = None
+        """Kept when nodes are replaced, so that existing clients still trust them."""
+        self._gateway: Gateway | None = None
         self._replicas = replicas
-        self._settings = [(name, str(value)) for name, value in {**SETTINGS, **(settings or {})}.items()]
         self.size = shards * (1 + (replicas or 0))
         self._claims = PortClaims(HOST)
         self._first_port = port
@@ -61,6 +100,10 @@ class NodeGroup:
         """A connection to each node, in the order of `local.nodes`."""
         self.is_tainted = False
         """Whether a test has changed something that emptying the nodes cannot undo."""
+        self.injected_failures: dict[tuple[int, str], int] = {}
+        """The count of each `fail_next`, by node index and lower-case command name."""
+        self.url_database = 0
+        """The database of the last URL that was requested since the start or the last reset."""
 
     @property
     def local(self) -> LaunchedCluster:
@@ -70,8 +113,51 @@ class NodeGroup:
         return self._started
 
     @property
+    def is_started(self) -> bool:
+        return self._started is not None
+
+    @property
     def access(self) -> Access:
-        return Access(password=dict(self._settings).get("requirepass"))
+        tls = None if self._certificates is None else client_tls_files(self._certificates)
+        return Access(password=self.local.password, tls=tls)
+
+    def url(self, port: int, user: str, database: int = 0) -> str:
+        """Return a URL with everything that a client needs to connect as `user`, or raise OperatorError."""
+        access = self.access
+        if user in self._passwords:
+            login = f"{quote(user, safe='')}:{self._passwords[user]}@"
+        elif user == "default":
+            login = "" if access.password is None else f":{quote(access.password, safe='')}@"
+        else:
+            raise OperatorError(f"there is no user {user!r}: define it with `users` or the ini option `redis_users`")
+        location = f"{login}{HOST}:{port}" + (f"/{database}" if database else "")
+        if access.tls is None:
+            return f"redis://{location}"
+        files = {"ssl_ca_certs": access.tls.cacert, "ssl_certfile": access.tls.cert, "ssl_keyfile": access.tls.key}
+        # Celery rejects a rediss:// URL without ssl_cert_reqs.
+        return f"rediss://{location}?{urlencode({'ssl_cert_reqs': 'required', **files}, safe='/')}"
+
+    def ensure_gateway(self) -> int:
+        """Start the gateway process unless it is running, and return its port."""
+        with self.lock:
+            if self._gateway is None:
+                directives = [("gateway-nodes", " ".join(map(str, self.local.addresses)))]
+                if self.local.password is not None:
+                    directives.append(("masterauth", quote_argument(self.local.password)))
+                if self._certificates is not None:
+                    directives += tls_directives(self._certificates)
+                    directives += [each for each in self._settings if each[0].startswith("tls-auth-clients")]
+                (port,) = self._claims.choose(1)
+                self._gateway = Gateway(Address(HOST, port), self.access, directives)
+            return self._gateway.address.port
+
+    def disconnect(self, index: int) -> None:
+        """Close our and the gateway's connections to a node that has exited, and forget its injected failures."""
+        with self.lock:
+            self.links[index].close()
+            self.injected_failures = {key: count for key, count in self.injected_failures.items() if key[0] != index}
+            if self._gateway is not None:
+                self._gateway.catch_up()
 
     def start(self) -> None:
         """Start the nodes and wait until they serve. A failure leaves nothing running."""
@@ -84,16 +170,28 @@ class NodeGroup:
             self._claims.claim(ports)
             self._ports = ports
         try:
+            if self._tls:
+                self._certificates = get_workspace().new_directory()
+                make_certificates(self._certificates, HOST)
             self._launch()
         except BaseException:
             self.stop()
             raise
 
     def _launch(self) -> None:
-        index, standalone = get_workspace(), self._replicas is None
-        local = prepare(index.new_directory(), self._ports, HOST, self._settings, NodeCommand(), standalone=standalone)
+        workspace, standalone = get_workspace(), self._replicas is None
+        local = prepare(
+            workspace.new_directory(),
+            self._ports,
+            HOST,
+            self._settings,
+            NodeCommand(),
+            standalone=standalone,
+            tls=self._tls,
+            certificates=self._certificates,
+        )
         self._started = local
-        local.fork_server = index.forks
+        local.fork_server = workspace.forks
         self.links = [NodeLink(address, self.access) for address in local.addresses]
         self.is_tainted = False
         if self._replicas is not None:
@@ -119,7 +217,12 @@ class NodeGroup:
     def stop(self) -> None:
         """Kill the nodes and delete their files. Idempotent."""
         with self.lock:
+            if self._gateway is not None:
+                self._gateway.stop()
             self._discard()
+            if self._certificates is not None:
+                shutil.rmtree(self._certificates, ignore_errors=True)
+            self._gateway = self._certificates = None
             self._claims.close()
             self._ports = range(0)
 
@@ -128,6 +231,8 @@ class NodeGroup:
         with self.lock:
             if not self._ports:
                 raise _NOT_STARTED
+            self.injected_failures.clear()
+            self.url_database = 0
             if self._started is not None and self._try_empty():
                 return
             self._discard()
@@ -136,6 +241,8 @@ class NodeGroup:
             except BaseException:
                 self._discard()  # the next `reset` tries again
                 raise
+            if self._gateway is not None:
+                self._gateway.catch_up()
 
     def responsive(self, index: int) -> bool:
         """Return whether a node is alive and not frozen."""
@@ -202,6 +309,16 @@ class Lifecycle(ABC):
         """
         return self._group.recorded()
 
+    @property
+    def is_started(self) -> bool:
+        """Whether the nodes have been started, and `stop` has not been called since."""
+        return self._group.is_started
+
+    @property
+    def tls_files(self) -> TlsFiles | None:
+        """The paths `cacert`, `cert` and `key` for clients that do not take a URL, or None without TLS."""
+        return self._group.access.tls
+
     def start(self) -> Self:
         """Start the nodes, wait until they serve, and return this object.
 
@@ -224,13 +341,53 @@ class Lifecycle(ABC):
         """
         self._group.reset()
 
-    def elapse(self, seconds: float) -> None:
+    def elapse(self, seconds: float | timedelta) -> None:
         """Shorten every TTL as if time had passed. The nodes' clocks do not change.
 
         Args:
             seconds: The time to subtract from each TTL.
         """
-        self._group.call_all("DEBUG", "ELAPSE", round(seconds * 1000))
+        elapsed = seconds if isinstance(seconds, timedelta) else timedelta(seconds=seconds)
+        self._group.call_all("DEBUG", "ELAPSE", round(elapsed / timedelta(milliseconds=1)))
+
+    def expire_now(self, *keys: str | bytes, database: int | None = None) -> int:
+        """Expire keys immediately, whether or not they have a TTL.
+
+        Args:
+            *keys: The keys.
+            database: Their database. By default, they expire in every database.
+
+        Returns:
+            The number of keys that existed.
+        """
+        group, expired = self._group, 0
+        for index in filter(group.responsive, range(group.size)):
+            with closing(NodeLink(group.links[index].address, group.access)) as link:
+                if link.call("ROLE")[0] == b"master":
+                    for selected in each_database(link):
+                        if keys and database in (None, selected):
+                            expired += link.call("DEBUG", "EXPIRE", *keys)
+        return expired
+
+    def assert_failures_used(self) -> None:
+        """Check that each `fail_next` has failed at least one call, and withdraw those that have not.
+
+        The fixtures call this after each test. Nodes that were killed, restarted or frozen are not checked.
+
+        Raises:
+            AssertionError: If one was not used. The message names its command and node.
+        """
+        group, unused = self._group, []
+        injected, group.injected_failures = group.injected_failures, {}
+        for (index, command), count in injected.items():
+            link = group.links[index]
+            with group.lock, suppress(OperatorError):  # The test may have made the node reject these commands.
+                if group.responsive(index) and [command.encode(), count] in link.call("DEBUG", "FAILING"):
+                    link.call("DEBUG", "FAIL-NEXT", command, "withdrawn", 0)
+                    unused.append(f"fail_next({command.upper()!r}) on port {link.address.port} was never used.")
+        if unused:
+            advice = "Compare with `commands_seen`: the client may send another command, or send it to another node."
+            raise AssertionError(" ".join([*unused, advice]))
 
     def __enter__(self) -> Self:
         return self.start()

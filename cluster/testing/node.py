@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import Any
-from urllib.parse import quote
 
 from pyredis_cluster.client.protocol.resp import Argument
 
 from ..errors import OperatorError
 from ..local import processes
 from ..local.launcher import LaunchedNode
-from .group import HOST, RECORDED_MAX, Lifecycle, NodeGroup, Settings
+from .group import HOST, RECORDED_MAX, Lifecycle, NodeGroup, Settings, Users
 
 
 class Node:
@@ -49,10 +49,16 @@ class Node:
 
     @property
     def url(self) -> str:
-        """The `redis://` URL, including the password if `requirepass` is set."""
-        password = self._group.access.password
-        login = "" if password is None else f":{quote(password, safe='')}@"
-        return f"redis://{login}{self.host}:{self.port}"
+        """The node's URL, including the password and the TLS files if it needs them."""
+        return self.url_for("default")
+
+    def url_for(self, user: str) -> str:
+        """Return `url` with the name and password of one of the `users`.
+
+        Raises:
+            OperatorError: If there is no such user.
+        """
+        return self._group.url(self.port, user)
 
     @property
     def pid(self) -> int:
@@ -99,7 +105,7 @@ class Node:
         """Kill the process with SIGKILL. In a cluster, one of its replicas then takes over."""
         self._group.is_tainted = True
         processes.kill([self._process])
-        self._disconnect()
+        self._group.disconnect(self._index)
 
     def freeze(self) -> None:
         """Stop the process with SIGSTOP. Its connections stay open, so clients wait until they time out.
@@ -120,22 +126,25 @@ class Node:
     def fail_next(self, command: str, error: str, count: int = 1) -> None:
         """Answer the next calls of a command with an error instead of running it.
 
+        Under the fixtures, the test fails if no call got the error.
+
         Args:
             command: The name that the client sends, as shown in `commands_seen`. For example, redis-py's `incr` sends
                 INCRBY. Write a subcommand as `"CLIENT|LIST"`.
             error: The error message. It may start with a code such as OOM, LOADING or READONLY. The default code is
                 ERR.
-            count: The number of calls that fail.
+            count: The number of calls that fail. 0 withdraws an earlier `fail_next`.
         """
         self.call("DEBUG", "FAIL-NEXT", command, error, count)
+        self._group.injected_failures[self._index, command.lower()] = count
 
-    def slow(self, ms: int) -> None:
+    def slow(self, ms: int | timedelta) -> None:
         """Delay every data command, independently for each client. Connecting and server commands are not delayed.
 
         Args:
-            ms: The delay in milliseconds. 0 removes it.
+            ms: The delay in milliseconds, or as a timedelta. 0 removes it.
         """
-        self.call("DEBUG", "DELAY", ms)
+        self.call("DEBUG", "DELAY", round(ms / timedelta(milliseconds=1)) if isinstance(ms, timedelta) else ms)
 
     def fill_memory(self, *, full: bool = True) -> None:
         """Reject commands that may use memory with OOM, as if `maxmemory` had been reached.
@@ -144,10 +153,6 @@ class Node:
             full: False returns the node to normal.
         """
         self.call("DEBUG", "FULL-MEMORY", int(full))
-
-    def _disconnect(self) -> None:
-        with self._group.lock:
-            self._group.links[self._index].close()
 
     def restart(self) -> None:
         """Start the node again. If it is running, stop it first with SIGTERM.
@@ -158,7 +163,7 @@ class Node:
         self._group.is_tainted = True
         local = self._group.local
         local.stop([self._node])
-        self._disconnect()
+        self._group.disconnect(self._index)
         local.start([self._node], self._group.access)
         self.call("DEBUG", "RECORD", RECORDED_MAX)
 
@@ -176,14 +181,21 @@ class LocalNode(Node, Lifecycle):
     Args:
         settings: redis.conf directives.
         port: The client port. By default, a free port is chosen.
+        tls: Whether to accept only TLS, with generated certificates. This requires the `tls` extra.
+        password: The default user's password.
+        users: Further ACL users and their rules. Each is enabled and gets a random password: see `url_for`.
     """
 
-    def __init__(self, *, settings: Settings | None = None, port: int | None = None) -> None:
-        super().__init__(NodeGroup(1, None, settings, port), 0)
-
-    def expire_now(self, *keys: str | bytes) -> None:
-        """Expire keys immediately, whether or not they have a TTL."""
-        self.call("DEBUG", "EXPIRE", *keys)
+    def __init__(
+        self,
+        *,
+        settings: Settings | None = None,
+        port: int | None = None,
+        tls: bool = False,
+        password: str | None = None,
+        users: Users | None = None,
+    ) -> None:
+        super().__init__(NodeGroup(1, None, settings, port, tls=tls, password=password, users=users), 0)
 
     def describe(self) -> str:
         """Return the node's state, last commands and last log lines, as shown for a failed test."""

@@ -1,29 +1,36 @@
-"""The pytest plugin: cluster and server fixtures, whose status and logs are added to the report of a failed test.
+"""The pytest plugin: fixtures for clusters, servers and clients. A failed test's report shows their status and logs.
 
-pytest loads this module in every project that has the package installed. During collection it reads each test file
-once more to search for "redis_cluster" and "redis_node". If it finds either, it starts a background process that
-imports the node's modules. No node starts until a test uses a fixture.
+pytest loads this module in every project that has the package installed, so it imports and starts nothing until a test
+uses a fixture.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from contextlib import ExitStack
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import pytest
 
 if TYPE_CHECKING:
-    from ..admin.durability import Durability
+    import redis
+    import redis.asyncio
+
     from .cluster import LocalCluster
-    from .group import Lifecycle, Settings
+    from .group import Lifecycle
     from .node import LocalNode
 
+    async_fixture = pytest.fixture
+else:
+    try:
+        # In its default mode, pytest-asyncio runs only the fixtures that were declared with its own decorator.
+        from pytest_asyncio import fixture as async_fixture
+    except ImportError:
+        async_fixture = pytest.fixture
+
 Shared = TypeVar("Shared", bound="Lifecycle")
-_FIXTURES = (b"redis_cluster", b"redis_node")
-_used: pytest.StashKey[list[Lifecycle]] = pytest.StashKey()
-"""The clusters and servers that a test has used."""
+_started: pytest.StashKey[dict[str, list[Lifecycle]]] = pytest.StashKey()
+"""In the stash of a test or the session: the clusters and servers of that scope, by the name of their fixture."""
 
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
@@ -32,95 +39,166 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
     parser.addini("redis_cluster_shards", "number of primaries in the redis_cluster fixture", default="3")
     parser.addini("redis_cluster_replicas", "replicas per primary in the redis_cluster fixture", default="1")
     parser.addini("redis_cluster_durability", "async or sync, for the redis_cluster fixture", default="async")
-    parser.addini(
-        "redis_settings",
-        "redis.conf directives for the redis_cluster and redis_node fixtures, one per line: `maxmemory 100mb`",
-        type="linelist",
-    )
+    both = "the redis_cluster and redis_node fixtures"
+    parser.addini("redis_settings", f"directives for {both}, one per line: `maxmemory 100mb`", type="linelist")
+    parser.addini("redis_tls", f"whether {both} accept only TLS", type="bool", default=False)
+    parser.addini("redis_password", f"the default user's password in {both}")
+    parser.addini("redis_users", f"ACL users of {both}, one per line: `reader ~* +@read +@connection`", type="linelist")
+    parser.addini("redis_decode_responses", "whether the Redis client fixtures return str", type="bool", default=False)
+
+
+def _read_options(config: pytest.Config) -> dict[str, Any]:
+    """Return the ini options that clusters and servers share, as keyword arguments."""
+
+    def read_pairs(option: str) -> dict[str, str]:
+        lines = (line.partition(" ") for line in config.getini(option))
+        return {name: value.strip() for name, _, value in lines}
+
+    return {
+        "settings": read_pairs("redis_settings"),
+        "tls": config.getini("redis_tls"),
+        "password": config.getini("redis_password") or None,
+        "users": read_pairs("redis_users"),
+    }
+
+
+# Clusters and servers
 
 
 @pytest.fixture(scope="session")
-def _session_cluster(pytestconfig: pytest.Config) -> Iterator[LocalCluster]:
+def redis_cluster_session(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
+    """Provide the cluster of `redis_cluster` to fixtures of any scope, without resetting it."""
     from .cluster import LocalCluster
 
-    shards, replicas = (int(pytestconfig.getini(f"redis_cluster_{name}")) for name in ("shards", "replicas"))
-    durability = pytestconfig.getini("redis_cluster_durability")
-    with LocalCluster(shards, replicas, durability=durability, settings=_settings(pytestconfig)) as cluster:
-        yield cluster
+    config = request.config
+    shards, replicas = (int(config.getini(f"redis_cluster_{name}")) for name in ("shards", "replicas"))
+    durability = config.getini("redis_cluster_durability")
+    with LocalCluster(shards, replicas, durability=durability, **_read_options(config)) as cluster:
+        yield _track(cluster, request)
 
 
 @pytest.fixture
-def redis_cluster(_session_cluster: LocalCluster, request: pytest.FixtureRequest) -> LocalCluster:
+def redis_cluster(redis_cluster_session: LocalCluster, request: pytest.FixtureRequest) -> LocalCluster:
     """Provide a running `LocalCluster`, reset for each test.
 
-    Connect with `redis.RedisCluster.from_url(redis_cluster.url)`. Configure it with the ini options
-    `redis_cluster_shards` (default 3), `redis_cluster_replicas` (default 1), `redis_cluster_durability` (default async)
-    and `redis_settings`.
+    Connect with `redis.RedisCluster.from_url(redis_cluster.url)`. `pytest --help` lists its `redis_*` ini options.
     """
-    return _reset_for_test(_session_cluster, request)
+    redis_cluster_session.reset()
+    return _track(redis_cluster_session, request)
 
 
 @pytest.fixture(scope="session")
-def _session_node(pytestconfig: pytest.Config) -> Iterator[LocalNode]:
+def redis_node_session(request: pytest.FixtureRequest) -> Iterator[LocalNode]:
+    """Provide the server of `redis_node` to fixtures of any scope, without resetting it."""
     from .node import LocalNode
 
-    with LocalNode(settings=_settings(pytestconfig)) as node:
-        yield node
+    with LocalNode(**_read_options(request.config)) as node:
+        yield _track(node, request)
 
 
 @pytest.fixture
-def redis_node(_session_node: LocalNode, request: pytest.FixtureRequest) -> LocalNode:
+def redis_node(redis_node_session: LocalNode, request: pytest.FixtureRequest) -> LocalNode:
     """Provide a running standalone `LocalNode`, reset for each test.
 
-    Connect with `redis.Redis.from_url(redis_node.url)`. Configure it with the ini option `redis_settings`.
+    Connect with `redis.Redis.from_url(redis_node.url)`. `pytest --help` lists its `redis_*` ini options.
     """
-    return _reset_for_test(_session_node, request)
+    redis_node_session.reset()
+    return _track(redis_node_session, request)
 
 
 @pytest.fixture
 def redis_cluster_factory(request: pytest.FixtureRequest) -> Iterator[Callable[..., LocalCluster]]:
-    """Provide a function that starts a `LocalCluster` for this test only.
+    """Provide a function that starts a cluster for this test only. It takes the arguments of `LocalCluster`."""
+    yield from _provide_factory(request)
 
-    Call it as `redis_cluster_factory(shards=2, replicas=1, durability="sync", settings={})`.
-    """
+
+@pytest.fixture(scope="session")
+def redis_cluster_factory_session(request: pytest.FixtureRequest) -> Iterator[Callable[..., LocalCluster]]:
+    """Like `redis_cluster_factory`, but its clusters run until the end of the session and are never reset."""
+    yield from _provide_factory(request)
+
+
+def _provide_factory(request: pytest.FixtureRequest) -> Iterator[Callable[..., LocalCluster]]:
     from .cluster import LocalCluster
 
     with ExitStack() as started:
-
-        def start(
-            shards: int = 3, replicas: int = 1, *, durability: Durability = "async", settings: Settings | None = None
-        ) -> LocalCluster:
-            cluster = started.enter_context(LocalCluster(shards, replicas, durability=durability, settings=settings))
-            request.node.stash.setdefault(_used, []).append(cluster)
-            return cluster
-
-        yield start
+        yield lambda *args, **options: _track(started.enter_context(LocalCluster(*args, **options)), request)
 
 
-def _settings(config: pytest.Config) -> dict[str, str | int]:
-    """Parse the `redis_settings` ini option."""
-    pairs = (line.partition(" ") for line in config.getini("redis_settings"))
-    return {name: value.strip() for name, _, value in pairs}
+# Clients
 
 
-def _reset_for_test(shared: Shared, request: pytest.FixtureRequest) -> Shared:
-    """Reset a session-scoped cluster or server and record that this test uses it."""
-    shared.reset()
-    request.node.stash.setdefault(_used, []).append(shared)
-    return shared
+def _read_client_options(config: pytest.Config) -> dict[str, Any]:
+    return {"decode_responses": config.getini("redis_decode_responses")}
+
+
+@pytest.fixture
+def redis_client(redis_node: LocalNode, pytestconfig: pytest.Config) -> Iterator[redis.Redis]:
+    """Provide a `redis.Redis` for `redis_node`."""
+    import redis
+
+    with redis.Redis.from_url(redis_node.url, **_read_client_options(pytestconfig)) as client:
+        yield client
+
+
+@pytest.fixture
+def redis_cluster_client(redis_cluster: LocalCluster, pytestconfig: pytest.Config) -> Iterator[redis.RedisCluster]:
+    """Provide a `redis.RedisCluster` for `redis_cluster`."""
+    import redis
+
+    with redis.RedisCluster.from_url(redis_cluster.url, **_read_client_options(pytestconfig)) as client:
+        yield client
+
+
+@async_fixture
+async def async_redis_client(redis_node: LocalNode, pytestconfig: pytest.Config) -> AsyncIterator[redis.asyncio.Redis]:
+    """Provide a `redis.asyncio.Redis` for `redis_node`, under pytest-asyncio or AnyIO."""
+    import redis.asyncio
+
+    async with redis.asyncio.Redis.from_url(redis_node.url, **_read_client_options(pytestconfig)) as client:
+        yield client
+
+
+@async_fixture
+async def async_redis_cluster_client(
+    redis_cluster: LocalCluster, pytestconfig: pytest.Config
+) -> AsyncIterator[redis.asyncio.RedisCluster]:
+    """Provide a `redis.asyncio.RedisCluster` for `redis_cluster`, under pytest-asyncio or AnyIO."""
+    import redis.asyncio
+
+    async with redis.asyncio.RedisCluster.from_url(redis_cluster.url, **_read_client_options(pytestconfig)) as client:
+        yield client
+
+
+# Reports
+
+
+def _track(started: Shared, request: pytest.FixtureRequest) -> Shared:
+    """Record that the requesting fixture provides a cluster or server."""
+    request.node.stash.setdefault(_started, {}).setdefault(request.fixturename, []).append(started)
+    return started
+
+
+def _find_used(item: pytest.Item) -> list[Lifecycle]:
+    """Return the clusters and servers that a test has used, directly or through other fixtures."""
+    shared = item.session.stash.get(_started, {})
+    provided = [*item.stash.get(_started, {}).values()]
+    provided += [shared[name] for name in getattr(item, "fixturenames", ()) if name in shared]
+    return list(dict.fromkeys(each for started in provided for each in started if each.is_started))
 
 
 @pytest.hookimpl(hookwrapper=True)  # older versions of pytest lack `wrapper=True`
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     report: pytest.TestReport = (yield).get_result()
+    used = _find_used(item)
+    if report.when == "call":
+        for each in used:
+            try:
+                each.assert_failures_used()
+            except AssertionError as unused:
+                if report.passed:
+                    report.outcome, report.longrepr = "failed", str(unused)
+                else:
+                    report.sections.append(("unused fail_next", str(unused)))
     if report.failed:
-        for each in item.stash.get(_used, []):
-            report.sections.append((repr(each), each.describe()))
-
-
-def pytest_pycollect_makemodule(module_path: Path, parent: pytest.Collector) -> None:
-    """Start the fork server early, so that it imports the node's modules while pytest imports the tests."""
-    if not parent.config.option.collectonly and any(name in module_path.read_bytes() for name in _FIXTURES):
-        from .workspace import get_workspace
-
-        get_workspace()
+        report.sections += [(repr(each), each.describe()) for each in used]

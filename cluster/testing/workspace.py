@@ -27,7 +27,7 @@ class _Workspace:
         self._numbers = count(1)
 
     def new_directory(self) -> Path:
-        """Return an unused path for one cluster."""
+        """Return an unused path, such as for one cluster."""
         return self.directory / str(next(self._numbers))
 
     def close(self) -> None:

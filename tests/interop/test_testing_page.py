@@ -1,4 +1,4 @@
-"""The example tests in README.md and docs/testing.md pass unchanged in an otherwise empty project."""
+"""The example tests in README.md and the testing guides pass unchanged in an otherwise empty project."""
 
 from __future__ import annotations
 
@@ -18,7 +18,8 @@ def blocks(page: str, language: str) -> list[str]:
     return re.findall(rf"^```{language}\n(.*?)^```", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL)
 
 
-EXAMPLES = blocks("docs/testing.md", "python") + [code for code in blocks("README.md", "python") if "def test_" in code]
+PAGES = ("docs/testing.md", "docs/migrating-tests.md", "README.md")
+EXAMPLES = [code for page in PAGES for code in blocks(page, "python") if "def test_" in code]
 
 
 def test_the_examples_pass(tmp_path: Path) -> None:

@@ -6,12 +6,14 @@ import asyncio
 import threading
 import time
 from collections.abc import Callable, Iterator
+from datetime import timedelta
 
 import pytest
 import redis
 import trio
 from pyredis_cluster.errors import NodeRefused, OperatorError
 from pyredis_cluster.testing import LocalCluster, LocalNode
+from redis.backoff import NoBackoff
 from redis.cluster import LoadBalancingStrategy
 from redis.exceptions import (
     AskError,
@@ -21,6 +23,7 @@ from redis.exceptions import (
     TryAgainError,
 )
 from redis.exceptions import TimeoutError as RedisTimeoutError
+from redis.retry import Retry
 
 from tests.support.processes import free_port, wait_until
 
@@ -156,13 +159,77 @@ def test_fail_next_fails_only_the_next_call(cluster: LocalCluster, client: redis
         cluster.nodes[0].fail_next("NONSENSE", "ERR")
 
 
+def test_only_a_fail_next_that_failed_no_call_is_reported(cluster: LocalCluster, client: redis.RedisCluster) -> None:
+    node = cluster.primary_for("hits")
+    node.fail_next("INCRBY", "OOM no room", count=100)
+    node.fail_next("get", "never")
+    with pytest.raises(OutOfMemoryError):
+        client.incr("hits")
+    with pytest.raises(AssertionError, match=rf"^fail_next\('GET'\) on port {node.port} was never used. Compare"):
+        cluster.assert_failures_used()
+    assert client.get("hits") is None, "it was withdrawn"
+
+
+def test_expire_now_covers_every_database_unless_one_is_given(
+    cluster: LocalCluster, client: redis.RedisCluster
+) -> None:
+    with redis.Redis.from_url(cluster.gateway_url) as gateway:
+        client.mset_nonatomic({"a": 1, "b": 1})
+        gateway.mset({"a": 1, "b": 1})
+        assert (cluster.expire_now("a"), cluster.expire_now("b", database=1)) == (2, 1)
+        assert (client.mget_nonatomic("a", "b"), gateway.mget("a", "b")) == ([None, "1"], [None, None])
+
+
+def test_primary_for_finds_the_database_of_a_key(cluster: LocalCluster) -> None:
+    sharded, unsharded = cluster.primary_for("a"), cluster.primary_for("a", database=1)
+    assert sharded is not unsharded
+    with redis.Redis.from_url(cluster.gateway_url) as gateway:
+        assert cluster.primary_for("a") is unsharded, "a new key belongs to the last URL"
+        gateway.set("a", 1)
+    assert unsharded.commands_seen == [["SET", "a", "1"]]
+    with redis.RedisCluster.from_url(cluster.url) as client:
+        assert cluster.primary_for("a") is unsharded, "only database 1 holds it"
+        client.set("a", 1)
+        assert cluster.primary_for("a") is sharded
+    assert len(cluster.commands_seen) == 2
+    assert cluster.gateway_url
+    cluster.reset()
+    assert cluster.primary_for("a") is sharded
+
+
+def test_a_gateway_users_key_can_be_moved_and_failed_over(cluster: LocalCluster) -> None:
+    with redis.Redis.from_url(cluster.gateway_url) as gateway:
+        gateway.mset({"a": 1, "b": 2})
+        target = cluster.nodes[1]
+        cluster.move_slot("a", target)
+        (replica,) = cluster.replicas_of(target)
+        assert cluster.failover("a") is replica
+        assert gateway.mget("a", "b") == [b"1", b"2"]
+        assert replica.commands_seen == [["MGET", "a", "b"]]
+
+
+def test_gateway_url_survives_the_death_of_each_node_and_a_reset(cluster: LocalCluster) -> None:
+    url = cluster.gateway_url
+    with redis.Redis.from_url(url, retry=Retry(NoBackoff(), 0)) as gateway:
+        for node in cluster.nodes:
+            gateway.set("a", 1)
+            node.kill()
+            assert gateway.set("b", 1)
+            cluster.wait_until_ok()
+            node.restart()
+            cluster.wait_until_ok()
+        cluster.reset()
+        assert (gateway.incr("a"), cluster.gateway_url) == (1, url)
+
+
 def test_elapse_and_expire_now_expire_keys(cluster: LocalCluster, client: redis.RedisCluster) -> None:
     client.set("session:7", "x", ex=3600)
     client.set("session:8", "x", ex=7200)
     client.set("session:9", "x")
     client.hset("user:7", mapping={"code": "1", "name": "Ada"})
     client.hexpire("user:7", 3600, "code")
-    cluster.elapse(3601)
+    cluster.elapse(1)
+    cluster.elapse(timedelta(hours=1))
     assert client.get("session:7") is None
     assert client.hgetall("user:7") == {"name": "Ada"}
     assert 3500 < client.ttl("session:8") < 3600
@@ -229,14 +296,17 @@ def test_local_node_is_a_standalone_server() -> None:
         node.kill()
         node.restart()
         assert client.ping()
-        node.expire_now("nothing")
+        node.call("SELECT", 3)
+        node.call("SET", "cart:8", "pear")
+        node.call("SELECT", 0)
+        assert node.expire_now("cart:8", "nothing") == 1
         assert "is not running" not in node.describe()
 
 
 def test_slow_node_delays_clients_independently() -> None:
     with LocalNode() as node, redis.Redis.from_url(node.url) as client:
         client.ping()
-        node.slow(200)
+        node.slow(timedelta(milliseconds=200))
         began = time.monotonic()
         threads = [threading.Thread(target=client.incr, args=("hits",)) for _ in range(5)]
         for thread in threads:

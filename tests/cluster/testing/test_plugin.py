@@ -21,6 +21,9 @@ redis_cluster_replicas = 0
 redis_settings =
     maxmemory 100mb
     maxmemory-policy allkeys-lru
+redis_password = secret
+redis_users = reader ~* +@read +@connection
+redis_decode_responses = true
 """
 TESTS = """
 import os
@@ -46,13 +49,34 @@ def test_each_finds_an_empty_server(redis_node, number):
     with redis.Redis.from_url(redis_node.url) as client:
         assert client.incr("runs") == 1
 
+def test_clients_are_configured(redis_client, redis_cluster_client, redis_node):
+    assert redis_client.echo("a") == "a"
+    assert redis_cluster_client.type("a") == "none"
+    assert redis_node.url.startswith("redis://:secret@")
+    with redis.Redis.from_url(redis_node.url_for("reader")) as reader, pytest.raises(redis.ResponseError):
+        reader.set("a", 1)
+
 def test_another_shape(redis_cluster_factory):
     small = redis_cluster_factory(shards=1, replicas=0, settings={"hz": 20})
     note(*small.nodes)
     assert small.primary_for("a").call("CONFIG", "GET", "hz")[1] == b"20"
 """
+UNUSED = """
+import sys
+import psutil, pyredis_cluster
+
+def test_nothing():
+    assert not psutil.Process().children()
+    assert not {"redis", "pyredis_cluster.local"} & set(sys.modules)
+
+def test_deselected(redis_cluster):
+    pass
+"""
 FAILING = """
 import redis
+
+def test_that_fails_to_fail(redis_node_session):
+    redis_node_session.fail_next("INCR", "no")
 
 def test_that_fails(redis_node):
     with redis.Redis.from_url(redis_node.url) as client:
@@ -88,7 +112,7 @@ def project(tmp_path: Path) -> Path:
 def test_each_test_gets_reset_nodes_and_nothing_is_left(project: Path, arguments: tuple[str, ...]) -> None:
     done = run(project, *arguments)
     assert (done.returncode, done.stderr) == (0, ""), done.stdout
-    assert "7 passed" in done.stdout
+    assert "8 passed" in done.stdout
     pids = {int(line) for path in project.glob("pids-*") for line in path.read_text().split()}
     assert pids
     assert not [pid for pid in pids if os.path.exists(f"/proc/{pid}")]
@@ -98,6 +122,8 @@ def test_the_report_of_a_failed_test_shows_its_nodes(project: Path) -> None:
     (project / "test_failing.py").write_text(FAILING)
     done = run(project, "test_failing.py", "-k", "fails")
     assert done.returncode == 1
+    assert "2 failed" in done.stdout
+    assert "fail_next('INCR') on port" in done.stdout
     assert "SET cart:7 apple" in done.stdout
     assert "Ready to accept connections" in done.stdout
 
@@ -115,7 +141,6 @@ def test_nodes_end_with_a_pytest_that_is_killed(project: Path) -> None:
 
 
 def test_unused_fixtures_start_nothing(project: Path) -> None:
-    (project / "test_plain.py").write_text(
-        "import sys\ndef test_nothing(): assert 'pyredis_cluster.local.launcher' not in sys.modules"
-    )
-    assert run(project, "test_plain.py").returncode == 0
+    (project / "test_plain.py").write_text(UNUSED)
+    done = run(project, "test_plain.py", "-k", "nothing")
+    assert done.returncode == 0, done.stdout
