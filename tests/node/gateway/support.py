@@ -72,7 +72,7 @@ class Deployment:
         wait_until(lambda: b"success" in self.far.call("CLUSTER", "GETSLOTMIGRATIONS")[0], "the slot has moved")
 
     def fail_over(self) -> None:
-        self.cluster.failover("a")
+        self.cluster.failover("a", database=0)
 
     def crash(self) -> None:
         self.far.kill()

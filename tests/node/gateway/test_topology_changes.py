@@ -20,7 +20,7 @@ Change = Callable[[Deployment], None]
 
 
 def migrate_key_by_key(gateway: Deployment) -> None:
-    gateway.cluster.move_slot("a", gateway.near)
+    gateway.cluster.move_slot("a", gateway.near, database=0)
 
 
 PLANNED = [Deployment.migrate, migrate_key_by_key, Deployment.fail_over]
@@ -153,7 +153,7 @@ def test_blocked_commands_follow_their_keys(gateway: Deployment, change: Change)
 def test_commands_work_while_a_slot_is_half_migrated(gateway: Deployment) -> None:
     client = gateway.connect("MSET a 1 {a}old 1 b 1")
     recreate = "EVAL \"redis.call('DEL', KEYS[1]) return redis.call('INCR', KEYS[1])\" 1"
-    with gateway.cluster.moving_slot("a", gateway.near):
+    with gateway.cluster.moving_slot("a", gateway.near, database=0):
         assert client.pipeline("INCR a", "INCR {a}old", "INCR {a}new", "MSET {a}x 1 {a}y 1") == [2, 2, 1, "OK"]
         assert client.pipeline("WATCH a", "MULTI", "INCR a", "EXEC")[-1] == [3]
         assert client.pipeline(f"{recreate} a", f"{recreate} {{a}}old") == [1, 1]
@@ -215,7 +215,7 @@ def test_blocked_xread_follows_its_stream_while_the_slot_is_open(gateway: Deploy
     reader = gateway.connect("XADD a 1-1 f v")
     reader.send("XREAD BLOCK 0 STREAMS a $")
     wait_until_blocked(gateway.far)
-    with gateway.cluster.moving_slot("a", gateway.near):
+    with gateway.cluster.moving_slot("a", gateway.near, database=0):
         gateway.connect("XADD a 2-1 f v")
         assert reader.read() == [["a", [["2-1", ["f", "v"]]]]]
 
@@ -247,7 +247,7 @@ def test_migration_does_not_fail_a_library_that_is_being_loaded(gateway: Deploym
 def test_sort_patterns_wait_for_a_half_migrated_slot(gateway: Deployment, moved: str) -> None:
     client = gateway.connect("RPUSH {a}ids 1 2", "MSET {a}name1 one {a}name2 two", "CONFIG SET gateway-retry-ms 20")
     sort = "SORT {a}ids GET {a}name*"
-    with gateway.cluster.moving_slot(moved, gateway.near):
+    with gateway.cluster.moving_slot(moved, gateway.near, database=0):
         assert codes(client.pipeline(sort, "SORT {a}ids")) == ["-TRYAGAIN", ["1", "2"]]
         script = "return redis.call('SORT', KEYS[1], 'GET', '{a}name*')"
         assert "non local key" in client.call(f'EVAL "{script}" 1 {{a}}ids')
