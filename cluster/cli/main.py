@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 import sys
 from types import FrameType
@@ -10,11 +11,13 @@ from typing import IO, Any, NoReturn
 import click
 
 from .._util import interrupts
+from .._util.invocation import PROGRAM
 from .._util.terminal import prepare_streams
 from ..errors import OperatorError
 from .commands.acl import acl
 from .commands.backup import backup, restore
 from .commands.chaos import chaos
+from .commands.completion import COMPLETION_VARIABLE, completion
 from .commands.create import create
 from .commands.functions import functions
 from .commands.inspect import check, status
@@ -24,6 +27,8 @@ from .commands.shell import call, open_command
 from .commands.slots import fix, rebalance, reshard
 from .commands.verify import verify
 from .options import Operator
+
+_MAY_HOLD_PASSWORD = re.compile(r"pass|auth|secret|://.*@|^(--set=)?user=|^setuser$", re.IGNORECASE)
 
 
 class Interrupted(click.ClickException):
@@ -88,6 +93,7 @@ for _command in (
     destroy,
     chaos,
     verify,
+    completion,
 ):
     cli.add_command(_command)
 
@@ -96,7 +102,16 @@ def run() -> None:
     """Run the command line. SIGTERM raises SystemExit, so that commands clean up what they started."""
     prepare_streams()
     signal.signal(signal.SIGTERM, _terminate)
-    cli()
+    _hide_passwords(sys.argv[1:])
+    cli(complete_var=COMPLETION_VARIABLE)
+
+
+def _hide_passwords(arguments: list[str]) -> None:
+    """Remove the arguments from the process list if any may hold a password."""
+    if any(map(_MAY_HOLD_PASSWORD.search, arguments)):
+        from setproctitle import setproctitle
+
+        setproctitle(f"{PROGRAM} {arguments[0] if arguments[0] in cli.commands else ''}")
 
 
 def _terminate(signal_number: int, _frame: FrameType | None) -> NoReturn:

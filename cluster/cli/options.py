@@ -7,8 +7,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import click
+from pyredis_cluster.client.transport.options import parse_url
 from rich.console import Console
 
 from .._util.invocation import format_command
@@ -17,7 +19,7 @@ from ..admin.connections import Access, TlsFiles
 from ..admin.plan import Address
 from ..admin.topology import Topology, read_topology
 from ..errors import LaunchError, OperatorError
-from ..local.launcher import DEFAULT_DIRECTORY, LaunchedCluster, NodeCommand
+from ..local.launcher import DEFAULT_DIRECTORY, LaunchedCluster, NodeCommand, directory_arguments
 from ..local.locate import find_cluster
 
 _READABLE = click.Path(exists=True, dir_okay=False)
@@ -29,6 +31,32 @@ def address_value(text: str) -> Address:
         return Address.parse(f"127.0.0.1:{text}" if text.isdecimal() else text)
     except OperatorError as error:
         raise click.BadParameter(str(error)) from error
+
+
+@dataclass(frozen=True, slots=True)
+class Endpoint:
+    """The node that the command line names, with the login and database if it was given as a URL."""
+
+    address: Address
+    access: Access = field(default_factory=Access)
+    database: int = 0
+
+
+def endpoint_value(text: str) -> Endpoint:
+    """Parse what `address_value` does, or a URL such as `rediss://user:password@host:7000/1?ssl_ca_certs=ca.crt`."""
+    if "://" not in text:
+        return Endpoint(address_value(text))
+    try:
+        parts = urlsplit(text)
+        database = int(parts.path.strip("/") or 0)
+        address, options = parse_url(parts._replace(path="").geturl())
+    except ValueError:
+        # The URL may contain a password, and so may the error.
+        raise click.BadParameter("expected a URL of the form redis[s]://[USER:PASSWORD@]HOST:PORT[/DB]") from None
+    cacert, cert, key = (options.get(f"ssl_{name}") for name in ("ca_certs", "certfile", "keyfile"))
+    files = TlsFiles(cacert, cert, key, options.get("ssl_cert_reqs") == "none") if options.get("ssl") else None
+    access = Access(options.get("username", "default"), options.get("password"), tls=files)
+    return Endpoint(Address(*address), access, database)
 
 
 @dataclass(slots=True)
@@ -47,6 +75,7 @@ class Target:
     access: Access
     directory: Path
     local: LaunchedCluster | None
+    database: int = 0
 
     def running_seeds(self) -> list[Address]:
         """Return the seeds without stopped local nodes, or raise LaunchError if all are stopped."""
@@ -70,10 +99,11 @@ class Target:
 
     @property
     def where(self) -> tuple[object, ...]:
-        """The options that select this cluster in a suggested command. Empty for the default directory."""
-        if self.local is None:
-            return ("--cluster", self.seeds[0])
-        return () if self.directory.absolute() == DEFAULT_DIRECTORY.absolute() else ("--dir", self.directory)
+        """The options that select this cluster in a suggested command. They never include a password."""
+        if self.local is not None:
+            return directory_arguments(self.directory)
+        user = () if self.access.username == "default" else ("--user", self.access.username)
+        return ("--cluster", self.seeds[0], *user, *(self.access.tls.arguments if self.access.tls else ()))
 
     def require_local(self) -> LaunchedCluster:
         """Return the local cluster, or raise LaunchError if the cluster was given by address."""
@@ -149,22 +179,28 @@ def with_target(function: Callable[..., None]) -> Callable[..., None]:
     @functools.wraps(function)
     def command(
         operator: Operator,
-        address: Address | None,
+        endpoint: Endpoint | None,
         directory: Path | None,
         access: Access,
-        node_address: Address | None = None,
+        named: Endpoint | None = None,
         **own: Any,
     ) -> None:
-        target = resolve_target(operator, node_address or address, directory, access)
+        target = resolve_target(operator, named or endpoint, directory, access)
         function(operator, target, **own)
 
-    option = click.option("--cluster", "address", type=address_value, help="Address of any node, instead of --dir.")
+    option = click.option(
+        "--cluster",
+        "endpoint",
+        type=endpoint_value,
+        metavar="ADDRESS",
+        help="HOST:PORT or redis:// URL of any node, instead of --dir.",
+    )
     return option(directory_option(login_options(_pass_operator(command))))
 
 
 def with_named_target(function: Callable[..., None]) -> Callable[..., None]:
     """Like `with_target`, but also accept the node's address as a positional argument."""
-    argument = click.argument("node_address", required=False, type=address_value, metavar="[HOST:PORT]")
+    argument = click.argument("named", required=False, type=endpoint_value, metavar="[HOST:PORT|URL]")
     return argument(with_target(function))
 
 
@@ -182,12 +218,22 @@ def with_local(function: Callable[..., None]) -> Callable[..., None]:
     return directory_option(login_options(_pass_operator(command)))
 
 
-def resolve_target(operator: Operator, address: Address | None, directory: Path | None, access: Access) -> Target:
-    """Return the cluster at `address`, or else the local one. Raise LaunchError if there is none."""
-    if address is not None:
-        return Target([address], access, directory or DEFAULT_DIRECTORY, None)
+def resolve_target(operator: Operator, endpoint: Endpoint | None, directory: Path | None, access: Access) -> Target:
+    """Return the cluster at `endpoint`, or else the local one. Raise LaunchError if there is none."""
+    if endpoint is not None:
+        access = _merge_access(endpoint.access, access)
+        return Target([endpoint.address], access, directory or DEFAULT_DIRECTORY, None, endpoint.database)
     local = find_cluster(directory, (), operator.node_command)
     return Target(local.addresses, local_access(local, access), local.directory, local)
+
+
+def _merge_access(of_url: Access, of_options: Access) -> Access:
+    """Return the URL's login and TLS files, and take what it lacks from the options and the environment."""
+    return Access(
+        of_options.username if of_url.username == "default" else of_url.username,
+        of_url.password or of_options.password,
+        tls=of_url.tls if of_options.tls in (None, TlsFiles()) and of_url.tls else of_options.tls,
+    )
 
 
 def local_access(local: LaunchedCluster, access: Access) -> Access:

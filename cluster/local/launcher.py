@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -72,6 +73,7 @@ RESERVED_DIRECTIVES = frozenset(
         "cluster-config-file",
         "cluster-secret-file",
         "cluster-witness",
+        "gateway-port",
     }
 )
 
@@ -93,6 +95,11 @@ class LaunchedNode:
 
     port: int
     process: ProcessHandle | None = None
+    chosen_gateway_port: int | None = None
+
+    @property
+    def gateway_port(self) -> int:
+        return self.chosen_gateway_port or self.port + GATEWAY_PORT_OFFSET
 
     @property
     def alive(self) -> bool:
@@ -133,9 +140,8 @@ class LaunchedCluster:
                 tls=description.get("tls", False),
             )
         except FileNotFoundError:
-            raise LaunchError(
-                f"there is no cluster in {directory}. Run `{format_command('create')}` to create one."
-            ) from None
+            command_line = format_command("create", *directory_arguments(directory))
+            raise LaunchError(f"there is no cluster in {directory}. Run `{command_line}` to create one.") from None
         except (ValueError, KeyError, TypeError) as error:
             raise LaunchError(f"{path} is not a valid cluster description: {error!r}") from error
 
@@ -198,15 +204,15 @@ class LaunchedCluster:
             f"no port between {highest + 1} and {highest + PORTS_TRIED_MAX} is free. Choose one with --port."
         )
 
-    def add_node(self, port: int, *, witness: bool = False) -> LaunchedNode:
+    def add_node(self, port: int, *, witness: bool = False, gateway_port: int | None = None) -> LaunchedNode:
         """Create the directory and config of a new node, without starting it."""
         directory = self.node_directory(port)
         try:
             directory.mkdir(parents=True)
         except FileExistsError:
             raise LaunchError(f"{directory} already exists. Remove it, or choose another port or --dir.") from None
-        write_atomically(directory / CONFIG_NAME, self._config_text(port, witness=witness), 0o600)
-        node = LaunchedNode(port)
+        node = LaunchedNode(port, chosen_gateway_port=gateway_port)
+        write_atomically(directory / CONFIG_NAME, self._config_text(node, witness=witness), 0o600)
         self.nodes.append(node)
         return node
 
@@ -218,9 +224,10 @@ class LaunchedCluster:
 
     @property
     def gateway_url(self) -> str:
-        """The URL for standalone clients: database 1 through the first node's gateway."""
+        """The URL for standalone clients: database 1 through the first node's gateway. It omits the password."""
         scheme = "rediss" if self.tls else "redis"
-        return f"{scheme}://{self.host}:{self.nodes[0].port + GATEWAY_PORT_OFFSET}/1"
+        login = "" if self.password is None else ":PASSWORD@"
+        return f"{scheme}://{login}{Address(self.host, self.nodes[0].gateway_port)}/1"
 
     def lay_out(self, shards: Sequence[ShardLayout]) -> None:
         """Write each new node's nodes.conf, so that they start as a complete cluster without MEET or ADDSLOTS.
@@ -243,7 +250,8 @@ class LaunchedCluster:
             path = self.node_directory(address.port) / NODES_FILE_NAME
             path.write_text(initial_text(records.values(), node_id))
 
-    def _config_text(self, port: int, *, witness: bool) -> str:
+    def _config_text(self, node: LaunchedNode, *, witness: bool) -> str:
+        port = node.port
         directives = [
             *([("port", "0"), ("tls-port", str(port))] if self.tls else [("port", str(port))]),
             *(tls_directives(self.directory / TLS_NAME) if self.tls else []),
@@ -259,7 +267,7 @@ class LaunchedCluster:
                 ("cluster-secret-file", quote_argument(str(self.directory / SECRET_NAME))),
                 ("cluster-databases", str(DATABASES)),
                 ("cluster-unsharded-databases", f"1-{DATABASES - 1}"),
-                ("gateway-port", str(port + GATEWAY_PORT_OFFSET)),
+                ("gateway-port", str(node.gateway_port)),
             ]
         given = {name for name, _ in self.settings}
         if "repl-diskless-sync-delay" not in given:
@@ -278,7 +286,7 @@ class LaunchedCluster:
         """
         starting = list(nodes)
         for node in starting:
-            require_free_ports(self.bind, node.port)
+            require_free_ports(self.bind, node.port, node.gateway_port)
         try:
             with self._spawner() as spawn:
                 for node in starting:
@@ -384,6 +392,7 @@ def prepare(
     standalone: bool = False,
     tls: bool = False,
     certificates: Path | None = None,
+    first_gateway_port: int | None = None,
 ) -> LaunchedCluster:
     """Create the files of a new cluster, without starting it.
 
@@ -393,12 +402,12 @@ def prepare(
     Raises:
         LaunchError: If the directory already holds a cluster, a port is in use or a setting is reserved.
     """
-    if (directory / DESCRIPTION_NAME).exists():
-        raise _already_exists_error(directory)
+    require_no_cluster(directory)
     for name, value in settings:
         check_setting(name, value)
+    gateway_ports = {ports[0]: first_gateway_port}
     for port in ports:
-        require_free_ports(bind, port)
+        require_free_ports(bind, port, gateway_ports.get(port))
     cluster = LaunchedCluster(
         directory.absolute(), bind, list(settings), command=command, standalone=standalone, tls=tls
     )
@@ -417,7 +426,7 @@ def prepare(
         elif tls:
             make_certificates(cluster.directory / TLS_NAME, cluster.host)
         for index, port in enumerate(ports):
-            cluster.add_node(port, witness=index >= len(ports) - witnesses)
+            cluster.add_node(port, witness=index >= len(ports) - witnesses, gateway_port=gateway_ports.get(port))
         cluster.save()
     except OSError as error:
         cluster.destroy()
@@ -428,11 +437,26 @@ def prepare(
     return cluster
 
 
+def require_no_cluster(directory: Path) -> None:
+    """Raise LaunchError if a directory already holds a cluster."""
+    if (directory / DESCRIPTION_NAME).exists():
+        raise _already_exists_error(directory)
+
+
 def _already_exists_error(directory: Path) -> LaunchError:
+    where = directory_arguments(directory)
+    unused = next(path for number in count(2) if not (path := Path(f"{directory.absolute()}-{number}")).exists())
     return LaunchError(
-        f"{directory} already holds a cluster. Use `start` to start it, `destroy` to delete it, "
-        "or --dir to choose another directory."
+        f"{directory} already holds a cluster.\n"
+        f"To start its stopped nodes: `{format_command('start', *where)}`\n"
+        f"To delete it: `{format_command('destroy', *where)}`\n"
+        f"To create another one: `{format_command('create', '--dir', unused, '--port', 0)}`"
     )
+
+
+def directory_arguments(directory: Path) -> tuple[object, ...]:
+    """Return the options that select a directory in a suggested command. The default one needs none."""
+    return () if directory.absolute() == DEFAULT_DIRECTORY.absolute() else ("--dir", directory)
 
 
 def make_certificates(directory: Path, host: str) -> None:
@@ -501,6 +525,7 @@ def _node_to_json(node: LaunchedNode) -> dict[str, Any]:
     handle = node.process
     return {
         "port": node.port,
+        "gateway_port": node.chosen_gateway_port,
         "pid": handle.pid if handle else None,
         "start_ticks": handle.start_ticks if handle else None,
     }
@@ -508,6 +533,5 @@ def _node_to_json(node: LaunchedNode) -> dict[str, Any]:
 
 def _node_from_json(description: dict[str, Any]) -> LaunchedNode:
     pid = description["pid"]
-    return LaunchedNode(
-        int(description["port"]), ProcessHandle(int(pid), int(description["start_ticks"])) if pid else None
-    )
+    process = ProcessHandle(int(pid), int(description["start_ticks"])) if pid else None
+    return LaunchedNode(int(description["port"]), process, description.get("gateway_port"))

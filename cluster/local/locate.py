@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import socket
 from collections.abc import Sequence
 from pathlib import Path
@@ -87,5 +88,5 @@ def _has_ports(cluster: LaunchedCluster, ports: Sequence[int]) -> bool:
 def _suggest_others(clusters: Sequence[LaunchedCluster]) -> str:
     if not clusters:
         return ", or pass the HOST:PORT of a running node"
-    shown = " or ".join(f"--dir {cluster.directory}" for cluster in clusters[:_NAMED_MAX])
+    shown = " or ".join(f"--dir {shlex.quote(str(cluster.directory))}" for cluster in clusters[:_NAMED_MAX])
     return f", or select an existing one with {shown}" + (" ..." if len(clusters) > _NAMED_MAX else "")

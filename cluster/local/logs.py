@@ -6,7 +6,8 @@ import heapq
 import os
 import re
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -74,10 +75,19 @@ class Logs:
         """Yield all existing lines by time, keeping each node's lines in order."""
         return heapq.merge(*(log.entries(float("inf")) for log in self._logs), key=lambda entry: entry.at)
 
-    def follow(self) -> Iterator[Entry]:
-        """Yield new lines forever. The lines of each poll are sorted by time."""
+    def skip_existing(self) -> None:
+        """Make `follow` start at the end of each log."""
+        for log in self._logs:
+            with suppress(FileNotFoundError):
+                log.offset = log.path.stat().st_size
+
+    def follow(self, is_running: Callable[[], bool] = lambda: True) -> Iterator[Entry]:
+        """Yield new lines until there are none and `is_running` returns False. Each poll is sorted by time."""
         while True:
+            is_last_poll = not is_running()
             entries = [entry for log in self._logs for entry in log.entries(_POLL_BYTES_MAX)]
             yield from sorted(entries, key=lambda entry: entry.at)
             if not entries:
+                if is_last_poll:
+                    return
                 time.sleep(POLL_S)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 import random
 import socket
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from types import TracebackType
@@ -30,11 +30,11 @@ _WILDCARD_HOSTS = {"0.0.0.0": "127.0.0.1", "*": "127.0.0.1", "::": "::1"}
 
 
 class PortTaken(LaunchError):
-    """A port is in use or claimed. `port` is the node's client port, even if its bus or gateway port conflicts."""
+    """A node's client, gateway or bus port is in use or claimed. `number` is that port."""
 
-    def __init__(self, message: str, port: int) -> None:
+    def __init__(self, message: str, number: int) -> None:
         super().__init__(message)
-        self.port = port
+        self.number = number
 
 
 def reachable_host(bind: str) -> str:
@@ -43,7 +43,12 @@ def reachable_host(bind: str) -> str:
     return _WILDCARD_HOSTS.get(first, first)
 
 
-def require_free_ports(bind: str, port: int) -> None:
+def used_ports(ports: Iterable[int]) -> set[int]:
+    """Return the client, default gateway and bus ports of the nodes on `ports`."""
+    return {port + offset for port in ports for offset in (0, GATEWAY_PORT_OFFSET, BUS_PORT_OFFSET)}
+
+
+def require_free_ports(bind: str, port: int, gateway_port: int | None = None) -> None:
     """Raise LaunchError unless a node's client, gateway and bus ports can all be bound."""
     if not 0 < port <= PORT_MAX:
         raise LaunchError(
@@ -54,7 +59,7 @@ def require_free_ports(bind: str, port: int) -> None:
         optional, host = host.startswith("-"), {"*": "0.0.0.0"}.get(host, host).lstrip("-")
         for number, kind, use in (
             (port, socket.SOCK_STREAM, "port"),
-            (port + GATEWAY_PORT_OFFSET, socket.SOCK_STREAM, "gateway port"),
+            (gateway_port or port + GATEWAY_PORT_OFFSET, socket.SOCK_STREAM, "gateway port"),
             (port + BUS_PORT_OFFSET, socket.SOCK_STREAM, "cluster bus port"),
             (port + BUS_PORT_OFFSET, socket.SOCK_DGRAM, "cluster bus port"),
         ):
@@ -69,7 +74,7 @@ def require_free_ports(bind: str, port: int) -> None:
                     if optional and error.errno == errno.EADDRNOTAVAIL:
                         continue
                     text = f"cannot use {use} {number} on {host}: {error.strerror}"
-                    raise (PortTaken(text, port) if error.errno == errno.EADDRINUSE else LaunchError(text)) from error
+                    raise (PortTaken(text, number) if error.errno == errno.EADDRINUSE else LaunchError(text)) from error
 
 
 class PortClaims:
@@ -82,22 +87,23 @@ class PortClaims:
         self._bind = bind
         self._held = ExitStack()
 
-    def claim(self, ports: Sequence[int]) -> None:
+    def claim(self, ports: Sequence[int], first_gateway_port: int | None = None) -> None:
         """Claim all of the ports, or none of them and raise LaunchError."""
         with ExitStack() as claimed:
             for port in ports:
+                gateway_port = (port == ports[0] and first_gateway_port) or port + GATEWAY_PORT_OFFSET
                 # One node's bus port could be another node's client port.
-                for number in (port, port + GATEWAY_PORT_OFFSET, port + BUS_PORT_OFFSET):
+                for number in (port, gateway_port, port + BUS_PORT_OFFSET):
                     mark = claimed.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
                     try:
                         mark.bind(f"\0pyredis-cluster/port/{number}")
                     except OSError as error:
                         text = f"another `pyredis-cluster` is starting a node on port {number}"
-                        raise PortTaken(text, port) from error
-                require_free_ports(self._bind, port)
+                        raise PortTaken(text, number) from error
+                require_free_ports(self._bind, port, gateway_port)
             self._held.push(claimed.pop_all())
 
-    def choose(self, count: int) -> range:
+    def choose(self, count: int, first_gateway_port: int | None = None) -> range:
         """Claim and return `count` consecutive free ports, or raise LaunchError.
 
         They are below the ephemeral range if possible, so that no outgoing connection takes the port of a stopped node.
@@ -109,9 +115,13 @@ class PortClaims:
         for _ in range(_CHOICES_MAX):
             first = random.randint(_CHOSEN_PORT_MIN, last)
             ports = range(first, first + count)
+            if first_gateway_port in used_ports(ports):
+                continue
             try:
-                self.claim(ports)
-            except PortTaken:
+                self.claim(ports, first_gateway_port)
+            except PortTaken as error:
+                if error.number == first_gateway_port:
+                    raise
                 continue
             return ports
         raise LaunchError(f"could not find {count} consecutive free ports. Choose them with --port.")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Sequence
+from contextlib import nullcontext
 from pathlib import Path
 
 import click
@@ -17,15 +18,25 @@ from ...admin.connections import Access, TlsFiles
 from ...admin.durability import DURABILITIES, MIN_REPLICAS, Durability, durability_settings
 from ...admin.plan import Address, ShardLayout, plan_layout
 from ...diagnostics.render import render_layout
+from ...errors import LaunchError
 from ...local import registry
-from ...local.launcher import DEFAULT_DIRECTORY, NODES_MAX, LaunchedCluster, prepare
+from ...local.launcher import (
+    DEFAULT_DIRECTORY,
+    NODES_MAX,
+    LaunchedCluster,
+    directory_arguments,
+    prepare,
+    quote_argument,
+    require_no_cluster,
+)
 from ...local.locate import local_clusters
-from ...local.ports import PortClaims, PortTaken
+from ...local.ports import BUS_PORT_OFFSET, GATEWAY_PORT_OFFSET, PortClaims, PortTaken, used_ports
+from ..foreground import attached, foreground_option
 from ..options import Operator, address_value, directory_option, local_access, login_options
 
 # With fewer voters, losing one leaves no majority to elect a replica.
 FAILOVER_VOTERS_MIN = 3
-_LOCAL_ONLY = ("nodes", "witnesses", "port", "bind", "directory", "settings")
+_LOCAL_ONLY = ("nodes", "witnesses", "port", "gateway_port", "bind", "directory", "settings", "foreground")
 
 
 def setting_value(text: str) -> tuple[str, str]:
@@ -56,12 +67,19 @@ durability_option = click.option(
 @durability_option
 @click.option("--witnesses", type=click.IntRange(0, NODES_MAX), default=0, help="Extra voting nodes without data.")
 @click.option("--port", type=int, default=7000, show_default=True, help="First port, or 0 to find free ports.")
+@click.option(
+    "--gateway-port",
+    type=click.IntRange(1, 65_535),
+    show_default="its port + 500",
+    help="Port of the first node's gateway, for clients without cluster support.",
+)
 @click.option("--bind", default="127.0.0.1", show_default=True, help="Addresses to listen on.")
 @directory_option
 @click.option(
     "--set", "settings", metavar="NAME=VALUE", multiple=True, type=setting_value, help="Config directive for all nodes."
 )
 @click.option("--wait", "wait_s", type=click.FloatRange(0), help="Seconds to wait for the given nodes to respond.")
+@foreground_option
 @login_options
 @click.pass_context
 def create(
@@ -72,16 +90,19 @@ def create(
     durability: Durability,
     witnesses: int,
     port: int,
+    gateway_port: int | None,
     bind: str,
     directory: Path | None,
     settings: tuple[tuple[str, str], ...],
     wait_s: float | None,
+    foreground: bool,
     access: Access,
 ) -> None:
     """Create a cluster of new local nodes, or of the running nodes at HOST:PORT.
 
     With HOST:PORT, it is safe to run again: it finishes a partly created cluster and leaves a complete one unchanged.
-    With --tls, new nodes accept only TLS, and a CA and certificates are generated for them.
+    With --tls, new nodes accept only TLS, and a CA and certificates are generated for them. With --password, they
+    require that password.
     """
     operator = ctx.ensure_object(Operator)
     if addresses:
@@ -99,13 +120,17 @@ def create(
     replicas = _replicas_or_default(replicas, nodes)
     directives = [*durability_settings(durability, replicas).items()]
     directives = [*(each for each in directives if each[0] not in dict(settings)), *settings]
+    directives += _password_directives(access, dict(settings))
+    place = directory or DEFAULT_DIRECTORY
+    require_no_cluster(place)
     # Validate the layout before starting anything.
     plan_layout([Address("127.0.0.1", number) for number in range(1, nodes + 1)], replicas)
     with PortClaims(bind) as claims:
-        ports = _claim_ports(claims, port, nodes + witnesses)
+        ports = _claim_ports(claims, port, nodes + witnesses, gateway_port)
         tls = access.tls is not None
-        place = directory or DEFAULT_DIRECTORY
-        cluster = prepare(place, ports, bind, directives, operator.node_command, witnesses, tls=tls)
+        cluster = prepare(
+            place, ports, bind, directives, operator.node_command, witnesses, tls=tls, first_gateway_port=gateway_port
+        )
         registry.register(cluster.directory)
         try:
             access = local_access(cluster, access)
@@ -118,24 +143,47 @@ def create(
             with interrupts.ignored():
                 cluster.destroy()
             raise
-    _report_local(operator, cluster, CreateResult(shards, members))
+    with attached(cluster) if foreground else nullcontext():
+        _report_local(operator, cluster, CreateResult(shards, members))
+
+
+def _password_directives(access: Access, settings: dict[str, str]) -> list[tuple[str, str]]:
+    """Return the directive that makes --password the password of new nodes, unless --set defines the login."""
+    if access.username != "default":
+        if settings.keys() & {"user", "aclfile"}:
+            return []
+        raise click.UsageError(f"new nodes have no user '{access.username}'. Omit --user, and add it with `acl apply`.")
+    if not access.password or "requirepass" in settings:
+        return []
+    return [("requirepass", quote_argument(access.password))]
 
 
 def _replicas_or_default(replicas: int | None, nodes: int) -> int:
     return min(1, nodes - 1) if replicas is None else replicas
 
 
-def _claim_ports(claims: PortClaims, first: int, count: int) -> range:
-    if first == 0:
-        return claims.choose(count)
+def _claim_ports(claims: PortClaims, first: int, count: int, gateway_port: int | None) -> range:
     ports = range(first, first + count)
+    if first and gateway_port in used_ports(ports) - {first + GATEWAY_PORT_OFFSET}:
+        raise click.UsageError(f"--gateway-port cannot be {gateway_port}, because the nodes use that port themselves")
     try:
-        claims.claim(ports)
+        if first == 0:
+            return claims.choose(count, gateway_port)
+        claims.claim(ports, gateway_port)
     except PortTaken as error:
-        owners = [cluster for cluster in local_clusters() if any(node.port == error.port for node in cluster.nodes)]
+        owners = [cluster for cluster in local_clusters() if _is_listening(cluster, error.number)]
         whose = f", by the cluster in {owners[0].directory}" if owners else ""
-        raise PortTaken(f"{error}{whose}. Use `--port 0` to find free ports.", error.port) from error
+        remedy = (
+            "Choose another --gateway-port" if error.number == gateway_port else "Use `--port 0` to find free ports"
+        )
+        raise LaunchError(f"{error}{whose}. {remedy}.") from error
     return ports
+
+
+def _is_listening(cluster: LaunchedCluster, number: int) -> bool:
+    return any(
+        number in (node.port, node.gateway_port, node.port + BUS_PORT_OFFSET) for node in cluster.nodes if node.alive
+    )
 
 
 def _report_joined(operator: Operator, created: CreateResult) -> None:
@@ -193,7 +241,7 @@ def _report_local(operator: Operator, cluster: LaunchedCluster, created: CreateR
     assert created.shards is not None, "new nodes always get a layout"
     console = operator.console
     console.print(render_layout(created.shards))
-    _warn_of_no_majority(operator, created, "Use `--witnesses 1` to add a voter without data.")
+    _warn_of_no_majority(operator, created, "Create the cluster with `--witnesses 1` to get a voter without data.")
     _explain_durability(operator, created)
     shown = DEFAULT_DIRECTORY if cluster.directory == DEFAULT_DIRECTORY.absolute() else cluster.directory
     count = len(cluster.nodes)
@@ -206,13 +254,14 @@ def _report_local(operator: Operator, cluster: LaunchedCluster, created: CreateR
         console.print("\nTo connect with redis-py (pyredis_cluster.ClusterClient takes the same arguments):\n")
         where = f'host="{created.shards[0].primary.host}", port={created.shards[0].primary.port}, ssl=True'
         named = {"ssl_ca_certs": files.cacert, "ssl_certfile": files.cert, "ssl_keyfile": files.key}
+        named |= {} if cluster.password is None else {"password": "PASSWORD"}
         given = "".join(f', {name}="{path}"' for name, path in named.items())
         console.print(f"  RedisCluster({where}{given})", style="bold", soft_wrap=True, highlight=False)
 
 
 def _next_steps(cluster: LaunchedCluster, shards: Sequence[ShardLayout]) -> str:
     """Return suggested commands that can be pasted into the current shell."""
-    where = () if cluster.directory == DEFAULT_DIRECTORY.absolute() else ("--dir", cluster.directory)
+    where = directory_arguments(cluster.directory)
     first = shards[0].primary
     lines = [format_command("call", *where, "set", "greeting", "hello"), format_command("open", *where)]
     if shutil.which("redis-cli"):

@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 import signal
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
+from contextlib import nullcontext
 
 import click
 from pyredis_cluster.gossip.model.slots import slot_ranges
@@ -16,13 +17,13 @@ from ..._util.invocation import format_command
 from ..._util.terminal import counted
 from ...admin.connections import Access
 from ...admin.topology import read_topology
-from ...diagnostics.render import shard_color
 from ...errors import LaunchError
 from ...local import processes
 from ...local.launcher import LaunchedCluster, LaunchedNode
 from ...local.locate import local_clusters, port_of
-from ...local.logs import Entry, Logs
+from ...local.logs import Logs
 from ...local.rolling_restart import rolling_restart
+from ..foreground import attached, foreground_option, show_log
 from ..options import Operator, confirm, with_local
 
 # The number of existing lines that `logs --follow` starts with.
@@ -39,7 +40,9 @@ def list_command(operator: Operator, as_json: bool) -> None:
         click.echo(json.dumps([_to_json(cluster) for cluster in clusters], indent=2))
         return
     if not clusters:
-        operator.console.print(f"There are no local clusters. Run `{format_command('create')}` to create one.")
+        operator.console.print(
+            f"There are no local clusters. Run `{format_command('create')}` to create one.", soft_wrap=True
+        )
         return
     table = Table(box=None, pad_edge=False, header_style="dim")
     for name in ("directory", "ports", "nodes"):
@@ -79,29 +82,29 @@ def logs(
     NODE is a port, HOST:PORT or node ID. The default is all nodes.
     """
     paths = {node.port: cluster.log_path(node.port) for node in _select(cluster, nodes, access)}
-    colors = {port: shard_color(index) for index, port in enumerate(paths)}
-
-    def show(entries: Iterable[Entry]) -> None:
-        for entry in entries:
-            click.echo(f"{click.style(f'{entry.port} |', fg=colors[entry.port])} {entry.text}")
-
     if lines is None and following:
         lines = FOLLOWED_LINES
     source = Logs(paths)
     written = source.read_existing()
-    show(written if lines is None else deque(written, lines))
+    show_log(written if lines is None else deque(written, lines), [*paths])
     if following:
-        show(source.follow())
+        show_log(source.follow(), [*paths])
 
 
 @click.command()
 @click.argument("nodes", nargs=-1, metavar="[NODE]...")
+@foreground_option
 @with_local
-def start(operator: Operator, cluster: LaunchedCluster, access: Access, nodes: tuple[str, ...]) -> None:
+def start(
+    operator: Operator, cluster: LaunchedCluster, access: Access, nodes: tuple[str, ...], foreground: bool
+) -> None:
     """Start the stopped nodes of a local cluster."""
+    if foreground and nodes:
+        raise click.UsageError("--foreground runs all nodes and takes no NODE arguments")
     stopped = [node for node in _select(cluster, nodes, access) if not node.alive]
-    _start(operator, cluster, stopped, access)
-    operator.console.print(f"{counted(len(stopped), 'node')} started, {_format_running(cluster)}")
+    with attached(cluster) if foreground else nullcontext():
+        _start(operator, cluster, stopped, access)
+        operator.console.print(f"{counted(len(stopped), 'node')} started, {_format_running(cluster)}")
 
 
 def _start(operator: Operator, cluster: LaunchedCluster, nodes: Sequence[LaunchedNode], access: Access) -> None:

@@ -48,7 +48,7 @@ def add_node_command(
         operator.console.print(f"{member.address} ({member.node_id[:8]}) joined the cluster as {role}")
         if member.is_primary:
             command = format_command("rebalance", "--use-empty-primaries", *target.where)
-            operator.console.print(f"Run `{command}` to give it slots.")
+            operator.console.print(f"Run `{command}` to give it slots.", soft_wrap=True)
 
 
 def _start_and_join(
@@ -140,4 +140,6 @@ def failover(operator: Operator, target: Target, name: str, mode: str | None, al
             f"{promoted.address} ({promoted.node_id[:8]}) is now the primary of {promoted.myself.slot_count} slots"
         )
         if promoted.sync_state == "halted":
-            operator.console.print(f"It cannot serve them yet. Run `{format_command('check', *target.where)}`.")
+            operator.console.print(
+                f"It cannot serve them yet. Run `{format_command('check', *target.where)}`.", soft_wrap=True
+            )

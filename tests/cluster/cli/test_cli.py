@@ -51,7 +51,7 @@ def free_ports(count: int) -> int:
 def test_without_a_cluster_the_message_says_how_to_make_one(tmp_path: Path) -> None:
     result = run("status", "--dir", tmp_path)
     assert result.exit_code == 1
-    assert f"there is no cluster in {tmp_path}. Run `pyredis-cluster create` to create one" in result.output
+    assert f"there is no cluster in {tmp_path}. Run `pyredis-cluster create --dir {tmp_path}`" in result.output
 
 
 @pytest.mark.parametrize(
@@ -61,6 +61,10 @@ def test_without_a_cluster_the_message_says_how_to_make_one(tmp_path: Path) -> N
         (("create", "127.0.0.1:7000", "--nodes", "3"), "cannot be combined with HOST:PORT"),
         (("create", "--wait", "3"), "--wait requires the HOST:PORT"),
         (("create", "--set", "appendonly"), "'appendonly' is not of the form NAME=VALUE"),
+        (("create", "--user", "app"), "new nodes have no user 'app'"),
+        (("create", "--gateway-port", "7501"), "the nodes use that port themselves"),
+        (("create", "127.0.0.1:7000", "--foreground"), "cannot be combined with HOST:PORT"),
+        (("status", "--cluster", "http://127.0.0.1:7000"), "expected a URL of the form redis[s]://"),
         (("create", "--nodes", "0"), "0 is not in the range"),
         (("status", "--watch", "--json", "--cluster", "7000"), "cannot be combined"),
         (("reshard", "--slots", "5"), "Missing option '--to'"),

@@ -6,9 +6,13 @@ import os
 import signal
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
+import psutil
 import pytest
+import redis
 from pyredis_cluster._util.invocation import format_command
 from pyredis_cluster.local.launcher import IGNORE_NAME, LaunchedCluster
 
@@ -116,3 +120,51 @@ def test_suggested_commands_can_be_pasted(
     monkeypatch.setenv("PATH", str(on_path.parent))
     monkeypatch.setattr(sys, "argv", [started_as.format(home=tmp_path)])
     assert format_command("open", "--dir", "a b") == f"{typed} open --dir 'a b'"
+
+
+@contextmanager
+def foreground(*args: object, cwd: Path) -> Iterator[tuple[subprocess.Popen[bytes], Path]]:
+    """Run a command with --foreground, and yield it and the file with its output once its node has started."""
+    output = cwd / "output"
+    command = [*PROGRAM, *map(str, args), "--foreground"]
+    with output.open("w") as file, subprocess.Popen(command, cwd=cwd, stdout=file, stderr=file) as program:
+        try:
+            wait_until(lambda: "started" in output.read_text().lower(), "the node has started", TIMEOUT_S)
+            yield program, output
+        finally:
+            program.terminate()
+
+
+def test_foreground_shows_logs_hides_the_password_and_stops_the_nodes(tmp_path: Path) -> None:
+    with foreground("create", "--port", 0, "--nodes", 1, "--password", "hunter2", cwd=tmp_path) as (program, output):
+        assert "hunter2" not in str(psutil.Process(program.pid).cmdline())
+        (node,) = LaunchedCluster.load(tmp_path / ".pyredis-cluster").nodes
+        with redis.Redis(port=node.port, password="hunter2") as client:
+            client.set("greeting", "hello")
+            wait_until(lambda: client.save() and f"{node.port} | " in output.read_text(), "the log is shown")
+        program.send_signal(signal.SIGINT)
+        assert (program.wait(TIMEOUT_S), node.alive) == (0, False)
+        assert "start --foreground`" in output.read_text()
+    with foreground("start", cwd=tmp_path) as (program, _):
+        with redis.Redis(port=node.port, password="hunter2") as client:
+            assert client.get("greeting") == b"hello"
+        program.terminate()
+        assert program.wait(TIMEOUT_S) == 0
+    with foreground("start", cwd=tmp_path) as (program, output):
+        assert "1 node started" in output.read_text(), "SIGTERM had stopped it"
+        LaunchedCluster.load(tmp_path / ".pyredis-cluster").destroy()
+        assert program.wait(TIMEOUT_S) == 1
+        assert "all nodes have exited" in output.read_text()
+
+
+def test_bash_completes_commands_and_options() -> None:
+    script = """
+        eval "$(pyredis-cluster completion bash)"
+        try() { COMP_WORDS=("$@"); COMP_CWORD=$(($# - 1)); COMPREPLY=(); $handler "$1"; echo "${COMPREPLY[@]}"; }
+        handler=$(complete -p pyredis-cluster | sed 's/.*-F \\([^ ]*\\).*/\\1/')
+        try pyredis-cluster reb
+        try pyredis-cluster create --fore
+    """
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    output = subprocess.check_output(["bash", "-c", script], env={**os.environ, "PATH": path}, timeout=TIMEOUT_S)
+    assert output.split() == [b"rebalance", b"--foreground"]

@@ -19,7 +19,7 @@ def test_a_taken_port_or_bus_port_is_named(offset: int) -> None:
     text = f"port {port + offset} on 127.0.0.1: Address already"
     with socket.create_server((HOST, port + offset)), pytest.raises(PortTaken, match=text) as caught:
         require_free_ports(HOST, port)
-    assert caught.value.port == port
+    assert caught.value.number == port + offset
 
 
 @pytest.mark.parametrize("port", [0, PORT_MAX + 1, 70_000])
