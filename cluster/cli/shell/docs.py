@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass
 
+from ...errors import OperatorError
 from .replies import NULL, Reply
 from .session import Session
 
@@ -40,7 +42,9 @@ class SyntaxPart:
 
 def read_docs(session: Session) -> dict[str, CommandDoc]:
     """Return the server's commands by name, or an empty dict if it lacks COMMAND DOCS."""
-    reply = session.run([b"COMMAND", b"DOCS"])
+    with suppress(OperatorError):
+        session.connect()  # to find a node that is running
+    reply = session.ask(session.address, [b"COMMAND", b"DOCS"])
     found: dict[str, CommandDoc] = {}
     for name, entry in _fields(reply).items():
         fields = _fields(entry)

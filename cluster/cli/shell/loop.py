@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 import click
 from pyredis_cluster.node.resp.quoting import split_args
 
 from ...admin.plan import Address
 from ...errors import NodeRefused, NodeUnreachable
-from .docs import CommandDoc
+from .docs import CommandDoc, read_docs
 from .replies import Reply, format_reply, is_text_command, raw_reply
 from .session import STREAMING, Session
 
@@ -38,11 +38,17 @@ def redirected(slot: int, address: Address) -> None:
 class Shell:
     """Runs command lines in one session. `failures` counts error replies and connection failures."""
 
-    def __init__(self, session: Session, *, formatted: bool, docs: Mapping[str, CommandDoc]) -> None:
+    def __init__(self, session: Session, *, formatted: bool) -> None:
         self._session = session
         self._for_people = formatted
-        self._docs = docs
+        self._docs: dict[str, CommandDoc] = {}
         self.failures = 0
+
+    @property
+    def docs(self) -> dict[str, CommandDoc]:
+        """The server's commands by name. They are read on first use, and again if that failed, as before AUTH."""
+        self._docs = self._docs or read_docs(self._session)
+        return self._docs
 
     @property
     def prompt(self) -> str:
@@ -123,12 +129,12 @@ class Shell:
         """Print help for a command, for all subcommands of a container, or for an @group."""
         if not topic:
             click.echo(_HELP)
-            groups = sorted({doc.group for doc in self._docs.values()})
-            click.echo(f"Groups: {', '.join(f'@{group}' for group in groups)}")
+            groups = ", ".join(sorted({f"@{doc.group}" for doc in self.docs.values()}))
+            click.echo(f"Groups: {groups or 'unknown, because the server did not answer COMMAND DOCS'}")
             return
         found = [
             doc
-            for name, doc in self._docs.items()
+            for name, doc in self.docs.items()
             if topic in (name, f"@{doc.group.upper()}") or name.startswith(f"{topic} ")
         ]
         if not found:

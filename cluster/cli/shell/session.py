@@ -1,7 +1,7 @@
 """A connection that follows redirects between nodes, as `redis-cli -c` does.
 
 The user, RESP version and database are restored on each new node. A command is resent only if it certainly did not
-run.
+run. Commands such as KEYS and FLUSHALL cover all shards.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import select
 import socket
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from itertools import islice
 
 from pyredis_cluster.client.protocol.errors import ClientError
@@ -20,7 +21,9 @@ from pyredis_cluster.client.transport.socket_stream import configure_socket
 
 from ...admin.connections import Access
 from ...admin.plan import Address
-from ...errors import NodeRefused, NodeUnreachable
+from ...admin.topology import parse_cluster_nodes
+from ...errors import NodeRefused, NodeUnreachable, OperatorError
+from .cluster_wide import find_primaries, is_cluster_wide, run_cluster_wide
 from .replies import Reply, ReplyError, read_reply
 
 REDIRECTS_MAX = 16
@@ -28,13 +31,15 @@ CONNECT_TIMEOUT_MS = 3_000.0
 # Commands that start a stream of messages. In RESP3, subscription commands are answered with pushes.
 STREAMING = frozenset({b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE", b"MONITOR"})
 _ANSWERED_BY_PUSH = STREAMING | {b"UNSUBSCRIBE", b"PUNSUBSCRIBE", b"SUNSUBSCRIBE"}
+# How a standalone server or a gateway rejects CLUSTER NODES.
+_NOT_A_CLUSTER = ("cluster support disabled", "unknown command")
 
 
 class Session:
     """A shell's connection to the cluster. It connects on first use, to the first seed that responds.
 
-    `on_redirect` and `on_push` are called for each redirect and push message. With `follow=False`, a redirect is
-    returned like any other reply.
+    `on_redirect` and `on_push` are called for each redirect and push message. With `follow=False`, every command
+    runs on the first seed alone, and a redirect is returned like any other reply.
     """
 
     def __init__(
@@ -42,13 +47,14 @@ class Session:
         seeds: Sequence[Address],
         access: Access,
         *,
+        database: int = 0,
         resp: int = 2,
         follow: bool = True,
         on_redirect: Callable[[int, Address], None] = lambda _slot, _address: None,
         on_push: Callable[[Reply], None] = lambda _reply: None,
     ) -> None:
         self._known = list(seeds)
-        self._username, self._password = access.username, access.password
+        self._access = access
         self._tls = access.context
         self._resp = resp
         self._follow = follow
@@ -56,7 +62,7 @@ class Session:
         self._on_push = on_push
         self._socket: socket.socket | None = None
         self.address = seeds[0]
-        self.database = 0
+        self.database = database
         # Commands queued since MULTI; None outside of a transaction.
         self.queued: int | None = None
 
@@ -69,7 +75,14 @@ class Session:
         name = args[0].upper()
         if self._socket is not None and self._is_closed():
             self.close()
-        self._connect_to_any()
+        self.connect()
+        if self._follow and self.queued is None and is_cluster_wide(args):
+            nodes = self._exchange([b"CLUSTER", b"NODES"])
+            if not nodes.is_error:
+                primaries = find_primaries(parse_cluster_nodes(nodes.text), self.address)
+                return run_cluster_wide(args, primaries or [self.address], self.ask)
+            if not any(text in nodes.text for text in _NOT_A_CLUSTER):
+                return Reply("-", nodes.data + b" (this command needs CLUSTER NODES to find all shards)")
         asking = False
         for _ in range(REDIRECTS_MAX):
             if asking:
@@ -82,6 +95,17 @@ class Session:
             self._move(*target)
         self._track_state(name, args, reply)
         return reply
+
+    def ask(self, address: Address, args: Sequence[bytes]) -> Reply:
+        """Run a command on one node, on a new connection with this session's user, RESP version and database.
+
+        A failure to connect or to log in is returned as an error reply. Thread-safe.
+        """
+        try:
+            with Session([address], self._access, database=self.database, resp=self._resp, follow=False) as session:
+                return session.run(args)
+        except OperatorError as error:
+            return Reply("-", str(error).encode())
 
     def messages(self) -> Iterator[Reply]:
         """Yield the messages of a subscription or MONITOR forever."""
@@ -102,8 +126,8 @@ class Session:
     def __exit__(self, *_exc: object) -> None:
         self.close()
 
-    def _connect_to_any(self) -> None:
-        """Connect to the last node, or to any other known node if that fails."""
+    def connect(self) -> None:
+        """Unless connected, connect to the last node or else to any other known one, or raise OperatorError."""
         if self._socket is not None:
             return
         failures = []
@@ -133,7 +157,7 @@ class Session:
         if address not in self._known:
             self._known.append(address)
         commands = handshake_commands(
-            username=self._username, password=self._password, resp=self._resp, client_name=None
+            username=self._access.username, password=self._access.password, resp=self._resp, client_name=None
         )
         if self.database:
             commands.append(("SELECT", self.database))
@@ -227,4 +251,4 @@ class Session:
 
     def _log_in(self, *login: bytes) -> None:
         *user, password = (word.decode("utf-8", "surrogateescape") for word in login)
-        self._username, self._password = user[0] if user else "default", password
+        self._access = replace(self._access, username=user[0] if user else "default", password=password)

@@ -45,7 +45,7 @@ def keys() -> Iterator[PipeInput]:
 
 
 def test_the_prompt_shows_node_database_and_transaction(session: Session, node: ServerProcess) -> None:
-    shell = Shell(session, formatted=True, docs={})
+    shell = Shell(session, formatted=True)
     shell.run_line(b"select 3")
     shell.run_line(b"multi")
     assert shell.prompt == f"127.0.0.1:{node.port}[3](TX)> "
@@ -54,7 +54,7 @@ def test_the_prompt_shows_node_database_and_transaction(session: Session, node: 
 
 
 def test_lines_are_run_repeated_and_refused(session: Session, capsys: pytest.CaptureFixture[str]) -> None:
-    shell = Shell(session, formatted=True, docs={})
+    shell = Shell(session, formatted=True)
     shell.run_lines([b'set "a b" 1\n', b"\n", b"3 incr 'a b'\n", b'get "a b\n', b"exit\n", b"incr never\n"])
     assert capsys.readouterr().out.splitlines() == ["OK", *(f"(integer) {n}" for n in (2, 3, 4)), "Invalid argument(s)"]
     assert shell.failures == 1
@@ -96,7 +96,7 @@ def test_names_are_completed_in_the_case_that_is_typed(docs: dict[str, CommandDo
 def test_help_explains_a_command_and_lists_a_group(
     session: Session, docs: dict[str, CommandDoc], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    shell = Shell(session, formatted=True, docs=docs)
+    shell = Shell(session, formatted=True)
     shell.run_lines([b"help getrange", b"help @transactions", b"help nonsense", b"help"])
     output = capsys.readouterr().out
     for text in ("GETRANGE key start end", "summary: ", "WATCH key [key ...]", "No help for 'nonsense'", "@string"):
@@ -124,7 +124,7 @@ def test_ctrl_c_interrupts_a_blocked_command_but_not_the_shell(
         return run(args)
 
     monkeypatch.setattr(Session, "run", lambda _self, args: interrupted(args))
-    Shell(session, formatted=True, docs={}).run_prompt(lambda _prompt: next(lines))
+    Shell(session, formatted=True).run_prompt(lambda _prompt: next(lines))
     assert capsys.readouterr().out.split() == ["PONG"]
 
 
