@@ -92,8 +92,8 @@ def _bus_text(bus: BusStatus) -> Text:
         f"bus   round trip p99 {trip}   {bus.suspicions} suspicions, {bus.suspicions_refuted} refuted   "
         f"{bus.failures} times marked as failed   {bus.promotions} failovers"
     )
-    if bus.dropped:
-        reasons = ", ".join(f"{count} {reason}" for reason, count in bus.dropped.items())
+    # Every node's first messages are dropped as unproved while it answers the challenge, so that count is no symptom.
+    if reasons := ", ".join(f"{count} {reason}" for reason, count in bus.dropped.items() if reason != "unproved"):
         text.append(f"\ndropped   {reasons}")
     failover = bus.last_failover
     if failover is not None:

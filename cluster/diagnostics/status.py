@@ -84,7 +84,7 @@ class ClusterStatus:
     Attributes:
         state: "ok", "degraded" (all slots are served, but a node is unhealthy) or "fail".
         reasons: Why slots are not served.
-        slow_commands: The length of each node's slow log, by address.
+        slow_commands: The number of the applications' commands in each node's slow log, by address.
     """
 
     state: str
@@ -103,7 +103,9 @@ class ClusterStatus:
         return asdict(self)
 
 
-def gather_status(topology: Topology, hot_keys: tuple[HotKey, ...] = ()) -> ClusterStatus:
+def gather_status(
+    topology: Topology, hot_keys: tuple[HotKey, ...] = (), slow_commands: dict[str, int] | None = None
+) -> ClusterStatus:
     """Summarize a topology."""
     shards = [_member_shard(topology, primary) for primary in topology.primaries]
     known = set(topology.members)
@@ -126,7 +128,6 @@ def gather_status(topology: Topology, hot_keys: tuple[HotKey, ...] = ()) -> Clus
     epochs = [int(member.cluster_info.get("cluster_current_epoch", 0)) for member in topology.members.values()]
     bus = gather_bus(topology.members.values())
     reasons = tuple(_reasons(topology, shards)) if state == "fail" else ()
-    slow = {str(member.address): _number(member.info, "slowlog_len") or 0 for member in topology.members.values()}
     return ClusterStatus(
         state,
         covered,
@@ -135,7 +136,7 @@ def gather_status(topology: Topology, hot_keys: tuple[HotKey, ...] = ()) -> Clus
         bus,
         reasons,
         tuple(sorted(_hot_slots(topology), key=lambda found: -found.cpu_us)[:HOT_SLOTS_SHOWN]),
-        {address: entries for address, entries in slow.items() if entries},
+        slow_commands or {},
         hot_keys,
         "sync" if topology.is_sync else "async",
     )

@@ -15,6 +15,7 @@ from ..._util.invocation import format_command
 from ...diagnostics.check import check_cluster
 from ...diagnostics.hot_keys import find_hot_keys
 from ...diagnostics.render import render_findings, render_status
+from ...diagnostics.slow_commands import count_slow_commands
 from ...diagnostics.status import ClusterStatus, gather_status
 from ...errors import OperatorError
 from ..options import Operator, Target, with_named_target
@@ -40,14 +41,17 @@ def status(operator: Operator, target: Target, watch: bool, as_json: bool, hot_k
     else:
         operator.console.print(render_status(current))
         if current.state == "fail" and target.local is not None and not all(n.alive for n in target.local.nodes):
-            operator.console.print(f"Run `{format_command('start', *target.where)}` to start the stopped nodes.")
+            operator.console.print(
+                f"Run `{format_command('start', *target.where)}` to start the stopped nodes.", soft_wrap=True
+            )
     if current.state == "fail":
         sys.exit(1)
 
 
 def _read_status(target: Target, hot_keys: bool) -> ClusterStatus:
     with target.read() as topology:
-        return gather_status(topology, find_hot_keys(topology.members.values()) if hot_keys else ())
+        members = topology.members.values()
+        return gather_status(topology, find_hot_keys(members) if hot_keys else (), count_slow_commands(members))
 
 
 def _watch(operator: Operator, target: Target, hot_keys: bool) -> None:
@@ -78,6 +82,6 @@ def check(operator: Operator, target: Target) -> None:
         findings = check_cluster(topology)
     operator.console.print(render_findings(findings))
     if findings.repairs:
-        operator.console.print(f"Run `{format_command('fix', *target.where)}` to repair the slots.")
+        operator.console.print(f"Run `{format_command('fix', *target.where)}` to repair the slots.", soft_wrap=True)
     if not findings.ok:
         sys.exit(1)

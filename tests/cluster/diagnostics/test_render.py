@@ -147,11 +147,11 @@ def test_bus_summary_names_its_problems() -> None:
 
 
 def test_the_hottest_slots_and_nodes_with_slow_commands_are_named() -> None:
-    topology = _cluster({"master_link_status": "up", "slave_repl_offset": "440", "slowlog_len": "2"})
+    topology = _cluster({"master_link_status": "up", "slave_repl_offset": "440"})
     primary = topology.members[ID_A]
-    info = {**primary.info, "slowlog_len": "0", "cluster_hot_slots": "866=2000000,12=7000"}
+    info = {**primary.info, "cluster_hot_slots": "866=2000000,12=7000"}
     topology.members[ID_A] = replace(primary, info=info)
-    status = gather_status(topology)
+    status = gather_status(topology, slow_commands={"127.0.0.1:7001": 2})
     assert [(hot.slot, hot.cpu_us) for hot in status.hot_slots] == [(866, 2000000), (12, 7000)]
     text = printed(render_status(status), width=200)
     assert "hottest slots   866 on 127.0.0.1:7000 (2,000.0 ms), 12 on 127.0.0.1:7000 (7.0 ms)" in text

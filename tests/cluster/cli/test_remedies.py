@@ -1,0 +1,94 @@
+"""The options of `create`, and the commands that messages suggest, which are run as they are printed."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import redis
+from click.testing import Result
+from pyredis_cluster.local.launcher import DESCRIPTION_NAME, LaunchedCluster
+from pyredis_cluster.testing import LocalCluster
+
+from tests.support.processes import free_port
+
+from .test_cli import run
+
+PASSWORD = "it's a p@ss"
+
+
+@pytest.fixture(autouse=True)
+def _in_empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    yield
+    for description in tmp_path.glob(f"*/{DESCRIPTION_NAME}"):
+        LaunchedCluster.load(description.parent).destroy()
+
+
+def succeed(*args: object) -> str:
+    result = run(*args, answer="y\n")
+    assert result.exit_code == 0, result.output
+    return result.output
+
+
+def suggested(result: Result, name: str) -> list[str]:
+    """Return the arguments of the command `name` that the output suggests."""
+    (command,) = re.findall(rf"`pyredis-cluster ({name}\b[^`\n]*)`", result.output)
+    return shlex.split(command)
+
+
+def test_a_new_cluster_with_a_password_and_a_gateway_port() -> None:
+    gateway_port = free_port()
+    output = succeed("create", "--nodes", 4, "--port", 0, "--password", PASSWORD, "--gateway-port", gateway_port)
+    assert f"redis://:PASSWORD@127.0.0.1:{gateway_port}/1" in output
+    assert PASSWORD not in output
+    assert not re.search("unproved|slow commands", succeed("status"))
+    for line in re.findall(r"^  pyredis-cluster (?!open)(.*)", output, re.MULTILINE):
+        succeed(*shlex.split(line))
+    succeed("restart")
+    with redis.Redis(port=gateway_port, password=PASSWORD) as client:
+        assert client.get("greeting") == b"hello"
+    with redis.Redis(port=gateway_port, retry=None) as client, pytest.raises(redis.AuthenticationError):
+        client.get("greeting")
+    logs = Path(".pyredis-cluster").glob("*/node.log")
+    assert "p@ss" not in "".join(path.read_text() for path in logs)
+
+
+def test_each_remedy_for_a_second_create_works() -> None:
+    port = free_port()
+    first = ("create", "--nodes", 1, "--port", port, "--dir", "my cluster")
+    succeed(*suggested(run("status", "--dir", "my cluster"), "create"), *first[1:5])
+    again = run(*first)
+    assert (again.exit_code, "already holds a cluster" in again.output) == (1, True)
+    elsewhere = run(*first[:5])
+    assert "my cluster. Use `--port 0`" in elsewhere.output
+    succeed(*first[:3], "--port", 0)
+    succeed(*suggested(again, "create"), "--nodes", 1)
+    for get_message in (lambda: again, lambda: run("status", "--dir", "my cluster")):
+        succeed("stop", "--dir", "my cluster")
+        succeed(*suggested(get_message(), "start"))
+        assert succeed("call", "--dir", "my cluster", "ping") == "PONG\n"
+    succeed(*suggested(again, "destroy"))
+    assert not Path("my cluster").exists()
+
+
+@pytest.mark.parametrize("has_first_port", [True, False])
+def test_a_taken_gateway_port_is_not_blamed_on_the_node_ports(has_first_port: bool) -> None:
+    port = free_port() if has_first_port else 0
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        result = run("create", "--nodes", 1, "--port", port, "--gateway-port", taken.getsockname()[1])
+    assert (result.exit_code, "Choose another --gateway-port" in result.output) == (1, True)
+
+
+def test_a_remedy_for_a_remote_cluster_keeps_its_user_and_certificates(monkeypatch: pytest.MonkeyPatch) -> None:
+    with LocalCluster(1, 0, tls=True, password="other", users={"admin": ">secret ~* +@all"}) as cluster:
+        cluster.nodes[0].call("CLUSTER", "DELSLOTS", 7)
+        fix = suggested(run("check", cluster.url_for("admin")), "fix")
+        monkeypatch.setenv("PYREDIS_CLUSTER_PASSWORD", "secret")
+        succeed(*fix)
+        cluster.wait_until_ok()
