@@ -1,0 +1,104 @@
+"""What all recipes share: a client, an outage policy, and methods that are either blocking or async."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import logging
+import math
+import time
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, Concatenate, Generic, Literal, ParamSpec, Protocol, TypeVar, cast, overload
+
+from .arguments import to_ms
+from .drivers import AsyncDriver, BlockingDriver, Command, Driver, Operation, Request
+from .errors import UnavailableError, is_missing_script, is_outage
+
+P = ParamSpec("P")
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+ClientT = TypeVar("ClientT", covariant=True)
+OutagePolicy = Literal["open", "closed"]
+
+logger = logging.getLogger(__package__)
+_WARNING_INTERVAL_S = 10
+
+
+class AsyncClient(Protocol):
+    """Matches the async clients, and none of the blocking ones."""
+
+    def __aenter__(self) -> Any: ...
+
+
+class Script:
+    """A Lua script and its SHA-1 digest."""
+
+    def __init__(self, source: str) -> None:
+        self.source = source
+        self.digest = hashlib.sha1(source.encode(), usedforsecurity=False).hexdigest()
+
+
+class Recipe(Generic[ClientT]):
+    """The base class of caches and rate limiters."""
+
+    def __init__(self, client: ClientT, on_outage: OutagePolicy, timeout: float) -> None:
+        if not hasattr(client, "execute_command"):
+            raise TypeError(f"Invalid client type {type(client).__name__!r}: expected a bundled or redis-py client")
+        if on_outage not in ("open", "closed"):
+            raise ValueError(f"Invalid on_outage {on_outage!r}: expected 'open' or 'closed'")
+        self._is_async = hasattr(client, "__aenter__")
+        self._driver: Driver = AsyncDriver(client) if self._is_async else BlockingDriver(client)
+        self._fails_open = on_outage == "open"
+        self._timeout_s = to_ms("timeout", timeout) / 1000
+        self._warned_at_s = -math.inf
+
+    def _send(self, *command: str | bytes | int, undo: Command | None = None, spent_s: float = 0) -> Operation[Any]:
+        """Run a command within what is left of the timeout, and raise `UnavailableError` in an outage."""
+        try:
+            reply = yield Request(command, max(0, self._timeout_s - spent_s), undo)
+        except Exception as error:
+            if is_outage(error):
+                reason = str(error) or f"no reply within {self._timeout_s} s"
+                raise UnavailableError(f"Redis is unavailable: {reason}") from error
+            raise
+        if isinstance(reply, list | set):  # The bundled clients apply `decode_responses` to the elements of an array.
+            return [item.encode(errors="surrogateescape") if isinstance(item, str) else item for item in reply]
+        return reply
+
+    def _eval(
+        self, script: Script, keys: Sequence[bytes], *args: str | bytes | int, undo: Command | None = None
+    ) -> Operation[Any]:
+        """Run a script. Unlike `register_script` in redis-py, this needs only the node that has the keys."""
+        started_s = time.monotonic()
+        try:
+            return (yield from self._send("EVALSHA", script.digest, len(keys), *keys, *args, undo=undo))
+        except Exception as error:
+            if not is_missing_script(error):
+                raise
+        spent_s = time.monotonic() - started_s
+        return (yield from self._send("EVAL", script.source, len(keys), *keys, *args, undo=undo, spent_s=spent_s))
+
+    def _warn(self, error: UnavailableError) -> None:
+        """Log an outage that the caller does not get an exception for."""
+        if (now_s := time.monotonic()) - self._warned_at_s >= _WARNING_INTERVAL_S:
+            self._warned_at_s = now_s
+            logger.warning("%s: %s", type(self).__name__, error)
+
+
+class Method(Protocol[P, T_co]):
+    """The type of a method that returns a coroutine if the recipe's client is async, and otherwise its result."""
+
+    @overload
+    def __get__(self, recipe: Recipe[AsyncClient], owner: Any, /) -> Callable[P, Coroutine[Any, Any, T_co]]: ...
+    @overload
+    def __get__(self, recipe: Recipe[Any], owner: Any, /) -> Callable[P, T_co]: ...
+
+
+def driven(operation: Callable[Concatenate[Any, P], Operation[T]]) -> Method[P, T]:
+    """Turn a generator method into a method that the recipe's driver runs."""
+
+    @functools.wraps(operation)
+    def method(recipe: Recipe[Any], /, *args: P.args, **kwargs: P.kwargs) -> Any:
+        return recipe._driver.run(operation(recipe, *args, **kwargs))
+
+    return cast("Method[P, T]", method)

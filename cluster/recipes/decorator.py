@@ -1,0 +1,114 @@
+"""The `cached` decorator, and the cache keys that it derives from arguments."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import inspect
+from collections.abc import Callable, Coroutine
+from datetime import date, datetime, timedelta
+from decimal import Decimal
+from enum import Enum
+from typing import Any, Protocol, TypeVar, overload
+from uuid import UUID
+
+from .arguments import check_name
+from .base import AsyncClient, P, T, T_co
+from .cache import Cache
+
+InvalidatedT = TypeVar("InvalidatedT", covariant=True)
+
+_SCALARS = (type(None), bool, int, float, str, bytes, date, datetime, timedelta, Decimal, UUID)
+
+
+class CachedFunction(Protocol[P, T_co, InvalidatedT]):
+    """A function decorated with `cached`."""
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T_co:
+        """Return the cached result for these arguments, or call the function. See `Cache.get_or_load`."""
+
+    def invalidate(self, *args: P.args, **kwargs: P.kwargs) -> InvalidatedT:
+        """Remove the cached result for these arguments. See `Cache.invalidate`."""
+
+
+@overload
+def cached(
+    cache: Cache[AsyncClient], *, name: str | None = None, key: Callable[..., object] | None = None
+) -> Callable[[Callable[P, T]], CachedFunction[P, T, Coroutine[Any, Any, bool]]]: ...
+@overload
+def cached(
+    cache: Cache[Any], *, name: str | None = None, key: Callable[..., object] | None = None
+) -> Callable[[Callable[P, T]], CachedFunction[P, T, bool]]: ...
+def cached(cache: Cache[Any], *, name: str | None = None, key: Callable[..., object] | None = None) -> Any:
+    """Cache a function's results by its arguments.
+
+    Arguments may be None, bool, int, float, str, bytes, date, datetime, timedelta, Decimal, UUID, enum members, and
+    lists, tuples, sets and dicts of those. Types count, so `1`, `1.0`, `True` and `"1"` are cached separately. It does
+    not matter whether an argument is passed by position, by keyword or by default.
+
+    Args:
+        cache: The cache to use. Its client must be async if and only if the function is.
+        name: Identifies the function in the cache. The default is its module and qualified name. A lambda, nested
+            function or bound method needs a name, because different ones can have the same qualified name.
+        key: Takes the function's arguments and returns the value to cache by instead, such as an object's ID.
+
+    Returns:
+        A decorator that returns a `CachedFunction`. Calling that raises TypeError for an argument of any other type.
+
+    Raises:
+        TypeError: If only one of the function and the client is async.
+        ValueError: If `name` is invalid, or is needed and missing.
+    """
+    if not isinstance(cache, Cache):
+        raise TypeError(f"Invalid cache type {type(cache).__name__!r}: write @cached(cache) with a Cache")
+
+    def decorate(function: Callable[..., Any]) -> Any:
+        if inspect.iscoroutinefunction(function) != cache._is_async:
+            raise TypeError(f"Cannot cache {function!r}: the function and the client must both be async or neither")
+        prefix = _name_of(function) if name is None else check_name(name)
+        signature = inspect.signature(function)
+
+        def key_for(args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
+            bound = signature.bind(*args, **kwargs)
+            bound.apply_defaults()
+            identity = dict(bound.arguments) if key is None else key(*bound.args, **bound.kwargs)
+            return f"{prefix}:{hashlib.sha256(_describe(identity).encode()).hexdigest()}"
+
+        def call(*args: Any, **kwargs: Any) -> Any:
+            return cache.get_or_load(key_for(args, kwargs), lambda: function(*args, **kwargs))
+
+        # Web frameworks inspect a function to decide whether to await it.
+        async def call_async(*args: Any, **kwargs: Any) -> Any:
+            return await call(*args, **kwargs)
+
+        wrapper: Any = functools.wraps(function)(call_async if cache._is_async else call)
+        wrapper.invalidate = lambda *args, **kwargs: cache.invalidate(key_for(args, kwargs))
+        return wrapper
+
+    return decorate
+
+
+def _name_of(function: Callable[..., Any]) -> str:
+    if not inspect.isfunction(function) or "<" in function.__qualname__:
+        raise ValueError(f"Cannot derive a unique name for {function!r}: pass name= to cached()")
+    return f"{function.__module__}.{function.__qualname__}"
+
+
+def _describe(value: Any) -> str:
+    """Return text that is the same in every process, and differs for values of different types or contents."""
+    kind = type(value)
+    if kind is datetime:  # The repr of a time zone can contain a memory address.
+        return f"datetime({value.isoformat()!r}, {value.tzname()!r})"
+    if kind in _SCALARS:
+        return repr(value)
+    if isinstance(value, Enum):
+        return f"{kind.__module__}.{kind.__qualname__}({_describe(value.value)})"
+    if kind in (list, tuple):
+        items = [_describe(item) for item in value]
+    elif kind in (set, frozenset):
+        items = sorted(_describe(item) for item in value)
+    elif kind is dict:
+        items = sorted(_describe(item) for item in value.items())
+    else:
+        raise TypeError(f"Cannot derive a cache key from type {kind.__name__!r}: pass key= to cached()")
+    return f"{kind.__name__}({', '.join(items)})"

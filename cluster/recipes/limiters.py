@@ -1,0 +1,180 @@
+"""Rate limiters. Each decision is one script on one key.
+
+The scripts measure time by how far their key's TTL has run down. That is the server's clock, and a test can advance it
+with `elapse`. A denied hit writes nothing.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import ClassVar
+
+from .arguments import check_count, check_name, encode_key, to_ms
+from .base import ClientT, OutagePolicy, Recipe, Script, driven
+from .drivers import Operation
+from .errors import UnavailableError
+
+_LUA_INTEGER_MAX = 2**53
+
+# Each script returns {remaining, retry_after_ms}, where a delay of 0 means that the hit is allowed.
+_PRELUDE = """
+local key, limit, period, cost = KEYS[1], tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
+local ttl = redis.call('PTTL', key)
+-- The time since the TTL was set. After a failover to a node whose clock is behind, the TTL can exceed the period.
+local elapsed = math.max(0, period - ttl)
+"""
+
+_FIXED_WINDOW = """
+if ttl <= 0 then
+    redis.call('SET', key, cost, 'PX', period)
+    return {limit - cost, 0}
+end
+local used = tonumber(redis.call('GET', key))
+if used + cost > limit then
+    return {limit - used, ttl}
+end
+return {limit - redis.call('INCRBY', key, cost), 0}
+"""
+
+_SLIDING_WINDOW = """
+-- The sorted set has one member per unit of cost, scored by the milliseconds since the key was created.
+local newest = redis.call('ZRANGE', key, -1, -1, 'WITHSCORES')[2]
+local now = newest and newest + elapsed or 0
+local used = redis.call('ZCOUNT', key, now - period + 1, '+inf')
+if used + cost > limit then
+    local rank = cost - limit - 1
+    local last_to_leave = redis.call('ZRANGE', key, rank, rank, 'WITHSCORES')[2]
+    return {limit - used, last_to_leave + period - now}
+end
+for unit = used + 1, used + cost do
+    redis.call('ZADD', key, now, string.format('%.0f:%d', now, unit))
+end
+redis.call('ZREMRANGEBYSCORE', key, '-inf', now - period)
+redis.call('PEXPIRE', key, period)
+return {limit - used - cost, 0}
+"""
+
+_TOKEN_BUCKET = """
+-- To keep the arithmetic in integers, a token is `period` units, and `limit` units arrive per millisecond.
+local level = math.min(limit * period, (redis.call('GET', key) or limit * period) + elapsed * limit)
+local left = level - cost * period
+if left < 0 then
+    return {math.floor(level / period), math.ceil(-left / limit)}
+end
+redis.call('SET', key, left, 'PX', period)
+return {math.floor(left / period), 0}
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Decision:
+    """The result of a hit. It is true if the hit is allowed.
+
+    Attributes:
+        allowed: Whether the request may proceed.
+        remaining: How many more hits of cost 1 would be allowed now.
+        retry_after: The seconds until the same hit would be allowed, if no other comes first. 0 if it was allowed.
+        degraded: Whether the server was unavailable, so that `on_outage` decided. `remaining` is then 0, and a denial's
+            `retry_after` is the limiter's `timeout`.
+    """
+
+    allowed: bool
+    remaining: int
+    retry_after: float
+    degraded: bool = False
+
+    def __bool__(self) -> bool:
+        return self.allowed
+
+
+class RateLimiter(Recipe[ClientT]):
+    """The base class of `FixedWindow`, `SlidingWindow` and `TokenBucket`.
+
+    Limiters share their counts, in any process, if they have the same class, `name`, `limit` and `period`.
+
+    Args:
+        client: A bundled or redis-py client. If it is async, await `hit`.
+        limit: The number of hits per period, for each key.
+        period: The period in seconds, with a resolution of one millisecond.
+        name: Separates limiters that are otherwise the same. Letters, digits, `_`, `.` and `-` are allowed.
+        on_outage: If the server is unavailable, `"open"` allows each hit and `"closed"` denies it.
+        timeout: The most seconds that a hit waits for the server.
+
+    Raises:
+        TypeError: If an argument has the wrong type.
+        ValueError: If an argument is out of range.
+    """
+
+    _algorithm: ClassVar[str]
+    _script: ClassVar[Script]
+    _limit_max: ClassVar[int] = _LUA_INTEGER_MAX
+
+    def __init__(
+        self,
+        client: ClientT,
+        *,
+        limit: int,
+        period: float,
+        name: str = "default",
+        on_outage: OutagePolicy = "closed",
+        timeout: float = 1.0,
+    ) -> None:
+        if type(self) is RateLimiter:
+            raise TypeError("RateLimiter is a base class: use FixedWindow, SlidingWindow or TokenBucket")
+        super().__init__(client, on_outage, timeout)
+        self._period_ms = to_ms("period", period)
+        self._limit = check_count("limit", limit, min(self._limit_max, _LUA_INTEGER_MAX // self._period_ms))
+        self._prefix = f"{self._algorithm}:{check_name(name)}:{limit}:{self._period_ms}:".encode()
+
+    @driven
+    def hit(self, key: str, cost: int = 1) -> Operation[Decision]:
+        """Count a request if the limit allows it. A denied request is not counted.
+
+        Args:
+            key: What is limited, such as a user or an address.
+            cost: How many hits the request counts as.
+
+        Raises:
+            ValueError: If `cost` is not between 1 and the limit.
+        """
+        keys = [self._prefix + encode_key(key)]
+        args = self._limit, self._period_ms, check_count("cost", cost, self._limit)
+        try:
+            remaining, retry_after_ms = yield from self._eval(self._script, keys, *args)
+        except UnavailableError as error:
+            self._warn(error)
+            return Decision(self._fails_open, 0, 0.0 if self._fails_open else self._timeout_s, degraded=True)
+        return Decision(retry_after_ms == 0, remaining, retry_after_ms / 1000)
+
+
+class FixedWindow(RateLimiter[ClientT]):
+    """Allows `limit` hits in a window that opens with a key's first hit and lasts for `period` seconds.
+
+    Up to twice the limit can pass in a short time, at the end of one window and the start of the next. See
+    `RateLimiter` for the arguments.
+    """
+
+    _algorithm = "fixed-window"
+    _script = Script(_PRELUDE + _FIXED_WINDOW)
+
+
+class SlidingWindow(RateLimiter[ClientT]):
+    """Allows at most `limit` hits in any span of `period` seconds.
+
+    It stores the time of each hit, so `limit` may be at most 10,000. See `RateLimiter` for the arguments.
+    """
+
+    _algorithm = "sliding-window"
+    _script = Script(_PRELUDE + _SLIDING_WINDOW)
+    _limit_max = 10_000
+
+
+class TokenBucket(RateLimiter[ClientT]):
+    """Allows a burst of `limit` hits, and regains `limit` hits per `period` seconds at an even rate.
+
+    This is the [token bucket](https://en.wikipedia.org/wiki/Token_bucket) algorithm, with a bucket that starts full.
+    See `RateLimiter` for the arguments.
+    """
+
+    _algorithm = "token-bucket"
+    _script = Script(_PRELUDE + _TOKEN_BUCKET)

@@ -1,0 +1,298 @@
+"""A cache whose writes reach the database later, through streams and a consumer group.
+
+Keys are divided into partitions, each of which is one hash slot. A partition holds the latest unwritten value of each
+key, and a stream that tells the workers which keys to write.
+
+Invariant: each unwritten key either has exactly one message in the stream, or is in the set of failed keys. A key is
+therefore delivered to one worker at a time, and the stream is no longer than the backlog.
+"""
+
+from __future__ import annotations
+
+import json
+import random
+import zlib
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from .arguments import check_count, check_function, encode_key, to_ms
+from .base import ClientT, OutagePolicy, Script, driven, logger
+from .cache import Cache, Serializer
+from .drivers import Call, Operation
+from .errors import BacklogFullError, UnavailableError
+
+_PARTITION_KEYS = (b"stream", b"values", b"versions", b"last-version", b"failed")
+
+# All workers use one consumer name, so that those that exit leave nothing behind. A message's delivery count
+# identifies its current owner.
+_PRELUDE = """
+local stream, values, versions, last_version, failed, entry_key = unpack(KEYS)
+local group, consumer = 'writers', 'worker'
+
+local function enqueue(key)
+    if redis.call('EXISTS', stream) == 0 then
+        redis.call('XGROUP', 'CREATE', stream, group, 0, 'MKSTREAM')
+    end
+    redis.call('XADD', stream, '*', 'key', key, 'version', redis.call('HGET', versions, key))
+end
+
+local function forget(key)
+    redis.call('HDEL', values, key)
+    redis.call('HDEL', versions, key)
+end
+"""
+
+_SET = Script(f"""{_PRELUDE}
+local key, entry, ttl_ms, max_backlog = unpack(ARGV)
+local is_new = redis.call('HEXISTS', values, key) == 0
+if is_new and redis.call('HLEN', values) >= tonumber(max_backlog) then
+    return 0
+end
+-- The clock keeps versions rising if the counter is lost, and the counter does if the clock goes back.
+local time = redis.call('TIME')
+local version = math.max(time[1] * 1000000 + time[2], (redis.call('GET', last_version) or 0) + 1)
+redis.call('SET', last_version, version)
+redis.call('HSET', versions, key, version)
+redis.call('HSET', values, key, entry)
+redis.call('SET', entry_key, entry, 'PX', ttl_ms)
+if is_new or redis.call('SREM', failed, key) == 1 then
+    enqueue(key)
+end
+return 1
+""")
+
+# Delivers an overdue message, or else a new one, together with its key's latest value.
+_CLAIM = Script(f"""{_PRELUDE}
+if redis.call('EXISTS', stream) == 0 then
+    return nil
+end
+local message, attempt
+local overdue = redis.call('XPENDING', stream, group, 'IDLE', ARGV[1], '-', '+', 1)[1]
+if overdue then
+    message, attempt = redis.call('XCLAIM', stream, group, consumer, 0, overdue[1])[1], overdue[4] + 1
+else
+    local new = redis.call('XREADGROUP', 'GROUP', group, consumer, 'COUNT', 1, 'STREAMS', stream, '>')
+    if not new then
+        return nil
+    end
+    message, attempt = new[1][2][1], 1
+end
+local id, key, queued_version = message[1], message[2][2], message[2][4]
+return {{id, attempt, key, queued_version, redis.call('HGET', versions, key), redis.call('HGET', values, key)}}
+""")
+
+# Records that a version was written or has failed, unless the message has been delivered again in the meantime.
+_ACKNOWLEDGE = Script(f"""{_PRELUDE}
+local id, attempt, key, version, outcome = unpack(ARGV)
+local pending = redis.call('XPENDING', stream, group, id, id, 1)[1]
+if not pending or pending[4] ~= tonumber(attempt) then
+    return
+end
+redis.call('XACK', stream, group, id)
+redis.call('XDEL', stream, id)
+if redis.call('HGET', versions, key) ~= version then
+    enqueue(key)
+elseif outcome == 'written' then
+    forget(key)
+else
+    redis.call('SADD', failed, key)
+end
+""")
+
+_RESOLVE = Script(f"""{_PRELUDE}
+local key, action = unpack(ARGV)
+if redis.call('SREM', failed, key) == 0 then
+    return 0
+elseif action == 'retry' then
+    enqueue(key)
+else
+    forget(key)
+    redis.call('DEL', entry_key)
+end
+return 1
+""")
+
+
+class WriteBehindCache(Cache[ClientT]):
+    """A cache whose `set` queues the value for workers, which call `flush` to write it to the database.
+
+    A key's latest value is written at least once, even if a worker crashes. Values that are replaced before a worker
+    takes them are skipped. Reads return an unwritten value whatever `ttl` is, and `invalidate` does not remove it.
+
+    The arguments that are not listed here are those of `Cache`. If the cache fails open, a read during an outage
+    bypasses the unwritten values too.
+
+    Args:
+        writer: `writer(key, value, version)` stores a value in the database, and must be safe to repeat. `version` is a
+            64-bit integer that rises with each `set`. A writer that can take longer than `redeliver_after` must not
+            overwrite a higher version.
+        partitions: The number of streams, each in one hash slot. It must be the same in all processes. To change it,
+            drain the backlog and use a new `name`.
+        max_backlog: The most unwritten keys in each partition, including failed keys.
+        redeliver_after: The seconds after which a key whose write has not succeeded is delivered again.
+        max_attempts: The number of deliveries after which a key is set aside as failed.
+    """
+
+    def __init__(
+        self,
+        client: ClientT,
+        name: str,
+        *,
+        ttl: float,
+        writer: Callable[[str, Any, int], object],
+        partitions: int = 16,
+        max_backlog: int = 10_000,
+        redeliver_after: float = 30.0,
+        max_attempts: int = 10,
+        jitter: float = 0.1,
+        loader: Callable[[str], Any] | None = None,
+        serializer: Serializer = json,
+        lease: float = 10.0,
+        on_outage: OutagePolicy = "closed",
+        timeout: float = 1.0,
+    ) -> None:
+        super().__init__(
+            client,
+            name,
+            ttl=ttl,
+            jitter=jitter,
+            loader=loader,
+            serializer=serializer,
+            lease=lease,
+            on_outage=on_outage,
+            timeout=timeout,
+        )
+        check_function("writer", writer)
+        self._versioned_writer = writer
+        self._prefixes = [
+            f"write-behind:{{{name}:{partition}}}:".encode()
+            for partition in range(check_count("partitions", partitions, 1024))
+        ]
+        self._max_backlog = check_count("max_backlog", max_backlog)
+        self._redeliver_after_ms = to_ms("redeliver_after", redeliver_after)
+        self._max_attempts = check_count("max_attempts", max_attempts)
+
+    @driven
+    def set(self, key: str, value: Any) -> Operation[bool]:
+        """Cache a value, queue it for the workers, and return True.
+
+        Raises:
+            BacklogFullError: If the key would exceed its partition's `max_backlog`.
+            UnavailableError: If the server is unavailable, even if the cache fails open. The value may have been
+                queued.
+        """
+        args = self._encode(value), self._draw_ttl_ms(), self._max_backlog
+        if not (yield from self._eval_for_key(_SET, key, *args)):
+            raise BacklogFullError(
+                f"Cannot queue {key!r}: its partition has {self._max_backlog} unwritten keys. "
+                "Check the workers and failed_keys()"
+            )
+        return True
+
+    @driven
+    def flush(self, max_keys: int = 100) -> Operation[int]:
+        """Pass queued values to the writer, one at a time, until none is due. Any number of workers may call this.
+
+        The writer's exceptions are logged, and its key is delivered again after `redeliver_after`. A partition that is
+        unavailable is logged and skipped.
+
+        Args:
+            max_keys: The most keys to take from the queue.
+
+        Returns:
+            The number of keys taken, whether or not they could be written. If it is 0, pause before the next call.
+        """
+        check_count("max_keys", max_keys)
+        prefixes = deque(random.sample(self._prefixes, len(self._prefixes)))
+        taken = 0
+        while prefixes and taken < max_keys:
+            prefix = prefixes.popleft()
+            keys = _partition_keys(prefix)
+            try:
+                if delivery := (yield from self._eval(_CLAIM, keys, self._redeliver_after_ms)):
+                    taken += 1
+                    yield from self._write(keys, delivery)
+                    prefixes.append(prefix)
+            except UnavailableError as error:
+                self._warn(error)
+        return taken
+
+    @driven
+    def backlog(self) -> Operation[int]:
+        """Return the number of unwritten keys, including failed keys.
+
+        Raises:
+            UnavailableError: If the server is unavailable.
+        """
+        count = 0
+        for prefix in self._prefixes:
+            count += yield from self._send("HLEN", prefix + b"values")
+        return count
+
+    @driven
+    def failed_keys(self) -> Operation[list[str]]:
+        """Return the keys that were set aside after `max_attempts`, in sorted order.
+
+        Each keeps its unwritten value until `set`, `retry` or `discard` is called for it.
+
+        Raises:
+            UnavailableError: If the server is unavailable.
+        """
+        keys: list[bytes] = []
+        for prefix in self._prefixes:
+            keys += yield from self._send("SMEMBERS", prefix + b"failed")
+        return sorted(key.decode() for key in keys)
+
+    @driven
+    def retry(self, key: str) -> Operation[bool]:
+        """Queue a failed key again. Return False if it is not a failed key.
+
+        Raises:
+            UnavailableError: If the server is unavailable.
+        """
+        return bool((yield from self._eval_for_key(_RESOLVE, key, "retry")))
+
+    @driven
+    def discard(self, key: str) -> Operation[bool]:
+        """Drop a failed key's value, so that reads load it from the database. Return False if it is not a failed key.
+
+        Raises:
+            UnavailableError: If the server is unavailable.
+        """
+        return bool((yield from self._eval_for_key(_RESOLVE, key, "discard")))
+
+    def _prefix_of(self, key: str) -> bytes:
+        return self._prefixes[zlib.crc32(encode_key(key)) % len(self._prefixes)]
+
+    def _entry_key(self, key: str) -> bytes:
+        # Only the first hash tag counts, so braces in the key do not change the slot.
+        return self._prefix_of(key) + b"entry:" + encode_key(key)
+
+    def _lookup_keys(self, key: str) -> list[bytes]:
+        return [self._entry_key(key), self._prefix_of(key) + b"values"]
+
+    def _eval_for_key(self, script: Script, key: str, *args: str | bytes | int) -> Operation[Any]:
+        keys = [*_partition_keys(self._prefix_of(key)), self._entry_key(key)]
+        return self._eval(script, keys, encode_key(key), *args)
+
+    def _write(self, keys: list[bytes], delivery: list[Any]) -> Operation[None]:
+        message_id, attempt, raw_key, queued_version, version, entry = delivery
+        key = raw_key.decode()
+        acknowledge = partial(self._eval, _ACKNOWLEDGE, keys, message_id, attempt, raw_key)
+        if attempt > self._max_attempts:
+            logger.error("Cache %s: %r was not written in %d attempts", self._name, key, self._max_attempts)
+            # Only the version that was queued has had all its attempts. A later one is queued again.
+            yield from acknowledge(queued_version, "failed")
+            return
+        try:
+            yield Call(partial(self._versioned_writer, key, self._decode(entry), int(version)))
+        except Exception:
+            logger.exception("Cache %s: attempt %d to write %r failed", self._name, attempt, key)
+        else:
+            yield from acknowledge(version, "written")
+
+
+def _partition_keys(prefix: bytes) -> list[bytes]:
+    return [prefix + name for name in _PARTITION_KEYS]
