@@ -42,7 +42,7 @@ check: $(BIN)/.installed $(PACKAGE_LINKS) ## Check formatting, lint, types and i
 	$(BIN)/ruff check .
 	@$(BIN)/clang-format --dry-run -Werror $(C_SOURCES)
 	$(BIN)/mypy
-	$(BIN)/mypy tests/client/typed_program.py
+	$(BIN)/mypy tests/client/typed_program.py tests/cluster/recipes/typed_program.py
 	PYTHONPATH=$(dir $(PACKAGE_LINKS)) $(BIN)/lint-imports --no-cache --no-logo
 	$(BIN)/pytest tests/style
 

@@ -11,7 +11,7 @@ from typing import get_type_hints
 
 import pyredis_cluster
 import pytest
-from pyredis_cluster import testing
+from pyredis_cluster import recipes, testing
 from pyredis_cluster.client.transport.options import ClientOptions, ClientSettings
 
 
@@ -25,11 +25,11 @@ def test_version_matches_the_installed_distribution() -> None:
     assert pyredis_cluster.__version__ == version("pyredis-cluster")
 
 
-@pytest.mark.parametrize("package", [pyredis_cluster, testing])
+@pytest.mark.parametrize("package", [pyredis_cluster, recipes, testing])
 def test_public_classes_and_their_own_methods_have_docstrings(package: ModuleType) -> None:
     for cls in (getattr(package, name) for name in package.__all__ if name != "__version__"):
         assert cls.__doc__, cls
-        for base in (base for base in cls.__mro__ if base.__module__.startswith("pyredis_cluster")):
+        for base in (base for base in getattr(cls, "__mro__", ()) if base.__module__.startswith("pyredis_cluster")):
             for name, member in vars(base).items():
                 if not name.startswith("_") and isinstance(member, FunctionType | property | classmethod):
                     assert member.__doc__, f"{base.__name__}.{name}"

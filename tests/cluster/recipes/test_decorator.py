@@ -1,0 +1,90 @@
+"""`cached` shares an entry between calls if and only if their arguments are the same."""
+
+from __future__ import annotations
+
+import inspect
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from enum import IntEnum
+from functools import partial
+from http import HTTPStatus
+from itertools import count, product
+from types import SimpleNamespace
+from typing import Any
+from uuid import UUID
+
+import pytest
+import redis
+import redis.asyncio
+from pyredis_cluster.recipes import Cache, cached
+
+from .support import PATIENT_S
+
+Code = IntEnum("Code", {"OK": 200})
+LOOKALIKES = [
+    *(None, "None", True, 1, 1.0, "1", b"1", Decimal(1), "'1'", "1, 1", "", "list()", 200, HTTPStatus.OK, Code.OK),
+    *([], (), {}, set(), [1], (1,), {1}, frozenset({1}), [1, 1], [[1], 1], [[1, 1]], {1: 1}, {"1": 1}, [(1, 1)]),
+    *(date(2024, 1, 1), datetime(2024, 1, 1), datetime(2024, 1, 1, tzinfo=UTC), timedelta(1), UUID(int=1)),
+]
+
+
+@pytest.fixture
+def cache(client: redis.Redis) -> Cache[redis.Redis]:
+    return Cache(client, "test", ttl=3600, timeout=PATIENT_S)
+
+
+def double(number: int) -> int:
+    return 2 * number
+
+
+def triple(number: int) -> int:
+    return 3 * number
+
+
+def test_different_arguments_never_share_an_entry(cache: Cache[redis.Redis]) -> None:
+    serial = count()
+    function = cached(cache, name="serial")(lambda *args, **kwargs: next(serial))
+    calls = [
+        call
+        for value in LOOKALIKES
+        for call in (partial(function, value), partial(function, value, value), partial(function, args=value))
+    ]
+    assert [call() for _, call in product(range(2), calls)] == 2 * [*range(len(calls))]
+
+
+def test_equivalent_calls_share_an_entry(cache: Cache[redis.Redis]) -> None:
+    serial = count()
+    function = cached(cache, name="serial")(lambda a, b=2, **rest: next(serial))
+    assert function({0, 8}, x=1, y=2) == function({8, 0}, 2, y=2, x=1) == function(b=2, a={0, 8}, x=1, y=2) == 0
+    assert function.invalidate(y=2, x=1, a={8, 0})
+    assert function({0, 8}, x=1, y=2) == 1
+
+
+def test_functions_do_not_share_entries(cache: Cache[redis.Redis]) -> None:
+    assert (cached(cache)(double)(1), cached(cache)(triple)(1)) == (2, 3)
+
+
+def test_other_types_need_a_key_function(cache: Cache[redis.Redis]) -> None:
+    ada, renamed = SimpleNamespace(id=7, name="Ada"), SimpleNamespace(id=7, name="Augusta")
+    with pytest.raises(TypeError, match="from type 'SimpleNamespace': pass key="):
+        cached(cache, name="name")(lambda user: user.name)(ada)
+    name_of = cached(cache, name="name", key=lambda user: user.id)(lambda user: user.name)
+    assert name_of(ada) == name_of(user=renamed) == "Ada"
+
+
+@pytest.mark.parametrize("function", [lambda: 0, partial(double, 1), UUID(int=1).__str__])
+def test_a_function_without_a_unique_name_is_rejected(cache: Cache[redis.Redis], function: Any) -> None:
+    with pytest.raises(ValueError, match="pass name="):
+        cached(cache)(function)
+
+
+def test_an_async_function_stays_async_and_needs_an_async_client(cache: Cache[redis.Redis]) -> None:
+    async def fetch(number: int) -> None: ...
+
+    async_cache = Cache(redis.asyncio.Redis(), "test", ttl=1)
+    wrapper = cached(async_cache, name="fetch")(fetch)
+    assert inspect.iscoroutinefunction(wrapper)
+    assert inspect.signature(wrapper) == inspect.signature(fetch)
+    for mismatch in (partial(cached(cache), fetch), partial(cached(async_cache), double)):
+        with pytest.raises(TypeError, match="both be async or neither"):
+            mismatch()

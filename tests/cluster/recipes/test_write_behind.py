@@ -1,0 +1,158 @@
+"""`WriteBehindCache` delivers each key's latest value, whatever happens to the workers."""
+
+from __future__ import annotations
+
+import random
+from collections import defaultdict
+from typing import Any
+
+import pytest
+import redis
+from pyredis_cluster.recipes import BacklogFullError, WriteBehindCache
+from pyredis_cluster.testing import LocalNode
+
+from .support import PATIENT_S, Stepper
+
+HOUR_S = 3600
+STREAM = "write-behind:{test:0}:stream"
+
+
+def make_cache(client: Any, **options: Any) -> WriteBehindCache[Any]:
+    defaults = {"ttl": HOUR_S, "partitions": 1, "redeliver_after": HOUR_S, "timeout": PATIENT_S}
+    return WriteBehindCache(client, "test", **{**defaults, **options})
+
+
+def make_overdue(client: redis.Redis) -> None:
+    """Age the delivered messages past `redeliver_after`."""
+    if client.exists(STREAM):
+        for message in client.xpending_range(STREAM, "writers", "-", "+", 100):
+            client.xclaim(STREAM, "writers", "worker", 0, [message["message_id"]], idle=HOUR_S * 1000, justid=True)
+
+
+@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("can_stall", [False, True], ids=["prompt writers", "stalling writers"])
+def test_no_interleaving_loses_or_reorders_a_value(
+    client: redis.Redis, redis_node: LocalNode, can_stall: bool, seed: int
+) -> None:
+    rng = random.Random(seed)
+    latest = {"a": 0, "{b}": 0, "}{": 0}
+    written: dict[str, list[tuple[int, int]]] = defaultdict(lambda: [(0, 0)])
+    """The version and value of each write of each key."""
+    failure_rate = 0.3
+
+    def write(key: str, value: int, version: int) -> None:
+        if rng.random() < failure_rate:
+            raise LookupError
+        written[key].append((version, value))
+
+    def load(key: str) -> int:
+        """Read a database that checks versions only if writers can stall."""
+        return (max(written[key]) if can_stall else written[key][-1])[1]
+
+    cache = make_cache(client, loader=load, writer=write, max_attempts=2)
+    workers: list[Stepper] = []
+    for value in range(1, 1000):
+        choice, key = rng.random(), rng.choice([*latest])
+        if choice < 0.15:
+            Stepper(client, cache.set, key, value).finish()
+            latest[key] = value
+        elif choice < 0.25:
+            redis_node.elapse(HOUR_S)
+            assert Stepper(client, cache.get, key).finish() == latest[key]
+        elif choice < 0.3:
+            if not can_stall or rng.random() < 0.2:
+                workers.clear()  # they crash
+            make_overdue(client)
+        elif len(workers) < 3:
+            workers.append(Stepper(client, cache.flush))
+        else:
+            rng.choice(workers).step()
+            workers = [worker for worker in workers if worker.effect is not None]
+        if value % 10 == 0:
+            assert client.xlen(STREAM) + len(cache.failed_keys()) == cache.backlog()
+
+    failure_rate = 0
+    make_overdue(client)
+    cache.flush()
+    assert all(cache.retry(key) for key in cache.failed_keys())
+    cache.flush()
+    assert {key: load(key) for key in latest} == latest
+    assert (cache.backlog(), client.xlen(STREAM), client.xpending(STREAM, "writers")["pending"]) == (0, 0, 0)
+    assert sum(map(len, written.values())) > 20
+    assert can_stall or all(writes == sorted(writes) for writes in written.values())
+
+
+def test_a_stalled_worker_cannot_release_a_key_that_another_is_writing(client: redis.Redis) -> None:
+    cache = make_cache(client, writer=lambda *_: None)
+    cache.set("k", 1)
+    stalled = Stepper(client, cache.flush).run_until_call()
+    make_overdue(client)
+    successor = Stepper(client, cache.flush).run_until_call()
+    cache.set("k", 2)
+    assert (stalled.finish(), cache.flush(), successor.finish()) == (1, 0, 2)
+
+
+def test_a_load_that_began_before_a_set_is_not_cached(client: redis.Redis) -> None:
+    cache = make_cache(client, writer=lambda *_: None)
+    slow = Stepper(client, cache.get_or_load, "k", lambda: "old").run_until_call()
+    cache.set("k", "new")
+    cache.flush()
+    assert (slow.finish(), cache.get("k")) == ("old", "new")
+
+
+@pytest.mark.parametrize("remedy", ["retry", "discard", "set"])
+def test_a_poison_value_is_set_aside(client: redis.Redis, remedy: str, caplog: pytest.LogCaptureFixture) -> None:
+    database, rejected = {"k": "stored"}, ["poison"]
+
+    def write(key: str, value: str, version: int) -> None:
+        assert value not in rejected
+        database[key] = value
+
+    cache = make_cache(client, loader=database.get, writer=write, max_attempts=3)
+    cache.set("k", "poison")
+    cache.set("other", "fine")
+    assert not cache.retry("k")
+    assert not cache.discard("k")
+    for _ in range(5):
+        cache.flush()
+        make_overdue(client)
+    assert caplog.text.count("to write 'k' failed") == 3
+    assert (cache.failed_keys(), cache.get("k"), database) == (["k"], "poison", {"k": "stored", "other": "fine"})
+
+    rejected.clear()
+    assert cache.set("k", "cured") if remedy == "set" else getattr(cache, remedy)("k")
+    cache.flush()
+    assert cache.get("k") == database["k"] == {"retry": "poison", "discard": "stored", "set": "cured"}[remedy]
+    assert (cache.failed_keys(), cache.backlog()) == ([], 0)
+
+
+def test_a_new_value_does_not_inherit_the_attempts_of_one_that_crashed_workers(client: redis.Redis) -> None:
+    values: list[str] = []
+    cache = make_cache(client, writer=lambda key, value, version: values.append(value), max_attempts=1)
+    cache.set("k", "poison")
+    Stepper(client, cache.flush).run_until_call()
+    cache.set("k", "cured")
+    make_overdue(client)
+    cache.flush()
+    assert (values, cache.backlog()) == (["cured"], 0)
+
+
+def test_the_backlog_is_bounded(client: redis.Redis) -> None:
+    cache = make_cache(client, writer=lambda *_: None, max_backlog=2)
+    for key in "abab":
+        cache.set(key, 1)
+    with pytest.raises(BacklogFullError, match="Cannot queue 'c'"):
+        cache.set("c", 1)
+    assert (cache.get("c"), client.xlen(STREAM)) == (None, 2)
+    assert cache.flush(max_keys=1) == 1
+    assert cache.set("c", 1)
+
+
+def test_versions_rise_when_the_clock_goes_back(client: redis.Redis) -> None:
+    versions: list[int] = []
+    cache = make_cache(client, writer=lambda key, value, version: versions.append(version))
+    client.set("write-behind:{test:0}:last-version", 2**52)
+    for value in range(2):
+        cache.set("k", value)
+        cache.flush()
+    assert versions == [2**52 + 1, 2**52 + 2]
