@@ -5,6 +5,7 @@ theme:
   font: false
 exclude_docs: |
   requirements.txt
+  __pycache__/
 validation:
   anchors: warn
   omitted_files: warn
@@ -31,6 +32,7 @@ nav:
       - testing.md
       - migrating-tests.md
       - client.md
+      - recipes.md
       - gateway.md
       - sentinel.md
       - operating.md

@@ -11,7 +11,7 @@ from pathlib import Path
 import pyredis_cluster
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
-from pyredis_cluster import testing
+from pyredis_cluster import recipes, testing
 from pyredis_cluster.node.config.kinds import Flags
 from pyredis_cluster.node.config.table import DIRECTIVES
 from pyredis_cluster.node.dispatch.categories import acl_categories
@@ -24,7 +24,7 @@ RELATIVE_LINK = re.compile(r"\[([^\]]+)\]\(([^)#:]+)(#[^)]*)?\)")
 
 def api_page() -> Iterator[str]:
     yield "# Python API"
-    for package in (pyredis_cluster, testing):
+    for package in (pyredis_cluster, recipes, testing):
         for name in package.__all__:
             member = getattr(package, name)
             if hasattr(member, "__qualname__") and member.__module__.startswith("pyredis_cluster"):
