@@ -201,7 +201,7 @@ class Cache(Recipe[ClientT]):
         return self._decode(entry)
 
     def _wait_for_value_or_lease(self, key: str, lease: bytes, release: Command) -> Operation[bytes]:
-        # Twice the lease is enough to outlast a caller that has crashed, and then its successor.
+        # This outlasts a lease holder that has crashed, and then its successor.
         wait_s = 2 * self._lease_ms / 1000
         deadline_s = time.monotonic() + wait_s
         delay_s = _POLL_MIN_S

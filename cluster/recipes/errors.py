@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+_REJECTION_CODES = ("BUSY ", "CLUSTERDOWN ", "MASTERDOWN ", "MISCONF ", "NOREPLICAS ", "TRYAGAIN ")
+"""Temporary errors for which some of redis-py's clients have no exception class."""
+
 
 class UnavailableError(Exception):
     """The server did not answer in time, or cannot serve the request at present. The request may still take effect."""
@@ -25,7 +28,7 @@ def is_outage(error: Exception) -> bool:
             exceptions.ReadOnlyError,
             exceptions.TryAgainError,
         )
-        return isinstance(error, rejections) or str(error).startswith(("BUSY ", "MISCONF ", "NOREPLICAS "))
+        return isinstance(error, rejections) or str(error).startswith(_REJECTION_CODES)
     return isinstance(error, OSError | exceptions.RedisError | exceptions.RedisClusterException)
 
 

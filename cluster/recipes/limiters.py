@@ -161,7 +161,8 @@ class FixedWindow(RateLimiter[ClientT]):
 class SlidingWindow(RateLimiter[ClientT]):
     """Allows at most `limit` hits in any span of `period` seconds.
 
-    It stores the time of each hit, so `limit` may be at most 10,000. See `RateLimiter` for the arguments.
+    It stores a timestamp for each unit of cost, so a hit takes time in proportion to its cost, and `limit` may be at
+    most 10,000. See `RateLimiter` for the arguments.
     """
 
     _algorithm = "sliding-window"
