@@ -25,13 +25,16 @@ def report(*fields: object) -> None:
 
 
 async def miss(client: Any) -> None:
-    """Get one key from many threads or tasks. Each load takes an element of the list `loads`."""
+    """Once stdin closes, get one key from many threads or tasks. Each load takes an element of the list `loads`."""
     cache = Cache(client, "test", ttl=3600, lease=3600, timeout=PATIENT_S)
-    get = partial(cache.get_or_load, "k", lambda: client.blpop("loads", PATIENT_S))
+    get = partial(cache.get_or_load, "k", lambda: client.blpop("loads", 0))
 
     async def get_and_report() -> None:
         report(*await get())
 
+    await resolve(client.ping())
+    report("ready")
+    sys.stdin.read()
     if sys.argv[2].endswith("trio"):
         async with trio.open_nursery() as nursery:
             for _ in range(CALLERS):

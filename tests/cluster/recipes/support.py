@@ -34,7 +34,10 @@ def run_with_client(kind: str, url: str, scenario: Callable[[Any], Awaitable[Non
     """Run a scenario with a new client, under the async library that the client needs."""
 
     async def main() -> None:
-        client = CLIENTS[kind].from_url(url, **{"socket_timeout": PATIENT_S, **options})
+        timeouts = {"socket_timeout": PATIENT_S, "socket_connect_timeout": PATIENT_S}
+        if kind.startswith("bundled"):
+            timeouts["retry_timeout_ms"] = PATIENT_S * 1000
+        client = CLIENTS[kind].from_url(url, **(timeouts | options))
         try:
             await scenario(client)
         finally:

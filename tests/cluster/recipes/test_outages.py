@@ -61,7 +61,8 @@ async def wait_for_abandoned_requests(kind: str) -> None:
 
     def is_running() -> bool:
         if kind.endswith("trio"):
-            return any("send" in task.name for task in trio.lowlevel.current_root_task().child_nurseries[0].child_tasks)
+            nurseries = trio.lowlevel.current_root_task().child_nurseries
+            return any(drivers.__name__ in task.name for nursery in nurseries for task in nursery.child_tasks)
         return bool(drivers._Asyncio._tasks) or count_threads() > 0
 
     while is_running():

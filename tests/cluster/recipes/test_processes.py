@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
+import redis
 from pyredis_cluster import ClusterClient
+from pyredis_cluster.errors import NodeUnreachable
 from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.recipes import WriteBehindCache
 from pyredis_cluster.testing import LocalCluster
@@ -58,18 +61,18 @@ def start(tmp_path: Path) -> Iterator[Start]:
 
 def test_200_concurrent_misses_call_the_loader_once(redis_cluster: LocalCluster, start: Start) -> None:
     applications = [start("miss", kind, redis_cluster.url) for kind in KINDS]
-    owner, leases = redis_cluster.primary_for("cache:test:k"), set()
-
-    def have_all_missed() -> bool:
-        """Count the callers by the leases that they ask for."""
-        leases.update(word for command in owner.commands_seen for word in command if word.startswith("?"))
-        return len(leases) == 200
-
-    wait_until(have_all_missed, "200 callers have missed", PATIENT_S)
+    wait_until(lambda: all(each.reports() for each in applications), "the processes are ready", PATIENT_S)
+    owner = redis_cluster.primary_for("cache:test:k")
+    with redis.Redis.from_url(owner.url, socket_timeout=PATIENT_S) as client, client.monitor() as monitor:
+        for each in applications:
+            each.process.stdin.close()
+        leases: set[str] = set()
+        while len(leases) < 200:  # Each caller that misses asks for a lease of its own.
+            leases.update(re.findall(r"\?[0-9a-f]{32}", monitor.next_command()["command"]))
     queue = redis_cluster.primary_for("loads")
     queue.call("RPUSH", "loads", *range(200))
     assert [each.process.wait(PATIENT_S) for each in applications] == [0] * len(KINDS)
-    assert [report for each in applications for report in each.reports()] == [("loads", "0")] * 200
+    assert [report for each in applications for report in each.reports()[1:]] == [("loads", "0")] * 200
     assert queue.call("LLEN", "loads") == 199
 
 
@@ -92,13 +95,14 @@ def test_limiters_never_admit_too_many_through_reshards_and_failovers(
 
     slot = key_slot(b"hot")
     second.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", first.call("CLUSTER", "MYID"))
-    wait_until(lambda: cluster.primary_for("hot") is first, "the slot has moved", PATIENT_S)
+    wait_until(lambda: second.call("CLUSTER", "COUNTKEYSINSLOT", slot) == 0, "the slot has moved", PATIENT_S)
     wait_for_progress("after an atomic migration")
 
     # With asynchronous replication, this primary would go on allowing hits that its successor never sees.
     cluster.wait_until_ok()
     (successor,) = cluster.replicas_of(first)
-    cluster.partition([first])
+    with suppress(NodeUnreachable):  # The primary holds back its reply if a hit has not reached the replica.
+        cluster.partition([first])
     wait_until(lambda: successor.call("ROLE")[0] == b"master", "the replica takes over", PATIENT_S)
     first.kill()
     wait_for_progress("after a failover")
@@ -109,7 +113,9 @@ def test_limiters_never_admit_too_many_through_reshards_and_failovers(
     assert [report for report, times in allowed.items() if times > 1] == []
 
 
-def test_a_killed_workers_key_is_written_by_another(redis_cluster: LocalCluster, start: Start) -> None:
+def test_a_killed_workers_key_is_written_after_a_reshard_and_a_failover(
+    redis_cluster: LocalCluster, start: Start
+) -> None:
     database: dict[str, int] = {}
     with ClusterClient.from_url(redis_cluster.url, socket_timeout=PATIENT_S) as client:
         cache = WriteBehindCache(
@@ -124,5 +130,9 @@ def test_a_killed_workers_key_is_written_by_another(redis_cluster: LocalCluster,
         worker = start("write_forever", "bundled", redis_cluster.url)
         assert wait_until(worker.reports, "the worker has taken the key", PATIENT_S) == [("k", 1)]
         worker.process.kill()
+        (stream,) = client.keys("*:stream")
+        owner = redis_cluster.primary_for(stream)
+        redis_cluster.move_slot(stream, next(node for node in redis_cluster.nodes[:3] if node is not owner))
+        redis_cluster.failover(stream)
         wait_until(cache.flush, "the key is delivered again")
         assert (database, cache.backlog()) == ({"k": 1}, 0)
