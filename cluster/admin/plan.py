@@ -30,6 +30,8 @@ class Address:
     @classmethod
     def parse(cls, text: str) -> Address:
         """Parse HOST:PORT or [IPV6]:PORT, or raise PlanError."""
+        if "@" in text:  # Do not repeat what may be a password.
+            raise PlanError("an address with a login must be a URL, such as redis://user:password@host:7000")
         host, separator, port = text.rpartition(":")
         host = host.removeprefix("[").removesuffix("]")
         if not separator or not host or not port.isdecimal() or not 0 < int(port) < 65536:

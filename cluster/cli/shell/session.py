@@ -64,17 +64,19 @@ class Session:
         self.address = seeds[0]
         self.database = database
         # Commands queued since MULTI; None outside of a transaction.
-        self.queued: int | None = None
+        self.queued: list[Sequence[bytes]] | None = None
+        self._is_watching = False
 
     def run(self, args: Sequence[bytes]) -> Reply:
         """Run a command on the node that serves it and return the reply. There is no timeout.
 
         Raises:
-            NodeUnreachable: If no node can be reached, or the connection broke and the command may have run.
+            NodeUnreachable: If no node can be reached, or the connection broke and the command may have run. Also if a
+                transaction or a watch has ended with its connection.
         """
-        name = args[0].upper()
-        if self._socket is not None and self._is_closed():
-            self.close()
+        is_transactional = self._is_watching or self.queued is not None
+        if self._socket is not None and self._is_closed() and is_transactional:
+            raise self._lost("the transaction was discarded, and this command was not sent")
         self.connect()
         if self._follow and self.queued is None and is_cluster_wide(args):
             nodes = self._exchange([b"CLUSTER", b"NODES"])
@@ -93,7 +95,7 @@ class Session:
                 break
             asking = reply.data.startswith(b"ASK ")
             self._move(*target)
-        self._track_state(name, args, reply)
+        self._track_state(args, reply)
         return reply
 
     def ask(self, address: Address, args: Sequence[bytes]) -> Reply:
@@ -118,7 +120,7 @@ class Session:
             self._stream.close()
             self._socket.close()
             self._socket = None
-        self.queued = None
+        self.queued, self._is_watching = None, False
 
     def __enter__(self) -> Session:
         return self
@@ -205,8 +207,9 @@ class Session:
         return NodeUnreachable(f"connection to {self.address} lost: {reason}")
 
     def _redirect(self, reply: Reply) -> tuple[int, Address] | None:
-        """Return the slot and target of a redirect to follow. A transaction stays on the node of its first command."""
-        if not self._follow or not reply.is_error or not reply.data.startswith((b"MOVED ", b"ASK ")) or self.queued:
+        """Return the slot and target of a redirect to follow. A transaction stays on the node of its first key."""
+        is_pinned = not self._follow or self.queued or self._is_watching
+        if is_pinned or not reply.is_error or not reply.data.startswith((b"MOVED ", b"ASK ")):
             return None
         try:
             _, slot, endpoint = reply.text.split(" ")
@@ -222,22 +225,27 @@ class Session:
         self._connect(address)
         if in_transaction:
             self._exchange([b"MULTI"])
-            self.queued = 0
+            self.queued = []
 
-    def _track_state(self, name: bytes, args: Sequence[bytes], reply: Reply) -> None:
+    def _track_state(self, args: Sequence[bytes], reply: Reply) -> None:
         """Track the transaction, and the connection state that must be restored after a reconnect."""
-        if name in (b"EXEC", b"DISCARD", b"RESET") and (name == b"EXEC" or not reply.is_error):
-            self.queued = None
-        elif self.queued is not None:
-            self.queued += reply.data == b"QUEUED"
-        if reply.is_error:
+        name, queued = args[0].upper(), self.queued
+        if queued is not None and name == b"EXEC":
+            self.queued, self._is_watching = None, False
+            for command, result in zip(queued, reply.items, strict=False):
+                self._track_state(command, result)
+        elif reply.is_error:
             return
-        if name == b"MULTI":
-            self.queued = 0
-        elif name == b"SELECT" and self.queued is None:
+        elif queued is not None and reply.data == b"QUEUED":
+            queued.append(args)
+        elif name == b"MULTI":
+            self.queued = []
+        elif name in (b"WATCH", b"UNWATCH", b"DISCARD"):
+            self.queued, self._is_watching = None, name == b"WATCH"
+        elif name == b"SELECT":
             self.database = int(args[1])
         elif name == b"RESET":
-            self.database, self._resp = 0, 2
+            self.database, self._resp, self.queued, self._is_watching = 0, 2, None, False
         elif name == b"AUTH":
             self._log_in(*args[1:])
         elif name == b"HELLO" and len(args) > 1:

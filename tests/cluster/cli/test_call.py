@@ -109,3 +109,15 @@ def test_status_counts_only_the_applications_slow_commands(cluster: LocalCluster
 def test_a_malformed_url_is_not_echoed() -> None:
     result = run("status", "--cluster", "redis://user:hunter2")
     assert (result.exit_code, "hunter2" in result.output) == (2, False)
+
+
+def test_select_in_a_transaction_applies_to_later_commands(cluster: LocalCluster) -> None:
+    assert pipe(cluster.url, "multi", "select 4", "exec", "set k 1", "flushdb", "select 0", "dbsize")[-1] == "40"
+
+
+@pytest.mark.parametrize("lines", [["multi", "set b 1", "exec"], ["watch b"], ["get b"]], ids=lambda lines: lines[0])
+def test_watch_is_not_lost_by_following_a_redirect(cluster: LocalCluster, lines: list[str]) -> None:
+    result = run("open", cluster.url, answer="\n".join(["watch a", "set a 2", *lines, "multi", "set a 3", "exec"]))
+    assert "MOVED" in result.output
+    assert call(cluster.url, "exists", "b").output == "0\n"
+    assert call(cluster.url, "get", "a").output == ("3\n" if lines[0] == "multi" else "2\n")

@@ -56,7 +56,7 @@ def test_transaction_runs_on_the_node_of_its_first_key(session: Session, moves: 
     moves.clear()
     session.run([b"MULTI"])
     assert session.run([b"INCR", HIGH]).data == b"QUEUED"
-    assert (len(moves), session.queued) == (1, 1)
+    assert (len(moves), session.queued) == (1, [[b"INCR", HIGH]])
     # The node rejects a transaction that includes another node's key.
     assert session.run([b"INCR", LOW]).text.startswith("MOVED")
     assert session.run([b"EXEC"]).text.startswith("EXECABORT")
