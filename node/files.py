@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import stat
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
@@ -21,7 +22,7 @@ def write_atomically(
     path: Path,
     chunks: Iterable[bytes],
     *,
-    mode: int = 0o644,
+    mode: int | None = None,
     temporary: Path | None = None,
     durable: bool = True,
     incremental_fsync: bool = False,
@@ -29,6 +30,7 @@ def write_atomically(
     """Replace a file such that a crash leaves either the old or the new one.
 
     Args:
+        mode: The permissions. By default those of the old file, which may hold passwords, or else 0o644.
         temporary: Where to write first. It must be on the same file system. By default it is next to `path`.
         durable: Sync the file and its directory, so that the change also survives a power failure.
         incremental_fsync: Also sync while writing, to avoid one long stall at the end.
@@ -37,6 +39,8 @@ def write_atomically(
         OSError: If writing fails. No temporary file is left behind.
     """
     temporary = temporary or path.with_name(f"temp-{os.getpid()}-{path.name}")
+    if mode is None:
+        mode = stat.S_IMODE(path.stat().st_mode) if path.exists() else 0o644
     try:
         fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, mode)
         try:
