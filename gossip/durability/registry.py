@@ -48,6 +48,8 @@ class Registry:
         """This state's contribution to the core's digest."""
         self.is_pending = False
         """Whether the configuration asks for sync mode, which starts once all members are known to support it."""
+        self._was_sync_alone: bool | None = None
+        """The mode that was set before this node met any other, which takes the place of the configured one."""
         if saved is not None and saved.durability is not None:
             self._set_mode(*saved.durability)
             self.promises = {shard_id: (term, 0) for shard_id, term in saved.promises.items()}
@@ -60,7 +62,15 @@ class Registry:
 
     def establish(self) -> None:
         """Make the configured mode the cluster's, because this node has claimed unassigned slots."""
-        self.is_pending = self._core.config.sync_durability and not self.epoch
+        wants_sync = self._core.config.sync_durability if self._was_sync_alone is None else self._was_sync_alone
+        self.is_pending = wants_sync and not self.epoch
+
+    def on_first_meeting(self) -> None:
+        """Withdraw the mode of a node that was alone and has no slots, so that it cannot override the cluster's."""
+        if self.epoch:
+            was_sync = self.is_sync
+            self.forget()
+            self._was_sync_alone = was_sync
 
     def older_member(self) -> Node | None:
         """Return a member that is not known to support sync mode, or None."""
@@ -84,6 +94,7 @@ class Registry:
 
     def forget(self) -> None:
         """Return to the state of a new node (CLUSTER RESET)."""
+        self._was_sync_alone = None
         self._set_mode(0, False)
         self._core.leadership.reset()
         self._core.emit(DurabilityChanged())

@@ -142,9 +142,12 @@ class Membership:
                 del self._invited_again[next(iter(self._invited_again))]
         self._learn_my_ip(my_ip)
         core = self._core
-        if len(core.nodes) == 1 and not core.myself.record.slots and not core.config.voters_primaries_only:
-            core.change_self(flags=core.myself.record.flags | LEARNER)
-            core.health.require_confirmation()
+        if len(core.nodes) == 1 and not core.myself.record.slots:
+            core.unsharded_databases.forget()
+            core.durability.on_first_meeting()
+            if not core.config.voters_primaries_only:
+                core.change_self(flags=core.myself.record.flags | LEARNER)
+                core.health.require_confirmation()
         core.replay_protection.on_join()
 
     def _learn_my_ip(self, ip: str) -> None:

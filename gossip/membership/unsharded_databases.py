@@ -65,12 +65,15 @@ class UnshardedDatabases:
             self.establish()
 
     def establish(self) -> None:
-        """Make the configured value the cluster's, because this node has claimed unassigned slots."""
-        if not self.epoch and 0 < self.databases < 1 << DATABASES_MAX:
+        """Make the configured value the cluster's, because this node has claimed unassigned slots.
+
+        That includes the empty value, so that a node that joins or restarts with another one cannot impose it.
+        """
+        if not self.epoch and self.databases < 1 << DATABASES_MAX:
             self._adopt(1, self.databases, origin=True)
 
     def forget(self) -> None:
-        """Reset the epoch (CLUSTER RESET)."""
+        """Reset the epoch, so that the value of the next cluster that this node joins wins."""
         self._set(0, self.databases)
 
     def merge(self, epoch: int, databases: int, sender: Node) -> None:

@@ -27,7 +27,7 @@ def assemble(nodes: Sequence[SimNode], replicas: int, *, diskless: bool = False)
     digest = 0
     for node in nodes:
         node.diskless = diskless
-        node.start(SavedState(node.id, records, current_epoch=len(nodes)))
+        node.start(SavedState(node.id, records, current_epoch=len(nodes), unsharded_databases=(1, 0)))
         core = node.core
         assert core is not None
         records[node.id] = core.myself.record

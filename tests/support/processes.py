@@ -96,19 +96,19 @@ class ServerProcess:
         # Another worker's LocalCluster may choose any port that is neither bound nor claimed.
         with PortClaims("127.0.0.1") as claims:
             self.port = _claim_free_port(claims)
-            self._arguments = ["--port", str(self.port), "--bind", "127.0.0.1", "--dir", str(directory)]
+            self.arguments = ["--port", str(self.port), "--bind", "127.0.0.1", "--dir", str(directory)]
             for name, value in ({"save": ""} | options).items():
-                self._arguments += ["--" + name.replace("_", "-"), *value.split()] if value else ["--" + name, ""]
+                self.arguments += ["--" + name.replace("_", "-"), *value.split()] if value else ["--" + name, ""]
             self.start()
 
     def start(self) -> None:
         """Start or restart the server, with the same port and directory, and wait until it responds."""
         if self._command:
             with open(self.log_path, "ab") as log:
-                command = [*self._command, *self._arguments]
+                command = [*self._command, *self.arguments]
                 self.process = subprocess.Popen(command, stdout=log, stderr=log, cwd=self.directory)
         else:
-            self.process = ForkedNode(self._arguments, self.log_path)
+            self.process = ForkedNode(self.arguments, self.log_path)
         try:
             wait_until(self.is_responding, f"the server answers on {self.port}:\n{self.log()}")
         except BaseException:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from collections.abc import Iterator
 from typing import Any
 
@@ -107,3 +108,18 @@ def test_clusterscan_errors(pair: list[ServerProcess], args: tuple[str | int, ..
     node = owner(pair, key_slot(b"x"))
     with pytest.raises(ResponseError, match=error):
         node.call("CLUSTERSCAN", *args)
+
+
+UNSHARDED = "cluster-unsharded-databases"
+
+
+def test_configured_unsharded_databases_do_not_override_an_existing_cluster(processes: Processes) -> None:
+    options = {"cluster_enabled": "yes", "cluster_databases": str(DATABASES), "appendonly": "yes"}
+    owner, newcomer = processes.node(**options), processes.node(cluster_unsharded_databases="1-2", **options)
+    owner.call("CLUSTER", "ADDSLOTSRANGE", 0, SLOT_COUNT - 1)
+    owner.call("CLUSTER", "MEET", "127.0.0.1", newcomer.port)
+    wait_until(lambda: newcomer.call("CONFIG", "GET", UNSHARDED)[1] == b"", "the new node has adopted the value")
+    owner.kill(signal.SIGTERM)
+    owner.arguments += [f"--{UNSHARDED}", "1-2"]
+    owner.start()
+    assert owner.call("CONFIG", "GET", UNSHARDED)[1] == b""

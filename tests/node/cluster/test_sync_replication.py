@@ -486,3 +486,12 @@ def test_replica_that_fails_to_apply_a_write_copies_its_primary_again(processes:
     assert shard.primary.call("INCR", KEY) == 1
     with Connection("127.0.0.1", shard.replica.port) as link:
         wait_until(lambda: link.pipeline([("READONLY",), ("GET", KEY)])[1] == b"1", "the replica has the write")
+
+
+def test_mode_that_was_set_on_a_lone_node_does_not_switch_the_cluster_that_it_joins(processes: Processes) -> None:
+    shard, newcomer = Shard(processes), processes.node(cluster_enabled="yes")
+    for mode in ("sync", "async"):
+        newcomer.call("CONFIG", "SET", "cluster-durability", mode)
+    shard.primary.call("CLUSTER", "MEET", "127.0.0.1", newcomer.port)
+    wait_until(lambda: newcomer.info("cluster")["cluster_durability"] == "sync", "the new node has switched")
+    assert state(shard.primary) == "leader"
