@@ -97,8 +97,8 @@ def require_no_imported_keys(core: ClusterCore, node_id: str, now_ms: float) -> 
         raise ClusterError(f"Node {node.id} still holds {keys} keys. Move them with `pyredis-cluster fix`, or stop it")
 
 
-def _require_dispensable(core: ClusterCore, node: Node) -> None:
-    """Check that neither committed writes nor the knowledge of who has them would leave with `node`."""
+def _require_other_copy(core: ClusterCore, node: Node) -> None:
+    """Check that the shard of `node` has a leader besides it, and with that every committed write."""
     is_needed = node.owned != 0
     for sync_set in core.durability.sets.values():
         if node.id in dict(sync_set.members) and len(sync_set.members) > 1:
@@ -108,6 +108,11 @@ def _require_dispensable(core: ClusterCore, node: Node) -> None:
             is_needed |= leader is node or not has_leader or not is_intact
     if is_needed:
         raise _unsafe(f"Node {node.id} may have the only copy of acknowledged writes")
+
+
+def _require_dispensable(core: ClusterCore, node: Node) -> None:
+    """Check that neither committed writes nor the knowledge of who has them would leave with `node`."""
+    _require_other_copy(core, node)
     since_ms = core.now_ms - core.config.node_timeout_ms
     agreeing = [each for each in core.voters() if each.answered_digest == core.digest and each.contact_at_ms > since_ms]
     if len(agreeing) + (core.myself.id in core.voter_ids()) < core.majority():
@@ -146,6 +151,10 @@ def replicate(core: ClusterCore, node_id: str, *, has_keys: bool, now_ms: float)
     _require_primary_node(node, "I can only replicate a master, not a replica.")
     if core.myself.is_primary and (core.myself.owned or core.myself.record.slots or has_keys):
         raise ClusterError("To set a master the node must be empty and without assigned slots.")
+    primary = core.my_primary()
+    is_leaving = primary is not None and primary.serves_slots and node.record.shard_id != primary.record.shard_id
+    if is_leaving and not core.config.allow_data_loss:
+        _require_other_copy(core, core.myself)
     core.roles.set_primary(node)
 
 

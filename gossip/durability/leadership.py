@@ -85,6 +85,15 @@ class Leadership:
             return term >> TERM_BITS < registry.epoch or not term
         return self.chosen is not None and self.chosen.term >= term
 
+    def may_purge_slots_of(self, owner: Node) -> bool:
+        """Return whether this primary may delete its keys of the slots that `owner` has taken.
+
+        A successor in the same shard may yet lose its data and fall back on this copy, whose position would not show
+        the deletions.
+        """
+        core = self._core
+        return not core.durability.is_sync or owner.record.shard_id != core.myself.record.shard_id
+
     def reset(self) -> None:
         """Start over, because this node's role, its shard or the mode has changed."""
         self.chosen = self._quorum = self._proposal = None

@@ -2,6 +2,9 @@
 
 As in Redis, the donor is a primary with the most working replicas, and enough of them must stay behind. The recipient
 must have had replicas before. Of the eligible replicas, the one with the smallest ID moves.
+
+In sync mode this needs `cluster-allow-data-loss`. A replica cannot know that the rest of its shard still has its data,
+so it could erase the last copy of acknowledged writes.
 """
 
 from __future__ import annotations
@@ -36,6 +39,8 @@ class ReplicaMigration:
         period_ms = max(CHECK_PERIOD_MS, CHECK_PERIOD_PER_MEMBER_MS * len(core.nodes))
         self._next_check_at_ms = core.now_ms + period_ms
         if not core.config.allow_replica_migration or not core.health.ok or core.election.is_busy:
+            return
+        if core.durability.is_sync and not core.config.allow_data_loss:
             return
         orphans = self._orphans()
         self._orphaned_since_ms = {node.id: self._orphaned_since_ms.get(node.id, core.now_ms) for node in orphans}
@@ -80,8 +85,4 @@ class ReplicaMigration:
         most = max(map(len, working.values()), default=0)
         if len(mine) < most or len(mine) < 2 or len(mine) <= core.config.migration_barrier:
             return False
-        if (sync_set := core.durability.set_of(core.myself)) is not None:
-            staying = sum(node_id in mine and node_id != core.myself.id for node_id in sync_set.in_sync_ids())
-            if staying < max(1, core.config.migration_barrier, core.config.min_sync_replicas):
-                return False
         return core.myself.id == min(min(ids) for ids in working.values() if len(ids) == most)

@@ -101,6 +101,8 @@ class Simulation:
         self._hash = 0
         self.takeovers: set[str] = set()
         """The IDs of nodes that are promoted without votes, so that their epochs need not be unique."""
+        self.is_recovering = False
+        """Whether the faults have ended, so that delayed ones are dropped."""
         self.audits = Audits(self)
         self.ledger = Ledger(self)
         self.history = History(self)
@@ -425,11 +427,13 @@ class Simulation:
         """
         if schedule is None:
             schedule = draw_schedule(self.seed, self.faults, duration_ms)
+        self.is_recovering = False
         self.network.set_faults(self.faults)
         self.operator.begin()
         self._schedule_next_fault(iter(schedule), self.now_ms)
         self.run(duration_ms)
         self.note(None, "faults end")
+        self.is_recovering = True
         self.network.set_faults(Faults())
         self.heal()
         for node in self.nodes:

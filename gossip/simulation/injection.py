@@ -198,7 +198,7 @@ def _lose_data(node: SimNode, rng: Prng) -> None:
 
 def _crash_shard(simulation: Simulation, rng: Prng) -> str:
     def crash(node: SimNode, change: Callable[[SimNode, Prng], None], down_ms: float) -> None:
-        if node.core is not None:
+        if node.core is not None and not simulation.is_recovering:
             simulation.crash(node)
             change(node, rng)
             simulation.at(simulation.now_ms + down_ms, simulation.restart, node)

@@ -260,7 +260,10 @@ class SyncNode(SimNode):
         """Delete the keys in those of `slots` that this primary does not own."""
         core = self.core
         if core is not None and core.myself.is_primary:
-            keys = [key for key in keys_in(slots & ~core.myself.owned) if self.head.values[key] is not MISSING]
+            for owner in core.slot_map.owners_of(slots):
+                if owner is core.myself or not core.leadership.may_purge_slots_of(owner):
+                    slots &= ~owner.owned
+            keys = [key for key in keys_in(slots) if self.head.values[key] is not MISSING]
             if keys:
                 self.store(keys, EMPTY)
 

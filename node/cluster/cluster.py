@@ -82,7 +82,7 @@ class Cluster:
     def is_foreign(self, slot: int) -> bool:
         """Return whether another live primary owns `slot` and has announced that, so its local keys can go."""
         owner = self.core.slot_map.owners[slot]
-        if owner is None or self.is_ours(slot):
+        if owner is None or self.is_ours(slot) or not self.core.leadership.may_purge_slots_of(owner):
             return False
         return not owner.failed and bool(owner.record.slots >> slot & 1)
 

@@ -18,6 +18,7 @@ from pyredis_cluster.gossip.durability.claims import ClaimConfirmation
 from pyredis_cluster.gossip.durability.followers import Followers
 from pyredis_cluster.gossip.durability.leadership import Leadership
 from pyredis_cluster.gossip.durability.registry import Registry
+from pyredis_cluster.gossip.failover.replica_migration import ReplicaMigration
 from pyredis_cluster.gossip.failover.slot_handoff import SlotHandoff
 from pyredis_cluster.gossip.membership.convergence import ConvergenceCheck
 from pyredis_cluster.gossip.model.effects import Effect, Send, Sync
@@ -116,6 +117,7 @@ TRIO = f"cluster primaries=1 replicas=2 {SETTINGS}"
 """The primary a, with the replicas b and c."""
 PAIRS = f"cluster primaries=2 replicas=1 {SETTINGS}; start e witness; meet e at a; expect within 2s: e is voter"
 """The primaries a and b, their replicas c and d, and the witness e."""
+GUARDED_PAIRS = PAIRS.replace(SETTINGS, f"{SETTINGS} min-sync-replicas=1")
 
 DRIVES = {
     "primary is killed": f"{TRIO}; kill a",
@@ -167,6 +169,15 @@ DRIVES = {
         heal; uncensor; restart a""",
     "operator forgets the only copy": f"""{PAIRS}
         kill a,c; restart a data=lost; tick 500ms; attempt forget c at a; tick 1s; restart c""",
+    "operator moves the only copy to another shard": f"""{PAIRS}
+        config c replica-no-failover=yes; kill a; restart a data=lost; tick 200ms; attempt replicate c of b
+        tick 500ms; config c replica-no-failover=no""",
+    "spare replica has the only copy and does not know it": f"""cluster primaries=2 replicas=2 \
+        {SETTINGS.replace("=500", "=3000")}; config c allow-replica-migration=yes; kill d,f; tick 4.4s
+        partition c | a,b,e; kill a,e; restart a,e data=lost; tick 1.8s; heal; restart d,f""",
+    "old primary has the only copy, and hears of its successor first": f"""{GUARDED_PAIRS}
+        kill a; expect within 1s: c is primary; tick 200ms; reshard 0-99 from c to b; tick 200ms; kill c
+        restart c data=lost; tick 300ms; censor rumors from b,d,e to a; restart a; tick 300ms; uncensor""",
     "operator forgets the majority": f"""{TRIO}
         partition a | b,c; attempt forget b at a; attempt forget c at a; tick 1.5s; heal""",
     "primary misses two new voters": f"""{TRIO}
@@ -320,8 +331,20 @@ RULES = {
         "replica copies such a source",
     ),
     "FORGET keeps needed copies": (
-        Edit(admin, "_require_dispensable", "if is_needed:", "if False:"),
+        Edit(admin, "_require_other_copy", "if is_needed:", "if False:"),
         "operator forgets the only copy",
+    ),
+    "REPLICATE keeps needed copies": (
+        Edit(admin, "replicate", "if is_leaving and", "if False and"),
+        "operator moves the only copy to another shard",
+    ),
+    "replicas do not migrate by themselves": (
+        Edit(ReplicaMigration, "tick", "if core.durability.is_sync and", "if False and"),
+        "spare replica has the only copy and does not know it",
+    ),
+    "keep the keys that a successor owns": (
+        Edit(Leadership, "may_purge_slots_of", "not core.durability.is_sync", "True"),
+        "old primary has the only copy, and hears of its successor first",
     ),
     "FORGET needs a majority": (
         Edit(admin, "_require_dispensable", "< core.majority()", "< 0"),
