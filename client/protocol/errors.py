@@ -21,6 +21,11 @@ class ResponseError(ClientError):
     def code(self) -> str:
         return self.message.partition(" ")[0]
 
+    @property
+    def is_cluster_disabled(self) -> bool:
+        """Whether this is how a standalone server or a gateway rejects a cluster command."""
+        return "cluster support disabled" in self.message
+
 
 class RedirectError(ResponseError):
     """A redirect to another node. An empty `host` means the host that replied."""
@@ -131,7 +136,7 @@ class ClusterUnreachableError(ClientError):
 
 
 class NotRoutableError(ClientError):
-    """The command changes connection state, so it cannot run on a pooled connection."""
+    """The command cannot run on a pooled connection, or a cluster was asked for a database other than 0."""
 
 
 class WatchError(ClientError):

@@ -7,13 +7,14 @@ import ssl
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from math import inf
 from types import TracebackType
 from typing import Any
 
 from ..protocol.errors import ConnectionLostError, RequestTimeoutError, ResponseError
 from ..protocol.resp import INCOMPLETE, Argument, encode_command, encode_commands, to_args
 from .options import Handshake, handshake_commands
-from .socket_stream import Wire
+from .socket_stream import DEFAULT_KEEPALIVE, Keepalive, Wire
 from .tls import start_tls
 from .tls_socket import TlsSocket
 
@@ -23,7 +24,7 @@ DEFAULT_TIMEOUT_MS = 5000.0
 def open_socket(host: str, port: int, timeout_ms: float) -> socket.socket:
     """Open a TCP socket, or raise RequestTimeoutError or ConnectionLostError."""
     with _convert_errors(host, port, timeout_ms):
-        return socket.create_connection((host, port), timeout=max(timeout_ms, 1) / 1000)
+        return socket.create_connection((host, port), timeout=None if timeout_ms == inf else max(timeout_ms, 1) / 1000)
 
 
 def open_tls_socket(host: str, port: int, timeout_ms: float, tls: ssl.SSLContext) -> TlsSocket:
@@ -46,9 +47,9 @@ def _convert_errors(host: str, port: int, timeout_ms: float) -> Iterator[None]:
 
 
 def check_handshake(replies: list[Any]) -> None:
-    """Raise the first ResponseError among the replies."""
+    """Raise the first ResponseError among the replies. A standalone server may reject READONLY."""
     for reply in replies:
-        if isinstance(reply, ResponseError):
+        if isinstance(reply, ResponseError) and not reply.is_cluster_disabled:
             raise reply
 
 
@@ -63,6 +64,7 @@ class Connection:
         resp: The protocol version, 2 or 3.
         handshake: The commands to send first. By default they follow from `username`, `password` and `resp`.
         tls: The TLS context, or None for plaintext.
+        keepalive: The TCP keepalive settings, or None to turn keepalive off.
     """
 
     __slots__ = ("timeout_ms", "wire")
@@ -79,10 +81,11 @@ class Connection:
         decode_responses: bool = False,
         handshake: Handshake | None = None,
         tls: ssl.SSLContext | None = None,
+        keepalive: Keepalive | None = DEFAULT_KEEPALIVE,
     ) -> None:
         self.timeout_ms = timeout_ms
         sock = open_socket(host, port, timeout_ms) if tls is None else open_tls_socket(host, port, timeout_ms, tls)
-        self.wire = Wire(sock, (host, port), decode_responses=decode_responses)
+        self.wire = Wire(sock, (host, port), decode_responses=decode_responses, keepalive=keepalive)
         if handshake is None:
             commands = handshake_commands(username=username, password=password, resp=resp, client_name=None)
             handshake = Handshake(encode_commands(map(to_args, commands)), len(commands), len(commands))

@@ -5,42 +5,38 @@ A wire carries one exchange at a time. Any failure closes it, because its next r
 
 from __future__ import annotations
 
-import select
 import socket
+from collections.abc import Mapping
 from contextlib import suppress
-from math import inf
 from typing import Any
 
 from ..protocol.errors import ConnectionLostError, ProtocolViolationError, RequestTimeoutError, TransportError
 from ..protocol.resp import INCOMPLETE, PushNotification, ReplyDecoder
+from .polling import PEER_CLOSED, READABLE, WRITABLE, create_poller, poll_timeout
 from .tls_socket import TlsSocket
 
 Address = tuple[str, int]
 
 RECEIVE_BYTES = 64 * 1024
-KEEPALIVE_IDLE_S = 30
-KEEPALIVE_INTERVAL_S = 10
-KEEPALIVE_PROBES = 3
+
+Keepalive = Mapping[int, int | bytes]
+"""TCP-level socket options that tune keepalive."""
+
+DEFAULT_KEEPALIVE: Keepalive = {
+    getattr(socket, name): value
+    for name, value in (("TCP_KEEPIDLE", 30), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 3))
+    if hasattr(socket, name)
+}
 
 
-def configure_socket(sock: socket.socket | TlsSocket) -> None:
-    """Make a socket non-blocking, disable Nagle's algorithm and enable TCP keepalive."""
+def configure_socket(sock: socket.socket | TlsSocket, keepalive: Keepalive | None = DEFAULT_KEEPALIVE) -> None:
+    """Make a socket non-blocking, disable Nagle's algorithm and enable TCP keepalive, unless `keepalive` is None."""
     sock.setblocking(False)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for name, value in (
-        ("TCP_KEEPIDLE", KEEPALIVE_IDLE_S),
-        ("TCP_KEEPINTVL", KEEPALIVE_INTERVAL_S),
-        ("TCP_KEEPCNT", KEEPALIVE_PROBES),
-    ):
-        option = getattr(socket, name, None)  # absent on some platforms
-        if option is not None:
+    if keepalive is not None:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for option, value in keepalive.items():
             sock.setsockopt(socket.IPPROTO_TCP, option, value)
-
-
-def poll_timeout(timeout_ms: float) -> float | None:
-    """Convert a timeout for `select.poll`: None for infinity, and never negative."""
-    return None if timeout_ms == inf else max(timeout_ms, 0)
 
 
 class Wire:
@@ -48,8 +44,15 @@ class Wire:
 
     __slots__ = ("_decoder", "_poll", "_unsent", "address", "closed", "expected", "replies", "sent_any", "sock")
 
-    def __init__(self, sock: socket.socket | TlsSocket, address: Address, *, decode_responses: bool = False) -> None:
-        configure_socket(sock)
+    def __init__(
+        self,
+        sock: socket.socket | TlsSocket,
+        address: Address,
+        *,
+        decode_responses: bool = False,
+        keepalive: Keepalive | None = DEFAULT_KEEPALIVE,
+    ) -> None:
+        configure_socket(sock, keepalive)
         self.sock = sock
         self.address = address
         self.closed = False
@@ -58,8 +61,8 @@ class Wire:
         self.sent_any = False
         self._unsent: memoryview | None = None
         self._decoder = ReplyDecoder(decode_responses=decode_responses)
-        self._poll = select.poll()
-        self._poll.register(sock, select.POLLIN)
+        self._poll = create_poller()
+        self._poll.register(sock.fileno(), READABLE)
 
     def begin(self, payload: bytes, expected: int) -> None:
         """Start an exchange of `expected` replies, sending as much as the socket accepts."""
@@ -136,10 +139,13 @@ class Wire:
         return self.closed or bool(self._poll.poll(0))
 
     def has_ended(self) -> bool:
-        """Return whether either side has closed the connection. Safe while another thread is using it."""
-        poll = select.poll()
+        """Return whether either side has closed the connection. Safe while another thread is using it.
+
+        Outside Linux, it also returns True while a reply is waiting to be read.
+        """
+        poll = create_poller()
         try:
-            poll.register(self.sock, getattr(select, "POLLRDHUP", select.POLLHUP))
+            poll.register(self.sock.fileno(), PEER_CLOSED)
         except ValueError:  # Already closed.
             return True
         return self.closed or bool(poll.poll(0))
@@ -150,8 +156,8 @@ class Wire:
 
     def wait_any(self, timeout_ms: float) -> bool:
         """Block until the socket is readable or writable. Return False on timeout."""
-        poll = select.poll()
-        poll.register(self.sock, select.POLLIN | select.POLLOUT)
+        poll = create_poller()
+        poll.register(self.sock.fileno(), READABLE | WRITABLE)
         return bool(poll.poll(poll_timeout(timeout_ms)))
 
     def lost(self, cause: OSError | None) -> TransportError:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import select
 import socket
 import ssl
 import time
 
+from .polling import READABLE, WRITABLE, create_poller, poll_timeout
 from .tls_socket import TlsSocket
 
 _CERT_REQS = {"none": ssl.CERT_NONE, "optional": ssl.CERT_OPTIONAL, "required": ssl.CERT_REQUIRED}
@@ -20,7 +20,7 @@ def make_context(
     certfile: str | None = None,
     keyfile: str | None = None,
     password: str | None = None,
-    cert_reqs: str | ssl.VerifyMode = "required",
+    cert_reqs: str | ssl.VerifyMode | None = "required",
     check_hostname: bool = True,
     min_version: ssl.TLSVersion | None = None,
     ciphers: str | None = None,
@@ -34,7 +34,7 @@ def make_context(
     if isinstance(cert_reqs, str) and cert_reqs not in _CERT_REQS:
         raise ValueError(f"ssl_cert_reqs must be one of {', '.join(_CERT_REQS)}, not {cert_reqs!r}")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    verify_mode = _CERT_REQS[cert_reqs] if isinstance(cert_reqs, str) else cert_reqs
+    verify_mode = _CERT_REQS[cert_reqs] if isinstance(cert_reqs, str) else cert_reqs or ssl.CERT_NONE
     context.check_hostname = check_hostname and verify_mode != ssl.CERT_NONE
     context.verify_mode = verify_mode
     if ca_certs or ca_path or ca_data:
@@ -60,11 +60,11 @@ def start_tls(raw: socket.socket, host: str, context: ssl.SSLContext, timeout_ms
     deadline = time.monotonic() + timeout_ms / 1000
     raw.setblocking(False)
     tls = TlsSocket(raw, context, server_side=False, hostname=host)
-    poll = select.poll()
+    poll = create_poller()
     try:
         while not tls.do_handshake():
-            poll.register(raw, select.POLLIN | (select.POLLOUT if tls.has_unsent else 0))
-            if not poll.poll(max(0.0, deadline - time.monotonic()) * 1000):
+            poll.register(raw.fileno(), READABLE | (WRITABLE if tls.has_unsent else 0))
+            if not poll.poll(poll_timeout((deadline - time.monotonic()) * 1000)):
                 raise TimeoutError("the TLS handshake timed out")
     except BaseException:
         tls.close()
