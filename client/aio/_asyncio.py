@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
+from asyncio.proactor_events import BaseProactorEventLoop
 from collections.abc import Iterable
 from math import inf
 from typing import Any
@@ -27,8 +28,8 @@ class AsyncioWire(Wire):
 
     __slots__ = ("_fd", "_is_reading", "_loop", "_waiter")
 
-    def __init__(self, sock: socket.socket | TlsSocket, address: Address, *, decode_responses: bool = False) -> None:
-        super().__init__(sock, address, decode_responses=decode_responses)
+    def __init__(self, sock: socket.socket | TlsSocket, address: Address, options: ClientOptions) -> None:
+        super().__init__(sock, address, decode_responses=options.decodes_on_connection, keepalive=options.keepalive)
         self._loop = asyncio.get_running_loop()
         self._fd = sock.fileno()
         self._is_reading = False
@@ -133,6 +134,11 @@ class AsyncioBackend:
         await asyncio.sleep(duration_ms / 1000)
 
     async def open_wire(self, address: Address, options: ClientOptions) -> Wire:
+        if isinstance(asyncio.get_running_loop(), BaseProactorEventLoop):
+            raise RuntimeError(
+                "AsyncioClusterClient cannot use Windows's default event loop: "
+                "run it with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop)"
+            )
         host, port = address
         limit_ms = options.connect_timeout_ms
         try:
@@ -142,7 +148,7 @@ class AsyncioBackend:
             raise RequestTimeoutError(f"no connection to {host}:{port} within {limit_ms:.0f} ms") from error
         except OSError as error:
             raise ConnectionLostError(f"can't connect to {host}:{port}: {error.strerror or error}") from error
-        return AsyncioWire(sock, address, decode_responses=options.decode_responses)
+        return AsyncioWire(sock, address, options)
 
     async def finish(self, wire: Wire, timeout_ms: float) -> list[Any]:
         assert isinstance(wire, AsyncioWire)

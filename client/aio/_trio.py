@@ -71,7 +71,7 @@ class TrioBackend:
             ) from error
         except OSError as error:
             raise ConnectionLostError(f"can't connect to {host}:{port}: {error.strerror or error}") from error
-        return TrioWire(sock, address, decode_responses=options.decode_responses)
+        return TrioWire(sock, address, decode_responses=options.decodes_on_connection, keepalive=options.keepalive)
 
     async def finish(self, wire: Wire, timeout_ms: float) -> list[Any]:
         with trio.move_on_after(timeout_ms / 1000):

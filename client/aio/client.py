@@ -15,13 +15,11 @@ from redis.commands.core import PubSubCommands  # older redis-py versions omit i
 from redis.exceptions import WatchError
 
 from ..api.base import ClientCore
-from ..api.commands import nodes_of
 from ..api.pipeline import CommandQueue
-from ..api.pubsub import SubscriberCore, as_dict
+from ..api.pubsub import SubscriberCore
 from ..api.scripts import AsyncScript
 from ..core.effects import Batch, Close, Effect, Exchange, Lease, Listen, Open, Release, Retain, Send, Sleep
 from ..core.operations import Operation
-from ..core.scan import ScanState, scan_options
 from ..exceptions import to_public_error
 from ..protocol.errors import ClientError
 from ..protocol.resp import Argument
@@ -45,7 +43,7 @@ class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):
     _backend: ClassVar[Backend]
 
     def _open_pools(self) -> None:
-        self._pools = TaskPools(self.options, self._backend)
+        self._pools = TaskPools(self.options, self._backend, self._clock_ms)
 
     async def connect(self) -> Self:
         """Fetch the slot map and return the client. See `ClusterClient.connect`."""
@@ -55,9 +53,9 @@ class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):
     async def execute_command(self, *args: Any, **options: Any) -> Any:
         """Run any command and return its result. See `ClusterClient.execute_command`."""
         command = self.commands.make(args, options)
-        begun = self.operations.start_fast_path(command)
+        begun = self.operations.start_fast_path(command) if self._tracer is None else None
         if begun is None:
-            return await self.run(self.operations.execute(command))
+            return await self.run(self.trace(self.operations.execute(command), command.args[0]))
         request, batch = begun
         await self._exchange_one(batch)
         if batch.error is not None or isinstance(batch.replies[0], ClientError):
@@ -132,10 +130,9 @@ class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):
         target_nodes: Any = None,
     ) -> AsyncIterator[Any]:
         """Iterate over the keys of all primaries with SCAN. See `ClusterClient.scan_iter`."""
-        nodes = None if target_nodes is None else nodes_of(target_nodes)
-        state = ScanState(self.operations, scan_options(match, count, _type), nodes)
+        state = self._start_scan(match, count, _type, target_nodes)
         while not state.done:
-            for key in await self.run(state.next_page()):
+            for key in await self.run(self._scan_page(state)):
                 yield key
 
     async def _close(self) -> None:
@@ -307,8 +304,8 @@ class AsyncPubSub(SubscriberCore):
         message = await self._run(self._next(timeout, ignore_subscribe_messages))
         handler = None if message is None else self._handler_of(message)
         if handler is None:
-            return None if message is None else as_dict(message)
-        outcome = handler(as_dict(message))
+            return None if message is None else self._as_dict(message)
+        outcome = handler(self._as_dict(message))
         if inspect.isawaitable(outcome):
             await outcome
         return None

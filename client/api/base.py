@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import random
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable
-from typing import Any, Final, Self, Unpack
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack
 
 from pyredis_cluster.gossip.model.slots import key_slot
 from redis.cluster import ClusterNode
@@ -13,12 +13,21 @@ from redis.connection import Encoder  # type: ignore[attr-defined]
 
 from ..core.cache import CachingOperations, ReplyCache
 from ..core.operations import Operation, Operations
+from ..core.plans import Command
 from ..core.routing import ALL_NODES, PRIMARIES, REPLICAS, Router
-from ..protocol.resp import Argument, to_args, to_bytes
+from ..core.scan import ScanState, scan_options
+from ..protocol.resp import Argument
 from ..transport.options import DEFAULT_PORT, ClientOptions, ClientSettings, parse_url, seed_addresses
 from ..transport.socket_stream import Address
-from .commands import CommandFactory, MultiSlotCommands, address_of
+from .codec import Codec
+from .commands import CommandFactory, MultiSlotCommands, address_of, nodes_of
+from .retry import RedisPyRetry
 from .scripts import RunsScript
+
+if TYPE_CHECKING:
+    from .tracing import OperationTracer
+
+T = TypeVar("T")
 
 
 class ClientCore(MultiSlotCommands, ABC):
@@ -47,15 +56,18 @@ class ClientCore(MultiSlotCommands, ABC):
         startup_nodes: Iterable[str | Address | ClusterNode] = (),
         **options: Unpack[ClientSettings],
     ) -> None:
-        self.options = ClientOptions(**options)
-        router = Router(seed_addresses(host, port, startup_nodes), self.options, random.Random())
+        self.options = ClientOptions.from_keywords(options)
+        retry = None if self.options.retry is None else RedisPyRetry(self.options.retry)
+        router = Router(seed_addresses(host, port, startup_nodes), self.options, random.Random(), retry)
         self.operations = (
             Operations(router, self._clock_ms)
             if self.options.cache_config is None
             else CachingOperations(router, self._clock_ms, self.options.cache_config)
         )
-        self.commands = CommandFactory(self.options.protocol)
-        self.encoder = Encoder("utf-8", "surrogateescape", self.options.decode_responses)  # type: ignore[no-untyped-call]
+        self.codec = Codec(self.options)
+        self.commands = CommandFactory(self.options.protocol, self.codec)
+        self._tracer = _create_tracer(self.options)
+        self.encoder = Encoder(self.options.encoding, self.options.encoding_errors, self.options.decode_responses)  # type: ignore[no-untyped-call]
         self._open_pools()
 
     @classmethod
@@ -63,14 +75,15 @@ class ClientCore(MultiSlotCommands, ABC):
         """Create a client from a URL such as `rediss://user:password@host:7000?ssl_ca_certs=ca.crt`.
 
         Args:
-            url: A `redis://` or `rediss://` URL. Its query string may set any scalar field of `ClientOptions`.
+            url: A `redis://` or `rediss://` URL. Its path is the database, and its query string may set any scalar
+                field of `ClientOptions`.
             **options: Fields of `ClientOptions`. They override the URL.
 
         Returns:
             A client that has not connected yet.
 
         Raises:
-            ValueError: If the URL is malformed, names an unknown option or selects a database other than 0.
+            ValueError: If the URL is malformed or names an unsupported option.
         """
         (host, port), found = parse_url(url)
         settings: Any = found | options
@@ -95,7 +108,21 @@ class ClientCore(MultiSlotCommands, ABC):
 
     def run_script(self, script: RunsScript, arguments: list[Argument]) -> Any:
         """Run a registered script, sending its source only to nodes that lack it. For internal use."""
-        return self.run(self.operations.run_script(script.sha.encode(), to_bytes(script.script), to_args(arguments)))
+        text, *args = self.codec.encode_all([script.script, *arguments])
+        operation = self.operations.run_script(script.sha.encode(), text, args, self.codec.decode_before(None))
+        return self.run(self.trace(operation, b"EVALSHA"))
+
+    def trace(self, operation: Operation[T], command: bytes, queue: Sequence[Command] = ()) -> Operation[T]:
+        """Wrap an operation in a span if tracing is on. For internal use."""
+        return operation if self._tracer is None else self._tracer.trace(operation, command, queue)
+
+    def _start_scan(self, match: Argument | None, count: int | None, type_name: str | None, targets: Any) -> ScanState:
+        options = self.codec.encode_all(scan_options(match, count, type_name))
+        return ScanState(self.operations, options, None if targets is None else nodes_of(targets))
+
+    def _scan_page(self, state: ScanState) -> Operation[list[Any]]:
+        keys = yield from self.trace(state.next_page(), b"SCAN")
+        return [self.codec.decode(key) for key in keys]
 
     def get_cache(self) -> ReplyCache | None:
         """Return the client-side cache, or None if `cache_config` is not set."""
@@ -171,7 +198,7 @@ class ClientCore(MultiSlotCommands, ABC):
 
     def keyslot(self, key: Argument) -> int:
         """Return the hash slot of a key, from 0 to 16383."""
-        return key_slot(to_bytes(key))
+        return key_slot(self.codec.encode(key))
 
     def _node(self, address: Address) -> ClusterNode:
         is_primary = self._router().slots.is_primary(address)
@@ -185,4 +212,13 @@ class ClientCore(MultiSlotCommands, ABC):
 
     def get_connection_kwargs(self) -> dict[str, Any]:
         """Return the connection settings that redis-py's command methods read."""
-        return {"decode_responses": self.options.decode_responses, "protocol": self.options.protocol}
+        names = ("db", "decode_responses", "encoding", "encoding_errors", "protocol")
+        return {name: getattr(self.options, name) for name in names}
+
+
+def _create_tracer(options: ClientOptions) -> OperationTracer | None:
+    if options.tracer_provider is None:
+        return None
+    from .tracing import OperationTracer  # OpenTelemetry is an optional dependency.
+
+    return OperationTracer(options.tracer_provider, options.db)

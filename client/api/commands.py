@@ -19,6 +19,7 @@ from ..core.plans import RAISE, Command, Converter
 from ..core.routing import ALL_NODES, PRIMARIES, REPLICAS, Nodes
 from ..protocol.resp import Argument, to_args
 from ..transport.socket_stream import Address
+from .codec import Codec
 
 NAME_CACHE_MAX: Final = 4096
 _ANY_NODE: Final = ("random", "default-node")
@@ -28,7 +29,8 @@ _ANY_NODE: Final = ("random", "default-node")
 class CommandFactory:
     """Builds `Command` objects with the response callbacks for RESP2 or RESP3."""
 
-    def __init__(self, protocol: int) -> None:
+    def __init__(self, protocol: int, codec: Codec) -> None:
+        self._codec = codec
         self._callbacks: dict[str, Converter] = dict(redis.Redis(protocol=protocol).response_callbacks)
         self._callbacks |= RedisCluster.CLUSTER_COMMANDS_RESPONSE_CALLBACKS
         self._names: dict[Argument, tuple[list[bytes], Converter | None]] = {}
@@ -47,21 +49,20 @@ class CommandFactory:
         name = args[0]
         try:
             words, convert = self._names.get(name) or self._parse_name(name)
-            encoded = words + to_args(args[1:])
+            encoded = words + self._codec.encode_all(args[1:])
         except TypeError as error:
             raise DataError(str(error)) from None
         options.pop("keys", None)
         if encoded[0] == b"SCAN":  # HSCAN, SSCAN and ZSCAN are routed by their key
             options.setdefault("target_nodes", PRIMARIES)
         if not options:
-            return Command(encoded, convert)
+            return Command(encoded, self._codec.decode_before(convert))
         targets = options.pop("target_nodes", None)
         error_result = options.pop(EMPTY_RESPONSE, RAISE)
         undecoded = options.pop(NEVER_DECODE, None) is not None
         if options and convert is not None:
             convert = partial(convert, **options)
-        if undecoded:
-            convert = partial(_from_bytes, convert)
+        convert = partial(_from_bytes, convert) if undecoded else self._codec.decode_before(convert)
         if targets is None or targets in _ANY_NODE:
             return Command(encoded, convert, error_result=error_result)
         return Command(encoded, convert, nodes_of(targets), partial(_merge_results, name), error_result)

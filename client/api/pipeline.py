@@ -13,7 +13,7 @@ from ..core.plans import Command
 from ..core.transactions import TransactionState
 from ..exceptions import to_public_error
 from ..protocol.errors import ClientError
-from ..protocol.resp import Argument, to_args, to_bytes
+from ..protocol.resp import Argument
 from .commands import MultiSlotCommands
 from .scripts import RunsScript
 
@@ -26,8 +26,8 @@ SHOWN_MAX: Final = 100
 class CommandQueue(MultiSlotCommands):
     """Queues commands until `execute` sends them to all of their nodes at once.
 
-    In a transaction (MULTI/EXEC) all keys must be in one slot. `watch` also starts a transaction. Between `watch` and
-    `multi`, commands run immediately on the watching connection.
+    In a cluster, all keys of a transaction (MULTI/EXEC) must be in one slot. `watch` also starts a transaction. Between
+    `watch` and `multi`, commands run immediately on the watching connection.
     """
 
     def __init__(self, client: ClientCore, *, transaction: bool) -> None:
@@ -55,11 +55,12 @@ class CommandQueue(MultiSlotCommands):
             The pipeline, for chaining. Between `watch` and `multi`, the command's result.
 
         Raises:
-            redis.exceptions.ClusterCrossSlotError: If a transaction would span slots.
+            redis.exceptions.ClusterCrossSlotError: If a transaction would span the slots of a cluster. A client that
+                has not connected yet raises it from `execute`.
         """
         command = self._client.commands.make(args, options)
         if self._is_immediate:
-            return self._client.run(self._state.execute_now(command))
+            return self._client.run(self._client.trace(self._state.execute_now(command), command.args[0]))
         self._add(command)
         return self
 
@@ -73,7 +74,7 @@ class CommandQueue(MultiSlotCommands):
 
     def run_script(self, script: RunsScript, arguments: list[Argument]) -> Any:
         """Queue a registered script as EVAL, because the node may not have it cached. For internal use."""
-        return self.execute_command("EVAL", to_bytes(script.script), *arguments)
+        return self.execute_command("EVAL", script.script, *arguments)
 
     def _execute_pipeline_by_slot(self, command: str, slots_to_args: Mapping[int, Any]) -> Any:
         raise RedisClusterException(
@@ -95,7 +96,7 @@ class CommandQueue(MultiSlotCommands):
         if self._queue:
             raise RedisError("Cannot issue a WATCH after a MULTI")
         self._in_transaction = self._is_immediate = True
-        return self._client.run(self._watch(to_args(names)))
+        return self._client.run(self._client.trace(self._watch(self._client.codec.encode_all(names)), b"WATCH"))
 
     def _watch(self, keys: Sequence[bytes]) -> Operation[bool]:
         yield from self._state.watch(keys)
@@ -143,8 +144,11 @@ class CommandQueue(MultiSlotCommands):
         self, queue: list[Command], state: TransactionState | None, raise_on_error: bool
     ) -> Operation[list[Any]]:
         operations = self._client.operations
+        operation = operations.pipeline(queue) if state is None else state.execute(queue)
+        if queue:
+            operation = self._client.trace(operation, b"PIPELINE" if state is None else b"MULTI", queue)
         try:
-            results = yield from operations.pipeline(queue) if state is None else state.execute(queue)
+            results = yield from operation
         finally:
             operations.invalidate(queue)
         for index, result in enumerate(results):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from math import inf
 from typing import TYPE_CHECKING, Any
 
@@ -79,22 +79,25 @@ class SubscriberCore:
         return self._subscribe(SHARD_CHANNEL, channels, handlers)
 
     def _subscribe(self, prefix: bytes, names: tuple[Argument, ...], handlers: dict[str, Handler]) -> Any:
-        for name in names:
-            self._handlers.pop((prefix, to_bytes(name)), None)
-        self._handlers.update({(prefix, name.encode()): handler for name, handler in handlers.items()})
-        return self._run(self._listener.subscribe(to_topics(prefix, [*names, *handlers])))
+        for topic in self._topics(prefix, names):
+            self._handlers.pop(topic, None)
+        self._handlers.update(zip(self._topics(prefix, handlers), handlers.values(), strict=True))
+        return self._run(self._listener.subscribe(self._topics(prefix, [*names, *handlers])))
+
+    def _topics(self, prefix: bytes, names: Iterable[Argument]) -> list[Topic]:
+        return to_topics(prefix, self._client.codec.encode_all(names))
 
     def unsubscribe(self, *channels: Argument) -> Any:
         """Unsubscribe from the given channels, or from all channels if none is given."""
-        return self._run(self._listener.unsubscribe(to_topics(CHANNEL, channels), CHANNEL))
+        return self._run(self._listener.unsubscribe(self._topics(CHANNEL, channels), CHANNEL))
 
     def punsubscribe(self, *patterns: Argument) -> Any:
         """Unsubscribe from the given patterns, or from all patterns if none is given."""
-        return self._run(self._listener.unsubscribe(to_topics(PATTERN, patterns), PATTERN))
+        return self._run(self._listener.unsubscribe(self._topics(PATTERN, patterns), PATTERN))
 
     def sunsubscribe(self, *channels: Argument) -> Any:
         """Unsubscribe from the given shard channels, or from all shard channels if none is given."""
-        return self._run(self._listener.unsubscribe(to_topics(SHARD_CHANNEL, channels), SHARD_CHANNEL))
+        return self._run(self._listener.unsubscribe(self._topics(SHARD_CHANNEL, channels), SHARD_CHANNEL))
 
     def _next(self, timeout_s: float | None, ignore_subscribe_messages: bool) -> Operation[Message | None]:
         """Return the next message, or None on timeout."""
@@ -111,7 +114,7 @@ class SubscriberCore:
             return None
         return self._handlers.get((prefix, to_bytes(message.pattern if prefix == PATTERN else message.channel)))
 
-
-def as_dict(message: Message) -> dict[str, Any]:
-    """Convert a message to redis-py's format."""
-    return {"type": message.kind, "pattern": message.pattern, "channel": message.channel, "data": message.data}
+    def _as_dict(self, message: Message) -> dict[str, Any]:
+        """Convert a message to redis-py's format."""
+        pattern, channel, data = self._client.codec.decode([message.pattern, message.channel, message.data])
+        return {"type": message.kind, "pattern": pattern, "channel": channel, "data": data}

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Sequence
 from typing import Any, Final, TypeVar
 
-from pyredis_cluster.gossip.model.slots import key_slot
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
 from ..protocol.command_table import (
     COMMAND_TABLE,
@@ -39,9 +39,9 @@ from ..transport.socket_stream import Address
 from .effects import Batch, Effect, Exchange, Retain, Sleep
 from .multi import ScriptRequest
 from .ordering import select_ready, select_retries
-from .plans import Command, Plan, is_barrier, pin_dependent_reads
+from .plans import Command, Converter, Plan, is_barrier, pin_dependent_reads
 from .routing import ASKING, Next, Nodes, Request, Router
-from .slot_map import parse_slots
+from .slot_map import Shard, parse_fields, parse_slots
 from .streams import TailReadRequest, is_tail_read
 
 T = TypeVar("T")
@@ -77,12 +77,29 @@ class Operations:
     # Topology
 
     def connect(self) -> Operation[None]:
-        """Fetch the slot map, or raise ClusterUnreachableError or the last node's ResponseError."""
-        error = yield from self._refresh()
-        if error is None:
-            return
-        if isinstance(error, ResponseError):
-            raise error
+        """Fetch the slot map, in one pass over the nodes unless there is a retry policy.
+
+        Raises:
+            ClusterUnreachableError: If no node answers.
+            ResponseError: If the last node rejects the request.
+            NotRoutableError: If a cluster is asked for a database other than 0.
+        """
+        retry = self.router.retry
+        deadline_ms = self.clock_ms() + self.router.options.retry_timeout_ms
+        failures = 0
+        while True:
+            error = yield from self._refresh()
+            if error is None:
+                return
+            if isinstance(error, ResponseError | NotRoutableError):
+                raise error
+            failures += 1
+            if retry is None or not retry.can_retry(error, failures):
+                break
+            pause_ms = retry.backoff_ms(failures)
+            if self.clock_ms() + pause_ms >= deadline_ms:
+                break
+            yield Sleep(pause_ms)
         raise ClusterUnreachableError(f"could not fetch the slot map from any node. Last error: {error}") from error
 
     def refresh_if_due(self) -> Operation[None]:
@@ -92,7 +109,10 @@ class Operations:
 
     def refresh_nodes(self) -> Operation[None]:
         """Fetch the slot map before a command for many nodes. No redirect would reveal that one is missing from it."""
-        yield from self._refresh() if self.router.has_slot_map else self.connect()
+        if not self.router.has_slot_map:
+            yield from self.connect()
+        elif not self.router.is_standalone:
+            yield from self._refresh()
 
     def _refresh(self) -> Operation[ClientError | None]:
         """Try nodes in turn until one returns a slot map. Return the last error if none does."""
@@ -102,15 +122,20 @@ class Operations:
         for address in router.refresh_candidates(started_ms):
             if self.clock_ms() - started_ms > REFRESH_TOTAL_MS:
                 break
-            timeout_ms = min(REFRESH_TIMEOUT_MS, router.options.request_timeout_ms)
-            batch = Batch(address, CLUSTER_SLOTS, 1, timeout_ms)
-            yield Exchange([batch])
-            reply = batch.replies[0] if batch.error is None else batch.error
+            reply = yield from self._query(address, CLUSTER_SLOTS)
+            if isinstance(reply, ResponseError) and (yield from self._is_standalone(address, reply)):
+                router.adopt([(0, SLOT_COUNT - 1, Shard(address))], self.clock_ms(), is_standalone=True)
+                yield Retain([address])
+                return None
             if isinstance(reply, TransportError):
                 router.suspect(address, self.clock_ms())
             if isinstance(reply, ClientError):
                 failure = reply
                 continue
+            if router.options.db:
+                return NotRoutableError(
+                    f"db={router.options.db} needs a standalone server or a gateway: connect to a gateway-port"
+                )
             try:
                 ranges = parse_slots(reply, address, router.options.address_remap)
             except ProtocolViolationError as error:
@@ -121,6 +146,25 @@ class Operations:
                 yield Retain(router.slots.nodes())
                 return None
         return failure
+
+    def _query(self, address: Address, payload: bytes) -> Operation[Any]:
+        """Send a command to one node, and return its reply or ClientError."""
+        batch = Batch(address, payload, 1, min(REFRESH_TIMEOUT_MS, self.router.options.request_timeout_ms))
+        yield Exchange([batch])
+        return batch.replies[0] if batch.error is None else batch.error
+
+    def _is_standalone(self, address: Address, rejection: ResponseError) -> Operation[bool]:
+        """Return whether to treat a node that rejected CLUSTER SLOTS as a standalone server."""
+        router = self.router
+        if router.has_slot_map:  # A client of a cluster must not move to a server that has taken a node's address.
+            return router.is_standalone
+        if rejection.code != "NOPERM" and "unknown command" not in rejection.message:
+            return rejection.is_cluster_disabled
+        # Every user may send HELLO.
+        reply = yield from self._query(address, encode_command([b"HELLO", b"%d" % router.options.protocol]))
+        if isinstance(reply, ClientError):
+            return False
+        return parse_fields(reply).get("mode") == "standalone"
 
     # Planning
 
@@ -135,28 +179,28 @@ class Operations:
             raise NotRoutableError(
                 f"{name} cannot run on a pooled connection: see pubsub() and pipeline(transaction=True)"
             )
-        if nodes is not None:
-            return (yield from self._plan_on_nodes(command, spec, nodes))
+        if isinstance(nodes, str) or (nodes is None and spec.target in (Target.PRIMARIES, Target.NODES)):
+            yield from self.refresh_nodes()
+        elif not self.router.has_slot_map:
+            yield from self.connect()
+        # A standalone server has one SCAN cursor, not one per node.
+        if nodes is not None and not (self.router.is_standalone and args[0].upper() == b"SCAN"):
+            return self._plan_on_nodes(command, spec, nodes)
+        if self.router.is_standalone:
+            # Its commands may combine any keys. Without a slot, retries keep all commands of a pipeline in order.
+            return Plan(command, [self._single_request(args, spec, None)])
         if spec.target is Target.SLOT:
             key = first_key(spec, args)
             if key is None and spec.keys is Keys.ASK:
                 key = yield from self._ask_first_key(args)
             elif spec.keys is Keys.CHANNEL and len(args) > 1:
                 key = args[1]
-            slot = None if key is None else key_slot(key)
-            if spec.runs_script:
-                return Plan(command, [ScriptRequest(args, slot, read_only=spec.repeatable)])
-            if spec.keys is Keys.STREAMS and is_tail_read(args) and (extra_ms := block_ms(spec, args)):
-                return Plan(command, [TailReadRequest(args, slot, extra_ms)])
-            return Plan(command, [self._request(args, spec, slot=slot)])
+            return Plan(command, [self._single_request(args, spec, None if key is None else key_slot(key))])
         if spec.target is Target.SPLIT:
             return self._split(command, spec)
-        yield from self.refresh_nodes()
         return self._broadcast(command, spec)
 
-    def _plan_on_nodes(self, command: Command, spec: CommandSpec, nodes: Nodes) -> Operation[Plan]:
-        if isinstance(nodes, str):
-            yield from self.refresh_nodes()
+    def _plan_on_nodes(self, command: Command, spec: CommandSpec, nodes: Nodes) -> Plan:
         addresses = self.router.addresses(nodes)
 
         def merge(replies: list[Any]) -> Any:
@@ -166,6 +210,13 @@ class Operations:
 
         requests = [self._request(command.args, spec, fixed=address) for address in addresses]
         return Plan(command, requests, merge, is_barrier(command))
+
+    def _single_request(self, args: Sequence[bytes], spec: CommandSpec, slot: int | None) -> Request:
+        if spec.runs_script:
+            return ScriptRequest(args, slot, read_only=spec.repeatable)
+        if spec.keys is Keys.STREAMS and is_tail_read(args) and (extra_ms := block_ms(spec, args)):
+            return TailReadRequest(args, slot, extra_ms)
+        return self._request(args, spec, slot=slot)
 
     def _request(
         self, args: Sequence[bytes], spec: CommandSpec, slot: int | None = None, fixed: Address | None = None
@@ -256,9 +307,11 @@ class Operations:
         yield from self.run(plan.requests)
         return plan.result()
 
-    def run_script(self, sha: bytes, text: bytes, arguments: Sequence[bytes]) -> Operation[Any]:
+    def run_script(
+        self, sha: bytes, text: bytes, arguments: Sequence[bytes], convert: Converter | None = None
+    ) -> Operation[Any]:
         """Run a script, by its digest where the node has it, and return its result. Raises ClientError."""
-        plan = yield from self.plan(Command([b"EVAL", text, *arguments]))
+        plan = yield from self.plan(Command([b"EVAL", text, *arguments], convert))
         (request,) = plan.requests
         assert isinstance(request, ScriptRequest)
         if self._can_use_multi:  # otherwise NOSCRIPT could not be verified
@@ -330,7 +383,7 @@ class Operations:
                 later = [request for request in pending if request in delayed]
             if not pending:
                 break
-            pause_ms = router.backoff_ms(min(request.failures for request in later)) if later else 0.0
+            pause_ms = router.pause_ms(min(later, key=lambda request: request.failures)) if later else 0.0
             if now_ms + pause_ms >= deadline_ms:
                 break
             if later:

@@ -95,7 +95,7 @@ class Listener:
         waits_ms = [until_ms, *[group.retry_at_ms for group in state.unassigned]]
         for connection in connections:
             if connection.due_ms is None:
-                connection.due_ms = clock_ms() + self._router.options.request_timeout_ms
+                connection.due_ms = clock_ms() + self._silence_max_ms(connection)
             waits_ms.append(connection.due_ms)
         pause_ms = 0.0 if self._failures or self.closed else max(min(waits_ms) - clock_ms(), 0.0)
         if connections:
@@ -107,6 +107,13 @@ class Listener:
         if self._failures and not self.closed:
             failures, self._failures = self._failures, []
             raise failures[0]
+
+    def _silence_max_ms(self, connection: NodeConnection) -> float:
+        """Return how long to wait for a pending reply, or before an idle link gets a PING."""
+        options = self._router.options
+        if connection.pending or not options.health_check_interval:
+            return options.request_timeout_ms
+        return min(options.request_timeout_ms, options.health_check_interval * 1000)
 
     # Choosing nodes
 
@@ -154,7 +161,7 @@ class Listener:
         group.retry_at_ms = now_ms
         if next_step is Next.LATER:
             request.target = None
-            group.retry_at_ms += router.backoff_ms(request.failures)
+            group.retry_at_ms += router.pause_ms(request)
         if next_step is Next.DONE or group.retry_at_ms > group.since_ms + router.options.retry_timeout_ms:
             self._failures.append(explain_failure(request, error) if isinstance(error, TransportError) else error)
             group.request = None

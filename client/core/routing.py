@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from enum import Enum, auto
 from random import Random
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from pyredis_cluster.gossip.model.slots import key_slot
 
@@ -31,7 +31,7 @@ from ..protocol.errors import (
 from ..protocol.resp import encode_command
 from ..transport.options import ClientOptions, ReadFrom
 from ..transport.socket_stream import Address, Wire
-from .slot_map import SlotMap, SlotRange
+from .slot_map import Shard, SlotMap, SlotRange
 
 ALL_NODES: Final = "all"
 PRIMARIES: Final = "primaries"
@@ -54,6 +54,16 @@ class Next(Enum):
     LATER = auto()
 
 
+class RetryPolicy(Protocol):
+    """The caller's limits on retries. The router consults it only about requests that are safe to resend."""
+
+    def can_retry(self, error: ClientError, failures: int) -> bool:
+        """Return whether to try again after `error`, which is failure number `failures`."""
+
+    def backoff_ms(self, failures: int) -> float:
+        """Return the delay before the next attempt."""
+
+
 class Request:
     """A command or transaction and its routing state.
 
@@ -65,6 +75,8 @@ class Request:
         args: The command, for ordering it within a pipeline.
         executed: Whether `reply` is the command's result, rather than a routing or transport error.
         losses: How often it was sent without being answered.
+        failures: How often it had to back off.
+        policy_failures: How many of those times count against the `RetryPolicy`.
         wire: The connection on which it was last sent; see `Batch.wire`.
     """
 
@@ -79,6 +91,7 @@ class Request:
         "fixed",
         "losses",
         "payload",
+        "policy_failures",
         "redirects",
         "repeatable",
         "replica",
@@ -113,6 +126,7 @@ class Request:
         self.asking = False
         self.tried: set[Address] = set()
         self.failures = 0
+        self.policy_failures = 0
         self.redirects = 0
         self.reply: Any = None
         self.executed = False
@@ -162,18 +176,30 @@ ERROR_RULES: Final[dict[type[ResponseError], tuple[Next, bool]]] = {
 }
 
 _NODE_CANT_SERVE: Final = (LoadingError, MasterDownError)
+# These are a normal part of a slot migration, so a `RetryPolicy` does not apply to them.
+_MIGRATION_ERRORS: Final = (RedirectError, TryAgainError)
 
 
 class Router:
-    """The slot map and node health, shared by all operations of one client."""
+    """The slot map and node health, shared by all operations of one client.
 
-    def __init__(self, seeds: Iterable[Address], options: ClientOptions, rng: Random) -> None:
+    Attributes:
+        is_standalone: Whether the client is connected to a standalone server or a gateway, which serves all slots.
+    """
+
+    def __init__(
+        self, seeds: Iterable[Address], options: ClientOptions, rng: Random, retry: RetryPolicy | None = None
+    ) -> None:
         self.options = options
+        self.retry = retry
+        self.is_standalone = False
         self.slots = SlotMap()
         self.has_slot_map = False
         self._seeds = tuple(seeds)
         self._rng = rng
         self._suspects: dict[Address, float] = {}
+        self._last_readers: dict[Address, Address] = {}
+        """For each primary, the node that got its shard's last round-robin read."""
         self._stale = False
         self._hint: Address | None = None
         self._default: Address | None = None
@@ -190,14 +216,27 @@ class Router:
             if shard is None:
                 target = self._any_primary(request.tried, now_ms)
             elif request.replica and shard.replicas and self.options.read_from is not ReadFrom.PRIMARY:
-                if self.options.read_from is ReadFrom.ANY:
-                    target = self._pick((shard.primary, *shard.replicas), request.tried, now_ms)
-                else:
-                    target = self._pick(shard.replicas, request.tried, now_ms, shard.primary)
+                target = self._choose_reader(shard, request.tried, now_ms)
             else:
                 target = shard.primary
         request.target = target
         return target
+
+    def _choose_reader(self, shard: Shard, tried: set[Address], now_ms: float) -> Address:
+        """Choose a healthy node that `read_from` allows, in the client's availability zone if there is one."""
+        options = self.options
+        nodes = (shard.primary, *shard.replicas) if options.read_from is ReadFrom.ANY else shard.replicas
+        healthy = self._healthy(nodes, tried, now_ms)
+        if not healthy:
+            return self._pick(nodes, tried, now_ms) if shard.primary in tried else shard.primary
+        if zone := options.availability_zone:
+            healthy = [node for node in healthy if shard.zones.get(node) == zone] or healthy
+        if not options.is_round_robin:
+            return self._rng.choice(healthy)
+        last = self._last_readers.get(shard.primary)
+        turn = healthy.index(last) + 1 if last in healthy else 0
+        reader = self._last_readers[shard.primary] = healthy[turn % len(healthy)]
+        return reader
 
     def _any_primary(self, tried: set[Address], now_ms: float) -> Address:
         """Return the default node. It is kept while healthy, so that keyless commands see each other's effects."""
@@ -230,22 +269,13 @@ class Router:
             return [node for node in self.slots.nodes() if node not in primaries]
         raise ValueError(f"unknown node group: {group!r}")
 
-    def _pick(
-        self,
-        nodes: Iterable[Address],
-        tried: set[Address],
-        now_ms: float,
-        last_resort: Address | None = None,
-    ) -> Address:
+    def _healthy(self, nodes: Sequence[Address], tried: set[Address], now_ms: float) -> list[Address]:
+        return [node for node in nodes if node not in tried and self._suspects.get(node, now_ms) <= now_ms]
+
+    def _pick(self, nodes: Sequence[Address], tried: set[Address], now_ms: float) -> Address:
         """Pick a random node, preferring those that are neither tried nor suspect."""
-        candidates = list(nodes)
-        untried = [node for node in candidates if node not in tried]
-        healthy = [node for node in untried if self._suspects.get(node, now_ms) <= now_ms]
-        if healthy:
-            return self._rng.choice(healthy)
-        if last_resort is not None and last_resort not in tried:
-            return last_resort
-        return self._rng.choice(untried or candidates)
+        untried = [node for node in nodes if node not in tried]
+        return self._rng.choice(self._healthy(nodes, tried, now_ms) or untried or nodes)
 
     def on_result(self, request: Request, reply: Any) -> Next:
         """Finish a request that may have run. A routing error in its reply only schedules a slot refresh."""
@@ -261,7 +291,8 @@ class Router:
         """
         request.reply = reply
         rule = ERROR_RULES.get(type(reply))
-        if rule is None:
+        # A gateway has done its own retries, and may have run a part of a split command.
+        if rule is None or (self.is_standalone and not isinstance(reply, LoadingError)):
             request.executed = True
             return Next.DONE
         when, stale = rule
@@ -277,10 +308,7 @@ class Router:
         request.asking = False
         if isinstance(reply, _NODE_CANT_SERVE):
             self._suspects[answered_by] = now_ms + SUSPECT_MS
-            request.tried.add(answered_by)
-            if self.choose(request, now_ms) not in request.tried:
-                return Next.NOW
-            return self._later(request)
+            return self._try_elsewhere(request, answered_by, now_ms)
         self.choose(request, now_ms)
         return self._later(request)
 
@@ -314,8 +342,12 @@ class Router:
         if error.maybe_applied and not can_repeat and not self.options.retry_writes:
             return Next.DONE
         request.asking = False
-        request.tried.add(request.target)
-        if self.choose(request, now_ms) not in request.tried:
+        return self._try_elsewhere(request, request.target, now_ms)
+
+    def _try_elsewhere(self, request: Request, failed: Address, now_ms: float) -> Next:
+        """Go to another node at once if there is one, unless a retry policy has to count the attempt."""
+        request.tried.add(failed)
+        if self.choose(request, now_ms) not in request.tried and self.retry is None:
             return Next.NOW
         return self._later(request)
 
@@ -323,7 +355,18 @@ class Router:
         request.failures += 1
         request.asking = False
         request.tried.clear()
-        return Next.LATER if request.failures < self.options.attempts_max else Next.DONE
+        if self.retry is None or isinstance(request.reply, _MIGRATION_ERRORS):
+            can_retry = request.failures - request.policy_failures < self.options.attempts_max
+        else:
+            request.policy_failures += 1
+            can_retry = self.retry.can_retry(request.reply, request.policy_failures)
+        return Next.LATER if can_retry else Next.DONE
+
+    def pause_ms(self, request: Request) -> float:
+        """Return how long a request that must be resent LATER has to wait."""
+        if self.retry is None or isinstance(request.reply, _MIGRATION_ERRORS):
+            return self.backoff_ms(request.failures)
+        return self.retry.backoff_ms(request.policy_failures)
 
     def backoff_ms(self, failures: int) -> float:
         """Return a capped exponential backoff, reduced by a random jitter of up to 50%."""
@@ -357,6 +400,8 @@ class Router:
     def refresh_candidates(self, now_ms: float) -> list[Address]:
         """Return the nodes to ask for the slot map: the target of the last MOVED first, and suspects last."""
         nodes = self.slots.nodes()
+        if self.is_standalone:  # Another seed may be a different server, with different data.
+            return nodes
         self._rng.shuffle(nodes)
         nodes.sort(key=lambda node: (self._suspects.get(node, now_ms) > now_ms, node != self._hint))
         half = REFRESH_CANDIDATES_MAX // 2
@@ -364,14 +409,16 @@ class Router:
         candidates = dict.fromkeys((*nodes[:half], *self._seeds, *nodes[half:]))
         return list(candidates)[:REFRESH_CANDIDATES_MAX]
 
-    def adopt(self, ranges: list[SlotRange], now_ms: float) -> None:
+    def adopt(self, ranges: list[SlotRange], now_ms: float, *, is_standalone: bool = False) -> None:
         """Replace the slot map."""
+        self.is_standalone = is_standalone
         self.slots.adopt(ranges)
         self.has_slot_map = True
         self._stale = False
         self._hint = None
         self._refreshed_at_ms = now_ms
         self._suspects = {node: until for node, until in self._suspects.items() if until > now_ms}
+        self._last_readers = {}
         is_futile = any(primary in self._suspects for primary in self.slots.primaries())
         self._futile_refreshes = self._futile_refreshes + 1 if is_futile else 0
 

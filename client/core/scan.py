@@ -10,16 +10,16 @@ from collections.abc import Sequence
 from typing import Any
 
 from ..protocol.errors import ClientError
-from ..protocol.resp import Argument, encode_command, to_bytes
+from ..protocol.resp import Argument, encode_command
 from ..transport.socket_stream import Address
 from .operations import Operation, Operations
 from .routing import Nodes, Request
 
 
-def scan_options(match: Argument | None, count: int | None, type_name: str | None) -> list[bytes]:
+def scan_options(match: Argument | None, count: int | None, type_name: str | None) -> list[Argument]:
     """Return the arguments of SCAN that follow the cursor."""
     named = ((b"MATCH", match), (b"COUNT", count), (b"TYPE", type_name))
-    return [word for name, value in named if value is not None for word in (name, to_bytes(value))]
+    return [word for name, value in named if value is not None for word in (name, value)]
 
 
 class ScanState:

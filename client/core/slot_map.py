@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
 from typing import Any
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
@@ -16,10 +16,11 @@ UNKNOWN_HOST = "?"
 
 @dataclass(frozen=True, slots=True)
 class Shard:
-    """A primary and the replicas that serve the same slots."""
+    """A primary and the replicas that serve the same slots, with the availability zone of each node that has one."""
 
     primary: Address
     replicas: tuple[Address, ...] = ()
+    zones: Mapping[Address, str] = field(default_factory=dict, compare=False)
 
 
 SlotRange = tuple[int, int, Shard]
@@ -47,7 +48,12 @@ def parse_slots(reply: Any, answered_by: Address, remap: Callable[[Address], Add
             nodes = [_node_address(node, answered_by) for node in (primary, *replicas)]
             if remap is not None:
                 nodes = [remap(node) for node in nodes]
-            ranges.append((first, last, Shard(nodes[0], tuple(nodes[1:]))))
+            zones = {
+                address: zone
+                for address, node in zip(nodes, (primary, *replicas), strict=True)
+                if (zone := _metadata(node).get("availability-zone"))
+            }
+            ranges.append((first, last, Shard(nodes[0], tuple(nodes[1:]), zones)))
         return ranges
     except (TypeError, ValueError, IndexError) as error:
         raise ProtocolViolationError(f"malformed CLUSTER SLOTS reply: {error}") from error
@@ -56,11 +62,16 @@ def parse_slots(reply: Any, answered_by: Address, remap: Callable[[Address], Add
 def _node_address(node: Any, answered_by: Address) -> Address:
     host = as_text(node[0]) if node[0] else ""
     if host == UNKNOWN_HOST:
-        host = _metadata(node[3]).get("ip", "") if len(node) > 3 else ""
+        host = _metadata(node).get("ip", "")
     return host or answered_by[0], int(node[1])
 
 
-def _metadata(fields: Any) -> dict[str, str]:
+def _metadata(node: Any) -> dict[str, str]:
+    return parse_fields(node[3]) if len(node) > 3 else {}
+
+
+def parse_fields(fields: Any) -> dict[str, str]:
+    """Convert a RESP3 map, or a RESP2 array of names and values, to text."""
     if isinstance(fields, dict):
         return {as_text(name): as_text(value) for name, value in fields.items()}
     return {as_text(name): as_text(value) for name, value in zip(fields[::2], fields[1::2], strict=False)}

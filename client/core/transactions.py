@@ -1,4 +1,4 @@
-"""Single-slot MULTI/EXEC transactions, with or without WATCH.
+"""MULTI/EXEC transactions, with or without WATCH. In a cluster, their keys must be in one slot.
 
 Without WATCH, a transaction is one request, and is resent after a redirect because none of it has run. With WATCH, it
 uses one leased connection and is never resent. A watch that cannot be kept raises WatchError, as a changed key does.
@@ -25,10 +25,15 @@ class TransactionState:
     """A transaction's slot and its watching connection, if any."""
 
     def __init__(self, operations: Operations) -> None:
-        self.slot: int | None = None
+        self._slots: set[int] = set()
         self.lease: Any = None
         self._operations = operations
         self._target: tuple[str, int] | None = None
+
+    @property
+    def slot(self) -> int | None:
+        """The slot to route by, or None if there is no key yet."""
+        return next(iter(self._slots), None)
 
     def check(self, args: Sequence[bytes]) -> None:
         """Raise CrossSlotError or NotRoutableError if a command cannot join this transaction."""
@@ -44,12 +49,17 @@ class TransactionState:
             self._claim_keys((key,))
 
     def _claim_keys(self, keys: Sequence[bytes]) -> None:
+        router = self._operations.router
         slots = {key_slot(key) for key in keys}
-        if self.slot is not None:
-            slots.add(self.slot)
-        if len(slots) > 1:
+        if router.has_slot_map and not router.is_standalone and len(slots | self._slots) > 1:
             raise CrossSlotError("CROSSSLOT Keys in request don't hash to the same slot")
-        self.slot = next(iter(slots), None)
+        self._slots |= slots
+
+    def _connect(self) -> Operation[None]:
+        """Connect if needed, and check the keys that were queued before the client knew whether it has a cluster."""
+        if not self._operations.router.has_slot_map:
+            yield from self._operations.connect()
+        self._claim_keys(())
 
     def execute(self, queue: Sequence[Command]) -> Operation[list[Any]]:
         """Run the transaction and return each command's result or ResponseError.
@@ -62,6 +72,7 @@ class TransactionState:
         is_watched = self._target is not None
         if not queue and not is_watched:
             return []
+        yield from self._connect()
         request = TransactionRequest([command.args for command in queue], self.slot)
         if not is_watched:
             yield from self._operations.run([request])
@@ -97,6 +108,7 @@ class TransactionState:
 
     def watch(self, keys: Sequence[bytes]) -> Operation[None]:
         """WATCH keys on a leased connection."""
+        yield from self._connect()
         self._claim_keys(keys)
         payload = encode_command([b"WATCH", *keys])
         if self.lease is not None:
@@ -109,15 +121,13 @@ class TransactionState:
             return
         operations = self._operations
         router = operations.router
-        if not router.has_slot_map:
-            yield from operations.connect()
         request = Request(payload, slot=self.slot, repeatable=True)
         deadline_ms = operations.clock_ms() + router.options.retry_timeout_ms
         attempts = 0
-        while (yield from self._try_watch(request)) is not Next.DONE:
+        while (next_step := (yield from self._try_watch(request))) is not Next.DONE:
             # After ASK the slot is migrating and cannot be watched. Wait for the migration to finish.
             attempts += 1
-            pause_ms = router.backoff_ms(attempts)
+            pause_ms = router.pause_ms(request) if next_step is Next.LATER else router.backoff_ms(attempts)
             if operations.clock_ms() + pause_ms >= deadline_ms:
                 break
             yield Sleep(pause_ms)

@@ -13,13 +13,11 @@ from redis.exceptions import WatchError
 from redis.lock import Lock
 
 from ..api.base import ClientCore
-from ..api.commands import nodes_of
 from ..api.pipeline import CommandQueue
 from ..api.scripts import Script
 from ..core.effects import Batch, Close, Effect, Exchange, Lease, Listen, Open, Release, Retain, Send, Sleep
 from ..core.operations import Operation
 from ..core.routing import Router
-from ..core.scan import ScanState, scan_options
 from ..exceptions import to_public_error
 from ..protocol.errors import ClientError
 from ..protocol.resp import Argument
@@ -37,24 +35,28 @@ class ClusterClient(ClientCore, RedisClusterCommands):
 
     MGET, MSET, DEL, UNLINK, EXISTS and TOUCH accept keys in different slots. They run slot by slot and are not atomic.
 
+    The client also works with a standalone server or a gateway, which it detects when it connects. It then splits no
+    command, and does not restrict keys to one slot.
+
     Methods raise redis-py's exceptions: `redis.ResponseError` for an error reply, and `UnansweredError` if no reply
     arrived.
 
     Args:
-        host: The host of any node of the cluster.
+        host: The host of any node of the cluster, or of a standalone server or a gateway.
         port: That node's port.
         startup_nodes: Several nodes to use instead of `host` and `port`, as `"host:port"` strings, `(host, port)` pairs
             or `redis.cluster.ClusterNode` objects.
         **options: Fields of `ClientOptions`.
 
     Raises:
-        ValueError: If an option or address is invalid.
+        TypeError: If an option is unknown or not supported. The message says what to use instead.
+        ValueError: If an option's value or an address is invalid.
     """
 
     _is_async_client: Literal[False] = False
 
     def _open_pools(self) -> None:
-        self._pools = BlockingPools(self.options)
+        self._pools = BlockingPools(self.options, self._clock_ms)
 
     @staticmethod
     def _clock_ms() -> float:
@@ -72,6 +74,7 @@ class ClusterClient(ClientCore, RedisClusterCommands):
         Raises:
             UnansweredConnectionError: If no node can be reached.
             redis.ResponseError: If the nodes reject the login or CLUSTER SLOTS.
+            redis.exceptions.RedisClusterException: If `db` is not 0 and the node belongs to a cluster.
         """
         self.run(self.operations.connect())
         return self
@@ -94,9 +97,9 @@ class ClusterClient(ClientCore, RedisClusterCommands):
             redis.exceptions.RedisClusterException: If the command changes connection state, as SELECT and MULTI do.
         """
         command = self.commands.make(args, options)
-        begun = self.operations.start_fast_path(command)
+        begun = self.operations.start_fast_path(command) if self._tracer is None else None
         if begun is None:
-            return self.run(self.operations.execute(command))
+            return self.run(self.trace(self.operations.execute(command), command.args[0]))
         request, batch = begun
         self._exchange_one(batch)
         if batch.error is not None or isinstance(batch.replies[0], ClientError):
@@ -217,10 +220,9 @@ class ClusterClient(ClientCore, RedisClusterCommands):
         Yields:
             The keys.
         """
-        nodes = None if target_nodes is None else nodes_of(target_nodes)
-        state = ScanState(self.operations, scan_options(match, count, _type), nodes)
+        state = self._start_scan(match, count, _type, target_nodes)
         while not state.done:
-            yield from self.run(state.next_page())
+            yield from self.run(self._scan_page(state))
 
     def close(self) -> None:
         """Close all connections. The client reconnects if it is used again."""

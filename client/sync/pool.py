@@ -3,33 +3,34 @@
 from __future__ import annotations
 
 import os
-import select
 import threading
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from queue import Empty, SimpleQueue
 
 from ..core.effects import Batch
 from ..protocol.errors import ClientError, PoolExhaustedError, TransportError
 from ..transport.connection import Connection
 from ..transport.options import ClientOptions
-from ..transport.pool import IdleConnections
+from ..transport.polling import READABLE, WRITABLE, Poller, create_poller, poll_timeout
+from ..transport.pool import HEALTH_CHECK, IdleConnections
 from ..transport.push_connection import Link
-from ..transport.socket_stream import Address, Wire, poll_timeout
+from ..transport.socket_stream import Address, Wire
 
 
 class PooledConnection(Connection):
     """A connection with a reference to its pool."""
 
-    __slots__ = ("pool",)
+    __slots__ = ("idle_since_ms", "pool")
+    idle_since_ms: float
     pool: NodePool
 
 
 class NodePool(IdleConnections[PooledConnection]):
     """The connections to one node. `permits` limits how many are in use."""
 
-    def __init__(self, address: Address, options: ClientOptions) -> None:
-        super().__init__(address)
+    def __init__(self, address: Address, options: ClientOptions, clock_ms: Callable[[], float]) -> None:
+        super().__init__(address, options.health_check_interval * 1000, clock_ms)
         # Used as a semaphore, because it is ten times faster than threading.Semaphore.
         self.permits: SimpleQueue[None] = SimpleQueue()
         for _ in range(options.max_connections):
@@ -39,9 +40,9 @@ class NodePool(IdleConnections[PooledConnection]):
 class BlockingPools:
     """One client's pools, by node address. Thread-safe and fork-safe."""
 
-    def __init__(self, options: ClientOptions) -> None:
+    def __init__(self, options: ClientOptions, clock_ms: Callable[[], float]) -> None:
         self._options = options
-        self._handshake = options.handshake()
+        self._clock_ms = clock_ms
         self._lock = threading.Lock()
         self._pools: dict[Address, NodePool] = {}
         self._pid = os.getpid()
@@ -68,13 +69,25 @@ class BlockingPools:
             ) from None
         try:
             connection = pool.take()
-            if connection is None:
+            if connection is None or (pool.is_check_due(connection) and not self._check_health(connection)):
                 connection = self._open(address)
                 connection.pool = pool
         except BaseException:
             pool.permits.put(None)
             raise
         return connection
+
+    def _check_health(self, connection: PooledConnection) -> bool:
+        """Return whether an idle connection answers. If it does not, discard it."""
+        try:
+            connection.exchange(HEALTH_CHECK, 1, self._options.request_timeout_ms)
+        except TransportError:
+            connection.pool.put(connection)
+            return False
+        except BaseException:
+            connection.close()
+            raise
+        return True
 
     def open_link(self, address: Address) -> Link:
         """Open a push connection outside the pools."""
@@ -83,14 +96,17 @@ class BlockingPools:
     def _open(self, address: Address) -> PooledConnection:
         host, port = address
         options = self._options
+        provider = options.credential_provider
+        handshake = options.handshake(None if provider is None else provider.get_credentials())
         try:
             return PooledConnection(
                 host,
                 port,
                 options.connect_timeout_ms,
-                decode_responses=options.decode_responses,
-                handshake=self._handshake,
+                decode_responses=options.decodes_on_connection,
+                handshake=handshake,
                 tls=options.tls,
+                keepalive=options.keepalive,
             )
         except TransportError as error:
             error.maybe_applied = False  # only the handshake was sent
@@ -98,7 +114,7 @@ class BlockingPools:
 
     def _add_pool(self, address: Address) -> NodePool:
         with self._lock:
-            return self._pools.setdefault(address, NodePool(address, self._options))
+            return self._pools.setdefault(address, NodePool(address, self._options, self._clock_ms))
 
     def release(self, connection: PooledConnection) -> None:
         """Return a connection to its pool. A closed connection only frees its permit."""
@@ -129,11 +145,11 @@ class BlockingPools:
 
 def listen(links: list[Link], timeout_ms: float) -> None:
     """Perform the `Listen` effect on this thread."""
-    poll = select.poll()
+    poll = create_poller()
     for link in links:
         link.send()
         if link.error is None:
-            poll.register(link.wire.sock, select.POLLIN | (select.POLLOUT if link.wire.wants_write else 0))
+            poll.register(link.wire.sock.fileno(), READABLE | (WRITABLE if link.wire.wants_write else 0))
         else:
             timeout_ms = 0.0
     poll.poll(poll_timeout(timeout_ms))
@@ -144,7 +160,7 @@ def listen(links: list[Link], timeout_ms: float) -> None:
 
 def exchange_together(pairs: list[tuple[Wire, Batch]]) -> None:
     """Exchange all batches concurrently. A failure is stored in the batch's `error` and closes its wire."""
-    poll = select.poll()
+    poll = create_poller()
     active: dict[int, tuple[Wire, Batch, float]] = {}
     start = time.monotonic()
     for wire, batch in pairs:
@@ -154,7 +170,7 @@ def exchange_together(pairs: list[tuple[Wire, Batch]]) -> None:
         except ClientError as error:
             batch.error = error
             continue
-        poll.register(descriptor, select.POLLIN | (select.POLLOUT if wire.wants_write else 0))
+        poll.register(descriptor, READABLE | (WRITABLE if wire.wants_write else 0))
         active[descriptor] = wire, batch, start + batch.timeout_ms / 1000
     while active:
         now = time.monotonic()
@@ -175,13 +191,13 @@ def exchange_together(pairs: list[tuple[Wire, Batch]]) -> None:
                     batch.error = wire.timed_out(batch.timeout_ms)
 
 
-def _advance(wire: Wire, batch: Batch, poll: select.poll, descriptor: int) -> bool:
+def _advance(wire: Wire, batch: Batch, poll: Poller, descriptor: int) -> bool:
     """Send and receive without blocking. Return whether the batch has finished or failed."""
     try:
         if wire.wants_write:
             wire.on_writable()
             if not wire.wants_write:
-                poll.modify(descriptor, select.POLLIN)
+                poll.register(descriptor, READABLE)
         done = wire.on_readable()
     except ClientError as error:
         batch.error = error

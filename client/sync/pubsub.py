@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Self
 from redis.client import PubSubWorkerThread
 from redis.cluster import ClusterNode
 
-from ..api.pubsub import SubscriberCore, as_dict
+from ..api.pubsub import SubscriberCore
 from ..core.operations import Operation
 from ..exceptions import to_public_error
 from ..protocol.errors import ClientError
@@ -58,8 +58,8 @@ class PubSub(SubscriberCore):
         message = self._run(self._next(timeout, ignore_subscribe_messages))
         handler = None if message is None else self._handler_of(message)
         if handler is None:
-            return None if message is None else as_dict(message)
-        handler(as_dict(message))
+            return None if message is None else self._as_dict(message)
+        handler(self._as_dict(message))
         return None
 
     get_sharded_message = get_message

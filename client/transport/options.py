@@ -2,22 +2,40 @@
 
 from __future__ import annotations
 
+import codecs
+import socket
 import ssl as tls_module
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from enum import Enum
 from math import inf
-from typing import Any, NamedTuple, Protocol, TypedDict
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypedDict
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from ..protocol.resp import Argument, encode_commands, to_args
-from .socket_stream import Address
+from .socket_stream import DEFAULT_KEEPALIVE, Address, Keepalive, configure_socket
 from .tls import make_context
+from .unsupported import explain_rejection
+
+if TYPE_CHECKING:
+    from redis.asyncio.retry import Retry as AsyncRetry
+    from redis.cluster import LoadBalancingStrategy
+    from redis.credentials import CredentialProvider
+    from redis.retry import Retry
 
 DEFAULT_PORT = 7000
 _SSL_PREFIX = "ssl_"
 _SCHEMES = {"redis": False, "rediss": True}
 _YES, _NO = ("1", "true", "yes", "on"), ("0", "false", "no", "off")
+_NOT_IN_URLS = (
+    "address_remap",
+    "cache_config",
+    "credential_provider",
+    "retry",
+    "socket_keepalive_options",
+    "tracer_provider",
+)
+_DEFAULT_IF_NONE = ("db", "health_check_interval", "max_connections", "protocol", "username")
 
 
 class Handshake(NamedTuple):
@@ -54,6 +72,15 @@ class ReadFrom(Enum):
     ANY = "any"
 
 
+# For each of redis-py's load balancing strategies: the nodes that serve reads, and whether they take turns.
+_STRATEGIES = {
+    "round_robin": (ReadFrom.ANY, True),
+    "round_robin_replicas": (ReadFrom.REPLICA, True),
+    "random": (ReadFrom.ANY, False),
+    "random_replica": (ReadFrom.REPLICA, False),
+}
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientOptions:
     """The keyword arguments of the clients.
@@ -64,14 +91,31 @@ class ClientOptions:
     Attributes:
         username: The ACL user.
         password: The user's password.
+        credential_provider: A `redis.CredentialProvider` to use instead of `username` and `password`. It is asked for
+            each new connection, and its exceptions reach the caller. Streaming providers are rejected.
+        db: The database of a standalone server or a gateway. With a cluster, it must be 0.
         client_name: A name for each connection (CLIENT SETNAME).
         protocol: The RESP version, 2 or 3.
         decode_responses: Whether to return `str` instead of `bytes`.
+        encoding: The encoding of `str` arguments and of decoded replies.
+        encoding_errors: The codec's error handler. The default preserves bytes that are invalid in the encoding.
         read_from: Which nodes serve reads: a `ReadFrom`, or "primary", "replica" or "any".
+        read_from_replicas: redis-py's name for the "round_robin" strategy.
+        load_balancing_strategy: A `redis.cluster.LoadBalancingStrategy` or its value, to use instead of `read_from`.
+        availability_zone: The client's zone. Among the nodes that may serve a read, those with this
+            `availability-zone` are preferred. It requires reading from replicas.
+        retry: A `redis.retry.Retry` that sets the number of retries and the backoff after connection errors, timeouts
+            and rejections such as CLUSTERDOWN. `attempts_max` and the backoff options then apply only to redirects and
+            TRYAGAIN. It never causes a write that may have run to be resent, and `retry_timeout_ms` still applies.
         retry_writes: Whether to resend a write whose reply was lost, so that an INCR may count twice. If false, the
             call raises an `UnansweredError` whose `maybe_applied` is true.
         socket_connect_timeout: Seconds allowed for opening a connection, or None for no limit.
         socket_timeout: Seconds allowed for one request to one node, or None for no limit.
+        socket_keepalive: Whether to enable TCP keepalive.
+        socket_keepalive_options: TCP socket options such as `{socket.TCP_KEEPIDLE: 60}`. By default, a connection is
+            probed after 30 idle seconds, then every 10 seconds, and is closed after 3 unanswered probes.
+        health_check_interval: Seconds that a connection may be idle before it must answer a PING to be used again, or
+            0 for no checks. A connection that fails the check is replaced.
         retry_timeout_ms: Milliseconds allowed for a call, including all retries.
         attempts_max: The most attempts per call, not counting immediate redirects.
         backoff_base_ms: Milliseconds before the first delayed retry. The delay doubles each time, and jitter shortens
@@ -84,14 +128,15 @@ class ClientOptions:
         address_remap: A function that translates each `(host, port)` that the cluster announces, for clients behind
             NAT.
         cache_config: A `redis.cache.CacheConfig` that turns on client-side caching of single-key reads.
-        ssl: Whether to use TLS.
+        tracer_provider: An OpenTelemetry `TracerProvider` that gets a span for each command and pipeline.
+        ssl: Whether to use TLS. The `ssl_*` options require it.
         ssl_ca_certs: A file of trusted CA certificates. Without any `ssl_ca_*` option, the system's are trusted.
         ssl_ca_path: A directory of trusted CA certificates.
         ssl_ca_data: Trusted CA certificates, as a PEM string or DER bytes.
         ssl_certfile: The client's certificate file.
         ssl_keyfile: The client's private key file.
         ssl_password: The password of the private key.
-        ssl_cert_reqs: Whether the server's certificate is verified: "required", "optional" or "none".
+        ssl_cert_reqs: Whether the server's certificate is verified: "required", "optional", or "none" or None.
         ssl_check_hostname: Whether the server's certificate must match its host.
         ssl_min_version: The minimum TLS version.
         ssl_ciphers: The allowed ciphers, in OpenSSL's format.
@@ -99,13 +144,24 @@ class ClientOptions:
 
     username: str = "default"
     password: str | None = field(default=None, repr=False)
+    credential_provider: CredentialProvider | None = field(default=None, repr=False)
+    db: int = 0
     client_name: str | None = None
     protocol: int = 2
     decode_responses: bool = False
+    encoding: str = "utf-8"
+    encoding_errors: str = "surrogateescape"
     read_from: ReadFrom | str = ReadFrom.PRIMARY
+    read_from_replicas: bool = False
+    load_balancing_strategy: LoadBalancingStrategy | str | None = None
+    availability_zone: str | None = None
+    retry: Retry | AsyncRetry | None = None
     retry_writes: bool = False
     socket_connect_timeout: float | None = 1.0
     socket_timeout: float | None = 3.0
+    socket_keepalive: bool = True
+    socket_keepalive_options: Keepalive | None = None
+    health_check_interval: float = 0.0
     retry_timeout_ms: float = 10_000.0
     attempts_max: int = 64
     backoff_base_ms: float = 8.0
@@ -115,6 +171,7 @@ class ClientOptions:
     pool_wait_ms: float = 3000.0
     address_remap: Callable[[Address], Address] | None = None
     cache_config: CacheSettings | None = None
+    tracer_provider: Any = None
     ssl: bool = False
     ssl_ca_certs: str | None = None
     ssl_ca_path: str | None = None
@@ -122,7 +179,7 @@ class ClientOptions:
     ssl_certfile: str | None = None
     ssl_keyfile: str | None = None
     ssl_password: str | None = field(default=None, repr=False)
-    ssl_cert_reqs: str | tls_module.VerifyMode = "required"
+    ssl_cert_reqs: str | tls_module.VerifyMode | None = "required"
     ssl_check_hostname: bool = True
     ssl_min_version: tls_module.TLSVersion | None = None
     ssl_ciphers: str | None = None
@@ -130,9 +187,34 @@ class ClientOptions:
     """The context built from the `ssl_*` options, or None without `ssl`."""
     connect_timeout_ms: float = field(init=False, repr=False, compare=False, default=inf)
     request_timeout_ms: float = field(init=False, repr=False, compare=False, default=inf)
+    is_round_robin: bool = field(init=False, repr=False, compare=False, default=False)
+
+    @classmethod
+    def from_keywords(cls, keywords: Mapping[str, Any]) -> ClientOptions:
+        """Create the options from a client's keyword arguments. For internal use.
+
+        Raises:
+            TypeError: If an option is unknown or not supported.
+            ValueError: If a value is invalid, or two options contradict each other.
+        """
+        known = _defaults()
+        for name in keywords:
+            if name not in known:
+                raise TypeError(explain_rejection(name))
+        given = {name: value for name, value in keywords.items() if value is not None or name not in _DEFAULT_IF_NONE}
+        return cls(**given)
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "read_from", ReadFrom(self.read_from))
+        self._resolve_reads()
+        self._check_credential_provider()
+        self._check_keepalive()
+        try:
+            "".encode(self.encoding)
+            codecs.lookup_error(self.encoding_errors)
+        except LookupError as error:
+            raise ValueError(f"invalid encoding or encoding_errors: {error}") from None
+        if self.health_check_interval < 0:
+            raise ValueError(f"health_check_interval must be 0 or more seconds, not {self.health_check_interval}")
         if self.protocol not in (2, 3):
             raise ValueError("protocol must be 2 or 3")
         if self.attempts_max < 1 or self.max_connections < 1:
@@ -145,9 +227,71 @@ class ClientOptions:
         if self.ssl:
             context = make_context(**{name.removeprefix(_SSL_PREFIX): value for name, value in given.items()})
             object.__setattr__(self, "tls", context)
+        elif unused := [name for name, value in given.items() if value and value != _defaults()[name]]:
+            raise ValueError(f"{unused[0]} has no effect without TLS: pass ssl=True or use a rediss:// URL")
 
-    def handshake(self) -> Handshake:
+    def _resolve_reads(self) -> None:
+        read_from = ReadFrom(self.read_from)
+        strategy = self.load_balancing_strategy or ("round_robin" if self.read_from_replicas else None)
+        if strategy is not None:
+            name = strategy if isinstance(strategy, str) else strategy.value
+            if name not in _STRATEGIES:
+                raise ValueError(f"load_balancing_strategy must be one of {', '.join(_STRATEGIES)}, not {name!r}")
+            if read_from not in (ReadFrom.PRIMARY, _STRATEGIES[name][0]):
+                raise ValueError("read_from contradicts read_from_replicas or load_balancing_strategy: pass only one")
+            read_from, is_round_robin = _STRATEGIES[name]
+            object.__setattr__(self, "is_round_robin", is_round_robin)
+        if self.availability_zone and read_from is ReadFrom.PRIMARY:
+            raise ValueError(
+                'availability_zone has no effect on reads from primaries: pass read_from="replica" or "any"'
+            )
+        object.__setattr__(self, "read_from", read_from)
+
+    def _check_credential_provider(self) -> None:
+        if self.credential_provider is not None and (self.username != "default" or self.password is not None):
+            raise ValueError("pass either credential_provider, or username and password")
+        if hasattr(self.credential_provider, "on_next"):
+            raise ValueError(
+                "a streaming credential_provider is not supported, because open connections do not log in again: "
+                "use a plain CredentialProvider that returns the current token"
+            )
+
+    def _check_keepalive(self) -> None:
+        if not self.socket_keepalive_options:
+            return
+        if not self.socket_keepalive:
+            raise ValueError("socket_keepalive_options has no effect without socket_keepalive=True")
+        with socket.socket() as sock:
+            try:
+                configure_socket(sock, self.socket_keepalive_options)
+            except (OSError, TypeError) as error:
+                raise ValueError(f"invalid socket_keepalive_options {self.socket_keepalive_options}: {error}") from None
+
+    @property
+    def keepalive(self) -> Keepalive | None:
+        """The keepalive settings of new sockets, or None if keepalive is off. For internal use."""
+        if not self.socket_keepalive:
+            return None
+        return DEFAULT_KEEPALIVE if self.socket_keepalive_options is None else self.socket_keepalive_options
+
+    @property
+    def has_default_encoding(self) -> bool:
+        """Whether text is UTF-8 with invalid bytes escaped. For internal use."""
+        return codecs.lookup(self.encoding).name == "utf-8" and self.encoding_errors == "surrogateescape"
+
+    @property
+    def decodes_on_connection(self) -> bool:
+        """Whether connections decode replies as they parse them. For internal use."""
+        return self.decode_responses and self.has_default_encoding
+
+    def encode_all(self, args: Iterable[Argument]) -> list[bytes]:
+        """Convert arguments to bytes in the client's encoding. For internal use."""
+        return to_args(arg.encode(self.encoding, self.encoding_errors) if isinstance(arg, str) else arg for arg in args)
+
+    def handshake(self, credentials: Sequence[str] | None = None) -> Handshake:
         """Return the commands that a new connection sends first. For internal use.
+
+        `credentials` come from the `credential_provider`: a password, or a username and a password.
 
         The handshake is never empty. The kernel accepts connections for a dying process until its listener closes, and
         a write sent on such a connection would have an unknown outcome.
@@ -155,6 +299,10 @@ class ClientOptions:
         commands = handshake_commands(
             username=self.username, password=self.password, resp=self.protocol, client_name=self.client_name
         )
+        if credentials is not None:
+            commands.insert(0, ("AUTH", *credentials))
+        if self.db:
+            commands.append(("SELECT", self.db))
         if self.read_from is not ReadFrom.PRIMARY:
             commands.append(("READONLY",))
         commands = commands or [("CLIENT", "ID")]
@@ -163,30 +311,46 @@ class ClientOptions:
             # In a cluster that emulates Sentinel, replicas redirect only clients that have sent a cluster command.
             # An error is harmless: the server is standalone, or the ACL denies it and the attempt still counts.
             commands.append(("READWRITE",))
-        return Handshake(encode_commands(map(to_args, commands)), len(commands), required)
+        return Handshake(encode_commands(map(self.encode_all, commands)), len(commands), required)
+
+
+def _defaults() -> dict[str, Any]:
+    return {option.name: option.default for option in fields(ClientOptions) if option.init}
 
 
 class ClientSettings(TypedDict, total=False):
     """The fields of `ClientOptions`, for type checking `**options`."""
 
-    username: str
+    username: str | None
     password: str | None
+    credential_provider: CredentialProvider | None
+    db: int
     client_name: str | None
-    protocol: int
+    protocol: int | None
     decode_responses: bool
+    encoding: str
+    encoding_errors: str
     read_from: ReadFrom | str
+    read_from_replicas: bool
+    load_balancing_strategy: LoadBalancingStrategy | str | None
+    availability_zone: str | None
+    retry: Retry | AsyncRetry | None
     retry_writes: bool
     socket_connect_timeout: float | None
     socket_timeout: float | None
+    socket_keepalive: bool
+    socket_keepalive_options: Keepalive | None
+    health_check_interval: float
     retry_timeout_ms: float
     attempts_max: int
     backoff_base_ms: float
     backoff_max_ms: float
     refresh_interval_ms: float
-    max_connections: int
+    max_connections: int | None
     pool_wait_ms: float
     address_remap: Callable[[Address], Address] | None
     cache_config: CacheSettings | None
+    tracer_provider: Any
     ssl: bool
     ssl_ca_certs: str | None
     ssl_ca_path: str | None
@@ -194,7 +358,7 @@ class ClientSettings(TypedDict, total=False):
     ssl_certfile: str | None
     ssl_keyfile: str | None
     ssl_password: str | None
-    ssl_cert_reqs: str | tls_module.VerifyMode
+    ssl_cert_reqs: str | tls_module.VerifyMode | None
     ssl_check_hostname: bool
     ssl_min_version: tls_module.TLSVersion | None
     ssl_ciphers: str | None
@@ -234,16 +398,18 @@ def parse_url(url: str) -> tuple[Address, dict[str, Any]]:
     parts = urlsplit(url)
     if parts.scheme not in _SCHEMES:
         raise ValueError(f"invalid URL scheme {parts.scheme!r}: expected redis:// or rediss://")
-    if parts.path.strip("/") not in ("", "0"):
-        raise ValueError("the cluster client supports only database 0")
     options: dict[str, Any] = {"ssl": True} if _SCHEMES[parts.scheme] else {}
+    if database := parts.path.strip("/"):
+        options["db"] = _option_value("db", database, 0)
     for name, text in (("username", parts.username), ("password", parts.password)):
         if text:
             options[name] = unquote(text)
-    defaults = {option.name: option.default for option in fields(ClientOptions) if option.init}
+    defaults = _defaults()
     for name, text in parse_qsl(parts.query):
         if name not in defaults:
-            raise ValueError(f"unknown option {name!r} in the URL")
+            raise ValueError(explain_rejection(name))
+        if name in _NOT_IN_URLS:
+            raise ValueError(f"{name} cannot be set in a URL: pass it as a keyword argument")
         options[name] = _option_value(name, text, defaults[name])
     return (parts.hostname or "127.0.0.1", parts.port or DEFAULT_PORT), options
 
@@ -254,7 +420,12 @@ def _option_value(name: str, text: str, default: object) -> Any:
         if text.lower() not in _YES + _NO:
             raise ValueError(f"{name} must be yes or no, not {text!r}")
         return text.lower() in _YES
-    return type(default)(text) if isinstance(default, int | float) else text
+    try:
+        if name == "ssl_min_version":
+            return tls_module.TLSVersion(int(text))
+        return type(default)(text) if isinstance(default, int | float) else text
+    except ValueError:
+        raise ValueError(f"invalid {name} in the URL: expected a number, not {text!r}") from None
 
 
 class HasAddress(Protocol):

@@ -3,15 +3,21 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import Generic, Protocol, TypeVar
+from collections.abc import Callable
+from typing import Final, Generic, Protocol, TypeVar
 
+from ..protocol.resp import encode_command
 from .socket_stream import Address, Wire
+
+HEALTH_CHECK: Final = encode_command([b"PING"])
+"""Any reply passes the check. Even an error shows that the connection works."""
 
 
 class Pooled(Protocol):
     """A pooled connection."""
 
     wire: Wire
+    idle_since_ms: float
 
 
 C = TypeVar("C", bound=Pooled)
@@ -20,8 +26,10 @@ C = TypeVar("C", bound=Pooled)
 class IdleConnections(Generic[C]):
     """A thread-safe LIFO stack of idle connections to one node."""
 
-    def __init__(self, address: Address) -> None:
+    def __init__(self, address: Address, check_interval_ms: float, clock_ms: Callable[[], float]) -> None:
         self.address = address
+        self._check_interval_ms = check_interval_ms
+        self._clock_ms = clock_ms
         self.closed = False
         self._idle: deque[C] = deque()
 
@@ -36,6 +44,11 @@ class IdleConnections(Generic[C]):
                 return connection
             connection.wire.close()
 
+    def is_check_due(self, connection: C) -> bool:
+        """Return whether a connection from `take` must pass HEALTH_CHECK before it carries a command."""
+        interval_ms = self._check_interval_ms
+        return interval_ms > 0 and self._clock_ms() - connection.idle_since_ms > interval_ms
+
     def put(self, connection: C) -> None:
         """Store an idle connection, or close it if the pool is closed.
 
@@ -45,6 +58,8 @@ class IdleConnections(Generic[C]):
         if connection.wire.closed:
             self._drop_idle()
             return
+        if self._check_interval_ms:
+            connection.idle_since_ms = self._clock_ms()
         self._idle.append(connection)
         if self.closed:
             self._drop_idle()

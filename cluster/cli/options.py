@@ -7,7 +7,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
 
 import click
 from pyredis_cluster.client.transport.options import parse_url
@@ -47,16 +46,14 @@ def endpoint_value(text: str) -> Endpoint:
     if "://" not in text:
         return Endpoint(address_value(text))
     try:
-        parts = urlsplit(text)
-        database = int(parts.path.strip("/") or 0)
-        address, options = parse_url(parts._replace(path="").geturl())
+        address, options = parse_url(text)
     except ValueError:
         # The URL may contain a password, and so may the error.
         raise click.BadParameter("expected a URL of the form redis[s]://[USER:PASSWORD@]HOST:PORT[/DB]") from None
     cacert, cert, key = (options.get(f"ssl_{name}") for name in ("ca_certs", "certfile", "keyfile"))
     files = TlsFiles(cacert, cert, key, options.get("ssl_cert_reqs") == "none") if options.get("ssl") else None
     access = Access(options.get("username", "default"), options.get("password"), tls=files)
-    return Endpoint(Address(*address), access, database)
+    return Endpoint(Address(*address), access, options.get("db", 0))
 
 
 @dataclass(slots=True)

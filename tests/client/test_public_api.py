@@ -7,7 +7,6 @@ import sys
 from dataclasses import fields
 from importlib.metadata import version
 from types import FunctionType, ModuleType
-from typing import get_type_hints
 
 import pyredis_cluster
 import pytest
@@ -60,4 +59,4 @@ def test_nodes_cli_and_plugin_do_not_import_redis_py() -> None:
 
 def test_type_checkers_know_every_option() -> None:
     names = {option.name for option in fields(ClientOptions) if option.init}
-    assert set(get_type_hints(ClientSettings)) == names
+    assert set(ClientSettings.__annotations__) == names

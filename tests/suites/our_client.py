@@ -24,8 +24,8 @@ def swap() -> None:
 
         ERRORS_ALLOW_RETRY = theirs.ERRORS_ALLOW_RETRY
 
-        def __init__(self, *args: Any, load_balancing_strategy: Any = None, **options: Any) -> None:
-            super().__init__(*args, read_from="any" if load_balancing_strategy else "primary", **options)
+        def __init__(self, *args: Any, **options: Any) -> None:
+            super().__init__(*args, **options)
             self.nodes_manager = self
 
         def get_node_from_slot(self, slot: int, *_: Any) -> Any:

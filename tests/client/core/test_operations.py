@@ -172,10 +172,11 @@ def test_unreachable_cluster_fails_immediately() -> None:
     assert cluster.sleeps == []
 
 
-def test_standalone_nodes_error_is_passed_on() -> None:
+def test_cluster_that_denies_the_slot_map_is_not_taken_for_a_standalone_server() -> None:
     cluster = FakeCluster()
-    cluster.rules.append(first_times(1, b"CLUSTER", ResponseError("ERR This instance has cluster support disabled")))
-    with pytest.raises(ResponseError, match="cluster support disabled"):
+    cluster.rules.append(first_times(1, b"CLUSTER", ResponseError("NOPERM no permissions")))
+    cluster.rules.append(first_times(1, b"HELLO", [b"mode", b"cluster"]))
+    with pytest.raises(ResponseError, match="NOPERM"):
         cluster.execute("GET", LOW)
 
 
@@ -484,11 +485,20 @@ def test_a_transaction_is_one_request_to_the_owner_of_its_slot() -> None:
 
 def test_a_transaction_over_two_slots_is_refused_when_it_is_queued() -> None:
     cluster = FakeCluster()
+    cluster.run(cluster.operations.connect())
     with pytest.raises(CrossSlotError):
         transaction(cluster, ("SET", LOW, "1"), ("SET", HIGH, "2"))
     with pytest.raises(CrossSlotError):
         transaction(cluster, ("MGET", LOW, HIGH))
-    assert cluster.log == []
+    assert cluster.sent() == []
+
+
+def test_a_transaction_over_two_slots_that_was_queued_before_connecting_is_not_sent() -> None:
+    cluster = FakeCluster()
+    state, queue = transaction(cluster, ("SET", LOW, "1"), ("SET", HIGH, "2"))
+    with pytest.raises(CrossSlotError):
+        cluster.run(state.execute(queue))
+    assert cluster.sent() == []
 
 
 def test_redirected_transaction_is_resent_whole() -> None:
