@@ -52,7 +52,8 @@ class Driver:
         return await trio.to_thread.run_sync(asyncio.run_coroutine_threadsafe(called(), self.loop).result)
 
     def client(self, **options: Any) -> Any:
-        options.setdefault("startup_nodes", self.cluster.addresses)
+        if "startup_nodes" not in options:
+            options["startup_nodes"] = self.cluster.addresses
         client = CLIENTS[self.kind](**options)
         self.opened.append(client)
         return Awaited(client, self.call)

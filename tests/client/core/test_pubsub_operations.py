@@ -217,6 +217,13 @@ def test_silent_node_is_pinged_and_then_dropped() -> None:
     assert nodes.listener.state.gaps == 1
 
 
+def test_health_check_interval_pings_an_idle_subscriber() -> None:
+    nodes = FakeNodes(socket_timeout=None, health_check_interval=1)
+    nodes.subscribe("news")
+    assert nodes.next(3500) is None
+    assert nodes.commands()[1:] == [(node_of(nodes), [b"PING"])] * 3
+
+
 def test_command_after_an_idle_period_gets_a_full_timeout() -> None:
     nodes = FakeNodes(socket_timeout=0.1)
     nodes.subscribe("news")

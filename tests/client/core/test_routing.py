@@ -258,3 +258,31 @@ def test_backoff_is_bounded_and_jittered(failures: int, seed: int) -> None:
     router = Router([A], ClientOptions(backoff_base_ms=8, backoff_max_ms=250), Random(seed))
     ceiling_ms = min(250, 8 * 2 ** min(failures - 1, 32))
     assert ceiling_ms / 2 <= router.backoff_ms(failures) <= ceiling_ms
+
+
+@pytest.mark.parametrize(
+    ("options", "cycle"),
+    [({"read_from_replicas": True}, [A, A1, A2]), ({"load_balancing_strategy": "round_robin_replicas"}, [A1, A2])],
+)
+def test_round_robin_reads_take_turns(options: dict[str, Any], cycle: list[Any]) -> None:
+    router = make_router(**options)
+    assert [router.choose(make_request(slot=3, replica=True), NOW_MS) for _ in cycle * 3] == cycle * 3
+
+
+@pytest.mark.parametrize(
+    ("policy", "zone", "suspects", "nodes"),
+    [
+        ("replica", "east", [], {A1}),
+        ("any", "east", [], {A, A1}),
+        ("replica", "east", [A1], {A2}),
+        ("replica", "east", [A1, A2], {A}),
+        ("replica", "north", [], {A1, A2}),
+    ],
+)
+def test_reads_prefer_healthy_nodes_in_the_zone(policy: str, zone: str, suspects: list[Any], nodes: set[Any]) -> None:
+    router = make_router(read_from=policy, availability_zone=zone)
+    router.adopt([(0, 9, Shard(A, (A1, A2), {A: "east", A1: "east", A2: "west"}))], NOW_MS)
+    for node in suspects:
+        router.suspect(node, NOW_MS)
+    assert {router.choose(make_request(slot=3, replica=True), NOW_MS) for _ in range(50)} == nodes
+    assert router.choose(make_request(slot=3), NOW_MS) == A
