@@ -42,7 +42,7 @@ class Folder:
 
     def with_ports(self, text: str) -> str:
         """Replace the README's ports with those of this cluster."""
-        return re.sub(r"\b700[0-5]\b", lambda port: str(int(port[0]) - README_PORT + self._first_port), text)
+        return re.sub(r"\b7[05]0[0-5]\b", lambda port: str(int(port[0]) - README_PORT + self._first_port), text)
 
     def run(self, *command: str) -> str:
         """Run a command on a pseudo-terminal, assert that it succeeds and return its output."""
