@@ -156,8 +156,8 @@ class Operations:
     def _is_standalone(self, address: Address, rejection: ResponseError) -> Operation[bool]:
         """Return whether to treat a node that rejected CLUSTER SLOTS as a standalone server."""
         router = self.router
-        if router.has_slot_map:  # A client of a cluster must not move to a server that has taken a node's address.
-            return router.is_standalone
+        if router.has_slot_map and not router.is_standalone:
+            return False  # A client of a cluster must not move to a server that has taken a node's address.
         if rejection.code != "NOPERM" and "unknown command" not in rejection.message:
             return rejection.is_cluster_disabled
         # Every user may send HELLO.

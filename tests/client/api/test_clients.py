@@ -123,7 +123,9 @@ async def test_a_transaction_with_a_bad_command_applies_nothing(driver: Driver) 
 
 
 async def test_keys_of_a_transaction_are_in_one_slot(driver: Driver) -> None:
-    queue, _ = driver.pipeline(driver.client(), transaction=True)
+    client = driver.client()
+    await client.connect()
+    queue, _ = driver.pipeline(client, transaction=True)
     with pytest.raises(exceptions.ResponseError, match="hash to the same slot"):
         queue.set("a", 1).set("b", 1)
 
