@@ -65,8 +65,8 @@ class Registry:
         wants_sync = self._core.config.sync_durability if self._was_sync_alone is None else self._was_sync_alone
         self.is_pending = wants_sync and not self.epoch
 
-    def on_first_meeting(self) -> None:
-        """Withdraw the mode of a node that was alone and has no slots, so that it cannot override the cluster's."""
+    def withdraw_mode(self) -> None:
+        """Treat the mode that this node set while it was alone as configuration, which only `establish` applies."""
         if self.epoch:
             was_sync = self.is_sync
             self.forget()

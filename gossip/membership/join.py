@@ -143,12 +143,19 @@ class Membership:
         self._learn_my_ip(my_ip)
         core = self._core
         if len(core.nodes) == 1 and not core.myself.record.slots:
-            core.unsharded_databases.forget()
-            core.durability.on_first_meeting()
+            self._withdraw_settings()
             if not core.config.voters_primaries_only:
                 core.change_self(flags=core.myself.record.flags | LEARNER)
                 core.health.require_confirmation()
         core.replay_protection.on_join()
+
+    def _withdraw_settings(self) -> None:
+        """Keep the cluster-wide settings that this node made while it was alone from overriding a cluster's."""
+        core = self._core
+        if core.durability.epoch or core.unsharded_databases.epoch:
+            core.rumors.clear()
+            core.durability.withdraw_mode()
+            core.unsharded_databases.forget()
 
     def _learn_my_ip(self, ip: str) -> None:
         """Adopt `ip` as this node's address if it has none."""
