@@ -77,9 +77,17 @@ class CommandFactory:
 
 
 def _from_bytes(convert: Converter | None, reply: Any) -> Any:
-    """Undo `decode_responses`. This is lossless because the decoder escapes invalid UTF-8."""
-    raw = reply.encode("utf-8", "surrogateescape") if isinstance(reply, str) else reply
+    raw = _undo_decoding(reply)
     return raw if convert is None else convert(raw)
+
+
+def _undo_decoding(reply: Any) -> Any:
+    """Undo `decode_responses`. This is lossless because the decoder escapes invalid UTF-8."""
+    if isinstance(reply, list):
+        return [_undo_decoding(item) for item in reply]
+    if isinstance(reply, dict):
+        return {_undo_decoding(name): _undo_decoding(value) for name, value in reply.items()}
+    return reply.encode("utf-8", "surrogateescape") if isinstance(reply, str) else reply
 
 
 def nodes_of(targets: Any) -> Nodes:

@@ -55,15 +55,12 @@ class Recipe(Generic[ClientT]):
     def _send(self, *command: str | bytes | int, undo: Command | None = None, spent_s: float = 0) -> Operation[Any]:
         """Run a command within what is left of the timeout, and raise `UnavailableError` in an outage."""
         try:
-            reply = yield Request(command, max(0, self._timeout_s - spent_s), undo)
+            return (yield Request(command, max(0, self._timeout_s - spent_s), undo))
         except Exception as error:
             if is_outage(error):
                 reason = str(error) or f"no reply within {self._timeout_s} s"
                 raise UnavailableError(f"Redis is unavailable: {reason}") from error
             raise
-        if isinstance(reply, list | set):  # The bundled clients apply `decode_responses` to the elements of an array.
-            return [item.encode(errors="surrogateescape") if isinstance(item, str) else item for item in reply]
-        return reply
 
     def _eval(
         self, script: Script, keys: Sequence[bytes], *args: str | bytes | int, undo: Command | None = None

@@ -302,3 +302,8 @@ async def test_span_is_a_child_of_the_callers_span(driver: Driver, connect: Conn
 def test_clients_work_without_posix_apis(local: LocalCluster) -> None:
     program = Path(__file__).parents[1] / "portable_program.py"
     subprocess.run([sys.executable, "-W", "error", program, local.url], check=True, timeout=100)
+
+
+def test_never_decode_applies_to_nested_replies(server: ServerProcess) -> None:
+    with ClusterClient(HOST, server.port, decode_responses=True) as client:
+        assert client.execute_command("EVAL", "return {'a', {'\\255'}}", 0, NEVER_DECODE=True) == [b"a", [b"\xff"]]
