@@ -13,7 +13,7 @@ from ..admin.membership import fail_over
 from ..admin.plan import Address
 from ..admin.topology import Member, Topology, UnreachableNode, read_member
 from ..admin.waiting import READY_TIMEOUT_S, describe_unready, wait_until_members
-from ..errors import OperatorError
+from ..errors import NodeUnreachable, OperatorError
 from ..resharding.migrate_keys import finish_slot, migrate, open_slot
 from ..resharding.slot_keys import each_database, unsharded_databases
 from .group import Lifecycle, NodeGroup, Settings, Users
@@ -112,13 +112,14 @@ class LocalCluster(Lifecycle):
         Raises:
             OperatorError: If the slot has no owner or no node is running.
         """
-        with self._topology() as topology:
-            _, slot = self._locate(topology, key, database)
-            owner = topology.owners.get(slot)
-            if owner is None:
-                raise OperatorError(f"slot {slot} of key {key!r} has no owner")
-            view = topology.members[owner].myself if owner in topology.members else topology.unreachable[owner].view
-            return self._node_at(view.address)
+        for _attempt in range(2):  # A handoff can happen between the reads of two nodes, so that neither has the slot.
+            with self._topology() as topology:
+                _, slot = self._locate(topology, key, database)
+                if (owner := topology.owners.get(slot)) is not None:
+                    members = topology.members
+                    view = members[owner].myself if owner in members else topology.unreachable[owner].view
+                    return self._node_at(view.address)
+        raise OperatorError(f"slot {slot} of key {key!r} has no owner")
 
     def _locate(self, topology: Topology, key: str | bytes, database: int | None) -> tuple[int, int]:
         """Return a key's database and slot."""
@@ -168,11 +169,13 @@ class LocalCluster(Lifecycle):
         for node in self.nodes:
             if node.responsive:
                 others = [other.port for other in self.nodes if side_of.get(other) != side_of.get(node)]
-                node.call("DEBUG", "CUT-OFF", *others)
+                _cut_off(node, others)
 
     def heal(self) -> None:
         """End a partition. Call `wait_until_ok` to wait for the nodes to agree again."""
-        self._group.call_all("DEBUG", "CUT-OFF")
+        for node in self.nodes:
+            if node.responsive:
+                _cut_off(node, [])
 
     def move_slot(self, key: str | bytes, to: Node, database: int | None = None) -> None:
         """Migrate a key's slot to another primary. Clients with an old slot map then get MOVED.
@@ -269,6 +272,13 @@ class LocalCluster(Lifecycle):
         finally:
             for link in links:
                 link.close()
+
+
+def _cut_off(node: Node, ports: Sequence[int]) -> None:
+    try:
+        node.call("DEBUG", "CUT-OFF", *ports)
+    except NodeUnreachable:  # In sync mode, a primary that can no longer commit closes the connections that wait.
+        node.call("DEBUG", "CUT-OFF", *ports)
 
 
 def _find_database(members: Iterable[Member], key: str | bytes, preferred: int) -> int:

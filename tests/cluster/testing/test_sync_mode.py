@@ -172,3 +172,19 @@ def test_scripts_and_queued_transactions_cannot_write_with_too_few_replicas(clus
         send(queued, "EXEC")
         assert b"NOREPLICAS" in queued.recv(1000)
         assert primary.call("EVAL", "return redis.call('GET', KEYS[1])", 1, KEY) == b"early"
+
+
+def test_primary_can_be_cut_off_although_its_replies_are_held() -> None:
+    with LocalCluster(1, 2, durability="sync", settings={"cluster-node-timeout": 1000}) as cluster:
+        primary = cluster.primary_for(KEY)
+        primary.call("SET", KEY, "kept")
+        with socket.create_connection(("127.0.0.1", primary.port)) as writer:
+            for replica in cluster.nodes[1:]:
+                replica.call("DEBUG", "CUT-OFF", primary.port)
+            send(writer, f"SET {KEY} uncommitted")
+            wait_until(lambda: b"cluster_held_output_bytes:0" not in primary.call("INFO", "cluster"), "a reply is held")
+            cluster.partition([primary])
+        wait_until(lambda: any(node.call("ROLE")[0] == b"master" for node in cluster.nodes[1:]), "it is replaced")
+        cluster.heal()
+        cluster.wait_until_ok()
+        assert cluster.primary_for(KEY).call("GET", KEY) == b"kept"
