@@ -77,7 +77,7 @@ class ClientCore(MultiSlotCommands, ABC):
         Args:
             url: A `redis://` or `rediss://` URL. Its path is the database, and its query string may set any scalar
                 field of `ClientOptions`.
-            **options: Fields of `ClientOptions`. They override the URL.
+            **options: Fields of `ClientOptions`. As in redis-py, the URL overrides them.
 
         Returns:
             A client that has not connected yet.
@@ -86,7 +86,7 @@ class ClientCore(MultiSlotCommands, ABC):
             ValueError: If the URL is malformed or names an unsupported option.
         """
         (host, port), found = parse_url(url)
-        settings: Any = found | options
+        settings: Any = options | found
         return cls(host, port, **settings)
 
     @staticmethod

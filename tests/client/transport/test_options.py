@@ -82,3 +82,8 @@ def test_asyncio_client_names_the_event_loop_to_use_on_windows(monkeypatch: pyte
     monkeypatch.setattr(asyncio, "get_running_loop", lambda: Mock(BaseProactorEventLoop))
     with pytest.raises(RuntimeError, match="SelectorEventLoop"):
         AsyncioClusterClient().connect().send(None)
+
+
+def test_url_overrides_keyword_arguments() -> None:
+    options = ClusterClient.from_url("rediss://app:pw@host/1", db=0, username=None, password=None, ssl=False).options
+    assert (options.db, options.username, options.password, options.ssl) == (1, "app", "pw", True)
