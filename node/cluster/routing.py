@@ -59,6 +59,8 @@ class ClusterRouter:
         self._was_ok = False
         self._exclusive = self._held = 0
         """Bitmaps as of the last `refresh`: the slots with all of their keys here, and with any."""
+        self._replicated = 0
+        """On a replica, the bitmap of the slots whose writes all arrive from its primary."""
 
     @property
     def served_slots(self) -> int:
@@ -78,6 +80,7 @@ class ClusterRouter:
         for pinned_slot, served in self._served_pinned.items():
             served[:] = bytes((self._served[pinned_slot],)) * SLOT_COUNT
         self._report_lost_slots()
+        self.review_replicated_slots()
         self._redirect_blocked()
         for callback in self.on_refresh:
             callback()
@@ -95,14 +98,22 @@ class ClusterRouter:
             self._server.tracking.invalidate_slots(range(SLOT_COUNT))  # The majority may be electing a successor.
         self._was_ok = self._core.health.ok
         if lost:
-            has_pinned = any(lost >> pinned_slot & 1 for pinned_slot in self._served_pinned)
-            self._server.tracking.invalidate_slots(range(SLOT_COUNT) if has_pinned else [*slot_set.slots_of(lost)])
-            self._fail_watches(lost)
+            self._invalidate_observers(lost)
             for callback in self.on_slots_lost:
                 callback(lost)
 
-    def _fail_watches(self, slots: int) -> None:
-        """Fail the watches on keys in `slots`, whose changes this node no longer sees."""
+    def review_replicated_slots(self) -> None:
+        """On a replica, notify the observers of slots that have left its primary or have begun to migrate."""
+        primary, open_slots = self._core.my_primary(), self._server.journal.open_slots.by_slot
+        replicated = 0 if primary is None else primary.owned & ~slot_set.mask_of(open_slots)
+        lost, self._replicated = self._replicated & ~(replicated | self._exclusive), replicated
+        if lost:
+            self._invalidate_observers(lost)
+
+    def _invalidate_observers(self, slots: int) -> None:
+        """Invalidate the cached keys and fail the watches in `slots`, whose changes this node no longer sees."""
+        has_pinned = any(slots >> pinned_slot & 1 for pinned_slot in self._served_pinned)
+        self._server.tracking.invalidate_slots(range(SLOT_COUNT) if has_pinned else [*slot_set.slots_of(slots)])
         for database in self._server.keyspace.databases:
             for key, watches in database.watched.items():
                 for watch in watches if slots >> database.slot_of(key) & 1 else ():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import socket
 from unittest.mock import patch
 
 import pytest
@@ -13,7 +14,7 @@ from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
 from tests.node.cluster.test_cluster_processes import in_sync, info
-from tests.support.processes import Processes, ServerProcess, is_primary, wait_until
+from tests.support.processes import START_TIMEOUT_S, Processes, ServerProcess, is_primary, wait_until
 
 SLOT = key_slot(b"{tag}")
 TARGET_SLOT = SLOT_COUNT - 1
@@ -134,6 +135,21 @@ def test_replica_of_the_target_hides_the_keys_of_an_atomic_import(processes: Pro
     wait_until(lambda: "db0" not in replica.info("keyspace"), "the abandoned import is purged")
     assert migration.migrate_atomically(SLOT, migration.source, migration.target)[b"state"] == b"success"
     wait_until(lambda: visible() == [len(KEYS), KEYS, KEYS], "the replica lists the keys")
+
+
+@pytest.mark.parametrize("is_atomic", [True, False])
+def test_replica_of_the_source_invalidates_a_cached_miss(processes: Processes, is_atomic: bool) -> None:
+    migration = Migration(processes)
+    migration.add_replica(migration.source)
+    with socket.create_connection(("127.0.0.1", migration.spare.port), START_TIMEOUT_S) as sock:
+        sock.sendall(b"HELLO 3\r\nREADONLY\r\nCLIENT TRACKING ON\r\nGET {tag}missing\r\n")
+        lines = sock.makefile("rb")
+        assert b"_\r\n" in lines
+        if is_atomic:
+            migration.migrate_atomically(SLOT, migration.source, migration.target)
+        else:
+            migration.move_some_keys()
+        assert b"{tag}missing\r\n" in lines
 
 
 def test_replica_of_the_source_redirects_reads_of_moved_keys(processes: Processes) -> None:
