@@ -151,11 +151,16 @@ def replicate(core: ClusterCore, node_id: str, *, has_keys: bool, now_ms: float)
     _require_primary_node(node, "I can only replicate a master, not a replica.")
     if core.myself.is_primary and (core.myself.owned or core.myself.record.slots or has_keys):
         raise ClusterError("To set a master the node must be empty and without assigned slots.")
-    primary = core.my_primary()
-    is_leaving = primary is not None and primary.serves_slots and node.record.shard_id != primary.record.shard_id
-    if is_leaving and not core.config.allow_data_loss:
-        _require_other_copy(core, core.myself)
+    if node.record.shard_id != core.myself.record.shard_id:
+        require_spare_replica(core)
     core.roles.set_primary(node)
+
+
+def require_spare_replica(core: ClusterCore) -> None:
+    """Reject leaving the shard if this node is a replica that may have the last copy of committed writes."""
+    primary = core.my_primary()
+    if primary is not None and primary.serves_slots and not core.config.allow_data_loss:
+        _require_other_copy(core, core.myself)
 
 
 def failover(core: ClusterCore, mode: str, now_ms: float) -> None:

@@ -99,7 +99,8 @@ def forget_node(topology: Topology, node_id: str, *, allow_data_loss: bool = Fal
         for other in others:
             other.link.call("CLUSTER", "FORGET", node_id)
     if member is not None:
-        member.link.call("CLUSTER", "RESET", "SOFT")
+        with allowing_data_loss([member]):  # The checks above count, because its own view is no longer updated.
+            member.link.call("CLUSTER", "RESET", "SOFT")
 
     def still_known(members: list[Member]) -> str | None:
         knowing = [other for other in members if node_id in other.views]

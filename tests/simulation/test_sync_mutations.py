@@ -335,7 +335,7 @@ RULES = {
         "operator forgets the only copy",
     ),
     "REPLICATE keeps needed copies": (
-        Edit(admin, "replicate", "if is_leaving and", "if False and"),
+        Edit(admin, "replicate", "require_spare_replica(core)", "pass"),
         "operator moves the only copy to another shard",
     ),
     "replicas do not migrate by themselves": (

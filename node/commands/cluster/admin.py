@@ -147,6 +147,7 @@ def reset(client: Client, args: list[bytes]) -> bytes:
     if mode not in (b"hard", b"soft"):
         raise SyntaxError_
     hard, has_keys = mode == b"hard", _has_keys(client)
+    cluster.run(lambda: admin.require_spare_replica(cluster.core))
     cluster.run(lambda: admin.reset(cluster.core, hard=hard, has_keys=has_keys, now_ms=cluster.bus.now_ms()))
     return OK
 

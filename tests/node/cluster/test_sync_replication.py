@@ -495,3 +495,13 @@ def test_mode_that_was_set_on_a_lone_node_does_not_switch_the_cluster_that_it_jo
     shard.primary.call("CLUSTER", "MEET", "127.0.0.1", newcomer.port)
     wait_until(lambda: newcomer.info("cluster")["cluster_durability"] == "sync", "the new node has switched")
     assert state(shard.primary) == "leader"
+
+
+def test_replica_of_a_shard_without_a_leader_is_not_reset(processes: Processes) -> None:
+    shard = Shard(processes, cluster_replica_no_failover="yes")
+    shard.primary.call("SET", KEY, 1)
+    shard.primary.kill()
+    wait_until(lambda: b"master,fail," in shard.replica.call("CLUSTER", "NODES"), "the primary is marked FAIL")
+    with pytest.raises(ResponseError, match="only copy"):
+        shard.replica.call("CLUSTER", "RESET")
+    assert shard.replica.call("DBSIZE") == 1
