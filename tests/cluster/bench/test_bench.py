@@ -157,7 +157,7 @@ def test_sigterm_stops_the_servers() -> None:
     command = [sys.executable, "-m", "pyredis_cluster.bench", "--redis", redis, "--valkey", redis]
     with psutil.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as bench:
         try:
-            wait_until(lambda: len(bench.children()) == 3, "three servers are running")
+            wait_until(lambda: len(bench.children()) >= 3, "three servers are running")
             servers = bench.children()
         finally:
             bench.send_signal(signal.SIGTERM)

@@ -18,7 +18,8 @@ from pyredis_cluster.node.networking import connection
 
 PIPELINES = (1, 16)
 TRIES = 2
-"""On a busy machine a slow command takes a longer path into the histogram, so the lowest count is used."""
+STALLED_TRIES_MAX = 8
+"""On a busy machine a slow command takes a longer path, so the lowest count is used, and a stall is tried again."""
 WARM_UP_ROUNDS = 3
 FOREVER_NS = 1 << 62
 
@@ -68,6 +69,13 @@ def count_command(name: str, depth: int) -> tuple[Counter[str], int]:
         return counted
 
 
+def count_lowest(name: str, depth: int) -> tuple[Counter[str], int]:
+    found = [count_command(name, depth) for _ in range(TRIES)]
+    while len(found) < STALLED_TRIES_MAX and all(called["built-in time_ns"] > 1 for called, _ in found):
+        found.append(count_command(name, depth))
+    return min(found, key=lambda each: each[1])
+
+
 def main() -> None:
     gc.disable()
     # Tracing is slow, and must not end a time slice early.
@@ -75,7 +83,7 @@ def main() -> None:
     counts = {}
     for name in REQUESTS:
         for depth in PIPELINES:
-            called, instructions = min((count_command(name, depth) for _ in range(TRIES)), key=lambda found: found[1])
+            called, instructions = count_lowest(name, depth)
             counts[f"{name} {depth}"] = {"called": called, "instructions": instructions}
     print(json.dumps({"mode": "python" if native is None else "c", "counts": counts}))
 
