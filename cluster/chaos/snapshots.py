@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import json
+from fnmatch import fnmatchcase
 from typing import Any
+
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ..admin.connections import NodeLink
 
 TIMEOUT_MS = 30_000.0
 _DIGEST_LENGTH = 12
+_KEYS_MAX = 1 << 30
 # Redis does not replicate when a consumer was last seen, and the tree's shape depends on how it was built.
 _LOCAL_STREAM_FIELDS = frozenset({"seen-time", "active-time", "radix-tree-keys", "radix-tree-nodes", "entries"})
 
@@ -16,7 +20,7 @@ _LOCAL_STREAM_FIELDS = frozenset({"seen-time", "active-time", "radix-tree-keys",
 def fingerprint_keys(link: NodeLink, pattern: str) -> dict[str, str]:
     """Return the type, digest and expiry time of each matching key, plus the metadata of streams."""
     link.call("READONLY")
-    keys: list[bytes] = link.call("KEYS", pattern)
+    keys = _list_keys(link, pattern)
     commands = [each for key in keys for each in (("TYPE", key), ("DEBUG", "DIGEST-VALUE", key), ("PEXPIRETIME", key))]
     replies = iter(link.pipeline(commands, TIMEOUT_MS))
     fingerprints = {}
@@ -29,6 +33,16 @@ def fingerprint_keys(link: NodeLink, pattern: str) -> dict[str, str]:
             text += " " + json.dumps(_stream_metadata(info), separators=(",", ":"))
         fingerprints[key.decode()] = text
     return fingerprints
+
+
+def _list_keys(link: NodeLink, pattern: str) -> list[bytes]:
+    """Like KEYS, but include the keys of other shards' slots, which a replica hides."""
+    size, info, keys = link.pipeline([("DBSIZE",), ("INFO", "keyspace"), ("KEYS", pattern)], TIMEOUT_MS)
+    hides_keys = b"db0:" in info and b"db0:keys=%d," % size not in info
+    if not hides_keys or b"cluster_enabled:1" not in link.call("INFO", "cluster"):
+        return list(keys)
+    by_slot = link.pipeline([("CLUSTER", "GETKEYSINSLOT", slot, _KEYS_MAX) for slot in range(SLOT_COUNT)], TIMEOUT_MS)
+    return [key for found in by_slot for key in found if fnmatchcase(key.decode(), pattern)]
 
 
 def _stream_metadata(reply: Any) -> Any:
