@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 
-from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
+from pyredis_cluster.client.protocol.resp import to_bytes
 
 from ..admin.connections import NodeLink
 from ..admin.durability import Durability, allowing_data_loss, durability_settings
@@ -15,7 +15,7 @@ from ..admin.topology import Member, Topology, UnreachableNode, read_member
 from ..admin.waiting import READY_TIMEOUT_S, describe_unready, wait_until_members
 from ..errors import NodeUnreachable, OperatorError
 from ..resharding.migrate_keys import finish_slot, migrate, open_slot
-from ..resharding.slot_keys import each_database, unsharded_databases
+from ..resharding.slot_keys import each_database, slot_in, unsharded_databases
 from .group import Lifecycle, NodeGroup, Settings, Users
 from .node import Node
 
@@ -128,8 +128,7 @@ class LocalCluster(Lifecycle):
             raise OperatorError("no node of the cluster is running")
         if database is None:
             database = _find_database(members, key, self._group.url_database)
-        is_unsharded = database in unsharded_databases(members[0].link)
-        return database, pinned_slot_of(database) if is_unsharded else key_slot(_as_bytes(key))
+        return database, slot_in(database, to_bytes(key), unsharded_databases(members[0].link))
 
     def replicas_of(self, primary: Node) -> list[Node]:
         """Return the responsive replicas of a primary."""
@@ -217,7 +216,7 @@ class LocalCluster(Lifecycle):
             source, target = topology.find(str(owner.port)), topology.find(str(to.port))
             open_slot(slot, source, target)
             source.link.call("SELECT", database)
-            migrate(slot, [_as_bytes(key)], database, source, target, replace=False)
+            migrate(slot, [to_bytes(key)], database, source, target, replace=False)
             source.link.call("SELECT", 0)
             yield
             others = [primary for primary in topology.primaries if primary not in (source, target)]
@@ -291,7 +290,3 @@ def _find_database(members: Iterable[Member], key: str | bytes, preferred: int) 
         if f"db{database}" in member.info and member.link.call("DEBUG", "DIGEST-VALUE", key) != [_MISSING_KEY_DIGEST]
     }
     return preferred if preferred in holding else min(holding, default=preferred)
-
-
-def _as_bytes(key: str | bytes) -> bytes:
-    return key.encode() if isinstance(key, str) else key
