@@ -153,12 +153,14 @@ class ClusterRouter:
         keys: list[Located] = []
         channel_slots: set[int] = set()
         implicit_keys_error = None
+        has_open_slots = self._core.slot_map.migrating or self._core.slot_map.importing
         database = transaction.first_database
         for position, (command, args) in enumerate(transaction.commands):
             database = transaction.selections.get(position, database)
             if "pubsub" not in command.flags:
                 keys += [(database, args[at]) for at in command.key_positions(args)]
-                implicit_keys_error = implicit_keys_error or self._check_implicit_keys(database, command, args)
+                if has_open_slots:  # This saves a call per queued command.
+                    implicit_keys_error = implicit_keys_error or self._check_implicit_keys(database, command, args)
                 continue
             names = [args[at] for at in command.key_positions(args)]
             if (error := self._redirect_channels(client, names)) is not None:
