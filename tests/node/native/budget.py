@@ -13,8 +13,9 @@ from types import FrameType
 from typing import Any
 
 from pyredis_cluster.bench.inprocess import REQUESTS, InProcessNode, in_process_node
+from pyredis_cluster.node.dispatch import dispatcher
 from pyredis_cluster.node.native.binding import native
-from pyredis_cluster.node.networking import connection
+from pyredis_cluster.node.networking import connection, reactor
 
 PIPELINES = (1, 16)
 TRIES = 2
@@ -22,6 +23,8 @@ STALLED_TRIES_MAX = 8
 """On a busy machine a slow command takes a longer path, so the lowest count is used, and a stall is tried again."""
 WARM_UP_ROUNDS = 3
 FOREVER_NS = 1 << 62
+STOPPED_CLOCK = (0).bit_length
+"""Always returns 0, and counts as one call of a built-in function, as the real clock does."""
 
 
 def count(node: InProcessNode) -> tuple[Counter[str], int]:
@@ -78,8 +81,10 @@ def count_lowest(name: str, depth: int) -> tuple[Counter[str], int]:
 
 def main() -> None:
     gc.disable()
-    # Tracing is slow, and must not end a time slice early.
+    # Tracing is slow. That must not end a time slice early, or make a command count as slow.
     vars(connection).update(BATCH_NS=FOREVER_NS, TIME_SLICE_NS=FOREVER_NS)
+    for module in (connection, dispatcher, reactor):
+        vars(module).update(perf_counter_ns=STOPPED_CLOCK)
     counts = {}
     for name in REQUESTS:
         for depth in PIPELINES:
