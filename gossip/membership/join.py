@@ -7,9 +7,12 @@ state over TCP, which repairs any loss or partition.
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from itertools import islice
 from math import inf
+from struct import Struct
 from typing import TYPE_CHECKING, Any
 
+from ..model import slot_set
 from ..model.errors import Dropped
 from ..model.member import LEARNER, Address, Node, NodeRecord, unpack_record
 from ..model.messages import MEET_PADDED_BYTES, MEET_RECORD_MAX_BYTES, Kind, Message, RumorKind
@@ -28,6 +31,12 @@ REPEAT_FORGET_MIN_MS = 5_000
 SYNC_INTERVAL_MS = 400
 MISMATCHES_BEFORE_SYNC = 2
 """Digests differ briefly after every change, so a single mismatch starts no sync."""
+_INVITER_VIEW = Struct("20s60p")
+"""The start of a MEET's padding: the ID of the member that the inviter expects to reach, and the slots that have an
+owner in its cluster. Older nodes send zeros, which mean no member and no slots.
+"""
+_VIEW_RANGES_MAX = 9
+"""How many slot ranges are sure to fit. A cluster that serves all slots has one."""
 
 
 @dataclass(slots=True)
@@ -47,6 +56,7 @@ class Membership:
         self._handshakes: dict[Address, _Handshake] = {}
         self._blacklist: dict[str, float] = {}
         self._invited_again: dict[str, float] = {}
+        self._rejected_nonce: int | None = None
         self._mismatches = 0
         self._next_sync_at_ms = core.now_ms
 
@@ -58,8 +68,13 @@ class Membership:
     def tick(self) -> None:
         now_ms = self._core.now_ms
         for address, handshake in list(self._handshakes.items()):
-            if now_ms >= handshake.deadline_ms or self._is_accepted(handshake):
+            if self._is_accepted(handshake):
                 del self._handshakes[address]
+            elif now_ms >= handshake.deadline_ms:
+                del self._handshakes[address]
+                self._core.log(
+                    "warning", f"MEET to {address[0]}:{address[1]} timed out. If a node runs there, see its log."
+                )
             elif now_ms >= handshake.repeat_at_ms:
                 self._send_meet(address, handshake)
 
@@ -82,8 +97,15 @@ class Membership:
     def _send_meet(self, address: Address, handshake: _Handshake) -> None:
         handshake.repeat_at_ms = self._core.now_ms + MEET_REPEAT_MS
         record = self.introduction()
-        padding = bytes(MEET_PADDED_BYTES - len(record))
+        padding = self._pack_view(address, handshake).ljust(MEET_PADDED_BYTES - len(record), b"\0")
         self._core.send(address, Kind.MEET, (handshake.nonce, address[0], record, padding))
+
+    def _pack_view(self, address: Address, handshake: _Handshake) -> bytes:
+        core = self._core
+        member_id = handshake.answered_by or next((n.id for n in core.nodes.values() if n.address == address), "")
+        ranges = islice(slot_set.ranges(slot_set.ALL_SLOTS & ~core.slot_map.unassigned), _VIEW_RANGES_MAX)
+        assigned = sum(slot_set.range_mask(first, last) for first, last in ranges)
+        return _INVITER_VIEW.pack(bytes.fromhex(member_id), slot_set.encode(assigned))
 
     def introduction(self) -> bytes:
         """Return this node's packed record, without its slots if they do not fit into a datagram."""
@@ -107,9 +129,25 @@ class Membership:
         if len(packed) + len(padding) < MEET_PADDED_BYTES:
             raise Dropped("truncated")
         core = self._core
+        if sender is None and self._would_merge_clusters(padding) and not core.config.allow_data_loss:
+            if nonce != self._rejected_nonce:
+                self._rejected_nonce = nonce
+                core.log(
+                    "warning",
+                    f"Rejected MEET from {message.sender} at {source[0]}: its cluster has assigned slots that are "
+                    "assigned here too, so one side would delete its keys. Use CLUSTER RESET on the node that is to "
+                    "join, or CONFIG SET cluster-allow-data-loss yes on this node.",
+                )
+            raise Dropped("unknown_sender")
         known = sender is not None and sender.boot == message.boot
         challenge = 0 if known else core.replay_protection.challenge(message.sender, met_at=dialled).nonce
         core.send(source, Kind.MEET_PONG, (nonce, source[0], self.introduction(), challenge))
+
+    def _would_merge_clusters(self, padding: bytes) -> bool:
+        """Return whether an unknown inviter does not know this node either, and both know owners of the same slot."""
+        expected_id, assigned = _INVITER_VIEW.unpack_from(padding)
+        core = self._core
+        return expected_id.hex() != core.myself.id and slot_set.decode(assigned) & ~core.slot_map.unassigned != 0
 
     def _on_acceptance(self, record: NodeRecord, message: Message, source: Address) -> None:
         nonce, my_ip, _, challenge = message.body
