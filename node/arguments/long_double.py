@@ -6,6 +6,7 @@ Values have a 64-bit mantissa and are rounded once, half to even. Doubles would 
 from __future__ import annotations
 
 import re
+from decimal import Decimal
 from math import isinf
 
 from ..errors import NotFloatError
@@ -13,16 +14,13 @@ from ..native.binding import overridden_in_c
 from .numbers import DOUBLE_MAX_CHARS, float_or_none
 
 MANTISSA_BITS = 64
-DECIMAL_EXPONENT_MAX = 4290
-"""Larger numbers are rejected. x86 reaches 4932, but Python does not convert integers of more than 4300 digits."""
+BITS_MAX = 16_384
+"""A number with more bits is infinite."""
 
-DECIMAL_EXPONENT_MIN = -4951
-"""Smaller numbers underflow, as in strtold."""
+DECIMAL_EXPONENT_MIN, DECIMAL_EXPONENT_MAX = -4951, 4932
+"""Numbers outside this range underflow or overflow, as in strtold."""
 
-DIGITS_MAX = 4300
 EXPONENT_MAX_CHARS = 8
-BITS_MAX = 14_251
-"""A sum with more bits exceeds 10**DECIMAL_EXPONENT_MAX and is treated as infinite."""
 
 FRACTION_DIGITS = 17
 """Printed with %.17Lf, then without trailing zeros (Redis: LD_STR_HUMAN)."""
@@ -53,17 +51,18 @@ def parse_long_double(text: bytes | bytearray, message: str | None = None) -> Lo
             raise NotFloatError(message)
         return 0, 0
     exponent_text = exponent_text or b"0"
-    if len(digits) > DIGITS_MAX or len(exponent_text) > EXPONENT_MAX_CHARS:
+    if len(exponent_text) > EXPONENT_MAX_CHARS:
         raise NotFloatError(message)
-    number = int(digits)
+    number = int(Decimal(digits.decode()))  # Python's own conversions stop at 4,300 digits.
     exponent = int(exponent_text) - len(fraction)
     if not DECIMAL_EXPONENT_MIN <= exponent + len(digits) - 1 <= DECIMAL_EXPONENT_MAX:
         raise NotFloatError(message)
     if sign == b"-":
         number = -number
-    if exponent >= 0:
-        return from_ratio(number * 10**exponent, 1)
-    return from_ratio(number, 10**-exponent)
+    rounded = from_ratio(number * 10**exponent, 1) if exponent >= 0 else from_ratio(number, 10**-exponent)
+    if overflows(rounded):
+        raise NotFloatError(message)
+    return rounded
 
 
 def add(first: LongDouble, second: LongDouble) -> LongDouble:
@@ -104,7 +103,7 @@ def format_long_double(value: LongDouble) -> bytes:
     """Format a value with 17 decimals, rounded half to even, without trailing zeros."""
     mantissa, exponent = value
     if exponent >= 0:
-        return b"%d" % (mantissa << exponent)
+        return str(Decimal(mantissa << exponent)).encode()
     scaled = _divide(abs(mantissa) * _SCALE, 1 << -exponent)
     whole, fraction = divmod(scaled, _SCALE)
     if not scaled:

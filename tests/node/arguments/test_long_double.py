@@ -48,15 +48,21 @@ def test_doubles_survive_unchanged(value: float) -> None:
 
 
 @pytest.mark.parametrize(
-    "text", [b"", b".", b"nan", b"1 ", b" 1", b"1e5000", b"1e-5000", b"1e99999999999", b"9" * 4400]
+    "text", [b"", b".", b"nan", b"1 ", b" 1", b"1e5000", b"1e-5000", b"1e99999999999", b"9" * 5000, b"1.19e4932"]
 )
 def test_invalid_numbers_are_rejected(text: bytes) -> None:
     with pytest.raises(CommandError, match=r"^ERR value is not a valid float$"):
         parse_long_double(text)
 
 
+def test_numbers_may_have_more_digits_than_python_converts() -> None:
+    largest = total(b"1.18e4932", b"0")
+    assert len(largest) == 4933
+    assert total(largest, b"1") == largest
+
+
 def test_infinities_and_overflows_are_detected() -> None:
     assert parse_long_double(b"-inf") is None
-    large = parse_long_double(b"4e4289")
+    large = parse_long_double(b"4e4931")
     assert large is not None and not overflows(large)
-    assert overflows(add(large, parse_long_double(b"9e4289") or (0, 0)))
+    assert overflows(add(large, parse_long_double(b"9e4931") or (0, 0)))
