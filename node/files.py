@@ -9,6 +9,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
+from .platform import sync_data, sync_file
+
 INCREMENTAL_FSYNC_BYTES: Final = 4 << 20
 """The interval of incremental fsyncs (Redis: REDIS_AUTOSYNC_BYTES)."""
 
@@ -46,7 +48,7 @@ def write_atomically(
         try:
             write_all(fd, chunks, INCREMENTAL_FSYNC_BYTES if incremental_fsync else 0)
             if durable:
-                os.fsync(fd)
+                sync_file(fd)
         finally:
             os.close(fd)
         os.replace(temporary, path)
@@ -67,7 +69,7 @@ def write_all(fd: int, chunks: Iterable[bytes], fsync_bytes: int = 0) -> None:
             view = view[os.write(fd, view) :]
         unsynced += len(chunk)
         if fsync_bytes and unsynced >= fsync_bytes:
-            os.fdatasync(fd)
+            sync_data(fd)
             unsynced = 0
 
 
@@ -75,7 +77,7 @@ def sync_directory(directory: Path) -> None:
     """Make the creation, renaming and deletion of a directory's entries durable."""
     fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(fd)
+        sync_file(fd)
     finally:
         os.close(fd)
 

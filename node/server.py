@@ -57,6 +57,7 @@ from .observability.observation import Observation
 from .persistence.aof.manager import AppendOnlyFile
 from .persistence.snapshots import Persistence
 from .persistence.startup import Loader
+from .platform import POLLER_NAME
 from .process.allocated import Allocated
 from .process.garbage import Garbage
 from .process.internal_errors import restart_on_error, run_logging_errors
@@ -259,8 +260,8 @@ class Server:
         connection = (TlsConnection if isinstance(sock, TlsSocket) else Connection)(self, sock, next(self.client_ids))
         try:
             self.accept(connection, peer)
-        except OSError as error:  # the epoll set is full
-            connection.close(f"cannot register with epoll: {error.strerror}")
+        except OSError as error:  # the poller is full
+            connection.close(f"cannot register with {POLLER_NAME}: {error.strerror}")
             return
         if isinstance(sock, TlsSocket):
             log_in_by_certificate(connection.client, certificate_names(self.config.tls_auth_clients_user, sock.session))

@@ -6,6 +6,8 @@ import sysconfig
 from pathlib import Path
 
 from pyredis_cluster.node.native import binding
+from pyredis_cluster.node.platform import IS_LINUX
 
-if binding.native is None and shutil.which("cc") and Path(sysconfig.get_path("include"), "Python.h").exists():
+can_build = IS_LINUX and shutil.which("cc") and Path(sysconfig.get_path("include"), "Python.h").exists()
+if binding.native is None and can_build:
     sys.exit(binding.describe_extension())

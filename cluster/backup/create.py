@@ -7,7 +7,6 @@ comes from a replica if it has one, after the replica has caught up.
 from __future__ import annotations
 
 import json
-import os
 import shutil
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -17,6 +16,7 @@ from pathlib import Path
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 from pyredis_cluster.node.files import sync_directory
+from pyredis_cluster.node.platform import sync_file
 
 from ..admin.connections import Access, NodeLink, in_parallel
 from ..admin.plan import Address
@@ -106,7 +106,7 @@ def take_backup(seeds: Sequence[Address], access: Access, directory: Path, on_pr
         with open(unfinished / MANIFEST, "x") as file:
             file.write(manifest.render())
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
         sync_directory(unfinished)
         unfinished.replace(directory)
         sync_directory(directory.parent)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import os
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -11,6 +10,7 @@ from types import TracebackType
 
 from pyredis_cluster.client.protocol.errors import ResponseError, TransportError
 from pyredis_cluster.client.transport.connection import Connection
+from pyredis_cluster.node.platform import sync_file
 
 from ..admin.connections import Access, NodeLink
 from ..errors import NodeRefused, NodeUnreachable
@@ -105,7 +105,7 @@ class SnapshotLink:
                     done += len(data)
                     on_progress(done, total)
                 file.flush()
-                os.fsync(file.fileno())
+                sync_file(file.fileno())
         except TimeoutError as error:
             raise NodeUnreachable(f"{self.address} was silent for {SILENCE_MAX_S:.0f} s") from error
         return total, digest.hexdigest()

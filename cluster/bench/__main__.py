@@ -12,6 +12,7 @@ from pathlib import Path
 import click
 
 from ..errors import OperatorError
+from ..node.platform import IS_LINUX
 from . import report
 from .durability import measure_pauses, measure_throughput
 from .failover import FAULTS, measure_failover
@@ -52,6 +53,8 @@ def bench(
     output: Path | None,
 ) -> None:  # fmt: skip
     """Compare pyredis-node with Redis and Valkey, and print the results as Markdown."""
+    if not IS_LINUX:
+        raise click.ClickException("the benchmarks need Linux, to pin the servers to CPUs and measure their CPU time")
     programs = {
         report.OURS: [sys.executable, "-m", "pyredis_cluster.node"],
         report.REDIS: [str(redis.absolute())],

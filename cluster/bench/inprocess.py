@@ -118,7 +118,7 @@ class InProcessNode:
     def round(self) -> None:
         """Run one event-loop iteration without blocking."""
         reactor = self.server.reactor
-        reactor._drain(reactor._epoll.poll(0))
+        reactor._drain(reactor._poller.poll(0))
 
     def fill(self, request: Request) -> None:
         """Preload the data for a request."""
@@ -130,7 +130,7 @@ class InProcessNode:
         """Close the connection and the poller."""
         self.connection.close("the end")
         self.socket.close()
-        self.server.reactor._epoll.close()
+        self.server.reactor._poller.close()
 
 
 @contextmanager

@@ -11,13 +11,15 @@ import io
 import pstats
 import socket
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from dataclasses import dataclass
-from select import epoll
 from statistics import median
 from time import perf_counter_ns
 
 import click
 from pyredis_cluster.node.native.binding import extension_status
+from pyredis_cluster.node.networking.reactor import READABLE
+from pyredis_cluster.node.platform import Poller
 from pyredis_cluster.node.resp.parser import RequestParser
 from rich.table import Table
 
@@ -121,13 +123,13 @@ class Profiler:
         return perf_counter_ns() - began
 
     def _syscalls_us(self) -> float:
-        """Time the epoll_wait, recv and send of one iteration, on a separate socket pair."""
+        """Time the poll, recv and send of one iteration, on a separate socket pair."""
         self._node.fill(self._request)
         reply = self._node.exchange(self._chunks()[0][0])
         near, far = socket.socketpair()
-        with near, far, epoll() as poll:
+        with near, far, closing(Poller()) as poll:
             near.setblocking(False)
-            poll.register(near.fileno())
+            poll.register(near.fileno(), READABLE)
 
             def work(data: bytes, commands: list[list[bytes]]) -> int:
                 far.sendall(data)

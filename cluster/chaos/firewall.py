@@ -5,27 +5,18 @@ All nodes listen on 127.0.0.1. Their datagrams are told apart by port, and their
 
 from __future__ import annotations
 
-import ctypes
-import fcntl
-import os
 import shutil
-import socket
-import struct
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Literal
 
 from ..errors import OperatorError
 from ..local.ports import BUS_PORT_OFFSET
+from ..node import platform
 
 Action = Literal["drop", "reject"]
 
-_CLONE_NEWUSER = 0x10000000
-_CLONE_NEWNET = 0x40000000
-_SIOCSIFFLAGS = 0x8914
-_IFF_UP = 1
 _NODE_SOURCES = "127.1.0.0/16"
 
 
@@ -49,12 +40,14 @@ class Firewall:
     """
 
     def __init__(self) -> None:
+        if not platform.IS_LINUX:
+            raise OperatorError("the firewall faults need Linux: run without --firewall")
         program = find_nft()
         if program is None:
             raise OperatorError("the firewall faults need nft: install the nftables package")
         self._program = program
         try:
-            _enter_namespace()
+            platform.enter_network_namespace()
         except OSError as error:
             text = f"cannot create a network namespace: {error.strerror}. Allow unprivileged user namespaces"
             raise OperatorError(text) from error
@@ -90,13 +83,3 @@ class Firewall:
         result = subprocess.run([self._program, "-f", "-"], input=script, capture_output=True, text=True, check=False)
         if result.returncode:
             raise OperatorError(f"nft failed: {result.stderr.strip()}")
-
-
-def _enter_namespace() -> None:
-    uid, gid = os.getuid(), os.getgid()
-    if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWUSER | _CLONE_NEWNET):  # os.unshare needs Python 3.12.
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-    for name, text in (("setgroups", "deny"), ("uid_map", f"0 {uid} 1"), ("gid_map", f"0 {gid} 1")):
-        Path("/proc/self", name).write_text(text)
-    with socket.socket() as sock:
-        fcntl.ioctl(sock, _SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", _IFF_UP))

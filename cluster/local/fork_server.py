@@ -1,13 +1,11 @@
 """A process that imports the node's modules once and forks nodes from itself, which makes them start ten times faster.
 
-It has one thread, which makes forking safe and PR_SET_PDEATHSIG reliable (the signal is sent when the forking *thread*
-ends). It exits when its owner closes their socket or dies.
+It has one thread, which makes forking safe and `die_with_parent` reliable. It exits when its owner closes their socket
+or dies. On a platform where a forked child must call exec, each node imports the modules itself.
 """
 
 from __future__ import annotations
 
-import ctypes
-import errno
 import gc
 import json
 import os
@@ -18,21 +16,22 @@ import socket
 import sys
 import threading
 import traceback
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
 from typing import Any, NoReturn, Self
 
 from ..errors import LaunchError
+from ..node import platform
 from . import processes
 from .processes import ProcessHandle
 
-MESSAGE_MAX_BYTES = 65_536
+READ_BYTES = 65_536
 REPLY_TIMEOUT_S = 30.0
-_PR_SET_PDEATHSIG = 1
-_SYS_PIDFD_OPEN = 434
-"""The same number on every architecture. The Python builds of conda and uv lack os.pidfd_open."""
+OWNER_CHECK_INTERVAL_MS = 100
+_PROGRAM = (sys.executable, "-P", "-m", "pyredis_cluster.local.fork_server")
+_AS_NODE = "--node"
 
 
 class ForkServer:
@@ -44,16 +43,9 @@ class ForkServer:
 
     def __init__(self, bound_to: Path | None = None) -> None:
         self._lock = threading.Lock()
-        self._socket, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self._socket, theirs = socket.socketpair()
         self._socket.settimeout(REPLY_TIMEOUT_S)
-        program = [
-            sys.executable,
-            "-P",
-            "-m",
-            "pyredis_cluster.local.fork_server",
-            str(os.getpid()),
-            str(bound_to or ""),
-        ]
+        program = [*_PROGRAM, str(os.getpid()), str(bound_to or "")]
         with theirs:
             self.process = processes.spawn(program, Path(os.devnull), stdin=theirs.fileno())
 
@@ -66,8 +58,8 @@ class ForkServer:
         request = {"arguments": list(arguments), "log": str(log_path)}
         with self._lock:
             try:
-                self._socket.sendall(json.dumps(request).encode())
-                reply = json.loads(self._socket.recv(MESSAGE_MAX_BYTES) or b"{}")
+                _send(self._socket, request)
+                reply = _receive(self._socket)
             except OSError as error:
                 self._socket.close()  # a late reply would be mistaken for the next one
                 raise LaunchError(f"the fork server is not responding: {error}") from error
@@ -92,6 +84,21 @@ class ForkServer:
         self.close()
 
 
+def _send(sock: socket.socket, message: dict[str, Any]) -> None:
+    sock.sendall(json.dumps(message).encode() + b"\n")
+
+
+def _receive(sock: socket.socket) -> dict[str, Any]:
+    """Return the next message, or {} at the end. Requests and replies alternate, so at most one is waiting."""
+    line = b""
+    while not line.endswith(b"\n"):
+        if not (data := sock.recv(READ_BYTES)):
+            return {}
+        line += data
+    message: dict[str, Any] = json.loads(line)
+    return message
+
+
 # The rest of this module runs in the server process.
 
 
@@ -99,7 +106,7 @@ def _serve(requests: socket.socket, owner_pid: int, bound_to: str) -> None:
     """Serve fork requests until the owner is gone."""
     # Let the kernel reap the nodes.
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
-    import_error = _import_node()
+    import_error = _import_node() if platform.IS_FORK_SAFE else ""
     nodes: list[ProcessHandle] = []
     for request in _requests(requests, owner_pid):
         if import_error:
@@ -109,11 +116,11 @@ def _serve(requests: socket.socket, owner_pid: int, bound_to: str) -> None:
             nodes.append(node)
             reply = {"pid": node.pid, "start_ticks": node.start_ticks}
         with suppress(OSError):
-            requests.sendall(json.dumps(reply).encode())
+            _send(requests, reply)
     if bound_to:
         for node in nodes:
             if processes.is_alive(node):
-                with suppress(ProcessLookupError):
+                with suppress(ProcessLookupError, PermissionError):  # macOS raises the latter for a zombie.
                     os.killpg(node.pid, signal.SIGKILL)  # the group includes any snapshot child
         processes.wait_until_gone(nodes, processes.KILL_TIMEOUT_S)
         shutil.rmtree(bound_to, ignore_errors=True)
@@ -136,24 +143,19 @@ def _import_node() -> str:
     return ""
 
 
-def _requests(requests: socket.socket, owner_pid: int) -> Any:
+def _requests(requests: socket.socket, owner_pid: int) -> Iterator[dict[str, Any]]:
     """Yield requests until the owner exits, even if a child of the owner still holds the socket."""
     poll = select.poll()
     poll.register(requests, select.POLLIN)
-    pidfd = ctypes.CDLL(None, use_errno=True).syscall(_SYS_PIDFD_OPEN, owner_pid, 0)
-    if pidfd >= 0:
-        poll.register(pidfd, select.POLLIN)
-    elif ctypes.get_errno() == errno.ESRCH:
-        return
-    # Without pidfd support, only the closing of the socket is detected.
-    while True:
-        ready = [fd for fd, _ in poll.poll()]
-        if ready != [requests.fileno()]:
-            return
-        message = requests.recv(MESSAGE_MAX_BYTES)
-        if not message:
-            return
-        yield json.loads(message)
+    while os.getppid() == owner_pid:
+        if poll.poll(OWNER_CHECK_INTERVAL_MS):
+            try:
+                request = _receive(requests)
+            except ConnectionError:  # The owner died without reading a reply.
+                return
+            if not request:
+                return
+            yield request
 
 
 def _fork(requests: socket.socket, request: dict[str, Any], *, bound: bool) -> ProcessHandle:
@@ -176,20 +178,15 @@ def _become_node(arguments: list[str], log_path: str, server_pid: int) -> NoRetu
     status = 1
     try:
         os.setsid()
-        if server_pid:
-            ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-            if os.getppid() != server_pid:  # the server died before the prctl call
-                os._exit(1)
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         log = os.open(log_path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
         devnull = os.open(os.devnull, os.O_RDONLY)
         for source, target in ((devnull, 0), (log, 1), (log, 2)):
             os.dup2(source, target)
-        os.closerange(3, max(int(name) for name in os.listdir("/proc/self/fd")) + 1)
-        from ..node import main
-
-        sys.argv = [str(Path(main.__file__).with_name("__main__.py")), *arguments]
-        main.main()
+        os.closerange(3, max(int(name) for name in os.listdir("/dev/fd")) + 1)
+        if not platform.IS_FORK_SAFE:
+            os.execv(sys.executable, [*_PROGRAM, _AS_NODE, str(server_pid), *arguments])
+        _run_node(arguments, server_pid)
         status = 0
     except SystemExit as end:
         status = end.code if isinstance(end.code, int) else 1 if end.code else 0
@@ -202,6 +199,19 @@ def _become_node(arguments: list[str], log_path: str, server_pid: int) -> NoRetu
         os._exit(status)
 
 
+def _run_node(arguments: list[str], server_pid: int) -> None:
+    """Run `pyredis-node ARGUMENTS`. Unless `server_pid` is 0, it dies with that process."""
+    if server_pid:
+        platform.die_with_parent(server_pid)
+    from ..node import main
+
+    sys.argv = [str(Path(main.__file__).with_name("__main__.py")), *arguments]
+    main.main()
+
+
 if __name__ == "__main__":
-    _serve(socket.socket(fileno=0), int(sys.argv[1]), sys.argv[2])
-    os._exit(0)  # skip interpreter shutdown, which would compete with the starting nodes
+    if sys.argv[1] == _AS_NODE:
+        _run_node(sys.argv[3:], int(sys.argv[2]))
+    else:
+        _serve(socket.socket(fileno=0), int(sys.argv[1]), sys.argv[2])
+        os._exit(0)  # skip interpreter shutdown, which would compete with the starting nodes

@@ -11,11 +11,11 @@ import random
 import socket
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
-from pathlib import Path
 from types import TracebackType
 from typing import Self
 
 from ..errors import LaunchError
+from ..node import platform
 
 # The cluster bus port is the client port plus this offset, as in Redis.
 BUS_PORT_OFFSET = 10_000
@@ -25,7 +25,6 @@ PORT_MAX = 65_535 - BUS_PORT_OFFSET
 # The lowest port and the number of attempts for `--port 0`.
 _CHOSEN_PORT_MIN = 10_000
 _CHOICES_MAX = 200
-_EPHEMERAL_PORTS = Path("/proc/sys/net/ipv4/ip_local_port_range")
 _WILDCARD_HOSTS = {"0.0.0.0": "127.0.0.1", "*": "127.0.0.1", "::": "::1"}
 
 
@@ -78,10 +77,7 @@ def require_free_ports(bind: str, port: int, gateway_port: int | None = None) ->
 
 
 class PortClaims:
-    """Ports that are reserved until `close` or the end of a `with` block.
-
-    A claim is an abstract Unix socket. Like a port, it belongs to the network namespace and ends with its process.
-    """
+    """Ports that are reserved until `close` or the end of a `with` block, or until this process ends."""
 
     def __init__(self, bind: str) -> None:
         self._bind = bind
@@ -94,10 +90,11 @@ class PortClaims:
                 gateway_port = (port == ports[0] and first_gateway_port) or port + GATEWAY_PORT_OFFSET
                 # One node's bus port could be another node's client port.
                 for number in (port, gateway_port, port + BUS_PORT_OFFSET):
-                    mark = claimed.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
                     try:
-                        mark.bind(f"\0pyredis-cluster/port/{number}")
+                        claimed.enter_context(platform.claim_port(number))
                     except OSError as error:
+                        if error.errno != errno.EADDRINUSE:
+                            raise LaunchError(f"cannot reserve port {number}: {error}") from error
                         text = f"another `pyredis-cluster` is starting a node on port {number}"
                         raise PortTaken(text, number) from error
                 require_free_ports(self._bind, port, gateway_port)
@@ -108,8 +105,7 @@ class PortClaims:
 
         They are below the ephemeral range if possible, so that no outgoing connection takes the port of a stopped node.
         """
-        first_ephemeral = int(_EPHEMERAL_PORTS.read_text().split()[0])
-        last = first_ephemeral - BUS_PORT_OFFSET - count
+        last = platform.read_first_ephemeral_port() - BUS_PORT_OFFSET - count
         if last < _CHOSEN_PORT_MIN:
             last = PORT_MAX - count
         for _ in range(_CHOICES_MAX):

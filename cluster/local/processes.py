@@ -13,25 +13,20 @@ from pathlib import Path
 
 import psutil
 
+from ..node.platform import read_start_ticks
+
 STOP_TIMEOUT_S = 10.0
 KILL_TIMEOUT_S = 5.0
 _POLL_S = 0.01
 _LOG_TAIL_BYTES = 4096
 
-_TICKS_PER_S = os.sysconf("SC_CLK_TCK")
-
 
 @dataclass(frozen=True, slots=True)
 class ProcessHandle:
-    """A process's PID, and its start time in clock ticks since boot."""
+    """A process's PID, and its start time in clock ticks."""
 
     pid: int
     start_ticks: int
-
-
-def _read_start_ticks(process: psutil.Process) -> int:
-    # `create_time` alone is wall-clock time, which would stop matching cluster.json after the clock is adjusted.
-    return round((process.create_time() - psutil.boot_time()) * _TICKS_PER_S)
 
 
 def _read_status(handle: ProcessHandle) -> str | None:
@@ -39,11 +34,12 @@ def _read_status(handle: ProcessHandle) -> str | None:
     try:
         process = psutil.Process(handle.pid)
         with process.oneshot():
-            if _read_start_ticks(process) != handle.start_ticks:
+            if read_start_ticks(process) != handle.start_ticks:
                 return None
             status = process.status()
-            if status not in (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD) or process.num_threads() > 1:
-                return status
+            with suppress(psutil.ZombieProcess):  # macOS does not count a zombie's threads.
+                if status not in (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD) or process.num_threads() > 1:
+                    return status
     except psutil.Error:
         return None
     with suppress(ChildProcessError):
@@ -77,7 +73,7 @@ def send_signal(process: ProcessHandle, signal_number: int) -> bool:
 
 def get_handle(pid: int) -> ProcessHandle:
     """Return the handle of a child that has not been reaped."""
-    return ProcessHandle(pid, _read_start_ticks(psutil.Process(pid)))
+    return ProcessHandle(pid, read_start_ticks(psutil.Process(pid)))
 
 
 def spawn(

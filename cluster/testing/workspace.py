@@ -11,18 +11,17 @@ from pathlib import Path
 
 from ..local import processes
 from ..local.fork_server import ForkServer
-
-_MEMORY = Path("/dev/shm")
-"""Nodes fsync before they vote. With their files in memory, a busy disk cannot slow down a failover."""
+from ..node.platform import find_memory_directory
 
 
 class _Workspace:
     """A fork server and a temporary directory."""
 
     def __init__(self) -> None:
-        in_memory = "TMPDIR" not in os.environ and os.access(_MEMORY, os.W_OK | os.X_OK)
+        # Nodes fsync before they vote. With their files in memory, a busy disk cannot slow down a failover.
+        parent = None if "TMPDIR" in os.environ else find_memory_directory()
         self.pid = os.getpid()
-        self.directory = Path(tempfile.mkdtemp(prefix="pyredis-", dir=_MEMORY if in_memory else None))
+        self.directory = Path(tempfile.mkdtemp(prefix="pyredis-", dir=parent))
         self.forks = ForkServer(self.directory)
         self._numbers = count(1)
 

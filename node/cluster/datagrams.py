@@ -1,7 +1,7 @@
 """The UDP sockets of the cluster bus.
 
-With IP_RECVERR, Linux queues each ICMP error on the sending socket together with the destination address. That reveals
-a dead process within one round trip.
+On Linux, a socket also reports the addresses that have refused its datagrams. That reveals a dead process within one
+round trip.
 """
 
 from __future__ import annotations
@@ -11,10 +11,11 @@ import errno
 import ipaddress
 import select
 import socket
-import sys
 from collections.abc import Iterator
 
 from pyredis_cluster.gossip.model.member import Address
+
+from .. import platform
 
 DRAIN_MAX = 1024
 """The most datagrams read from a socket at a time: about 3 ms of work if all are forged."""
@@ -24,10 +25,6 @@ RECEIVE_MAX_BYTES = 2048
 """Larger than any valid datagram, so that an oversized one is recognized."""
 SOCKET_BUFFER_BYTES = 4 << 20
 """Enough for 100 ms of a flood of 50,000 datagrams per second. The kernel may grant less."""
-_IP_RECVERR = 11
-_IPV6_RECVERR = 25
-_MSG_ERRQUEUE = 0x2000
-_ANCILLARY_BYTES = 256
 
 
 class BusSockets:
@@ -62,12 +59,11 @@ class BusSockets:
             raise
         try:
             sock.setblocking(False)
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, SOCKET_BUFFER_BYTES)
+            with contextlib.suppress(OSError):  # Above its limit, macOS fails instead of granting less.
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, SOCKET_BUFFER_BYTES)
             if family == socket.AF_INET6:
                 sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-                sock.setsockopt(socket.IPPROTO_IPV6, _IPV6_RECVERR, 1)
-            else:
-                sock.setsockopt(socket.IPPROTO_IP, _IP_RECVERR, 1)
+            platform.enable_refusals(sock)
             sock.bind((host, port))
         except OSError as error:
             sock.close()
@@ -137,17 +133,8 @@ class BusSockets:
 
     def read_refusals(self, sock: socket.socket) -> list[Address]:
         """Return up to REFUSALS_MAX addresses that have refused a datagram since the last call."""
-        found: list[Address] = []
         self.error_seen = False
-        for _ in range(REFUSALS_MAX):
-            try:
-                _, ancillary, _, address = sock.recvmsg(0, _ANCILLARY_BYTES, _MSG_ERRQUEUE)
-            except OSError:
-                break
-            for _, _, data in ancillary:
-                if int.from_bytes(data[:4], sys.byteorder) == errno.ECONNREFUSED:
-                    found.append((address[0], address[1]))
-        return found
+        return platform.read_refusals(sock, REFUSALS_MAX)
 
     def close(self) -> None:
         for sock in self.sockets:

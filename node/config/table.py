@@ -16,6 +16,7 @@ from pyredis_cluster.gossip.model.sync_set import MEMBERS_MAX as SYNC_MEMBERS_MA
 
 from ..arguments.numbers import INT_MAX
 from ..native.binding import native
+from ..platform import IS_LINUX
 from .kinds import (
     LONG_MAX,
     ULONG_MAX,
@@ -61,6 +62,17 @@ def _file_name_check(directive: str, noun: str, *, may_be_empty: bool = False) -
     return check
 
 
+def _check_needs_linux(value: object) -> None:
+    """Reject a value that turns on a feature which only Linux has."""
+    if not IS_LINUX and value not in (False, "no", ""):
+        raise ConfigError("this setting needs Linux; remove it on this system")
+
+
+def _check_cpu_list(value: str) -> None:
+    parse_cpu_list(value)
+    _check_needs_linux(value)
+
+
 def _check_signal_actions(value: tuple[str, ...]) -> None:
     if "save" in value and "nosave" in value:
         raise ConfigError("shutdown options SAVE and NOSAVE can't be used simultaneously")
@@ -95,7 +107,7 @@ GENERAL: tuple[Directive, ...] = (
     String("pidfile", "", IMMUTABLE),
     Enum("loglevel", "notice", LOG_LEVELS),
     String("logfile", "", IMMUTABLE, nullable=False),
-    Bool("syslog-enabled", False, IMMUTABLE),
+    Bool("syslog-enabled", False, IMMUTABLE, check=_check_needs_linux),
     String("syslog-ident", "redis", IMMUTABLE, nullable=False),
     Enum("syslog-facility", "local0", ("user", *(f"local{n}" for n in range(8))), IMMUTABLE),
     # From Redis 7.4 and Valkey. Hidden for the same reason as EXTENSIONS.
@@ -119,9 +131,9 @@ GENERAL: tuple[Directive, ...] = (
     WordSet("shutdown-on-sigterm", (), SIGNAL_ACTIONS, MULTI_ARG, check=_check_signal_actions),
     Int("io-threads", 1, 1, 128, IMMUTABLE | IGNORED),
     Bool("io-threads-do-reads", False, IMMUTABLE | IGNORED),
-    *(String(f"{name}_cpulist", "", IMMUTABLE, check=parse_cpu_list) for name in ("server", "bgsave")),
+    *(String(f"{name}_cpulist", "", IMMUTABLE, check=_check_cpu_list) for name in ("server", "bgsave")),
     *(String(f"{name}_cpulist", "", IMMUTABLE | IGNORED) for name in ("bio", "aof_rewrite")),
-    Enum("oom-score-adj", "no", ("no", "yes", "absolute"), synonyms={"relative": "yes"}),
+    Enum("oom-score-adj", "no", ("no", "yes", "absolute"), synonyms={"relative": "yes"}, check=_check_needs_linux),
     Enum("enable-protected-configs", "no", PROTECTED_ACTION, IMMUTABLE),
     Enum("enable-debug-command", "no", PROTECTED_ACTION, IMMUTABLE),
     Enum("enable-module-command", "no", PROTECTED_ACTION, IMMUTABLE | IGNORED),

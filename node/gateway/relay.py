@@ -19,9 +19,10 @@ from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
 from ..config.config import ConfigFileError
 from ..networking.client import CLIENT_FORWARDING, Client
-from ..networking.connection import NO_EVENTS, Connection
+from ..networking.connection import Connection
 from ..networking.outgoing import READ_BYTES, Address, Connector, Lost, Outgoing, Owner
 from ..networking.reactor import READABLE, WRITABLE
+from ..platform import NO_EVENTS
 from ..security.certificate_login import certificate_names
 from .identity import node_credentials
 from .protocol import Handshake

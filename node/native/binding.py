@@ -17,6 +17,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, TypeVar
 
+from ..platform import IS_LINUX
 from ..version import VERSION
 from .sources import sources_digest
 
@@ -35,6 +36,8 @@ class BindError(ImportError):
 
 def _load() -> tuple[ModuleType | None, str]:
     """Return the extension module, or None and the reason why it cannot be used."""
+    if not IS_LINUX:
+        return None, "it needs Linux"
     if os.environ.get(DISABLED_BY):
         return None, f"{DISABLED_BY} is set"
     try:

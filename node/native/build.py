@@ -1,5 +1,6 @@
 """The setuptools command that builds the C extension. It runs before the package can be imported."""
 
+import sys
 from os.path import relpath
 from pathlib import Path
 from runpy import run_path
@@ -22,6 +23,8 @@ class BuildExtension(build_ext):
         self.force = True  # Modification times are unreliable, and setuptools ignores headers.
 
     def build_extension(self, ext: Extension) -> None:
+        if sys.platform != "linux":
+            raise CompileError("The C extension requires Linux. The node will run in pure Python.")
         if get_config_var("Py_GIL_DISABLED"):
             raise CompileError("The C extension requires a Python with a GIL. The node will run in pure Python.")
         ext.sources = sorted(relpath(path) for path in HERE.glob("src/**/*.c"))

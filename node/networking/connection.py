@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 import os
-import select
 import socket
 from collections import deque
 from time import perf_counter_ns
@@ -17,6 +16,7 @@ from typing import TYPE_CHECKING, Protocol
 from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
 from ..native.binding import overridden_in_c
+from ..platform import NO_EVENTS, PEER_CLOSED
 from ..resp.parser import RequestParser
 from .client import (
     CLIENT_BLOCKED,
@@ -60,12 +60,6 @@ QUEUED_BYTES_MAX = 16 << 20
 
 MESSAGE_COPIED_MAX_BYTES = 4096
 """Longer messages, and all messages to slow clients, are shared between clients instead of being copied."""
-
-PEER_CLOSED = select.EPOLLRDHUP
-"""Detects a disconnect while the socket is not being read, so that the client does not stay blocked."""
-
-NO_EVENTS = select.EPOLLET
-"""epoll always reports a reset. Edge-triggered, it does so only once."""
 
 _SUSPENDED = CLIENT_BLOCKED | CLIENT_FORWARDING | CLIENT_CLOSING
 
@@ -443,7 +437,7 @@ class Connection:
             events = events or NO_EVENTS
         elif not self.close_after_reply:
             unread = self.parser.error is not None or (self.client.flags & CLIENT_BLOCKED and self._is_full())
-            events |= PEER_CLOSED if unread else READABLE
+            events |= PEER_CLOSED if unread else READABLE  # A client that has left must not stay blocked.
         if events != self.watching and not self.closed:
             self.watching = events
             self.reactor.modify(self.fd, events)

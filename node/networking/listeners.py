@@ -12,9 +12,9 @@ import ipaddress
 import logging
 import os
 import socket
-from pathlib import Path
 from typing import TYPE_CHECKING
 
+from .. import platform
 from ..config.kinds import ConfigError
 from .connection import Service
 from .reactor import READABLE
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("pyredis")
 
-BACKLOG_LIMIT = Path("/proc/sys/net/core/somaxconn")
 ACCEPTS_PER_EVENT_MAX = 64
 """Each accept takes about 50 µs. Further connections wait in the kernel's backlog."""
 
@@ -168,9 +167,10 @@ class Listeners:
 
     def _check_backlog(self) -> None:
         wanted: int = self._server.config.tcp_backlog
-        limit = int(BACKLOG_LIMIT.read_text()) if BACKLOG_LIMIT.exists() else wanted
-        if limit < wanted:
-            log.warning("The TCP backlog setting of %d can't be enforced: %s is %d", wanted, BACKLOG_LIMIT, limit)
+        limit = platform.read_backlog_limit()
+        if limit is not None and limit < wanted:
+            text = "The TCP backlog setting of %d can't be enforced: %s is %d"
+            log.warning(text, wanted, platform.BACKLOG_SETTING, limit)
 
     def _open_tcp(self, address: str, port: int, *, is_tls: bool = False, service: Service | None = None) -> bool:
         try:
@@ -195,7 +195,7 @@ class Listeners:
         except OSError as error:
             sock.close()
             self._close_sockets()
-            raise ListenError(f"Failed opening Unix socket: bind: {error.strerror}") from error
+            raise ListenError(f"Failed opening Unix socket: bind: {error.strerror or error}") from error
         sock.setblocking(False)
         self._listeners.append(_Listener(self, sock, path=path))
 
@@ -209,17 +209,19 @@ class Listeners:
             return
         if listener.path is not None:
             peer = b"%b:0" % listener.path.encode()
+        elif not isinstance(address, tuple):  # macOS returns no address if the peer has already reset the connection.
+            sock.close()
+            return
         else:
-            assert isinstance(address, tuple)
             host, port = address[0], address[1]
             if not is_allowed_by_protected_mode(server, host):
                 self._reject(sock, b"" if listener.is_tls else _PROTECTED)
                 return
             peer = (f"[{host}]:{port}" if ":" in host else f"{host}:{port}").encode()
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            keepalive_seconds = server.config.tcp_keepalive
-            if keepalive_seconds:
-                set_keepalive(sock, keepalive_seconds)
+            with contextlib.suppress(OSError):  # macOS rejects options after a reset. The first read reports it.
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                if server.config.tcp_keepalive:
+                    set_keepalive(sock, server.config.tcp_keepalive)
         if listener.is_tls:
             server.handshakes.begin(sock, peer, listener.service)
         else:
@@ -263,6 +265,6 @@ class Listeners:
 def set_keepalive(sock: socket.socket, interval_seconds: int) -> None:
     """Enable TCP keepalive, which detects a dead peer after about twice the interval (Redis: anetKeepAlive)."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, interval_seconds)
+    sock.setsockopt(socket.IPPROTO_TCP, platform.TCP_KEEPALIVE_IDLE, interval_seconds)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, max(1, interval_seconds // 3))
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)

@@ -369,7 +369,7 @@ class Outgoing:
             ready = _poll(sock, self._watching, timeout_ms)
             if not ready:
                 return False
-            if ready & WRITABLE:
+            if ready & WRITABLE or not self.connected:  # On macOS, a socket that failed to connect is not writable.
                 self.on_writable()
             if ready & ~WRITABLE:
                 self.on_readable()

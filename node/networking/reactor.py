@@ -1,4 +1,4 @@
-"""The reactor: a single Trio task that polls all data sockets with epoll and calls their handlers as plain functions.
+"""The reactor: a single Trio task that polls all data sockets and calls their handlers as plain functions.
 
 Each handler does bounded work per event. Replies are sent after all ready sockets have been handled, with one send per
 client. Other Trio tasks run every `YIELD_INTERVAL_NS` if they are due, and every `YIELD_INTERVAL_MAX_NS` in any case.
@@ -16,14 +16,15 @@ from typing import Protocol, TypeVar
 
 import trio
 
+from .. import platform
 from ..clock import Clock
 from ..native.binding import overridden_in_c
 from ..process.internal_errors import report, run_logging_errors
 
 T = TypeVar("T")
 
-READABLE = select.EPOLLIN
-WRITABLE = select.EPOLLOUT
+READABLE = select.POLLIN
+WRITABLE = select.POLLOUT
 EVENTS_PER_POLL = 256
 EVENTS_PER_POLL_MIN = 4
 DRAIN_TARGET_NS = 1_000_000
@@ -39,7 +40,7 @@ YIELD_INTERVAL_MAX_NS = 50_000_000
 Yielding more often would be costly: one pass of Trio's loop takes as long as several requests.
 """
 LINGER_MS = 5
-"""How long an idle reactor waits in epoll itself before yielding to Trio.
+"""How long an idle reactor waits in the poller itself before yielding to Trio.
 
 This serves a lone client's next request without a pass through Trio. It exceeds the kernel's usual 4 ms tick, because
 shorter timeouts reprogram the hardware timer, which costs as much as a request.
@@ -78,28 +79,30 @@ class Resumable(Faultable, Protocol):
 
 
 class _ResumeQueue:
-    """The queue of `Resumable` handlers. Its eventfd is readable while it is not empty."""
+    """The queue of `Resumable` handlers. Its pipe is readable while it is not empty."""
 
     def __init__(self, reactor: Reactor) -> None:
         self._reactor = reactor
         self._handlers: dict[Resumable, None] = {}
-        self._fd = -1
+        self._read_fd = self._write_fd = -1
 
     def add(self, handler: Resumable) -> None:
-        if self._fd < 0:
-            self._fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-            self._reactor.add(self._fd, self)
+        if self._read_fd < 0:
+            self._read_fd, self._write_fd = os.pipe()
+            os.set_blocking(self._read_fd, False)
+            self._reactor.add(self._read_fd, self)
         if not self._handlers:
-            os.eventfd_write(self._fd, 1)
+            os.write(self._write_fd, b"\0")
         self._handlers[handler] = None
 
     def close(self) -> None:
-        if self._fd >= 0:
-            os.close(self._fd)
-            self._fd = -1
+        if self._read_fd >= 0:
+            os.close(self._read_fd)
+            os.close(self._write_fd)
+            self._read_fd = self._write_fd = -1
 
     def on_readable(self) -> None:
-        os.eventfd_read(self._fd)
+        os.read(self._read_fd, 1)
         handlers, self._handlers = self._handlers, {}
         for handler in handlers:
             try:
@@ -129,11 +132,11 @@ class Reactor:
 
     __slots__ = (
         "_busy_tasks",
-        "_epoll",
-        "_epoll_fd",
         "_events_max",
         "_handlers",
         "_pending",
+        "_poller",
+        "_poller_fd",
         "_resume_queue",
         "_working",
         "before_send",
@@ -149,8 +152,8 @@ class Reactor:
     )
 
     def __init__(self, clock: Clock) -> None:
-        self._epoll = select.epoll()
-        self._epoll_fd = self._epoll.fileno()
+        self._poller = platform.Poller()
+        self._poller_fd = self._poller.fileno()
         self._handlers: dict[int, Handler] = {}
         self._pending: dict[Flushable, None] = {}
         self._working = False
@@ -186,18 +189,18 @@ class Reactor:
 
     def add(self, fd: int, handler: Handler, events: int = READABLE) -> None:
         """Start watching a non-blocking descriptor."""
-        self._epoll.register(fd, events)
+        self._poller.register(fd, events)
         self._handlers[fd] = handler
 
     def modify(self, fd: int, events: int) -> None:
         """Change the watched events. This is safe after `run` has ended."""
-        if not self._epoll.closed:
-            self._epoll.modify(fd, events)
+        if not self._poller.closed:
+            self._poller.modify(fd, events)
 
     def remove(self, fd: int) -> None:
         """Stop watching a descriptor, before it is closed. This is safe after `run` has ended."""
-        if self._handlers.pop(fd, None) is not None and not self._epoll.closed:
-            self._epoll.unregister(fd)
+        if self._handlers.pop(fd, None) is not None and not self._poller.closed:
+            self._poller.unregister(fd)
 
     def handlers(self) -> list[Handler]:
         return [*self._handlers.values()]
@@ -210,7 +213,7 @@ class Reactor:
 
     def continue_later(self, handler: Resumable) -> None:
         """Have `handler.on_time_slice` called in the next iteration."""
-        if not self._epoll.closed:  # Connections are closed at shutdown, after the last iteration.
+        if not self._poller.closed:  # Connections are closed at shutdown, after the last iteration.
             self._resume_queue.add(handler)
 
     def batch(self, work: Callable[[], T]) -> T:
@@ -229,7 +232,7 @@ class Reactor:
         The node's clock does not advance.
         """
         handlers, working, now_ms = self._handlers, self._working, self.clock.now_ms
-        events = [event for event in self._epoll.poll(0, EVENTS_PER_POLL) if not must_wait(handlers.get(event[0]))]
+        events = [event for event in self._poller.poll(0, EVENTS_PER_POLL) if not must_wait(handlers.get(event[0]))]
         self._drain(events)
         self._working, self.clock.now_ms = working, now_ms
 
@@ -239,7 +242,7 @@ class Reactor:
 
     @contextmanager
     def without_lingering(self) -> Iterator[None]:
-        """Do not wait in epoll during this context, because another Trio task has continuous work."""
+        """Do not wait in the poller during this context, because another Trio task has continuous work."""
         self._busy_tasks += 1
         self.linger_ms = 0
         try:
@@ -326,7 +329,7 @@ class Reactor:
 
     def _round(self) -> int:
         """Wait up to `linger_ms` for sockets and handle them. Return the nanoseconds of work, or 0 if idle."""
-        events = self._epoll.poll(self.linger_ms / 1000, self._events_max)
+        events = self._poller.poll(self.linger_ms / 1000, self._events_max)
         if not events:
             return 0
         started_ns = perf_counter_ns()
@@ -349,14 +352,14 @@ class Reactor:
         return False
 
     async def run(self) -> None:
-        """Serve until cancelled, then close the epoll set."""
+        """Serve until cancelled, then close the poller."""
         try:
             slice_ends_ns = yielded_ns = perf_counter_ns()
             urgent_at_ns = 0
             were_due = True  # some due tasks run after this one in the same pass of Trio's loop
             while True:
                 if not self._iterate_until(min(urgent_at_ns, slice_ends_ns)):
-                    await trio.lowlevel.wait_readable(self._epoll_fd)
+                    await trio.lowlevel.wait_readable(self._poller_fd)
                     yielded_ns = perf_counter_ns()
                     slice_ends_ns = yielded_ns + YIELD_INTERVAL_NS
                     were_due = True
@@ -373,5 +376,5 @@ class Reactor:
                         were_due = are_due
                     slice_ends_ns = now_ns + YIELD_INTERVAL_NS
         finally:
-            self._epoll.close()
+            self._poller.close()
             self._resume_queue.close()

@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable
 from time import perf_counter_ns
 
 from ..networking.reactor import Reactor
+from ..platform import private_dirty_bytes
 from ..process.logging import log_descriptors
 
 KILL_SIGNAL = signal.SIGUSR1
@@ -160,18 +161,9 @@ def _run_child(work: Callable[[Report], None], report_fd: int, keep: set[int]) -
 def _close_all_except(keep: set[int]) -> None:
     """Close inherited descriptors, so that the child does not hold connections open after the parent closes them."""
     try:
-        open_fds = {int(name) for name in os.listdir("/proc/self/fd")}
+        open_fds = {int(name) for name in os.listdir("/dev/fd")}
     except OSError:
         open_fds = set(range(os.sysconf("SC_OPEN_MAX")))
     for fd in open_fds - keep - {0, 1, 2}:
         with contextlib.suppress(OSError):
             os.close(fd)
-
-
-def private_dirty_bytes() -> int:
-    """Return the size of this process's private dirty pages, or 0 if it is unknown."""
-    try:
-        with open("/proc/self/smaps_rollup", "rb") as smaps:
-            return sum(int(line.split()[1]) for line in smaps if line.startswith(b"Private_Dirty:")) * 1024
-    except OSError:
-        return 0

@@ -20,6 +20,7 @@ from ..encodings import lzf
 from ..errors import CommandError
 from ..files import temporary_rdb_path, write_all, write_snapshot_file
 from ..networking.client import CLIENT_PRIMARY, Client
+from ..platform import IS_FORK_SAFE
 from ..process import oom_score
 from ..process.affinity import set_cpu_affinity
 from ..process.logging import CHILD, set_role
@@ -250,7 +251,8 @@ class Persistence:
         def in_child(report: Report) -> None:
             self.server.oom_score.set_role(oom_score.CHILD)
             set_role(CHILD)
-            self.server.title.show(title)
+            if IS_FORK_SAFE:
+                self.server.title.show(title)
             set_cpu_affinity(self.server.config.bgsave_cpulist)
             work(report)
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import logging
-import os
 
+from .. import platform
 from ..config.kinds import parse_cpu_list
 
 log = logging.getLogger("pyredis")
@@ -14,6 +14,6 @@ def set_cpu_affinity(processors: str) -> None:
     """Pin this process to a CPU list such as "0,2-3". An empty list does nothing, and failures are logged."""
     if processors:
         try:
-            os.sched_setaffinity(0, parse_cpu_list(processors))
+            platform.set_cpu_affinity(parse_cpu_list(processors))
         except OSError as error:
             log.warning("Failed to set the CPU affinity to %s: %s", processors, error.strerror)

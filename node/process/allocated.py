@@ -3,8 +3,8 @@
 The C extension's allocator (native/src/alloc) counts every block. The interpreter and the program (about 40 MB) and
 cached free memory are excluded; `used_memory_rss` includes them.
 
-Without that allocator, each measurement reads the statistics of glibc and pymalloc. If those are unavailable (another C
-library, PYTHONMALLOC), private resident memory is used instead, which does not shrink when data is deleted.
+Without that allocator, each measurement reads the statistics of malloc and pymalloc. If those are unavailable (musl,
+PYTHONMALLOC), private resident memory is used instead, which does not shrink when data is deleted.
 """
 
 from __future__ import annotations
@@ -19,22 +19,13 @@ from functools import cache
 from typing import NamedTuple
 
 from ..native.binding import native
+from ..platform import malloc_bytes
 from .memory import used_bytes
 
 USED_MIN_BYTES = 1 << 10
 """The minimum reported usage, so that nothing fits under a tiny maxmemory, as in Redis."""
 
 _SMALL_BYTES = re.compile(rb"bytes in allocated blocks +=([\s\d,]+)")
-
-
-class _Mallinfo(ctypes.Structure):
-    _fields_ = [
-        (name, ctypes.c_size_t)
-        for name in (
-            *("arena", "ordblks", "smblks", "hblks", "hblkhd"),
-            *("usmblks", "fsmblks", "uordblks", "fordblks", "keepcost"),
-        )
-    ]
 
 
 @cache
@@ -60,14 +51,11 @@ def malloc_stats() -> bytes:
 
 
 def _allocated_bytes() -> int:
-    """Return the bytes in use according to pymalloc and glibc. Raises AttributeError if unavailable. O(memory)."""
+    """Return the bytes in use according to pymalloc and malloc. Raises AttributeError if unavailable. O(memory)."""
     found = _SMALL_BYTES.search(malloc_stats())
     if found is None:
         raise AttributeError("pymalloc's statistics are unavailable")
-    mallinfo = _library().mallinfo2
-    mallinfo.restype = _Mallinfo
-    large = mallinfo()
-    return int(found[1].replace(b",", b"")) + int(large.uordblks) + int(large.hblkhd)
+    return int(found[1].replace(b",", b"")) + malloc_bytes()
 
 
 class AllocatorStats(NamedTuple):

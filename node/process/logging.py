@@ -14,6 +14,8 @@ import traceback
 from logging.handlers import SysLogHandler, WatchedFileHandler
 from typing import TYPE_CHECKING, TextIO
 
+from ..platform import SYSLOG_SOCKET
+
 if TYPE_CHECKING:
     from ..config.config import Config
 
@@ -116,6 +118,6 @@ class _SysLog(SysLogHandler):
 
 
 def _syslog(ident: str, facility: str) -> SysLogHandler:
-    handler = _SysLog("/dev/log", SysLogHandler.facility_names[facility])
+    handler = _SysLog(SYSLOG_SOCKET, SysLogHandler.facility_names[facility])
     handler.ident = f"{ident}[{os.getpid()}]: "
     return handler

@@ -2,25 +2,18 @@
 
 from __future__ import annotations
 
-import ctypes
 import functools
 import logging
 import os
-from pathlib import Path
 
 import psutil
 
-log = logging.getLogger("pyredis")
+from .. import platform
 
-OVERCOMMIT = Path("/proc/sys/vm/overcommit_memory")
-HUGE_PAGES = Path("/sys/kernel/mm/transparent_hugepage/enabled")
-CGROUP_LIMITS = (Path("/sys/fs/cgroup/memory.max"), Path("/sys/fs/cgroup/memory/memory.limit_in_bytes"))
-"""A container's own memory limit, under cgroup v2 and v1."""
+log = logging.getLogger("pyredis")
 
 MAXMEMORY_SHARE = 0.6
 """The suggested share of a container's limit. The rest covers the program, fragmentation and copy-on-write."""
-
-PR_SET_THP_DISABLE = 41
 
 
 @functools.cache
@@ -35,8 +28,7 @@ def resident_bytes() -> int:
 
 def used_bytes() -> int:
     """Return the resident memory without file-backed and shared pages."""
-    info = _process(os.getpid()).memory_info()
-    return int(info.rss - info.shared)
+    return platform.private_bytes(_process(os.getpid()))
 
 
 @functools.cache
@@ -46,7 +38,7 @@ def system_memory_bytes() -> int:
 
 def warn_of_overcommit() -> None:
     """Warn if overcommit is off: a fork then reserves as much memory as the parent has, and may fail."""
-    if OVERCOMMIT.exists() and int(OVERCOMMIT.read_text()) != 1:
+    if platform.is_overcommit_limited():
         log.warning(
             "Memory overcommit isn't enabled: a background save or a replica's sync may fail when memory is low. "
             "`sysctl vm.overcommit_memory=1` enables it, until the next boot."
@@ -56,12 +48,7 @@ def warn_of_overcommit() -> None:
 @functools.cache
 def container_limit_bytes() -> int:
     """Return the cgroup's memory limit, or 0 if it is not below the host's memory."""
-    for path in CGROUP_LIMITS:
-        if path.exists():
-            text = path.read_text().strip()
-            if text.isdigit() and int(text) < system_memory_bytes():
-                return int(text)
-    return 0
+    return next((limit for limit in platform.read_memory_limits() if limit < system_memory_bytes()), 0)
 
 
 def warn_of_container_limit() -> None:
@@ -80,12 +67,12 @@ def disable_huge_pages() -> None:
 
     With huge pages, each copy-on-write during a save copies 2 MB instead of 4 KB.
     """
-    if not HUGE_PAGES.exists() or "[always]" not in HUGE_PAGES.read_text():
-        return
-    if ctypes.CDLL(None, use_errno=True).prctl(PR_SET_THP_DISABLE, 1, 0, 0, 0):
+    try:
+        platform.disable_huge_pages()
+    except OSError as error:
         log.warning(
             "Failed to disable transparent huge pages (%s). Expect higher latency and memory use while saving.",
-            os.strerror(ctypes.get_errno()),
+            error.strerror,
         )
 
 

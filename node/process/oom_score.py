@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from pathlib import Path
 from typing import TYPE_CHECKING
 
+from .. import platform
 from ..config.kinds import ConfigError
 
 if TYPE_CHECKING:
@@ -17,7 +17,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("pyredis")
 
-SCORE_FILE = Path("/proc/self/oom_score_adj")
 SCORE_MAX = 1000
 PRIMARY, REPLICA, CHILD = range(3)
 """Positions in oom-score-adj-values."""
@@ -48,12 +47,12 @@ class OomScore:
             return
         try:
             if self._base is None:
-                self._base = int(SCORE_FILE.read_text())
+                self._base = platform.read_oom_score()
             score = self._base
             if mode != "no":
                 value: int = config.oom_score_adj_values[self._process]
                 score = value if mode == "absolute" else value + self._base
-            SCORE_FILE.write_text(str(max(-SCORE_MAX, min(SCORE_MAX, score))))
+            platform.write_oom_score(max(-SCORE_MAX, min(SCORE_MAX, score)))
         except OSError as error:
             log.warning("Unable to write oom_score_adj: %s", error.strerror)
             raise ConfigError("Failed to set current oom_score_adj. Check server logs.") from error

@@ -19,6 +19,8 @@ log = logging.getLogger("pyredis")
 RESERVED = 32
 RESERVED_CLUSTER = 128
 """Cluster mode also needs descriptors for the bus, slot migrations and MIGRATE."""
+OPEN_MAX = 10240
+"""What macOS always grants. It reports no hard limit, but rejects values above a setting of the kernel."""
 
 
 class OpenFilesError(Exception):
@@ -74,7 +76,7 @@ def _adjust_limit(config: Config) -> None:
 def _raise_limit(wanted: int, soft: int, hard: int) -> tuple[int, str]:
     """Try to raise the limit to `wanted`. Return the resulting limit and the error message, if any."""
     reason = ""
-    for limit in (wanted, *([hard] if hard != resource.RLIM_INFINITY else [])):
+    for limit in (wanted, max(soft, min(wanted, OPEN_MAX)) if hard == resource.RLIM_INFINITY else hard):
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (limit, max(limit, hard)))
         except (OSError, ValueError) as error:

@@ -20,14 +20,14 @@ def own_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture(autouse=True)
-def closed_epolls() -> Iterator[None]:
-    """Close the nodes' epoll descriptors after each test.
+def closed_pollers() -> Iterator[None]:
+    """Close the nodes' pollers after each test.
 
     They would otherwise stay open until garbage collection and push descriptor numbers past the limit of select().
     """
     yield
-    while Node.epolls:
-        Node.epolls.pop().close()
+    while Node.pollers:
+        Node.pollers.pop().close()
 
 
 @pytest.fixture(params=["python", "c"])

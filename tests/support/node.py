@@ -6,13 +6,13 @@ The clock only moves when a test advances it, and randomness is seeded.
 from __future__ import annotations
 
 import gc
-import select
 from random import Random
 from typing import Any, ClassVar
 
 import hiredis
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.networking.client import Client
+from pyredis_cluster.node.platform import Poller
 from pyredis_cluster.node.server import Server
 
 START_MS = 1_700_000_000_000
@@ -38,15 +38,15 @@ class Node:
     """A node and a default client for running commands on it."""
 
     made: ClassVar[int] = 0
-    epolls: ClassVar[list[select.epoll]] = []
-    """The epoll objects of the nodes that the current test created."""
+    pollers: ClassVar[list[Poller]] = []
+    """The pollers of the nodes that the current test created."""
 
     def __init__(self, **directives: str) -> None:
         Node.made += 1
         if Node.made % NODES_BETWEEN_COLLECTIONS == 0:
             gc.collect()
         self.server = Server(Config(**directives))
-        self.epolls.append(self.server.reactor._epoll)
+        self.pollers.append(self.server.reactor._poller)
         self.server.clock.now_ms = START_MS
         self.server.keyspace.rng = Random(SEED)
         self.recorder = Recorder()

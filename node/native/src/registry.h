@@ -77,7 +77,7 @@
 #define PRIMARY_SIDE_SLOTS(X) X(_acks_wanted) X(backlog) X(links)
 #define PUBSUB_SLOTS(X) X(_matchers) X(_of_channels) X(patterns)
 #define REACTOR_SLOTS(X) \
-    X(_epoll_fd) X(_events_max) X(_handlers) X(_pending) X(_working) X(before_send) X(busy_ns) \
+    X(_events_max) X(_handlers) X(_pending) X(_poller_fd) X(_working) X(before_send) X(busy_ns) \
     X(clock) X(commit_barrier) X(cycles) X(gate) X(linger_ms) X(update_clock)
 #define REPLICA_LINK_SLOTS(X) X(client) X(next_offset) X(streaming)
 #define OPEN_BLOCK_SLOTS(X) X(bytes_max) X(deleted) X(entries) X(id) X(ids)

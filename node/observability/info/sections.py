@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from ...native.binding import disabled_reason, extension_status
 from ...networking.client_info import client_type, memory_bytes, query_bytes
+from ...platform import POLLER_NAME, read_thread_usage
 from ...process.allocated import allocator_stats
 from ...process.memory import container_limit_bytes, human_bytes, resident_bytes, system_memory_bytes
 from ...version import REDIS_VERSION, VERSION
@@ -40,7 +41,7 @@ def server_fields(server: Server) -> Fields:
         "os": f"{system.system} {system.release} {system.machine}",
         "arch_bits": 64 if sys.maxsize > 2**32 else 32,
         "monotonic_clock": "POSIX clock_gettime",
-        "multiplexing_api": "epoll",
+        "multiplexing_api": POLLER_NAME,
         "atomicvar_api": "none",
         "gcc_version": "0.0.0",
         "process_id": os.getpid(),
@@ -255,12 +256,13 @@ def cpu_fields() -> Fields:
     """Return INFO cpu."""
     own = resource.getrusage(resource.RUSAGE_SELF)
     children = resource.getrusage(resource.RUSAGE_CHILDREN)
-    thread = resource.getrusage(resource.RUSAGE_THREAD)
-    return {
+    fields: Fields = {
         "used_cpu_sys": f"{own.ru_stime:.6f}",
         "used_cpu_user": f"{own.ru_utime:.6f}",
         "used_cpu_sys_children": f"{children.ru_stime:.6f}",
         "used_cpu_user_children": f"{children.ru_utime:.6f}",
-        "used_cpu_sys_main_thread": f"{thread.ru_stime:.6f}",
-        "used_cpu_user_main_thread": f"{thread.ru_utime:.6f}",
     }
+    if (thread := read_thread_usage()) is not None:
+        fields["used_cpu_sys_main_thread"] = f"{thread.ru_stime:.6f}"
+        fields["used_cpu_user_main_thread"] = f"{thread.ru_utime:.6f}"
+    return fields

@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from ...platform import sync_data
 from ..fsync_thread import Disk, DiskJob
 
 if TYPE_CHECKING:
@@ -100,7 +101,7 @@ class AofWriter:
     def begin_sync(self) -> None:
         """Start an fsync of everything written so far on the disk thread."""
         self._sync_target = self.size, self.offset
-        self._job = self._disk.begin(partial(os.fdatasync, self._fd))
+        self._job = self._disk.begin(partial(sync_data, self._fd))
 
     def poll_sync(self) -> bool:
         """Return whether an fsync has finished since the last call, or raise its error."""
@@ -135,7 +136,7 @@ class AofWriter:
 
         def finish(fd: int = self._fd) -> None:
             try:
-                os.fdatasync(fd)
+                sync_data(fd)
             finally:
                 os.close(fd)
 

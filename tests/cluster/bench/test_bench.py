@@ -36,7 +36,7 @@ UNSWEPT_COMMANDS = {"DELIFEQ", "MIGRATE", "PFDEBUG", "RESTORE", "XIDMPRECORD"}
 @pytest.fixture
 def node() -> Iterator[Node]:
     yield Node()
-    Node.epolls.pop().close()
+    Node.pollers.pop().close()
 
 
 @pytest.fixture(autouse=True)

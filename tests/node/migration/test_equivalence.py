@@ -119,7 +119,7 @@ def poll(node: Node) -> None:
     reactor = node.server.reactor
     now_ms = node.server.clock.now_ms
     reactor.update_clock = lambda: now_ms
-    reactor._drain(reactor._epoll.poll(0))
+    reactor._drain(reactor._poller.poll(0))
     node.server.clock.now_ms = now_ms  # The end of a handoff reads the real time.
 
 

@@ -20,10 +20,10 @@ from pyredis_cluster.node.datatypes.zset import build_sorted_set
 from pyredis_cluster.node.encodings import listpack, rdb
 from pyredis_cluster.node.keyspace.digest import dataset_digest
 from pyredis_cluster.node.keyspace.keyspace import Keyspace
-from pyredis_cluster.node.persistence.fork import private_dirty_bytes
 from pyredis_cluster.node.persistence.rdb.load import load_entries
 from pyredis_cluster.node.persistence.rdb.reader import SnapshotReader
 from pyredis_cluster.node.persistence.rdb.writer import write_snapshot
+from pyredis_cluster.node.platform import private_dirty_bytes
 from pyredis_cluster.node.values.expiring_hash import ExpiringHash
 from pyredis_cluster.node.values.packed import packed, ranked_in
 from pyredis_cluster.node.values.stream.stream import Stream

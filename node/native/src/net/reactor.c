@@ -414,7 +414,7 @@ static int int_of(PyObject *number) {
 }
 
 PyObject *reactor__iterate_until(PyObject *self, PyObject *until_ns) {
-    int epoll_fd = int_of(FIELD(self, reactor, _epoll_fd));
+    int epoll_fd = int_of(FIELD(self, reactor, _poller_fd));
     long long until = PyLong_AsLongLong(until_ns);
     int linger_ms = int_of(FIELD(self, reactor, linger_ms));
     Totals totals = {.events_max = int_of(FIELD(self, reactor, _events_max))};
