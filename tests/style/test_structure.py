@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 import tomllib
 from pathlib import Path
 
@@ -54,6 +55,33 @@ def test_only_coordinators_import_the_server() -> None:
         if isinstance(node, ast.ImportFrom) and any(alias.name in ("Server", "server") for alias in node.names)
     }
     assert not {name for name in importers if not name.startswith(allowed)}
+
+
+LINUX_ONLY = re.compile(
+    r"""(?x)
+    \b(epoll|EPOLL\w+|eventfd\w*|timerfd\w*|pidfd\w*|memfd\w*|pipe2|fdatasync|posix_f\w+|splice|prctl|prlimit|unshare
+    |sched_[gs]et\w+|cpu_affinity|io_counters|memory_maps|sigtimedwait|sigwaitinfo|mallinfo2?|RUSAGE_THREAD|O_DIRECT
+    |O_TMPFILE|CLOCK_BOOTTIME|SOCK_(SEQPACKET|NONBLOCK|CLOEXEC)|SO_PEERCRED|MSG_(NOSIGNAL|ERRQUEUE|MORE)|POLLRDHUP
+    |TCP_(KEEPIDLE|CORK|QUICKACK|USER_TIMEOUT|INFO))$
+    |^/(proc|sys|dev/shm|dev/log)\b|^libc\.so
+    """
+)
+
+
+def test_only_the_platform_layer_uses_linux_only_calls() -> None:
+    """This also covers code that tests/portability does not reach. The benchmarks refuse to run on other systems."""
+    found = set()
+    for path in MODULES:
+        name = path.relative_to(ROOT).as_posix()
+        if name.startswith(("node/platform/", "cluster/bench/")):
+            continue
+        for node in ast.walk(ast.parse(path.read_text())):
+            match node:
+                case ast.Attribute(attr=word) | ast.alias(name=word) if LINUX_ONLY.match(word):
+                    found.add((name, word))
+                case ast.Constant(value=str(word)) if word.startswith(("/", "libc")) and LINUX_ONLY.match(word):
+                    found.add((name, word))
+    assert not found
 
 
 def test_required_libraries_are_imported() -> None:
