@@ -1,34 +1,58 @@
-"""Use each client on the cluster at the URL in argv[1], without the APIs that Windows lacks."""
+"""Use each client on the cluster at the URL in argv[1], on Windows or without the APIs that it lacks.
+
+The recipes and the pytest plugin, which pytest loads wherever the package is installed, must work there too.
+"""
 
 import os
 import select
 import signal
 import socket
 import sys
+import tempfile
+from functools import partial
+from pathlib import Path
+from types import ModuleType, SimpleNamespace
 
 import trio  # Trio has its own backend for each platform, and chooses one on import.
 
-for name in ("fcntl", "resource", "termios", "pwd", "grp", "pty", "tty", "syslog", "psutil"):
-    sys.modules[name] = None
-epoll = select.epoll
-for module, prefixes in (
-    (select, ("poll", "POLL", "epoll")),
-    (os, ("fork", "register_at_fork", "getuid", "geteuid", "setsid", "killpg", "sched_", "uname", "pipe2", "eventfd")),
-    (signal, ("SIGKILL", "SIGHUP", "SIGUSR", "SIGSTOP", "alarm", "setitimer")),
-    (socket, ("TCP_KEEP", "TCP_USER_TIMEOUT", "MSG_DONTWAIT", "MSG_NOSIGNAL", "SO_REUSEPORT")),
-):
-    for name in [name for name in dir(module) if name.startswith(prefixes)]:
-        delattr(module, name)
-for name in [name for name in sys.modules if name.partition(".")[0] in ("selectors", "asyncio")]:
-    del sys.modules[name]
+MISSING = {
+    select: ("poll", "POLL", "epoll", "EPOLL", "kqueue"),
+    os: (
+        *("fork", "register_at_fork", "getuid", "geteuid", "setsid", "killpg", "sched_", "uname", "pipe2", "eventfd"),
+        *("sysconf", "fdatasync", "O_CLOEXEC", "O_DIRECTORY", "O_NONBLOCK", "WNOHANG", "getloadavg"),
+    ),
+    signal: ("SIGKILL", "SIGHUP", "SIGUSR", "SIGSTOP", "SIGCONT", "SIGCHLD", "SIGPIPE", "alarm", "setitimer"),
+    socket: ("TCP_KEEP", "TCP_USER_TIMEOUT", "MSG_DONTWAIT", "MSG_NOSIGNAL", "SO_REUSEPORT", "AF_UNIX"),
+}
+
+if sys.platform != "win32":
+    trio._core._io_epoll.select = SimpleNamespace(**vars(select))
+    socket.socketpair = partial(socket.socketpair, socket.AF_UNIX)  # Windows has one too, built on TCP.
+    for name in ("fcntl", "resource", "termios", "pwd", "grp", "pty", "tty", "syslog", "psutil"):
+        sys.modules[name] = None
+    for module, prefixes in MISSING.items():
+        for name in [name for name in dir(module) if name.startswith(prefixes)]:
+            delattr(module, name)
+    for name in [name for name in sys.modules if name.partition(".")[0] in ("selectors", "asyncio")]:
+        del sys.modules[name]
 
 import asyncio  # noqa: E402
 
-from pyredis_cluster import AsyncioClusterClient, ClusterClient, TrioClusterClient  # noqa: E402
+import pyredis_cluster  # noqa: E402
+import pytest  # noqa: E402
+from pyredis_cluster import AsyncioClusterClient, ClusterClient, TrioClusterClient, recipes  # noqa: E402
 from redis.cache import CacheConfig  # noqa: E402
 
 URL = sys.argv[1] + "?socket_timeout=30&socket_connect_timeout=30"
 LARGE = b"x" * 4_000_000  # more than the socket buffers hold
+PROJECT_TESTS = """
+import pytest
+
+@pytest.mark.parametrize("name", ["redis_cluster", "redis_node"])
+def test_fixture_explains_itself(request, name):
+    with pytest.raises(ImportError, match="need Linux or macOS"):
+        request.getfixturevalue(name)
+"""
 
 
 def use_blocking_client() -> None:
@@ -50,8 +74,29 @@ async def use_async_client(kind: type[AsyncioClusterClient | TrioClusterClient])
         assert await client.mget("a", "b") == [b"1", b"2"]
 
 
+def use_recipes() -> None:
+    with ClusterClient.from_url(URL) as client:
+        client.flushall()
+        assert recipes.TokenBucket(client, limit=100, period=3600).hit("user:7").remaining == 99
+
+
+def use_pytest_plugin() -> None:
+    """A project's other tests run, and one that needs a node says why it cannot have one."""
+    sys.modules["psutil"] = sys.modules.get("psutil") or ModuleType("psutil")  # It can be imported on Windows.
+    os.environ["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory, "pytest.ini").touch()
+        Path(directory, "test_project.py").write_text(PROJECT_TESTS)
+        plugins = ["-p", "pyredis_cluster.testing.plugin", "-p", "no:cacheprovider", "--assert=plain"]
+        assert pytest.main([directory, "-q", *plugins]) == 0
+
+
 use_blocking_client()
-asyncio.run(use_async_client(AsyncioClusterClient))
-select.epoll = epoll  # for Trio's Linux backend
+with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+    runner.run(use_async_client(AsyncioClusterClient))
 trio.run(use_async_client, TrioClusterClient)
+use_recipes()
 assert "pyredis_cluster.client.api.tracing" not in sys.modules
+for package in (pyredis_cluster, recipes):
+    assert all(getattr(package, name) for name in package.__all__)
+use_pytest_plugin()
