@@ -47,6 +47,7 @@ nav:
       - reference/directives.md
       - reference/commands.md
       - compatibility.md
+      - platforms.md
       - CHANGELOG.md
   - Measurements:
       - benchmarks.md

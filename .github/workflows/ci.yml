@@ -26,6 +26,52 @@ jobs:
           python-version: ${{ matrix.python }}
       - run: .ci/run
 
+  # Neither of the next two jobs has run yet. Once one passes, update docs/platforms.md and the pages that link to it,
+  # and add it to what `publish` needs.
+  macos:
+    runs-on: macos-latest
+    timeout-minutes: 20
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.14"]
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
+        with:
+          python-version: ${{ matrix.python }}
+      - run: pip install --constraint constraints.txt '.[dev]'
+      - run: pytest tests/portability/scenarios.py tests/portability/test_poller.py tests/cluster/testing
+      - run: pyredis-cluster verify --duration 20 --seed 7 --output build/verify
+
+  # The clients run on Windows itself, against a cluster in WSL.
+  windows-client:
+    runs-on: windows-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: pip install --constraint constraints.txt . pytest
+      - uses: Vampire/setup-wsl@v6
+        with:
+          distribution: Ubuntu-24.04
+          additional-packages: python3-venv
+      - name: Start a cluster in WSL
+        shell: wsl-bash {0}
+        run: |
+          python3 -m venv ~/venv
+          ~/venv/bin/pip install --constraint constraints.txt .
+          ~/venv/bin/pyredis-cluster create --dir ~/cluster
+      - name: Use it from Windows
+        shell: bash
+        run: |
+          # WSL shuts down when no command is running in it.
+          wsl --exec sleep 300 >/dev/null 2>&1 &
+          wsl --exec sh -c '~/venv/bin/pyredis-cluster start --dir ~/cluster'
+          python tests/client/portable_program.py redis://127.0.0.1:7000
+
   wheels:
     runs-on: ubuntu-latest
     timeout-minutes: 60
