@@ -5,6 +5,7 @@ from __future__ import annotations
 import codecs
 import socket
 import ssl as tls_module
+import string
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from enum import Enum
@@ -97,7 +98,7 @@ class ClientOptions:
         client_name: A name for each connection (CLIENT SETNAME).
         protocol: The RESP version, 2 or 3.
         decode_responses: Whether to return `str` instead of `bytes`.
-        encoding: The encoding of `str` arguments and of decoded replies.
+        encoding: The encoding of `str` arguments and of decoded replies. It must leave ASCII unchanged.
         encoding_errors: The codec's error handler. The default preserves bytes that are invalid in the encoding.
         read_from: Which nodes serve reads: a `ReadFrom`, or "primary", "replica" or "any".
         read_from_replicas: redis-py's name for the "round_robin" strategy.
@@ -208,11 +209,7 @@ class ClientOptions:
         self._resolve_reads()
         self._check_credential_provider()
         self._check_keepalive()
-        try:
-            "".encode(self.encoding)
-            codecs.lookup_error(self.encoding_errors)
-        except LookupError as error:
-            raise ValueError(f"invalid encoding or encoding_errors: {error}") from None
+        self._check_encoding()
         if self.health_check_interval < 0:
             raise ValueError(f"health_check_interval must be 0 or more seconds, not {self.health_check_interval}")
         if self.protocol not in (2, 3):
@@ -254,6 +251,19 @@ class ClientOptions:
             raise ValueError(
                 "a streaming credential_provider is not supported, because open connections do not log in again: "
                 "use a plain CredentialProvider that returns the current token"
+            )
+
+    def _check_encoding(self) -> None:
+        try:
+            encoded = string.printable.encode(self.encoding, "replace")
+            codecs.lookup_error(self.encoding_errors)
+        except (LookupError, UnicodeError) as error:
+            raise ValueError(f"invalid encoding or encoding_errors: {error}") from None
+        # Keywords such as EX are `str` arguments like any other, so the client cannot exempt them.
+        if encoded != string.printable.encode():
+            raise ValueError(
+                f"encoding {self.encoding!r} changes ASCII text, so the server would not understand commands: "
+                "use an encoding such as 'utf-8', and pass values in other encodings as bytes"
             )
 
     def _check_keepalive(self) -> None:

@@ -60,6 +60,17 @@ def test_option_that_would_have_no_effect_is_rejected(options: dict[str, Any], m
         ClusterClient(**options)
 
 
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-32", "cp037"])
+def test_encoding_that_changes_ascii_is_rejected(encoding: str) -> None:
+    with pytest.raises(ValueError, match=f"encoding '{encoding}' changes ASCII text"):
+        ClusterClient(encoding=encoding)
+
+
+@pytest.mark.parametrize("encoding", ["UTF8", "ascii", "cp1252", "gbk", "shift_jis", "koi8-r"])
+def test_encoding_that_extends_ascii_sends_the_usual_handshake(encoding: str) -> None:
+    assert ClientOptions(encoding=encoding).handshake() == ClientOptions().handshake()
+
+
 def test_none_means_what_it_does_in_redis_py() -> None:
     assert ClusterClient(username=None, protocol=None, max_connections=None).options == ClientOptions()
     assert ClientOptions(ssl=True, ssl_cert_reqs=None).tls.verify_mode == ssl.CERT_NONE
