@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import signal
 import socket
 import subprocess
 import sys
@@ -13,16 +14,20 @@ from urllib.parse import urlsplit
 
 import pytest
 import redis
+import trio
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind, StatusCode
 from pyredis_cluster import ClusterClient
 from pyredis_cluster.client.transport.connection import Connection
+from pyredis_cluster.client.transport.options import ClientOptions
 from pyredis_cluster.testing import LocalCluster
+from redis.backoff import NoBackoff
+from redis.retry import Retry
 
 from tests.support.clients import CLIENTS, Driver
-from tests.support.processes import Processes, ServerProcess, wait_until
+from tests.support.processes import Certificates, Processes, ServerProcess, wait_until
 
 HOST = "127.0.0.1"
 PATIENT = {"socket_timeout": 30, "socket_connect_timeout": 30}
@@ -173,6 +178,23 @@ async def test_strict_decoding_error_leaves_replies_in_order(connect: Connect) -
     with pytest.raises(UnicodeDecodeError):
         await client.get("bad")
     assert await client.get("good") == "é"
+
+
+async def test_client_without_a_connect_timeout_waits_for_a_frozen_server(
+    driver: Driver, processes: Processes, certificates: Certificates
+) -> None:
+    directives = certificates.directives()
+    node = processes.node(**directives)
+    options = {"socket_timeout": 30, "socket_connect_timeout": None, "retry": Retry(NoBackoff(), 0)}
+    plaintext = driver.client(startup_nodes=[(HOST, node.port)], **options)
+    tls = driver.client(startup_nodes=[(HOST, int(directives["tls_port"]))], **certificates.options(), **options)
+    node.kill(signal.SIGSTOP)
+    async with trio.open_nursery() as nursery:
+        for client in (plaintext, tls):
+            nursery.start_soon(client.incr, "connections")
+        await trio.sleep(ClientOptions().connect_timeout_ms / 1000 + 0.2)
+        node.kill(signal.SIGCONT)
+    assert node.call("GET", "connections") == b"2"
 
 
 async def test_credential_provider_is_asked_for_each_connection(connect: Connect, server: ServerProcess) -> None:
