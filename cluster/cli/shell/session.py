@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import replace
 from itertools import islice
 
-from pyredis_cluster.client.protocol.errors import ClientError
+from pyredis_cluster.client.protocol.errors import ClientError, ResponseError
 from pyredis_cluster.client.protocol.resp import encode_command, to_args
 from pyredis_cluster.client.transport.connection import open_socket
 from pyredis_cluster.client.transport.options import handshake_commands
@@ -31,8 +31,6 @@ CONNECT_TIMEOUT_MS = 3_000.0
 # Commands that start a stream of messages. In RESP3, subscription commands are answered with pushes.
 STREAMING = frozenset({b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE", b"MONITOR"})
 _ANSWERED_BY_PUSH = STREAMING | {b"UNSUBSCRIBE", b"PUNSUBSCRIBE", b"SUNSUBSCRIBE"}
-# How a standalone server or a gateway rejects CLUSTER NODES.
-_NOT_A_CLUSTER = ("cluster support disabled", "unknown command")
 
 
 class Session:
@@ -83,7 +81,7 @@ class Session:
             if not nodes.is_error:
                 primaries = find_primaries(parse_cluster_nodes(nodes.text), self.address)
                 return run_cluster_wide(args, primaries or [self.address], self.ask)
-            if not any(text in nodes.text for text in _NOT_A_CLUSTER):
+            if not ResponseError(nodes.text).is_cluster_disabled and "unknown command" not in nodes.text:
                 return Reply("-", nodes.data + b" (this command needs CLUSTER NODES to find all shards)")
         asking = False
         for _ in range(REDIRECTS_MAX):
