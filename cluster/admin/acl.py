@@ -5,14 +5,35 @@ Messages never quote a rule, because it may contain a password.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping, Sequence
 
 from ..errors import OperatorError
+from .connections import NodeLink
 
 DEFAULT_USER = "default"
 
 UserLines = Mapping[str, bytes]
 """A node's ACL LIST lines, by user name."""
+Login = Mapping[str, str]
+"""The values of `requirepass`, `masteruser` and `masterauth`."""
+
+
+def read_login(link: NodeLink) -> Login | None:
+    """Return the current passwords that a new node needs, to log in to this node and to admit the same clients.
+
+    Returns None if the link's user may not read them.
+    """
+    names = ("requirepass", "masteruser", "masterauth")
+    replies = link.pipeline(("CONFIG", "GET", name) for name in names)
+    if not all(isinstance(reply, list) and reply for reply in replies):
+        return None
+    login = {name: os.fsdecode(reply[1]) for name, reply in zip(names, replies, strict=True)}
+    if link.access.username == DEFAULT_USER:  # ACL SETUSER changes the password without changing `requirepass`.
+        login["requirepass"] = link.access.password or ""
+    if login["masteruser"] in ("", DEFAULT_USER):
+        login["masterauth"] = login["requirepass"] or login["masterauth"]
+    return login
 
 
 def read_users(content: bytes) -> dict[str, list[bytes]]:

@@ -27,6 +27,7 @@ from pyredis_cluster.node.resp.quoting import split_args
 from .._util import interrupts
 from .._util.files import write_atomically
 from .._util.invocation import format_command
+from ..admin.acl import Login
 from ..admin.connections import Access, NodeLink, TlsFiles
 from ..admin.plan import Address, ShardLayout
 from ..admin.topology import Member
@@ -204,15 +205,21 @@ class LaunchedCluster:
             f"no port between {highest + 1} and {highest + PORTS_TRIED_MAX} is free. Choose one with --port."
         )
 
-    def add_node(self, port: int, *, witness: bool = False, gateway_port: int | None = None) -> LaunchedNode:
-        """Create the directory and config of a new node, without starting it."""
+    def add_node(
+        self, port: int, *, witness: bool = False, gateway_port: int | None = None, login: Login | None = None
+    ) -> LaunchedNode:
+        """Create the directory and config of a new node, without starting it.
+
+        `login` replaces the passwords that the cluster was created with.
+        """
         directory = self.node_directory(port)
         try:
             directory.mkdir(parents=True)
         except FileExistsError:
             raise LaunchError(f"{directory} already exists. Remove it, or choose another port or --dir.") from None
         node = LaunchedNode(port, chosen_gateway_port=gateway_port)
-        write_atomically(directory / CONFIG_NAME, self._config_text(node, witness=witness), 0o600)
+        template = self if login is None else replace(self, settings=_with_login(self.settings, login))
+        write_atomically(directory / CONFIG_NAME, template._config_text(node, witness=witness), 0o600)
         self.nodes.append(node)
         return node
 
@@ -435,6 +442,12 @@ def prepare(
         cluster.destroy()
         raise
     return cluster
+
+
+def _with_login(settings: Sequence[tuple[str, str]], login: Login) -> list[tuple[str, str]]:
+    replaced = {*login, "primaryuser", "primaryauth"}
+    kept = [(name, value) for name, value in settings if name.lower() not in replaced]
+    return [*kept, *((name, quote_argument(value)) for name, value in login.items() if value)]
 
 
 def require_no_cluster(directory: Path) -> None:

@@ -7,6 +7,7 @@ from contextlib import suppress
 import click
 
 from ..._util.invocation import format_command
+from ...admin.acl import read_login
 from ...admin.connections import NodeLink
 from ...admin.durability import copy_min_replicas
 from ...admin.membership import add_node, choose_primary, fail_over, forget_node
@@ -60,7 +61,8 @@ def _start_and_join(
     replica_of: str | None,
 ) -> Member:
     local = target.require_local()
-    node = local.add_node(port if port is not None else local.next_port())
+    login = next((read_login(member.link) for member in topology.primaries), None)
+    node = local.add_node(port if port is not None else local.next_port(), login=login)
     try:
         with operator.console.status("starting the node"):
             local.start([node], target.access)

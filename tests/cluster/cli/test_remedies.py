@@ -59,6 +59,23 @@ def test_a_new_cluster_with_a_password_and_a_gateway_port() -> None:
     assert "p@ss" not in "".join(path.read_text() for path in logs)
 
 
+@pytest.mark.parametrize(
+    ("options", "change"),
+    [
+        (["--password", "old"], ["config", "set", "requirepass", PASSWORD, "masterauth", PASSWORD]),
+        (["--password", "old"], ["acl", "setuser", "default", "resetpass", f">{PASSWORD}"]),
+        ([], ["config", "set", "requirepass", PASSWORD]),
+    ],
+)
+def test_a_new_local_node_gets_the_current_password(options: list[str], change: list[str]) -> None:
+    succeed("create", "--nodes", 1, "--port", 0, *options)
+    succeed("call", "--all", *change)
+    assert "as a replica" in succeed("add-node", "--replica", "--password", PASSWORD)
+    port = LaunchedCluster.load(Path(".pyredis-cluster")).nodes[-1].port
+    with redis.Redis(port=port, retry=None) as client, pytest.raises(redis.AuthenticationError):
+        client.ping()
+
+
 def test_each_remedy_for_a_second_create_works() -> None:
     port = free_port()
     first = ("create", "--nodes", 1, "--port", port, "--dir", "my cluster")
