@@ -119,8 +119,10 @@ GENERAL: tuple[Directive, ...] = (
     WordSet("shutdown-on-sigterm", (), SIGNAL_ACTIONS, MULTI_ARG, check=_check_signal_actions),
     Int("io-threads", 1, 1, 128, IMMUTABLE | IGNORED),
     Bool("io-threads-do-reads", False, IMMUTABLE | IGNORED),
-    *(String(f"{name}_cpulist", "", IMMUTABLE, check=parse_cpu_list) for name in ("server", "bgsave")),
-    *(String(f"{name}_cpulist", "", IMMUTABLE | IGNORED) for name in ("bio", "aof_rewrite")),
+    String("server_cpulist", "", IMMUTABLE | ALIAS_HIDDEN, alias="server-cpulist", check=parse_cpu_list),
+    String("bgsave_cpulist", "", IMMUTABLE | ALIAS_HIDDEN, alias="bgsave-cpulist", check=parse_cpu_list),
+    String("bio_cpulist", "", IMMUTABLE | IGNORED | ALIAS_HIDDEN, alias="bio-cpulist"),
+    String("aof_rewrite_cpulist", "", IMMUTABLE | IGNORED | ALIAS_HIDDEN, alias="aof-rewrite-cpulist"),
     Enum("oom-score-adj", "no", ("no", "yes", "absolute"), synonyms={"relative": "yes"}),
     Enum("enable-protected-configs", "no", PROTECTED_ACTION, IMMUTABLE),
     Enum("enable-debug-command", "no", PROTECTED_ACTION, IMMUTABLE),
@@ -229,8 +231,8 @@ PERSISTENCE: tuple[Directive, ...] = (
     Bool("aof-disable-auto-gc", False, HIDDEN),
 )
 REPLICATION: tuple[Directive, ...] = (
-    String("masterauth", "", SENSITIVE),
-    String("masteruser", "", SENSITIVE),
+    String("masterauth", "", SENSITIVE | ALIAS_HIDDEN, alias="primaryauth"),
+    String("masteruser", "", SENSITIVE | ALIAS_HIDDEN, alias="primaryuser"),
     Bool("replica-serve-stale-data", True, alias="slave-serve-stale-data"),
     Bool("replica-read-only", True, alias="slave-read-only"),
     Bool("replica-lazy-flush", False, IGNORED, alias="slave-lazy-flush"),
@@ -332,15 +334,53 @@ OBSERVABILITY: tuple[Directive, ...] = (
     Bool("latency-tracking", True),
     Int("busy-reply-threshold", 5000, 0, LONG_MAX, alias="lua-time-limit"),
 )
+NEWER: tuple[Directive, ...] = (
+    # The remaining directives of the stock files of Redis 8.8 and Valkey 9.1, with their defaults there. Hidden for the
+    # same reason as EXTENSIONS. These only tune limits, performance or formats:
+    Int("active-defrag-cycle-us", 500, 0, INT_MAX, HIDDEN | IGNORED),
+    Int("cluster-compatibility-sample-ratio", 0, 0, 100, HIDDEN | IGNORED),
+    Int("cluster-slot-migration-log-max-len", 1000, 0, LONG_MAX, HIDDEN | IGNORED),
+    Memory("cluster-slot-migration-handoff-max-lag-bytes", 1 << 20, 0, LONG_MAX, HIDDEN | IGNORED),
+    Int("cluster-slot-migration-write-pause-timeout", 10_000, 0, LONG_MAX, HIDDEN | IGNORED),
+    String("slot-migration-max-failover-repl-bytes", "0", HIDDEN | IGNORED),
+    Int("cluster-manual-failover-timeout", 5000, 1, LONG_MAX, HIDDEN | IGNORED),
+    Int("cluster-blacklist-ttl", 60, 0, LONG_MAX, HIDDEN | IGNORED),
+    Enum("cluster-config-save-behavior", "sync", ("sync", "best-effort"), HIDDEN | IGNORED),
+    Memory("replica-full-sync-buffer-limit", 0, 0, LONG_MAX, HIDDEN | IGNORED),
+    Int("max-new-connections-per-cycle", 10, 1, INT_MAX, HIDDEN | IGNORED),
+    Int("max-new-tls-connections-per-cycle", 1, 1, INT_MAX, HIDDEN | IGNORED),
+    Int("lookahead", 16, 1, INT_MAX, HIDDEN | IGNORED),
+    Int("prefetch-batch-max-size", 16, 0, INT_MAX, HIDDEN | IGNORED),
+    Int("slowlog-entry-max-argc", 32, 0, INT_MAX, HIDDEN | IGNORED),
+    Memory("slowlog-entry-max-string-len", 128, 0, LONG_MAX, HIDDEN | IGNORED),
+    Enum("log-format", "legacy", ("legacy", "logfmt", "json"), HIDDEN | IGNORED),
+    Enum("log-timestamp-format", "legacy", ("legacy", "iso8601", "milliseconds"), HIDDEN | IGNORED),
+    *(Bool(name, False, HIDDEN | IGNORED) for name in ("mptcp", "repl-mptcp", "key-memory-histograms")),
+    Bool("extended-redis-compatibility", False, HIDDEN | IGNORED),
+    Int("rdma-rx-size", 1 << 20, 0, INT_MAX, HIDDEN | IGNORED),
+    Int("rdma-completion-vector", -1, -1, INT_MAX, HIDDEN | IGNORED),
+    String("rdma-bind", "", HIDDEN | IGNORED),
+    # Clients or operators would depend on these:
+    Int("rdma-port", 0, 0, PORT_MAX, HIDDEN | REJECTED),
+    *(String(f"cluster-announce-client-{name}", "", HIDDEN | REJECTED) for name in ("ipv4", "ipv6")),
+    *(Int(f"cluster-announce-client-{name}", 0, 0, PORT_MAX, HIDDEN | REJECTED) for name in ("port", "tls-port")),
+    Int("tls-auto-reload-interval", 0, 0, INT_MAX, HIDDEN | REJECTED),
+    String("unixsocketgroup", "", HIDDEN | REJECTED),
+    String("hash-seed", "", HIDDEN | REJECTED),
+    Bool("import-mode", False, HIDDEN | REJECTED),
+    Memory("aof-load-corrupt-tail-max-size", 0, 0, LONG_MAX, HIDDEN | REJECTED),
+)
 
 DIRECTIVES: tuple[Directive, ...] = (
     *(*GENERAL, *NETWORK, *TLS, *SECURITY, *MEMORY, *PERSISTENCE, *REPLICATION),
-    *(*CLUSTER, *EXTENSIONS, *ENCODINGS, *OBSERVABILITY, *SPECIAL),
+    *(*CLUSTER, *EXTENSIONS, *ENCODINGS, *OBSERVABILITY, *NEWER, *SPECIAL),
 )
 REJECTED_LINES = ("loadmodule",)
 """Config file keywords that have no stored value and are treated like REJECTED directives."""
 
-SECRET_LINES = frozenset({"user", *(each.name for each in DIRECTIVES if SENSITIVE in each.flags)})
+SECRET_LINES = frozenset(
+    {"user", *(name for each in DIRECTIVES if SENSITIVE in each.flags for name in (each.name, each.alias) if name)}
+)
 """Lines that may contain a password. Error messages redact them."""
 
 DEPRECATED = ("list-max-ziplist-entries", "list-max-ziplist-value", "lua-replicate-commands")

@@ -81,3 +81,33 @@ def test_stock_line_for_a_missing_feature_loads_only_unchanged(
     assert load(tmp_path, f"{name} {stock}\n").text(name) == stock
     with pytest.raises(ConfigFileError, match=f"'{name}' is not supported"):
         load(tmp_path, f"{name} {other}\n")
+
+
+def test_tuning_of_newer_servers_is_logged_and_stays_out_of_config_get(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    config = load(tmp_path, "log-format logfmt\nlookahead 32\nprefetch-batch-max-size 16\n")
+    config.warn_of_ignored()
+    assert caplog.text.endswith(": lookahead, log-format\n")
+    assert "log-format" not in config.get("*")
+
+
+@pytest.mark.parametrize("line", ["cluster-announce-client-ipv4 192.0.2.1", "tls-auto-reload-interval 86400"])
+def test_feature_of_newer_servers_is_rejected_with_a_remedy(tmp_path: Path, line: str) -> None:
+    with pytest.raises(ConfigFileError, match=f"ignore-warnings {line.split()[0]}"):
+        load(tmp_path, line)
+
+
+@pytest.mark.parametrize(
+    ("alias", "name"),
+    [("primaryauth", "masterauth"), ("primaryuser", "masteruser"), ("server-cpulist", "server_cpulist")],
+)
+def test_newer_name_is_an_alias_that_patterns_do_not_match(tmp_path: Path, alias: str, name: str) -> None:
+    config = load(tmp_path, f"{alias} 0\n")
+    assert config.get(alias, name) == {alias: "0", name: "0"}
+    assert alias not in config.get("*")
+
+
+def test_error_in_a_primaryauth_line_hides_the_password(tmp_path: Path) -> None:
+    with pytest.raises(ConfigFileError, match=r"'primaryauth \(redacted\)'"):
+        load(tmp_path, "primaryauth two words\n")
