@@ -264,7 +264,8 @@ class NodeGroup:
 
     def recorded(self, indexes: Iterable[int] | None = None) -> list[list[str]]:
         """Return the recorded commands of all nodes, or of those at `indexes`, in time order."""
-        found = sorted(entry for entries in self.call_all("DEBUG", "RECORDED", indexes=indexes) for entry in entries)
+        found = [entry for entries in self.call_all("DEBUG", "RECORDED", indexes=indexes) for entry in entries]
+        found.sort(key=lambda entry: entry[0])  # A node's commands can have the same time.
         commands = ([word.decode(errors="replace") for word in words] for _, *words in found)
         return [[name.upper(), *arguments] for name, *arguments in commands]
 

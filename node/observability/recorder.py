@@ -31,12 +31,17 @@ class Recorder:
             self._observation.watch(self)
 
     def before_command(self, client: Client, command: Command, args: list[bytes]) -> None:
+        if command.name != "exec":
+            self._append(client, command, args)
+
+    def after_command(self, client: Client, command: Command, args: list[bytes], took_ns: int, reply: bytes) -> None:
+        if command.name == "exec":  # The client sent it after the queued commands, which are recorded as they run.
+            self._append(client, command, args)
+
+    def _append(self, client: Client, command: Command, args: list[bytes]) -> None:
         if client is self._listener:
             return
         if client.flags & (CLIENT_SCRIPT | CLIENT_TRUSTED | CLIENT_REPLICA) or client.blocked is not None:
             return  # Skip script calls, traffic between nodes and blocked commands that run again.
         if command.is_data_command:
             self.entries.append((client.server.clock.present_us(), truncate_args(redacted(command, args))))
-
-    def after_command(self, client: Client, command: Command, args: list[bytes], took_ns: int, reply: bytes) -> None:
-        return None

@@ -138,6 +138,13 @@ def test_commands_seen_is_ordered_and_omits_housekeeping(cluster: LocalCluster, 
     assert cluster.commands_seen == []
 
 
+@pytest.mark.parametrize("uses_gateway", [False, True])
+def test_commands_seen_shows_a_transaction_as_it_was_sent(cluster: LocalCluster, uses_gateway: bool) -> None:
+    with redis.Redis.from_url(cluster.gateway_url if uses_gateway else cluster.primary_for("a").url) as client:
+        client.pipeline(transaction=True).set("a", 2).set("a", 1).get("a").execute()
+    assert cluster.commands_seen == [["MULTI"], ["SET", "a", "2"], ["SET", "a", "1"], ["GET", "a"], ["EXEC"]]
+
+
 def test_each_node_records_its_own_commands(cluster: LocalCluster) -> None:
     replicas = LoadBalancingStrategy.RANDOM_REPLICA
     with redis.RedisCluster.from_url(cluster.url, load_balancing_strategy=replicas) as client:
