@@ -6,13 +6,14 @@ import functools
 import hashlib
 import logging
 import math
+import random
 import time
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Concatenate, Generic, Literal, ParamSpec, Protocol, TypeVar, cast, overload
 
 from .arguments import to_ms
-from .drivers import AsyncDriver, BlockingDriver, Command, Driver, Operation, Request
-from .errors import UnavailableError, is_missing_script, is_outage
+from .drivers import AsyncDriver, BlockingDriver, Command, Driver, Operation, Request, Sleep
+from .errors import UnavailableError, is_missing_script, is_outage, is_pool_full
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -22,6 +23,8 @@ OutagePolicy = Literal["open", "closed"]
 
 logger = logging.getLogger(__package__)
 _WARNING_INTERVAL_S = 10
+_POOL_POLL_MIN_S = 0.005
+_POOL_POLL_MAX_S = 0.1
 
 
 class AsyncClient(Protocol):
@@ -54,13 +57,23 @@ class Recipe(Generic[ClientT]):
 
     def _send(self, *command: str | bytes | int, undo: Command | None = None, spent_s: float = 0) -> Operation[Any]:
         """Run a command within what is left of the timeout, and raise `UnavailableError` in an outage."""
-        try:
-            return (yield Request(command, max(0, self._timeout_s - spent_s), undo))
-        except Exception as error:
-            if is_outage(error):
-                reason = str(error) or f"no reply within {self._timeout_s} s"
-                raise UnavailableError(f"Redis is unavailable: {reason}") from error
-            raise
+        deadline_s = time.monotonic() + self._timeout_s - spent_s
+        delay_s = _POOL_POLL_MIN_S
+        while True:
+            try:
+                return (yield Request(command, max(0, deadline_s - time.monotonic()), undo))
+            except Exception as error:
+                if not is_outage(error):
+                    raise
+                # redis-py does not wait for a free connection, and a burst of callers is not an outage.
+                if not is_pool_full(error):
+                    reason = str(error) or f"no reply within {self._timeout_s} s"
+                    raise UnavailableError(f"Redis is unavailable: {reason}") from error
+                if time.monotonic() + delay_s >= deadline_s:
+                    reason = f"no free connection within {self._timeout_s} s: check the client's max_connections"
+                    raise UnavailableError(f"Redis is unavailable: {reason}") from error
+            yield Sleep(random.uniform(delay_s / 2, delay_s))
+            delay_s = min(2 * delay_s, _POOL_POLL_MAX_S)
 
     def _eval(
         self, script: Script, keys: Sequence[bytes], *args: str | bytes | int, undo: Command | None = None

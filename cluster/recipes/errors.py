@@ -37,3 +37,10 @@ def is_missing_script(error: Exception) -> bool:
     from redis import exceptions
 
     return isinstance(error, exceptions.NoScriptError)
+
+
+def is_pool_full(error: Exception) -> bool:
+    """Return whether a request was not sent because all of the client's connections are in use."""
+    from redis import exceptions
+
+    return isinstance(error, exceptions.MaxConnectionsError)

@@ -101,6 +101,28 @@ def test_a_refused_connection_is_an_outage(kind: str, caplog: pytest.LogCaptureF
     assert "FixedWindow: Redis is unavailable" in caplog.text
 
 
+@pytest.mark.parametrize("kind", ["redis-py-asyncio", "redis-py-cluster-asyncio"])
+def test_more_tasks_than_connections_is_not_an_outage(one_shard: LocalCluster, kind: str) -> None:
+    async def scenario(client: Any) -> None:
+        limiter = FixedWindow(client, limit=5, period=3600, on_outage="open", timeout=PATIENT_S)
+        decisions = await asyncio.gather(*(limiter.hit(kind) for _ in range(20)))
+        assert sum(map(bool, decisions)) == 5
+
+    run_with_client(kind, one_shard.url, scenario, max_connections=2)
+
+
+def test_a_thread_waits_for_a_connection_until_the_timeout(redis_node: LocalNode) -> None:
+    with redis.Redis.from_url(redis_node.url, max_connections=1) as client:
+        holder = client.pipeline()
+        holder.watch("k")
+        with pytest.raises(UnavailableError, match="no free connection within"):
+            Cache(client, "test", ttl=3600, timeout=0.05).get("k")
+        release = threading.Timer(0.05, holder.reset)
+        release.start()
+        assert Cache(client, "test", ttl=3600, timeout=PATIENT_S).set("k", 1)
+        release.join()
+
+
 def test_a_client_with_a_longer_timeout_still_finds_a_frozen_primarys_successor() -> None:
     async def scenario(client: Any) -> None:
         assert await FixedWindow(client, limit=1, period=1, timeout=PATIENT_S).hit("k")
