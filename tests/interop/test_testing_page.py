@@ -2,30 +2,22 @@
 
 from __future__ import annotations
 
-import re
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[2]
+from tests.support.docs import Runner, blocks_for
+
 TIMEOUT_S = 100
-
-
-def blocks(page: str, language: str) -> list[str]:
-    """Return the page's code blocks in the given language."""
-    return re.findall(rf"^```{language}\n(.*?)^```", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL)
-
-
-PAGES = ("docs/testing.md", "docs/migrating-tests.md", "README.md")
-EXAMPLES = [code for page in PAGES for code in blocks(page, "python") if "def test_" in code]
+EXAMPLES = [block.code for block in blocks_for(Runner.PYTEST) if block.language == "python"]
 
 
 def test_the_examples_pass(tmp_path: Path) -> None:
     for number, code in enumerate(EXAMPLES):
         (tmp_path / f"test_{number}.py").write_text(code)
-    (settings,) = blocks("docs/testing.md", "ini")
+    (settings,) = (block.code for block in blocks_for(Runner.PYTEST) if block.language == "ini")
     (tmp_path / "pytest.ini").write_text(settings)
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import re
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -18,6 +21,7 @@ from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.client.transport.options import ClientOptions
 
 from tests.node.cluster.test_cluster_processes import ProcessCluster, in_sync, info
+from tests.support.docs import Runner, blocks_for
 from tests.support.processes import Certificates, Processes, ServerProcess, free_port, is_primary, wait_until
 
 HOST = "127.0.0.1"
@@ -89,6 +93,16 @@ def shared(module_processes: Processes) -> Deployment:
     with connect(deployment.primary.port) as link:
         assert link.pipeline([("SET", "b", "1"), ("WAIT", 1, 0)]) == ["OK", 1]
     return deployment
+
+
+def test_documented_examples_run(cluster: Deployment) -> None:
+    wait_until(lambda: cluster.call("SENTINEL", "REPLICAS", "mymaster"), "a replica is known")
+    for block in blocks_for(Runner.SENTINEL):
+        code = re.sub(r'"node\d", 26379', f'"{HOST}", {cluster.port}', block.code)
+        code = re.sub(r'"node\d", 7000', f'"{HOST}", {cluster.primary.port}', code)
+        subprocess.run([sys.executable, "-c", code], timeout=TIMEOUT_S, check=True)
+    with connect(cluster.primary.port) as link:
+        assert link.pipeline([("SELECT", 1), ("GET", "greeting")]) == ["OK", "hello"]
 
 
 # Failover
