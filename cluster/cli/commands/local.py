@@ -174,10 +174,14 @@ def kill(
     operator: Operator, cluster: LaunchedCluster, access: Access, nodes: tuple[str, ...], signal_name: str
 ) -> None:
     """Send SIGKILL or another signal to nodes of a local cluster."""
+    signalled = []
     for node in _select(cluster, nodes, access):
         if node.process is None or not processes.send_signal(node.process, signal.Signals[f"SIG{signal_name}"]):
             raise LaunchError(f"node {node.port} is not running")
         operator.console.print(f"SIG{signal_name} sent to node {node.port} (pid {node.process.pid})")
+        signalled.append(node.process)
+    if signal_name == "KILL":  # `start` would skip a node that is still exiting.
+        processes.wait_until_gone(signalled, processes.KILL_TIMEOUT_S)
 
 
 @click.command()

@@ -76,6 +76,12 @@ def test_a_new_local_node_gets_the_current_password(options: list[str], change: 
         client.ping()
 
 
+def test_start_directly_after_kill_starts_the_node() -> None:
+    succeed("create", "--nodes", 1, "--port", 0)
+    succeed("kill", LaunchedCluster.load(Path(".pyredis-cluster")).nodes[0].port)
+    assert "1 node started" in succeed("start")
+
+
 def test_each_remedy_for_a_second_create_works() -> None:
     port = free_port()
     first = ("create", "--nodes", 1, "--port", port, "--dir", "my cluster")
