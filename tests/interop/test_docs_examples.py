@@ -11,7 +11,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, chdir, contextmanager
 from itertools import groupby
 from pathlib import Path
 
@@ -20,7 +20,7 @@ from pyredis_cluster import ClusterClient
 from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.local.launcher import DEFAULT_DIRECTORY, SECRET_NAME, LaunchedCluster
 
-from tests.cluster.cli.test_cli import free_ports
+from tests.cluster.cli.test_cli import free_ports, run
 from tests.support.clusters import start_nodes_in
 from tests.support.docs import (
     BLOCKS,
@@ -78,6 +78,15 @@ class Folder:
             output = program.communicate("y\n", timeout=TIMEOUT_S)[0]
         assert program.returncode == status, f"{command[-1]}\n{output}"
         return output
+
+    def run_line(self, line: str, status: int) -> str:
+        """Like `run`, for a line of shell. The CLI runs in this process, to save its start-up time."""
+        if not re.fullmatch(r"pyredis-cluster (?!verify)[\w ./:=-]+", line):
+            return self.run("bash", "-c", line, status=status)
+        with chdir(self.path):
+            result = run(*line.split()[1:], answer="y\n")
+        assert result.exit_code == status, f"{line}\n{result.output}"
+        return result.output
 
     @contextmanager
     def serve(self, command: str, ready_text: str) -> Iterator[None]:
@@ -153,7 +162,7 @@ def run_commands(block: Block, folder: Folder) -> None:
             if ready_text := next((text for pattern, text in SERVERS.items() if re.search(pattern, documented)), None):
                 cleanup.enter_context(folder.serve(command, ready_text))
                 continue
-            output = folder.run("bash", "-c", command, status=int(comment == "exits with 1")).splitlines()
+            output = folder.run_line(command, status=int(comment == "exits with 1")).splitlines()
             lines = folder.with_ports(expected).splitlines()
             if "..." in map(str.strip, lines):  # An excerpt, whose other lines differ from run to run.
                 output, lines = [output[0], output[-1]], [lines[0], lines[-1]]
