@@ -54,6 +54,8 @@ class Blocking:
         self.may_postpone = False
         """Whether `postpone` must be called before each command."""
         self._postponed: dict[Client, None] = {}
+        self._postponed_keys: dict[tuple[int, bytes], None] = {}
+        """The keys, with their database numbers, whose blocked commands were due to run again during a pause."""
         self.pauses_reads = False
         """Whether a pause of writes applies to all commands that read data too."""
         self._delay_ms = 0
@@ -268,6 +270,9 @@ class Blocking:
                 self._rerun(client, blocked)
 
     def _rerun(self, client: Client, blocked: BlockedState) -> None:
+        if self.pauses.active and self._is_paused(client, blocked.command):
+            self._postponed_keys.update({(blocked.database.index, key): None for key in blocked.keys})
+            return
         client.running = True  # so that pushes are queued behind the reply
         try:
             reply = self._dispatcher.run_again(client, blocked.command, blocked.args)
@@ -333,6 +338,10 @@ class Blocking:
             self._dispatcher.remove_admission_check("pause")
         self._expiry_rule.is_paused = self.pauses.active
         self._expiry_rule.review()
+        if self._postponed_keys:  # They are served later, because the caller may be in a transaction.
+            self._keyspace.ready.update(self._postponed_keys)
+            self._postponed_keys.clear()
+            self._reactor.continue_later(self)
         for client in [*self._postponed]:
             blocked = client.blocked
             if blocked is not None and not self._is_paused(

@@ -182,9 +182,9 @@ def xread(client: Client, args: list[bytes]) -> bytes:
         return _reply(client, found)
     if request.timeout_ms is None or not client.may_block:
         return client.resp.null_array
-    # Resolve `$` and `+` now, so that they keep their meaning when the command is retried.
+    # Resolve `$` now, so that it keeps its meaning when the command is retried.
     blocked = args[: request.ids_at] + [
-        format_id(after) if position in (b"$", b"+") else position
+        format_id(after) if position == b"$" else position
         for (_, position), (_, _, after) in zip(request.streams, streams, strict=True)
     ]
     return client.server.blocking.block(

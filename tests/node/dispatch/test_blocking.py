@@ -198,6 +198,43 @@ def test_pause_does_not_delay_the_deadlines_of_blocked_clients(node: Node) -> No
     assert client.out == NIL
 
 
+@pytest.mark.parametrize("mode", [b"WRITE", b"ALL"])
+def test_entry_that_becomes_idle_in_a_pause_is_claimed_after_it(node: Node, mode: bytes) -> None:
+    node.run(b"XADD", b"s", b"1-0", b"a", b"1")
+    node.run(b"XGROUP", b"CREATE", b"s", b"g", b"0")
+    node.run(b"XREADGROUP", b"GROUP", b"g", b"old", b"STREAMS", b"s", b">")
+    client = block(node, *b"XREADGROUP GROUP g new BLOCK 0 CLAIM 500 STREAMS s >".split())
+    node.run(b"CLIENT", b"PAUSE", b"1000", mode)
+    dirty = node.server.keyspace.dirty
+    node.advance(999)
+    expire(node)
+    node.server.blocking.on_time_slice()
+    assert (client.out, node.server.keyspace.dirty) == (b"", dirty)
+    node.advance(1)
+    expire(node)
+    node.server.blocking.on_time_slice()
+    assert b"1-0" in client.out
+
+
+def test_keys_that_are_ready_when_a_pause_begins_are_served_after_it(node: Node) -> None:
+    first, second = block(node, b"BLPOP", b"q", b"0"), block(node, b"BLPOP", b"other", b"q", b"0")
+    reader, writer = block(node, b"XREAD", b"BLOCK", b"0", b"STREAMS", b"s", b"$"), node.connect()
+    for line in (b"MULTI", b"RPUSH q a b", b"XADD s 1-0 a 1", b"CLIENT PAUSE 1000 WRITE", b"EXEC"):
+        node.run(*line.split(), client=writer)
+    assert b"1-0" in reader.out
+    assert node.run(b"LLEN", b"q") == b":2\r\n"
+    node.run(b"CLIENT", b"UNPAUSE")
+    node.server.blocking.on_time_slice()
+    assert first.out.endswith(b"a\r\n") and second.out.endswith(b"b\r\n")
+
+
+def test_blocked_read_of_the_last_entry_returns_only_that(node: Node) -> None:
+    reader, writer = block(node, b"XREAD", b"BLOCK", b"0", b"STREAMS", b"s", b"+"), node.connect()
+    for line in (b"MULTI", b"XADD s 1-0 a 1", b"XADD s 2-0 a 1", b"EXEC"):
+        node.run(*line.split(), client=writer)
+    assert b"2-0" in reader.out and b"1-0" not in reader.out
+
+
 def test_queueing_a_write_waits_for_the_end_of_the_pause_as_redis_does(node: Node) -> None:
     client = node.connect()
     assert node.run(b"MULTI", client=client) == b"+OK\r\n"
