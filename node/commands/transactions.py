@@ -54,6 +54,8 @@ def _run_queued(client: Client, transaction: Transaction) -> list[bytes]:
                 denial = READONLY if queued.may_write else None  # After REPLICAOF, no write would be propagated.
             if denial is None:
                 replies.append(dispatcher.call(client, queued, args))
+                if queued.group == "cluster" and "admin" in queued.flags:
+                    router = dispatcher.router  # The slot of the next commands may have been given away.
             else:
                 dispatcher.count_error(denial.code)
                 replies.append(denial.encode())

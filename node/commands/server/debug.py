@@ -211,6 +211,8 @@ def _reload(client: Client, args: list[bytes]) -> bytes:
 @subcommand("LOADAOF", 2)
 def _load_aof(client: Client, args: list[bytes]) -> bytes:
     """Flush the AOF buffer, empty the dataset and reload it from the append-only file."""
+    if client.server.dispatcher.journal.held:
+        raise CommandError("DEBUG LOADAOF would lose the earlier writes of this transaction")
     if not client.server.loader.reload_append_only():
         raise CommandError("Error trying to load the AOF files, check server logs.")
     return OK

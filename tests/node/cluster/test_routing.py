@@ -261,6 +261,15 @@ def test_watch_fails_when_the_slot_of_a_missing_key_moves(node: ClusterNode) -> 
     assert transact(node, "PING")[-1] is None
 
 
+def test_write_is_rejected_after_its_transaction_gave_the_slot_away(node: ClusterNode) -> None:
+    node.ask("MULTI")
+    node.ask("CLUSTER", "SETSLOT", HERE_SLOT, "NODE", OTHER)
+    node.ask("INCR", HERE)
+    assigned, written = node.ask("EXEC")
+    assert (assigned, str(written)) == (b"OK", f"MOVED {HERE_SLOT} 127.0.0.2:7001")
+    assert node.ask("DBSIZE") == 0
+
+
 def test_queued_asking_ends_with_its_transaction(node: ClusterNode) -> None:
     node.ask("CLUSTER", "SETSLOT", key_slot(b"a"), "IMPORTING", OTHER)
     transact(node, "ASKING")

@@ -150,6 +150,15 @@ def test_incomplete_last_command_is_truncated(start: Start) -> None:
     assert INCREMENT.read_bytes() == whole
 
 
+def test_reload_is_rejected_after_a_write_in_the_same_transaction(start: Start) -> None:
+    node = start(enable_debug_command="yes")
+    for command in ("MULTI", "SET a 1", "DEBUG LOADAOF"):
+        node.ask(*command.split())
+    assert "would lose" in str(node.ask("EXEC")[1])
+    assert node.ask("DEBUG", "LOADAOF") == b"OK"
+    assert node.ask("GET", "a") == b"1"
+
+
 def test_unterminated_transaction_is_discarded(start: Start) -> None:
     write(start(), "SET", "a", "1")
     whole = INCREMENT.read_bytes()
