@@ -65,6 +65,9 @@ class Recipe(Generic[ClientT]):
             except Exception as error:
                 if not is_outage(error):
                     raise
+                # The server delays repeated failed logins and redis-py retries them, so they end up as timeouts.
+                if (login_error := self._driver.login_error) is not None:
+                    raise login_error.with_traceback(None) from login_error.__cause__
                 # redis-py does not wait for a free connection, and a burst of callers is not an outage.
                 if not is_pool_full(error):
                     reason = str(error) or f"no reply within {self._timeout_s} s"

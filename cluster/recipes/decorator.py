@@ -91,7 +91,13 @@ def cached(cache: Cache[Any], *, name: str | None = None, key: Callable[..., obj
 def _name_of(function: Callable[..., Any]) -> str:
     if not inspect.isfunction(function) or "<" in function.__qualname__:
         raise ValueError(f"Cannot derive a unique name for {function!r}: pass name= to cached()")
-    return f"{function.__module__}.{function.__qualname__}"
+    return _full_name(function)
+
+
+def _full_name(definition: Any) -> str:
+    """Return the name of a function or class. It is the same in the workers that `multiprocessing` spawns."""
+    module = "__main__" if definition.__module__ == "__mp_main__" else definition.__module__
+    return f"{module}.{definition.__qualname__}"
 
 
 def _describe(value: Any) -> str:
@@ -102,7 +108,7 @@ def _describe(value: Any) -> str:
     if kind in _SCALARS:
         return repr(value)
     if isinstance(value, Enum):
-        return f"{kind.__module__}.{kind.__qualname__}({_describe(value.value)})"
+        return f"{_full_name(kind)}({_describe(value.value)})"
     if kind in (list, tuple):
         items = [_describe(item) for item in value]
     elif kind in (set, frozenset):

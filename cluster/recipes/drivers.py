@@ -22,6 +22,8 @@ from contextvars import copy_context
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
+from .errors import is_login_error
+
 T = TypeVar("T")
 Command = tuple[str | bytes | int, ...]
 
@@ -66,6 +68,8 @@ class Driver(ABC):
     def __init__(self, client: Any) -> None:
         self._client = client
         self._abandoned: set[Future[Any]] = set()
+        self.login_error: BaseException | None = None
+        """Why a request was unable to log in, even an abandoned one. It is cleared when a request succeeds."""
 
     @abstractmethod
     def run(self, operation: Operation[Any]) -> Any:
@@ -84,11 +88,16 @@ class Driver(ABC):
         if len(self._abandoned) >= ABANDONED_MAX:
             raise TimeoutError(f"{ABANDONED_MAX} earlier requests are still unanswered")
         reply = self._start(request.command)
+        reply.add_done_callback(self._track_login)
         try:
             yield reply
         except BaseException:
             self._abandon(reply, request.undo)
             raise
+
+    def _track_login(self, reply: Future[Any]) -> None:
+        if not reply.cancelled() and ((error := reply.exception()) is None or is_login_error(error)):
+            self.login_error = error
 
     def _abandon(self, reply: Future[Any], undo: Command | None = None) -> None:
         def finish(_: Future[Any]) -> None:

@@ -14,11 +14,18 @@ class BacklogFullError(Exception):
     """A `WriteBehindCache` has too many unwritten keys to accept another. Nothing was changed."""
 
 
-def is_outage(error: Exception) -> bool:
-    """Return whether an error may pass by itself, unlike a wrong password or a key of the wrong type."""
+def is_login_error(error: BaseException) -> bool:
+    """Return whether the server has rejected the client's password, or needs one."""
     from redis import exceptions  # slow to import, and already loaded by the client
 
-    if any(isinstance(each, exceptions.AuthenticationError) for each in (error, error.__cause__)):
+    return any(isinstance(each, exceptions.AuthenticationError) for each in (error, error.__cause__))
+
+
+def is_outage(error: Exception) -> bool:
+    """Return whether an error may pass by itself, unlike a wrong password or a key of the wrong type."""
+    from redis import exceptions
+
+    if is_login_error(error):
         return False
     if isinstance(error, exceptions.ResponseError):
         rejections = (

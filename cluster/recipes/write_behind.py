@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 import random
+import secrets
 import zlib
 from collections import deque
 from collections.abc import Callable
@@ -20,15 +21,15 @@ from typing import Any
 from .arguments import check_count, check_function, encode_key, to_ms
 from .base import ClientT, OutagePolicy, Script, driven, logger
 from .cache import Cache, Serializer
-from .drivers import Call, Operation
+from .drivers import Call, Command, Operation
 from .errors import BacklogFullError, UnavailableError
 
-_PARTITION_KEYS = (b"stream", b"values", b"versions", b"last-version", b"failed")
+_PARTITION_KEYS = (b"stream", b"values", b"versions", b"last-version", b"failed", b"requests")
 
 # All workers use one consumer name, so that those that exit leave nothing behind. A message's delivery count
 # identifies its current owner.
 _PRELUDE = """
-local stream, values, versions, last_version, failed, entry_key = unpack(KEYS)
+local stream, values, versions, last_version, failed, requests, entry_key = unpack(KEYS)
 local group, consumer = 'writers', 'worker'
 
 local function enqueue(key)
@@ -44,8 +45,16 @@ local function forget(key)
 end
 """
 
+_REQUESTS_MAX = 10_000
+_REQUESTS_TTL_S = 600
+
+# redis-py resends a request that got no reply, and the first copy can arrive after a newer value. A partition therefore
+# keeps the IDs of its latest requests.
 _SET = Script(f"""{_PRELUDE}
-local key, entry, ttl_ms, max_backlog = unpack(ARGV)
+local key, entry, ttl_ms, max_backlog, request = unpack(ARGV)
+if redis.call('ZSCORE', requests, request) then
+    return 1
+end
 local is_new = redis.call('HEXISTS', values, key) == 0
 if is_new and redis.call('HLEN', values) >= tonumber(max_backlog) then
     return 0
@@ -54,6 +63,9 @@ end
 local time = redis.call('TIME')
 local version = math.max(time[1] * 1000000 + time[2], (redis.call('GET', last_version) or 0) + 1)
 redis.call('SET', last_version, version)
+redis.call('ZADD', requests, version, request)
+redis.call('ZREMRANGEBYRANK', requests, 0, -{_REQUESTS_MAX + 1})
+redis.call('EXPIRE', requests, {_REQUESTS_TTL_S})
 redis.call('HSET', versions, key, version)
 redis.call('HSET', values, key, entry)
 redis.call('SET', entry_key, entry, 'PX', ttl_ms)
@@ -128,8 +140,8 @@ class WriteBehindCache(Cache[ClientT]):
         writer: `writer(key, value, version)` stores a value in the database, and must be safe to repeat. `version` is a
             64-bit integer that rises with each `set`. A writer that can take longer than `redeliver_after` must not
             overwrite a higher version.
-        partitions: The number of streams, each in one hash slot. It must be the same in all processes. To change it,
-            drain the backlog and use a new `name`.
+        partitions: The number of streams, each in one hash slot. With another number than this `name` was first used
+            with, all methods raise ValueError. To change it, drain the backlog and use a new `name`.
         max_backlog: The most unwritten keys in each partition, including failed keys.
         redeliver_after: The seconds after which a key whose write has not succeeded is delivered again.
         max_attempts: The number of deliveries after which a key is set aside as failed.
@@ -170,6 +182,7 @@ class WriteBehindCache(Cache[ClientT]):
             f"write-behind:{{{name}:{partition}}}:".encode()
             for partition in range(check_count("partitions", partitions, 1024))
         ]
+        self._are_partitions_checked = False
         self._max_backlog = check_count("max_backlog", max_backlog)
         self._redeliver_after_ms = to_ms("redeliver_after", redeliver_after)
         self._max_attempts = check_count("max_attempts", max_attempts)
@@ -183,7 +196,7 @@ class WriteBehindCache(Cache[ClientT]):
             UnavailableError: If the server is unavailable, even if the cache fails open. The value may have been
                 queued.
         """
-        args = self._encode(value), self._draw_ttl_ms(), self._max_backlog
+        args = self._encode(value), self._draw_ttl_ms(), self._max_backlog, secrets.token_bytes(12)
         if not (yield from self._eval_for_key(_SET, key, *args)):
             raise BacklogFullError(
                 f"Cannot queue {key!r}: its partition has {self._max_backlog} unwritten keys. "
@@ -262,6 +275,23 @@ class WriteBehindCache(Cache[ClientT]):
             UnavailableError: If the server is unavailable.
         """
         return bool((yield from self._eval_for_key(_RESOLVE, key, "discard")))
+
+    def _send(self, *command: str | bytes | int, undo: Command | None = None, spent_s: float = 0) -> Operation[Any]:
+        if not self._are_partitions_checked:
+            yield from self._check_partitions()
+        return (yield from super()._send(*command, undo=undo, spent_s=spent_s))
+
+    def _check_partitions(self) -> Operation[None]:
+        """Raise ValueError if the name has another number of partitions, whose unwritten values would be missed."""
+        key, count = self._prefixes[0] + b"partitions", len(self._prefixes)
+        # GET comes first because it also works when the server is out of memory.
+        found = (yield from super()._send("GET", key)) or (yield from super()._send("SET", key, count, "NX", "GET"))
+        if found and int(found) != count:
+            raise ValueError(
+                f"Invalid partitions {count}: cache {self._name!r} has {int(found)}. "
+                "To change that, drain its backlog and use a new name"
+            )
+        self._are_partitions_checked = True
 
     def _prefix_of(self, key: str) -> bytes:
         return self._prefixes[zlib.crc32(encode_key(key)) % len(self._prefixes)]

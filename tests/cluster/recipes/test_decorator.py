@@ -88,3 +88,16 @@ def test_an_async_function_stays_async_and_needs_an_async_client(cache: Cache[re
     for mismatch in (partial(cached(cache), fetch), partial(cached(async_cache), double)):
         with pytest.raises(TypeError, match="both be async or neither"):
             mismatch()
+
+
+def price_in_main_script() -> int:
+    return 1
+
+
+def test_a_spawned_worker_shares_the_entries_of_the_main_script(
+    client: redis.Redis, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for module in ("__main__", "__mp_main__"):
+        monkeypatch.setattr(price_in_main_script, "__module__", module)
+        cached(Cache(client, "test", ttl=60, timeout=PATIENT_S))(price_in_main_script)()
+    assert client.dbsize() == 1

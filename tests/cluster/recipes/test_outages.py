@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import queue
 import threading
 import time
 from collections.abc import Iterator
@@ -150,6 +151,29 @@ def test_a_wrong_password_does_not_fail_open(one_shard: LocalCluster, kind: str)
             await resolve(FixedWindow(client, limit=1, period=1, on_outage="open", timeout=PATIENT_S).hit("k"))
 
     run_with_client(kind, one_shard.url, scenario, username="nobody", password="wrong")
+
+
+def test_a_slow_login_failure_does_not_fail_open_until_a_request_succeeds() -> None:
+    outcomes: queue.Queue[Any] = queue.Queue()
+
+    class Client:
+        def execute_command(self, *args: Any, **options: Any) -> Any:
+            if isinstance(outcome := outcomes.get(timeout=PATIENT_S), Exception):
+                raise outcome
+            return outcome
+
+    def answer(outcome: Any) -> None:
+        outcomes.put(outcome)
+        wait_until(lambda: not cache._driver._abandoned, "the abandoned request")
+
+    cache = Cache(Client(), "test", ttl=60, on_outage="open", timeout=BRIEF_S)
+    assert not cache.invalidate("k")
+    answer(redis.AuthenticationError("wrong password"))
+    with pytest.raises(redis.AuthenticationError):
+        cache.invalidate("k")
+    answer(1)
+    assert not cache.invalidate("k")
+    answer(1)
 
 
 @pytest.mark.parametrize("code", ["OOM", "READONLY", "CLUSTERDOWN", "MASTERDOWN", "TRYAGAIN", "BUSY", "NOREPLICAS"])

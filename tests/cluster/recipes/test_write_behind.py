@@ -156,3 +156,23 @@ def test_versions_rise_when_the_clock_goes_back(client: redis.Redis) -> None:
         cache.set("k", value)
         cache.flush()
     assert versions == [2**52 + 1, 2**52 + 2]
+
+
+def test_a_late_copy_of_a_request_does_not_replace_a_newer_value(client: redis.Redis) -> None:
+    cache = WriteBehindCache(client, "test", ttl=60, writer=print, timeout=PATIENT_S)
+    cache.set("k", "first")
+    old = Stepper(client, cache.set, "k", "old")
+    copy = old.effect.command
+    old.finish()
+    cache.set("k", "new")
+    client.execute_command(*copy)
+    assert cache.get("k") == "new"
+
+
+@pytest.mark.parametrize("partitions", [4, 32])
+def test_another_number_of_partitions_is_rejected(client: redis.Redis, partitions: int) -> None:
+    WriteBehindCache(client, "test", ttl=60, writer=print, timeout=PATIENT_S).set("k", 1)
+    other = WriteBehindCache(client, "test", ttl=60, writer=print, partitions=partitions, timeout=PATIENT_S)
+    for call in (other.flush, other.backlog, lambda: other.get("k"), lambda: other.set("k", 2)):
+        with pytest.raises(ValueError, match="has 16"):
+            call()
