@@ -43,6 +43,7 @@ class Shell:
         self._for_people = formatted
         self._docs: dict[str, CommandDoc] = {}
         self.failures = 0
+        self._has_lost_transaction = False
 
     @property
     def docs(self) -> dict[str, CommandDoc]:
@@ -59,9 +60,12 @@ class Shell:
         return f"{session.address}{database}{transaction}> "
 
     def run_lines(self, lines: Iterable[bytes]) -> None:
-        """Run piped input until `exit` or EOF, continuing after errors."""
+        """Run piped input until `exit` or EOF, continuing after errors, except after losing a transaction."""
         for line in lines:
             if not self.run_line(line):
+                return
+            if self._has_lost_transaction:
+                self._fail("The remaining input was not run, because it may depend on that transaction.")
                 return
 
     def run_prompt(self, read: Callable[[str], str]) -> None:
@@ -97,12 +101,15 @@ class Shell:
         elif name.isdigit() and len(args) > 1:
             for _ in range(int(name)):
                 self._run(args[1:])
+                if self._has_lost_transaction:
+                    break
         else:
             self._run(args)
         return True
 
     def _run(self, args: Sequence[bytes]) -> None:
         started_s = time.monotonic()
+        was_transactional, self._has_lost_transaction = self._session.is_transactional, False
         try:
             reply = self._session.run(args)
             self.failures += reply.is_error
@@ -111,6 +118,7 @@ class Shell:
                 self._stream(args)
         except (NodeUnreachable, NodeRefused) as error:
             self._fail(f"Error: {error}")
+            self._has_lost_transaction = was_transactional and not self._session.is_transactional
         elapsed_s = time.monotonic() - started_s
         if self._for_people and elapsed_s >= SLOW_COMMAND_S:
             click.echo(f"({elapsed_s:.2f}s)")

@@ -22,7 +22,8 @@ from .docs import CommandDoc
 
 HISTORY_NAME = "history"
 _SECRET = re.compile(
-    r"\s*(AUTH|HELLO\s.*\sAUTH|MIGRATE\s.*\sAUTH2?|ACL\s+SETUSER|CONFIG\s+SET\s.*(pass|auth))\b", re.IGNORECASE
+    rb"\s*(\d+\s+)?(AUTH|HELLO\s.*\sAUTH|MIGRATE\s.*\sAUTH2?|ACL\s+SETUSER|CONFIG\s+SET\s.*(pass|auth|secret))\b",
+    re.IGNORECASE,
 )
 
 
@@ -30,7 +31,8 @@ class _CommandHistory(FileHistory):
     """A history file that omits lines that may contain a password."""
 
     def store_string(self, string: str) -> None:
-        if not _SECRET.match(string):
+        line = string.encode(errors="replace")
+        if not _SECRET.match(b" ".join(split_args(line) or [line])):
             super().store_string(string)
 
 

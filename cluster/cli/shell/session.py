@@ -64,6 +64,13 @@ class Session:
         # Commands queued since MULTI; None outside of a transaction.
         self.queued: list[Sequence[bytes]] | None = None
         self._is_watching = False
+        self._has_failed = False
+        """Whether a command has been rejected since MULTI."""
+
+    @property
+    def is_transactional(self) -> bool:
+        """Whether a transaction or a watch is open."""
+        return self._is_watching or self.queued is not None
 
     def run(self, args: Sequence[bytes]) -> Reply:
         """Run a command on the node that serves it and return the reply. There is no timeout.
@@ -72,7 +79,7 @@ class Session:
             NodeUnreachable: If no node can be reached, or the connection broke and the command may have run. Also if a
                 transaction or a watch has ended with its connection.
         """
-        is_transactional = self._is_watching or self.queued is not None
+        is_transactional = self.is_transactional
         if self._socket is not None and self._is_closed() and is_transactional:
             raise self._lost("the transaction was discarded, and this command was not sent")
         self.connect()
@@ -83,16 +90,13 @@ class Session:
                 return run_cluster_wide(args, primaries or [self.address], self.ask)
             if not ResponseError(nodes.text).is_cluster_disabled and "unknown command" not in nodes.text:
                 return Reply("-", nodes.data + b" (this command needs CLUSTER NODES to find all shards)")
-        asking = False
+        reply = self._exchange(args)
         for _ in range(REDIRECTS_MAX):
-            if asking:
-                self._exchange([b"ASKING"])
-            reply = self._exchange(args)
             target = self._redirect(reply)
             if target is None:
                 break
-            asking = reply.data.startswith(b"ASK ")
-            self._move(*target)
+            self._move(*target, asking=reply.data.startswith(b"ASK "))
+            reply = self._exchange(args)
         self._track_state(args, reply)
         return reply
 
@@ -206,7 +210,8 @@ class Session:
 
     def _redirect(self, reply: Reply) -> tuple[int, Address] | None:
         """Return the slot and target of a redirect to follow. A transaction stays on the node of its first key."""
-        is_pinned = not self._follow or self.queued or self._is_watching
+        is_aborted = self.queued is not None and self._has_failed  # Another node would not know, and would commit.
+        is_pinned = not self._follow or self.queued or self._is_watching or is_aborted
         if is_pinned or not reply.is_error or not reply.data.startswith((b"MOVED ", b"ASK ")):
             return None
         try:
@@ -217,10 +222,12 @@ class Session:
         except ValueError:
             return None
 
-    def _move(self, slot: int, address: Address) -> None:
+    def _move(self, slot: int, address: Address, *, asking: bool) -> None:
         in_transaction = self.queued is not None
         self._on_redirect(slot, address)
         self._connect(address)
+        if asking:
+            self._exchange([b"ASKING"])
         if in_transaction:
             self._exchange([b"MULTI"])
             self.queued = []
@@ -233,11 +240,11 @@ class Session:
             for command, result in zip(queued, reply.items, strict=False):
                 self._track_state(command, result)
         elif reply.is_error:
-            return
+            self._has_failed = True
         elif queued is not None and reply.data == b"QUEUED":
             queued.append(args)
         elif name == b"MULTI":
-            self.queued = []
+            self.queued, self._has_failed = [], False
         elif name in (b"WATCH", b"UNWATCH", b"DISCARD"):
             self.queued, self._is_watching = None, name == b"WATCH"
         elif name == b"SELECT":

@@ -60,6 +60,16 @@ def test_lines_are_run_repeated_and_refused(session: Session, capsys: pytest.Cap
     assert shell.failures == 1
 
 
+def test_piped_input_ends_with_a_lost_transaction(session: Session, node: ServerProcess) -> None:
+    def lines() -> Iterator[bytes]:
+        yield b"watch guarded"
+        session.ask(session.address, [b"CLIENT", b"KILL", b"TYPE", b"normal"])
+        yield from (b"multi", b"set guarded mine", b"exec")
+
+    Shell(session, formatted=False).run_lines(lines())
+    assert session.run([b"EXISTS", b"guarded"]).data == b"0"
+
+
 def test_syntax_lines_match_redis(docs: dict[str, CommandDoc]) -> None:
     assert docs["ZADD"].syntax == "key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]"
     assert docs["CONFIG GET"].syntax == "parameter [parameter ...]"
@@ -132,6 +142,8 @@ def test_lines_with_passwords_are_not_saved(tmp_path: Path, monkeypatch: pytest.
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     history = open_history()
     for line in ("get a", "AUTH secret", "hello 3 auth me secret", "config set requirepass secret", "config get port"):
+        history.append_string(line)
+    for line in ('"AUTH" secret', "2 auth secret", "config set cluster-secret x", 'auth "secret'):
         history.append_string(line)
     (path,) = (tmp_path / "pyredis-cluster").iterdir()
     assert "secret" not in path.read_text()

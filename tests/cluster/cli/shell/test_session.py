@@ -63,6 +63,13 @@ def test_transaction_runs_on_the_node_of_its_first_key(session: Session, moves: 
     assert session.queued is None
 
 
+def test_aborted_transaction_does_not_start_again_on_another_node(session: Session) -> None:
+    session.run([b"GET", LOW])
+    for command in ([b"MULTI"], [b"DECRBY", HIGH], [b"INCR", HIGH]):
+        session.run(command)
+    assert session.run([b"EXEC"]).text.startswith("EXECABORT")
+
+
 def test_an_ask_is_followed_for_one_command(cluster: RunningNodes, session: Session) -> None:
     first, second = cluster.ports
     cluster.call(second, "CLUSTER", "SETSLOT", 3300, "IMPORTING", cluster.node_id(first))
@@ -70,6 +77,9 @@ def test_an_ask_is_followed_for_one_command(cluster: RunningNodes, session: Sess
     try:
         assert session.run([b"SET", LOW, b"moved"]).data == b"OK"
         assert cluster.pipeline(second, [("ASKING",), ("GET", LOW)])[1] == b"moved"
+        for command in ([b"GET", HIGH], [b"MULTI"], [b"GET", LOW]):
+            session.run(command)
+        assert [item.data for item in session.run([b"EXEC"]).items] == [b"moved"]
     finally:
         cluster.pipeline(second, [("ASKING",), ("DEL", LOW)])
         cluster.call(first, "CLUSTER", "SETSLOT", 3300, "STABLE")
