@@ -24,9 +24,9 @@ cluster: $(BIN)/.runtime ## Create a local cluster, or start its stopped nodes
 stop: $(BIN)/.runtime ## Stop the local cluster
 	$(BIN)/pyredis-cluster stop
 
-# Three workers on two cores, because many tests wait for timeouts.
+# Four workers on two cores, because many tests wait for timeouts.
 test: $(BIN)/.installed ## Run the tests (under 10 minutes)
-	$(BIN)/pytest --numprocesses 3 --dist loadfile
+	$(BIN)/pytest --numprocesses 4 --dist loadfile
 
 test-fast: $(BIN)/.installed ## Run the unit tests (under a minute)
 	$(BIN)/pytest --numprocesses 2 --dist loadfile $(FAST_TESTS) $(ARGS)
