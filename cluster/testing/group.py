@@ -57,6 +57,7 @@ _LASTING_COMMANDS = frozenset(
         *("failover", "cluster|addslots", "cluster|addslotsrange", "cluster|delslots", "cluster|delslotsrange"),
         *("cluster|failover", "cluster|flushslots", "cluster|forget", "cluster|meet", "cluster|migrateslots"),
         *("cluster|replicate", "cluster|reset", "cluster|set-config-epoch", "cluster|setslot"),
+        "config|resetstat",  # It hides the others.
     )
 )
 """Commands whose effects survive emptying the data. After one of them, `reset` replaces the nodes."""

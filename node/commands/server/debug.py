@@ -488,6 +488,8 @@ def _empty(client: Client, args: list[bytes]) -> bytes:
     before = keyspace.dirty
     propagated = [[b"FLUSHALL"]]
     keyspace.flush(lazily=True)
+    if server.config.dbfilename:
+        server.persistence.rdb_path.unlink(missing_ok=True)
     server.persistence.flushed_all()
     if scripting.functions.libraries:
         scripting.functions.flush()
@@ -500,6 +502,9 @@ def _empty(client: Client, args: list[bytes]) -> bytes:
     else:
         keyspace.dirty += 1
         client.propagate_as(*propagated)
+    for other in server.blocking:  # A delayed write would run in the emptied node.
+        if other.blocked is not None and other.blocked.kind == "pause" and other.connection is not None:
+            other.connection.close("DEBUG EMPTY")
     server.faults.end()
     server.info.reset()
     server.observation.recorder.entries.clear()

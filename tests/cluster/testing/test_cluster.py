@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -281,6 +282,26 @@ def test_reset_replaces_faulted_nodes_at_the_same_addresses(
     assert cluster.nodes[0].call("CONFIG", "GET", "maxmemory")[1] == b"0"
     assert client.get("cart:7") is None
     client.set("cart:7", "pear")
+
+
+def test_reset_removes_snapshots_delayed_writes_and_hidden_settings() -> None:
+    with LocalNode() as node:
+        node.call("SET", "saved", 1)
+        node.call("SAVE")
+        node.slow(60_000)
+        with socket.create_connection((node.host, node.port), timeout=60) as late:
+            late.sendall(b"SET late 1\r\n")
+            wait_until(lambda: b"blocked_clients:1" in node.call("INFO", "clients"), "the delayed write")
+            node.reset()
+            assert late.recv(1) == b""
+        node.kill()
+        node.restart()
+        assert node.call("DBSIZE") == 0
+        node.reset()
+        node.call("CONFIG", "SET", "maxmemory", "1gb")
+        node.call("CONFIG", "RESETSTAT")
+        node.reset()
+        assert node.call("CONFIG", "GET", "maxmemory")[1] == b"0"
 
 
 def test_describe_shows_status_commands_and_logs(cluster: LocalCluster, client: redis.RedisCluster) -> None:
