@@ -143,10 +143,11 @@ class AofLoad:
         """Truncate an incomplete tail if that is allowed, and raise LoadError otherwise."""
         if not commands.unfinished_bytes:
             return
-        name, valid_size = path.name, commands.end
+        name = path.name
         if commands.in_transaction:
             log.warning("Revert incomplete MULTI/EXEC transaction in AOF file %s", name)
-            valid_size = _transaction_start(path, commands.applied)
+            commands.applied = _transaction_start(path, commands.applied)
+        valid_size = commands.applied
         if self._server.config.aof_load_truncated:
             log.warning("!!! Warning: short read while loading the AOF file %s!!!", name)
             log.warning("!!! Truncating the AOF %s at offset %d !!!", name, valid_size)
@@ -180,11 +181,12 @@ class _CommandReader:
         self._stream = Replayer(server, self._client, self._on_command_error)
         self._read_offset = start
         self.applied = start
-        """The file offset up to which commands were applied. An open transaction starts at or after it."""
+        """The file offset up to which commands were applied. While a transaction is open, only a lower bound."""
         self.has_skipped = False
         self.count = 0
         self._history_mark: tuple[bytes, int, int] | None = None
         """From the last history annotation: the history, its journal offset and the file offset after it."""
+        self._annotated_to = 0
 
     def feed(self, data: bytes) -> int:
         """Replay the commands that `data` completes and return their number. Raises LoadError."""
@@ -208,7 +210,7 @@ class _CommandReader:
 
     def _read_annotations(self) -> None:
         for line, after in self._parser.annotations:
-            position = self._read_offset - after
+            self._annotated_to = position = self._read_offset - after
             if line.startswith(HISTORY_MARK):
                 offset, _, history = line.removeprefix(HISTORY_MARK).partition(b" ")
                 self._history_mark = history, int(offset), position
@@ -220,8 +222,8 @@ class _CommandReader:
 
     @property
     def history(self) -> tuple[bytes, int] | None:
-        """The replication history and the journal offset at the end of the file, or None if not recorded."""
-        if self._history_mark is None:
+        """The replication history and the journal offset at `applied`, or None if not recorded."""
+        if self._history_mark is None or self._annotated_to > self.applied:
             return None
         history, offset, start = self._history_mark
         return history, offset + self.applied - start

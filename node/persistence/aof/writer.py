@@ -39,9 +39,9 @@ class AofWriter:
         self._disk = disk
         self._header = header
         self._job: DiskJob | None = None
-        self._sync_target = (0, 0)
+        self._sync_target = (0, 0, b"")
         self._timestamp = 0
-        self._history = b""
+        self._history = self._synced_history = b""
         self.size = self.synced_size = os.fstat(self._fd).st_size
         self.offset = self.synced_offset = server.journal.offset
 
@@ -55,17 +55,27 @@ class AofWriter:
         backlog = self._server.replication.primary.backlog
         end = self._server.journal.offset
         assert backlog is not None
-        prefix = self._annotation()
-        while self.offset < end:
-            data = backlog.read(self.offset + 1, WRITE_MAX_BYTES)
-            self._append((prefix if self.size else self._header + prefix) + data)
-            self.offset += len(data)
-            prefix = b""
+        before = self.size, self.offset, self._history
+        try:
+            prefix = self._annotation()
+            while self.offset < end:
+                data = backlog.read(self.offset + 1, WRITE_MAX_BYTES)
+                self._append((prefix if self.size else self._header + prefix) + data)
+                self.offset += len(data)
+                prefix = b""
+        except OSError:
+            self._roll_back(*before)  # Otherwise the retry could put an annotation inside a command, or leave one out.
+            raise
 
     def write_history(self) -> None:
         """Record a change of replication history that no write has followed, as after a failover."""
         if self.offset == self._server.journal.offset and self._server.replication.history() != self._history:
-            self._append((b"" if self.size else self._header) + self._annotation())
+            before = self.size, self.offset, self._history
+            try:
+                self._append((b"" if self.size else self._header) + self._annotation())
+            except OSError:
+                self._roll_back(*before)
+                raise
 
     def _annotation(self) -> bytes:
         """Return the annotations to write before the next commands. Redis skips lines that start with `#`.
@@ -85,22 +95,19 @@ class AofWriter:
 
     def _append(self, data: bytes) -> None:
         view = memoryview(data)
-        try:
-            while view:
-                view = view[os.write(self._fd, view) :]
-        except OSError:
-            self._truncate(self.size)
-            raise
+        while view:
+            view = view[os.write(self._fd, view) :]
         self.size += len(data)
 
-    def _truncate(self, size: int) -> None:
+    def _roll_back(self, size: int, offset: int, history: bytes) -> None:
         # If this fails too, the next startup truncates the incomplete tail.
         with contextlib.suppress(OSError):
             os.ftruncate(self._fd, size)
+        self.size, self.offset, self._history = size, offset, history
 
     def begin_sync(self) -> None:
         """Start an fsync of everything written so far on the disk thread."""
-        self._sync_target = self.size, self.offset
+        self._sync_target = self.size, self.offset, self._history
         self._job = self._disk.begin(partial(sync_data, self._fd))
 
     def poll_sync(self) -> bool:
@@ -111,10 +118,9 @@ class AofWriter:
         self._job = None
         if job.error is not None:
             # The kernel may have dropped the pages that it could not write, and a later fsync would not report that.
-            self._truncate(self.synced_size)
-            self.size, self.offset = self.synced_size, self.synced_offset
+            self._roll_back(self.synced_size, self.synced_offset, self._synced_history)
             raise job.error
-        self.synced_size, self.synced_offset = self._sync_target
+        self.synced_size, self.synced_offset, self._synced_history = self._sync_target
         return True
 
     def wait(self) -> None:
