@@ -177,6 +177,10 @@ class Shutdown:
             log.warning("Writing initial AOF. Exit anyway." if options.force else "Writing initial AOF, can't exit.")
             if not options.force:
                 return False
+        if not server.is_replica and not server.append_only.sync():
+            log.warning("The AOF lacks the latest writes%s", ". Exit anyway." if options.force else ", can't exit.")
+            if not options.force:
+                return False
         save = False if options.no_save else options.save or None
         is_replicated = server.replication.primary.count_acknowledged(server.journal.offset) > 0
         if server.replication.link is not None:

@@ -271,8 +271,10 @@ class AppendOnlyFile:
             self._server.dispatcher.remove_admission_check("misconf-aof")
 
     def _reject_write(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
-        is_rejected = (command.is_write or command.name == "ping") and not client.flags & CLIENT_PRIMARY
-        if not is_rejected or self.error is None or self._server.is_replica:
+        # In sync mode, a read must not show an unacknowledged write that a restart would undo.
+        rejects_reads = self.is_failing_to_sync and self._server.replication.is_synchronous
+        is_rejected = command.is_write or command.name == "ping" or (rejects_reads and command.is_data_command)
+        if not is_rejected or client.flags & CLIENT_PRIMARY or self.error is None or self._server.is_replica:
             return None
         return CommandError(f"Errors writing to the AOF file: {self.error.strerror}", "MISCONF")
 
@@ -288,15 +290,20 @@ class AppendOnlyFile:
         elif not self._server.config.appendonly and self.state is not State.OFF:
             self.stop()
 
-    def stop(self) -> None:
-        """Flush and fsync the file, then stop appending."""
+    def sync(self) -> bool:
+        """Flush and fsync the file whatever `appendfsync` is, and return whether it has every write."""
         self.flush(force=True)
         self._write_history()
         if self._writer is not None and self.error is None:
             try:
                 self._writer.sync()
             except OSError as error:
-                log.warning("Fail to fsync the AOF file: %s", error.strerror)
+                self._on_write_error(error)
+        return self.error is None
+
+    def stop(self) -> None:
+        """Flush and fsync the file, then stop appending."""
+        self.sync()
         self.rewriting.abandon()
         self.discard()
         self.state = State.OFF

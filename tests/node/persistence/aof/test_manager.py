@@ -19,6 +19,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 from pyredis_cluster.node.encodings.errors import LoadError
 from pyredis_cluster.node.networking.connection import Connection
 from pyredis_cluster.node.networking.reactor import READABLE, WRITABLE
+from pyredis_cluster.node.persistence.aof import load as aof_load
 from pyredis_cluster.node.persistence.aof import writer as aof_writer
 from pyredis_cluster.node.persistence.aof.manager import POSTPONED_MAX_MS
 
@@ -117,11 +118,16 @@ def test_writes_survive_a_crash(start: Start) -> None:
     assert start().ask("DBSIZE") == 1
 
 
-def test_replicas_can_resume_from_their_offset_after_a_crash(start: Start) -> None:
-    node = start()
+def with_replica(node: Any) -> Any:
+    """Attach a replica, so that the AOF records the replication history."""
     primary = node.server.replication.primary
     primary.psync(node.connect(), node.server.replication.identity.replid, 1)
     assert len(primary.links) == 1
+    return node
+
+
+def test_replicas_can_resume_from_their_offset_after_a_crash(start: Start) -> None:
+    node = with_replica(start())
     for number in range(9):
         write(node, "SET", f"k{number}", "v")
     replid, end = node.server.replication.identity.replid, node.server.journal.offset
@@ -129,6 +135,68 @@ def test_replicas_can_resume_from_their_offset_after_a_crash(start: Start) -> No
     assert again.journal.offset == end
     assert again.replication.identity.shares_history(replid, end + 1)
     assert again.replication.primary.backlog.holds(end + 1)
+
+
+@pytest.mark.parametrize("read_bytes", [7, 1 << 18])
+def test_offset_matches_the_data_wherever_the_file_ends(
+    start: Start, monkeypatch: pytest.MonkeyPatch, read_bytes: int
+) -> None:
+    node = with_replica(start(aof_timestamp_enabled="yes"))
+    offsets = {}
+    for commands in (["INCR n"], ["MULTI", "INCR n", "SELECT 1", "INCR n", "SELECT 0", "EXEC"]) * 2:
+        node.advance(1000)
+        for command in commands:
+            write(node, *command.split())
+        offsets[node.ask("GET", "n")] = node.server.journal.offset
+    whole = INCREMENT.read_bytes()
+    monkeypatch.setattr(aof_load, "READ_BYTES", read_bytes)
+    for size in range(whole.index(b"MULTI") - 8, len(whole), 13):
+        INCREMENT.write_bytes(whole[:size])
+        for _ in range(2):
+            again = start()
+            # A SELECT without its command may have been kept.
+            extra_bytes = again.server.journal.offset - offsets[again.ask("GET", "n")]
+            assert extra_bytes in (0, len(encode_command([b"SELECT", b"0"]))), size
+
+
+def test_write_that_fails_halfway_is_retried_with_its_annotations(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node, real_write = with_replica(start(aof_timestamp_enabled="yes")), os.write
+    monkeypatch.setattr(aof_writer, "WRITE_MAX_BYTES", 10)
+    for successes in (0, 1):
+        allowed = iter(range(successes))
+
+        def write_some(fd: int, data: bytes, allowed: Iterator[int] = allowed) -> int:
+            if next(allowed, None) is None:
+                raise OSError(errno.ENOSPC, "No space left on device")
+            return real_write(fd, data)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(aof_writer.os, "write", write_some)
+            write(node, "INCR", "n")
+        node.advance(1000)
+        node.server.append_only.cron()
+    again = start()
+    assert (again.ask("GET", "n"), again.server.journal.offset) == (b"2", node.server.journal.offset)
+
+
+def test_primary_does_not_shut_down_with_unwritten_data(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    node = start()
+    failing(monkeypatch, "write", errno.ENOSPC)
+    write(node, "SET", "a", "1")
+    assert node.error("SHUTDOWN", "NOSAVE").startswith("ERR Errors trying to SHUTDOWN")
+    assert not node.server.stopping
+
+
+def test_sync_mode_hides_a_write_that_is_not_on_disk(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    node = start(appendfsync="always")
+    with monkeypatch.context() as patch:
+        failing(patch, "write", errno.ENOSPC)
+        write(node, "SET", "a", "1")
+    node.server.replication.is_synchronous = True
+    assert node.error("GET", "a").startswith("MISCONF")
+    assert b"aof_last_write_status:err" in node.ask("INFO", "persistence")
 
 
 def test_rdb_file_is_loaded_if_there_is_no_aof(start: Start, make_node: Any) -> None:
