@@ -81,8 +81,8 @@ class ReplyCache:
     def add(self, command: tuple[bytes, ...], entry: Entry) -> None:
         """Add or replace an entry, evicting the least recently used one if the cache is full."""
         self.drop(command)
+        self._by_key.setdefault(entry.key, set()).add(command)  # First, in case a signal handler raises in between.
         self._entries[command] = entry
-        self._by_key.setdefault(entry.key, set()).add(command)
         if len(self._entries) > self.settings.get_max_size():
             self.drop(next(iter(self._entries)))
 
@@ -188,17 +188,25 @@ class CachingOperations(Operations):
 
     def _apply_invalidations(self, address: Address) -> None:
         link, _ = self._links[address]
-        link.receive()
-        replies, link.incoming = link.incoming, []
-        for reply in replies:
-            keys = _parse_invalidation(reply)
-            if keys is None:
-                self.cache.drop_node(address)
-            else:
-                self.cache.drop_keys(keys)
+        try:
+            link.receive()
+            replies, link.incoming = link.incoming, []
+            for reply in replies:
+                keys = _parse_invalidation(reply)
+                if keys is None:
+                    self.cache.drop_node(address)
+                else:
+                    self.cache.drop_keys(keys)
+        except BaseException:  # A signal handler has raised it, and invalidations may have been lost.
+            self._drop_link(address)
+            link.wire.close()
+            raise
         if link.error is not None:
-            del self._links[address]
-            self.cache.drop_node(address)
+            self._drop_link(address)
+
+    def _drop_link(self, address: Address) -> None:
+        self.cache.drop_node(address)
+        del self._links[address]
 
     def _fetch(self, command: Command, name: tuple[bytes, ...], key: bytes) -> Operation[Any]:
         """Read from the slot's primary with tracking on. If that fails, fall back to an uncached read."""
@@ -211,7 +219,8 @@ class CachingOperations(Operations):
             return (yield from super().execute(command))
         entry = Entry(key, slot, shard.primary)
         with self._lock:
-            self.cache.add(name, entry)
+            if (known := self._links.get(shard.primary)) is not None and known[1] is tracking:  # It is still open.
+                self.cache.add(name, entry)
         # The redirect ID is valid on this node only.
         request = Request(tracking + encode_command(command.args), fixed=shard.primary, repeatable=True, count=2)
         sent_ms = self.clock_ms()
@@ -223,8 +232,8 @@ class CachingOperations(Operations):
                     if isinstance(request.reply, ClientError) or not request.executed:
                         self.cache.drop(name)
                     else:
-                        entry.reply, entry.wire = _copy_reply(request.reply), request.wire
                         self._trusted_until_ms[entry.address] = sent_ms + SILENCE_MAX_MS
+                        entry.wire, entry.reply = request.wire, _copy_reply(request.reply)
         if isinstance(request.reply, ClientError):
             plan = yield from self.plan(command)
             plan.requests[0].losses = request.losses

@@ -106,7 +106,7 @@ class ReplyDecoder:
     become dicts, sets become lists, big numbers become their digits, and pushes become `PushNotification` lists.
     """
 
-    __slots__ = ("_reader", "feed")
+    __slots__ = ("_reader", "feed", "has_data")
 
     def __init__(self, *, decode_responses: bool = False) -> None:
         self._reader = hiredis.Reader(
@@ -117,6 +117,7 @@ class ReplyDecoder:
             notEnoughData=INCOMPLETE,
         )
         self.feed = self._reader.feed
+        self.has_data = self._reader.has_data
 
     def next_reply(self) -> Any:
         """Return the next complete reply or INCOMPLETE, or raise ProtocolViolationError."""

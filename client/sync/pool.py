@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import threading
 import time
+import weakref
 from collections.abc import Callable, Iterable
 from queue import Empty, SimpleQueue
 
@@ -18,11 +19,28 @@ from ..transport.push_connection import Link
 from ..transport.socket_stream import Address, Wire
 
 
-class PooledConnection(Connection):
-    """A connection with a reference to its pool."""
+class _Permit:
+    """The right to use one of a pool's connections. One that is dropped instead of returned is replaced.
 
-    __slots__ = ("idle_since_ms", "pool")
+    A signal handler can raise an exception between any two statements, so no `finally` clause could ensure its return.
+    """
+
+    __slots__ = ("_queue",)
+
+    def __init__(self, queue: SimpleQueue[_Permit]) -> None:
+        self._queue = weakref.ref(queue)
+
+    def __del__(self) -> None:
+        if (queue := self._queue()) is not None:
+            queue.put(_Permit(queue))
+
+
+class PooledConnection(Connection):
+    """A connection with a reference to its pool, and a permit while it is in use."""
+
+    __slots__ = ("idle_since_ms", "permit", "pool")
     idle_since_ms: float
+    permit: _Permit | None
     pool: NodePool
 
 
@@ -32,9 +50,9 @@ class NodePool(IdleConnections[PooledConnection]):
     def __init__(self, address: Address, options: ClientOptions, clock_ms: Callable[[], float]) -> None:
         super().__init__(address, options.health_check_interval * 1000, clock_ms)
         # Used as a semaphore, because it is ten times faster than threading.Semaphore.
-        self.permits: SimpleQueue[None] = SimpleQueue()
+        self.permits: SimpleQueue[_Permit] = SimpleQueue()
         for _ in range(options.max_connections):
-            self.permits.put(None)
+            self.permits.put(_Permit(self.permits))
 
 
 class BlockingPools:
@@ -62,7 +80,7 @@ class BlockingPools:
             pool = self._add_pool(address)
         options = self._options
         try:
-            pool.permits.get(timeout=options.pool_wait_ms / 1000)
+            permit = pool.permits.get(timeout=options.pool_wait_ms / 1000)
         except Empty:
             raise PoolExhaustedError(
                 f"all {options.max_connections} connections to {address[0]}:{address[1]} are in use"
@@ -73,8 +91,9 @@ class BlockingPools:
                 connection = self._open(address)
                 connection.pool = pool
         except BaseException:
-            pool.permits.put(None)
+            pool.permits.put(permit)
             raise
+        connection.permit = permit
         return connection
 
     def _check_health(self, connection: PooledConnection) -> bool:
@@ -118,8 +137,10 @@ class BlockingPools:
 
     def release(self, connection: PooledConnection) -> None:
         """Return a connection to its pool. A closed connection only frees its permit."""
-        connection.pool.put(connection)
-        connection.pool.permits.put(None)
+        permit, connection.permit = connection.permit, None
+        if permit is not None:
+            connection.pool.put(connection)
+            connection.pool.permits.put(permit)
 
     def retain(self, addresses: Iterable[Address]) -> None:
         """Close the pools of all nodes except `addresses`."""

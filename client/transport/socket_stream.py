@@ -136,7 +136,7 @@ class Wire:
 
     def is_stale(self) -> bool:
         """Return whether an idle wire is closed or has unsolicited data."""
-        return self.closed or bool(self._poll.poll(0))
+        return self.closed or self._decoder.has_data() or bool(self._poll.poll(0))
 
     def has_ended(self) -> bool:
         """Return whether either side has closed the connection. Safe while another thread is using it.
