@@ -20,7 +20,7 @@ from pyredis_cluster.node.platform import sync_file
 
 from ..admin.connections import Access, NodeLink, in_parallel
 from ..admin.plan import Address
-from ..admin.topology import Member, Topology, read_member, read_topology
+from ..admin.topology import Member, Topology, parse_info, read_member, read_topology
 from ..errors import OperatorError
 from ..resharding.slot_keys import describe_stray_keys, unsharded_databases
 from .fetch_rdb import SnapshotLink
@@ -187,13 +187,27 @@ def _choose_source(topology: Topology, primary: Member) -> Member:
 @contextmanager
 def _writes_paused(primaries: Sequence[Member]) -> Iterator[float]:
     """Pause writes on the primaries. Yield the monotonic time at which the first pause expires."""
+    # CLIENT UNPAUSE would also end an operator's pause, whether that began before this one or during it.
+    were_paused = in_parallel(_read_pause_ms, primaries)
+    ours = [primary for primary, was_paused in zip(primaries, were_paused, strict=True) if not was_paused]
     deadline = time.monotonic() + PAUSE_MAX_MS / 1000
     try:
         in_parallel(lambda primary: primary.link.call("CLIENT", "PAUSE", PAUSE_MAX_MS, "WRITE"), primaries)
         yield deadline
     finally:
         with suppress(OperatorError):
-            in_parallel(lambda primary: primary.link.call("CLIENT", "UNPAUSE"), primaries)
+            in_parallel(_end_own_pause, ours)
+
+
+def _end_own_pause(primary: Member) -> None:
+    if _read_pause_ms(primary) <= PAUSE_MAX_MS:
+        primary.link.call("CLIENT", "UNPAUSE")
+
+
+def _read_pause_ms(primary: Member) -> int:
+    """Return how much longer CLIENT PAUSE lasts on a node. Redis does not report that, so there it is 0."""
+    info = parse_info(primary.link.call("INFO", "clients").decode())
+    return int(info["paused_timeout_milliseconds"]) if info.get("paused_reason") == "client_pause" else 0
 
 
 def _wait_for_replicas(primaries: Sequence[Member], sources: Sequence[Member], deadline: float) -> bool:

@@ -100,6 +100,18 @@ def test_backup_is_consistent_and_restores_into_another_layout(
         assert other.execute_command("FCALL", "f", 0) == 1
 
 
+def test_backup_ends_only_its_own_pause(clusters: tuple[LaunchedCluster, LaunchedCluster], tmp_path: Path) -> None:
+    addresses = clusters[1].addresses
+    with closing(NodeLink(addresses[0], ACCESS)) as paused, closing(NodeLink(addresses[1], ACCESS)) as other:
+        paused.call("CLIENT", "PAUSE", 600_000, "WRITE")
+        try:
+            take_backup(addresses, ACCESS, tmp_path / "b", on_progress)
+            assert b"paused_actions:write" in paused.call("INFO", "clients")
+            assert b"paused_actions:none" in other.call("INFO", "clients")
+        finally:
+            paused.call("CLIENT", "UNPAUSE")
+
+
 def test_a_damaged_file_is_found_before_anything_is_written(
     clusters: tuple[LaunchedCluster, LaunchedCluster], tmp_path: Path
 ) -> None:
