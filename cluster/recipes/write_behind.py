@@ -126,6 +126,9 @@ end
 return 1
 """)
 
+# A script runs on the primary even if the client reads from replicas.
+_READ = Script("return redis.call(ARGV[1], KEYS[1])")
+
 
 class WriteBehindCache(Cache[ClientT]):
     """A cache whose `set` queues the value for workers, which call `flush` to write it to the database.
@@ -241,7 +244,7 @@ class WriteBehindCache(Cache[ClientT]):
         """
         count = 0
         for prefix in self._prefixes:
-            count += yield from self._send("HLEN", prefix + b"values")
+            count += yield from self._eval(_READ, [prefix + b"values"], "HLEN")
         return count
 
     @driven
@@ -255,7 +258,7 @@ class WriteBehindCache(Cache[ClientT]):
         """
         keys: list[bytes] = []
         for prefix in self._prefixes:
-            keys += yield from self._send("SMEMBERS", prefix + b"failed")
+            keys += yield from self._eval(_READ, [prefix + b"failed"], "SMEMBERS")
         return sorted(key.decode() for key in keys)
 
     @driven

@@ -176,3 +176,11 @@ def test_another_number_of_partitions_is_rejected(client: redis.Redis, partition
     for call in (other.flush, other.backlog, lambda: other.get("k"), lambda: other.set("k", 2)):
         with pytest.raises(ValueError, match="has 16"):
             call()
+
+
+def test_backlog_is_read_from_the_primary(client: redis.Redis, redis_node: LocalNode) -> None:
+    cache = WriteBehindCache(client, "test", ttl=60, writer=print, timeout=PATIENT_S)
+    cache.set("k", 1)
+    before = len(redis_node.commands_seen)
+    assert (cache.backlog(), cache.failed_keys()) == (1, [])
+    assert {name for name, *_ in redis_node.commands_seen[before:]} <= {"EVAL", "EVALSHA"}
