@@ -14,9 +14,8 @@ from dataclasses import replace
 from itertools import islice
 
 from pyredis_cluster.client.protocol.errors import ClientError, ResponseError
-from pyredis_cluster.client.protocol.resp import encode_command, to_args
+from pyredis_cluster.client.protocol.resp import Argument, encode_command, to_args
 from pyredis_cluster.client.transport.connection import open_socket
-from pyredis_cluster.client.transport.options import handshake_commands
 from pyredis_cluster.client.transport.socket_stream import configure_socket
 
 from ...admin.connections import Access
@@ -31,6 +30,7 @@ CONNECT_TIMEOUT_MS = 3_000.0
 # Commands that start a stream of messages. In RESP3, subscription commands are answered with pushes.
 STREAMING = frozenset({b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE", b"MONITOR"})
 _ANSWERED_BY_PUSH = STREAMING | {b"UNSUBSCRIBE", b"PUNSUBSCRIBE", b"SUNSUBSCRIBE"}
+_SCRIPT_COMMANDS = frozenset({b"EVAL", b"EVALSHA", b"FCALL"})
 
 
 class Session:
@@ -79,6 +79,8 @@ class Session:
             NodeUnreachable: If no node can be reached, or the connection broke and the command may have run. Also if a
                 transaction or a watch has ended with its connection.
         """
+        if [arg.upper() for arg in args[:3]] in ([b"CLIENT", b"REPLY", b"OFF"], [b"CLIENT", b"REPLY", b"SKIP"]):
+            return Reply("-", b"ERR CLIENT REPLY is not supported here, because the shell waits for each reply")
         is_transactional = self.is_transactional
         if self._socket is not None and self._is_closed() and is_transactional:
             raise self._lost("the transaction was discarded, and this command was not sent")
@@ -93,7 +95,7 @@ class Session:
         reply = self._exchange(args)
         for _ in range(REDIRECTS_MAX):
             target = self._redirect(reply)
-            if target is None:
+            if target is None or self._is_script_output(args):
                 break
             self._move(*target, asking=reply.data.startswith(b"ASK "))
             reply = self._exchange(args)
@@ -160,9 +162,11 @@ class Session:
         self._socket, self._stream, self.address = connected, connected.makefile("rb"), address
         if address not in self._known:
             self._known.append(address)
-        commands = handshake_commands(
-            username=self._access.username, password=self._access.password, resp=self._resp, client_name=None
-        )
+        commands: list[tuple[Argument, ...]] = []
+        if self._access.password is not None or self._access.username != "default":
+            commands.append(("AUTH", self._access.username, self._access.password or ""))
+        if self._resp == 3:
+            commands.append(("HELLO", 3))
         if self.database:
             commands.append(("SELECT", self.database))
         for command in commands:
@@ -222,6 +226,13 @@ class Session:
         except ValueError:
             return None
 
+    def _is_script_output(self, args: Sequence[bytes]) -> bool:
+        """Return whether a redirect was the reply of a script that has run, because this node serves its keys."""
+        if args[0].upper() not in _SCRIPT_COMMANDS or self.queued is not None:
+            return False
+        keys = args[3 : 3 + int(args[2])]
+        return not keys or not self._exchange([b"EXISTS", *keys]).is_error
+
     def _move(self, slot: int, address: Address, *, asking: bool) -> None:
         in_transaction = self.queued is not None
         self._on_redirect(slot, address)
@@ -251,6 +262,7 @@ class Session:
             self.database = int(args[1])
         elif name == b"RESET":
             self.database, self._resp, self.queued, self._is_watching = 0, 2, None, False
+            self._access = replace(self._access, username="default", password=None)
         elif name == b"AUTH":
             self._log_in(*args[1:])
         elif name == b"HELLO" and len(args) > 1:

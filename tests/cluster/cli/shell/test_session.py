@@ -70,6 +70,28 @@ def test_aborted_transaction_does_not_start_again_on_another_node(session: Sessi
     assert session.run([b"EXEC"]).text.startswith("EXECABORT")
 
 
+def test_redirect_from_a_script_does_not_run_it_again(session: Session) -> None:
+    session.run([b"DEL", LOW])
+    script = b"redis.call('INCR', KEYS[1]) return {err='MOVED 1 %b'}" % str(session.address).encode()
+    session.run([b"GET", HIGH])
+    assert session.run([b"EVAL", script, b"1", LOW]).text.startswith("MOVED")
+    assert session.run([b"GETDEL", LOW]).data == b"1"
+
+
+def test_next_node_gets_the_login_after_auth_and_reset(cluster: RunningNodes, session: Session) -> None:
+    for port in cluster.ports:
+        cluster.call(port, "ACL", "SETUSER", "other", "on", ">p", "~*", "+@all")
+    for command, user in ((b"AUTH other p", b"other"), (b"RESET", b"default"), (b"AUTH default any", b"default")):
+        session.run(command.split())
+        for key in (LOW, HIGH):
+            session.run([b"GET", key])
+        assert session.run([b"ACL", b"WHOAMI"]).data == user
+
+
+def test_replies_cannot_be_turned_off(session: Session) -> None:
+    assert session.run([b"client", b"reply", b"off"]).is_error
+
+
 def test_an_ask_is_followed_for_one_command(cluster: RunningNodes, session: Session) -> None:
     first, second = cluster.ports
     cluster.call(second, "CLUSTER", "SETSLOT", 3300, "IMPORTING", cluster.node_id(first))
