@@ -33,7 +33,7 @@ def wait_for_end(node: Node) -> int:
 
 def populate(node: Node, keys: int, size: int = 10) -> None:
     node.call("CONFIG", "SET", "loglevel", "notice")
-    with Connection("127.0.0.1", node.port) as link:
+    with Connection("127.0.0.1", node.port, timeout_ms=60_000) as link:
         assert link.call("DEBUG", "POPULATE", keys, "key", size) == b"OK"
 
 

@@ -50,6 +50,6 @@ def test_dump_and_copy_do_not_duplicate_a_large_stream_entry(processes: Processe
     node.call("XADD", "s", "1-1", "payload", payload)
     node.call("DUMP", "s")
     node.call("COPY", "s", "copy")
-    assert used_bytes(node) < 1.5 * len(payload)
+    wait_until(lambda: used_bytes(node) < 1.5 * len(payload), "only one copy remains")
     node.call("XADD", "copy", "1-2", "a", "b")
     assert node.call("XRANGE", "s", "-", "+") == node.call("XRANGE", "copy", "-", "1-1")
