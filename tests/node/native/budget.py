@@ -8,6 +8,7 @@ from __future__ import annotations
 import gc
 import json
 import sys
+import time
 from collections import Counter
 from types import FrameType
 from typing import Any
@@ -22,6 +23,8 @@ TRIES = 2
 STALLED_TRIES_MAX = 8
 """On a busy machine a slow command takes a longer path, so the lowest count is used, and a stall is tried again."""
 WARM_UP_ROUNDS = 3
+CLOCK_UPDATE_S = 0.002
+"""The C extension skips the clock update unless a millisecond has passed. Waiting makes it count every time."""
 FOREVER_NS = 1 << 62
 STOPPED_CLOCK = (0).bit_length
 """Always returns 0, and counts as one call of a built-in function, as the real clock does."""
@@ -65,6 +68,7 @@ def count_command(name: str, depth: int) -> tuple[Counter[str], int]:
         for number in range(WARM_UP_ROUNDS):
             node.exchange(request.encoded(number * depth, depth))
         node.socket.sendall(request.encoded(WARM_UP_ROUNDS * depth, depth))
+        time.sleep(CLOCK_UPDATE_S)
         counted = count(node)
         replies = node.socket.recv(1 << 16)
         assert replies.count(b"\r\n") >= depth, replies

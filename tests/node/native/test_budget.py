@@ -92,7 +92,7 @@ BUDGETS = {
     ("c", "LPUSH", 1): Budget(17, 152),
     ("c", "LPUSH", 16): Budget(109, 915),
     ("c", "RPUSH", 1): Budget(17, 152),
-    ("c", "RPUSH", 16): Budget(104, 882),
+    ("c", "RPUSH", 16): Budget(104, 994),
     ("c", "LPOP", 1): Budget(16, 135),
     ("c", "LPOP", 16): Budget(141, 1443),
     ("c", "RPOP", 1): Budget(16, 135),
@@ -106,7 +106,7 @@ BUDGETS = {
     ("c", "ZADD", 1): Budget(15, 120),
     ("c", "ZADD", 16): Budget(125, 1203),
     ("c", "ZPOPMIN", 1): Budget(16, 114),
-    ("c", "ZPOPMIN", 16): Budget(136, 1074),
+    ("c", "ZPOPMIN", 16): Budget(152, 1154),
 }
 """Budgets by (mode, command, pipeline depth). Lower one when the path gets shorter. Raise one only with a `make bench`
 measurement that justifies the cost.
