@@ -39,15 +39,17 @@ _next_port = FIRST_PORT + os.getpid() * 37 % (LAST_PORT - FIRST_PORT)
 
 
 def free_port() -> int:
-    """Return the next port that is free and whose bus port is free too."""
+    """Return the next port that is free and unclaimed, together with its bus and gateway ports."""
     global _next_port
     for _ in range(LAST_PORT - FIRST_PORT):
         _next_port = _next_port + 1 if _next_port < LAST_PORT else FIRST_PORT
         try:
+            with PortClaims("127.0.0.1") as claims:  # Another worker's fixture may have claimed it without binding it.
+                claims.claim([_next_port])
             for port in (_next_port, _next_port + BUS_PORT_OFFSET):
                 with socket.socket() as probe:
                     probe.bind(("127.0.0.1", port))
-        except OSError:
+        except (OSError, PortTaken):
             continue
         return _next_port
     raise RuntimeError("no free port")
