@@ -8,11 +8,14 @@ PACKAGE_LINKS := build/typing/pyredis_cluster
 FAST_TESTS := $(addprefix tests/gossip/,detection failover membership) tests/client/protocol \
 	$(addprefix tests/node/,arguments commands config dispatch encodings pubsub security) \
 	--ignore tests/node/commands/test_packed_values.py --ignore tests/node/commands/string/test_lcs.py
+SLOW_TESTS := $(addprefix tests/interop/test_,functions.py message_packages.py redis_cli.py replication.py) \
+	$(addprefix tests/simulation/test_,faults.py measure.py seeds.py) tests/interop/test_replication_faults.py \
+	$(addprefix tests/chaos/test_,aof_kills.py faults.py) tests/cluster/bench/test_bench.py
 
 # Without cached bytecode, every node process would compile the package again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help cluster stop test test-fast test-long coverage check format sanitize docs redis-8 valkey-9 lock
+.PHONY: help cluster stop test test-fast test-slow test-long coverage check format sanitize docs redis-8 valkey-9 lock
 .PHONY: bench profile soak simulate measure release pythons clean
 
 help: ## List these targets
@@ -24,14 +27,17 @@ cluster: $(BIN)/.runtime ## Create a local cluster, or start its stopped nodes
 stop: $(BIN)/.runtime ## Stop the local cluster
 	$(BIN)/pyredis-cluster stop
 
-# Four workers on two cores, because many tests wait for timeouts.
+# Three workers on two cores, because many tests wait for timeouts.
 test: $(BIN)/.installed ## Run the tests (under 10 minutes)
-	$(BIN)/pytest --numprocesses 4 --dist loadfile
+	$(BIN)/pytest --numprocesses 3 --dist loadfile $(addprefix --ignore ,$(SLOW_TESTS))
 
 test-fast: $(BIN)/.installed ## Run the unit tests (under a minute)
 	$(BIN)/pytest --numprocesses 2 --dist loadfile $(FAST_TESTS) $(ARGS)
 
-test-long: $(BIN)/.installed ## Run the tests that `test` leaves out
+test-slow: $(BIN)/.installed ## Run the tests that CI runs after `test`
+	$(BIN)/pytest --numprocesses 3 --dist loadfile $(SLOW_TESTS)
+
+test-long: $(BIN)/.installed ## Run the tests that are too slow for CI
 	$(BIN)/pytest --numprocesses 2 --dist loadfile -m long
 
 coverage: ## Report the line coverage of the unit tests, in pure Python
