@@ -43,7 +43,10 @@ class Health:
     def may_lack_writes(self) -> bool:
         """Whether this is a restarted primary that has yet to compare its data with its replicas'."""
         core = self._core
-        return not self.has_served and core.myself.is_primary and bool(core.member_index.replicas_of(core.myself.id))
+        if self.has_served or not core.myself.is_primary:
+            return False
+        # Until this node is confirmed, it may have a replica that its nodes.conf does not list.
+        return not self.confirmed or bool(core.member_index.replicas_of(core.myself.id))
 
     def require_confirmation(self) -> None:
         """Stop trusting the local view until a majority confirms it, because updates may have been missed."""

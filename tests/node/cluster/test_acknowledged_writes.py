@@ -160,7 +160,16 @@ def test_expiry_does_not_hide_that_a_restarted_primary_is_behind(processes: Proc
         assert link.pipeline([("INCR", KEY), ("WAIT", 1, 0)]) == [1, 1]
     primary.kill()
     shutil.copytree(old_disk, primary.directory, dirs_exist_ok=True)
+    # A peer's record is saved lazily, so nodes.conf may not list a new replica. The primary learns of it late.
+    saved = primary.directory / "nodes.conf"
+    lines, replica_id = saved.read_bytes().splitlines(keepends=True), shard.replica.call("CLUSTER", "MYID")
+    saved.write_bytes(b"".join(line for line in lines if not line.startswith(replica_id)))
+    for node in (shard.replica, shard.voter):
+        node.call("DEBUG", "CUT-OFF", primary.port)
     primary.start()
+    wait_until(lambda: int(info(primary).get("cluster_stats_messages_ping_sent", 0)) > 3, "time passes")
+    for node in (shard.replica, shard.voter):
+        node.call("DEBUG", "CUT-OFF")
     wait_until(lambda: "A replica has more data" in primary.log(), "the primary knows that it is behind")
     pings = int(info(primary)["cluster_stats_messages_ping_sent"])
     wait_until(lambda: int(info(primary)["cluster_stats_messages_ping_sent"]) > pings + 15, "time passes")
