@@ -253,6 +253,7 @@ def test_replicas_that_restart_without_their_primary_wait_for_it(processes: Proc
     old.call("SET", KEY, "kept")
     replicas = [second, third]
     wait_until(lambda: all(node.call("DBSIZE") == 1 for node in replicas), "in sync")
+    wait_until(lambda: all(b"learner" not in node.call("CLUSTER", "NODES") for node in nodes), "all can vote")
     epoch = info(old)["cluster_current_epoch"]
     for node in replicas:
         if saved:
