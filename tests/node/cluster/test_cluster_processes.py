@@ -42,12 +42,18 @@ class ProcessCluster:
         for primary, replica in zip(self.primaries, self.replicas, strict=True):
             replica.call("CLUSTER", "REPLICATE", primary.call("CLUSTER", "MYID"))
         self.wait_until_ok()
+        wait_for_voters(self.nodes)
 
     def wait_until_ok(self) -> None:
         def ok() -> bool:
             return all(info(node)["cluster_state"] == "ok" and in_sync(node) for node in self.nodes)
 
         wait_until(ok, "all nodes are ok")
+
+
+def wait_for_voters(nodes: list[ServerProcess]) -> None:
+    """Wait until no node is a learner, which would not count for a majority."""
+    wait_until(lambda: all(b"learner" not in node.call("CLUSTER", "NODES") for node in nodes), "all can vote")
 
 
 def info(node: ServerProcess) -> dict[str, str]:
@@ -160,6 +166,7 @@ def test_one_shard_with_two_replicas_survives_a_frozen_primary(processes: Proces
     wait_until(lambda: info(third)["cluster_known_nodes"] == "3", "joined")
     third.call("CLUSTER", "REPLICATE", cluster.primaries[0].call("CLUSTER", "MYID"))
     wait_until(lambda: in_sync(third), "in sync")
+    wait_for_voters([*cluster.nodes, third])
     cluster.primaries[0].kill(signal.SIGSTOP)
     survivors = [cluster.replicas[0], third]
 
@@ -253,7 +260,7 @@ def test_replicas_that_restart_without_their_primary_wait_for_it(processes: Proc
     old.call("SET", KEY, "kept")
     replicas = [second, third]
     wait_until(lambda: all(node.call("DBSIZE") == 1 for node in replicas), "in sync")
-    wait_until(lambda: all(b"learner" not in node.call("CLUSTER", "NODES") for node in nodes), "all can vote")
+    wait_for_voters(nodes)
     epoch = info(old)["cluster_current_epoch"]
     for node in replicas:
         if saved:
