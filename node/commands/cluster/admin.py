@@ -129,8 +129,8 @@ def failover(client: Client, args: list[bytes]) -> bytes:
         raise subcommand_error(args)
     if mode not in (b"", b"force", b"takeover"):
         raise SyntaxError_
-    if not mode and client.server.is_replica and (error := client.server.append_only.error) is not None:
-        raise CommandError(f"Errors writing to the AOF file: {error.strerror}", "MISCONF")
+    if not mode and client.server.is_replica and (rejection := client.server.append_only.rejection) is not None:
+        raise rejection
     cluster.run(lambda: admin.failover(cluster.core, mode.decode(), cluster.bus.now_ms()))
     return OK
 

@@ -274,7 +274,14 @@ class AppendOnlyFile:
         # In sync mode, a read must not show an unacknowledged write that a restart would undo.
         rejects_reads = self.is_failing_to_sync and self._server.replication.is_synchronous
         is_rejected = command.is_write or command.name == "ping" or (rejects_reads and command.is_data_command)
-        if not is_rejected or client.flags & CLIENT_PRIMARY or self.error is None or self._server.is_replica:
+        if not is_rejected or client.flags & CLIENT_PRIMARY or self._server.is_replica:
+            return None
+        return self.rejection
+
+    @property
+    def rejection(self) -> CommandError | None:
+        """The MISCONF reply for the current write error, or None if there is none."""
+        if self.error is None:
             return None
         return CommandError(f"Errors writing to the AOF file: {self.error.strerror}", "MISCONF")
 

@@ -21,7 +21,7 @@ from pyredis_cluster.node.networking import connection, reactor
 PIPELINES = (1, 16)
 TRIES = 2
 STALLED_TRIES_MAX = 8
-"""On a busy machine a slow command takes a longer path, so the lowest count is used, and a stall is tried again."""
+"""Stalls on a busy machine add calls, so stalled measurements are repeated and the lowest count is used."""
 WARM_UP_ROUNDS = 3
 CLOCK_UPDATE_S = 0.002
 """The C extension skips the clock update unless a millisecond has passed. Waiting makes it count every time."""
