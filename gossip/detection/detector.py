@@ -300,6 +300,7 @@ class Detector:
         subject.suspected = True
         subject.suspected_at_ms = self._core.now_ms
         self._core.stats.suspicions += 1
+        self._core.log("notice", f"Suspecting node {subject.label} of having failed.")
         origin = subject.id not in self._rumored or len(self._core.nodes) > EAGER_ALL_MAX
         self._core.broadcast(self._suspect_rumor(subject, evidence), bytes.fromhex(subject.id), origin=origin)
 

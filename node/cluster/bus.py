@@ -24,6 +24,7 @@ from pyredis_cluster.gossip.model.interfaces import LocalReplication
 from pyredis_cluster.gossip.model.member import NOFAILOVER, WITNESS, Address, NodeRecord
 from pyredis_cluster.gossip.model.messages import PROTOCOL_VERSION, Keyring, decode, encode
 from pyredis_cluster.gossip.model.nodes_conf import BUS_PORT_OFFSET, dump
+from pyredis_cluster.gossip.model.stats import Failover
 
 from ..config.kinds import ConfigError
 from ..dispatch.pausing import PausePurpose
@@ -31,9 +32,10 @@ from ..journal.open_slots import IMPORTING
 from ..networking.listeners import ListenError
 from ..process.internal_errors import RESTART_DELAY_SECONDS, report, restart_on_error, run_logging_errors
 from ..process.logging import VERBOSE
-from .bus_report import FirstWrite, health_fields, peer_fields
+from .bus_report import FirstWrite, failover_text, health_fields, peer_fields
 from .datagrams import DRAIN_MAX, BusSockets
 from .durability import Durability
+from .event_log import EventLog
 from .fence import Fence
 from .heartbeat import BusyHeartbeat, Schedule
 from .loaded_slots import adopt_loaded_slots
@@ -136,7 +138,9 @@ class Bus(LocalReplication):
             raise ListenError("cluster-witness yes: this node owns slots or is a replica; run CLUSTER RESET first")
         if config.cluster_durability == "sync" and config.cluster_voters == "primaries":
             raise ListenError("cluster-durability sync needs cluster-voters members")
-        self._first_write = FirstWrite(server.journal, self.now_ms)
+        self.events = EventLog()
+        self.events.add("notice", "Node started.")
+        self._first_write = FirstWrite(server.journal, self.now_ms, self._log_failover)
         self.core = ClusterCore(self._cluster_config, record, server.rng, self.now_ms(), self, saved)
         self.router = ClusterRouter(server, self.core)
         server.dispatcher.route(self.router)
@@ -400,8 +404,16 @@ class Bus(LocalReplication):
             effects.KeepEmpty: lambda effect: self.unsharded_databases.keep_empty(effect),
             effects.UnshardedDatabasesChanged: lambda effect: self.unsharded_databases.apply(),
             effects.UnshardedDatabasesDecided: lambda effect: self.unsharded_databases.on_decided(effect),
-            effects.Log: lambda effect: log.log(_LEVELS[effect.level], "%s", effect.text),
+            effects.Log: self._log,
         }
+
+    def _log(self, effect: effects.Log) -> None:
+        log.log(_LEVELS[effect.level], "%s", effect.text)
+        if effect.level != "verbose":
+            self.events.add(effect.level, effect.text)
+
+    def _log_failover(self, failover: Failover) -> None:
+        self.events.add("failover", failover_text(failover, self.wall_ms))
 
     def save(self) -> None:
         """Write nodes.conf (CLUSTER SAVECONFIG), or raise OSError."""
@@ -469,6 +481,7 @@ class Bus(LocalReplication):
         failover = self.core.stats.last_failover
         if failover is not None and "promoted" not in failover.stages:
             failover.stages["promoted"] = self.now_ms()
+            self._log_failover(failover)
             self._first_write.start(failover)
 
     def _become_replica(self, effect: effects.BecomeReplica) -> None:

@@ -24,9 +24,10 @@ _CONTROL_COMMANDS = frozenset((b"PING", b"REPLCONF", b"SELECT", b"MULTI", b"EXEC
 
 
 class FirstWrite:
-    """Records the time of the first write after a promotion."""
+    """Records the time of the first write after a promotion, and then calls `on_recorded`."""
 
-    def __init__(self, journal: Journal, now_ms: Callable[[], float]) -> None:
+    def __init__(self, journal: Journal, now_ms: Callable[[], float], on_recorded: Callable[[Failover], None]) -> None:
+        self._on_recorded = on_recorded
         self._journal = journal
         self._now_ms = now_ms
         self._failover: Failover | None = None
@@ -45,6 +46,7 @@ class FirstWrite:
     def journal_entry(self, data: bytes, offset: int, database: int, args: list[bytes]) -> None:
         if self._failover is not None and args and args[0] not in _CONTROL_COMMANDS:
             self._failover.stages["first_write"] = self._now_ms()
+            self._on_recorded(self._failover)
             self.cancel()
 
 
@@ -103,7 +105,7 @@ def health_fields(bus: Bus) -> Fields:
     if stats.last_election is not None:
         fields["cluster_last_election"] = _election_text(stats.last_election, bus.now_ms())
     if stats.last_failover is not None:
-        fields["cluster_last_failover"] = _failover_text(stats.last_failover, bus.wall_ms)
+        fields["cluster_last_failover"] = failover_text(stats.last_failover, bus.wall_ms)
     return fields
 
 
@@ -115,7 +117,7 @@ def _election_text(election: ElectionRecord, now_ms: float) -> str:
     )
 
 
-def _failover_text(failover: Failover, wall_ms: Callable[[float], int]) -> str:
+def failover_text(failover: Failover, wall_ms: Callable[[float], int]) -> str:
     """Render a timeline. `at` is the Unix time of the first stage, and the stages are milliseconds after it."""
     stages = sorted(failover.stages.items(), key=lambda stage: stage[1])
     first_ms = stages[0][1]

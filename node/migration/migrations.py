@@ -73,6 +73,7 @@ class Migrations:
         now_ms = server.clock.now_ms
         name = secrets.token_hex(20)
         job = Job(name, True, tuple(sorted(slots)), cluster.my_id, target_id, now_ms, now_ms)
+        self._log_event(job, "notice", "started")
         self._waiting.append(SlotExport(server, self, job, address, self._export_ended))
         self._start_waiting()
         return job
@@ -120,12 +121,19 @@ class Migrations:
     def _export_ended(self, export: SlotExport) -> None:
         self._exports.pop(export.job.name, None)
         if export.job.state is JobState.CLEANUP:
+            self._log_event(export.job, "notice", f"moved {export.job.keys_moved} keys")
             self._cleaning.append(export.job)
             self.purge.add(export.job.slots)
             self.on_purge_progress()
         else:
+            # The job's message may quote a key, which not every reader of the events may see.
+            self._log_event(export.job, "warning", f"ended as {export.job.state.value}")
             self._ended.append(export.job)
         self._start_waiting()
+
+    def _log_event(self, job: Job, kind: str, outcome: str) -> None:
+        text = f"Migration of {len(job.slots)} slots (first: {job.slots[0]}) to node {job.target_id} {outcome}."
+        self._server.cluster.bus.events.add(kind, text)
 
     @property
     def has_snapshot_child(self) -> bool:

@@ -9,10 +9,11 @@ from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.member import NEVER, Node
 from pyredis_cluster.gossip.model.nodes_conf import describe, nodes_text
 
+from ...arguments.numbers import parse_integer
 from ...cluster.bus_report import info_fields
 from ...cluster.cluster import Cluster
 from ...dispatch.command import command
-from ...errors import CommandError, as_text
+from ...errors import CommandError, SyntaxError_, as_text
 from ...networking.client import Client
 from ...resp.reply import array, bulk, bulk_array, integer
 
@@ -233,3 +234,28 @@ def info(client: Client, args: list[bytes]) -> bytes:
     """
     fields = info_fields(client.server.cluster)
     return client.resp.verbatim("".join(f"{name}:{value}\r\n" for name, value in fields.items()).encode())
+
+
+@command("cluster|events", arity=-2, flags="loading stale", since="9.0.0", group=GROUP, tips=NONDETERMINISTIC)
+def events(client: Client, args: list[bytes]) -> bytes:
+    """CLUSTER EVENTS [after-id] -> array of [ID, Unix time in microseconds, kind, text]
+
+    Returns the last 1,024 cluster events that this node has seen, oldest first. Redis does not have this command.
+    Complexity: O(N) where N is the number of events returned
+    """
+    if len(args) > 3:
+        raise SyntaxError_
+    found = client.server.cluster.bus.events.after(parse_integer(args[2]) if len(args) == 3 else 0)
+    return array(
+        [
+            array(
+                [
+                    integer(each.id),
+                    integer(each.unix_us),
+                    bulk(each.kind.encode()),
+                    bulk(each.text.encode(errors="replace")),
+                ]
+            )
+            for each in found
+        ]
+    )

@@ -10,6 +10,7 @@ import hiredis
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.gossip.model.slot_set import mask_of
 from pyredis_cluster.node.cluster.cluster import STALE_EPOCH
+from pyredis_cluster.node.cluster.event_log import EventLog
 from pyredis_cluster.node.errors import CommandError
 from pyredis_cluster.node.migration.export import SlotExport
 from pyredis_cluster.node.migration.job import Job
@@ -22,7 +23,9 @@ CLAIM = b"$40\r\n" + OTHER.encode()
 
 
 class FakeBus:
-    now = 0.0
+    def __init__(self) -> None:
+        self.now = 0.0
+        self.events = EventLog()
 
     def now_ms(self) -> float:
         return self.now
