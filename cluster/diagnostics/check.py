@@ -30,8 +30,8 @@ class Findings:
         return not self.problems
 
 
-def check_cluster(topology: Topology) -> Findings:
-    """Check a cluster. This counts the keys of every slot on every primary."""
+def check_cluster(topology: Topology, *, with_repairs: bool = True) -> Findings:
+    """Check a cluster. `with_repairs` counts the keys of every slot on every primary. Without it, there is no I/O."""
     findings = Findings()
     for unreachable_node in topology.unreachable.values():
         view = unreachable_node.view
@@ -59,7 +59,7 @@ def check_cluster(topology: Topology) -> Findings:
     if topology.is_sync:
         findings.problems += _find_sync_outages(topology)
         findings.warnings += _find_sync_warnings(members)
-    findings.repairs = plan_repairs(topology)
+    findings.repairs = plan_repairs(topology) if with_repairs else []
     findings.problems += _describe_repairs(findings.repairs)
     unowned = SLOT_COUNT - len(topology.owners)
     if unowned:

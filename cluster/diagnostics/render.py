@@ -12,8 +12,9 @@ from rich.text import Text
 
 from .._util.terminal import counted
 from ..admin.plan import ShardLayout
-from .bus_status import BusStatus
+from .bus_status import BusStatus, FailoverStatus
 from .check import Findings
+from .events import Event
 from .status import ClusterStatus, NodeStatus, ShardStatus
 
 MAP_ROWS = 4
@@ -97,8 +98,7 @@ def _bus_text(bus: BusStatus) -> Text:
         text.append(f"\ndropped   {reasons}")
     failover = bus.last_failover
     if failover is not None:
-        at = datetime.fromtimestamp(failover.at_ms / 1000).astimezone().isoformat(" ", "milliseconds")
-        stages = ", ".join(f"{name.replace('_', ' ')} {at_ms:.1f}" for name, at_ms in failover.stages.items())
+        at, stages = _format_time(failover.at_ms), _format_stages(failover)
         text.append(
             f"\nlast failover   {failover.kind}, {failover.address} for {failover.replaced_id[:_SHORT_ID_LENGTH]}, "
             f"epoch {failover.epoch}, {at}, ms: {stages}"
@@ -200,6 +200,22 @@ def render_layout(shards: Iterable[ShardLayout]) -> Table:
             " ".join(map(str, shard.replicas)) or "none",
         )
     return table
+
+
+def _format_time(unix_ms: float) -> str:
+    return datetime.fromtimestamp(unix_ms / 1000).astimezone().isoformat(" ", "milliseconds")
+
+
+def _format_stages(failover: FailoverStatus) -> str:
+    return ", ".join(f"{name.replace('_', ' ')} {at_ms:.1f}" for name, at_ms in failover.stages.items())
+
+
+def render_event(event: Event) -> Text:
+    """Render an event's time, the nodes that logged it and its text on one line."""
+    nodes = event.nodes[0] if len(event.nodes) == 1 else f"{len(event.nodes)} nodes"
+    text = f"{event.text}. ms: {_format_stages(event.failover)}" if event.failover else event.text
+    style = {"warning": "yellow", "failover": "bold"}.get(event.kind, "")
+    return Text.assemble((_format_time(event.at_ms), "dim"), (f"  {nodes:<15}  ", "cyan"), (text, style))
 
 
 def render_findings(findings: Findings) -> Text:

@@ -1,8 +1,11 @@
-"""Count the applications' commands in each node's slow log."""
+"""Read the applications' commands in each node's slow log."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import dataclass
+
+from pyredis_cluster.node.resp.quoting import quote
 
 from ..admin.connections import in_parallel
 from ..admin.topology import Member
@@ -10,6 +13,25 @@ from ..errors import OperatorError
 
 _HOUSEKEEPING = frozenset(b"PSYNC REPLCONF CLUSTER INFO HOTKEYS SLOWLOG PING AUTH HELLO".split())
 """What nodes and `status` send. These are logged whenever a node forks for a replica, or starts on a busy machine."""
+
+
+@dataclass(frozen=True, slots=True)
+class SlowCommand:
+    """An entry of a slow log. The arguments are quoted as by redis-cli."""
+
+    address: str
+    at_s: int
+    duration_us: int
+    command: str
+
+
+def read_slow_commands(member: Member) -> list[SlowCommand]:
+    """Return a node's entries, newest first."""
+    return [
+        SlowCommand(str(member.address), at_s, duration_us, b" ".join(map(quote, args)).decode())
+        for _, at_s, duration_us, args, *_ in member.link.call("SLOWLOG", "GET", -1)
+        if args[0].upper() not in _HOUSEKEEPING
+    ]
 
 
 def count_slow_commands(members: Iterable[Member]) -> dict[str, int]:
@@ -21,7 +43,6 @@ def count_slow_commands(members: Iterable[Member]) -> dict[str, int]:
 
 def _count(member: Member) -> int:
     try:
-        entries = member.link.call("SLOWLOG", "GET", -1)
+        return len(read_slow_commands(member))
     except OperatorError:
         return 0
-    return sum(args[0].upper() not in _HOUSEKEEPING for _, _, _, args, *_ in entries)

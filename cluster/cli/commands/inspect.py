@@ -1,10 +1,11 @@
-"""The `status` and `check` commands."""
+"""The `status`, `check` and `events` commands."""
 
 from __future__ import annotations
 
 import json
 import sys
 import time
+from dataclasses import asdict
 
 import click
 from rich.console import RenderableType
@@ -13,11 +14,13 @@ from rich.text import Text
 
 from ..._util.invocation import format_command
 from ...diagnostics.check import check_cluster
+from ...diagnostics.events import merge_events, read_events
 from ...diagnostics.hot_keys import find_hot_keys
-from ...diagnostics.render import render_findings, render_status
+from ...diagnostics.render import render_event, render_findings, render_status
 from ...diagnostics.slow_commands import count_slow_commands
 from ...diagnostics.status import ClusterStatus, gather_status
 from ...errors import OperatorError
+from ..fan_out import on_each
 from ..options import Operator, Target, with_named_target
 
 WATCH_INTERVAL_S = 1.0
@@ -85,3 +88,26 @@ def check(operator: Operator, target: Target) -> None:
         operator.console.print(f"Run `{format_command('fix', *target.where)}` to repair the slots.", soft_wrap=True)
     if not findings.ok:
         sys.exit(1)
+
+
+@click.command()
+@click.option("--lines", "-n", type=click.IntRange(1), default=100, show_default=True, help="Show the last N events.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@with_named_target
+def events(operator: Operator, target: Target, lines: int, as_json: bool) -> None:
+    """Show the recent failures, elections and slot migrations that the reachable nodes have seen."""
+    with target.read() as topology:
+        logs = on_each(lambda member: read_events(member.link)[0], [*topology.members.values()])
+    for node in topology.unreachable.values():
+        click.echo(f"the events of {node.view.address} are missing: {node.reason}", err=True)
+    errors = [log for log in logs if isinstance(log, OperatorError)]
+    if len(errors) == len(logs):
+        raise errors[0]
+    for error in errors:
+        click.echo(error, err=True)
+    merged = merge_events((event for log in logs if isinstance(log, list) for event in log), topology)[-lines:]
+    if as_json:
+        click.echo(json.dumps([*map(asdict, merged)], indent=2))
+        return
+    for event in merged:
+        operator.console.print(render_event(event), soft_wrap=True)

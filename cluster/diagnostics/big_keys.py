@@ -1,0 +1,48 @@
+"""Find the keys that use the most memory among a bounded sample."""
+
+from __future__ import annotations
+
+import heapq
+from dataclasses import dataclass
+
+from pyredis_cluster.client.protocol.errors import ResponseError
+from pyredis_cluster.node.resp.quoting import quote
+
+from ..admin.topology import Member
+from ..resharding.slot_keys import each_database
+from .hot_keys import KEY_SHOWN_MAX_BYTES
+
+SHOWN = 10
+KEYS_PER_SCAN = 250
+SCANS_MAX = 20
+"""Per database and node."""
+
+
+@dataclass(frozen=True, slots=True)
+class BigKey:
+    """A key, quoted as by redis-cli, and its MEMORY USAGE."""
+
+    key: str
+    address: str
+    database: int
+    size_bytes: int
+
+
+def find_big_keys(primary: Member) -> list[BigKey]:
+    """Return the largest of the first keys that SCAN finds. Keys that the user may not read are left out."""
+    link = primary.link
+    largest: list[BigKey] = []
+    for database in each_database(link):
+        cursor = b"0"
+        for _ in range(SCANS_MAX):
+            cursor, keys = link.call("SCAN", cursor, "COUNT", KEYS_PER_SCAN)
+            sizes = link.pipeline(("MEMORY", "USAGE", key) for key in keys)
+            found = [
+                BigKey(quote(key[:KEY_SHOWN_MAX_BYTES]).decode(), str(link.address), database, size)
+                for key, size in zip(keys, sizes, strict=True)
+                if size is not None and not isinstance(size, ResponseError)
+            ]
+            largest = heapq.nlargest(SHOWN, dict.fromkeys(largest + found), key=lambda big: big.size_bytes)
+            if cursor == b"0":
+                break
+    return largest
