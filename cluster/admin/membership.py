@@ -160,6 +160,13 @@ def fail_over(topology: Topology, node: Member, mode: str | None, *, allow_data_
         mode: None for a lossless failover, "FORCE" to skip the primary, or "TAKEOVER" to also skip the election.
         allow_data_loss: In sync mode, permit TAKEOVER, and FORCE for a replica that is out of sync.
     """
+    replica = choose_successor(topology, node, mode, allow_data_loss=allow_data_loss)
+    with allowing_data_loss([replica] if allow_data_loss else ()):
+        return _promote(replica, mode)
+
+
+def choose_successor(topology: Topology, node: Member, mode: str | None, *, allow_data_loss: bool = False) -> Member:
+    """Return the replica that `fail_over` would promote, or raise OperatorError if it would refuse."""
     replica = node
     if node.is_primary:
         replicas = topology.replicas_of(node.node_id)
@@ -171,8 +178,7 @@ def fail_over(topology: Topology, node: Member, mode: str | None, *, allow_data_
             raise override_needed("a takeover bypasses the agreement on the in-sync set")
         if replica.sync_state != "in_sync" and mode:
             raise override_needed(f"{replica.address} is not in its shard's in-sync set")
-    with allowing_data_loss([replica] if allow_data_loss else ()):
-        return _promote(replica, mode)
+    return replica
 
 
 def _promote(replica: Member, mode: str | None) -> Member:

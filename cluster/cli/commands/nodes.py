@@ -10,7 +10,7 @@ from ..._util.invocation import format_command
 from ...admin.acl import read_login
 from ...admin.connections import NodeLink
 from ...admin.durability import copy_min_replicas
-from ...admin.membership import add_node, choose_primary, fail_over, forget_node
+from ...admin.membership import add_node, choose_primary, choose_successor, fail_over, forget_node
 from ...admin.plan import Address
 from ...admin.topology import Member, Topology, read_member
 from ...errors import OperatorError
@@ -128,14 +128,24 @@ def del_node_command(operator: Operator, target: Target, name: str, keep_process
 @click.argument("name", metavar="NODE")
 @click.option("--force", "mode", flag_value="FORCE", help="Do not wait for the primary. Writes may be lost.")
 @click.option("--takeover", "mode", flag_value="TAKEOVER", help="Also skip the election, if there is no majority.")
+@click.option("--dry-run", is_flag=True, help="Show which replica would be promoted.")
 @allow_data_loss_option
 @with_target
-def failover(operator: Operator, target: Target, name: str, mode: str | None, allow_data_loss: bool) -> None:
+def failover(
+    operator: Operator, target: Target, name: str, mode: str | None, dry_run: bool, allow_data_loss: bool
+) -> None:
     """Promote a replica to primary.
 
     NODE is the replica to promote, or the primary to replace.
     """
     with target.read() as topology:
+        if dry_run:
+            replica = choose_successor(topology, topology.find(name), mode, allow_data_loss=allow_data_loss)
+            primary = replica.views.get(replica.myself.primary_id or "", replica.myself)
+            operator.console.print(
+                f"{replica.address} would replace {primary.address} as the primary of {primary.slot_count} slots"
+            )
+            return
         with operator.console.status("failing over"):
             promoted = fail_over(topology, topology.find(name), mode, allow_data_loss=allow_data_loss)
         operator.console.print(

@@ -39,6 +39,7 @@ FIX_SETTLE_S = 10.0
 )
 @click.option("--to", "target_name", required=True, metavar="NODE", help="The primary that receives the slots.")
 @click.option("--slots", "slot_count", required=True, type=click.IntRange(1), help="The number of slots to move.")
+@click.option("--dry-run", is_flag=True, help="Show the moves without making them.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option("--start-over", "--afresh", is_flag=True, help="Discard an unfinished reshard to this target.")
 @with_named_target
@@ -48,6 +49,7 @@ def reshard(
     sources: tuple[str, ...],
     target_name: str,
     slot_count: int,
+    dry_run: bool,
     yes: bool,
     start_over: bool,
 ) -> None:
@@ -74,6 +76,8 @@ def reshard(
         if unfinished is None:
             _require_writable_targets(topology, moves)
             _show_memory(operator, topology, moves)
+    if dry_run:
+        return
     confirm(f"Move {slot_count} slots?", yes or unfinished is not None)
     _try_save_request(operator, path, request)
     _run(operator, target, request.goals)
