@@ -28,18 +28,19 @@ def slots_bytes(owner: Member, slots: Sequence[int]) -> int:
     return int(owner.info.get("used_memory_dataset", 0)) * sum(count_keys(owner.link, slots)) // owner.key_count
 
 
-def _read_slot_stats_bytes(owner: Member, slots: set[int]) -> int | None:
-    total = 0
+def read_slot_stats(owner: Member, slots: set[int]) -> Iterator[tuple[int, dict[bytes, int]]]:
+    """Yield each of these slots with its CLUSTER SLOT-STATS, or raise NodeRefused."""
     for first in {slot - slot % SLOTS_PER_CALL for slot in slots}:
-        try:
-            rows = owner.link.call("CLUSTER", "SLOT-STATS", "SLOTSRANGE", first, first + SLOTS_PER_CALL - 1)
-        except NodeRefused:
-            return None
-        for slot, fields in rows:
-            if b"memory-bytes" not in fields:
-                return None
-            total += fields[fields.index(b"memory-bytes") + 1] if slot in slots else 0
-    return total
+        for slot, fields in owner.link.call("CLUSTER", "SLOT-STATS", "SLOTSRANGE", first, first + SLOTS_PER_CALL - 1):
+            if slot in slots:
+                yield slot, dict(zip(fields[::2], fields[1::2], strict=True))
+
+
+def _read_slot_stats_bytes(owner: Member, slots: set[int]) -> int | None:
+    try:
+        return sum(stats[b"memory-bytes"] for _, stats in read_slot_stats(owner, slots))
+    except (NodeRefused, KeyError):
+        return None
 
 
 def find_memory_warnings(topology: Topology, moved: Iterable[tuple[Move, int]]) -> Iterator[str]:

@@ -54,7 +54,29 @@ class Reply:
 NULL = Reply("_")
 
 
-def read_reply(stream: BufferedIOBase, depth: int = 0) -> Reply:
+class LimitedStream:
+    """A stream that raises ReplyError rather than read more than a number of bytes."""
+
+    def __init__(self, stream: BufferedIOBase, limit_bytes: int) -> None:
+        self._stream = stream
+        self._limit_bytes = self._left_bytes = limit_bytes
+
+    def readline(self) -> bytes:
+        line = self._stream.readline(self._left_bytes + 1)
+        self._spend(len(line))
+        return line
+
+    def read(self, size: int) -> bytes:
+        self._spend(size)
+        return self._stream.read(size)
+
+    def _spend(self, size: int) -> None:
+        self._left_bytes -= size
+        if self._left_bytes < 0:
+            raise ReplyError(f"the command ran, but its reply is larger than {self._limit_bytes:,} bytes")
+
+
+def read_reply(stream: BufferedIOBase | LimitedStream, depth: int = 0) -> Reply:
     """Read one RESP2 or RESP3 reply, or raise ReplyError."""
     line = stream.readline()
     if not line.endswith(b"\r\n"):
@@ -80,7 +102,7 @@ def read_reply(stream: BufferedIOBase, depth: int = 0) -> Reply:
     raise ReplyError(f"invalid RESP reply: {line[:40]!r}")
 
 
-def _read_string(stream: BufferedIOBase, kind: str, length: int) -> Reply:
+def _read_string(stream: BufferedIOBase | LimitedStream, kind: str, length: int) -> Reply:
     data = stream.read(length + 2)
     if len(data) < length + 2:
         raise ReplyError("the server closed the connection")

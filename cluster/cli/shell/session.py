@@ -24,7 +24,7 @@ from ...admin.plan import Address
 from ...admin.topology import parse_cluster_nodes
 from ...errors import NodeRefused, NodeUnreachable, OperatorError
 from .cluster_wide import find_primaries, is_cluster_wide, run_cluster_wide
-from .replies import Reply, ReplyError, read_reply
+from .replies import LimitedStream, Reply, ReplyError, read_reply
 
 REDIRECTS_MAX = 16
 CONNECT_TIMEOUT_MS = 3_000.0
@@ -37,7 +37,8 @@ class Session:
     """A shell's connection to the cluster. It connects on first use, to the first seed that responds.
 
     `on_redirect` and `on_push` are called for each redirect and push message. With `follow=False`, every command
-    runs on the first seed alone, and a redirect is returned like any other reply.
+    runs on the first seed alone, and a redirect is returned like any other reply. With `reply_max_bytes`,
+    a reply fails if it is larger, or if the node is silent for CONNECT_TIMEOUT_MS.
     """
 
     def __init__(
@@ -48,6 +49,7 @@ class Session:
         database: int = 0,
         resp: int = 2,
         follow: bool = True,
+        reply_max_bytes: int | None = None,
         on_redirect: Callable[[int, Address], None] = lambda _slot, _address: None,
         on_push: Callable[[Reply], None] = lambda _reply: None,
     ) -> None:
@@ -56,6 +58,7 @@ class Session:
         self._tls = access.context
         self._resp = resp
         self._follow = follow
+        self._reply_max_bytes = reply_max_bytes
         self._on_redirect = on_redirect
         self._on_push = on_push
         self._socket: socket.socket | None = None
@@ -73,7 +76,7 @@ class Session:
         return self._is_watching or self.queued is not None
 
     def run(self, args: Sequence[bytes]) -> Reply:
-        """Run a command on the node that serves it and return the reply. There is no timeout.
+        """Run a command on the node that serves it and return the reply. By default there is no timeout.
 
         Raises:
             NodeUnreachable: If no node can be reached, or the connection broke and the command may have run. Also if a
@@ -106,7 +109,14 @@ class Session:
         A failure to connect or to log in is returned as an error reply. Thread-safe.
         """
         try:
-            with Session([address], self._access, database=self.database, resp=self._resp, follow=False) as session:
+            with Session(
+                [address],
+                self._access,
+                database=self.database,
+                resp=self._resp,
+                follow=False,
+                reply_max_bytes=self._reply_max_bytes,
+            ) as session:
                 return session.run(args)
         except OperatorError as error:
             return Reply("-", str(error).encode())
@@ -173,7 +183,8 @@ class Session:
         # Check that the node responds, because a frozen process still accepts connections. Any reply will do.
         # READWRITE also keeps redirects coming in a cluster that emulates Sentinel.
         self._exchange([b"READWRITE"])
-        connected.settimeout(None)
+        if self._reply_max_bytes is None:
+            connected.settimeout(None)
 
     def _is_closed(self) -> bool:
         """Return whether the node closed the idle connection. Pending push messages are reported first."""
@@ -196,7 +207,8 @@ class Session:
 
     def _read(self) -> Reply:
         try:
-            return read_reply(self._stream)
+            limit = self._reply_max_bytes
+            return read_reply(self._stream if limit is None else LimitedStream(self._stream, limit))
         except ReplyError as error:
             raise self._lost(str(error)) from error
         except TimeoutError as error:
