@@ -19,8 +19,9 @@ from .commands.backup import backup, restore
 from .commands.chaos import chaos
 from .commands.completion import COMPLETION_VARIABLE, completion
 from .commands.create import create
+from .commands.dashboard import dashboard
 from .commands.functions import functions
-from .commands.inspect import check, status
+from .commands.inspect import check, events, status
 from .commands.local import destroy, kill, list_command, logs, restart, start, stop
 from .commands.nodes import add_node_command, del_node_command, failover
 from .commands.shell import call, open_command
@@ -71,9 +72,11 @@ def cli(ctx: click.Context) -> None:
 for _command in (
     create,
     status,
+    dashboard,
     open_command,
     call,
     logs,
+    events,
     list_command,
     functions,
     acl,

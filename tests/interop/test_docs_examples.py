@@ -45,6 +45,7 @@ SIX_HOSTS = "10.0.0.{1..6}:7000"
 SERVERS = {
     r"^pyredis-node ": "Ready to accept connections",
     r"^pyredis-gateway ": "Ready to accept connections",
+    r"^pyredis-cluster dashboard": "The dashboard is at",
     r" --every ": "backups/",
     r"shop\.py &$": "Serving on",
 }

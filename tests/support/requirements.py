@@ -50,6 +50,7 @@ def _find_firewall() -> str | None:
 
 
 _DEBIAN_PACKAGES = {
+    "chromium": "chromium",
     "curl": "curl",
     "mount": "mount",
     "nsenter": "util-linux",

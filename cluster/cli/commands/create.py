@@ -269,7 +269,7 @@ def _next_steps(cluster: LaunchedCluster, shards: Sequence[ShardLayout]) -> str:
         login = () if cluster.password is None else ("--askpass",)
         tls = () if cluster.tls_files is None else cluster.tls_files.arguments
         lines.append(" ".join(map(str, ("redis-cli", "-c", *host, "-p", first.port, *login, *tls))))
-    lines.append(format_command("status", *where))
+    lines += [format_command("status", *where), format_command("dashboard", *where)]
     if len(shards) > 1:
         to = shards[-1].primary.port
         lines.append(format_command("reshard", "--from", "all", "--to", to, "--slots", 100, "--yes", *where))

@@ -1,0 +1,275 @@
+"""The HTTP API. Every endpoint takes a JSON object by POST, and all but `login` require a session."""
+
+from __future__ import annotations
+
+import json
+import math
+import secrets
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import asdict, replace
+from functools import partial
+from pathlib import Path
+from typing import Any, TypeVar
+
+import trio
+from starlette.applications import Starlette
+from starlette.exceptions import HTTPException
+from starlette.middleware.trustedhost import TrustedHostMiddleware
+from starlette.requests import ClientDisconnect, Request
+from starlette.responses import JSONResponse
+from starlette.routing import Mount, Route
+from starlette.staticfiles import StaticFiles
+from starlette.types import ASGIApp
+
+from ...admin.plan import Address
+from ...admin.topology import Topology
+from ...diagnostics.events import merge_events
+from ...errors import NodeRefused, NodeUnreachable, OperatorError
+from ..options import Target
+from . import actions, keys, views
+from .monitor import Monitor, connect, responding_addresses
+from .security import Login, Logins, Proposal, SameOriginMiddleware, require_shutdown_permission, verify_user
+from .views import Json
+
+BODY_MAX_BYTES = 65_536
+BODY_TIMEOUT_S = 10.0
+THREADS_MAX = 16
+LOGIN_ATTEMPTS_MAX = 4
+"""At a time. Each failure occupies its place for LOGIN_FAILURE_DELAY_S."""
+LOGIN_FAILURE_DELAY_S = 1.0
+VERIFY_PERIOD_S = 5.0
+PROPOSAL_LIFETIME_S = 300.0
+EVENTS_SHOWN = 300
+
+Value = TypeVar("Value")
+
+
+class Dashboard:
+    """The state and the endpoints of a dashboard. Its actions run in `nursery`, one at a time.
+
+    Attributes:
+        token: The token that grants the dashboard's own credentials, or None if users log in with theirs.
+    """
+
+    def __init__(
+        self, target: Target, monitor: Monitor, nursery: trio.Nursery, *, read_only: bool, acl_login: bool
+    ) -> None:
+        self._target = target
+        self._monitor = monitor
+        self._nursery = nursery
+        self._is_read_only = read_only
+        self._logins = Logins()
+        self.token = None if acl_login else self._logins.add(target.access, math.inf)
+        self._job: actions.Job | None = None
+        self._threads = trio.CapacityLimiter(THREADS_MAX)
+        self._login_attempts = trio.CapacityLimiter(LOGIN_ATTEMPTS_MAX)
+        self._previewing = trio.Lock()
+        self._endpoints: dict[str, Callable[[Login, Json], Awaitable[Json]]] = {
+            "cluster": self._cluster,
+            "history": self._history,
+            "events": self._events,
+            "check": partial(self._survey, partial(views.check_all_slots, target=target)),
+            "slots": partial(self._survey, views.measure_slots),
+            "slow-commands": partial(self._survey, views.list_slow_commands),
+            "hot-keys": partial(self._survey, views.list_hot_keys),
+            "big-keys": partial(self._survey, views.list_big_keys),
+            "scan": self._scan,
+            "key": self._key,
+            "command": self._command,
+            "preview": self._preview,
+            "confirm": self._confirm,
+        }
+
+    def make_app(self, hosts: Sequence[str]) -> ASGIApp:
+        """Return the application. It answers only to these host names, which defeats DNS rebinding."""
+        routes = [
+            Route("/api/{name}", self._respond, methods=["POST"]),
+            Mount("/", StaticFiles(directory=Path(__file__).with_name("static"), html=True)),
+        ]
+        return SameOriginMiddleware(TrustedHostMiddleware(Starlette(routes=routes), hosts, www_redirect=False))
+
+    async def _respond(self, request: Request) -> JSONResponse:
+        try:
+            return JSONResponse(await self._dispatch(request))
+        except HTTPException as error:
+            return JSONResponse({"error": error.detail, "acl_login": self.token is None}, error.status_code)
+        except OperatorError as error:
+            return JSONResponse({"error": str(error).encode(errors="replace").decode()}, 409)
+
+    async def _dispatch(self, request: Request) -> Json:
+        name = request.path_params["name"]
+        if name == "login" and self.token is None:
+            return await self._log_in(await _read_body(request))
+        token = request.headers.get("authorization", "").removeprefix("Bearer ")
+        login = await self._authenticate(token)
+        if name == "logout" and self.token is None:
+            self._logins.remove(token)
+            return {}
+        if name not in self._endpoints:
+            raise HTTPException(404)
+        return await self._endpoints[name](login, await _read_body(request))
+
+    async def _in_thread(self, function: Callable[..., Value], *args: Any) -> Value:
+        if self._threads.statistics().tasks_waiting >= THREADS_MAX:
+            raise HTTPException(503, "Too many requests are waiting for nodes. Try again.")
+        return await trio.to_thread.run_sync(function, *args, limiter=self._threads)
+
+    # Sessions
+
+    async def _log_in(self, body: Json) -> Json:
+        access = replace(
+            self._target.access, username=_field(body, "username", str), password=_field(body, "password", str)
+        )
+        if not (access.username and access.password and f"{access.username}{access.password}".isprintable()):
+            raise HTTPException(401, "Enter a user name and a password.")
+        if not self._login_attempts.available_tokens:
+            raise HTTPException(429, "Too many login attempts. Try again.")
+        async with self._login_attempts:
+            try:
+                await self._in_thread(verify_user, self._any_address(), access, self._target.access)
+            except NodeRefused as error:
+                with trio.CancelScope(shield=True):  # Disconnecting must not shorten the delay.
+                    await trio.sleep(LOGIN_FAILURE_DELAY_S)
+                raise HTTPException(401, error.message) from None
+        return {"token": self._logins.add(access)}
+
+    async def _authenticate(self, token: str) -> Login:
+        login = self._logins.find(token)
+        if login is None:
+            raise HTTPException(401, "")
+        if self.token is None and time.monotonic() - login.verified_s > VERIFY_PERIOD_S:
+            login.verified_s = time.monotonic()
+            self._nursery.start_soon(self._verify_again, token, login)
+        return login
+
+    async def _verify_again(self, token: str, login: Login) -> None:
+        """End a session whose user has lost access. It survives an outage, and no request waits for this."""
+        try:
+            await self._in_thread(verify_user, self._any_address(), login.access, self._target.access)
+        except NodeRefused as error:
+            if not error.message.startswith("BUSY"):
+                self._logins.remove(token)
+        except (NodeUnreachable, HTTPException):
+            pass
+
+    def _any_address(self) -> Address:
+        return secrets.choice(responding_addresses(self._monitor.topology()))
+
+    def _require_writable(self) -> None:
+        if self._is_read_only:
+            raise HTTPException(403, "This dashboard is read-only.")
+
+    # What the monitor has collected
+
+    async def _cluster(self, login: Login, body: Json) -> Json:
+        job = self._job
+        # An error message can quote a key that other users may not see.
+        output = job.text if job and job.access.username == login.access.username else ""
+        return {
+            **views.describe_cluster(self._monitor.topology(), self._monitor.readings(), self._target),
+            "user": login.access.username,
+            "acl_login": self.token is None,
+            "is_read_only": self._is_read_only,
+            "is_local": self._target.local is not None,
+            "job": job and {"id": job.id, "command": job.command, "output": output, "exit_code": job.exit_code},
+        }
+
+    async def _history(self, login: Login, body: Json) -> Json:
+        after_s = _field(body, "after_s", int)
+        return {"samples": [sample for sample in self._monitor.history.samples if int(sample["at_s"] or 0) > after_s]}
+
+    async def _events(self, login: Login, body: Json) -> Json:
+        merged = merge_events(self._monitor.events, self._monitor.topology())
+        return {"events": [*map(asdict, merged[-EVENTS_SHOWN:])]}
+
+    # What is read from the nodes on request, as the user
+
+    async def _survey(self, read: Callable[[Topology], Json], login: Login, body: Json) -> Json:
+        with connect(self._monitor.topology(), login.access) as topology:
+            return await self._in_thread(read, topology)
+
+    async def _in_session(self, login: Login, body: Json, function: Callable[..., Json], *args: Any) -> Json:
+        with keys.open_session(self._monitor.topology(), login.access, _field(body, "database", int)) as session:
+            return await self._in_thread(function, session, *args)
+
+    async def _scan(self, login: Login, body: Json) -> Json:
+        return await self._in_session(
+            login, body, keys.scan_page, _field(body, "cursor", str), _field(body, "pattern", str)
+        )
+
+    async def _key(self, login: Login, body: Json) -> Json:
+        return await self._in_session(login, body, keys.describe_key, keys.parse_line(_field(body, "key", str))[0])
+
+    async def _command(self, login: Login, body: Json) -> Json:
+        args = keys.parse_line(_field(body, "line", str))
+        if not keys.is_read(args):
+            self._require_writable()
+        return await self._in_session(login, body, keys.run_command, args)
+
+    # Actions
+
+    async def _preview(self, login: Login, body: Json) -> Json:
+        self._require_writable()
+        topology = self._monitor.topology()
+        body = {"node": "", "source": "all", "slots": 0, **body}
+        action, node, source = (_field(body, name, str) for name in ("action", "node", "source"))
+        job = actions.plan_job(self._target, login.access, topology, action, node, source, _field(body, "slots", int))
+        await self._authorize(job)
+        if self._previewing.locked():
+            raise HTTPException(429, "Another preview is being computed. Try again.")
+        async with self._previewing:
+            text = await actions.preview(job, topology)
+        login.proposal = Proposal(job, actions.fingerprint(topology))
+        return {"ticket": login.proposal.ticket, "command": job.command, "text": text}
+
+    async def _confirm(self, login: Login, body: Json) -> Json:
+        self._require_writable()
+        proposal, login.proposal = login.proposal, None
+        if (
+            proposal is None
+            or proposal.ticket != _field(body, "ticket", str)
+            or time.monotonic() - proposal.at_s > PROPOSAL_LIFETIME_S
+        ):
+            raise OperatorError("This preview has expired. Nothing was changed. Preview the action again.")
+        await self._authorize(proposal.job)
+        if proposal.fingerprint != actions.fingerprint(self._monitor.topology()):
+            raise OperatorError(
+                "The cluster has changed since the preview. Nothing was done. Preview the action again."
+            )
+        if self._job is not None and self._job.exit_code is None:
+            raise OperatorError(f"`{self._job.command}` is still running. Wait for it to finish.")
+        self._job = proposal.job
+        self._nursery.start_soon(proposal.job.run, actions.ACTION_TIMEOUT_S)
+        return {}
+
+    async def _authorize(self, job: actions.Job) -> None:
+        if self.token is None and job.words[0] in actions.PROCESS_ACTIONS:
+            address = self._any_address()
+            for check in (verify_user, require_shutdown_permission):
+                await self._in_thread(check, address, job.access, self._target.access)
+
+
+async def _read_body(request: Request) -> Json:
+    if request.headers.get("content-type") != "application/json":
+        raise HTTPException(415)
+    data = b""
+    try:
+        with trio.fail_after(BODY_TIMEOUT_S):
+            async for chunk in request.stream():
+                data += chunk
+                if len(data) > BODY_MAX_BYTES:
+                    raise HTTPException(413, f"A request may have at most {BODY_MAX_BYTES:,} bytes.")
+        body = json.loads(data)
+    except (ValueError, RecursionError, trio.TooSlowError, ClientDisconnect):
+        body = None
+    if not isinstance(body, dict):
+        raise HTTPException(400, "Expected a JSON object.")
+    return body
+
+
+def _field(body: Json, name: str, kind: type[Value]) -> Value:
+    value = body.get(name)
+    if type(value) is not kind:
+        raise HTTPException(400, f"Expected the field '{name}' of type {kind.__name__}.")
+    return value

@@ -1,0 +1,138 @@
+"""Who may use the dashboard, and the checks and headers that apply to every request.
+
+The browser proves its session with an `Authorization: Bearer` header, never with a cookie. Another site cannot make it
+send that header, which rules out CSRF, and other servers on the same host never receive it.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import secrets
+import time
+from contextlib import closing
+from dataclasses import dataclass, field
+
+from starlette.datastructures import Headers, MutableHeaders
+from starlette.responses import PlainTextResponse
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from ...admin.connections import Access, NodeLink
+from ...admin.plan import Address
+from ...admin.topology import read_member
+from ...diagnostics.events import read_events
+from ...errors import NodeRefused
+from .actions import Job
+
+TOKEN_BYTES = 32
+LOGINS_MAX = 256
+LOGIN_LIFETIME_S = 12 * 3600.0
+
+_HEADERS = {
+    "content-security-policy": (
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
+        "base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
+    ),
+    "x-content-type-options": "nosniff",
+    "referrer-policy": "same-origin",
+    "cross-origin-opener-policy": "same-origin",
+    "cross-origin-resource-policy": "same-origin",
+    "cache-control": "no-store",
+}
+
+
+class SameOriginMiddleware:
+    """Reject requests that another site's page made, and add the security headers to all responses."""
+
+    def __init__(self, app: ASGIApp) -> None:
+        self._app = app
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["type"] != "http":
+            if scope["type"] == "lifespan":
+                await self._app(scope, receive, send)
+            else:
+                await send({"type": "websocket.close"})
+            return
+
+        async def send_with_headers(message: Message) -> None:
+            if message["type"] == "http.response.start":
+                MutableHeaders(scope=message).update(_HEADERS)
+            await send(message)
+
+        headers = Headers(scope=scope)
+        own_origin = f"{scope['scheme']}://{headers.get('host')}"
+        is_foreign = headers.get("origin", own_origin) != own_origin
+        app = PlainTextResponse("Cross-origin requests are not allowed", 403) if is_foreign else self._app
+        await app(scope, receive, send_with_headers)
+
+
+@dataclass(frozen=True, slots=True)
+class Proposal:
+    """An action that was previewed. Sending `ticket` back confirms it."""
+
+    job: Job
+    fingerprint: int
+    ticket: str = field(default_factory=lambda: secrets.token_urlsafe(TOKEN_BYTES))
+    at_s: float = field(default_factory=time.monotonic)
+
+
+@dataclass(slots=True)
+class Login:
+    """A session. Everything that it asks of a node is sent with `access`."""
+
+    access: Access
+    expires_s: float
+    verified_s: float = field(default_factory=time.monotonic)
+    proposal: Proposal | None = None
+
+
+class Logins:
+    """The sessions, by the hash of their token, so that the time of a lookup reveals nothing about a token."""
+
+    def __init__(self) -> None:
+        self._by_hash: dict[bytes, Login] = {}
+
+    def add(self, access: Access, lifetime_s: float = LOGIN_LIFETIME_S) -> str:
+        """Start a session and return its token. The oldest one ends if there are too many."""
+        if len(self._by_hash) >= LOGINS_MAX:
+            del self._by_hash[next(iter(self._by_hash))]
+        token = secrets.token_urlsafe(TOKEN_BYTES)
+        self._by_hash[_hash(token)] = Login(access, time.monotonic() + lifetime_s)
+        return token
+
+    def find(self, token: str) -> Login | None:
+        login = self._by_hash.get(_hash(token))
+        return login if login is not None and time.monotonic() < login.expires_s else None
+
+    def remove(self, token: str) -> None:
+        self._by_hash.pop(_hash(token), None)
+
+
+def _hash(token: str) -> bytes:
+    return hashlib.sha256(token.encode()).digest()
+
+
+def verify_user(address: Address, user: Access, own: Access) -> None:
+    """Raise NodeRefused unless a user has a password, knows it, and may read all that the monitor shares.
+
+    `own` is the dashboard's login, which needs the permission for ACL GETUSER.
+    """
+    with closing(NodeLink(address, user)) as link:
+        read_member(link)
+        try:
+            read_events(link, after_id=1 << 62)
+        except NodeRefused as error:
+            if error.message.startswith("NOPERM"):
+                raise
+    with closing(NodeLink(address, own)) as link:
+        fields = link.call("ACL", "GETUSER", user.username)
+    if not fields or b"nopass" in fields[fields.index(b"flags") + 1]:
+        raise NodeRefused(address, "AUTH", "a user without a password cannot log in to the dashboard")
+
+
+def require_shutdown_permission(address: Address, user: Access, own: Access) -> None:
+    """Raise NodeRefused unless a user may run SHUTDOWN, which is what killing or restarting a node requires."""
+    with closing(NodeLink(address, own)) as link:
+        verdict = link.text("ACL", "DRYRUN", user.username, "SHUTDOWN")
+    if verdict != "OK":
+        raise NodeRefused(address, "SHUTDOWN", verdict)

@@ -1,0 +1,112 @@
+// The pages that read from the nodes on request: the workload, the key browser and the console.
+
+import { api } from "./api.js";
+import { age, badge, button, bytes, card, clock, count, counted, form, h, load, missingNotes, unquote } from "./ui.js";
+
+const TRANSCRIPT_ENTRIES_MAX = 100;
+const databaseInput = () => h("input", { type: "number", min: 0, value: 0, required: "" });
+
+/** Return a card with a table of an endpoint's rows. `columns` maps each heading to a function of the row. */
+function report(title, note, endpoint, columns) {
+  const body = h("div");
+  const refresh = () =>
+    load(body, async () => {
+      const reply = await api(endpoint);
+      const cells = (row) => Object.values(columns).map((format, index) => h(index ? "td" : "td.mono", format(row)));
+      const head = h("thead", h("tr", Object.keys(columns).map((name) => h("th", name))));
+      const table = h(".scroll", h("table", head, h("tbody.rows", reply.rows.map((row) => h("tr", cells(row))))));
+      return [reply.rows.length ? table : h("p", "None found."), missingNotes(reply), h("p.muted.small", `${note} As of ${clock(Date.now())}.`)];
+    });
+  refresh();
+  return card(title, button("Refresh", refresh, { "aria-label": `Refresh ${title}` }), body);
+}
+
+export function workload(root) {
+  const key = (row) => unquote(row.key);
+  const node = (row) => row.address;
+  const hot = { Key: key, Node: node, "CPU µs / s": (row) => count(row.cpu_us_per_s) };
+  const big = { Key: key, Node: node, Database: (row) => row.database, Size: (row) => bytes(row.size_bytes) };
+  root.append(
+    h(
+      ".columns",
+      report("Hot keys", "Sampled for 0.1 s on each busy node.", "hot-keys", hot),
+      report("Big keys", "Among about 5,000 keys per primary and database.", "big-keys", big),
+    ),
+    report("Slow log", "The slowest entries of all nodes.", "slow-commands", {
+      Command: (row) => row.command,
+      Node: node,
+      Time: (row) => clock(row.at_s * 1000),
+      Duration: (row) => `${count(row.duration_us / 1000)} ms`,
+    }),
+  );
+}
+
+export function keys(root) {
+  const [pattern, database] = [h("input.mono", { value: "*" }), databaseInput()];
+  const [list, value] = [h("div"), h("div", { id: "value" }, h("p.muted", "Select a key."))];
+
+  /** Show the page that starts at the last of `cursors`. The others lead back. */
+  function showPage(query, cursors) {
+    load(list, async () => {
+      const page = await api("scan", { ...query, cursor: cursors.at(-1) });
+      const step = (label, isPossible, to) => button(label, () => showPage(query, to), { disabled: isPossible ? null : "" });
+      return [
+        h(".keys", page.keys.map((key) => h("button.mono", { onclick: () => showKey(query.database, key) }, unquote(key)))),
+        h(
+          ".toolbar",
+          h("span.muted.grow", `Page ${cursors.length} · ${counted(page.keys.length, "key")}`),
+          step("Previous", cursors.length > 1, cursors.slice(0, -1)),
+          step("Next", page.cursor !== "0", [...cursors, page.cursor]),
+        ),
+      ];
+    });
+  }
+
+  function showKey(database, key) {
+    load(value, async () => {
+      const found = await api("key", { database, key });
+      if (found.type === "none") return h("p.muted", "This key no longer exists.");
+      const ttl = found.ttl_ms == null ? "TTL unknown" : found.ttl_ms < 0 ? "no TTL" : `expires in ${age(found.ttl_ms / 1000)}`;
+      return [
+        h("p.mono", h("b", unquote(key))),
+        h("p", badge("info", found.type), h("span.muted", ` ${bytes(found.size_bytes)} · ${ttl} · ${found.address}`)),
+        h("pre", { tabindex: 0 }, found.value),
+        h("p.muted.small", found.type === "string" ? "At most the first 4 KiB." : "At most about 100 elements."),
+      ];
+    });
+  }
+
+  const search = () => showPage({ pattern: pattern.value || "*", database: database.valueAsNumber }, ["0"]);
+  const fields = form(search, h("label.grow", "Pattern", pattern), h("label", "Database", database), h("button.primary", "Search"));
+  root.append(h(".columns", card("Browse", null, fields, list), card("Value", null, value)));
+  search();
+}
+
+export function commandConsole(root) {
+  const [input, database] = [h("input.mono", { autocomplete: "off", spellcheck: "false", required: "" }), databaseInput()];
+  const transcript = h("pre.transcript", { role: "log", tabindex: 0 });
+  let lines = [];
+  let recalled = 0;
+
+  async function run() {
+    const line = input.value;
+    lines = [...lines, line].slice(-TRANSCRIPT_ENTRIES_MAX);
+    [recalled, input.value] = [lines.length, ""];
+    const entry = transcript.appendChild(h("div", h("b", `> ${line}`)));
+    if (transcript.children.length > TRANSCRIPT_ENTRIES_MAX) transcript.firstChild.remove();
+    const reply = await api("command", { line, database: database.valueAsNumber }).catch((error) => ({ text: error.message, is_error: true }));
+    if (reply.address) entry.firstChild.prepend(reply.address);
+    entry.append(h(reply.is_error ? "span.error" : "span", reply.text));
+    transcript.scrollTop = transcript.scrollHeight;
+  }
+
+  input.onkeydown = (event) => {
+    const step = { ArrowUp: -1, ArrowDown: 1 }[event.key];
+    if (!step) return;
+    event.preventDefault();
+    recalled = Math.max(0, Math.min(lines.length, recalled + step));
+    input.value = lines[recalled] ?? "";
+  };
+  const note = h("span.muted.small", "Each command runs at once, on a connection of its own");
+  root.append(card("Commands", note, transcript, form(run, h("label.grow", "Command", input), h("label", "Database", database), h("button.primary", "Run"))));
+}
