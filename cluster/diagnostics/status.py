@@ -108,7 +108,7 @@ def gather_status(
 ) -> ClusterStatus:
     """Summarize a topology."""
     shards = [_member_shard(topology, primary) for primary in topology.primaries]
-    known = set(topology.members)
+    known = {*topology.members, *(node_id for node_id, node in topology.unreachable.items() if node.view.is_primary)}
     shards += [
         _absent_shard(topology, unreachable_node)
         for unreachable_node in topology.unreachable.values()
@@ -168,11 +168,7 @@ def _reasons(topology: Topology, shards: Sequence[ShardStatus]) -> Iterator[str]
 def _member_shard(topology: Topology, primary: Member) -> ShardStatus:
     offset = primary.replication_offset
     replicas = [_member_status(replica, offset) for replica in topology.replicas_of(primary.node_id)]
-    replicas += [
-        _absent_status(unreachable_node)
-        for unreachable_node in topology.unreachable.values()
-        if unreachable_node.view.primary_id == primary.node_id
-    ]
+    replicas += _absent_replicas(topology, primary.node_id)
     view = primary.myself
     return ShardStatus(
         _member_status(primary, None),
@@ -184,6 +180,10 @@ def _member_shard(topology: Topology, primary: Member) -> ShardStatus:
     )
 
 
+def _absent_replicas(topology: Topology, primary_id: str) -> list[NodeStatus]:
+    return [_absent_status(node) for node in topology.unreachable.values() if node.view.primary_id == primary_id]
+
+
 def _sync_status(primary: Member) -> SyncStatus | None:
     if not primary.is_sync or primary.myself.is_witness:
         return None
@@ -193,12 +193,13 @@ def _sync_status(primary: Member) -> SyncStatus | None:
 
 def _absent_shard(topology: Topology, unreachable_node: UnreachableNode) -> ShardStatus:
     view = unreachable_node.view
-    followers = topology.replicas_of(view.node_id) if view.is_primary else []
+    replicas = [_member_status(replica, None) for replica in topology.replicas_of(view.node_id)]
+    replicas += _absent_replicas(topology, view.node_id)
     # Slots that another node has taken over are listed under that node only.
     still_owns = bool(view.ranges) and topology.owners.get(view.ranges[0][0]) == view.node_id
     return ShardStatus(
         _absent_status(unreachable_node),
-        tuple(_member_status(follower, None) for follower in followers),
+        tuple(replicas) if view.is_primary else (),
         view.ranges if still_owns else (),
         {},
         {},
