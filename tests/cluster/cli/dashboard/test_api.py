@@ -246,6 +246,7 @@ def test_frozen_node_delays_nothing_and_total_outage_is_shown() -> None:
             node.kill()
         wait_until(lambda: all(node["keys"] is None for node in api.nodes().values()), "all are unreachable")
         assert len(api.nodes()) == 6
+        assert sum(len(shard["replicas"]) for shard in api.call("cluster")["status"]["shards"]) == 2
         assert any(event["failover"] for event in api.call("events")["events"])
         assert api.post("command", line="PING", database=0)[0] == 409
 

@@ -92,9 +92,11 @@ def test_slot_map_shows_a_migration_in_progress(page: Page, cluster: LocalCluste
     source, target = cluster.nodes[:2]
     target_id = target.call("CLUSTER", "MYID")
     open_page(page, "Slots")
-    target.call("CLIENT", "PAUSE", 5000, "WRITE")
+    cluster.replicas_of(target)[0].call("CONFIG", "SET", "cluster-replica-no-failover", "yes")
+    target.freeze()
     source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 99, "NODE", target_id)
     expect(page.locator("#page")).to_contain_text(f"100 slots from 127.0.0.1:{source.port}")
+    target.thaw()
     expect(page.locator("#page")).to_contain_text("No slots are moving")
 
 
