@@ -36,6 +36,7 @@ nav:
       - gateway.md
       - sentinel.md
       - operating.md
+      - dashboard.md
       - consistency.md
       - memory.md
       - security.md
