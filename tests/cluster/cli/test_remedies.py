@@ -48,7 +48,7 @@ def test_a_new_cluster_with_a_password_and_a_gateway_port() -> None:
     assert f"redis://:PASSWORD@127.0.0.1:{gateway_port}/1" in output
     assert PASSWORD not in output
     assert not re.search("unproved|slow commands", succeed("status"))
-    for line in re.findall(r"^  pyredis-cluster (?!open)(.*)", output, re.MULTILINE):
+    for line in re.findall(r"^  pyredis-cluster (?!open|dashboard)(.*)", output, re.MULTILINE):
         succeed(*shlex.split(line))
     succeed("restart")
     with redis.Redis(port=gateway_port, password=PASSWORD) as client:

@@ -183,6 +183,19 @@ def test_session_ends_when_its_user_is_disabled(login_api: Api, cluster: LocalCl
     wait_until(lambda: leaver.post("cluster")[0] == 401, "the session ends")
 
 
+@pytest.mark.long
+def test_documented_permissions_suffice_for_the_dashboards_own_user(cluster: LocalCluster) -> None:
+    shared = "+info +cluster|nodes +cluster|info +cluster|events"
+    set_user(cluster, "own", f"on >secret {shared} +ping +cluster|getslotmigrations +acl|getuser +acl|dryrun")
+    set_user(cluster, "operator", f"on >secret {shared} +shutdown")
+    with serve_dashboard("--dir", directory_of(cluster), "--login", "--user", "own", "--password", "secret") as api:
+        operator = api.log_in("operator", "secret")
+        wait_until(lambda: operator.call("events")["events"], "a poll succeeds")
+        node = operator.nodes()[cluster.nodes[0].port]
+        assert node["state"] == "ok"
+        assert "SIGKILL" in operator.call("preview", action="kill", node=node["node_id"])["text"]
+
+
 def test_other_interfaces_need_https(cluster: LocalCluster) -> None:
     result = CliRunner().invoke(cli, ["dashboard", "--cluster", cluster.url, "--bind", "0.0.0.0"])
     assert result.exit_code == 1
