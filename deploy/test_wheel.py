@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from importlib.resources import files
 from typing import Any
 
 import redis
@@ -26,3 +27,8 @@ def test_cluster_survives_killed_primary(redis_cluster: Any) -> None:
 def test_scripts_run(redis_node: Any) -> None:
     with redis.Redis.from_url(redis_node.url) as client:
         assert client.eval("return redis.call('incrby', KEYS[1], ARGV[1])", 1, "visits", 7) == 7
+
+
+def test_wheel_includes_the_dashboards_files() -> None:
+    static = files("pyredis_cluster.cli.dashboard") / "static"
+    assert all((static / name).is_file() for name in ("index.html", "uplot/uPlot.iife.min.js", "uplot/LICENSE"))

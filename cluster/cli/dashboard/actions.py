@@ -21,8 +21,6 @@ PREVIEW_TIMEOUT_S = 60.0
 ACTION_TIMEOUT_S = 6 * 3600.0
 EXIT_TIMEOUT_S = 5.0
 OUTPUT_MAX_BYTES = 16_384
-PROCESS_ACTIONS = ("kill", "restart")
-"""These send signals, so no node checks the user's permissions for them."""
 
 
 @dataclass(slots=True)
@@ -114,7 +112,7 @@ def plan_job(
 
 async def preview(job: Job, topology: Topology) -> str:
     """Describe what a job would do, or raise OperatorError if it would fail."""
-    if job.words[0] in PROCESS_ACTIONS:
+    if job.words[0] in ("kill", "restart"):
         return _describe_stop(job.words[0], topology, topology.find_id(job.words[1]))
     dry_run = Job([*job.words, "--dry-run"], job.access)
     await dry_run.run(PREVIEW_TIMEOUT_S)

@@ -29,7 +29,7 @@ from ...errors import NodeRefused, NodeUnreachable, OperatorError
 from ..options import Target
 from . import actions, keys, views
 from .monitor import Monitor, connect, responding_addresses
-from .security import Login, Logins, Proposal, SameOriginMiddleware, require_shutdown_permission, verify_user
+from .security import Login, Logins, Proposal, SameOriginMiddleware, authorize, verify_user
 from .views import Json
 
 BODY_MAX_BYTES = 65_536
@@ -244,10 +244,8 @@ class Dashboard:
         return {}
 
     async def _authorize(self, job: actions.Job) -> None:
-        if self.token is None and job.words[0] in actions.PROCESS_ACTIONS:
-            address = self._any_address()
-            for check in (verify_user, require_shutdown_permission):
-                await self._in_thread(check, address, job.access, self._target.access)
+        if self.token is None:
+            await self._in_thread(authorize, self._any_address(), job, self._target.access)
 
 
 async def _read_body(request: Request) -> Json:

@@ -27,6 +27,11 @@ TOKEN_BYTES = 32
 LOGINS_MAX = 256
 LOGIN_LIFETIME_S = 12 * 3600.0
 
+_REQUIRED_COMMANDS = {
+    "failover": "CLUSTER FAILOVER",
+    **dict.fromkeys(("kill", "restart"), "SHUTDOWN"),
+    **dict.fromkeys(("reshard", "rebalance"), "CLUSTER MIGRATESLOTS SLOTSRANGE 0 0 NODE id"),
+}
 _HEADERS = {
     "content-security-policy": (
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
@@ -130,9 +135,14 @@ def verify_user(address: Address, user: Access, own: Access) -> None:
         raise NodeRefused(address, "AUTH", "a user without a password cannot log in to the dashboard")
 
 
-def require_shutdown_permission(address: Address, user: Access, own: Access) -> None:
-    """Raise NodeRefused unless a user may run SHUTDOWN, which is what killing or restarting a node requires."""
+def authorize(address: Address, job: Job, own: Access) -> None:
+    """Raise NodeRefused unless a job's user can still log in, and has the permission that stands for its action.
+
+    The nodes cannot check this themselves for signals, or for the files that a reshard writes.
+    """
+    verify_user(address, job.access, own)
+    command = _REQUIRED_COMMANDS[job.words[0]]
     with closing(NodeLink(address, own)) as link:
-        verdict = link.text("ACL", "DRYRUN", user.username, "SHUTDOWN")
+        verdict = link.text("ACL", "DRYRUN", job.access.username, *command.split())
     if verdict != "OK":
-        raise NodeRefused(address, "SHUTDOWN", verdict)
+        raise NodeRefused(address, job.words[0], verdict)

@@ -16,6 +16,7 @@ from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand, prepare
 from pyredis_cluster.resharding.fix import fix_slots
 from pyredis_cluster.resharding.reshard import Resharder, plan_goals
 
+from tests.support.dashboard import serve_dashboard
 from tests.support.processes import free_port, wait_until
 
 KEY_COUNT = 20_000
@@ -110,3 +111,13 @@ def test_conflicting_values_are_left_to_the_operator(cluster: LaunchedCluster) -
         assert taker.node_id == repairs[0].owner
         assert topology.members[taker.node_id].link.call("GET", key) != b"another value"
     wait_until(lambda: is_whole(cluster), "the cluster is whole after the fix")
+
+
+@pytest.mark.long
+def test_dashboard_shows_a_redis_cluster(cluster: LaunchedCluster) -> None:
+    with serve_dashboard("--cluster", cluster.addresses[0]) as api:
+        wait_until(lambda: len(api.call("history", after_s=0)["samples"]) > 1, "the nodes have been polled")
+        assert api.call("cluster")["status"]["state"] == "ok"
+        assert api.call("events")["events"] == []
+        assert api.call("big-keys")["rows"]
+        assert len(api.call("slots")["missing"]) == 3

@@ -159,10 +159,12 @@ def test_acl_user_has_only_its_own_rights(login_api: Api, cluster: LocalCluster)
     assert viewer.post("key", key="key:1", database=0)[0] == 409
     assert viewer.call("slow-commands")["rows"] == []
     assert {row["key"] for row in viewer.call("big-keys")["rows"]} <= {'"public:1"'}
-    replica_id = viewer.nodes()[cluster.nodes[3].port]["node_id"]
-    assert "no permissions" in viewer.post("preview", action="kill", node=replica_id)[1]["error"]
-    viewer.call("confirm", ticket=viewer.call("preview", action="failover", node=replica_id)["ticket"])
-    assert "NOPERM" in viewer.finish_job()["output"]
+    node_id = viewer.nodes()[cluster.nodes[0].port]["node_id"]
+    for action in ("kill", "restart", "failover", "reshard", "rebalance"):
+        assert "no permissions" in viewer.post("preview", action=action, node=node_id, slots=1)[1]["error"]
+    set_user(cluster, "viewer", "+cluster|migrateslots")
+    # The command line runs as the user too, and a reshard needs more than that one permission.
+    assert "NOPERM" in viewer.post("preview", action="reshard", node=node_id, slots=1)[1]["error"]
     viewer.call("logout")
     assert viewer.post("cluster")[0] == 401
 
