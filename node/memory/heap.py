@@ -40,6 +40,9 @@ INTERVAL_MS = 1000
 REST_FACTOR = 100
 """After a scan, wait at least this multiple of its duration: the free memory may already have been released."""
 
+_POLLS = (b"replconf", b"ping", b"info", b"cluster|nodes", b"cluster|info", b"cluster|events")
+"""What replicas and monitors send even to an idle node. These free no memory, so they do not start a scan."""
+
 M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3
 NEVER = -1
 MMAP_THRESHOLD_BYTES = 32 << 20
@@ -141,8 +144,8 @@ class Heap:
         """Start a scan if one is due and the node has been active since the last. Return whether it started."""
         if self._library is None or self._clock.now_ms < self._next_scan_ms:
             return False
-        acknowledgements = self._dispatcher.table.original[b"replconf"].calls  # Even idle replicas send them.
-        activity = (self._dispatcher.commands_processed - acknowledgements, self._keyspace.dirty)
+        polls = sum(self._dispatcher.table.original[name].calls for name in _POLLS)
+        activity = (self._dispatcher.commands_processed - polls, self._keyspace.dirty)
         if activity == self._last_activity:
             self._next_scan_ms = self._clock.now_ms + INTERVAL_MS
             return False
