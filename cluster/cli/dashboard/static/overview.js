@@ -56,9 +56,15 @@ function figures(cluster, shards) {
   );
 }
 
+/** Combine the findings that differ only in the address that they start with. */
+function combine(texts) {
+  const groups = Map.groupBy(texts, (text) => text.replace(/^\S+:\d+ /, ""));
+  return [...groups.values()].map(([first, ...others]) => (others.length ? `${first} (likewise ${counted(others.length, "other node")})` : first));
+}
+
 function findings({ problems, warnings, remedies }, allClear) {
   const line = (tone, label) => (text) => h(".finding", badge(tone, label), h("span", withCode(text)));
-  const lines = [...problems.map(line("bad", "problem")), ...warnings.map(line("warn", "warning"))];
+  const lines = [...combine(problems).map(line("bad", "problem")), ...combine(warnings).map(line("warn", "warning"))];
   const more = lines.splice(FINDINGS_SHOWN);
   return h(
     "div",

@@ -59,6 +59,7 @@ def test_killed_primary_is_replaced_and_restarted(page: Page, cluster: LocalClus
     confirm(page, "SIGKILL")
     expect(page.locator(f'tr[data-address="{replica}"]')).to_contain_text("primary")
     expect(page.locator(f'tr[data-address="{primary}"]')).to_contain_text("last seen")
+    expect(page.locator("#page")).to_contain_text("sees 1 failing node (likewise 4 other nodes)")
     expect(page.locator("#job")).to_contain_text("Finished")
 
     open_page(page, "Events")
