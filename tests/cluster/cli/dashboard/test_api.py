@@ -126,6 +126,7 @@ def test_forged_redirect_is_not_followed(api: Api) -> None:
         assert "not a reachable node" in run(api, f'EVAL "{script}" 0')
 
 
+@pytest.mark.long
 def test_reports_cover_the_cluster(api: Api, cluster: LocalCluster) -> None:
     assert api.call("big-keys")["rows"][0]["key"] == '"big"'
     node = cluster.nodes[4]
@@ -169,6 +170,7 @@ def test_acl_user_has_only_its_own_rights(login_api: Api, cluster: LocalCluster)
     assert viewer.post("cluster")[0] == 401
 
 
+@pytest.mark.long
 def test_login_needs_a_password_and_the_right_to_monitor(login_api: Api, cluster: LocalCluster) -> None:
     set_user(cluster, "open", "on nopass +@all")
     set_user(cluster, "app", "on >secret +@all -info")
