@@ -82,7 +82,7 @@ class HashType(ValueType[Hash]):
         if rdb_type in _BLOB_DECODERS:
             return read_blob(buffer, position, lambda blob: build_hash(_BLOB_DECODERS[rdb_type](blob), limits))
         count, position = rdb.read_length(buffer, position)
-        return StringsReader(2 * count, build_hash), position
+        return StringsReader(count, build_hash, width=2), position
 
     def rewrite(self, key: bytes, value: Hash) -> Commands:
         yield from batched_commands([b"HSET", key], chain.from_iterable(_all_fields(value).items()))
@@ -193,4 +193,9 @@ class _FieldsReader(PartsReader):
         return position
 
     def build(self, limits: Limits) -> Hash | None:
-        return _build_with_ttls(self._entries, self._times, self._count, limits)
+        return _build_with_ttls(self._entries, self._times, self._count - self.remaining, limits)
+
+    def take(self, limits: Limits) -> Hash | None:
+        taken = self.build(limits)
+        self._entries, self._times, self._count = {}, {}, self.remaining
+        return taken

@@ -107,3 +107,7 @@ class _QuicklistReader(PartsReader):
 
     def build(self, limits: Limits) -> List | None:
         return build_list(self._elements, limits)
+
+    def take(self, limits: Limits) -> List | None:
+        taken, self._elements = self.build(limits), []
+        return taken

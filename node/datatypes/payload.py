@@ -35,7 +35,7 @@ def unseal(payload: bytes, *, verify_checksum: bool = True) -> bytes:
     body_bytes = len(payload) - _FOOTER_BYTES
     if body_bytes < 0:
         raise PayloadFooterError("payload has no footer")
-    version = _version(payload)
+    version = payload_version(payload)
     checksum = int.from_bytes(payload[body_bytes + 2 :], "little")
     intact = not verify_checksum or checksum == crc64(memoryview(payload)[: body_bytes + 2])
     if not (version <= rdb.VERSION_MAX or version == rdb.VERSION_VALKEY) or not intact:
@@ -43,7 +43,8 @@ def unseal(payload: bytes, *, verify_checksum: bool = True) -> bytes:
     return payload[:body_bytes]
 
 
-def _version(payload: bytes) -> int:
+def payload_version(payload: bytes) -> int:
+    """Return the RDB version in a payload's footer."""
     return int.from_bytes(payload[-_FOOTER_BYTES : 2 - _FOOTER_BYTES], "little")
 
 
@@ -58,7 +59,7 @@ def load_value(payload: bytes, limits: Limits, *, verify_checksum: bool = True) 
     if not body:
         raise RdbFormatError("payload has no value")
     try:
-        rdb_type = rdb.qualified_type(body[0], is_valkey=_version(payload) == rdb.VERSION_VALKEY)
+        rdb_type = rdb.qualified_type(body[0], is_valkey=payload_version(payload) == rdb.VERSION_VALKEY)
         value, position = read_value(rdb_type, body, 1, limits)
         if isinstance(value, PartsReader):
             while value.remaining:

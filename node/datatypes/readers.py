@@ -45,12 +45,17 @@ class PartsReader(ABC):
     def build(self, limits: Any) -> Any:
         """Return the value, or None if it is an empty collection."""
 
+    def take(self, limits: Any) -> Any:
+        """Remove the elements read so far and return them as a value. Return None if there are none to split off."""
+        return None
+
 
 class StringsReader(PartsReader):
-    """Decodes a collection that is written as `count` strings."""
+    """Decodes a collection that is written as `count` elements of `width` strings each."""
 
-    def __init__(self, count: int, build: Build) -> None:
-        super().__init__(count)
+    def __init__(self, count: int, build: Build, width: int = 1) -> None:
+        super().__init__(count * width)
+        self._width = width
         self._build = build
         self._elements: list[bytes] = []
 
@@ -62,6 +67,11 @@ class StringsReader(PartsReader):
 
     def build(self, limits: Any) -> Any:
         return self._build(self._elements, limits)
+
+    def take(self, limits: Any) -> Any:
+        stop = len(self._elements) - len(self._elements) % self._width
+        taken, self._elements = self._elements[:stop], self._elements[stop:]
+        return self._build(taken, limits)
 
 
 def read_blob(buffer: bytes, position: int, decode: Callable[[bytes], Any]) -> tuple[Any, int]:

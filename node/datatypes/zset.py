@@ -122,6 +122,10 @@ class _MembersReader(PartsReader):
     def build(self, limits: Limits) -> SortedSet | None:
         return build_sorted_set(self._members, self._scores, limits)
 
+    def take(self, limits: Limits) -> SortedSet | None:
+        taken, self._members, self._scores = self.build(limits), [], []
+        return taken
+
 
 def _read_binary_score(buffer: bytes, position: int) -> tuple[float, int]:
     data, position = rdb.read_bytes(buffer, position, rdb.DOUBLE.size)

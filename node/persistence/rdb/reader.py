@@ -122,6 +122,14 @@ class SnapshotReader:
             raise RdbFormatError(error.reason, self._base + error.offset) from None
         return entries
 
+    def take_part(self) -> Entry | None:
+        """Remove and return the elements read so far of an incomplete collection, to keep memory bounded.
+
+        `feed` later returns the key with the remaining elements. Streams are not split.
+        """
+        part = self._collection.take(self._limits) if self._collection is not None else None
+        return None if part is None else (self._database, self._key, part, self._expiry_ms)
+
     def close(self) -> None:
         """Signal the end of the input. Raise `RdbFormatError` if the snapshot is incomplete."""
         if not self.finished:
