@@ -67,6 +67,7 @@ from .pubsub.events import KeyspaceEvents
 from .pubsub.peers import Peers
 from .pubsub.tracking import Tracking
 from .replication.replication import Replication
+from .scripting.functions import IMPORT_LIBRARY
 from .scripting.running import ScriptRunner
 from .scripting.scripting import Scripting
 from .security.auth import reset_to_default_user
@@ -145,6 +146,7 @@ class Server:
         self.title = ProcessTitle(config)
         self.heap = Heap(config, self.clock, self.keyspace, self.dispatcher)
         self.scripting = Scripting(ScriptRunner(self, "SCRIPT KILL"), ScriptRunner(self, "FUNCTION KILL"))
+        self.scripting.functions.on_change = self._review_import
         self.pubsub = PubSub()
         self.tracking = Tracking(config, self.dispatcher, self.reactor, self.clients, lambda: self.is_replica)
         self.dispatcher.tracking = self.tracking
@@ -234,6 +236,7 @@ class Server:
         self.sentinel = Sentinel(self)
         self.pubsub.peers = peers = Peers(self.pubsub, self._cluster, self.connector, self.blocking, self.run_id)
         self.info.contribute("stats", lambda: {"pubsub_messages_lost": peers.lost_messages})
+        self.info.contribute("cluster", lambda: {"cluster_import_in_progress": int(self.expiry_rule.is_importing)})
         bus = self._cluster.bus
         self.faults.cut_off_bus = bus.cut_off
         self.after_loading.append(bus.on_data_loaded)
@@ -318,6 +321,11 @@ class Server:
                 client.connection.parser.bulk_max_bytes = self.config.proto_max_bulk_len
 
     # Journal
+
+    def _review_import(self) -> None:
+        is_marked = IMPORT_LIBRARY in self.scripting.functions.libraries
+        self.expiry_rule.is_importing = is_marked and self.config.cluster_enabled
+        self.expiry_rule.review()
 
     def _propagate_expiry(self, database: Database, key: bytes, fields: list[bytes]) -> None:
         self.journal.append(database.index, [b"HDEL", key, *fields] if fields else [b"DEL", key])

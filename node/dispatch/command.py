@@ -251,6 +251,11 @@ class Command:
         return self.is_write or "may_replicate" in self.flags
 
     @property
+    def changes_data(self) -> bool:
+        """Whether it is a write, or PFCOUNT, which caches its result in the value."""
+        return self.is_write or (self.may_write and self.reads_keys)
+
+    @property
     def is_data_command(self) -> bool:
         """Whether it works on data, as opposed to the server, the cluster or the connection."""
         return self.is_write or self.group not in ("cluster", "connection", "server")

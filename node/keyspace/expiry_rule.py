@@ -22,7 +22,7 @@ class ExpiryPolicy(enum.Enum):
     LOCAL = "local"
     """Like HIDE, but on a writable replica: writes delete it locally, and TTLs that were set locally take effect."""
     IGNORE = "ignore"
-    """Treat it as not expired. This applies to replicated commands and while loading."""
+    """Treat it as not expired. This applies to replicated commands, while loading and during an import."""
 
 
 class ExpiryRule:
@@ -36,9 +36,11 @@ class ExpiryRule:
         self.is_paused = False
         self.is_halted = False
         """Whether this primary must not change its data unasked, by expiry, eviction or a purge."""
+        self.is_importing = False
+        """Whether `pyredis-cluster import` is filling this node, so that only its source expires and evicts keys."""
 
     def review(self) -> None:
-        """Recompute the policy after the role, `is_paused` or a directive has changed."""
+        """Recompute the policy after the role, one of the flags or a directive has changed."""
         self._keyspace.expiry_policy = self._policy()
 
     def _policy(self) -> ExpiryPolicy:
@@ -46,6 +48,8 @@ class ExpiryRule:
             return ExpiryPolicy.IGNORE
         if self._is_replica():
             return ExpiryPolicy.HIDE if self._config.replica_read_only else ExpiryPolicy.LOCAL
+        if self.is_importing:
+            return ExpiryPolicy.IGNORE
         return ExpiryPolicy.HIDE if self.is_paused or self.is_halted else ExpiryPolicy.DELETE
 
     def applying(self) -> Self:

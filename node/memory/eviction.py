@@ -222,7 +222,7 @@ class Eviction:
     # Evicting
 
     def _has_candidates(self) -> bool:
-        return self._candidates is not None and self._candidates.has_any()
+        return self._candidates is not None and not self._server.expiry_rule.is_importing and self._candidates.has_any()
 
     def evict_if_needed(self) -> None:
         """Evict for at most one step if memory may be over the limit."""
@@ -284,7 +284,9 @@ class Eviction:
 
     def _evict(self) -> bool:
         """Evict one key. Return False if there is no candidate."""
-        found = self._candidates.next() if self._candidates is not None else None
+        if self._candidates is None or self._server.expiry_rule.is_importing:
+            return False
+        found = self._candidates.next()
         if found is None:
             return False
         database, key = found

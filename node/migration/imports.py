@@ -153,9 +153,11 @@ class SlotImport:
             return False
         positions = command.key_positions(args)
         slots = self.slots
-        # PFCOUNT caches its result in the value.
-        writes = command.is_write or (command.may_write and command.reads_keys)
-        return writes and bool(positions) and all(self._database.slot_of(args[at]) in slots for at in positions)
+        return (
+            command.changes_data
+            and bool(positions)
+            and all(self._database.slot_of(args[at]) in slots for at in positions)
+        )
 
     # Journal subscriber
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import re
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any
@@ -27,6 +27,8 @@ from .scripts import SHEBANG
 log = logging.getLogger("pyredis")
 
 ENGINE = b"LUA"
+IMPORT_LIBRARY = b"pyredis_import"
+"""Marks an unfinished `pyredis-cluster import`. A library reaches disks, replicas and new shards with the data."""
 DELETED_NAMES_MAX = 1024
 _NAME = re.compile(rb"[A-Za-z0-9_]+")
 _BAD_NAME = "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long"
@@ -70,6 +72,8 @@ class Functions:
         self._functions: dict[bytes, Function] = {}
         self.deleted_names: deque[bytes] = deque(maxlen=DELETED_NAMES_MAX)
         """The libraries most recently deleted here, which `adopt` does not bring back."""
+        self.on_change: Callable[[], None] = lambda: None
+        """Called after libraries were added or deleted."""
 
     def __len__(self) -> int:
         return len(self._functions)
@@ -86,7 +90,7 @@ class Functions:
 
         Pass `limited=False` to disable the load timeout, as for replication and snapshots.
         """
-        known = self.libraries.get(_parse_shebang(code)[0])
+        known = self.libraries.get(parse_shebang(code)[0])
         replace = replace or (known is not None and known.is_adopted and known.code == code)
         library = self._build(code, replace=replace, limited=limited)
         self._link([library], replace=replace)
@@ -99,7 +103,7 @@ class Functions:
         deletion that has reached only this node, nor fail a FUNCTION LOAD that has reached only the source.
         """
         try:
-            name = _parse_shebang(code)[0]
+            name = parse_shebang(code)[0]
             if name in self.libraries or name in self.deleted_names:
                 return False
             self.load(code, limited=False)
@@ -117,12 +121,14 @@ class Functions:
         self.deleted_names.append(name)
         for function in library.functions:
             del self._functions[function.lower()]
+        self.on_change()
 
     def flush(self) -> None:
         """Delete all libraries and discard the interpreter."""
         self.deleted_names += self.libraries
         self.libraries, self._functions = {}, {}
         self._runner.reset()
+        self.on_change()
 
     @property
     def codes(self) -> list[bytes]:
@@ -154,7 +160,7 @@ class Functions:
         self.deleted_names += [library.name for library in before if library.name not in self.libraries]
 
     def _build(self, code: bytes, *, replace: bool, limited: bool = True) -> Library:
-        name, source = _parse_shebang(code)
+        name, source = parse_shebang(code)
         if name in self.libraries and not replace:
             raise CommandError(f"Library '{as_text(name)}' already exists")
         library = Library(name, code)
@@ -200,9 +206,10 @@ class Functions:
         for library in libraries:
             self.libraries[library.name] = library
             self._functions.update({name.lower(): function for name, function in library.functions.items()})
+        self.on_change()
 
 
-def _parse_shebang(code: bytes) -> tuple[bytes, bytes]:
+def parse_shebang(code: bytes) -> tuple[bytes, bytes]:
     """Return the library name from the shebang, and the source without that line."""
     if not code.startswith(SHEBANG):
         raise CommandError("Missing library metadata")

@@ -1,0 +1,106 @@
+"""CLUSTER IMPORTBATCH, with which `pyredis-cluster import` applies writes together with their source offset."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ...arguments.numbers import integer_or_none
+from ...dispatch.command import Command, command, key
+from ...errors import CommandError, as_text
+from ...keyspace.database import Database
+from ...networking.client import CLIENT_IMPORT, Client
+from ...resp.parser import RequestParser
+from ...resp.reply import OK
+from .admin import require_cluster
+
+_Write = tuple[Database, Command, list[bytes]]
+
+_NO_IMPORT: Final = CommandError("No import is in progress on this node", "TRYAGAIN")
+_CONFLICT: Final = CommandError("The checkpoint does not have the expected value", "TRYAGAIN")
+_NOT_SERVED: Final = CommandError("The batch has a key in a slot that is migrating or not served here", "TRYAGAIN")
+
+
+@command(
+    "cluster|importbatch",
+    arity=6,
+    flags="write denyoom admin noscript no_multi",
+    keys=key("RW access update", 2),
+    categories="dangerous",
+    since="9.0.0",
+    group="cluster",
+    event="",
+)
+def import_batch(client: Client, args: list[bytes]) -> bytes:
+    """CLUSTER IMPORTBATCH checkpoint expected new commands -> OK
+
+    An internal command of `pyredis-cluster import`. If the key `checkpoint` has the value `expected`, which is empty
+    for a missing key, it runs the RESP-encoded commands as a replica would and sets the key to `new`, all in one
+    transaction. If a command fails, it stops and deletes the key.
+    Complexity: Depends on the commands
+    """
+    require_cluster(client)
+    _, _, checkpoint, expected, new, encoded = args
+    dispatcher, home = client.server.dispatcher, client.db
+    if not client.server.expiry_rule.is_importing:
+        raise _NO_IMPORT
+    if (home.lookup_write(checkpoint) or b"") != expected:
+        raise _CONFLICT
+    writes = _parse_batch(client, encoded)
+    writes.append((home, dispatcher.table.original[b"set"], [b"SET", checkpoint, new]))
+    before = dispatcher.keyspace.dirty
+    client.flags |= CLIENT_IMPORT
+    dispatcher.journal.begin()
+    try:
+        for client.db, write, write_args in writes:
+            reply = dispatcher.call(client, write, write_args)
+            if reply.startswith(b"-"):
+                client.db = home
+                dispatcher.call(client, dispatcher.table.original[b"del"], [b"DEL", checkpoint])
+                # Not raised, because the earlier writes stand.
+                return CommandError(f"{_describe(write_args)} failed: {as_text(reply[1:-2])}").encode()
+        return OK
+    finally:
+        dispatcher.journal.commit()
+        client.flags &= ~CLIENT_IMPORT
+        client.db = home
+        if dispatcher.keyspace.dirty != before:
+            client.propagate_as()
+
+
+def _parse_batch(client: Client, encoded: bytes) -> list[_Write]:
+    """Return the writes of a batch, or raise CommandError unless the client may run all of them here."""
+    dispatcher, home = client.server.dispatcher, client.db
+    databases = dispatcher.keyspace.databases
+    parser = RequestParser(len(encoded))
+    commands = parser.feed(encoded) if encoded else []
+    if parser.error is not None or parser.pending_bytes:
+        raise CommandError("The batch is not a sequence of RESP commands")
+    writes = []
+    try:
+        for args in commands:
+            found = dispatcher.table.resolve(args, for_replay=True)
+            if not found.takes(len(args)):
+                raise found.arity_error()
+            if (denial := dispatcher.check_permissions(client, found, args)) is not None:
+                raise denial
+            if found.name == "select":
+                index = integer_or_none(args[1])
+                if index is None or not 0 <= index < len(databases):
+                    raise CommandError("DB index is out of range")
+                client.db = databases[index]
+                continue
+            database = client.db
+            slots = {database.slot_of(args[at]) for at in found.key_positions(args)}
+            if not found.changes_data or len(slots) != 1:
+                raise CommandError(f"{_describe(args)} is not a write to one slot")
+            assert database.served is not None
+            if not database.served[slots.pop()]:
+                raise _NOT_SERVED
+            writes.append((database, found, args))
+    finally:
+        client.db = home
+    return writes
+
+
+def _describe(args: list[bytes]) -> str:
+    return as_text(b" ".join(arg[:128] for arg in args[:2]))
