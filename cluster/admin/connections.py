@@ -134,10 +134,10 @@ class NodeLink:
             self.close()
             raise NodeUnreachable(str(error)) from error
 
-    def finish(self) -> list[Any]:
+    def finish(self, timeout_ms: float | None = None) -> list[Any]:
         """Return the replies to `begin`. Error replies are returned as ResponseError objects."""
         try:
-            return self._connect().finish()
+            return self._connect().finish(timeout_ms)
         except TransportError as error:
             self.close()
             raise NodeUnreachable(str(error)) from error

@@ -139,10 +139,25 @@ class Member:
         return self.myself.node_id
 
     @property
+    def keys_by_database(self) -> dict[int, int]:
+        """The number of keys in each database that has any."""
+        found = (re.match(r"db(\d+):keys=(\d+)", f"{name}:{value}") for name, value in self.info.items())
+        return {int(match[1]): int(match[2]) for match in found if match}
+
+    @property
     def key_count(self) -> int:
         """The number of keys in all databases."""
-        found = (re.match(r"keys=(\d+)", value) for name, value in self.info.items() if name.startswith("db"))
-        return sum(int(match[1]) for match in found if match)
+        return sum(self.keys_by_database.values())
+
+    @property
+    def is_pyredis(self) -> bool:
+        """Whether it is one of our nodes, and not Redis or Valkey."""
+        return "pyredis_version" in self.info
+
+    @property
+    def is_importing(self) -> bool:
+        """Whether it holds an unfinished `pyredis-cluster import`."""
+        return self.info.get("cluster_import_in_progress") == "1"
 
     @property
     def memory_use(self) -> MemoryUse | None:

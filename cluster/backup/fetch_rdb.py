@@ -1,11 +1,12 @@
-"""Download an RDB snapshot over the replication protocol, as `redis-cli --rdb` does."""
+"""The replica's side of the replication protocol, for downloading a snapshot and the stream that follows it."""
 
 from __future__ import annotations
 
 import hashlib
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
 
@@ -19,10 +20,15 @@ SILENCE_MAX_S = 60.0
 """A node sends a newline every `repl-ping-replica-period` while it writes its snapshot."""
 _READ_BYTES = 1 << 18
 _LINE_MAX = 1024
+_END_MARK_PREFIX = b"$EOF:"
 
 
 class SnapshotLink:
-    """A connection for one snapshot. `begin` starts the snapshot and `save` downloads it."""
+    """A replication connection.
+
+    For a snapshot alone, as `redis-cli --rdb` takes it, call `begin` and `save`. To follow the node, call `psync`,
+    then `download` if it starts a full sync, and then `read` and `acknowledge`.
+    """
 
     def __init__(self, node: NodeLink) -> None:
         self.address = node.address
@@ -31,7 +37,7 @@ class SnapshotLink:
 
     def _connect(self, access: Access) -> Connection:
         try:
-            connection = Connection(
+            return Connection(
                 self.address.host,
                 self.address.port,
                 access.timeout_ms,
@@ -39,34 +45,68 @@ class SnapshotLink:
                 password=access.password,
                 tls=access.context,
             )
-            # Redis before 7.0 rejects this option, and sends a replication stream that we never read.
-            connection.pipeline([("REPLCONF", "rdb-only", 1)])
         except ResponseError as error:
             raise NodeRefused(self.address, "AUTH", error.message) from error
         except TransportError as error:
             raise NodeUnreachable(str(error)) from error
-        return connection
 
     def begin(self, timeout_s: float) -> bool:
         """Start the snapshot. Return False on timeout, which happens when the node is busy with another fork."""
         deadline = time.monotonic() + timeout_s
         try:
-            self._connection.send("PSYNC", "?", -1)
-            line = self._line(deadline)
+            # Redis before 7.0 rejects this option, and sends a replication stream that we never read.
+            with suppress(NodeRefused):
+                self._request(deadline, "REPLCONF", "rdb-only", 1)
+            self._request(deadline, "PSYNC", "?", -1)
         except TimeoutError:
             return False
-        if not line.startswith(b"+FULLRESYNC"):
-            raise NodeRefused(self.address, "PSYNC", line.lstrip(b"-").decode(errors="replace"))
         return True
 
-    def _read(self, deadline: float) -> bytes:
-        """Read at least one byte, or raise TimeoutError at the deadline."""
+    def psync(self, replid: str, offset: int) -> tuple[str, int | None]:
+        """Ask for the stream after `offset`, or for a full sync if `replid` is "?".
+
+        Returns:
+            The node's replication ID, and the offset of its snapshot if it starts a full sync.
+        """
+        self._request(None, "REPLCONF", "capa", "eof", "capa", "psync2")
+        match self._request(None, "PSYNC", replid, offset + 1).split():
+            case ["FULLRESYNC", new_replid, new_offset]:
+                return new_replid, int(new_offset)
+            case ["CONTINUE", new_replid]:
+                return new_replid, None
+            case words:
+                raise NodeRefused(self.address, "PSYNC", " ".join(words))
+
+    def acknowledge(self, offset: int) -> None:
+        self._send("REPLCONF", "ACK", offset)
+
+    def hang_up(self) -> None:
+        """Make another thread's pending read fail."""
+        self._connection.wire.hang_up()
+
+    def _send(self, *args: str | int) -> None:
+        try:
+            self._connection.send(*args)
+        except TransportError as error:
+            raise NodeUnreachable(str(error)) from error
+
+    def _request(self, deadline: float | None, name: str, *args: str | int) -> str:
+        self._send(name, *args)
+        line = self._line(deadline).decode(errors="replace")
+        if not line.startswith("+"):
+            raise NodeRefused(self.address, name, line.lstrip("-"))
+        return line[1:]
+
+    def read(self, deadline: float | None = None) -> bytes:
+        """Read at least one byte. Raise TimeoutError at the deadline or, without one, NodeUnreachable on silence."""
         if self._received:
             data, self._received = self._received, b""
             return data
         wire = self._connection.wire
         while True:
-            if not wire.wait_readable((deadline - time.monotonic()) * 1000):
+            if not wire.wait_readable((SILENCE_MAX_S if deadline is None else deadline - time.monotonic()) * 1000):
+                if deadline is None:
+                    raise NodeUnreachable(f"{self.address} was silent for {SILENCE_MAX_S:.0f} s")
                 raise TimeoutError
             try:
                 data = wire.sock.recv(_READ_BYTES)
@@ -75,14 +115,14 @@ class SnapshotLink:
             except OSError as error:
                 raise NodeUnreachable(f"the connection to {self.address} was lost: {error}") from error
             if not data:
-                raise NodeUnreachable(f"{self.address} closed the connection before its snapshot was complete")
+                raise NodeUnreachable(f"{self.address} closed the replication connection")
             return data
 
-    def _line(self, deadline: float) -> bytes:
+    def _line(self, deadline: float | None) -> bytes:
         """Return the next non-empty line. Empty lines are keepalives."""
         text = b""
         while True:
-            text = (text + self._read(deadline)).lstrip(b"\r\n")
+            text = (text + self.read(deadline)).lstrip(b"\r\n")
             line, end, rest = text.partition(b"\n")
             if end:
                 self._received = rest
@@ -90,25 +130,37 @@ class SnapshotLink:
             if len(line) > _LINE_MAX:
                 raise NodeRefused(self.address, "PSYNC", "the reply line is too long")
 
+    def download(self) -> Iterator[tuple[bytes, int]]:
+        """Yield each piece of the snapshot with the total size, which is 0 in a diskless sync."""
+        header = self._line(None)
+        if header.startswith(_END_MARK_PREFIX):
+            # Nothing follows the mark until the replica has acknowledged it.
+            mark, held = header.removeprefix(_END_MARK_PREFIX), b""
+            while held != mark:
+                data = held + self.read()
+                held = data[-len(mark) :]
+                yield data[: -len(mark)], 0
+        elif header.startswith(b"$") and header[1:].isdigit():
+            total = left = int(header[1:])
+            while left:
+                data = self.read()
+                data, self._received = data[:left], data[left:]
+                left -= len(data)
+                yield data, total
+        else:
+            raise NodeRefused(self.address, "PSYNC", header.lstrip(b"-").decode(errors="replace"))
+
     def save(self, path: Path, on_progress: Callable[[int, int], None]) -> tuple[int, str]:
         """Write and fsync the snapshot, and return its size and SHA-256. `on_progress` gets (bytes written, total)."""
-        try:
-            header = self._line(time.monotonic() + SILENCE_MAX_S)
-            if not header.startswith(b"$") or not header[1:].isdigit():
-                raise NodeRefused(self.address, "PSYNC", header.decode(errors="replace"))
-            total, done, digest = int(header[1:]), 0, hashlib.sha256()
-            with open(path, "xb") as file:
-                while done < total:
-                    data = self._read(time.monotonic() + SILENCE_MAX_S)[: total - done]
-                    file.write(data)
-                    digest.update(data)
-                    done += len(data)
-                    on_progress(done, total)
-                file.flush()
-                os.fsync(file.fileno())
-        except TimeoutError as error:
-            raise NodeUnreachable(f"{self.address} was silent for {SILENCE_MAX_S:.0f} s") from error
-        return total, digest.hexdigest()
+        digest = hashlib.sha256()
+        with open(path, "xb") as file:
+            for data, total in self.download():
+                file.write(data)
+                digest.update(data)
+                on_progress(file.tell(), total)
+            file.flush()
+            os.fsync(file.fileno())
+            return file.tell(), digest.hexdigest()
 
     def __enter__(self) -> SnapshotLink:
         return self

@@ -1,7 +1,7 @@
-"""Restore a backup into a cluster of any shape, by sending each key to its slot's owner with RESTORE.
+"""Load a backup or other RDB files into a cluster of any shape, by sending each key to its slot's owner.
 
 The files are read twice. The first pass writes nothing: it checks that every primary accepts the databases and value
-formats that it is about to receive.
+formats that it is about to receive, and has the memory for them.
 """
 
 from __future__ import annotations
@@ -9,32 +9,31 @@ from __future__ import annotations
 import hashlib
 import itertools
 import secrets
-from collections import defaultdict
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass
 from pathlib import Path
 
 from pyredis_cluster.client.protocol.errors import ResponseError
-from pyredis_cluster.gossip.model.slots import SLOT_COUNT
-from pyredis_cluster.node.datatypes.base import DefaultLimits, encode_value
+from pyredis_cluster.node.datatypes.base import encode_value
 from pyredis_cluster.node.datatypes.payload import dump_value
-from pyredis_cluster.node.encodings.errors import RdbFormatError
 from pyredis_cluster.node.keyspace.database import Value
-from pyredis_cluster.node.persistence.rdb.reader import Entry, SnapshotReader
+from pyredis_cluster.node.keyspace.sizes import value_bytes
+from pyredis_cluster.node.values.packed import kind_of
 from pyredis_cluster.node.values.stream.stream import Stream
 
 from ..admin.connections import Access, NodeLink, command_text, in_parallel
 from ..admin.durability import describe_replica_shortage
 from ..admin.plan import Address
-from ..admin.topology import Topology, read_topology
+from ..admin.topology import parse_info
 from ..errors import NodeRefused, OperatorError
-from ..resharding.slot_keys import slot_in, unsharded_databases
+from ..resharding.slot_keys import slot_in
 from .create import MANIFEST, ShardFile, read_manifest
+from .layout import Layout, Servers
+from .records import Record, Snapshot
 
-DATABASES_MAX = 16_384
 CALL_TIMEOUT_MS = 60_000.0
-_READ_BYTES = 1 << 18
+_SIZE_SAMPLES = 8
 
 ProgressCallback = Callable[[int, int], None]
 """Called with the additional bytes read and keys written."""
@@ -66,123 +65,119 @@ def check_files(directory: Path, shards: Sequence[ShardFile]) -> None:
     in_parallel(check, shards)
 
 
-@dataclass(frozen=True, slots=True)
-class Owners:
-    """The slot owners of the target cluster."""
-
-    addresses: dict[str, Address]
-    by_slot: dict[int, str]
-    unsharded: frozenset[int]
-    """The unsharded databases of this cluster."""
-    access: Access
-
-    @classmethod
-    def from_topology(cls, topology: Topology, access: Access) -> Owners:
-        """Collect the owners, or raise OperatorError if a slot has no reachable primary."""
-        addresses = {member.node_id: member.address for member in topology.primaries}
-        by_slot = {slot: owner for slot, owner in topology.owners.items() if owner in addresses}
-        if len(by_slot) < SLOT_COUNT:
-            raise OperatorError(f"{SLOT_COUNT - len(by_slot)} slots have no reachable primary")
-        return cls(addresses, by_slot, unsharded_databases(topology.primaries[0].link), access)
-
-    def find_owner(self, database: int, key: bytes) -> str:
-        """Return the ID of the primary that serves a key."""
-        return self.by_slot[slot_in(database, key, self.unsharded)]
-
-    def links(self, stack: ExitStack) -> dict[str, NodeLink]:
-        """Return a new link to each primary, closed with the stack."""
-        links = {node_id: NodeLink(address, self.access) for node_id, address in self.addresses.items()}
-        for link in links.values():
-            stack.callback(link.close)
-        return links
-
-
 def restore(
     seeds: Sequence[Address], access: Access, directory: Path, *, replace: bool, on_progress: ProgressCallback
 ) -> None:
-    """Load all keys and functions of a backup.
-
-    Raises:
-        OperatorError: Before any write, if a file is damaged, the cluster has keys and `replace` is false, or a
-            primary rejects one of the backup's databases or value formats. Later, if a node fails or runs out of
-            memory; the keys written until then stay.
-    """
+    """Load a backup's keys and functions. Raise OperatorError if a file is damaged, or as `load_snapshots` does."""
     manifest = read_manifest(directory)
     check_files(directory, manifest.shards)
-    with read_topology(seeds, access) as topology:
-        if not replace and any(_has_keys(member.info) for member in topology.primaries):
-            raise OperatorError("the cluster has keys. Use --replace to overwrite existing keys. Other keys are kept.")
-        for primary in topology.primaries:
-            if problem := describe_replica_shortage(primary):
-                raise OperatorError(f"{problem} Nothing was written.")
-        owners = Owners.from_topology(topology, access)
-
-    def read(shard: ShardFile) -> Iterator[_Chunk]:
-        return _read_shard(directory, shard, manifest.unsharded_databases)
-
-    in_parallel(lambda shard: _validate(read(shard), owners), manifest.shards)
-    in_parallel(lambda shard: _write(read(shard), owners, on_progress, replace=replace), manifest.shards)
-
-
-def _has_keys(info: Mapping[str, str]) -> bool:
-    return any(name.startswith("db") and value.startswith("keys=") for name, value in info.items())
-
-
-@dataclass(frozen=True, slots=True)
-class _Chunk:
-    size_bytes: int
-    functions: Sequence[bytes]
-    entries: Sequence[Entry]
-
-
-def _read_shard(directory: Path, shard: ShardFile, unsharded: Collection[int]) -> Iterator[_Chunk]:
-    """Parse a shard's file. `unsharded` lists the databases that were unsharded when the backup was taken."""
-    path = directory / shard.file
-    slots = {slot for first, last in shard.slots for slot in range(first, last + 1)}
-    reader = SnapshotReader(DefaultLimits(), DATABASES_MAX)
-    with open(path, "rb") as file:
-        while not reader.finished:
-            data = file.read(_READ_BYTES)
-            functions_seen = len(reader.functions)
-            try:
-                if not data:
-                    reader.close()
-                entries = reader.feed(data)
-            except RdbFormatError as error:
-                raise OperatorError(f"{path}: {error}") from error
-            # Keys in other slots were being imported. Their owner's file has the complete slot.
-            owned = [entry for entry in entries if slot_in(entry[0], entry[1], unsharded) in slots]
-            yield _Chunk(len(data), reader.functions[functions_seen:], owned)
-
-
-def _validate(chunks: Iterator[_Chunk], owners: Owners) -> None:
-    """Try one value of each format on every primary and database that will receive such values."""
-    tried: set[tuple[str, int, object]] = set()
     with ExitStack() as stack:
-        links = owners.links(stack)
-        for chunk in chunks:
-            for database, key, value, _ in chunk.entries:
-                owner = owners.find_owner(database, key)
+        snapshots = [
+            Snapshot(
+                str(directory / shard.file),
+                stack.enter_context(open(directory / shard.file, "rb")),
+                is_owned=_owned_by(shard, manifest.unsharded_databases),
+            )
+            for shard in manifest.shards
+        ]
+        load_snapshots(snapshots, Servers(seeds, access), replace=replace, on_progress=on_progress)
+
+
+def _owned_by(shard: ShardFile, unsharded: Collection[int]) -> Callable[[int, bytes], bool]:
+    # Keys in other slots were being imported. Their owner's file has the complete slot.
+    slots = {slot for first, last in shard.slots for slot in range(first, last + 1)}
+    return lambda database, key: slot_in(database, key, unsharded) in slots
+
+
+def load_snapshots(
+    snapshots: Sequence[Snapshot], target: Servers, *, replace: bool, on_progress: ProgressCallback
+) -> None:
+    """Load the keys and functions of RDB files.
+
+    Raises:
+        OperatorError: Before any write, if a file is invalid, the target has keys and `replace` is false, or a primary
+            rejects a database or value format or lacks the memory. Later, if a node fails, runs out of memory or
+            evicts keys; the keys written until then stay.
+    """
+    with target.read() as layout:
+        if any(primary.is_importing for primary in layout.primaries):
+            raise OperatorError("the cluster holds an unfinished import. Finish it, or run `import --abandon`.")
+        if not replace and any(primary.key_count for primary in layout.primaries):
+            raise OperatorError("the cluster has keys. Use --replace to overwrite existing keys. Other keys are kept.")
+        check_replicas(layout)
+        check_memory(layout, sum(in_parallel(lambda snapshot: _validate(snapshot, layout), snapshots), Counter()))
+        in_parallel(lambda snapshot: _write(snapshot, layout, on_progress), snapshots)
+        if not replace:
+            _check_evictions(layout)
+
+
+def check_replicas(layout: Layout) -> None:
+    """Raise OperatorError if a primary has too few in-sync replicas to accept writes."""
+    for primary in layout.primaries:
+        if problem := describe_replica_shortage(primary):
+            raise OperatorError(f"{problem} Nothing was written.")
+
+
+def estimate_memory(records: Iterable[Record], layout: Layout) -> Counter[str]:
+    """Return the bytes that the records need on each primary, by ID."""
+    needed: Counter[str] = Counter()
+    for database, key, value, *_ in records:
+        needed[layout.find_owner(database, key)] += value_bytes(key, value, _SIZE_SAMPLES)
+    return needed
+
+
+def check_memory(layout: Layout, needed: Counter[str]) -> None:
+    """Raise OperatorError if an estimate of `estimate_memory` exceeds a primary's limit."""
+    for primary in layout.primaries:
+        if (use := primary.memory_use) is None:
+            continue
+        # Existing keys may be replaced, so only an empty node's memory is sure to stay in use.
+        free_bytes = use.limit_bytes - (0 if primary.key_count else use.used_bytes)
+        if needed[primary.node_id] > free_bytes:
+            raise OperatorError(
+                f"{primary.address} needs about {needed[primary.node_id]:,} bytes for its keys, but its {use.limit} "
+                f"leaves {max(0, free_bytes):,}. Nothing was written. Raise the limit or add shards."
+            )
+
+
+def _check_evictions(layout: Layout) -> None:
+    for primary in layout.primaries:
+        evicted = parse_info(primary.link.text("INFO", "stats")).get("evicted_keys")
+        if evicted != primary.info.get("evicted_keys"):
+            raise OperatorError(f"{primary.address} evicted keys while loading. Raise its maxmemory or add shards.")
+
+
+def _validate(snapshot: Snapshot, layout: Layout) -> Counter[str]:
+    """Try one value of each format on every primary and database that will receive it, and estimate the memory."""
+    tried: set[tuple[str, int, object]] = set()
+    needed: Counter[str] = Counter()
+    with ExitStack() as stack:
+        links = layout.open_links(stack)
+        for chunk in snapshot.read():
+            needed += estimate_memory(chunk.records, layout)
+            for database, key, value, *_ in chunk.records:
+                owner = layout.find_owner(database, key)
                 # A stream's RDB type depends on the features that it uses.
-                case = owner, database, encode_value(value)[0] if isinstance(value, Stream) else type(value)
+                case = owner, database, encode_value(value)[0] if isinstance(value, Stream) else kind_of(value)
                 if case not in tried:
                     tried.add(case)
-                    _try_restore(links[owner], owners, database, key, value)
+                    _try_restore(links[owner], layout, database, key, value)
+    return needed
 
 
-def _try_restore(link: NodeLink, owners: Owners, database: int, key: bytes, value: Value) -> None:
+def _try_restore(link: NodeLink, layout: Layout, database: int, key: bytes, value: Value) -> None:
     """Restore a value under an unused name with an expired TTL: the server checks everything and stores nothing."""
     try:
         link.call("SELECT", database)
     except NodeRefused as error:
         raise OperatorError(
-            f"the backup has keys in database {database}, but {error}. "
-            "Nothing was written. Restore into a cluster that has this database."
+            f"the data has keys in database {database}, but {error}. "
+            "Nothing was written. Use a cluster that has this database."
         ) from error
-    owner = owners.find_owner(database, key)
+    owner = layout.find_owner(database, key)
     prefix = key + secrets.token_hex(8).encode()  # still matches the user's ACL key patterns
     names = (b"%b%d" % (prefix, number) for number in itertools.count())
-    unused = next(name for name in names if owners.find_owner(database, name) == owner)
+    unused = next(name for name in names if layout.find_owner(database, name) == owner)
     (reply,) = link.pipeline([("RESTORE", unused, 1, dump_value(value), "ABSTTL")], CALL_TIMEOUT_MS)
     if isinstance(reply, ResponseError):
         raise OperatorError(
@@ -190,19 +185,17 @@ def _try_restore(link: NodeLink, owners: Owners, database: int, key: bytes, valu
         )
 
 
-def _write(chunks: Iterator[_Chunk], owners: Owners, on_progress: ProgressCallback, *, replace: bool) -> None:
-    options = ("ABSTTL", "REPLACE") if replace else ("ABSTTL",)
+def _write(snapshot: Snapshot, layout: Layout, on_progress: ProgressCallback) -> None:
     selected: dict[str, int] = {}
     with ExitStack() as stack:
-        links = owners.links(stack)
-        for chunk in chunks:
+        links = layout.open_links(stack)
+        for chunk in snapshot.read():
             for code in chunk.functions:
                 for link in links.values():
                     link.call("FUNCTION", "LOAD", "REPLACE", code)
-            batches: dict[tuple[str, int], list[tuple[str | bytes | int, ...]]] = defaultdict(list)
-            for database, key, value, expiry_ms in chunk.entries:
-                batch = batches[owners.find_owner(database, key), database]
-                batch.append(("RESTORE", key, expiry_ms or 0, dump_value(value), *options))
+            batches: dict[tuple[str, int], list[list[bytes]]] = defaultdict(list)
+            for record in chunk.records:
+                batches[layout.find_owner(record.database, record.key), record.database] += record.to_commands()
             for (owner, database), batch in batches.items():
                 link = links[owner]
                 if selected.get(owner, 0) != database:
@@ -212,4 +205,4 @@ def _write(chunks: Iterator[_Chunk], owners: Owners, on_progress: ProgressCallba
                 for command, reply in zip(batch, link.pipeline(batch, CALL_TIMEOUT_MS), strict=True):
                     if isinstance(reply, ResponseError):
                         raise NodeRefused(link.address, command_text(command[:2]), reply.message)
-            on_progress(chunk.size_bytes, len(chunk.entries))
+            on_progress(chunk.size_bytes, sum(record.is_last for record in chunk.records))

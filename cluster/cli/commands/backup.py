@@ -16,7 +16,7 @@ from rich.progress import BarColumn, DownloadColumn, Progress, TaskID, TextColum
 
 from ..._util.terminal import counted
 from ...backup.create import MANIFEST, read_manifest, take_backup
-from ...backup.restore import newest_backup
+from ...backup.restore import ProgressCallback, newest_backup
 from ...backup.restore import restore as restore_backup
 from ...errors import OperatorError
 from ..options import Operator, Target, with_target
@@ -97,11 +97,18 @@ def restore(operator: Operator, target: Target, path: Path, replace: bool) -> No
     """
     chosen = newest_backup(path)
     size = sum(shard.bytes for shard in read_manifest(chosen).shards)
+    with loading_bar(operator, size, f"restored from {chosen}") as on_progress:
+        restore_backup(target.running_seeds(), target.access, chosen, replace=replace, on_progress=on_progress)
+
+
+@contextmanager
+def loading_bar(operator: Operator, size_bytes: int, outcome: str) -> Iterator[ProgressCallback]:
+    """Show the progress of loading RDB files, and then how many keys had this `outcome`."""
     keys = 0
     lock = threading.Lock()
     started = time.monotonic()
     with _bar(operator, "loading") as (bar, task):
-        bar.update(task, total=size)
+        bar.update(task, total=size_bytes)
 
         def on_progress(read_bytes: int, written: int) -> None:
             nonlocal keys
@@ -109,5 +116,5 @@ def restore(operator: Operator, target: Target, path: Path, replace: bool) -> No
                 keys += written
             bar.advance(task, read_bytes)
 
-        restore_backup(target.running_seeds(), target.access, chosen, replace=replace, on_progress=on_progress)
-    operator.console.print(f"{counted(keys, 'key')} restored from {chosen} in {time.monotonic() - started:.1f} s")
+        yield on_progress
+    operator.console.print(f"{counted(keys, 'key')} {outcome} in {time.monotonic() - started:.1f} s")

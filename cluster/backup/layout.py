@@ -1,0 +1,107 @@
+"""The primaries of a cluster or a standalone server, and which of them serves each key."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import ExitStack, closing
+from types import TracebackType
+
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT
+
+from ..admin.connections import Access, NodeLink
+from ..admin.plan import Address
+from ..admin.topology import Member, NodeView, Topology, parse_info, read_topology
+from ..errors import ClusterUnready, NodeRefused
+from ..resharding.slot_keys import slot_in, unsharded_databases
+
+
+class Layout:
+    """A topology in which every slot is served. Leaving a `with` block closes the links of its members.
+
+    Attributes:
+        primaries: All reachable primaries apart from witnesses.
+        shards: Those of them that have slots.
+        unsharded: The databases whose keys all share one slot.
+
+    Raises:
+        ClusterUnready: If a slot has no reachable primary.
+    """
+
+    def __init__(self, topology: Topology, unsharded: frozenset[int]) -> None:
+        if missing := SLOT_COUNT - sum(map(len, topology.owned.values())):
+            raise ClusterUnready(f"{missing} slots have no reachable primary")
+        self.topology = topology
+        self.unsharded = unsharded
+        self.primaries = [topology.members[node_id] for node_id in topology.owned]
+        self.shards = [primary for primary in self.primaries if self.slots_of(primary)]
+
+    def slots_of(self, primary: Member) -> list[int]:
+        return self.topology.owned[primary.node_id]
+
+    def find_owner(self, database: int, key: bytes) -> str:
+        """Return the ID of the primary that serves a key."""
+        return self.topology.owners[slot_in(database, key, self.unsharded)]
+
+    @property
+    def has_open_slots(self) -> bool:
+        """Whether slots are being moved key by key."""
+        return any(primary.myself.migrating or primary.myself.importing for primary in self.primaries)
+
+    def open_links(self, stack: ExitStack) -> dict[str, NodeLink]:
+        """Return a new link to each primary by ID, closed with the stack."""
+        return {
+            primary.node_id: stack.enter_context(closing(NodeLink(primary.address, primary.link.access)))
+            for primary in self.primaries
+        }
+
+    def __enter__(self) -> Layout:
+        return self
+
+    def __exit__(
+        self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self.topology.close()
+
+
+class Servers:
+    """A cluster or a standalone server. It remembers the nodes that it finds, so it outlives its seeds."""
+
+    def __init__(self, seeds: Sequence[Address], access: Access) -> None:
+        self._seeds = list(seeds)
+        self._access = access
+
+    def read(self) -> Layout:
+        """Read the current layout. A standalone server is one shard with all slots."""
+        try:
+            topology = read_topology(self._seeds, self._access)
+        except NodeRefused:
+            if (standalone := self._read_standalone()) is None:
+                raise
+            return Layout(Topology({standalone.node_id: standalone}), frozenset())
+        self._seeds = [*dict.fromkeys([*(member.address for member in topology.members.values()), *self._seeds])]
+        with ExitStack() as on_failure:
+            on_failure.enter_context(topology)
+            # Redis has no unsharded databases, and hosted services often forbid CONFIG.
+            ours = next((member for member in topology.primaries if member.is_pyredis), None)
+            layout = Layout(topology, unsharded_databases(ours.link) if ours else frozenset())
+            on_failure.pop_all()
+        return layout
+
+    def _read_standalone(self) -> Member | None:
+        with closing(NodeLink(self._seeds[0], self._access)) as link:
+            info = parse_info(link.call("INFO").decode(errors="replace"))
+        if info.get("cluster_enabled") == "1":
+            return None
+        view = NodeView(
+            node_id=str(link.address),
+            address=link.address,
+            bus_port=None,
+            flags=frozenset({"myself", "master"}),
+            primary_id=None,
+            config_epoch=0,
+            connected=True,
+            ranges=((0, SLOT_COUNT - 1),),
+            migrating={},
+            importing={},
+        )
+        return Member(link, {view.node_id: view}, {}, info)
