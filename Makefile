@@ -58,7 +58,7 @@ docs: $(BIN)/.docs $(PACKAGE_LINKS) ## Build the documentation into build/site
 
 redis-8: build/redis-8/bin/redis-server ## Install Redis 8 from conda-forge, for the tests that compare with it
 
-valkey-9: build/valkey-9/bin/valkey-server ## Install Valkey 9 from conda-forge, for `bench`
+valkey-9: build/valkey-9/bin/valkey-server ## Install Valkey 9 from conda-forge, for `bench` and some long tests
 
 lock: ## Update the pinned development dependencies in constraints.txt
 	scripts/lock $(PYTHON)

@@ -21,6 +21,8 @@ SILENCE_MAX_S = 60.0
 _READ_BYTES = 1 << 18
 _LINE_MAX = 1024
 _END_MARK_PREFIX = b"$EOF:"
+_VALKEY_VERSION = "9.0.0"
+"""The newest Valkey whose snapshots can be read."""
 
 
 class SnapshotLink:
@@ -69,6 +71,9 @@ class SnapshotLink:
             The node's replication ID, and the offset of its snapshot if it starts a full sync.
         """
         self._request(None, "REPLCONF", "capa", "eof", "capa", "psync2")
+        # Otherwise Valkey 9 uses an older RDB format, and fails if a hash has field TTLs. Redis rejects the option.
+        with suppress(NodeRefused):
+            self._request(None, "REPLCONF", "version", _VALKEY_VERSION)
         match self._request(None, "PSYNC", replid, offset + 1).split():
             case ["FULLRESYNC", new_replid, new_offset]:
                 return new_replid, int(new_offset)

@@ -19,6 +19,8 @@ from ..errors import OperatorError
 
 DATABASES_MAX = 16_384
 _READ_BYTES = 1 << 17
+_STREAM_DUMP_MAX_BYTES = 64 << 20
+"""A larger stream is written entry by entry, to stay well below proto-max-bulk-len."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +59,7 @@ class Record(NamedTuple):
     def to_commands(self) -> Iterator[list[bytes]]:
         """Yield the commands that write this record. Those of a first part replace an existing key."""
         _, key, value, expiry_ms, is_first, is_last = self
-        if isinstance(value, bytes | Stream):
+        if isinstance(value, bytes) or (isinstance(value, Stream) and value.size_bytes(0) > _STREAM_DUMP_MAX_BYTES):
             yield from map(unwrap_optional, rewrite_key(key, value, expiry_ms))
         elif is_first and is_last:
             yield [b"RESTORE", key, b"%d" % (expiry_ms or 0), dump_value(value), b"ABSTTL", b"REPLACE"]

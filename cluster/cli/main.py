@@ -20,6 +20,7 @@ from .commands.chaos import chaos
 from .commands.completion import COMPLETION_VARIABLE, completion
 from .commands.create import create
 from .commands.functions import functions
+from .commands.importing import diff, import_command
 from .commands.inspect import check, status
 from .commands.local import destroy, kill, list_command, logs, restart, start, stop
 from .commands.nodes import add_node_command, del_node_command, failover
@@ -83,6 +84,8 @@ for _command in (
     fix,
     backup,
     restore,
+    import_command,
+    diff,
     failover,
     add_node_command,
     del_node_command,

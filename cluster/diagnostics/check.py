@@ -53,6 +53,11 @@ def check_cluster(topology: Topology) -> Findings:
     for primary in topology.primaries:
         if primary.myself.slot_count and not topology.replicas_of(primary.node_id):
             findings.warnings.append(f"{primary.address} has no replica: its slots become unavailable if it fails")
+    if any(primary.is_importing for primary in topology.primaries):
+        findings.warnings.append(
+            "an import is unfinished, so keys neither expire nor are evicted. "
+            "Finish it with `import SOURCE --cutover`, or end it with `import --abandon`."
+        )
     findings.warnings += find_placement_warnings(
         {str(topology.members[node_id].address): shard for node_id, shard in topology.locate_shards().items()}
     )

@@ -221,6 +221,10 @@ class Processes:
         """Start redis-server 8 with the given directives."""
         return self._start("redis", [require("redis-8")], options)
 
+    def valkey_9(self, **options: str) -> ServerProcess:
+        """Start valkey-server 9 with the given directives."""
+        return self._start("valkey", [require("valkey-9")], options)
+
     def stop(self) -> None:
         for server in self._started:
             server.stop()

@@ -1,0 +1,244 @@
+"""The `import` and `diff` commands."""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+import re
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import click
+from rich.live import Live
+
+from ..._util.invocation import format_command
+from ..._util.terminal import counted
+from ...backup.layout import Servers
+from ...backup.records import DatabaseMap, Snapshot
+from ...backup.restore import load_snapshots
+from ...diagnostics.render import format_bytes
+from ...errors import OperatorError
+from ...importer.diff import Comparison
+from ...importer.errors import PsyncForbidden
+from ...importer.live import TRIAL_PAUSE_S, LiveImport, ShardStatus, abandon
+from ...importer.scan import scan_snapshots
+from ...importer.shard import Phase
+from ..options import Endpoint, Operator, Target, endpoint_value, with_target
+from .backup import loading_bar
+
+STATUS_INTERVAL_S = 5.0
+"""How often the progress is printed if the output is not a terminal."""
+DIFFERENCES_SHOWN = 100
+
+
+def source_value(text: str) -> Path | Endpoint:
+    """Parse the path of an existing file, or else a server's URL or address."""
+    if "://" not in text and Path(text).is_file():
+        return Path(text)
+    if ":" not in text and not text.isdecimal():
+        raise click.BadParameter("expected an existing RDB file, HOST:PORT or a redis:// URL")
+    endpoint = endpoint_value(text)
+    if endpoint.database:
+        raise click.BadParameter("all databases are used, so remove the database from the URL")
+    return endpoint
+
+
+def _parse_databases(_context: click.Context, _parameter: click.Parameter, texts: Sequence[str]) -> DatabaseMap:
+    matches = [re.fullmatch(r"(\d+):(\d+)", text) for text in texts]
+    pairs = {int(match[1]): int(match[2]) for match in matches if match}
+    if len(set(pairs.values())) != len(texts):
+        raise click.BadParameter("expected FROM:TO, such as 0:1, with each database at most once on each side")
+    return DatabaseMap(pairs)
+
+
+def _source_options(function: Callable[..., None]) -> Callable[..., None]:
+    password = click.option(
+        "--source-password",
+        envvar="PYREDIS_SOURCE_PASSWORD",
+        help="Password for SOURCE, if its URL has none (or PYREDIS_SOURCE_PASSWORD).",
+    )
+    databases = click.option(
+        "--map-db",
+        "databases",
+        multiple=True,
+        callback=_parse_databases,
+        metavar="FROM:TO",
+        help="The source's database FROM is database TO in the cluster. Can be repeated.",
+    )
+    return password(databases(function))
+
+
+def _servers_at(source: Endpoint, password: str | None) -> Servers:
+    access = dataclasses.replace(source.access, password=source.access.password or password)
+    return Servers([source.address], access)
+
+
+def _open_snapshot(path: Path, databases: DatabaseMap, stack: ExitStack) -> Snapshot:
+    try:
+        return Snapshot(str(path), stack.enter_context(path.open("rb")), databases)
+    except OSError as error:
+        raise OperatorError(f"cannot read {path}: {error.strerror}") from error
+
+
+@click.command("import")
+@click.argument("source", type=source_value, required=False)
+@click.option("--follow", is_flag=True, help="Keep applying the source's writes until interrupted.")
+@click.option("--cutover", is_flag=True, help="Catch up, pause the source's writes, and say when to switch.")
+@click.option(
+    "--pause",
+    "pause_s",
+    type=click.IntRange(TRIAL_PAUSE_S),
+    default=600,
+    show_default=True,
+    metavar="SECONDS",
+    help="How long the source stays paused after --cutover.",
+)
+@click.option("--replace", is_flag=True, help="Let an RDB file overwrite existing keys. Other keys are kept.")
+@click.option("--abandon", "abandons", is_flag=True, help="End an unfinished import, and keep the keys that it wrote.")
+@_source_options
+@with_target
+def import_command(
+    operator: Operator,
+    target: Target,
+    source: Path | Endpoint | None,
+    follow: bool,
+    cutover: bool,
+    pause_s: int,
+    replace: bool,
+    abandons: bool,
+    source_password: str | None,
+    databases: DatabaseMap,
+) -> None:
+    """Copy SOURCE into the cluster: an RDB file, or the URL of a Redis or Valkey server or cluster.
+
+    To resume an interrupted import of a server, run the command again.
+    """
+    if abandons == (source is not None):
+        raise click.UsageError("give either SOURCE or --abandon")
+    if (follow or cutover) and not isinstance(source, Endpoint):
+        raise click.UsageError("--follow and --cutover need a server as SOURCE")
+    if replace and not isinstance(source, Path):
+        raise click.UsageError("--replace needs an RDB file as SOURCE")
+    cluster = Servers(target.running_seeds(), target.access)
+    if source is None:
+        abandon(cluster)
+        operator.console.print("The import has ended. The cluster may lack keys and writes of its source.")
+    elif isinstance(source, Path):
+        with ExitStack() as stack:
+            _load(operator, [_open_snapshot(source, databases, stack)], cluster, replace=replace)
+    else:
+        servers = _servers_at(source, source_password)
+        try:
+            _replicate(operator, target, servers, cluster, databases, follow or cutover, pause_s if cutover else None)
+        except PsyncForbidden as error:
+            if follow or cutover:
+                raise OperatorError(
+                    f"{error}. Without PSYNC, writes cannot be followed. Allow PSYNC and REPLCONF, or stop the "
+                    "source's writers and import without --follow and --cutover."
+                ) from error
+            operator.console.print(
+                f"{error}. Falling back to SCAN and DUMP. This is not a point-in-time copy: "
+                "keys that are written meanwhile may be missing or out of date. Check the result with `diff`.",
+                style="yellow",
+                markup=False,
+            )
+            with ExitStack() as stack:
+                _load(operator, scan_snapshots(servers, databases, stack), cluster, replace=False)
+
+
+def _load(operator: Operator, snapshots: Sequence[Snapshot], cluster: Servers, *, replace: bool) -> None:
+    size_bytes = sum(snapshot.file.seek(0, os.SEEK_END) for snapshot in snapshots)
+    with loading_bar(operator, size_bytes, "imported") as on_progress:
+        load_snapshots(snapshots, cluster, replace=replace, on_progress=on_progress)
+
+
+def _replicate(
+    operator: Operator,
+    target: Target,
+    source: Servers,
+    cluster: Servers,
+    databases: DatabaseMap,
+    follows: bool,
+    pause_s: int | None,
+) -> None:
+    def report(text: str) -> None:
+        operator.console.print(text, markup=False, soft_wrap=True)
+
+    started = time.monotonic()
+    with _status_display(operator) as on_status:
+        importer = LiveImport(
+            source, cluster, databases, follows=follows, pause_s=pause_s, report=report, on_status=on_status
+        )
+        try:
+            cutover = importer.run()
+        finally:
+            if importer.is_unfinished:
+                report(
+                    "The import is unfinished, so do not use the cluster yet: its keys do not expire. Run `import` "
+                    f"again to resume, or `{format_command('import', '--abandon', *target.where)}` to end it."
+                )
+    if cutover is None:
+        report(f"The import is complete after {time.monotonic() - started:.1f} s.")
+    else:
+        report(
+            f"The cluster has every write, {cutover.took_s:.2f} s after the source was paused.\n"
+            f"Switch your clients now. The source accepts writes again in {cutover.remaining_s:.0f} s."
+        )
+
+
+@contextmanager
+def _status_display(operator: Operator) -> Iterator[Callable[[Sequence[ShardStatus]], None]]:
+    printed_at = time.monotonic()
+
+    def show(shards: Sequence[ShardStatus]) -> None:
+        nonlocal printed_at
+        text = "\n".join(map(_format_status, shards))
+        if operator.console.is_terminal:
+            live.update(text, refresh=True)
+        elif time.monotonic() - printed_at >= STATUS_INTERVAL_S:
+            printed_at = time.monotonic()
+            operator.console.print(text)
+
+    with Live(console=operator.console, auto_refresh=False, transient=True) as live:
+        yield show
+
+
+def _format_status(shard: ShardStatus) -> str:
+    text = f"{shard.name}: {shard.phase}"
+    if shard.phase is Phase.COPYING:
+        return f"{text}, {shard.keys_copied:,} of {counted(shard.keys_total, 'key')}"
+    return text if shard.lag_bytes is None else f"{text}, {format_bytes(shard.lag_bytes)} behind"
+
+
+@click.command()
+@click.argument("source", type=source_value)
+@_source_options
+@with_target
+def diff(
+    operator: Operator, target: Target, source: Path | Endpoint, source_password: str | None, databases: DatabaseMap
+) -> None:
+    """Compare the type, value and TTL of every key in SOURCE and in the cluster. Exits with 1 if any differ.
+
+    SOURCE is an RDB file, or the URL of a Redis or Valkey server or cluster.
+    """
+    count = 0
+    with ExitStack() as stack:
+        comparison = Comparison(stack.enter_context(Servers(target.running_seeds(), target.access).read()))
+        if isinstance(source, Path):
+            differences = comparison.with_snapshot(_open_snapshot(source, databases, stack))
+        else:
+            layout = stack.enter_context(_servers_at(source, source_password).read())
+            differences = comparison.with_servers(layout, databases)
+        for count, found in enumerate(differences, 1):
+            if count <= DIFFERENCES_SHOWN:
+                place = "library" if found.database is None else f"db {found.database}: key"
+                operator.console.print(f"{place} {repr(found.name)[1:]} {found.problem}", markup=False, soft_wrap=True)
+    shown = f" (the first {DIFFERENCES_SHOWN} are shown)" if count > DIFFERENCES_SHOWN else ""
+    operator.console.print(
+        f"{counted(comparison.keys_compared, 'key')} compared, {counted(count, 'difference')}{shown}"
+    )
+    if count:
+        sys.exit(1)

@@ -1,0 +1,169 @@
+"""Write one source shard's data to the target, atomically with the position in its replication stream.
+
+The shard's slots are divided into lanes, one for each target primary. A lane's checkpoint is a key in one of its slots,
+so it is persisted and replicated with the lane's data. CLUSTER IMPORTBATCH changes both in one transaction, and only if
+the checkpoint is the one that we last saw. A batch therefore cannot be applied twice, or after one that was lost.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import secrets
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import ExitStack, closing
+from dataclasses import dataclass, field
+from functools import cache
+from typing import NamedTuple
+
+from pyredis_cluster.client.protocol.errors import ResponseError
+from pyredis_cluster.client.protocol.resp import encode_command
+from pyredis_cluster.gossip.model.slots import SlotTags, pinned_slot_of, slot_ranges
+
+from ..admin.connections import NodeLink
+from ..backup.layout import Layout
+from ..errors import NodeRefused
+from ..resharding.slot_keys import each_database, slot_in
+from .scan import scan_keys
+
+CHECKPOINT_PREFIX = b"pyredis-import:"
+BATCH_TIMEOUT_MS = 20_000.0
+BATCH_MAX_BYTES = 4 << 20
+"""A larger value or transaction is applied in several batches."""
+
+
+class Position(NamedTuple):
+    """A point in a replication stream, with the source database that is selected there."""
+
+    replid: str
+    offset: int
+    database: int
+
+
+@cache
+def _checkpoint_key(slot: int) -> bytes:
+    return b"%b{%b}" % (CHECKPOINT_PREFIX, SlotTags()[slot])
+
+
+def _select(database: int) -> bytes:
+    return encode_command([b"SELECT", b"%d" % database])
+
+
+@dataclass(slots=True)
+class Lane:
+    """The slots that one source shard and one target primary have in common.
+
+    Attributes:
+        database: The database of the checkpoint `key`.
+        fingerprint: Identifies the slots of the lane and of its shard. Resharding either side changes it.
+        checkpoint: The key's value: a nonce, the fingerprint and, if the lane is a complete copy, its position.
+    """
+
+    link: NodeLink
+    database: int
+    key: bytes
+    fingerprint: str
+    checkpoint: bytes = b""
+    position: Position | None = None
+    batch: list[bytes] = field(default_factory=list)
+    selected: int | None = None
+    """The database that `batch` has selected."""
+
+    def read_checkpoint(self) -> None:
+        self.link.call("SELECT", self.database)
+        self.checkpoint = self.link.call("GET", self.key) or b""
+        match self.checkpoint.decode(errors="replace").split():
+            case [_, self.fingerprint, replid, offset, database]:
+                self.position = Position(replid, int(offset), int(database))
+
+    def has_applied(self, offset: int) -> bool:
+        return self.position is not None and self.position.offset >= offset
+
+    def add(self, database: int, encoded: bytes) -> None:
+        if database != self.selected:
+            self.selected = database
+            self.batch.append(_select(database))
+        self.batch.append(encoded)
+
+    def begin_commit(self, position: Position | None) -> None:
+        new = " ".join(map(str, (secrets.token_hex(8), self.fingerprint, *(position or ())))).encode()
+        self.link.begin([("CLUSTER", "IMPORTBATCH", self.key, self.checkpoint, new, b"".join(self.batch))])
+        self.checkpoint, self.position, self.batch, self.selected = new, position, [], None
+
+    def finish_commit(self) -> None:
+        (reply,) = self.link.finish(BATCH_TIMEOUT_MS)
+        if isinstance(reply, ResponseError):
+            raise NodeRefused(self.link.address, "a batch", reply.message)
+
+
+class Destination:
+    """The lanes of the source shard with `slots`. After any error, discard it and read the checkpoints again.
+
+    Args:
+        stack: Closes the links.
+    """
+
+    def __init__(self, slots: Collection[int], target: Layout, stack: ExitStack) -> None:
+        self.unsharded = target.unsharded
+        self.database_count = int(target.shards[0].link.call("CONFIG", "GET", "cluster-databases")[1])
+        self.lanes: list[Lane] = []
+        self.queued_bytes = 0
+        self._by_slot: dict[int, Lane] = {}
+        links, shard_ranges = target.open_links(stack), [*slot_ranges(slots)]
+        for primary in target.shards:
+            common = [slot for slot in target.slots_of(primary) if slot in slots]
+            if (place := next(self._places_for_keys(common), None)) is None:
+                continue
+            database, slot = place
+            shape = repr((shard_ranges, [*slot_ranges(common)], sorted(self.unsharded)))
+            fingerprint = hashlib.sha256(shape.encode()).hexdigest()[:16]
+            lane = Lane(links[primary.node_id], database, _checkpoint_key(slot), fingerprint)
+            lane.read_checkpoint()
+            self.lanes.append(lane)
+            self._by_slot.update(dict.fromkeys(common, lane))
+
+    def _places_for_keys(self, slots: Sequence[int]) -> Iterator[tuple[int, int]]:
+        """Yield the pairs of a database and one of `slots` that can hold a key."""
+        for database in range(self.database_count):
+            is_sharded = database not in self.unsharded
+            yield from ((database, slot) for slot in slots if is_sharded or slot == pinned_slot_of(database))
+
+    @property
+    def positions(self) -> list[Position]:
+        """The position of each lane, or none at all unless every lane is a complete copy."""
+        found = [lane.position for lane in self.lanes if lane.position is not None]
+        return found if len(found) == len(self.lanes) else []
+
+    def add(self, database: int, slot: int, encoded: bytes, offset: int | None = None) -> None:
+        """Queue a write, unless it ends at an `offset` that its lane has already passed."""
+        lane = self._by_slot[slot]
+        if offset is None or not lane.has_applied(offset):
+            lane.add(database, encoded)
+            self.queued_bytes += len(encoded)
+
+    def commit(self, position: Position | None) -> None:
+        """Apply the queued writes, which lead to `position`. None marks the copy as incomplete."""
+        self.queued_bytes = 0
+        lanes = [lane for lane in self.lanes if position is None or not lane.has_applied(position.offset)]
+        for lane in lanes:
+            lane.begin_commit(position)
+        for lane in lanes:
+            lane.finish_commit()
+
+    def delete_keys(self, only_database: int | None = None, offset: int | None = None) -> None:
+        """Delete the shard's keys in the lanes that have not passed `offset`. Those count as incomplete meanwhile."""
+        for lane in self.lanes:
+            if offset is not None and lane.has_applied(offset):
+                continue
+            with closing(NodeLink(lane.link.address, lane.link.access)) as link:
+                for database in each_database(link):
+                    for keys in scan_keys(link) if only_database in (None, database) else ():
+                        self._delete(lane, database, keys)
+
+    def _delete(self, lane: Lane, database: int, keys: list[bytes]) -> None:
+        for key in keys:
+            is_checkpoint = database == lane.database and key == lane.key
+            if self._by_slot.get(slot_in(database, key, self.unsharded)) is lane and not is_checkpoint:
+                lane.add(database, encode_command([b"UNLINK", key]))
+        if lane.batch:
+            lane.begin_commit(None)
+            lane.finish_commit()

@@ -1,0 +1,193 @@
+"""Compare the keys and function libraries of a source with those of a cluster."""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
+from itertools import groupby
+from typing import Any
+
+from pyredis_cluster.client.protocol.errors import ResponseError
+from pyredis_cluster.node.datatypes.base import DefaultLimits, type_of
+from pyredis_cluster.node.datatypes.payload import dump_value, load_value
+from pyredis_cluster.node.encodings.errors import RdbFormatError
+from pyredis_cluster.node.scripting.functions import parse_shebang
+from pyredis_cluster.node.values.expiring_hash import ExpiringHash
+from pyredis_cluster.node.values.hash import Hash
+from pyredis_cluster.node.values.packed import unpacked
+from pyredis_cluster.node.values.stream.stream import Stream
+
+from ..admin.connections import NodeLink
+from ..backup.layout import Layout
+from ..backup.records import DatabaseMap, Snapshot
+from ..errors import NodeRefused
+from ..resharding.slot_keys import each_database
+from .destination import CHECKPOINT_PREFIX
+from .libraries import merge_libraries, read_libraries
+from .scan import Dump, ask_each, check_version, dump_keys, scan_keys
+
+RECHECKS = 3
+RECHECK_DELAY_S = 0.1
+RECHECK_BUDGET_S = 30.0
+"""A key that differs is read again, because a write to it may be on its way. This limits the total delay."""
+
+
+@dataclass(frozen=True, slots=True)
+class Difference:
+    """A key that differs, with its database in the target. For a function library, `database` is None."""
+
+    database: int | None
+    name: bytes
+    problem: str
+
+
+class Comparison:
+    """Finds the differences between a source and `target`.
+
+    Attributes:
+        keys_compared: The number of source keys so far.
+    """
+
+    def __init__(self, target: Layout) -> None:
+        self.keys_compared = 0
+        self._target = target
+        self._waited_s = 0.0
+
+    def with_servers(self, source: Layout, databases: DatabaseMap) -> Iterator[Difference]:
+        """Compare with a running server or cluster."""
+        check_version(source)
+
+        def compare(database: int, keys: Sequence[bytes]) -> list[Difference]:
+            """Compare keys of a target database, and read those that differ again."""
+            origin, found = databases.find_source(database), []
+            for attempt in range(RECHECKS + 1):
+                dumps = [None] * len(keys) if origin is None else _ask_owners(source, origin, keys, dump_keys)
+                found = self._compare(database, keys, dumps)
+                if not found or attempt == RECHECKS or self._waited_s > RECHECK_BUDGET_S:
+                    break
+                keys = [difference.name for difference in found]
+                time.sleep(RECHECK_DELAY_S)
+                self._waited_s += RECHECK_DELAY_S
+            return found
+
+        for database, keys in _scan_all(source):
+            self.keys_compared += len(keys)
+            yield from compare(databases[database], keys)
+        for database, keys in self._scan_target():
+            if (origin := databases.find_source(database)) is not None:
+                exists = _ask_owners(source, origin, keys, lambda link, owned: ask_each(link, "EXISTS", owned))
+                keys = [key for key, is_there in zip(keys, exists, strict=True) if not is_there]
+            yield from compare(database, keys)
+        yield from self._compare_libraries(merge_libraries(source))
+
+    def with_snapshot(self, snapshot: Snapshot) -> Iterator[Difference]:
+        """Compare with an RDB file. This keeps the names of its keys in memory."""
+        seen: dict[int, set[bytes]] = defaultdict(set)
+        codes: list[bytes] = []
+        for chunk in snapshot.read(in_parts=False):
+            codes += chunk.functions
+            for database, group in groupby(chunk.records, lambda record: record.database):
+                dumps = {record.key: Dump(dump_value(record.value), record.expiry_ms) for record in group}
+                seen[database].update(dumps)
+                self.keys_compared += len(dumps)
+                yield from self._compare(database, [*dumps], dumps.values())
+        for database, keys in self._scan_target():
+            extra = [key for key in keys if key not in seen[database]]
+            yield from self._compare(database, extra, [None] * len(extra))
+        yield from self._compare_libraries({parse_shebang(code)[0]: code for code in codes})
+
+    def _scan_target(self) -> Iterator[tuple[int, list[bytes]]]:
+        is_importing = any(primary.is_importing for primary in self._target.primaries)
+        for database, keys in _scan_all(self._target):
+            yield database, [key for key in keys if not (is_importing and key.startswith(CHECKPOINT_PREFIX))]
+
+    def _compare(self, database: int, keys: Sequence[bytes], wanted: Iterable[Dump | None]) -> list[Difference]:
+        found = _ask_owners(self._target, database, keys, dump_keys)
+        now_ms = int(time.time() * 1000)
+        problems = (_describe(*dumps, now_ms) for dumps in zip(wanted, found, strict=True))
+        return [Difference(database, key, problem) for key, problem in zip(keys, problems, strict=True) if problem]
+
+    def _compare_libraries(self, wanted: Mapping[bytes, bytes]) -> Iterator[Difference]:
+        for primary in self._target.shards:
+            for name in sorted({name for name, _ in read_libraries(primary).items() ^ wanted.items()}):
+                yield Difference(None, name, f"differs on {primary.address}")
+
+
+def _scan_all(layout: Layout) -> Iterator[tuple[int, list[bytes]]]:
+    """Yield batches of keys with their database, over links of its own."""
+    with ExitStack() as stack:
+        for link in layout.open_links(stack).values():
+            for database in each_database(link):
+                yield from ((database, keys) for keys in scan_keys(link) if keys)
+
+
+def _ask_owners(
+    layout: Layout, database: int, keys: Sequence[bytes], ask: Callable[[NodeLink, Sequence[bytes]], list[Any]]
+) -> list[Any]:
+    """Call `ask` with each primary's keys, and return the results in the order of `keys`."""
+    by_owner = defaultdict(list)
+    for key in keys:
+        by_owner[layout.find_owner(database, key)].append(key)
+    results: dict[bytes, Any] = {}
+    for owner, owned in by_owner.items():
+        link = layout.topology.members[owner].link
+        (selected,) = link.pipeline([("SELECT", database)])
+        if isinstance(selected, ResponseError):
+            if "out of range" in selected.message or "not allowed in cluster mode" in selected.message:
+                continue  # A database that does not exist has no keys.
+            raise NodeRefused(link.address, f"SELECT {database}", selected.message)
+        results.update(zip(owned, ask(link, owned), strict=True))
+    return [results.get(key) for key in keys]
+
+
+def _describe(source: Dump | None, target: Dump | None, now_ms: int) -> str | None:
+    """Return how two versions of a key differ, or None. An expired key counts as missing."""
+    if source == target:
+        return None
+    try:
+        ours, theirs = _load(target, now_ms), _load(source, now_ms)
+    except RdbFormatError as error:
+        return f"cannot be compared: {error.reason}"
+    if ours is None or theirs is None:
+        return None if ours is theirs else "is missing in the target" if ours is None else "is only in the target"
+    assert source is not None and target is not None
+    kind = type_of(theirs)
+    if type_of(ours) is not kind:
+        return f"is a {kind.name.decode()} in the source and a {type_of(ours).name.decode()} in the target"
+    if _contents(ours, now_ms) != _contents(theirs, now_ms):
+        return "has a different value"
+    if source.expiry_ms != target.expiry_ms:
+        return f"expires {_format_expiry(source)} in the source and {_format_expiry(target)} in the target"
+    return None
+
+
+def _format_expiry(dump: Dump) -> str:
+    return "never" if dump.expiry_ms is None else f"at {dump.expiry_ms}"
+
+
+def _load(dump: Dump | None, now_ms: int) -> Any:
+    if dump is None or (dump.expiry_ms is not None and dump.expiry_ms <= now_ms):
+        return None
+    value = unpacked(load_value(dump.payload, DefaultLimits()))
+    return None if isinstance(value, ExpiringHash) and not _contents(value, now_ms) else value
+
+
+def _contents(value: Any, now_ms: int) -> object:
+    """Return what must be equal in two values of one type, whatever their encodings."""
+    if isinstance(value, ExpiringHash):
+        fields = ((name, data, value.fields.times.get(name)) for name, data in value.fields.entries.items())
+        return {field for field in fields if field[2] is None or field[2] > now_ms}
+    if isinstance(value, Hash):
+        return {(name, data, None) for name, data in value.fields.items()}
+    digest = type_of(value).digest(value, 0)
+    if not isinstance(value, Stream):
+        return digest
+    # Redis does not replicate all changes to delivery counts, idle times and consumers without entries.
+    groups = {
+        name: (group.last_id, {entry_id: delivery[0].name for entry_id, delivery in group.pending.items()})
+        for name, group in value.groups.items()
+    }
+    return digest, value.last_id, groups

@@ -1,0 +1,288 @@
+"""Copy and follow one source shard, resuming from the target's checkpoints after any failure."""
+
+from __future__ import annotations
+
+import tempfile
+import threading
+from collections import Counter
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
+from dataclasses import dataclass
+from enum import StrEnum
+from functools import cache, partial
+
+from pyredis_cluster.client.protocol.resp import encode_command
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT, slot_ranges
+from pyredis_cluster.node.dispatch.command import CommandTable
+
+from .._util.terminal import counted
+from ..admin.plan import Address
+from ..admin.topology import Member
+from ..backup.fetch_rdb import SnapshotLink
+from ..backup.layout import Layout, Servers
+from ..backup.records import DatabaseMap, Snapshot
+from ..backup.restore import estimate_memory
+from ..errors import ClusterUnready, NodeRefused, OperatorError
+from ..resharding.slot_keys import slot_in
+from .destination import BATCH_MAX_BYTES, Destination, Position
+from .errors import CopyNeeded, PsyncForbidden, is_transient
+from .replay import Replayer
+from .stream import ReplicationStream
+
+RETRY_S = 0.25
+FAILED_COPIES_MAX = 5
+"""Each copy makes the source fork, so they are not retried forever."""
+LINGER_S = 0.01
+"""How long writes are collected for the next batch when the importer has caught up."""
+
+
+class Phase(StrEnum):
+    CONNECTING = "connecting"
+    DOWNLOADING = "downloading"
+    CHECKING = "checking"
+    CHECKED = "checked"
+    COPYING = "copying"
+    FOLLOWING = "following"
+    DONE = "done"
+
+
+@dataclass(frozen=True, slots=True)
+class Job:
+    """What the shards of an import share.
+
+    Attributes:
+        follows: Whether to go on after reaching the offset that the source had at the start.
+        report: Shows a message to the operator.
+        may_write: Set once all shards have passed their checks and the target is marked.
+        changed: Set by a shard whose phase has changed, or that has failed.
+    """
+
+    source: Servers
+    target: Servers
+    databases: DatabaseMap
+    table: CommandTable
+    follows: bool
+    report: Callable[[str], None]
+    may_write: threading.Event
+    changed: threading.Event
+
+
+class ShardImport:
+    """A thread that imports the source shard with `slots`.
+
+    Attributes:
+        position: How far the target has applied the shard's stream, or None during a copy.
+        needed_bytes: The memory that the last snapshot needs on each target primary.
+        error: Why the thread has given up.
+    """
+
+    def __init__(self, job: Job, slots: frozenset[int]) -> None:
+        self.slots = slots
+        self.name = "slots " + ",".join(f"{first}-{last}" for first, last in slot_ranges(slots))
+        self.phase = Phase.CONNECTING
+        self.position: Position | None = None
+        self.keys_copied = self.keys_total = 0
+        self.needed_bytes: Counter[str] = Counter()
+        self.error: Exception | None = None
+        self._job = job
+        self._last_problem = ""
+        self._failed_copies = 0
+        self._link: SnapshotLink | None = None
+        self._stopping = threading.Event()
+        self._thread = threading.Thread(target=self._run, daemon=True)
+        self._thread.start()
+
+    def stop(self) -> None:
+        """End the thread and wait for it."""
+        self._stopping.set()
+        if (link := self._link) is not None:
+            link.hang_up()
+        self._thread.join()
+
+    def notice_primary(self, address: Address) -> None:
+        """Drop a link to any other node. A primary that froze before it was replaced never closes it."""
+        if (link := self._link) is not None and link.address != address:
+            link.hang_up()
+
+    def _check_stopping(self) -> None:
+        if self._stopping.is_set():
+            raise ClusterUnready("the import is stopping")
+
+    def _enter(self, phase: Phase) -> None:
+        self.phase = phase
+        self._job.changed.set()
+
+    def _report(self, text: str) -> None:
+        self._job.report(f"{self.name}: {text}")
+
+    def _run(self) -> None:
+        while self.phase is not Phase.DONE and self.error is None and not self._stopping.is_set():
+            try:
+                with ExitStack() as stack:
+                    self._synchronize(stack)
+            except OSError as error:
+                self.error = OperatorError(f"cannot use a temporary file: {error}. Set TMPDIR to a larger disk.")
+            except Exception as error:
+                if isinstance(error, OperatorError) and is_transient(error):
+                    self._wait_to_retry(str(error))
+                else:
+                    self.error = error
+        self._job.changed.set()
+
+    def _wait_to_retry(self, problem: str) -> None:
+        if self._stopping.is_set():
+            return
+        self._failed_copies += self.phase not in (Phase.CONNECTING, Phase.FOLLOWING)
+        if self._failed_copies == FAILED_COPIES_MAX:
+            self.error = OperatorError(
+                f"{self.name}: {FAILED_COPIES_MAX} copies in a row failed: {problem}. See that server's log."
+            )
+            return
+        self.phase = Phase.CONNECTING
+        if problem != self._last_problem:
+            self._last_problem = problem
+            self._report(f"{problem}. Retrying.")
+        self._stopping.wait(RETRY_S)
+
+    def _synchronize(self, stack: ExitStack) -> None:
+        """Resume or copy, and then follow the stream, over one set of connections."""
+        job = self._job
+        with job.source.read() as source, job.target.read() as target:
+            primary = find_shard(source, self.slots)
+            destination = Destination(self.slots, target, stack)
+        map_database = cache(partial(self._map_database, source, destination))
+        self._link = link = stack.enter_context(SnapshotLink(primary.link))
+        self._check_stopping()
+        obstacle = _find_obstacle(destination, primary.info)
+        start = None if obstacle else min(destination.positions, key=lambda position: position.offset)
+        replid, snapshot_offset = _psync(link, start)
+        if snapshot_offset is not None:
+            if any(lane.checkpoint for lane in destination.lanes) or self.keys_copied:
+                self._report(f"copying again, because {obstacle or 'the source no longer has the backlog'}")
+            snapshot = self._download(link, source, stack)
+            stream = stack.enter_context(ReplicationStream(link, snapshot_offset))
+            self._check(snapshot, target, map_database)
+            with job.target.read() as target:  # It may have failed over during the download.
+                destination = Destination(self.slots, target, stack)
+            start = Position(replid, snapshot_offset, int(snapshot.aux.get(b"repl-stream-db", 0)))
+            self._copy(snapshot, destination, start)
+        elif start is not None and replid == primary.info["master_replid"]:
+            self._report(f"resuming from {link.address} at offset {start.offset}")
+            stream = stack.enter_context(ReplicationStream(link, start.offset))
+        else:
+            raise ClusterUnready(f"{link.address} has just changed its replication ID")
+        replayer = Replayer(destination, start._replace(replid=replid), self.slots, map_database, job.table)
+        try:
+            self._follow(stream, replayer, int(primary.info["master_repl_offset"]) if snapshot_offset is None else 0)
+        except CopyNeeded as reason:
+            self._report(str(reason))
+            self.position = None
+            destination.commit(None)
+
+    def _map_database(self, source: Layout, destination: Destination, database: int) -> int:
+        mapped = self._job.databases[database]
+        if mapped >= destination.database_count:
+            raise OperatorError(
+                f"the source uses database {database}, but this cluster has no database {mapped}. "
+                "Raise cluster-databases, or use --map-db."
+            )
+        if len(self.slots) < SLOT_COUNT and (mapped in destination.unsharded or database in source.unsharded):
+            raise OperatorError(
+                f"database {database} comes from several shards, so it must be sharded on both sides. "
+                "Change cluster-unsharded-databases, or use --map-db."
+            )
+        return mapped
+
+    def _download(self, link: SnapshotLink, source: Layout, stack: ExitStack) -> Snapshot:
+        self.position = None
+        self._enter(Phase.DOWNLOADING)
+        file = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 - the stack closes it
+        file.writelines(data for data, _ in link.download())
+        return Snapshot(
+            f"the snapshot of {link.address}",
+            file,
+            self._job.databases,
+            lambda database, key: slot_in(database, key, source.unsharded) in self.slots,
+        )
+
+    def _check(self, snapshot: Snapshot, target: Layout, map_database: Callable[[int], int]) -> None:
+        """Read the snapshot without writing, and wait until the other shards have passed too."""
+        self._enter(Phase.CHECKING)
+        self.needed_bytes, self.keys_copied, self.keys_total = Counter(), 0, 0
+        for chunk in snapshot.read():
+            self._check_stopping()
+            for database in {record.database for record in chunk.records}:
+                source_database = self._job.databases.find_source(database)
+                assert source_database is not None
+                map_database(source_database)
+            self.needed_bytes += estimate_memory(chunk.records, target)
+            self.keys_total += sum(record.is_last for record in chunk.records)
+        if snapshot.unowned:
+            self._report(f"leaving out {counted(snapshot.unowned, 'key')} of slots that the shard does not own")
+        self._enter(Phase.CHECKED)
+        while not self._job.may_write.wait(RETRY_S):
+            self._check_stopping()
+
+    def _copy(self, snapshot: Snapshot, destination: Destination, position: Position) -> None:
+        self._enter(Phase.COPYING)
+        destination.commit(None)
+        destination.delete_keys()
+        for chunk in snapshot.read():
+            self._check_stopping()
+            for record in chunk.records:
+                slot = slot_in(record.database, record.key, destination.unsharded)
+                for args in record.to_commands():
+                    destination.add(record.database, slot, encode_command(args))
+                    if destination.queued_bytes > BATCH_MAX_BYTES:
+                        destination.commit(None)
+                self.keys_copied += record.is_last
+            destination.commit(None)
+        destination.commit(position)
+        snapshot.file.close()
+
+    def _follow(self, stream: ReplicationStream, replayer: Replayer, goal_offset: int) -> None:
+        self.position, self._failed_copies = replayer.position, 0
+        self._enter(Phase.FOLLOWING)
+        while self._job.follows or replayer.position.offset < goal_offset:
+            self._check_stopping()
+            replayer.apply(stream.read())
+            self.position, self._last_problem = replayer.position, ""
+            if stream.is_drained:
+                self._stopping.wait(LINGER_S)
+        self._enter(Phase.DONE)
+
+
+def find_shard(source: Layout, slots: frozenset[int]) -> Member:
+    """Return the primary that has exactly these slots, or raise ClusterUnready."""
+    for primary in source.shards:
+        if frozenset(source.slots_of(primary)) == slots:
+            return primary
+    raise ClusterUnready("the source was resharded")
+
+
+def is_in_history(position: Position, info: Mapping[str, str]) -> bool:
+    """Return whether the stream up to `position` is part of the history of the server with this INFO."""
+    if position.replid == info["master_replid2"]:
+        return position.offset < int(info["second_repl_offset"])
+    return position.replid == info["master_replid"]
+
+
+def _find_obstacle(destination: Destination, info: Mapping[str, str]) -> str | None:
+    """Return why the stream cannot be resumed, or None."""
+    if not destination.positions:
+        if all(lane.fingerprint.encode() in lane.checkpoint for lane in destination.lanes):
+            return "the last copy is incomplete or out of date"
+        return "the source or the target was resharded, or the target lost its checkpoint"
+    # PSYNC checks only the lane that is furthest behind. Another may have writes that a promoted replica never got.
+    if not all(is_in_history(position, info) for position in destination.positions):
+        return "the source has restarted, or failed over to a replica that lacks imported writes"
+    return None
+
+
+def _psync(link: SnapshotLink, start: Position | None) -> tuple[str, int | None]:
+    try:
+        return link.psync("?", -2) if start is None else link.psync(start.replid, start.offset)
+    except NodeRefused as error:
+        if is_transient(error):
+            raise
+        raise PsyncForbidden(str(error)) from error
