@@ -35,6 +35,7 @@ nav:
       - recipes.md
       - gateway.md
       - sentinel.md
+      - importing.md
       - operating.md
       - consistency.md
       - memory.md
