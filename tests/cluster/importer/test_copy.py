@@ -111,7 +111,7 @@ def test_diff_reports_each_kind_of_difference(source: ServerProcess, target: Loc
         (["ARSET array 0 x"], [], "unknown type"),
         (["SELECT 12", "SET a 1"], [], "database 12"),
         (["SELECT 1", "SET a 1"], ["--map-db", "0:1"], "Add `--map-db 1:N`"),
-        (["SETRANGE a 50000000 x"], [], "its maxmemory leaves"),
+        ([f"SETRANGE {{a}}{number} 1000000 x" for number in range(50)], [], "its maxmemory leaves"),
     ],
     ids=["type", "database", "mapping", "memory"],
 )

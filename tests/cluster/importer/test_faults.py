@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import signal
+import threading
 from collections.abc import Sequence
 
 import pytest
 from pyredis_cluster.admin.durability import Durability
+from pyredis_cluster.backup.layout import Layout
 from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.gossip.model.slots import key_slot
+from pyredis_cluster.importer import live
 from pyredis_cluster.testing import LocalCluster
 
 from tests.cluster.cli.test_cli import run
@@ -192,3 +195,27 @@ def test_flushall_on_one_source_shard_deletes_only_its_keys(
     nodes[1].call("FLUSHALL")
     importer.wait_until_applied(nodes)
     assert "copying again" not in finish(importer, nodes[0], target)
+
+
+def test_cutover_lifts_the_pause_and_tries_again_if_the_target_fails(
+    source: ServerProcess, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pause = live._pause
+    with LocalCluster(3, 1) as target, writing(source.port):
+        victim = target.primary_for("counter:0")
+        (replica,) = target.replicas_of(victim)
+
+        def pause_and_kill(layout: Layout, seconds: int) -> None:
+            if victim.alive:
+                replica.freeze()
+                victim.kill()
+                source.call("INCR", "counter:0")
+                threading.Timer(live.DRAIN_S + 1, replica.thaw).start()
+            pause(layout, seconds)
+
+        monkeypatch.setattr(live, "_pause", pause_and_kill)
+        output = command("import", target, url(source), "--cutover")
+        assert "so writes were resumed" in output and "Switch your clients now" in output
+        assert "cmdstat_client|unpause" in source.info("commandstats")
+        assert contents(*ports_of(target)) == contents(source.port)
+        source.call("CLIENT", "UNPAUSE")
