@@ -53,7 +53,7 @@ def fill_with_everything(source: ServerProcess) -> None:
     write(source, "SELECT 2", "SET a sharded", "SELECT 5", "SET a unsharded")
 
 
-@pytest.mark.parametrize("method", ["psync", "psync from disk", "file", "scan"])
+@pytest.mark.parametrize("method", ["psync", pytest.param("psync from disk", marks=pytest.mark.long), "file", "scan"])
 @pytest.mark.parametrize("server", ["redis_8", pytest.param("valkey_9", marks=pytest.mark.long)])
 def test_import_preserves_all_types_ttls_groups_and_functions(
     processes: Processes, target: LocalCluster, server: str, method: str
@@ -104,7 +104,7 @@ def test_diff_reports_each_kind_of_difference(source: ServerProcess, target: Loc
             assert expected in output
 
 
-@pytest.mark.parametrize("from_file", [False, True], ids=["server", "file"])
+@pytest.mark.parametrize("from_file", [False, pytest.param(True, marks=pytest.mark.long)], ids=["server", "file"])
 @pytest.mark.parametrize(
     ("writes", "options", "reason"),
     [
