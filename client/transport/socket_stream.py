@@ -24,7 +24,7 @@ Keepalive = Mapping[int, int | bytes]
 
 DEFAULT_KEEPALIVE: Keepalive = {
     getattr(socket, name): value
-    for name, value in (("TCP_KEEPIDLE", 30), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 3))
+    for name, value in (("TCP_KEEPIDLE", 30), ("TCP_KEEPALIVE", 30), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 3))
     if hasattr(socket, name)
 }
 
@@ -136,7 +136,7 @@ class Wire:
 
     def is_stale(self) -> bool:
         """Return whether an idle wire is closed or has unsolicited data."""
-        return self.closed or bool(self._poll.poll(0))
+        return self.closed or self._decoder.has_data() or bool(self._poll.poll(0))
 
     def has_ended(self) -> bool:
         """Return whether either side has closed the connection. Safe while another thread is using it.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import os
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -12,6 +11,7 @@ from types import TracebackType
 
 from pyredis_cluster.client.protocol.errors import ResponseError, TransportError
 from pyredis_cluster.client.transport.connection import Connection
+from pyredis_cluster.node.platform import sync_file
 
 from ..admin.connections import Access, NodeLink
 from ..errors import NodeRefused, NodeUnreachable
@@ -164,7 +164,7 @@ class SnapshotLink:
                 digest.update(data)
                 on_progress(file.tell(), total)
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
             return file.tell(), digest.hexdigest()
 
     def __enter__(self) -> SnapshotLink:

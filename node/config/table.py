@@ -16,6 +16,7 @@ from pyredis_cluster.gossip.model.sync_set import MEMBERS_MAX as SYNC_MEMBERS_MA
 
 from ..arguments.numbers import INT_MAX
 from ..native.binding import native
+from ..platform import IS_LINUX
 from .kinds import (
     LONG_MAX,
     ULONG_MAX,
@@ -61,6 +62,17 @@ def _file_name_check(directive: str, noun: str, *, may_be_empty: bool = False) -
     return check
 
 
+def _check_needs_linux(value: object) -> None:
+    """Reject a value that turns on a feature which only Linux has."""
+    if not IS_LINUX and value not in (False, "no", ""):
+        raise ConfigError("this setting needs Linux; remove it on this system")
+
+
+def _check_cpu_list(value: str) -> None:
+    parse_cpu_list(value)
+    _check_needs_linux(value)
+
+
 def _check_signal_actions(value: tuple[str, ...]) -> None:
     if "save" in value and "nosave" in value:
         raise ConfigError("shutdown options SAVE and NOSAVE can't be used simultaneously")
@@ -95,7 +107,7 @@ GENERAL: tuple[Directive, ...] = (
     String("pidfile", "", IMMUTABLE),
     Enum("loglevel", "notice", LOG_LEVELS),
     String("logfile", "", IMMUTABLE, nullable=False),
-    Bool("syslog-enabled", False, IMMUTABLE),
+    Bool("syslog-enabled", False, IMMUTABLE, check=_check_needs_linux),
     String("syslog-ident", "redis", IMMUTABLE, nullable=False),
     Enum("syslog-facility", "local0", ("user", *(f"local{n}" for n in range(8))), IMMUTABLE),
     # From Redis 7.4 and Valkey. Hidden for the same reason as EXTENSIONS.
@@ -119,9 +131,11 @@ GENERAL: tuple[Directive, ...] = (
     WordSet("shutdown-on-sigterm", (), SIGNAL_ACTIONS, MULTI_ARG, check=_check_signal_actions),
     Int("io-threads", 1, 1, 128, IMMUTABLE | IGNORED),
     Bool("io-threads-do-reads", False, IMMUTABLE | IGNORED),
-    *(String(f"{name}_cpulist", "", IMMUTABLE, check=parse_cpu_list) for name in ("server", "bgsave")),
-    *(String(f"{name}_cpulist", "", IMMUTABLE | IGNORED) for name in ("bio", "aof_rewrite")),
-    Enum("oom-score-adj", "no", ("no", "yes", "absolute"), synonyms={"relative": "yes"}),
+    String("server_cpulist", "", IMMUTABLE | ALIAS_HIDDEN, alias="server-cpulist", check=_check_cpu_list),
+    String("bgsave_cpulist", "", IMMUTABLE | ALIAS_HIDDEN, alias="bgsave-cpulist", check=_check_cpu_list),
+    String("bio_cpulist", "", IMMUTABLE | IGNORED | ALIAS_HIDDEN, alias="bio-cpulist"),
+    String("aof_rewrite_cpulist", "", IMMUTABLE | IGNORED | ALIAS_HIDDEN, alias="aof-rewrite-cpulist"),
+    Enum("oom-score-adj", "no", ("no", "yes", "absolute"), synonyms={"relative": "yes"}, check=_check_needs_linux),
     Enum("enable-protected-configs", "no", PROTECTED_ACTION, IMMUTABLE),
     Enum("enable-debug-command", "no", PROTECTED_ACTION, IMMUTABLE),
     Enum("enable-module-command", "no", PROTECTED_ACTION, IMMUTABLE | IGNORED),
@@ -229,8 +243,8 @@ PERSISTENCE: tuple[Directive, ...] = (
     Bool("aof-disable-auto-gc", False, HIDDEN),
 )
 REPLICATION: tuple[Directive, ...] = (
-    String("masterauth", "", SENSITIVE),
-    String("masteruser", "", SENSITIVE),
+    String("masterauth", "", SENSITIVE | ALIAS_HIDDEN, alias="primaryauth"),
+    String("masteruser", "", SENSITIVE | ALIAS_HIDDEN, alias="primaryuser"),
     Bool("replica-serve-stale-data", True, alias="slave-serve-stale-data"),
     Bool("replica-read-only", True, alias="slave-read-only"),
     Bool("replica-lazy-flush", False, IGNORED, alias="slave-lazy-flush"),
@@ -332,15 +346,53 @@ OBSERVABILITY: tuple[Directive, ...] = (
     Bool("latency-tracking", True),
     Int("busy-reply-threshold", 5000, 0, LONG_MAX, alias="lua-time-limit"),
 )
+NEWER: tuple[Directive, ...] = (
+    # The remaining directives of the stock files of Redis 8.8 and Valkey 9.1, with their defaults there. Hidden for the
+    # same reason as EXTENSIONS. These only tune what this server does in another way:
+    Int("active-defrag-cycle-us", 500, 0, INT_MAX, HIDDEN | IGNORED),
+    Int("cluster-compatibility-sample-ratio", 0, 0, 100, HIDDEN | IGNORED),
+    Int("cluster-slot-migration-log-max-len", 1000, 0, LONG_MAX, HIDDEN | IGNORED),
+    Memory("cluster-slot-migration-handoff-max-lag-bytes", 1 << 20, 0, LONG_MAX, HIDDEN | IGNORED),
+    Enum("cluster-config-save-behavior", "sync", ("sync", "best-effort"), HIDDEN | IGNORED),
+    Int("max-new-connections-per-cycle", 10, 1, INT_MAX, HIDDEN | IGNORED),
+    Int("max-new-tls-connections-per-cycle", 1, 1, INT_MAX, HIDDEN | IGNORED),
+    Int("lookahead", 16, 1, INT_MAX, HIDDEN | IGNORED),
+    Int("prefetch-batch-max-size", 16, 0, INT_MAX, HIDDEN | IGNORED),
+    Bool("extended-redis-compatibility", False, HIDDEN | IGNORED),
+    Int("rdma-rx-size", 1 << 20, 0, INT_MAX, HIDDEN | IGNORED),
+    Int("rdma-completion-vector", -1, -1, INT_MAX, HIDDEN | IGNORED),
+    String("rdma-bind", "", HIDDEN | IGNORED),
+    # Clients or operators would depend on these:
+    Int("cluster-slot-migration-write-pause-timeout", 10_000, 0, LONG_MAX, HIDDEN | REJECTED),
+    String("slot-migration-max-failover-repl-bytes", "0", HIDDEN | REJECTED),
+    Int("cluster-manual-failover-timeout", 5000, 1, LONG_MAX, HIDDEN | REJECTED),
+    Int("cluster-blacklist-ttl", 60, 0, LONG_MAX, HIDDEN | REJECTED),
+    Memory("replica-full-sync-buffer-limit", 0, 0, LONG_MAX, HIDDEN | REJECTED),
+    Int("slowlog-entry-max-argc", 32, 0, INT_MAX, HIDDEN | REJECTED),
+    Memory("slowlog-entry-max-string-len", 128, 0, LONG_MAX, HIDDEN | REJECTED),
+    Enum("log-format", "legacy", ("legacy", "logfmt", "json"), HIDDEN | REJECTED),
+    Enum("log-timestamp-format", "legacy", ("legacy", "iso8601", "milliseconds"), HIDDEN | REJECTED),
+    *(Bool(name, False, HIDDEN | REJECTED) for name in ("mptcp", "repl-mptcp", "key-memory-histograms")),
+    Int("rdma-port", 0, 0, PORT_MAX, HIDDEN | REJECTED),
+    *(String(f"cluster-announce-client-{name}", "", HIDDEN | REJECTED) for name in ("ipv4", "ipv6")),
+    *(Int(f"cluster-announce-client-{name}", 0, 0, PORT_MAX, HIDDEN | REJECTED) for name in ("port", "tls-port")),
+    Int("tls-auto-reload-interval", 0, 0, INT_MAX, HIDDEN | REJECTED),
+    String("unixsocketgroup", "", HIDDEN | REJECTED),
+    String("hash-seed", "", HIDDEN | REJECTED),
+    Bool("import-mode", False, HIDDEN | REJECTED),
+    Memory("aof-load-corrupt-tail-max-size", 0, 0, LONG_MAX, HIDDEN | REJECTED),
+)
 
 DIRECTIVES: tuple[Directive, ...] = (
     *(*GENERAL, *NETWORK, *TLS, *SECURITY, *MEMORY, *PERSISTENCE, *REPLICATION),
-    *(*CLUSTER, *EXTENSIONS, *ENCODINGS, *OBSERVABILITY, *SPECIAL),
+    *(*CLUSTER, *EXTENSIONS, *ENCODINGS, *OBSERVABILITY, *NEWER, *SPECIAL),
 )
 REJECTED_LINES = ("loadmodule",)
 """Config file keywords that have no stored value and are treated like REJECTED directives."""
 
-SECRET_LINES = frozenset({"user", *(each.name for each in DIRECTIVES if SENSITIVE in each.flags)})
+SECRET_LINES = frozenset(
+    {"user", *(name for each in DIRECTIVES if SENSITIVE in each.flags for name in (each.name, each.alias) if name)}
+)
 """Lines that may contain a password. Error messages redact them."""
 
 DEPRECATED = ("list-max-ziplist-entries", "list-max-ziplist-value", "lua-replicate-commands")

@@ -13,10 +13,9 @@ from contextlib import suppress
 from dataclasses import replace
 from itertools import islice
 
-from pyredis_cluster.client.protocol.errors import ClientError
-from pyredis_cluster.client.protocol.resp import encode_command, to_args
+from pyredis_cluster.client.protocol.errors import ClientError, ResponseError
+from pyredis_cluster.client.protocol.resp import Argument, encode_command, to_args
 from pyredis_cluster.client.transport.connection import open_socket
-from pyredis_cluster.client.transport.options import handshake_commands
 from pyredis_cluster.client.transport.socket_stream import configure_socket
 
 from ...admin.connections import Access
@@ -31,8 +30,7 @@ CONNECT_TIMEOUT_MS = 3_000.0
 # Commands that start a stream of messages. In RESP3, subscription commands are answered with pushes.
 STREAMING = frozenset({b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE", b"MONITOR"})
 _ANSWERED_BY_PUSH = STREAMING | {b"UNSUBSCRIBE", b"PUNSUBSCRIBE", b"SUNSUBSCRIBE"}
-# How a standalone server or a gateway rejects CLUSTER NODES.
-_NOT_A_CLUSTER = ("cluster support disabled", "unknown command")
+_SCRIPT_COMMANDS = frozenset({b"EVAL", b"EVALSHA", b"FCALL"})
 
 
 class Session:
@@ -66,6 +64,13 @@ class Session:
         # Commands queued since MULTI; None outside of a transaction.
         self.queued: list[Sequence[bytes]] | None = None
         self._is_watching = False
+        self._has_failed = False
+        """Whether a command has been rejected since MULTI."""
+
+    @property
+    def is_transactional(self) -> bool:
+        """Whether a transaction or a watch is open."""
+        return self._is_watching or self.queued is not None
 
     def run(self, args: Sequence[bytes]) -> Reply:
         """Run a command on the node that serves it and return the reply. There is no timeout.
@@ -74,7 +79,9 @@ class Session:
             NodeUnreachable: If no node can be reached, or the connection broke and the command may have run. Also if a
                 transaction or a watch has ended with its connection.
         """
-        is_transactional = self._is_watching or self.queued is not None
+        if [arg.upper() for arg in args[:3]] in ([b"CLIENT", b"REPLY", b"OFF"], [b"CLIENT", b"REPLY", b"SKIP"]):
+            return Reply("-", b"ERR CLIENT REPLY is not supported here, because the shell waits for each reply")
+        is_transactional = self.is_transactional
         if self._socket is not None and self._is_closed() and is_transactional:
             raise self._lost("the transaction was discarded, and this command was not sent")
         self.connect()
@@ -83,18 +90,15 @@ class Session:
             if not nodes.is_error:
                 primaries = find_primaries(parse_cluster_nodes(nodes.text), self.address)
                 return run_cluster_wide(args, primaries or [self.address], self.ask)
-            if not any(text in nodes.text for text in _NOT_A_CLUSTER):
+            if not ResponseError(nodes.text).is_cluster_disabled and "unknown command" not in nodes.text:
                 return Reply("-", nodes.data + b" (this command needs CLUSTER NODES to find all shards)")
-        asking = False
+        reply = self._exchange(args)
         for _ in range(REDIRECTS_MAX):
-            if asking:
-                self._exchange([b"ASKING"])
-            reply = self._exchange(args)
             target = self._redirect(reply)
-            if target is None:
+            if target is None or self._is_script_output(args):
                 break
-            asking = reply.data.startswith(b"ASK ")
-            self._move(*target)
+            self._move(*target, asking=reply.data.startswith(b"ASK "))
+            reply = self._exchange(args)
         self._track_state(args, reply)
         return reply
 
@@ -158,9 +162,11 @@ class Session:
         self._socket, self._stream, self.address = connected, connected.makefile("rb"), address
         if address not in self._known:
             self._known.append(address)
-        commands = handshake_commands(
-            username=self._access.username, password=self._access.password, resp=self._resp, client_name=None
-        )
+        commands: list[tuple[Argument, ...]] = []
+        if self._access.password is not None or self._access.username != "default":
+            commands.append(("AUTH", self._access.username, self._access.password or ""))
+        if self._resp == 3:
+            commands.append(("HELLO", 3))
         if self.database:
             commands.append(("SELECT", self.database))
         for command in commands:
@@ -208,7 +214,8 @@ class Session:
 
     def _redirect(self, reply: Reply) -> tuple[int, Address] | None:
         """Return the slot and target of a redirect to follow. A transaction stays on the node of its first key."""
-        is_pinned = not self._follow or self.queued or self._is_watching
+        is_aborted = self.queued is not None and self._has_failed  # Another node would not know, and would commit.
+        is_pinned = not self._follow or self.queued or self._is_watching or is_aborted
         if is_pinned or not reply.is_error or not reply.data.startswith((b"MOVED ", b"ASK ")):
             return None
         try:
@@ -219,10 +226,19 @@ class Session:
         except ValueError:
             return None
 
-    def _move(self, slot: int, address: Address) -> None:
+    def _is_script_output(self, args: Sequence[bytes]) -> bool:
+        """Return whether a redirect was the reply of a script that has run, because this node serves its keys."""
+        if args[0].upper() not in _SCRIPT_COMMANDS or self.queued is not None:
+            return False
+        keys = args[3 : 3 + int(args[2])]
+        return not keys or not self._exchange([b"EXISTS", *keys]).is_error
+
+    def _move(self, slot: int, address: Address, *, asking: bool) -> None:
         in_transaction = self.queued is not None
         self._on_redirect(slot, address)
         self._connect(address)
+        if asking:
+            self._exchange([b"ASKING"])
         if in_transaction:
             self._exchange([b"MULTI"])
             self.queued = []
@@ -235,17 +251,18 @@ class Session:
             for command, result in zip(queued, reply.items, strict=False):
                 self._track_state(command, result)
         elif reply.is_error:
-            return
+            self._has_failed = True
         elif queued is not None and reply.data == b"QUEUED":
             queued.append(args)
         elif name == b"MULTI":
-            self.queued = []
+            self.queued, self._has_failed = [], False
         elif name in (b"WATCH", b"UNWATCH", b"DISCARD"):
             self.queued, self._is_watching = None, name == b"WATCH"
         elif name == b"SELECT":
             self.database = int(args[1])
         elif name == b"RESET":
             self.database, self._resp, self.queued, self._is_watching = 0, 2, None, False
+            self._access = replace(self._access, username="default", password=None)
         elif name == b"AUTH":
             self._log_in(*args[1:])
         elif name == b"HELLO" and len(args) > 1:

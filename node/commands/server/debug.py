@@ -211,6 +211,8 @@ def _reload(client: Client, args: list[bytes]) -> bytes:
 @subcommand("LOADAOF", 2)
 def _load_aof(client: Client, args: list[bytes]) -> bytes:
     """Flush the AOF buffer, empty the dataset and reload it from the append-only file."""
+    if client.server.dispatcher.journal.held:
+        raise CommandError("DEBUG LOADAOF would lose the earlier writes of this transaction")
     if not client.server.loader.reload_append_only():
         raise CommandError("Error trying to load the AOF files, check server logs.")
     return OK
@@ -486,6 +488,8 @@ def _empty(client: Client, args: list[bytes]) -> bytes:
     before = keyspace.dirty
     propagated = [[b"FLUSHALL"]]
     keyspace.flush(lazily=True)
+    if server.config.dbfilename:
+        server.persistence.rdb_path.unlink(missing_ok=True)
     server.persistence.flushed_all()
     if scripting.functions.libraries:
         scripting.functions.flush()
@@ -498,6 +502,9 @@ def _empty(client: Client, args: list[bytes]) -> bytes:
     else:
         keyspace.dirty += 1
         client.propagate_as(*propagated)
+    for other in server.blocking:  # A delayed write would run in the emptied node.
+        if other.blocked is not None and other.blocked.kind == "pause" and other.connection is not None:
+            other.connection.close("DEBUG EMPTY")
     server.faults.end()
     server.info.reset()
     server.observation.recorder.entries.clear()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import queue
 import threading
 import time
 from collections.abc import Iterator
@@ -101,6 +102,28 @@ def test_a_refused_connection_is_an_outage(kind: str, caplog: pytest.LogCaptureF
     assert "FixedWindow: Redis is unavailable" in caplog.text
 
 
+@pytest.mark.parametrize("kind", ["redis-py-asyncio", "redis-py-cluster-asyncio"])
+def test_more_tasks_than_connections_is_not_an_outage(one_shard: LocalCluster, kind: str) -> None:
+    async def scenario(client: Any) -> None:
+        limiter = FixedWindow(client, limit=5, period=3600, on_outage="open", timeout=PATIENT_S)
+        decisions = await asyncio.gather(*(limiter.hit(kind) for _ in range(20)))
+        assert sum(map(bool, decisions)) == 5
+
+    run_with_client(kind, one_shard.url, scenario, max_connections=2)
+
+
+def test_a_thread_waits_for_a_connection_until_the_timeout(redis_node: LocalNode) -> None:
+    with redis.Redis.from_url(redis_node.url, max_connections=1) as client:
+        holder = client.pipeline()
+        holder.watch("k")
+        with pytest.raises(UnavailableError, match="no free connection within"):
+            Cache(client, "test", ttl=3600, timeout=0.05).get("k")
+        release = threading.Timer(0.05, holder.reset)
+        release.start()
+        assert Cache(client, "test", ttl=3600, timeout=PATIENT_S).set("k", 1)
+        release.join()
+
+
 def test_a_client_with_a_longer_timeout_still_finds_a_frozen_primarys_successor() -> None:
     async def scenario(client: Any) -> None:
         assert await FixedWindow(client, limit=1, period=1, timeout=PATIENT_S).hit("k")
@@ -128,6 +151,29 @@ def test_a_wrong_password_does_not_fail_open(one_shard: LocalCluster, kind: str)
             await resolve(FixedWindow(client, limit=1, period=1, on_outage="open", timeout=PATIENT_S).hit("k"))
 
     run_with_client(kind, one_shard.url, scenario, username="nobody", password="wrong")
+
+
+def test_a_slow_login_failure_does_not_fail_open_until_a_request_succeeds() -> None:
+    outcomes: queue.Queue[Any] = queue.Queue()
+
+    class Client:
+        def execute_command(self, *args: Any, **options: Any) -> Any:
+            if isinstance(outcome := outcomes.get(timeout=PATIENT_S), Exception):
+                raise outcome
+            return outcome
+
+    def answer(outcome: Any) -> None:
+        outcomes.put(outcome)
+        wait_until(lambda: not cache._driver._abandoned, "the abandoned request")
+
+    cache = Cache(Client(), "test", ttl=60, on_outage="open", timeout=BRIEF_S)
+    assert not cache.invalidate("k")
+    answer(redis.AuthenticationError("wrong password"))
+    with pytest.raises(redis.AuthenticationError):
+        cache.invalidate("k")
+    answer(1)
+    assert not cache.invalidate("k")
+    answer(1)
 
 
 @pytest.mark.parametrize("code", ["OOM", "READONLY", "CLUSTERDOWN", "MASTERDOWN", "TRYAGAIN", "BUSY", "NOREPLICAS"])

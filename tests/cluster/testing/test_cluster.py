@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -136,6 +137,13 @@ def test_commands_seen_is_ordered_and_omits_housekeeping(cluster: LocalCluster, 
     assert cluster.commands_seen == [["SET", f"cart:{number}", str(number)] for number in range(5)]
     cluster.reset()
     assert cluster.commands_seen == []
+
+
+@pytest.mark.parametrize("uses_gateway", [False, True])
+def test_commands_seen_shows_a_transaction_as_it_was_sent(cluster: LocalCluster, uses_gateway: bool) -> None:
+    with redis.Redis.from_url(cluster.gateway_url if uses_gateway else cluster.primary_for("a").url) as client:
+        client.pipeline(transaction=True).set("a", 2).set("a", 1).get("a").execute()
+    assert cluster.commands_seen == [["MULTI"], ["SET", "a", "2"], ["SET", "a", "1"], ["GET", "a"], ["EXEC"]]
 
 
 def test_each_node_records_its_own_commands(cluster: LocalCluster) -> None:
@@ -274,6 +282,26 @@ def test_reset_replaces_faulted_nodes_at_the_same_addresses(
     assert cluster.nodes[0].call("CONFIG", "GET", "maxmemory")[1] == b"0"
     assert client.get("cart:7") is None
     client.set("cart:7", "pear")
+
+
+def test_reset_removes_snapshots_delayed_writes_and_hidden_settings() -> None:
+    with LocalNode() as node:
+        node.call("SET", "saved", 1)
+        node.call("SAVE")
+        node.slow(60_000)
+        with socket.create_connection((node.host, node.port), timeout=60) as late:
+            late.sendall(b"SET late 1\r\n")
+            wait_until(lambda: b"blocked_clients:1" in node.call("INFO", "clients"), "the delayed write")
+            node.reset()
+            assert late.recv(1) == b""
+        node.kill()
+        node.restart()
+        assert node.call("DBSIZE") == 0
+        node.reset()
+        node.call("CONFIG", "SET", "maxmemory", "1gb")
+        node.call("CONFIG", "RESETSTAT")
+        node.reset()
+        assert node.call("CONFIG", "GET", "maxmemory")[1] == b"0"
 
 
 def test_describe_shows_status_commands_and_logs(cluster: LocalCluster, client: redis.RedisCluster) -> None:
