@@ -21,6 +21,7 @@ from .commands.completion import COMPLETION_VARIABLE, completion
 from .commands.create import create
 from .commands.dashboard import dashboard
 from .commands.functions import functions
+from .commands.importing import diff, import_command
 from .commands.inspect import check, events, status
 from .commands.local import destroy, kill, list_command, logs, restart, start, stop
 from .commands.nodes import add_node_command, del_node_command, failover
@@ -86,6 +87,8 @@ for _command in (
     fix,
     backup,
     restore,
+    import_command,
+    diff,
     failover,
     add_node_command,
     del_node_command,
