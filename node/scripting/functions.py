@@ -144,9 +144,8 @@ class Functions:
         """Return the payload of FUNCTION DUMP."""
         return seal(b"".join(b"%c%b" % (rdb.OPCODE_FUNCTION2, rdb.encode_string(code)) for code in self.codes))
 
-    def restore(self, payload: bytes, policy: Policy) -> None:
-        """Load a FUNCTION DUMP payload. On a CommandError, nothing has changed."""
-        codes = _parse_dump(payload)
+    def restore(self, codes: Sequence[bytes], policy: Policy) -> None:
+        """Load the libraries of a FUNCTION DUMP payload. On a CommandError, nothing has changed."""
         replace = policy is not Policy.APPEND
         before = [*self.libraries.values()]
         if policy is Policy.FLUSH:
@@ -234,7 +233,8 @@ def parse_shebang(code: bytes) -> tuple[bytes, bytes]:
     return name, newline + rest
 
 
-def _parse_dump(payload: bytes) -> list[bytes]:
+def parse_dump(payload: bytes) -> list[bytes]:
+    """Return the code of each library in a FUNCTION DUMP payload, or raise CommandError."""
     try:
         body = unseal(payload)
     except RdbFormatError:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
+
 from ...arguments.glob import matches
 from ...arguments.options import Options, flag, option
 from ...dispatch.command import Command, command, numkeys
@@ -9,7 +11,7 @@ from ...dispatch.docs import container_help
 from ...errors import CommandError, as_text, subcommand_error
 from ...networking.client import CLIENT_IMPORT, CLIENT_TRUSTED, Client
 from ...resp.reply import OK, array, bulk, integer, simple
-from ...scripting.functions import ENGINE, Function, Library, Policy
+from ...scripting.functions import ENGINE, IMPORT_LIBRARY, Function, Library, Policy, parse_dump, parse_shebang
 
 GROUP = "scripting"
 FLAGS = "noscript stale skip_monitor no_mandatory_keys"
@@ -53,6 +55,17 @@ def fcall_ro(client: Client, args: list[bytes]) -> bytes:
     return _fcall(client, args, read_only=True)
 
 
+def _protect_import_marker(client: Client, changed_names: Container[bytes]) -> None:
+    """Raise NOPERM if a user who may not import is about to change the library that suspends expiry and eviction."""
+    if IMPORT_LIBRARY not in changed_names or client.flags & CLIENT_TRUSTED:
+        return
+    dispatcher = client.server.dispatcher
+    args = [b"CLUSTER", b"IMPORTBATCH", IMPORT_LIBRARY, b"", b"", b""]
+    if dispatcher.check_permissions(client, dispatcher.table.original[b"cluster|importbatch"], args) is not None:
+        message = f"Only a user who may run CLUSTER IMPORTBATCH can change the library '{IMPORT_LIBRARY.decode()}'"
+        raise CommandError(message, "NOPERM")
+
+
 @command("function|load", arity=-3, flags="noscript write denyoom", since="7.0.0", group=GROUP, tips=ALL_SHARDS)
 def function_load(client: Client, args: list[bytes]) -> bytes:
     """FUNCTION LOAD [REPLACE] function-code -> the library's name
@@ -67,6 +80,7 @@ def function_load(client: Client, args: list[bytes]) -> bytes:
     if client.flags & CLIENT_IMPORT:
         client.server.keyspace.dirty += functions.adopt(args[-1])
         return OK
+    _protect_import_marker(client, parse_shebang(args[-1])[:1])
     name = functions.load(args[-1], replace=len(args) > 3, limited=not client.flags & CLIENT_TRUSTED)
     client.server.keyspace.dirty += 1
     return bulk(name)
@@ -151,7 +165,10 @@ def function_restore(client: Client, args: list[bytes]) -> bytes:
         policy = Policy(args[3].lower()) if len(args) == 4 else Policy.APPEND
     except ValueError:
         raise CommandError("Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.") from None
-    client.server.scripting.functions.restore(args[2], policy)
+    functions, codes = client.server.scripting.functions, parse_dump(args[2])
+    flushed = functions.libraries if policy is Policy.FLUSH else ()
+    _protect_import_marker(client, [*flushed, *(parse_shebang(code)[0] for code in codes)])
+    functions.restore(codes, policy)
     client.server.keyspace.dirty += 1
     return OK
 
@@ -163,6 +180,7 @@ def function_delete(client: Client, args: list[bytes]) -> bytes:
     Deletes a library and its functions.
     Complexity: O(1)
     """
+    _protect_import_marker(client, args[2:])
     client.server.scripting.functions.delete(args[2])
     client.server.keyspace.dirty += 1
     return OK
@@ -179,7 +197,9 @@ def function_flush(client: Client, args: list[bytes]) -> bytes:
         raise subcommand_error(args)
     if len(args) == 3 and args[2].lower() not in (b"async", b"sync"):
         raise CommandError("FUNCTION FLUSH only supports SYNC|ASYNC option")
-    client.server.scripting.functions.flush()
+    functions = client.server.scripting.functions
+    _protect_import_marker(client, functions.libraries)
+    functions.flush()
     client.server.keyspace.dirty += 1
     return OK
 

@@ -13,6 +13,8 @@ from pyredis_cluster.importer.libraries import Marker
 from pyredis_cluster.testing import LocalCluster
 from pyredis_cluster.testing.node import Node
 
+from .support import LIBRARY
+
 
 @pytest.fixture
 def node(target: LocalCluster) -> Node:
@@ -63,3 +65,25 @@ def test_batch_needs_permission_for_each_command(node: Node) -> None:
     link = NodeLink(Address("127.0.0.1", node.port), Access("limited", "secret"))
     with closing(link), pytest.raises(NodeRefused, match="NOPERM"):
         apply(link, "", "1", "INCR d")
+
+
+def test_only_a_user_who_may_import_can_change_the_marker(node: Node) -> None:
+    node.call("ACL", "SETUSER", "application", "on", ">secret", "+@all", "-@admin", "~*")
+    with_marker = node.call("FUNCTION", "DUMP")
+    with closing(NodeLink(Address("127.0.0.1", node.port), Access("application", "secret"))) as link:
+
+        def assert_denied(*args: str | bytes) -> None:
+            with pytest.raises(NodeRefused, match="NOPERM Only a user who may run CLUSTER IMPORTBATCH"):
+                link.call("FUNCTION", *args)
+
+        link.call("FUNCTION", "LOAD", LIBRARY)
+        assert_denied("DELETE", "pyredis_import")
+        assert_denied("FLUSH")
+        node.call("FUNCTION", "DELETE", "pyredis_import")
+        without_marker = link.call("FUNCTION", "DUMP")
+        assert_denied("LOAD", Marker(1, "").code)
+        assert_denied("RESTORE", with_marker)
+        assert b"import_in_progress:0" in node.call("INFO", "cluster")
+        node.call("FUNCTION", "RESTORE", with_marker)
+        assert_denied("RESTORE", without_marker, "FLUSH")
+        assert b"import_in_progress:1" in node.call("INFO", "cluster")
