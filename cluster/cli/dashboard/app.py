@@ -22,6 +22,7 @@ from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp
 
+from ...admin.connections import Access
 from ...admin.plan import Address
 from ...admin.topology import Topology
 from ...diagnostics.events import merge_events
@@ -39,6 +40,8 @@ LOGIN_ATTEMPTS_MAX = 4
 """At a time. Each failure occupies its place for LOGIN_FAILURE_DELAY_S."""
 LOGIN_FAILURE_DELAY_S = 1.0
 VERIFY_PERIOD_S = 5.0
+VERIFY_WAIT_S = 0.5
+"""How long a request waits for the verification of its user, which a frozen node can delay."""
 PROPOSAL_LIFETIME_S = 300.0
 EVENTS_SHOWN = 300
 
@@ -135,23 +138,27 @@ class Dashboard:
         return {"token": self._logins.add(access)}
 
     async def _authenticate(self, token: str) -> Login:
-        login = self._logins.find(token)
-        if login is None:
+        if self.token is None and (login := self._logins.find(token)) is not None:
+            if time.monotonic() - login.verified_s > VERIFY_PERIOD_S:
+                login.verified_s, login.verification_ended = time.monotonic(), trio.Event()
+                self._nursery.start_soon(self._verify_again, token, login.access, login.verification_ended)
+            if login.verification_ended is not None:
+                with trio.move_on_after(VERIFY_WAIT_S):
+                    await login.verification_ended.wait()
+        if (login := self._logins.find(token)) is None:
             raise HTTPException(401, "")
-        if self.token is None and time.monotonic() - login.verified_s > VERIFY_PERIOD_S:
-            login.verified_s = time.monotonic()
-            self._nursery.start_soon(self._verify_again, token, login)
         return login
 
-    async def _verify_again(self, token: str, login: Login) -> None:
-        """End a session whose user has lost access. It survives an outage, and no request waits for this."""
+    async def _verify_again(self, token: str, access: Access, ended: trio.Event) -> None:
+        """End a session whose user has lost access. It survives an outage."""
         try:
-            await self._in_thread(verify_user, self._any_address(), login.access, self._target.access)
+            await self._in_thread(verify_user, self._any_address(), access, self._target.access)
         except NodeRefused as error:
             if not error.message.startswith("BUSY"):
                 self._logins.remove(token)
         except (NodeUnreachable, HTTPException):
             pass
+        ended.set()
 
     def _any_address(self) -> Address:
         return secrets.choice(responding_addresses(self._monitor.topology()))
@@ -194,9 +201,8 @@ class Dashboard:
             return await self._in_thread(function, session, *args)
 
     async def _scan(self, login: Login, body: Json) -> Json:
-        return await self._in_session(
-            login, body, keys.scan_page, _field(body, "cursor", str), _field(body, "pattern", str)
-        )
+        cursor, pattern = _field(body, "cursor", str), _field(body, "pattern", str)
+        return await self._in_session(login, body, keys.scan_page, self._monitor.topology(), cursor, pattern)
 
     async def _key(self, login: Login, body: Json) -> Json:
         return await self._in_session(login, body, keys.describe_key, keys.parse_line(_field(body, "key", str))[0])

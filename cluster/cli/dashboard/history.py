@@ -10,7 +10,14 @@ from ...admin.topology import Member
 
 SAMPLE_PERIOD_S = 2
 KEPT_S = 3600
-_COUNTERS = ("total_commands_processed", "keyspace_hits", "keyspace_misses", "evicted_keys", "expired_keys")
+_COUNTERS = (
+    "total_commands_processed",
+    "eventloop_duration_cmd_sum",
+    "keyspace_hits",
+    "keyspace_misses",
+    "evicted_keys",
+    "expired_keys",
+)
 
 Sample = dict[str, float | None]
 
@@ -27,10 +34,12 @@ class History:
         rates = _sum_rates((self._previous[run], info) for run, info in current.items() if run in self._previous)
         self._previous = current
         lookups = rates.get("keyspace_hits", 0) + rates.get("keyspace_misses", 0)
+        ops_per_s = rates.get("total_commands_processed")
         self.samples.append(
             {
                 "at_s": unix_s,
-                "ops_per_s": rates.get("total_commands_processed"),
+                "ops_per_s": ops_per_s,
+                "command_us": rates["eventloop_duration_cmd_sum"] / ops_per_s if ops_per_s else None,
                 "ping_median_ms": median(pings_ms) if pings_ms else None,
                 "ping_max_ms": max(pings_ms, default=None),
                 "memory_bytes": sum(int(info["used_memory"]) for info in current.values()) or None,

@@ -83,18 +83,34 @@ def run_command(session: Session, args: Sequence[bytes]) -> dict[str, Any]:
     return {"text": text, "is_error": reply.is_error, "address": str(session.address)}
 
 
-def scan_page(session: Session, cursor: str, pattern: str) -> dict[str, Any]:
-    """Return about PAGE_KEYS keys and the next cursor. A selective pattern can leave a page empty."""
+def scan_page(session: Session, topology: Topology, cursor: str, pattern: str) -> dict[str, Any]:
+    """Return about PAGE_KEYS keys of the reachable primaries. A selective pattern can leave a page empty.
+
+    A cursor is a node ID and that node's own cursor. As with SCAN, the first and the last are "0".
+    """
+    node_ids = [each.node_id for each in sorted(topology.primaries, key=lambda each: each.myself.ranges)]
+    node_id, _, position = cursor.rpartition(":")
+    if node_id:
+        if node_id not in node_ids:
+            raise OperatorError("The node with this page is no longer a reachable primary. Search again.")
+        del node_ids[: node_ids.index(node_id)]
     keys: list[bytes] = []
-    position = cursor.encode(errors="replace")
     for _ in range(SCANS_PER_PAGE_MAX):
-        options = [b"MATCH", pattern.encode(errors="replace"), b"COUNT", b"%d" % PAGE_KEYS]
-        following, found = _require(session.run([b"SCAN", position, *options])).items
-        position = following.data
-        keys += (key.data for key in found.items)
-        if position == b"0" or len(keys) >= PAGE_KEYS:
+        if not node_ids or len(keys) >= PAGE_KEYS:
             break
-    return {"cursor": position.decode(), "keys": [quote(key).decode() for key in sorted(keys)]}
+        args = [word.encode(errors="replace") for word in ("SCAN", position, "MATCH", pattern, "COUNT", str(PAGE_KEYS))]
+        following, found = _require(session.ask(topology.members[node_ids[0]].address, args)).items
+        position = following.text
+        keys += (key.data for key in found.items)
+        if position == "0":
+            del node_ids[0]
+    return {
+        "cursor": f"{node_ids[0]}:{position}" if node_ids else "0",
+        "keys": [quote(key).decode() for key in sorted(keys)],
+        "missing": [
+            f"{node.view.address} is unreachable" for node in topology.unreachable.values() if node.view.ranges
+        ],
+    }
 
 
 def describe_key(session: Session, key: bytes) -> dict[str, Any]:

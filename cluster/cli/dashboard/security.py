@@ -12,6 +12,7 @@ import time
 from contextlib import closing
 from dataclasses import dataclass, field
 
+import trio
 from starlette.datastructures import Headers, MutableHeaders
 from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
@@ -88,6 +89,7 @@ class Login:
     access: Access
     expires_s: float
     verified_s: float = field(default_factory=time.monotonic)
+    verification_ended: trio.Event | None = None
     proposal: Proposal | None = None
 
 

@@ -30,7 +30,7 @@ CONNECT_TIMEOUT_MS = 3_000.0
 # Commands that start a stream of messages. In RESP3, subscription commands are answered with pushes.
 STREAMING = frozenset({b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE", b"MONITOR"})
 _ANSWERED_BY_PUSH = STREAMING | {b"UNSUBSCRIBE", b"PUNSUBSCRIBE", b"SUNSUBSCRIBE"}
-_SCRIPT_COMMANDS = frozenset({b"EVAL", b"EVALSHA", b"FCALL"})
+_SCRIPT_COMMANDS = frozenset({b"EVAL", b"EVALSHA", b"FCALL", b"EVAL_RO", b"EVALSHA_RO", b"FCALL_RO"})
 
 
 class Session:

@@ -52,6 +52,7 @@ export function keys(root) {
       const step = (label, isPossible, to) => button(label, () => showPage(query, to), { disabled: isPossible ? null : "" });
       return [
         h(".keys", page.keys.map((key) => h("button.mono", { onclick: () => showKey(query.database, key) }, unquote(key)))),
+        missingNotes(page),
         h(
           ".toolbar",
           h("span.muted.grow", `Page ${cursors.length} · ${counted(page.keys.length, "key")}`),

@@ -10,6 +10,7 @@ const POWERS_OF_TWO = Array.from({ length: 50 }, (_, power) => 2 ** power);
 const withUnit = (unit) => (value) => count(value) + (value == null ? "" : unit);
 const CHARTS = [
   ["Throughput", count, { ops_per_s: "Commands / s" }],
+  ["Execution time", withUnit(" µs"), { command_us: "Mean per command" }],
   ["Latency of a PING from the dashboard", withUnit(" ms"), { ping_median_ms: "Median primary", ping_max_ms: "Slowest primary" }],
   ["Memory", bytes, { memory_bytes: "Used", rss_bytes: "Resident" }],
   ["Hit ratio", withUnit("%"), { hit_percent: "Lookups that found a key" }],

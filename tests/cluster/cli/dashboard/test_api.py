@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import select
 import socket
 import ssl
 import time
@@ -120,10 +121,12 @@ def test_replies_are_bounded(api: Api) -> None:
     assert "lasting connection" in run(api, "MONITOR")
 
 
-def test_forged_redirect_is_not_followed(api: Api) -> None:
+@pytest.mark.parametrize("name", ["EVAL", "EVAL_RO"])
+def test_forged_redirect_is_not_followed(api: Api, name: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as thief:
-        script = f"return redis.error_reply('MOVED 1 127.0.0.1:{thief.getsockname()[1]}')"
-        assert "not a reachable node" in run(api, f'EVAL "{script}" 0')
+        redirect = f"MOVED 1 127.0.0.1:{thief.getsockname()[1]}"
+        assert run(api, f"""{name} "return redis.error_reply('{redirect}')" 0""") == f"(error) {redirect}"
+        assert not select.select([thief], [], [], 0)[0]
 
 
 @pytest.mark.long
@@ -185,6 +188,18 @@ def test_session_ends_when_its_user_is_disabled(login_api: Api, cluster: LocalCl
     leaver = login_api.log_in("leaver", "secret")
     set_user(cluster, "leaver", "off")
     wait_until(lambda: leaver.post("cluster")[0] == 401, "the session ends")
+
+
+@pytest.mark.long
+def test_key_browser_skips_an_unreachable_shard() -> None:
+    with LocalCluster(3, 0) as cluster, serve_dashboard("--cluster", cluster.url) as api:
+        for key in "abc":
+            cluster.primary_for(key).call("SET", key, 1)
+        victim = cluster.primary_for("b")
+        victim.freeze()
+        wait_until(lambda: api.nodes()[victim.port]["keys"] is None, "it is unreachable")
+        page = api.call("scan", cursor="0", pattern="*", database=0)
+        assert page == {"cursor": "0", "keys": ['"a"', '"c"'], "missing": [f"127.0.0.1:{victim.port} is unreachable"]}
 
 
 @pytest.mark.long
