@@ -24,6 +24,7 @@ from ..admin.topology import Member, Topology, parse_info, read_member, read_top
 from ..errors import OperatorError
 from ..resharding.slot_keys import describe_stray_keys, unsharded_databases
 from .fetch_rdb import SnapshotLink
+from .layout import reject_unfinished_import
 
 MANIFEST = "manifest.json"
 _UNSHARDED_FIELD = "whole_databases"  # The manifest keeps the name that version 0.1.0 uses.
@@ -90,7 +91,7 @@ def take_backup(seeds: Sequence[Address], access: Access, directory: Path, on_pr
 
     Raises:
         OperatorError: If the directory is not empty, a shard is unreachable, a primary holds keys of a slot that it
-            does not own, or the snapshots cannot be started together.
+            does not own, an import is unfinished, or the snapshots cannot be started together.
     """
     if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
         raise OperatorError(f"{directory} is not empty")
@@ -128,6 +129,7 @@ def _start_snapshots(seeds: Sequence[Address], access: Access, links: ExitStack)
         if attempt:
             time.sleep(RETRY_S)
         with ExitStack() as attempt_links, read_topology(seeds, access) as topology:
+            reject_unfinished_import(topology.primaries)
             previous_reason, reason = reason, _find_obstacle(topology)
             if reason:
                 continue

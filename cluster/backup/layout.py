@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, closing
 from types import TracebackType
 
@@ -11,8 +11,15 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 from ..admin.connections import Access, NodeLink
 from ..admin.plan import Address
 from ..admin.topology import Member, NodeView, Topology, parse_info, read_topology
-from ..errors import ClusterUnready, NodeRefused
+from ..errors import ClusterUnready, NodeRefused, OperatorError
 from ..resharding.slot_keys import slot_in, unsharded_databases
+
+
+def reject_unfinished_import(primaries: Iterable[Member]) -> None:
+    """Raise OperatorError if a primary is the target of an import, because its data is incomplete."""
+    for primary in primaries:
+        if primary.is_importing:
+            raise OperatorError(f"{primary.address} holds an unfinished import. Finish it, or run `import --abandon`.")
 
 
 class Layout:

@@ -19,6 +19,7 @@ from pyredis_cluster.node.datatypes.base import encode_value
 from pyredis_cluster.node.datatypes.payload import dump_value
 from pyredis_cluster.node.keyspace.database import Value
 from pyredis_cluster.node.keyspace.sizes import value_bytes
+from pyredis_cluster.node.scripting.functions import IMPORT_LIBRARY, parse_shebang
 from pyredis_cluster.node.values.packed import kind_of
 from pyredis_cluster.node.values.stream.stream import Stream
 
@@ -29,7 +30,7 @@ from ..admin.topology import parse_info
 from ..errors import NodeRefused, OperatorError
 from ..resharding.slot_keys import slot_in
 from .create import MANIFEST, ShardFile, read_manifest
-from .layout import Layout, Servers
+from .layout import Layout, Servers, reject_unfinished_import
 from .records import Record, Snapshot
 
 CALL_TIMEOUT_MS = 60_000.0
@@ -100,8 +101,7 @@ def load_snapshots(
             evicts keys; the keys written until then stay.
     """
     with target.read() as layout:
-        if any(primary.is_importing for primary in layout.primaries):
-            raise OperatorError("the cluster holds an unfinished import. Finish it, or run `import --abandon`.")
+        reject_unfinished_import(layout.primaries)
         if not replace and any(primary.key_count for primary in layout.primaries):
             raise OperatorError("the cluster has keys. Use --replace to overwrite existing keys. Other keys are kept.")
         check_replicas(layout)
@@ -154,6 +154,8 @@ def _validate(snapshot: Snapshot, layout: Layout) -> Counter[str]:
     with ExitStack() as stack:
         links = layout.open_links(stack)
         for chunk in snapshot.read():
+            if any(parse_shebang(code)[0] == IMPORT_LIBRARY for code in chunk.functions):
+                raise OperatorError(f"{snapshot.name} was saved during an import, so it is incomplete.")
             needed += estimate_memory(chunk.records, layout)
             for database, key, value, *_ in chunk.records:
                 owner = layout.find_owner(database, key)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import secrets
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
 from functools import cache
@@ -21,7 +21,7 @@ from pyredis_cluster.gossip.model.slots import SlotTags, pinned_slot_of, slot_ra
 
 from ..admin.connections import NodeLink
 from ..backup.layout import Layout
-from ..errors import NodeRefused
+from ..errors import NodeRefused, OperatorError
 from ..resharding.slot_keys import each_database, slot_in
 from .scan import scan_keys
 
@@ -42,6 +42,16 @@ class Position(NamedTuple):
 @cache
 def _checkpoint_key(slot: int) -> bytes:
     return b"%b{%b}" % (CHECKPOINT_PREFIX, SlotTags()[slot])
+
+
+def reject_reserved_keys(keys: Iterable[bytes]) -> None:
+    """Raise OperatorError if a source's key could be mistaken for a checkpoint."""
+    for key in keys:
+        if key.startswith(CHECKPOINT_PREFIX):
+            raise OperatorError(
+                f"the source has the key {key.decode(errors='replace')!r}, but the importer reserves that prefix. "
+                "Rename or delete the key."
+            )
 
 
 def _select(database: int) -> bytes:

@@ -13,7 +13,7 @@ from typing import TypeVar
 from pyredis_cluster.node.dispatch.command import discover
 
 from ..admin.connections import in_parallel
-from ..backup.layout import Layout, Servers
+from ..backup.layout import Layout, Servers, reject_unfinished_import
 from ..backup.records import DatabaseMap
 from ..backup.restore import check_memory, check_replicas
 from ..errors import ClusterUnready, OperatorError
@@ -128,8 +128,9 @@ class LiveImport:
 
     def _check_source(self, source: Layout) -> None:
         check_version(source)
-        for primary in source.shards:
-            if self._pause_s is not None:
+        reject_unfinished_import(source.shards)
+        if self._pause_s is not None:
+            for primary in source.shards:
                 if primary.info["role"] != "master":
                     raise OperatorError(f"{primary.address} is a replica. To cut over, name its primary.")
                 primary.link.call("CLIENT", "PAUSE", 0, "WRITE")  # Fails now if it is not permitted.

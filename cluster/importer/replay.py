@@ -16,7 +16,7 @@ from pyredis_cluster.node.security.database_rules import databases_used, names_d
 from ..admin.connections import command_text
 from ..errors import OperatorError
 from ..resharding.slot_keys import slot_in
-from .destination import BATCH_MAX_BYTES, Destination, Position
+from .destination import BATCH_MAX_BYTES, Destination, Position, reject_reserved_keys
 from .errors import CopyNeeded
 from .stream import StreamEntry
 
@@ -106,6 +106,7 @@ class Replayer:
             )
         database, unsharded = self._map_database(self._database), self._destination.unsharded
         keys = [args[position] for position in positions]
+        reject_reserved_keys(keys)
         slots = {slot_in(database, key, unsharded) for key in keys}
         if names_databases(command):
             args = self._map_arguments(command, args)

@@ -24,7 +24,7 @@ from ..backup.records import DatabaseMap, Snapshot
 from ..backup.restore import estimate_memory
 from ..errors import ClusterUnready, NodeRefused, OperatorError
 from ..resharding.slot_keys import slot_in
-from .destination import BATCH_MAX_BYTES, Destination, Position
+from .destination import BATCH_MAX_BYTES, Destination, Position, reject_reserved_keys
 from .errors import CopyNeeded, PsyncForbidden, is_transient
 from .replay import Replayer
 from .stream import ReplicationStream
@@ -215,6 +215,7 @@ class ShardImport:
                 source_database = self._job.databases.find_source(database)
                 assert source_database is not None
                 map_database(source_database)
+            reject_reserved_keys(record.key for record in chunk.records)
             self.needed_bytes += estimate_memory(chunk.records, target)
             self.keys_total += sum(record.is_last for record in chunk.records)
         if snapshot.unowned:

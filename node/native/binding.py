@@ -92,13 +92,13 @@ def overridden_in_c(c_name: str) -> Callable[[_Function], _Function]:
 
 
 def bind() -> None:
-    """Replace every marked method with its C version. Call this once, before any command runs.
+    """Replace every marked method with its C version. Call this before any command runs. Idempotent.
 
     Raises:
         BindError: If a marked method has no C version, or a class, attribute, method or constant that registry.h
             names does not exist. No method is replaced in that case.
     """
-    if native is None:
+    if native is None or originals:
         return
     problems: list[object] = []
     descriptors = native.bind(_lookup, _marked_methods, problems)

@@ -34,6 +34,8 @@ class Runner(Enum):
     """tests/cluster/recipes/test_docs.py runs all such blocks as one program."""
     SENTINEL = auto()
     """tests/node/gateway/test_sentinel.py runs it."""
+    IMPORT = auto()
+    """tests/cluster/importer/test_docs.py runs it against Redis."""
     NONE = auto()
     """It is not an example, or has a reason not to run."""
 
@@ -65,6 +67,8 @@ class Block:
                 return Runner.PYTEST if "def test_" in self.code else Runner.PROGRAM
             case "ini", "docs/testing.md":
                 return Runner.PYTEST
+            case "sh" | "redis", "docs/importing.md":
+                return Runner.IMPORT
             case "sh" | "console", page:
                 return Runner.SLOW_SHELL if page == "docs/verify.md" else Runner.SHELL
             case "conf", _:

@@ -14,6 +14,8 @@ from pathlib import Path
 import click
 from rich.live import Live
 
+from pyredis_cluster.node.native.binding import bind
+
 from ..._util.invocation import format_command
 from ..._util.terminal import counted
 from ...backup.layout import Servers
@@ -122,6 +124,7 @@ def import_command(
         raise click.UsageError("--follow and --cutover need a server as SOURCE")
     if replace and not isinstance(source, Path):
         raise click.UsageError("--replace needs an RDB file as SOURCE")
+    bind()  # The C extension reads snapshots more than twice as fast.
     cluster = Servers(target.running_seeds(), target.access)
     if source is None:
         abandon(cluster)

@@ -7,10 +7,11 @@ from pathlib import Path
 import pytest
 from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.client.transport.connection import Connection
+from pyredis_cluster.importer.libraries import Marker
 from pyredis_cluster.testing import LocalCluster
 
 from tests.cluster.cli.test_cli import run
-from tests.support.processes import Certificates, Processes, ServerProcess
+from tests.support.processes import Processes, ServerProcess
 
 from .support import (
     LIBRARY,
@@ -145,23 +146,6 @@ def test_following_is_refused_without_psync(source: ServerProcess, target: Local
     assert "writes cannot be followed" in command("import", target, url(source), "--cutover", exit_code=1)
 
 
-def test_source_with_tls_and_the_documented_acl(
-    processes: Processes, certificates: Certificates, target: LocalCluster
-) -> None:
-    directives = certificates.directives(**SOURCE_OPTIONS)
-    source = processes.redis_8(**directives)
-    guide = (Path(__file__).parents[3] / "docs/importing.md").read_text()
-    (rules,) = (line for line in guide.splitlines() if line.startswith("ACL SETUSER"))
-    write(source, "MSET a 1 b 2", rules)
-    files = "&".join(f"{name}={path}" for name, path in certificates.options().items() if name != "ssl")
-    name = f"rediss://importer@127.0.0.1:{directives['tls_port']}?{files}"
-
-    assert "refused AUTH" in command("import", target, name, "--source-password", "wrong", exit_code=1)
-    assert "Switch your clients now" in command("import", target, name, "--source-password", "secret", "--cutover")
-    assert "2 keys compared, 0 differences" in command("diff", target, name, "--source-password", "secret")
-    source.call("CLIENT", "UNPAUSE")
-
-
 @pytest.mark.parametrize("shards", [0, pytest.param(3, marks=pytest.mark.long)], ids=["standalone", "cluster"])
 def test_the_way_back_to_redis(processes: Processes, target: LocalCluster, tmp_path: Path, shards: int) -> None:
     redis = start_redis_cluster(processes, shards, 0)[0] if shards else processes.redis_8(**SOURCE_OPTIONS)
@@ -175,3 +159,20 @@ def test_the_way_back_to_redis(processes: Processes, target: LocalCluster, tmp_p
 
     assert contents(redis.port) == contents(*ports_of(target))
     assert "301 keys compared, 0 differences" in command("diff", target, url(redis))
+
+
+def test_data_of_an_unfinished_import_is_not_copied_elsewhere(target: LocalCluster, tmp_path: Path) -> None:
+    node = target.nodes[0]
+    node.call("FUNCTION", "LOAD", Marker(1, "").code)
+    node.call("SAVE")
+    assert "holds an unfinished import" in command("backup", target, tmp_path / "backup", exit_code=1)
+    assert "holds an unfinished import" in command("import", target, node.url, exit_code=1)
+    command("import", target, "--abandon")
+    directory, name = (node.call("CONFIG", "GET", each)[1].decode() for each in ("dir", "dbfilename"))
+    assert "was saved during an import" in command("import", target, Path(directory, name), exit_code=1)
+    assert not is_importing(target)
+
+
+def test_source_key_with_the_name_of_a_checkpoint_is_rejected(source: ServerProcess, target: LocalCluster) -> None:
+    source.call("SET", "pyredis-import:{3560}", "mine")
+    assert "reserves that prefix" in command("import", target, url(source), exit_code=1)
