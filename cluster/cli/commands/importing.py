@@ -12,9 +12,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import click
-from rich.live import Live
-
 from pyredis_cluster.node.native.binding import bind
+from rich.live import Live
 
 from ..._util.invocation import format_command
 from ..._util.terminal import counted
