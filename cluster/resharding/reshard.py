@@ -100,7 +100,7 @@ class Resharder:
         self._goals = goals
         self._tick = tick
         self.progress = Progress(slots_total=sum(len(goal.slots) for goal in goals))
-        self._started = self._last_moved = time.monotonic()
+        self._started = self._last_progress = time.monotonic()
         self._failed_batches = 0
         self._checked_goals: set[Goal] = set()
 
@@ -160,7 +160,7 @@ class Resharder:
         progress = self.progress
         moved = progress.slots_total - progress.slots_done_before - remaining_count
         if moved > progress.slots_moved:
-            self._last_moved = now
+            self._last_progress = now
             self._failed_batches = 0
         progress.slots_moved = moved
         progress.elapsed_s = now - self._started
@@ -191,7 +191,7 @@ class Resharder:
     def _check_target(self, topology: Topology, target: Member, goal: Goal) -> None:
         """Raise MigrationFailed if the target holds keys of a slot that it is about to receive.
 
-        A goal is checked only once. If its target fails over, the new primary purges what it inherits of a batch.
+        A goal is checked only once. After a failover, the new target deletes the keys of a partly imported batch.
         """
         if goal in self._checked_goals:
             return
@@ -255,11 +255,13 @@ class Resharder:
                 if job.failed:
                     text = f"{job.state}: {job.message}" if job.message else job.state
                     raise NodeRefused(batch.source.address, "CLUSTER MIGRATESLOTS", text)
-                self.progress.elapsed_s = time.monotonic() - self._started
+                self._last_progress = time.monotonic()
+                self.progress.elapsed_s = self._last_progress - self._started
                 self._tick(self.progress)
                 time.sleep(_POLL_S)
         except KeyboardInterrupt:
-            cancel_jobs(batch.source.link)
+            if name is None:  # Otherwise the job may be another operator's.
+                cancel_jobs(batch.source.link)
             raise
 
     @staticmethod
@@ -284,9 +286,9 @@ class Resharder:
 
         for slot in batch.slots:
             move_slot(slot, batch.source, batch.target, others, False, count_keys)
-            self._last_moved = time.monotonic()
+            self._last_progress, self._failed_batches = time.monotonic(), 0
             self.progress.slots_moved += 1
-            self.progress.elapsed_s = self._last_moved - self._started
+            self.progress.elapsed_s = self._last_progress - self._started
             self._tick(self.progress)
 
     def _batch_failed(self, text: str) -> None:
@@ -298,7 +300,7 @@ class Resharder:
 
     def _wait_for(self, text: str) -> None:
         self._report_event(text)
-        if time.monotonic() - self._last_moved >= STALL_TIMEOUT_S:
+        if time.monotonic() - self._last_progress >= STALL_TIMEOUT_S:
             raise MigrationFailed(self._summary(f"no progress for {STALL_TIMEOUT_S:.0f} s: {text}"))
         time.sleep(_RETRY_PAUSE_S)
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable
+from typing import Any
 
 import pytest
 from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.admin.plan import Address, reshard_plan
-from pyredis_cluster.errors import MigrationFailed
+from pyredis_cluster.errors import MigrationFailed, NodeUnreachable
 from pyredis_cluster.resharding import reshard
 from pyredis_cluster.resharding.reshard import Goal, Progress, Resharder, plan_goals
 
@@ -171,3 +173,34 @@ def test_progress_is_monotonic_and_ends_at_the_total(cluster: FakeCluster) -> No
     move(goals(cluster, 1500, sources=(A, C)), lambda progress: seen.append(progress.slots_moved))
     assert seen == sorted(seen)
     assert seen[-1] == 1500
+
+
+def test_interrupt_does_not_cancel_a_job_that_was_already_running(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cancelled: list[object] = []
+    monkeypatch.setattr(reshard, "cancel_jobs", cancelled.append)
+    cluster.nodes[A].jobs.append(job("other", A, C, [(0, 9)], "replicating"))
+
+    def interrupt(progress: Progress) -> None:
+        if progress.events:
+            raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        move(goals(cluster, 100), interrupt)
+    assert not cancelled
+
+
+def test_failures_between_slots_that_move_key_by_key_do_not_add_up(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster.atomic = False
+    move_slot, fails = reshard.move_slot, itertools.cycle([False, True])
+
+    def fail_every_other_time(*args: Any) -> None:
+        if next(fails):
+            raise NodeUnreachable("timeout")
+        move_slot(*args)
+
+    monkeypatch.setattr(reshard, "move_slot", fail_every_other_time)
+    assert move(goals(cluster, 30)).retries > reshard.FAILED_BATCHES_MAX
