@@ -38,7 +38,7 @@ def _configure_process(server: Server, supervision: Supervision) -> None:
     config = server.config
     server.allocated.enable(lambda: server.scripting.evals.memory_bytes + server.scripting.calls.memory_bytes)
     server.eviction.review()
-    server.garbage.disable()
+    server.garbage_collector.disable()
     server.heap.enable()
     server.title.enable()
     server.info.contribute("server", supervision.info)

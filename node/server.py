@@ -59,7 +59,7 @@ from .persistence.snapshots import Persistence
 from .persistence.startup import Loader
 from .platform import POLLER_NAME
 from .process.allocated import Allocated
-from .process.garbage import Garbage
+from .process.garbage import GarbageCollector
 from .process.internal_errors import restart_on_error, run_logging_errors
 from .process.oom_score import PRIMARY, OomScore
 from .process.title import ProcessTitle
@@ -166,7 +166,7 @@ class Server:
         self.reclaimer = Reclaimer(self)
         self.eviction = Eviction(self)
         self.client_eviction = ClientEviction(config, self.reactor, self.clients, self.allocated, self.output_limits)
-        self.garbage = Garbage()
+        self.garbage_collector = GarbageCollector()
 
         self._connect_info()
         self._connect_hooks()

@@ -96,8 +96,8 @@ class Bank:
 class StreamGroup:
     """A stream with one consumer group. The state is (entry IDs, last delivered ID or None, pending IDs).
 
-    `add` and `ack` also return the resulting number of entries. That pins down the state, without which the search
-    would have to try every subset of the writes in a loss window.
+    `add` and `ack` also return the resulting number of entries. That pins down the state, without which the
+    linearizability checker would have to try every subset of the writes that a failover may have lost.
     """
 
     initial: ClassVar[Hashable] = ((), None, ())

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..model.member import NOFAILOVER, Node
 from ..model.messages import Evidence
-from .network import TAIL_MAX_MS
+from .network import DELAY_FAULT_MAX_MS
 
 if TYPE_CHECKING:
     from .cluster import Simulation
@@ -65,7 +65,7 @@ class Audits:
         core, now_ms = host.core, self._simulation.now_ms
         assert core is not None
         window_ms = core.config.report_window_ms
-        late_ms = TAIL_MAX_MS if self._simulation.faults.delay else LATE_MAX_MS
+        late_ms = DELAY_FAULT_MAX_MS if self._simulation.faults.delay else LATE_MAX_MS
         since_ms = now_ms - window_ms - late_ms
         if now_ms - host.resumed_at_ms <= window_ms:
             since_ms = host.stopped_at_ms - window_ms - late_ms
@@ -112,7 +112,7 @@ class Audits:
             return 0
         return sum(
             other.running
-            and other.written > host.written
+            and other.offset() > host.offset()
             and other.data.continues(host.data, self._simulation.now_ms)
             and other.core is not None
             and other.core.myself.primary_id == replaces

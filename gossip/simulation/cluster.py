@@ -61,7 +61,7 @@ class Report:
     moves: int = 0
     replies: int = 0
     """How many replies were checked for linearizability."""
-    excused_keys: int = 0
+    destroyed_keys: int = 0
     """How often faults took a key's last acknowledged write from all in-sync nodes."""
     injected: Counter[str] = field(default_factory=Counter)
     datagrams: dict[str, int] = field(default_factory=dict)
@@ -169,7 +169,7 @@ class Simulation:
         report = self._report
         report.messages = self.network.messages
         report.events = self.sequence - len(self.events) - len(self.network.in_flight)
-        report.replies, report.excused_keys = self.history.replies, self.history.excused_keys
+        report.replies, report.destroyed_keys = self.history.replies, self.history.destroyed_keys
         report.trace = f"{self._hash:015x}"
         return report
 

@@ -66,7 +66,7 @@ class History:
         self.period = 0
         self.is_suspended = False
         self.read_at_ms = [-1.0] * KEYS
-        self.replies = self.excused_keys = 0
+        self.replies = self.destroyed_keys = 0
         self._sets: dict[str, list[SyncSet]] = {}
         """For each shard, the last set that a leader has reported, followed by the later proposals."""
         self._lost: dict[str, list[list[Value]]] = {}
@@ -147,6 +147,6 @@ class History:
                 remaining = kept if kept.depth > remaining.depth else remaining
             elif not any(values[key].contains(latest) for values in self._lost.get(node_id, [])):
                 return  # This member never had the write, although it should have.
-        self.excused_keys += 1
+        self.destroyed_keys += 1
         self.latest = self.latest.copy()
         self.latest[key] = remaining

@@ -327,11 +327,6 @@ class SimNode(LocalReplication):
 
     # Data plane
 
-    @property
-    def written(self) -> int:
-        """The current replication offset."""
-        return self.offset()
-
     def failover_paused(self) -> bool:
         """Return whether a manual failover has paused writes."""
         return self.clock() < self.writes_paused_until_ms

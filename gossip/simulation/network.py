@@ -26,7 +26,7 @@ DELAYS_MS = (0.1, 1.0)
 """The range of the network delay without faults."""
 REORDERED_MS = (1.0, 20.0)
 TAIL_MIN_MS = 5.0
-TAIL_MAX_MS = 10_000.0
+DELAY_FAULT_MAX_MS = 10_000.0
 TAIL_EXPONENT = -1 / 1.1
 """The "delay" fault has a Pareto distribution with alpha 1.1, so a few datagrams take seconds."""
 SOCKET_BUFFER_MAX = 256
@@ -158,7 +158,7 @@ class Network:
             return arrival_ms + self._rng.uniform(*REORDERED_MS)
         self._count("delay", source, target)
         tail_ms: float = TAIL_MIN_MS * (self._rng.uniform(0.0, 1.0) + 1e-9) ** TAIL_EXPONENT
-        return self._simulation.now_ms + min(tail_ms, TAIL_MAX_MS)
+        return self._simulation.now_ms + min(tail_ms, DELAY_FAULT_MAX_MS)
 
     def _delay_ms(self) -> float:
         return self._rng.uniform(*self.delays_ms)

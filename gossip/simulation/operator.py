@@ -215,7 +215,7 @@ class Operator:
         replicas = [node for node, core in knowing if core.myself.primary_id == node_id]
         if replicas:
             shard_id = knowing[0][1].nodes[node_id].record.shard_id
-            best = max(replicas, key=lambda node: (node.position(shard_id), node.written, -node.index))
+            best = max(replicas, key=lambda node: (node.position(shard_id), node.offset(), -node.index))
             self.fail_over(best, "takeover")
             self._gone[node_id] = self._simulation.now_ms
             return

@@ -33,14 +33,14 @@ class Tally:
     overlaps: int = 0
     lost_bytes: int = 0
     replies: int = 0
-    excused_keys: int = 0
+    destroyed_keys: int = 0
     settled_max_ms: float = 0.0
     cpu_seconds: float = 0.0
     faults: Counter[str] = field(default_factory=Counter)
     failures: list[str] = field(default_factory=list)
 
     def add(self, other: Tally) -> None:
-        counts = ("seeds", "messages", "promotions", "overlaps", "lost_bytes", "replies", "excused_keys")
+        counts = ("seeds", "messages", "promotions", "overlaps", "lost_bytes", "replies", "destroyed_keys")
         for name in (*counts, "minutes", "cpu_seconds"):
             setattr(self, name, getattr(self, name) + getattr(other, name))
         self.settled_max_ms = max(self.settled_max_ms, other.settled_max_ms)
@@ -49,7 +49,7 @@ class Tally:
 
     def text(self) -> str:
         rate = self.messages / self.cpu_seconds if self.cpu_seconds else 0.0
-        checked = f"{self.replies} replies checked, {self.excused_keys} keys lost with all in-sync copies, "
+        checked = f"{self.replies} replies checked, {self.destroyed_keys} keys lost with all in-sync copies, "
         return (
             f"{self.seeds} seeds, {self.minutes / 60:.1f} virtual hours, {self.messages} messages, {rate:.0f} a second "
             f"of CPU time, {self.promotions} failovers, {self.overlaps} of live primaries, recovered within "
@@ -80,7 +80,7 @@ def play(seeds: range, minutes: float, faults: str, durability: str = "async") -
         tally.overlaps += report.overlaps
         tally.lost_bytes += report.lost_bytes
         tally.replies += report.replies
-        tally.excused_keys += report.excused_keys
+        tally.destroyed_keys += report.destroyed_keys
         tally.settled_max_ms = max(tally.settled_max_ms, report.settled_ms)
         tally.faults += report.injected + Counter(report.datagrams)
         gc.collect()

@@ -20,7 +20,7 @@ class PayloadFooterError(RdbFormatError):
 def dump_value(value: Any) -> bytes:
     """Return the DUMP payload of a value. O(n)."""
     rdb_type, chunks = encode_value(value)
-    version = rdb.VERSION_WRITTEN if rdb_type < rdb.TYPE_FOREIGN_MIN else rdb.VERSION_WITH_FIELD_TIMES
+    version = rdb.VERSION_WRITTEN if rdb_type < rdb.TYPE_FOREIGN_MIN else rdb.VERSION_WITH_FIELD_TTLS
     return seal(b"%c%b" % (rdb_type, b"".join(chunks)), version)
 
 

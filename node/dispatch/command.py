@@ -289,7 +289,7 @@ class Command:
         return " ".join(text.split("\n\n", 1)[0].split())
 
     @property
-    def tracked(self) -> memoryview | None:
+    def latency_histogram(self) -> memoryview | None:
         """The latency histogram, or None if no calls have been tracked."""
         return None if self.latencies is UNTRACKED else self.latencies
 

@@ -62,6 +62,7 @@ class Faults:
         """Delay each data command by `delay_ms` without blocking other clients. 0 removes the delay."""
         self._blocking.delay(delay_ms)
         if delay_ms:
+            # This rejects nothing, but takes commands off the fast path so that `Blocking` can delay them.
             self._dispatcher.add_admission_check(_DELAY, CHECK_ANY, _RANK, lambda client, command, args: None)
         else:
             self._dispatcher.remove_admission_check(_DELAY)

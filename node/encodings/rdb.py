@@ -23,7 +23,7 @@ VERSION_VALKEY: Final = 80
 """Valkey 9's version, which can also be read."""
 VERSION_WRITTEN: Final = 10
 """The version that we write: Redis 7.0's. Only streams that use newer features are written with newer type codes."""
-VERSION_WITH_FIELD_TIMES: Final = 12
+VERSION_WITH_FIELD_TTLS: Final = 12
 """The version that we write if a hash has field TTLs: Redis 7.4's."""
 VERSION_WITH_CHECKSUM: Final = 5
 
@@ -104,9 +104,9 @@ _ENCODING_INT32: Final = 0xC2
 _ENCODING_LZF: Final = 0xC3
 _LENGTH_32: Final = 0x80
 _LENGTH_64: Final = 0x81
-_INTEGER_TEXT_MAX_BYTES: Final = 11
+_INTEGER_STRING_MAX_BYTES: Final = 11
 """The length of the longest 32-bit integer in decimal."""
-_COMPRESSED_TEXT_MIN: Final = 20
+_COMPRESSED_STRING_MIN: Final = 20
 """Redis does not compress strings up to this length."""
 _INTEGER_STARTS: Final = b"-0123456789"
 
@@ -151,7 +151,7 @@ def encode_length(value: int) -> bytes:
 def encode_string(string: bytes | bytearray) -> bytes:
     """Encode a string, as an integer or compressed where that applies. O(n)."""
     size = len(string)
-    if 0 < size <= _INTEGER_TEXT_MAX_BYTES and string[0] in _INTEGER_STARTS:
+    if 0 < size <= _INTEGER_STRING_MAX_BYTES and string[0] in _INTEGER_STARTS:
         value = integer_or_none(string)
         if value is not None:
             if -128 <= value < 128:
@@ -160,7 +160,7 @@ def encode_string(string: bytes | bytearray) -> bytes:
                 return _pack_int16(_ENCODING_INT16, value)
             if -2147483648 <= value < 2147483648:
                 return _pack_int32(_ENCODING_INT32, value)
-    if size > _COMPRESSED_TEXT_MIN and (compressed := compress(string)) is not None:
+    if size > _COMPRESSED_STRING_MIN and (compressed := compress(string)) is not None:
         return b"%c%b%b%b" % (_ENCODING_LZF, encode_length(len(compressed)), encode_length(size), compressed)
     return (_SHORT_LENGTHS[size] if size < 1024 else _length(size)) + string
 

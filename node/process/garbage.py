@@ -14,7 +14,7 @@ from typing import Literal
 Fields = dict[str, object]
 
 
-class Garbage:
+class GarbageCollector:
     """Controls the garbage collector and keeps its statistics for INFO."""
 
     def __init__(self) -> None:

@@ -162,7 +162,7 @@ def test_a_manual_failover_loses_no_write(seed: int) -> None:
     admin.failover(new.core, "", new.clock())
     new.apply()
     outage_ms(simulation, 500)
-    assert new.written >= old.written
+    assert new.offset() >= old.offset()
     simulation.run_until(simulation.is_healthy, 3000, "recovered")
     assert old.core is not None
     assert old.core.myself.primary_id == new.id

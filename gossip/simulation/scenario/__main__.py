@@ -45,7 +45,7 @@ def parse(text: str) -> list[Block]:
             blocks.append(Block(source=[line]))
             in_output = False
         elif line.strip() == SEPARATOR:
-            block.source.append(line)
+            block.source.append(SEPARATOR)
             in_output = True
         else:
             block.source.append(line)
@@ -72,7 +72,7 @@ def play(text: str, *, exact: bool = False, messages: bool = False) -> str:
         for number, command in block.commands:
             try:
                 _perform(stage, command)
-            except (ValueError, AssertionError) as error:
+            except (ValueError, KeyError, AssertionError) as error:
                 raise ScenarioError(f"line {number}: {command}: {error}") from error
             if messages:
                 stage.observer.details.add(MESSAGES)

@@ -181,10 +181,10 @@ def clients(stage: Stage, rest: str) -> None:
 
 
 def verify(stage: Stage, rest: str) -> None:
-    """`verify` waits until clients have read every key again. Like any reply, these must lack no acknowledged write."""
+    """`verify` waits until clients have read every key again. It fails if a read misses an acknowledged write."""
     clients(stage, "on at all")
     stage.simulation.read_all_keys()
-    if stage.simulation.history.excused_keys:
+    if stage.simulation.history.destroyed_keys:
         raise ValueError("all in-sync copies of some writes were destroyed")
 
 
@@ -287,7 +287,7 @@ def refuse(stage: Stage, rest: str) -> None:
     """`refuse a to b,c` makes a firewall reject the datagrams that b and c send to a."""
     subject, observers = _match(r"(\S+) to (\S+)", rest, "refuse a to b,c")
 
-    def lie(source: SimNode, send: Send) -> list[Send]:
+    def reject_datagram(source: SimNode, send: Send) -> list[Send]:
         def refused() -> None:
             if source.running and source.core is not None:
                 source.core.on_refused(send.address, source.clock())
@@ -296,7 +296,7 @@ def refuse(stage: Stage, rest: str) -> None:
         stage.simulation.at(stage.simulation.now_ms + REFUSAL_MS, refused)
         return []
 
-    _add_rule(stage, f"any from {observers} to {subject}", lie)
+    _add_rule(stage, f"any from {observers} to {subject}", reject_datagram)
 
 
 # Admin commands

@@ -97,11 +97,11 @@ def _is_ok(stage: Stage, names: str) -> bool:
 
 
 def _has_writes(stage: Stage, name: str, other: str) -> bool:
-    return stage.node(name).written >= stage.node(other).written
+    return stage.node(name).offset() >= stage.node(other).offset()
 
 
 def _lacks_writes(stage: Stage, name: str, other: str) -> bool:
-    return stage.node(name).written < stage.node(other).written
+    return stage.node(name).offset() < stage.node(other).offset()
 
 
 def _owns(stage: Stage, name: str, slots: str) -> bool:

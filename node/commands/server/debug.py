@@ -317,7 +317,7 @@ def _replicate(client: Client, args: list[bytes]) -> bytes:
 @subcommand("COLLECT-GARBAGE", 2)
 def _collect_garbage(client: Client, args: list[bytes]) -> bytes:
     """Run the cycle collector, blocking the server, and return the number of unreachable objects."""
-    return integer(client.server.garbage.collect())
+    return integer(client.server.garbage_collector.collect())
 
 
 @subcommand("CHANGE-REPL-ID", 2)

@@ -86,7 +86,7 @@ def latency_doctor(client: Client, args: list[bytes]) -> bytes:
 
 def _distribution(client: Client, found: Command) -> list[bytes]:
     """Encode a command's name and latency histogram, or nothing if it has no samples."""
-    latencies = found.tracked
+    latencies = found.latency_histogram
     if latencies is None:
         return []
     buckets = [integer(number) for pair in cumulative_us(latencies) for number in pair]

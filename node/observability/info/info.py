@@ -64,7 +64,7 @@ class Info:
         self.contribute("stats", lambda: stats_fields(server))
         self.contribute("stats", lambda: replication_stats(server))
         self.contribute("memory", lambda: replication_memory(server))
-        self.contribute("memory", lambda: server.garbage.info())
+        self.contribute("memory", lambda: server.garbage_collector.info())
         self.contribute("replication", lambda: replication_fields(server))
         self.contribute("persistence", lambda: replication_loading(server))
         self.contribute("cpu", cpu_fields)
@@ -152,9 +152,9 @@ class Info:
         labels = [f"p{percentile:f}".rstrip("0").rstrip(".") for percentile in config.latency_tracking_info_percentiles]
         fields: Fields = {}
         for command in self._server.dispatcher.table.each():
-            if command.tracked is None:
+            if command.latency_histogram is None:
                 continue
-            times = percentiles_us(command.tracked, config.latency_tracking_info_percentiles)
+            times = percentiles_us(command.latency_histogram, config.latency_tracking_info_percentiles)
             texts = [f"{name}={time_us:.3f}" for name, time_us in zip(labels, times, strict=True)]
             fields[f"latency_percentiles_usec_{command.full_name.translate(_UNSAFE)}"] = ",".join(texts)
         return fields

@@ -141,8 +141,8 @@ def _commands(server: Server) -> Iterator[Metric]:
 
 def _timed(commands: Iterable[Command]) -> Iterator[tuple[Command, memoryview]]:
     for each in commands:
-        if each.tracked is not None:
-            yield each, each.tracked
+        if each.latency_histogram is not None:
+            yield each, each.latency_histogram
 
 
 def _histograms(commands: Iterable[Command]) -> Metric:

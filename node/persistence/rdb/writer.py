@@ -82,7 +82,7 @@ def _body(
     progress: Progress,
 ) -> Iterator[bytes]:
     expires_fields = any(database.subexpires for database in keyspace.databases)
-    version = rdb.VERSION_WITH_FIELD_TIMES if expires_fields else rdb.VERSION_WRITTEN
+    version = rdb.VERSION_WITH_FIELD_TTLS if expires_fields else rdb.VERSION_WRITTEN
     head = [b"%b%04d" % (rdb.MAGIC, version)]
     for name, value in aux.items():
         head.append(b"%c%b%b" % (rdb.OPCODE_AUX, rdb.encode_string(name), rdb.encode_string(value)))

@@ -131,7 +131,7 @@ def test_pages_work_with_the_keyboard_and_in_both_themes(page: Page, cluster: Lo
     page.get_by_role("button", name="Switch theme").press("Enter")
     expect(page.locator("html")).to_have_attribute("data-theme", "dark")
     open_page(page, "Metrics")
-    expect(page.locator(".uplot").nth(2)).to_contain_text("MiB")
+    expect(page.locator(".uplot").nth(3)).to_contain_text("MiB")
 
 
 def test_login_and_stale_page(page: Page) -> None:
