@@ -178,7 +178,7 @@ def _load(dump: Dump | None, now_ms: int) -> Any:
 def _contents(value: Any, now_ms: int) -> object:
     """Return what must be equal in two values of one type, whatever their encodings."""
     if isinstance(value, ExpiringHash):
-        fields = ((name, data, value.fields.times.get(name)) for name, data in value.fields.entries.items())
+        fields = ((name, data, value.fields.expiries.get(name)) for name, data in value.fields.entries.items())
         return {field for field in fields if field[2] is None or field[2] > now_ms}
     if isinstance(value, Hash):
         return {(name, data, None) for name, data in value.fields.items()}

@@ -58,11 +58,11 @@ class HashType(ValueType[Hash]):
     def content_bytes(self, value: Hash, samples: int) -> int:
         size = mapping_bytes(_all_fields(value), samples)
         if isinstance(value, ExpiringHash):
-            size += extrapolate(map(ttl_bytes, value.fields.times), len(value.fields.times), samples)
+            size += extrapolate(map(ttl_bytes, value.fields.expiries), len(value.fields.expiries), samples)
         return size
 
     def digest(self, value: Hash, digest: int) -> int:
-        with_ttl = value.fields.times if isinstance(value, ExpiringHash) else ()
+        with_ttl = value.fields.expiries if isinstance(value, ExpiringHash) else ()
         items = _all_fields(value).items()
         return mix_unordered(digest, (hash_pair(*item, has_ttl=item[0] in with_ttl) for item in items))
 
@@ -87,8 +87,8 @@ class HashType(ValueType[Hash]):
     def rewrite(self, key: bytes, value: Hash) -> Commands:
         yield from batched_commands([b"HSET", key], chain.from_iterable(_all_fields(value).items()))
         if isinstance(value, ExpiringHash):
-            times = value.fields.times
-            for when_ms, run in groupby(times, times.get):
+            expiries = value.fields.expiries
+            for when_ms, run in groupby(expiries, expiries.get):
                 for fields in batches(run):
                     yield [b"HPEXPIREAT", key, b"%d" % (when_ms or 0), b"FIELDS", b"%d" % len(fields), *fields]
 
@@ -111,22 +111,22 @@ def build_hash(elements: list[bytes], limits: Limits) -> Hash | None:
 
 
 def _write_listpack_with_ttls(value: ExpiringHash) -> Iterator[bytes]:
-    entries, times = value.fields.entries, value.fields.times
+    entries, expiries = value.fields.entries, value.fields.expiries
     # Sorted by time, because Redis expires fields from the front until it meets a live one.
-    expiring = sorted((when_ms, field) for field in times if (when_ms := times.get(field)) is not None)
+    expiring = sorted((when_ms, field) for field in expiries if (when_ms := expiries.get(field)) is not None)
     parts = [part for when_ms, field in expiring for part in (field, entries[field], b"%d" % when_ms)]
-    parts += [part for field, data in entries.items() if field not in times for part in (field, data, b"0")]
-    yield rdb.INT64.pack(times.first_ms())
+    parts += [part for field, data in entries.items() if field not in expiries for part in (field, data, b"0")]
+    yield rdb.INT64.pack(expiries.first_ms())
     yield rdb.encode_string(listpack.encode(parts))
 
 
 def _write_fields_with_ttls(value: ExpiringHash) -> Iterator[bytes]:
-    times = value.fields.times
-    first_ms = times.first_ms()
+    expiries = value.fields.expiries
+    first_ms = expiries.first_ms()
     yield rdb.INT64.pack(first_ms) + rdb.encode_length(len(value))
 
     def encode(item: tuple[bytes, bytes]) -> bytes:
-        when_ms = times.get(item[0])
+        when_ms = expiries.get(item[0])
         relative_ms = 0 if when_ms is None else when_ms - first_ms + 1
         return rdb.encode_length(relative_ms) + rdb.encode_string(item[0]) + rdb.encode_string(item[1])
 
@@ -153,19 +153,21 @@ def _build_from_triples(parts: list[bytes], limits: Limits) -> Hash | None:
     if not all(map(bytes.isdigit, parts[2::3])):
         raise RdbFormatError("expiry time of a hash field is not a number")
     entries = dict(zip(parts[::3], parts[1::3], strict=True))
-    times = dict(zip(parts[::3], map(int, parts[2::3]), strict=True))
-    return _build_with_ttls(entries, times, len(parts) // 3, limits)
+    expiries = dict(zip(parts[::3], map(int, parts[2::3]), strict=True))
+    return _build_with_ttls(entries, expiries, len(parts) // 3, limits)
 
 
-def _build_with_ttls(entries: dict[bytes, bytes], times: dict[bytes, int], count: int, limits: Limits) -> Hash | None:
+def _build_with_ttls(
+    entries: dict[bytes, bytes], expiries: dict[bytes, int], count: int, limits: Limits
+) -> Hash | None:
     if len(entries) != count:
         raise RdbFormatError("duplicate hash fields")
     if not entries:
         return None
-    if min(times.values()) < 0 or max(times.values()) > TIME_MAX_MS:
+    if min(expiries.values()) < 0 or max(expiries.values()) > TIME_MAX_MS:
         raise RdbFormatError("expiry time of a hash field is out of range")
-    times = {field: when_ms for field, when_ms in times.items() if when_ms}
-    return ExpiringHash.with_ttls(entries, times, limits.hash_max_listpack_entries, limits.hash_max_listpack_value)
+    expiries = {field: when_ms for field, when_ms in expiries.items() if when_ms}
+    return ExpiringHash.with_ttls(entries, expiries, limits.hash_max_listpack_entries, limits.hash_max_listpack_value)
 
 
 class _FieldsReader(PartsReader):
@@ -177,7 +179,7 @@ class _FieldsReader(PartsReader):
         self._count = count
         self._base_ms = base_ms
         self._entries: dict[bytes, bytes] = {}
-        self._times: dict[bytes, int] = {}
+        self._expiries: dict[bytes, int] = {}
 
     def read_parts(self, buffer: bytes, position: int) -> int:
         if not self._is_valkey:
@@ -188,14 +190,14 @@ class _FieldsReader(PartsReader):
         if self._is_valkey:
             when_ms, position = rdb.read_int64(buffer, position)
         self._entries[field] = data
-        self._times[field] = 0 if when_ms == _VALKEY_NO_TTL else when_ms
+        self._expiries[field] = 0 if when_ms == _VALKEY_NO_TTL else when_ms
         self.remaining -= 1
         return position
 
     def build(self, limits: Limits) -> Hash | None:
-        return _build_with_ttls(self._entries, self._times, self._count - self.remaining, limits)
+        return _build_with_ttls(self._entries, self._expiries, self._count - self.remaining, limits)
 
     def take(self, limits: Limits) -> Hash | None:
         taken = self.build(limits)
-        self._entries, self._times, self._count = {}, {}, self.remaining
+        self._entries, self._expiries, self._count = {}, {}, self.remaining
         return taken

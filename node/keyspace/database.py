@@ -17,7 +17,7 @@ from ..datatypes.string import SHARED_MAX_DIGITS, SHARED_STRINGS
 from ..errors import WrongTypeError
 from ..native.binding import overridden_in_c
 from ..values.expiring_hash import ExpiringHash
-from ..values.expiry_index import ExpiryIndex, SmallExpiryIndex, Times
+from ..values.expiry_index import AnyExpiryIndex, ExpiryIndex, SmallExpiryIndex
 from ..values.hash import Hash
 from ..values.list.list import List
 from ..values.packed import COLLECTIONS, Packed, has_field_ttls, is_scannable, kind_of, length_of, packed, unpack
@@ -86,7 +86,7 @@ class Database(PackedValues):
         self.large_slots: dict[int, None] = {}
         """The slots that are stored as a `Table`."""
         self.expires = ExpiryIndex()
-        self.subexpires: Times = SmallExpiryIndex()
+        self.subexpires: AnyExpiryIndex = SmallExpiryIndex()
         """For each hash with field TTLs, the earliest time at which a field may expire."""
         self.unpacked = PackingQueue()
         self.size = 0

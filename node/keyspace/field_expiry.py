@@ -39,7 +39,7 @@ class _Handler:
     def on_last_ttl_removed(self) -> None:
         database = self._database
         value = database.get_raw(self._key)
-        if type(value) is ExpiringHash and not value.fields.times:
+        if type(value) is ExpiringHash and not value.fields.expiries:
             database.subexpires.discard(self._key)
             disable_field_expiry(value)
 
@@ -71,10 +71,10 @@ def set_field_expiry(database: Database, key: bytes, value: Hash, fields: Sequen
     expiring = enable_field_expiry(value)
     if expiring.fields.handler is None:
         prepare(database, key, expiring)
-    times = expiring.fields.times
+    expiries = expiring.fields.expiries
     for field in fields:
-        times = set_expiry_time(times, field, when_ms)
-    expiring.fields.times = times
+        expiries = set_expiry_time(expiries, field, when_ms)
+    expiring.fields.expiries = expiries
     _schedule(database, key, when_ms)
 
 
@@ -98,7 +98,7 @@ def put_packed_fields(
 
 def index_hash(database: Database, key: bytes, value: object) -> None:
     """Index a newly stored hash, packed or not, that has field TTLs."""
-    _schedule(database, key, unpacked(value).fields.times.first_ms())
+    _schedule(database, key, unpacked(value).fields.expiries.first_ms())
 
 
 def shift_expiry_times(database: Database, shift_ms: int) -> None:
@@ -107,11 +107,11 @@ def shift_expiry_times(database: Database, shift_ms: int) -> None:
         database.expires.set(key, max(1, (database.expires.get(key) or 0) + shift_ms))
     for key in [*database.subexpires]:
         value = enable_field_expiry(database.unpack_for_write(key, database.get_raw(key), Hash))
-        times = value.fields.times
-        for field in [*times]:
-            times = set_expiry_time(times, field, max(1, (times.get(field) or 0) + shift_ms))
-        value.fields.times = times
-        _schedule(database, key, times.first_ms())
+        expiries = value.fields.expiries
+        for field in [*expiries]:
+            expiries = set_expiry_time(expiries, field, max(1, (expiries.get(field) or 0) + shift_ms))
+        value.fields.expiries = expiries
+        _schedule(database, key, expiries.first_ms())
 
 
 def _schedule(database: Database, key: bytes, when_ms: int) -> None:
@@ -126,10 +126,10 @@ def expire_due(database: Database, limit: int) -> bool:
     keys = database.subexpires.due(now_ms, 1)
     for key in keys or ():
         value = enable_field_expiry(database.unpack_for_write(key, database.get_raw(key), Hash))
-        fields = value.fields.times.due(now_ms, limit)
+        fields = value.fields.expiries.due(now_ms, limit)
         if fields:
             expire_fields(database, key, fields)
         elif fields is None:
-            first_ms = value.fields.times.first_ms()
+            first_ms = value.fields.expiries.first_ms()
             database.subexpires = set_expiry_time(database.subexpires, key, max(first_ms, now_ms + 1))
     return keys is not None

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Protocol, cast
 
-from .expiry_index import SmallExpiryIndex, Times, set_expiry_time
+from .expiry_index import AnyExpiryIndex, SmallExpiryIndex, set_expiry_time
 from .hash import HASHTABLE, LISTPACK, Hash
 from .table import DICT_MAX_ENTRIES, Mapping, Table, scan_entries, table_if_large
 
@@ -32,12 +32,12 @@ class ExpiryHandler(Protocol):
 class ExpiringFields:
     """A mapping from field to value that hides expired fields."""
 
-    __slots__ = ("entries", "handler", "now_ms", "times")
+    __slots__ = ("entries", "expiries", "handler", "now_ms")
 
-    def __init__(self, entries: Mapping[bytes], times: Times) -> None:
+    def __init__(self, entries: Mapping[bytes], expiries: AnyExpiryIndex) -> None:
         self.entries = entries
         """All fields, including expired ones."""
-        self.times = times
+        self.expiries = expiries
         self.now_ms = 0
         self.handler: ExpiryHandler | None = None
 
@@ -64,15 +64,15 @@ class ExpiringFields:
 
     def persist(self, field: bytes) -> bool:
         """Remove a field's TTL and return whether it had one."""
-        had_time = self.times.discard(field)
-        if had_time and not self.times and self.handler is not None:
+        had_ttl = self.expiries.discard(field)
+        if had_ttl and not self.expiries and self.handler is not None:
             self.handler.on_last_ttl_removed()
-        return had_time
+        return had_ttl
 
     def items(self) -> Iterator[tuple[bytes, bytes]]:
         if not self.may_have_expired():
             return iter(self.entries.items())
-        when, now_ms = self.times.get, self.now_ms
+        when, now_ms = self.expiries.get, self.now_ms
         return (item for item in self.entries.items() if (when_ms := when(item[0])) is None or when_ms > now_ms)
 
     def values(self) -> Iterator[bytes]:
@@ -89,16 +89,16 @@ class ExpiringFields:
     def delete_due(self) -> None:
         """Pass up to `DELETED_MAX_FIELDS` expired fields to the handler."""
         if self.handler is not None:
-            self.handler.on_expired(self.times.due(self.now_ms, DELETED_MAX_FIELDS) or [])
+            self.handler.on_expired(self.expiries.due(self.now_ms, DELETED_MAX_FIELDS) or [])
 
     def is_expired(self, field: bytes) -> bool:
         """Return whether the field has expired, without notifying the handler."""
-        when_ms = self.times.get(field)
+        when_ms = self.expiries.get(field)
         return when_ms is not None and when_ms <= self.now_ms
 
     def may_have_expired(self) -> bool:
         """Return False if it is certain that no field has expired."""
-        return bool(self.times) and self.times.first_ms() <= self.now_ms
+        return bool(self.expiries) and self.expiries.first_ms() <= self.now_ms
 
     def _expire_if_due(self, field: bytes) -> bool:
         if not self.is_expired(field):
@@ -117,14 +117,14 @@ class ExpiringHash(Hash):
 
     @classmethod
     def with_ttls(
-        cls, items: dict[bytes, bytes], times: dict[bytes, int], entries_max: int, value_max_bytes: int
+        cls, items: dict[bytes, bytes], expiries: dict[bytes, int], entries_max: int, value_max_bytes: int
     ) -> Hash:
         """Build a hash from fields and their expiry times. Without any, return an ordinary `Hash`. O(n)."""
         result = Hash.of(items.items(), entries_max, value_max_bytes)
-        if times:
+        if expiries:
             fields = enable_field_expiry(result).fields
-            for field, when_ms in times.items():
-                fields.times = set_expiry_time(fields.times, field, when_ms)
+            for field, when_ms in expiries.items():
+                fields.expiries = set_expiry_time(fields.expiries, field, when_ms)
         return result
 
     def set(self, name: bytes, value: bytes, entries_max: int, value_max_bytes: int) -> bool:
@@ -148,7 +148,7 @@ class ExpiringHash(Hash):
 
     def expire_at(self, name: bytes, when_ms: int) -> None:
         """Set the expiry time of an existing field."""
-        self.fields.times = set_expiry_time(self.fields.times, name, when_ms)
+        self.fields.expiries = set_expiry_time(self.fields.expiries, name, when_ms)
 
     def copy(self) -> Hash:
         result = Hash()
@@ -156,14 +156,14 @@ class ExpiringHash(Hash):
         result.fields = dict(entries) if type(entries) is dict else Table(dict(entries.items()))
         copied = enable_field_expiry(result)
         copied.encoding = self.encoding
-        for field in self.fields.times:
-            copied.expire_at(field, cast(int, self.fields.times.get(field)))
+        for field in self.fields.expiries:
+            copied.expire_at(field, cast(int, self.fields.expiries.get(field)))
         return copied
 
     def _check(self) -> None:
         assert self.encoding in (LISTPACK_EX, HASHTABLE)
-        assert self.fields.times
-        assert all(field in self.fields.entries for field in self.fields.times)
+        assert self.fields.expiries
+        assert all(field in self.fields.entries for field in self.fields.expiries)
         assert type(self.fields.entries) is dict or isinstance(self.fields.entries, Table)
 
 
@@ -181,7 +181,7 @@ def enable_field_expiry(value: Hash) -> ExpiringHash:
 def disable_field_expiry(value: ExpiringHash) -> None:
     """Convert a hash without TTLs back to an ordinary `Hash` in place. O(1)."""
     fields = value.fields
-    assert not fields.times
+    assert not fields.expiries
     value.__class__ = Hash  # type: ignore[assignment]
     value.fields = cast(Any, fields.entries)
     if value.encoding is LISTPACK_EX:

@@ -2,7 +2,7 @@
 
 `ExpiryIndex` groups keys into time buckets. Each key is in exactly one: the bucket of its expiry time, or an earlier
 one. Extending a TTL, which caches and session stores do all the time, only updates `_when`; the key is moved when its
-old bucket comes due. The times are sharded and large buckets become `Table`s, so no operation rehashes a large dict.
+old bucket comes due. `_when` is sharded and large buckets become `Table`s, so no operation rehashes a large dict.
 """
 
 from __future__ import annotations
@@ -65,8 +65,8 @@ class ExpiryIndex:
 
     @overridden_in_c("expiry_set")
     def set(self, key: bytes, when_ms: int) -> None:
-        times = self._when[hash(key) & (SHARDS - 1)]
-        entry = times.get(key)
+        shard = self._when[hash(key) & (SHARDS - 1)]
+        entry = shard.get(key)
         bucket = when_ms >> BUCKET_SHIFT
         if entry is None:
             self.count += 1
@@ -74,10 +74,10 @@ class ExpiryIndex:
             before = _bucket_of(entry)
             lag = bucket - before
             if 0 <= lag <= LAG_MAX:
-                times[key] = when_ms << LAG_BITS | lag
+                shard[key] = when_ms << LAG_BITS | lag
                 return
             self._leave(key, before)
-        times[key] = when_ms << LAG_BITS
+        shard[key] = when_ms << LAG_BITS
         self._enter(key, bucket)
 
     @overridden_in_c("expiry_discard")
@@ -126,12 +126,12 @@ class ExpiryIndex:
 
     def _move_if_extended(self, key: bytes, bucket: int) -> bool:
         """Move a key whose TTL was extended to its proper bucket. Return whether it was moved."""
-        times = self._when[hash(key) & (SHARDS - 1)]
-        entry = times[key]
+        shard = self._when[hash(key) & (SHARDS - 1)]
+        entry = shard[key]
         if not entry & LAG_MAX:
             return False
         self._leave(key, bucket)
-        times[key] = entry & ~LAG_MAX
+        shard[key] = entry & ~LAG_MAX
         self._enter(key, entry >> LAG_BITS + BUCKET_SHIFT)
         return True
 
@@ -157,8 +157,8 @@ class ExpiryIndex:
 
     def mean_ttl_ms(self, now_ms: int, sample: int = 64) -> int:
         """Return the mean TTL of the first `sample` keys, for INFO's `avg_ttl`."""
-        times = [*islice(chain.from_iterable(times.values() for times in self._when), sample)]
-        return max(0, (sum(times) // len(times) >> LAG_BITS) - now_ms) if times else 0
+        entries = [*islice(chain.from_iterable(shard.values() for shard in self._when), sample)]
+        return max(0, (sum(entries) // len(entries) >> LAG_BITS) - now_ms) if entries else 0
 
     def _check(self) -> None:
         entries = {key: entry for shard in self._when for key, entry in shard.items()}
@@ -187,20 +187,24 @@ class SmallExpiryIndex(dict[bytes, int]):
         return min(self.values())
 
 
-Times = SmallExpiryIndex | ExpiryIndex
+AnyExpiryIndex = SmallExpiryIndex | ExpiryIndex
 
 
-def set_expiry_time(times: Times, key: bytes, when_ms: int) -> Times:
+def set_expiry_time(expiries: AnyExpiryIndex, key: bytes, when_ms: int) -> AnyExpiryIndex:
     """Set a key's expiry time and return the index, or its replacement if it has outgrown a small one."""
-    times.set(key, when_ms)
-    return index_of_times(times) if type(times) is SmallExpiryIndex and len(times) > SMALL_INDEX_MAX else times
+    expiries.set(key, when_ms)
+    return (
+        build_expiry_index(expiries)
+        if type(expiries) is SmallExpiryIndex and len(expiries) > SMALL_INDEX_MAX
+        else expiries
+    )
 
 
-def index_of_times(times: dict[bytes, int]) -> Times:
+def build_expiry_index(expiries: dict[bytes, int]) -> AnyExpiryIndex:
     """Return a new index of the right size with the given expiry times."""
-    if len(times) <= SMALL_INDEX_MAX:
-        return SmallExpiryIndex(times)
+    if len(expiries) <= SMALL_INDEX_MAX:
+        return SmallExpiryIndex(expiries)
     index = ExpiryIndex()
-    for key, when_ms in times.items():
+    for key, when_ms in expiries.items():
         index.set(key, when_ms)
     return index

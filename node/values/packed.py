@@ -21,7 +21,7 @@ from . import hash as hash_values
 from . import set as set_values
 from . import sorted_set as sorted_set_values
 from .expiring_hash import LISTPACK_EX, ExpiringFields, ExpiringHash
-from .expiry_index import index_of_times
+from .expiry_index import build_expiry_index
 from .hash import Hash
 from .list import list as list_values
 from .list.list import List
@@ -69,13 +69,13 @@ def _hash(data: bytes) -> Hash:
 
 
 def _expiring_hash(data: bytes) -> ExpiringHash:
-    fields, times = {}, {}
+    fields, expiries = {}, {}
     for field, stamped in unpackb(data, raw=True, strict_map_key=False).items():
         fields[field] = stamped[STAMP_BYTES:]
         if (when_ms := int.from_bytes(stamped[:STAMP_BYTES])) != NEVER_MS:
-            times[field] = when_ms
+            expiries[field] = when_ms
     result = ExpiringHash.__new__(ExpiringHash)
-    result.fields = ExpiringFields(fields, index_of_times(times))
+    result.fields = ExpiringFields(fields, build_expiry_index(expiries))
     result.encoding = LISTPACK_EX
     return result
 
@@ -128,7 +128,7 @@ def _of_expiring_hash(value: ExpiringHash) -> tuple[str, object] | None:
         return None
     stamped = {}
     for field, string in fields.entries.items():
-        when_ms = fields.times.get(field)
+        when_ms = fields.expiries.get(field)
         if when_ms is not None and not 0 <= when_ms < NEVER_MS:
             return None
         stamped[field] = (NEVER_MS if when_ms is None else when_ms).to_bytes(STAMP_BYTES) + string

@@ -240,7 +240,7 @@ def hincrbyfloat(client: Client, args: list[bytes]) -> bytes:
         raise CommandError("increment would produce NaN or Infinity")
     _set_one(client, name, field, text, keep_ttl=True)
     value = client.db.get_raw(name) if client.db.subexpires else None
-    if type(value) is ExpiringHash and field in value.fields.times:
+    if type(value) is ExpiringHash and field in value.fields.expiries:
         client.propagate_as([b"HSETEX", name, b"KEEPTTL", b"FIELDS", b"1", field, text])
     else:
         client.propagate_as([b"HSET", name, field, text])

@@ -139,7 +139,7 @@ def persist_fields(client: Client, name: bytes, value: Hash, fields: list[bytes]
 
 def field_expiry(value: Hash, field: bytes) -> int | None:
     """Return a field's expiry time in Unix milliseconds, or None."""
-    return value.fields.times.get(field) if type(value) is ExpiringHash else None
+    return value.fields.expiries.get(field) if type(value) is ExpiringHash else None
 
 
 def _expire(client: Client, args: list[bytes], unit_ms: int, *, relative: bool) -> bytes:

@@ -99,7 +99,7 @@ def contents(node: Node, slots: Any) -> dict[tuple[int, bytes], object]:
             if type(value) is Stream:
                 metadata = stream_metadata(value)
             elif type(value) is ExpiringHash:
-                metadata = {field: value.fields.times.get(field) for field in value.fields.times}
+                metadata = {field: value.fields.expiries.get(field) for field in value.fields.expiries}
             found[database.index, key] = value_digest(database, key), database.expiry_ms(key), metadata
     return found
 

@@ -100,12 +100,12 @@ def test_every_set_that_sinter_leaves_packed_can_be_indexed() -> None:
 def test_fields_with_ttls_match(items: dict[bytes, tuple[bytes, int | None]], absent: bytes) -> None:
     items[b"timed"] = b"value", 2
     fields = {field: string for field, (string, _) in items.items()}
-    times = {field: when_ms for field, (_, when_ms) in items.items() if when_ms is not None}
-    value = packed(ExpiringHash.with_ttls(fields, times, 128, 64))
-    assert (unpack(value).fields.entries, unpack(value).fields.times) == (fields, times)
+    expiries = {field: when_ms for field, (_, when_ms) in items.items() if when_ms is not None}
+    value = packed(ExpiringHash.with_ttls(fields, expiries, 128, 64))
+    assert (unpack(value).fields.entries, unpack(value).fields.expiries) == (fields, expiries)
     for field in (*fields, absent):
         is_known, string = find_unexpired(value, field, 2)
-        assert not is_known or (string == fields.get(field) and times.get(field, inf) > 2)
+        assert not is_known or (string == fields.get(field) and expiries.get(field, inf) > 2)
 
 
 @pytest.mark.requires("c-extension")

@@ -60,16 +60,16 @@ VALUE = st.one_of(
 def expiring_hash(fields: dict[bytes, tuple[bytes, int | None]]) -> Hash:
     """Build a hash from a mapping of field to (value, expiry time or None)."""
     entries = {field: text for field, (text, _) in fields.items()}
-    times = {field: when_ms for field, (_, when_ms) in fields.items() if when_ms is not None}
-    return ExpiringHash.with_ttls(entries, times, 512, 64)
+    expiries = {field: when_ms for field, (_, when_ms) in fields.items() if when_ms is not None}
+    return ExpiringHash.with_ttls(entries, expiries, 512, 64)
 
 
 def plain(value: Any) -> Any:
     """Return a value's contents and encoding in a comparable form."""
     value = unpacked(value)
     if type(value) is ExpiringHash:
-        times = {field: value.fields.times.get(field) for field in value.fields.times}
-        return "hash", value.encoding, value.fields.entries, times
+        expiries = {field: value.fields.expiries.get(field) for field in value.fields.expiries}
+        return "hash", value.encoding, value.fields.entries, expiries
     if isinstance(value, Hash):
         return "hash", value.encoding, dict(value.fields.items())
     if isinstance(value, List):
