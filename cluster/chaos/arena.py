@@ -53,7 +53,7 @@ class Shard:
         """
         target = parse_info(self.primary.link.text("INFO", "replication"))
 
-        def lagging() -> str | None:
+        def describe_lag() -> str | None:
             for replica in self.replicas:
                 info = parse_info(replica.link.text("INFO"))
                 if (
@@ -65,7 +65,7 @@ class Shard:
                     return f"{replica.address} is behind {self.primary.address}"
             return None
 
-        wait_for(lagging, CATCH_UP_TIMEOUT_S)
+        wait_for(describe_lag, CATCH_UP_TIMEOUT_S)
 
 
 def list_shards(topology: Topology) -> list[Shard]:
@@ -80,7 +80,7 @@ class Arena:
     Attributes:
         spare_ports: Reserved ports for nodes that join.
         stopped: The ports of the nodes that were stopped on purpose. Any other dead node has crashed.
-        is_sync: Whether the cluster has `cluster-durability sync`, so that no fault excuses a lost write.
+        is_sync: Whether the cluster has `cluster-durability sync`, in which no fault may lose a write.
     """
 
     cluster: LaunchedCluster
@@ -91,7 +91,7 @@ class Arena:
     stopped: set[int] = field(default_factory=set)
     is_sync: bool = False
     _log_offsets: dict[int, int] = field(default_factory=dict)
-    _starting: threading.Lock = field(default_factory=threading.Lock)
+    _start_lock: threading.Lock = field(default_factory=threading.Lock)
 
     def read(self) -> Topology:
         return read_topology(self.cluster.addresses, self.access)
@@ -108,7 +108,7 @@ class Arena:
         self.start(nodes)
 
     def start(self, nodes: Sequence[LaunchedNode]) -> None:
-        with self._starting:
+        with self._start_lock:
             self.cluster.start(nodes, self.access)
         self.stopped.difference_update(node.port for node in nodes)
 
@@ -153,10 +153,12 @@ class Arena:
         """
         with ExitStack() as stack:
             links = [stack.enter_context(closing(NodeLink(each, self.access))) for each in self.cluster.addresses]
-            wait_until_members(links, lambda members: describe_unready(members) or _suspicion(members), HEAL_TIMEOUT_S)
+            wait_until_members(
+                links, lambda members: describe_unready(members) or _describe_suspicion(members), HEAL_TIMEOUT_S
+            )
 
 
-def _suspicion(members: Sequence[Member]) -> str | None:
+def _describe_suspicion(members: Sequence[Member]) -> str | None:
     for member in members:
         for view in member.views.values():
             if view.flags & {"fail", "pfail"}:
@@ -171,7 +173,7 @@ class Injection:
     The primitives that can make a primary lose writes record a `LossWindow`, and no others do.
 
     Attributes:
-        detail: What the fault hit, for reports.
+        detail: The nodes or slots that the fault acted on, for reports.
         slots: The slots whose clients may notice it.
         hit_s: When it first acted, on the history's clock.
         replicated_s: Whatever the shards acknowledged before this time is on all of their replicas.
@@ -213,7 +215,7 @@ class Injection:
         self.hit_s = self.hit_s or self.arena.history.now()
         self.arena.stopped.update(member.address.port for member in members)
         processes.kill([self._process(member) for member in members])
-        self.hit(*members)  # Only now, because it takes a millisecond.
+        self.hit(*members)  # This takes a millisecond, which must not delay the kill.
         for member in members:
             if member.is_primary:
                 self.arena.permit_loss(self._window(member, importing))

@@ -35,7 +35,7 @@ class Findings:
 
     Attributes:
         violations: Those with the shortest evidence come first.
-        keys_with_permitted_loss: Keys that are linearizable only because a loss window excuses some operations.
+        keys_with_permitted_loss: Keys that are linearizable only because operations in a loss window may be left out.
         undecided_keys: Keys on which the search reached its limit.
     """
 
@@ -46,7 +46,7 @@ class Findings:
 
 
 def check_history(history: History, *, strict: bool = False) -> Findings:
-    """Run every check. With `strict`, loss windows excuse nothing: all keys must be linearizable."""
+    """Run every check. With `strict`, loss windows are ignored: all keys must be linearizable."""
     findings = Findings()
     windows = [] if strict else list(history.select(LossWindow))
     by_key: dict[str, list[Operation]] = defaultdict(list)
@@ -95,7 +95,7 @@ def _check_key(key: str, operations: list[Operation], windows: Sequence[LossWind
 
 def check_values(model: Model, operations: Sequence[Operation]) -> Iterator[Violation]:
     """Find results that no lost write can explain: invented or duplicated values, and half-applied transfers."""
-    writers: dict[Hashable, Operation] = {value: op for op in operations for value in model.written(op)}
+    writers: dict[Hashable, Operation] = {value: op for op in operations for value in model.written_values(op)}
 
     def violation(kind: str, text: str, *shown: Operation) -> Violation:
         evidence = KeyHistory(model, model.initial, shown)
@@ -106,7 +106,7 @@ def check_values(model: Model, operations: Sequence[Operation]) -> Iterator[Viol
             continue
         if isinstance(model, Bank) and operation.function == READ and sum(operation.result):
             yield violation("not-atomic", "does not add up to 0", operation)
-        for value, count in Counter(model.observed(operation)).items():
+        for value, count in Counter(model.observed_values(operation)).items():
             writer = writers.get(value)
             if writer is None or writer.start_s > operation.end_s:
                 yield violation("invented", f"has {value!r}, which no client had written", operation)

@@ -24,6 +24,7 @@ from ..admin.plan import Address
 from ..local.ports import GATEWAY_PORT_OFFSET
 
 Words = Sequence[Argument]
+"""The name and the arguments of one command."""
 Seeds = Callable[[], Sequence[Address]]
 
 REJECTIONS = frozenset(
@@ -80,7 +81,7 @@ class Client(Protocol):
 
 
 class _Connections:
-    """Plain connections that are opened on demand and never retry."""
+    """Connections to single nodes that are opened on demand and never retry."""
 
     def __init__(self, access: Access) -> None:
         self._access = access

@@ -40,9 +40,10 @@ LOAD_USER = "load"
 RESHARD_SLOTS = 200
 OVERSIZED_LIST_LENGTH = 80_000
 FREE_MEMORY_BYTES = 5 << 20
-"""Less than that list needs."""
+"""The memory that `reshard-to-full-node` leaves its target: too little for a list of OVERSIZED_LIST_LENGTH."""
 _SLOW_CALL_TIMEOUT_MS = 30_000.0
 _FIRST_SLOT_FIELD = 8
+"""The index of the first slot range in a line of nodes.conf."""
 _SILENCE_S = (1.0, 4.0)
 """Around the default node timeout, so that some silent primaries are replaced and some return in time."""
 
@@ -106,7 +107,7 @@ def _fault(name: str, impact: Impact, **traits: Any) -> Callable[[Callable[[Inje
 # Processes
 
 
-def _killed(run: Injection, *members: Member) -> Steps:
+def _kill_and_restart(run: Injection, *members: Member) -> Steps:
     run.kill(*members)
     yield
     run.start(*members)
@@ -115,25 +116,25 @@ def _killed(run: Injection, *members: Member) -> Steps:
 @_fault("kill-primary", Impact.LOSSY, nodes_down=1, failovers=1)
 def _kill_primary(run: Injection) -> Steps:
     """Kill a primary."""
-    return _killed(run, run.shards[0].primary)
+    return _kill_and_restart(run, run.shards[0].primary)
 
 
 @_fault("kill-replica", Impact.HARMLESS, nodes_down=1)
 def _kill_replica(run: Injection) -> Steps:
     """Kill a replica."""
-    return _killed(run, run.rng.choice(run.shards[0].replicas))
+    return _kill_and_restart(run, run.rng.choice(run.shards[0].replicas))
 
 
 @_fault("kill-both", Impact.LOSSY, shards=2, nodes_down=2, failovers=1)
 def _kill_both(run: Injection) -> Steps:
     """Kill a primary and another shard's replica."""
-    return _killed(run, run.shards[0].primary, run.rng.choice(run.shards[1].replicas))
+    return _kill_and_restart(run, run.shards[0].primary, run.rng.choice(run.shards[1].replicas))
 
 
 @_fault("kill-two", Impact.LOSSY, shards=2, nodes_down=2, failovers=2)
 def _kill_two(run: Injection) -> Steps:
     """Kill two primaries at once."""
-    return _killed(run, run.shards[0].primary, run.shards[1].primary)
+    return _kill_and_restart(run, run.shards[0].primary, run.shards[1].primary)
 
 
 @_fault("kill-shard", Impact.LOSSY, nodes_down=None, failovers=1, verify_only=True)
@@ -149,16 +150,16 @@ def _kill_shard(run: Injection) -> Steps:
 @_fault("freeze", Impact.LOSSY, nodes_down=1, failovers=1, hold_s=_SILENCE_S)
 def _freeze(run: Injection) -> Steps:
     """Freeze a primary with SIGSTOP."""
-    return _frozen(run, run.shards[0].primary)
+    return _freeze_and_resume(run, run.shards[0].primary)
 
 
 @_fault("freeze-replica", Impact.HARMLESS, nodes_down=1, hold_s=_SILENCE_S, verify_only=True)
 def _freeze_replica(run: Injection) -> Steps:
     """Freeze a replica with SIGSTOP."""
-    return _frozen(run, run.rng.choice(run.shards[0].replicas))
+    return _freeze_and_resume(run, run.rng.choice(run.shards[0].replicas))
 
 
-def _frozen(run: Injection, member: Member) -> Steps:
+def _freeze_and_resume(run: Injection, member: Member) -> Steps:
     run.hit(member)
     run.allow_loss(member)
     run.set_frozen(member, frozen=True)
@@ -279,7 +280,7 @@ _SYNC_TRAITS = {"nodes_down": None, "failovers": 1, "verify_only": True, "durabi
 
 @_fault("kill-after-drop", Impact.LOSSY, hold_s=_SILENCE_S, **_SYNC_TRAITS)
 def _kill_after_drop(run: Injection) -> Steps:
-    """Freeze a replica until it is about to be dropped or later, then kill its primary (sync)."""
+    """Freeze a replica, then kill its primary around when the replica leaves the in-sync set (sync)."""
     primary, replica = run.shards[0].primary, run.rng.choice(run.shards[0].replicas)
     timeout_ms = int(primary.link.call("CONFIG", "GET", "cluster-node-timeout")[1])
     run.hit(primary, replica)
@@ -309,11 +310,11 @@ def _kill_shard_and_disk(run: Injection) -> Steps:
     """Kill all nodes of a shard, and restart one of them first and without its data (sync)."""
     emptied, *others = run.rng.sample(run.shards[0].members, len(run.shards[0].members))
 
-    def rebuilding() -> str | None:
+    def describe_missing_aof() -> str | None:
         is_pending = any("aof_initial_rewrite_pending:1" in each.link.text("INFO", "persistence") for each in others)
         return "a node has no AOF yet" if is_pending else None
 
-    wait_for(rebuilding, HEAL_TIMEOUT_S)
+    wait_for(describe_missing_aof, HEAL_TIMEOUT_S)
     run.checkpoint()
     run.kill(emptied, *others)  # In this order, so that it cannot commit anything alone.
     _erase_data(run.arena.cluster.node_directory(emptied.address.port))
@@ -375,16 +376,16 @@ _FIREWALL_TRAITS = {"nodes_down": 1, "failovers": 1, "hold_s": _SILENCE_S, "veri
 @_fault("firewall-drop", Impact.LOSSY, **_FIREWALL_TRAITS)
 def _firewall_drop(run: Injection) -> Steps:
     """DROP all packets between a primary and the other nodes (--firewall)."""
-    return _filtered(run, "drop")
+    return _isolate_with_firewall(run, "drop")
 
 
 @_fault("firewall-reject", Impact.LOSSY, **_FIREWALL_TRAITS)
 def _firewall_reject(run: Injection) -> Steps:
-    """REJECT them, which makes the primary look dead at once (--firewall)."""
-    return _filtered(run, "reject")
+    """REJECT all packets between a primary and the other nodes, so it looks dead at once (--firewall)."""
+    return _isolate_with_firewall(run, "reject")
 
 
-def _filtered(run: Injection, action: Action) -> Steps:
+def _isolate_with_firewall(run: Injection, action: Action) -> Steps:
     primary = run.shards[0].primary
     assert run.arena.firewall is not None
     run.hit(primary)
@@ -442,16 +443,16 @@ def _slow_command(run: Injection) -> Steps:
     run.allow_loss(primary)
     run.reads.append(read_register(key))
     recorder = run.connect(_SLOW_CALL_TIMEOUT_MS + 2 * timeout_ms)
-    # Without its allowance for being busy, the primary is replaced while the command runs.
+    # With a `cluster-busy-timeout` of 0, the primary is replaced while the command runs.
     busy_timeout_ms = run.rng.choice([0, 10 * timeout_ms])
-    with closing(recorder.client), _configured(primary.link, "cluster-busy-timeout", busy_timeout_ms):
+    with closing(recorder.client), _temporary_setting(primary.link, "cluster-busy-timeout", busy_timeout_ms):
         slow_write = replace(write, commands=[("DEBUG", "SLEEP", 2 * timeout_ms / 1000), *write.commands])
         recorder.execute([slow_write], durable=True)
     yield
 
 
 @contextmanager
-def _configured(link: NodeLink, name: str, value: int) -> Iterator[None]:
+def _temporary_setting(link: NodeLink, name: str, value: int) -> Iterator[None]:
     _, before = link.call("CONFIG", "GET", name)
     link.call("CONFIG", "SET", name, value)
     try:

@@ -58,7 +58,10 @@ def check_linearizable(history: KeyHistory, configurations_max: int = CONFIGURAT
 
 
 class _Search:
-    """The moves between configurations: pairs of a bit set of settled operations and a model state."""
+    """The moves between configurations: pairs of a bit set of settled operations and a model state.
+
+    An operation is settled once the search has either applied it or left it out.
+    """
 
     def __init__(self, history: KeyHistory) -> None:
         self._model = history.model

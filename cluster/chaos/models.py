@@ -24,10 +24,10 @@ class Model(Protocol):
     def step(self, state: Any, function: str, args: tuple[Any, ...]) -> tuple[Any, Any]:
         """Return the next state and the result of a function other than "read"."""
 
-    def written(self, operation: Operation) -> Iterable[Hashable]:
+    def written_values(self, operation: Operation) -> Iterable[Hashable]:
         """Return the unique values that an operation stores if it takes effect."""
 
-    def observed(self, operation: Operation) -> Iterable[Hashable]:
+    def observed_values(self, operation: Operation) -> Iterable[Hashable]:
         """Return the unique values that a successful operation found in the key."""
 
 
@@ -42,10 +42,10 @@ class Register:
         expected, value = args
         return (value, True) if state == expected else (state, False)
 
-    def written(self, operation: Operation) -> Iterable[Hashable]:
+    def written_values(self, operation: Operation) -> Iterable[Hashable]:
         return operation.args[-1:]
 
-    def observed(self, operation: Operation) -> Iterable[Hashable]:
+    def observed_values(self, operation: Operation) -> Iterable[Hashable]:
         return [operation.result] if operation.function == READ and operation.result is not None else []
 
 
@@ -59,10 +59,10 @@ class List:
             return state + args, len(state) + 1
         return state[1:], state[0] if state else None
 
-    def written(self, operation: Operation) -> Iterable[Hashable]:
+    def written_values(self, operation: Operation) -> Iterable[Hashable]:
         return operation.args
 
-    def observed(self, operation: Operation) -> Iterable[Hashable]:
+    def observed_values(self, operation: Operation) -> Iterable[Hashable]:
         if operation.function == READ:
             return tuple(operation.result)
         return [operation.result] if operation.function == "pop" and operation.result is not None else []
@@ -86,10 +86,10 @@ class Bank:
         balances[target] += amount
         return tuple(balances), (balances[source], balances[target])
 
-    def written(self, operation: Operation) -> Iterable[Hashable]:
+    def written_values(self, operation: Operation) -> Iterable[Hashable]:
         return ()
 
-    def observed(self, operation: Operation) -> Iterable[Hashable]:
+    def observed_values(self, operation: Operation) -> Iterable[Hashable]:
         return ()
 
 
@@ -118,10 +118,10 @@ class StreamGroup:
         left = tuple(entry for entry in pending if entry != args[0])
         return (entries, delivered, left), (len(pending) - len(left), len(left))
 
-    def written(self, operation: Operation) -> Iterable[Hashable]:
+    def written_values(self, operation: Operation) -> Iterable[Hashable]:
         return operation.args if operation.function == "add" else ()
 
-    def observed(self, operation: Operation) -> Iterable[Hashable]:
+    def observed_values(self, operation: Operation) -> Iterable[Hashable]:
         if operation.function == READ:
             return tuple(operation.result[0])
         return [operation.result] if operation.function == "deliver" and isinstance(operation.result, int) else []

@@ -25,16 +25,19 @@ from .runner import Experiment, FaultReport, find_lost, remove_keys, run_fault
 from .shard_probe import ShardProbe
 from .workloads import find_tags
 
-SHARES = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "max": 1.0}
+QUANTILES = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "max": 1.0}
 AFTERMATH_S = 0.2
 """The probe is evaluated until this long after the load's client recovers."""
-CALM_POLL_S = 5.0
-COUNTED = ("promotions", "failures", "suspicions", "suspicions_refuted")
+FAULT_FREE_POLL_S = 5.0
+COUNTER_NAMES = ("promotions", "failures", "suspicions", "suspicions_refuted")
 
 
 @dataclass(slots=True)
 class Outages:
-    """The results of repeating one fault. Write counts include both the probe and the load."""
+    """The results of repeating one fault. Write counts include both the probe and the load.
+
+    `counted` is the increase of each of `COUNTER_NAMES`, summed over all nodes.
+    """
 
     fault: str
     runs: int = 0
@@ -64,7 +67,7 @@ class Outages:
 def quantiles(values: Sequence[float]) -> dict[str, float]:
     """Return the nearest-rank p50, p90, p99 and maximum, or an empty dict for no values."""
     ordered = sorted(values)
-    return {name: ordered[max(0, math.ceil(share * len(ordered)) - 1)] for name, share in SHARES.items() if ordered}
+    return {name: ordered[max(0, math.ceil(share * len(ordered)) - 1)] for name, share in QUANTILES.items() if ordered}
 
 
 class _Counters:
@@ -79,9 +82,9 @@ class _Counters:
         for member in topology.members.values():
             bus = gather_bus([member])
             process = f"{member.node_id} {member.info.get('run_id')}"
-            now = {name: int(getattr(bus, name)) for name in COUNTED}
+            now = {name: int(getattr(bus, name)) for name in COUNTER_NAMES}
             before = self._last.get(process, {})
-            for name in COUNTED:
+            for name in COUNTER_NAMES:
                 sums[name] += now[name] - before.get(name, 0)
             self._last[process] = now
         return sums
@@ -136,7 +139,7 @@ def _run(experiment: Experiment, fault: Fault, shard: Shard, outages: Outages) -
     with ShardProbe([member.address for member in shard.members], arena.access, tag, secrets.token_hex(4)) as probe:
         report = run_fault(experiment, fault, first=shard.primary.node_id)
     with arena.read() as topology:
-        accepted = probe.acknowledged()
+        accepted = probe.acknowledged_writes()
         lost = len(find_lost(topology, accepted))
         remove_keys(topology, probe.keys())
     outages.runs += 1
@@ -184,21 +187,21 @@ def run_without_faults(experiment: Experiment, minutes: float, *, load: bool) ->
             for member in topology.members.values():
                 member.link.call("CONFIG", "RESETSTAT")
             counters.since_last(topology)
-            writing = experiment.new_load(topology)
-        with writing:
+            write_load = experiment.new_load(topology)
+        with write_load:
             started_s = time.monotonic()
             ends_s = started_s + 60 * minutes
             while (left_s := ends_s - time.monotonic()) > 0:
                 with arena.read() as topology:
                     if background is not None:
                         background.refresh(topology)
-                time.sleep(min(CALM_POLL_S, left_s))
+                time.sleep(min(FAULT_FREE_POLL_S, left_s))
             ended_s = time.monotonic()
-    writes = writing.acknowledged()
+    writes = write_load.acknowledged_writes()
     with arena.read() as topology:
         counted = counters.since_last(topology)
         bus = gather_bus(topology.members.values())
         lost = len(find_lost(topology, writes))
         remove_keys(topology, (write.key for write in writes))
     gap_s = max(longest_gap_s(writes, slots, started_s, ended_s) for slots in groups)
-    return FaultFreeRun(minutes, len(writes), len(writing.errors), lost, 1000 * gap_s, bus.rtt_p99_ms, counted)
+    return FaultFreeRun(minutes, len(writes), len(write_load.errors), lost, 1000 * gap_s, bus.rtt_p99_ms, counted)

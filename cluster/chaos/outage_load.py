@@ -27,13 +27,13 @@ TAGS_PER_SHARD = 64
 # Short, so that a frozen node costs the client less time than the cluster needs to replace it.
 REQUEST_TIMEOUT_MS = 300.0
 RECENT_WRITES = 1_000
-BALLAST_KEYS = 20_000
-_BALLAST_PIPELINE = 500
+FILLER_KEYS = 20_000
+_FILLER_PIPELINE = 500
 _REQUESTS_PER_WRITE = 1.5
 
 
 @dataclass(frozen=True, slots=True)
-class Acknowledged:
+class AcknowledgedWrite:
     """A write that the cluster acknowledged at `at_s` on the monotonic clock."""
 
     key: str
@@ -50,11 +50,11 @@ class UniqueWrites:
         self.last_write_s = 0.0
         self._series = series
         self._numbers = count()
-        self._turns = cycle([False, False, True])
+        self._read_pattern = cycle([False, False, True])
         self._recent: deque[str] = deque(maxlen=RECENT_WRITES)
 
     def generate(self, rng: random.Random) -> Request:
-        if next(self._turns) and self._recent:
+        if next(self._read_pattern) and self._recent:
             return read_register(rng.choice(self._recent))
         return self.write(rng.choice(self.tags))
 
@@ -109,11 +109,11 @@ class OutageLoad(Load):
         return [(workload, tag) for workload in self._workloads for tag in workload.tags if tag_slot(tag) in slots]
 
     def prepare_migration(self, slots: frozenset[int]) -> None:
-        """Write `BALLAST_KEYS` keys to the slots. They count like any other write."""
-        requests = (workload.write(tag) for workload, tag in islice(cycle(self._tags_in(slots)), BALLAST_KEYS))
-        recorder = self._connect("ballast")
+        """Write `FILLER_KEYS` keys to the slots, so that moving them takes a while. They count like any other write."""
+        requests = (workload.write(tag) for workload, tag in islice(cycle(self._tags_in(slots)), FILLER_KEYS))
+        recorder = self._connect("filler")
         with closing(recorder.client):
-            while pipeline := list(islice(requests, _BALLAST_PIPELINE)):
+            while pipeline := list(islice(requests, _FILLER_PIPELINE)):
                 recorder.execute(pipeline)
 
     def wait_until_writable(self, slots: frozenset[int]) -> None:
@@ -134,12 +134,12 @@ class OutageLoad(Load):
     def _wait_for_write(workload: UniqueWrites, since_s: float) -> None:
         wait_for(lambda: None if workload.last_write_s >= since_s else "the load is stalled", RETRY_TIMEOUT_S)
 
-    def _successful(self, function: str) -> list[Operation]:
+    def _successful_operations(self, function: str) -> list[Operation]:
         return [op for op in self._history.select(Operation) if op.function == function and op.outcome is Outcome.OK]
 
     @property
     def read_count(self) -> int:
-        return len(self._successful(READ))
+        return len(self._successful_operations(READ))
 
     @property
     def errors(self) -> list[str]:
@@ -149,27 +149,27 @@ class OutageLoad(Load):
     @property
     def missing_reads(self) -> list[str]:
         """Keys that a read did not find although their write had been acknowledged."""
-        return [op.key for op in self._successful(READ) if str(op.result) != op.key.rpartition(":")[2]]
+        return [op.key for op in self._successful_operations(READ) if str(op.result) != op.key.rpartition(":")[2]]
 
-    def acknowledged(self, since_s: float = 0.0) -> list[Acknowledged]:
+    def acknowledged_writes(self, since_s: float = 0.0) -> list[AcknowledgedWrite]:
         """Return the writes acknowledged since a time on the monotonic clock."""
         origin_s = self._history.origin_s
         return [
-            Acknowledged(op.key, b"%d" % op.args[0], key_slot(op.key.encode()), origin_s + op.end_s)
-            for op in self._successful("write")
+            AcknowledgedWrite(op.key, b"%d" % op.args[0], key_slot(op.key.encode()), origin_s + op.end_s)
+            for op in self._successful_operations("write")
             if origin_s + op.end_s >= since_s
         ]
 
 
-def longest_gap_s(writes: Iterable[Acknowledged], slots: frozenset[int], since_s: float, until_s: float) -> float:
+def longest_gap_s(writes: Iterable[AcknowledgedWrite], slots: frozenset[int], since_s: float, until_s: float) -> float:
     """Return the longest time in an interval without an acknowledged write to the slots."""
     times_s = sorted(write.at_s for write in writes if write.slot in slots and since_s <= write.at_s < until_s)
     return max(later - earlier for earlier, later in pairwise([since_s, *times_s, until_s]))
 
 
-def lost_writes(writes: Sequence[Acknowledged], owners: Mapping[int, NodeLink]) -> list[Acknowledged]:
+def lost_writes(writes: Sequence[AcknowledgedWrite], owners: Mapping[int, NodeLink]) -> list[AcknowledgedWrite]:
     """Return the writes whose keys are missing or different on the primary that owns their slot."""
-    by_link: dict[NodeLink, list[Acknowledged]] = {}
+    by_link: dict[NodeLink, list[AcknowledgedWrite]] = {}
     for write in writes:
         by_link.setdefault(owners[write.slot], []).append(write)
     lost = []

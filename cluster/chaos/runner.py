@@ -15,7 +15,7 @@ from ..diagnostics.check import plan_repairs
 from ..errors import OperatorError
 from .arena import Arena, Injection, Shard, list_shards
 from .faults import FAULTS, Fault
-from .outage_load import DEFAULT_RATE_PER_S, Acknowledged, OutageLoad, longest_gap_s, lost_writes
+from .outage_load import DEFAULT_RATE_PER_S, AcknowledgedWrite, OutageLoad, longest_gap_s, lost_writes
 
 CHAOS_FAULTS = {name: fault for name, fault in FAULTS.items() if not fault.verify_only}
 SEED_MAX = 2**32
@@ -33,6 +33,7 @@ class FaultReport:
         served_s: When all affected slots had accepted a write again.
         hit_gap_s: The longest time without a successful write to the affected slots of a shard.
         other_gap_s: The same for the other slots.
+        split_slots: How many slots had keys on two primaries afterwards.
     """
 
     fault: str
@@ -47,7 +48,7 @@ class FaultReport:
     reads: int = 0
     lost: int = 0
     failed_requests: int = 0
-    doubled_slots: int = 0
+    split_slots: int = 0
     lossless: bool = False
     ended_s: float = 0.0
     errors: list[str] = field(default_factory=list)
@@ -56,7 +57,7 @@ class FaultReport:
 
 @dataclass(frozen=True, slots=True)
 class ChaosReport:
-    """A whole run. `lost` counts acknowledged writes that are gone, `doubled_slots` have keys on two primaries."""
+    """A whole run. `lost` counts acknowledged writes that are gone, `split_slots` have keys on two primaries."""
 
     faults: tuple[FaultReport, ...]
     duration_s: float
@@ -64,14 +65,14 @@ class ChaosReport:
     reads: int
     failed_requests: int
     lost: int
-    doubled_slots: int
+    split_slots: int
     first_errors: tuple[str, ...]
 
     @property
     def guarantees_held(self) -> bool:
         """Whether no key was on two primaries and no lossless fault lost a write."""
-        return not self.doubled_slots and not any(
-            report.doubled_slots or (report.lossless and report.lost) for report in self.faults
+        return not self.split_slots and not any(
+            report.split_slots or (report.lossless and report.lost) for report in self.faults
         )
 
 
@@ -82,11 +83,11 @@ class Experiment:
     arena: Arena
     rng: random.Random = field(default_factory=random.Random)
     rate_per_s: float = DEFAULT_RATE_PER_S
-    writes: list[Acknowledged] = field(default_factory=list)
+    writes: list[AcknowledgedWrite] = field(default_factory=list)
 
     def new_load(self, topology: Topology) -> OutageLoad:
         """Return a load, not yet started, with a writer for each shard."""
-        # Not derived from the seed: keys left by an earlier run must not stand in for lost ones.
+        # Not derived from the seed: keys left by an earlier run must not hide the loss of this run's keys.
         series = secrets.token_hex(4)
         arena, seed = self.arena, self.rng.randrange(SEED_MAX)
         return OutageLoad(arena.cluster.addresses, arena.access, topology.owned, series, self.rate_per_s, seed)
@@ -130,7 +131,7 @@ def run_fault(experiment: Experiment, fault: Fault, first: str = "") -> FaultRep
         assert injection.hit_s is not None
         report.hit_s = arena.history.origin_s + injection.hit_s
         report.detail, report.ended_s = injection.detail, time.monotonic()
-    writes = load.acknowledged()
+    writes = load.acknowledged_writes()
     experiment.writes += writes
     report.writes, report.reads = len(writes), load.read_count
     report.errors, report.missing_reads = load.errors, load.missing_reads
@@ -144,7 +145,7 @@ def run_fault(experiment: Experiment, fault: Fault, first: str = "") -> FaultRep
     report.other_gap_s = longest_gap_of_s(slots - injection.slots for slots in shard_slots)
     with arena.read() as topology:
         report.lost = len(find_lost(topology, writes))
-        report.doubled_slots = len(plan_repairs(topology))
+        report.split_slots = len(plan_repairs(topology))
     return report
 
 
@@ -169,7 +170,7 @@ def run_chaos(
         raise
     with experiment.arena.read() as topology:
         lost = find_lost(topology, experiment.writes)
-        doubled = plan_repairs(topology)
+        repairs = plan_repairs(topology)
         remove_keys(topology, (write.key for write in experiment.writes))
     return ChaosReport(
         faults=tuple(reports),
@@ -178,7 +179,7 @@ def run_chaos(
         reads=sum(report.reads for report in reports),
         failed_requests=sum(report.failed_requests for report in reports),
         lost=len(lost),
-        doubled_slots=len(doubled),
+        split_slots=len(repairs),
         first_errors=tuple(text for report in reports for text in report.errors),
     )
 
@@ -204,7 +205,7 @@ def choose_faults(names: Sequence[str], arena: Arena) -> list[Fault]:
     return fit
 
 
-def find_lost(topology: Topology, writes: Sequence[Acknowledged]) -> list[Acknowledged]:
+def find_lost(topology: Topology, writes: Sequence[AcknowledgedWrite]) -> list[AcknowledgedWrite]:
     """Return the writes that the primaries of their slots do not have."""
     return lost_writes(writes, {slot: topology.members[owner].link for slot, owner in topology.owners.items()})
 

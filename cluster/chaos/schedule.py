@@ -31,13 +31,13 @@ def plan_episodes(faults: Sequence[Fault], shards: int, replicas: int, seed: int
     """
     rng = random.Random(seed)
     while True:
-        deck = rng.sample(faults, len(faults))
-        while deck:
-            chosen = [deck.pop()]
-            for fault in deck[::-1]:
+        unused = rng.sample(faults, len(faults))
+        while unused:
+            chosen = [unused.pop()]
+            for fault in unused[::-1]:
                 if can_overlap([*chosen, fault], shards, replicas):
                     chosen.append(fault)
-                    deck.remove(fault)
+                    unused.remove(fault)
             free = rng.sample(range(shards), shards)
             yield [
                 ScheduledFault(

@@ -22,7 +22,7 @@ from pyredis_cluster.gossip.model.slots import key_slot
 
 from ..admin.connections import Access
 from ..admin.plan import Address
-from .outage_load import Acknowledged
+from .outage_load import AcknowledgedWrite
 
 WRITE_INTERVAL_S = 0.002
 CONNECT_TIMEOUT_S = 0.05
@@ -40,8 +40,9 @@ class _ProbeConnection:
     tls: ssl.SSLContext | None
     sock: socket.socket | TlsSocket | None = None
     number: int | None = None
+    """The sequence number of the write in flight."""
     buffer: bytearray = field(default_factory=bytearray)
-    skip: int = 0
+    replies_to_skip: int = 0
 
     def send_write(self, number: int, request: bytes) -> None:
         try:
@@ -52,7 +53,7 @@ class _ProbeConnection:
                 self.sock = raw if tls is None else start_tls(raw, self.address.host, tls, CONNECT_TIMEOUT_S * 1000)
                 self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 self.buffer.clear()
-                self.skip = bool(self.handshake)
+                self.replies_to_skip = bool(self.handshake)
                 request = self.handshake + request
             self.sock.send(request)
         except OSError:
@@ -76,8 +77,8 @@ class _ProbeConnection:
         while (end := self.buffer.find(b"\r\n")) >= 0:
             line = bytes(self.buffer[:end])
             del self.buffer[: end + 2]
-            if self.skip:
-                self.skip -= 1
+            if self.replies_to_skip:
+                self.replies_to_skip -= 1
                 continue
             if line == _OK:
                 found = self.number
@@ -113,10 +114,11 @@ class ShardProbe:
         self._stopping.set()
         self._thread.join(JOIN_TIMEOUT_S)
 
-    def acknowledged(self) -> list[Acknowledged]:
+    def acknowledged_writes(self) -> list[AcknowledgedWrite]:
         """Return the acknowledged writes."""
         return [
-            Acknowledged(f"{self._key}{number}", b"%d" % number, self._slot, at_s) for number, at_s in self._accepted
+            AcknowledgedWrite(f"{self._key}{number}", b"%d" % number, self._slot, at_s)
+            for number, at_s in self._accepted
         ]
 
     def keys(self) -> list[str]:

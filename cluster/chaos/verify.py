@@ -61,7 +61,7 @@ TAGS_PER_SHARD = 8
 PIPELINE_MAX = 5
 REQUEST_TIMEOUT_MS = 1_500.0
 SETTLE_S = 0.3
-"""Undisturbed load before each episode. Its writes are old by the time of the faults, and must survive them."""
+"""Undisturbed load before each episode (a group of overlapping faults). Its writes must survive the faults."""
 _DEFAULT_NODE_TIMEOUT_MS = 2_000
 _SPARE_PORTS = 4
 _COMPARE_ATTEMPTS = 4
@@ -152,27 +152,27 @@ class _Run:
         self._hold_scale = min(1.0, int(timeout_ms) / _DEFAULT_NODE_TIMEOUT_MS)
         found = find_tags(shard_slots, TAGS_PER_SHARD)
         tags = [found[node_id] for node_id in shard_slots]
-        self._lanes = self._make_workloads(tags)
-        self._workloads = [workload for lane in self._lanes for workload in lane]
+        self._shard_workloads = self._make_workloads(tags)
+        self._workloads = [workload for group in self._shard_workloads for workload in group]
         self._load = Load(self._make_workers(), (tag_slot(tag) for each in tags for tag in each))
 
     def _make_workloads(self, tags: Sequence[Sequence[str]]) -> list[list[Workload]]:
         """Return the workloads of each shard."""
         names = self._options.workloads
-        lanes = [[make(each) for name, make in SMALL_KEY_WORKLOADS.items() if name in names] for each in tags]
+        groups = [[make(each) for name, make in SMALL_KEY_WORKLOADS.items() if name in names] for each in tags]
         if LargeKey.name in names:
-            for index in range(max(len(lanes), len(LargeKey.KINDS))):
-                kind, lane = LargeKey.KINDS[index % len(LargeKey.KINDS)], index % len(lanes)
-                lanes[lane].append(LargeKey(kind, self._rng.choice(tags[lane]), self._options.large_key_size))
-        return lanes
+            for index in range(max(len(groups), len(LargeKey.KINDS))):
+                kind, shard = LargeKey.KINDS[index % len(LargeKey.KINDS)], index % len(groups)
+                groups[shard].append(LargeKey(kind, self._rng.choice(tags[shard]), self._options.large_key_size))
+        return groups
 
     def _make_workers(self) -> list[Worker]:
         # Most clients stay with the keys of one shard, so that a stalled shard does not stop the load on the others.
-        lanes = [*self._lanes, self._workloads]
-        rate_per_s = self._options.rate_per_s / (len(lanes) * len(CLIENT_KINDS))
+        groups = [*self._shard_workloads, self._workloads]
+        rate_per_s = self._options.rate_per_s / (len(groups) * len(CLIENT_KINDS))
         return [
-            Worker(self._connect(kind, f"{kind}-{index}"), lane, self._new_rng(), rate_per_s, PIPELINE_MAX)
-            for index, lane in enumerate(lanes)
+            Worker(self._connect(kind, f"{kind}-{index}"), group, self._new_rng(), rate_per_s, PIPELINE_MAX)
+            for index, group in enumerate(groups)
             for kind in CLIENT_KINDS
         ]
 
@@ -213,7 +213,7 @@ class _Run:
                     driver.execute_until_ok(request)
         self._check_slots()
         with arena.read() as topology:
-            for member in topology.members.values():  # Reloading an AOF stalls a node, which is not to be a fault.
+            for member in topology.members.values():  # An AOF reload stalls a node, but must cause no failover.
                 member.link.call("CONFIG", "SET", "cluster-node-timeout", int(snapshots.TIMEOUT_MS))
         self._compare_copies("*", reload=True)
         self._arena.report_failures()
@@ -285,12 +285,12 @@ class _Run:
                 self._arena.permit_loss(LossWindow(kind, port, ((0, SLOT_COUNT - 1),), self._replicated_s, now_s))
 
     def _check_slots(self) -> None:
-        def damaged() -> str | None:
+        def describe_damaged_slots() -> str | None:
             with self._arena.read() as topology:
                 slots = [repair.slot for repair in plan_repairs(topology)]
             return f"slots {slots} are open, unassigned or have keys on several primaries" if slots else None
 
-        wait_for(damaged, _CLEANUP_TIMEOUT_S)
+        wait_for(describe_damaged_slots, _CLEANUP_TIMEOUT_S)
 
     def _compare_while_paused(self) -> None:
         """Compare the keys that are most likely to diverge now, since the next full sync would hide it."""

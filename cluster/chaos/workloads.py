@@ -16,7 +16,7 @@ from .clients import Request, Words
 from .history import Operation, Outcome
 from .models import NO_GROUP, OVERDRAFT_MAX, READ
 
-# The cost of the linearizability check grows with a key's operations, and exponentially with the unknown ones.
+# The cost of the linearizability check grows with a key's operations, exponentially for those of unknown outcome.
 OPERATIONS_PER_KEY_MAX = 150
 UNKNOWN_PER_KEY_MAX = 3
 BLOCK_S = 0.02
@@ -31,7 +31,7 @@ class Workload(Protocol):
         """Return the next request."""
 
     def observe(self, operation: Operation) -> None:
-        """Take note of the outcome of a generated request."""
+        """Record the outcome of a generated request."""
 
     def final_reads(self) -> list[Request]:
         """Return a read of each key whose state should be checked at the end."""
@@ -57,30 +57,30 @@ def tag_slot(tag: str) -> int:
     return key_slot(tag.encode())
 
 
-def _checked(reply: Any) -> Any:
+def _raise_if_error(reply: Any) -> Any:
     if isinstance(reply, ResponseError):
         raise reply
     return reply
 
 
-def _nothing(reply: Any) -> None:
-    _checked(reply)
+def _parse_ok(reply: Any) -> None:
+    _raise_if_error(reply)
 
 
-def _integer(reply: Any) -> int | None:
-    return None if reply is None else int(_checked(reply))
+def _parse_integer(reply: Any) -> int | None:
+    return None if reply is None else int(_raise_if_error(reply))
 
 
-def _integers(reply: Any) -> tuple[int, ...] | None:
-    return None if reply is None else tuple(int(_checked(item) or 0) for item in _checked(reply))
+def _parse_integers(reply: Any) -> tuple[int, ...] | None:
+    return None if reply is None else tuple(int(_raise_if_error(item) or 0) for item in _raise_if_error(reply))
 
 
 def write_register(key: str, value: int) -> Request:
-    return Request("register", key, "write", (value,), [("SET", key, value)], _nothing)
+    return Request("register", key, "write", (value,), [("SET", key, value)], _parse_ok)
 
 
 def read_register(key: str) -> Request:
-    return Request("register", key, READ, (), [("GET", key)], _integer)
+    return Request("register", key, READ, (), [("GET", key)], _parse_integer)
 
 
 class RotatingWorkload(ABC):
@@ -135,7 +135,7 @@ class Registers(RotatingWorkload):
                 return write_register(key, self._new_value())
         expected, value = self._last_value - rng.randrange(2), self._new_value()
         command = ("SET", key, value, "IFEQ", expected)
-        return Request("register", key, "cas", (expected, value), [command], lambda reply: bool(_checked(reply)))
+        return Request("register", key, "cas", (expected, value), [command], lambda reply: bool(_raise_if_error(reply)))
 
     def _read(self, key: str) -> Request:
         return read_register(key)
@@ -151,10 +151,10 @@ class Appends(RotatingWorkload):
 
     def _append(self, key: str) -> Request:
         value = self._new_value()
-        return Request("list", key, "append", (value,), [("RPUSH", key, value)], _integer)
+        return Request("list", key, "append", (value,), [("RPUSH", key, value)], _parse_integer)
 
     def _read(self, key: str) -> Request:
-        return Request("list", key, READ, (), [("LRANGE", key, 0, -1)], _integers)
+        return Request("list", key, READ, (), [("LRANGE", key, 0, -1)], _parse_integers)
 
 
 class Queues(Appends):
@@ -170,7 +170,7 @@ class Queues(Appends):
 
     @staticmethod
     def _parse_pop(reply: Any) -> int | None:
-        return None if reply is None else int(_checked(reply)[1])
+        return None if reply is None else int(_raise_if_error(reply)[1])
 
 
 class Transfers(RotatingWorkload):
@@ -190,14 +190,16 @@ class Transfers(RotatingWorkload):
         match rng.randrange(3):
             case 0:
                 commands = [("DECRBY", debit, amount), ("INCRBY", credit, amount)]
-                return Request("bank", key, "transfer", args, commands, _integers)
+                return Request("bank", key, "transfer", args, commands, _parse_integers)
             case 1:
                 script = ("EVAL", self._WITHDRAW, 2, debit, credit, amount)
-                return Request("bank", key, "withdraw", args, [script], _integers)
+                return Request("bank", key, "withdraw", args, [script], _parse_integers)
         return self._read(key)
 
     def _read(self, key: str) -> Request:
-        return Request("bank", key, READ, (), [("MGET", *(f"{key}:{each}" for each in self._ACCOUNTS))], _integers)
+        return Request(
+            "bank", key, READ, (), [("MGET", *(f"{key}:{each}" for each in self._ACCOUNTS))], _parse_integers
+        )
 
 
 class StreamGroups(RotatingWorkload):
@@ -238,27 +240,29 @@ class StreamGroups(RotatingWorkload):
 
     @staticmethod
     def _parse_create(reply: Any) -> bool:
-        return not _is_error(reply, "BUSYGROUP") and bool(_checked(reply))
+        return not _is_error(reply, "BUSYGROUP") and bool(_raise_if_error(reply))
 
     @staticmethod
     def _parse_add(reply: Any) -> tuple[bool, int]:
-        added, length = _checked(reply)
-        return not _is_error(added, "equal or smaller") and bool(_checked(added)), _checked(length)
+        added, length = _raise_if_error(reply)
+        return not _is_error(added, "equal or smaller") and bool(_raise_if_error(added)), _raise_if_error(length)
 
     @staticmethod
     def _parse_deliver(reply: Any) -> int | str | None:
         if _is_error(reply, "NOGROUP"):
             return NO_GROUP
-        return None if reply is None else _entry_number(_checked(reply)[0][1][0][0])
+        return None if reply is None else _entry_number(_raise_if_error(reply)[0][1][0][0])
 
     @staticmethod
     def _parse_ack(reply: Any) -> tuple[int, int] | str:
-        acknowledged, pending = _checked(reply)
-        return NO_GROUP if _is_error(pending, "NOGROUP") else (_checked(acknowledged), _checked(pending)[0])
+        acknowledged, pending = _raise_if_error(reply)
+        return (
+            NO_GROUP if _is_error(pending, "NOGROUP") else (_raise_if_error(acknowledged), _raise_if_error(pending)[0])
+        )
 
     @staticmethod
     def _parse_read(reply: Any) -> tuple[Any, ...]:
-        entries, delivered, pending = _checked(reply)
+        entries, delivered, pending = _raise_if_error(reply)
         last = None if delivered is None else _entry_number(delivered)
         return tuple(map(_entry_number, entries)), last, tuple(map(_entry_number, pending))
 
@@ -346,7 +350,7 @@ class LargeKey:
             last = min(self._size, first + self._ELEMENTS_PER_COMMAND)
             command = {"list": "RPUSH", "hash": "HSET", "zset": "ZADD", "set": "SADD"}[self._kind]
             words = [word for index in range(first, last) for word in self._element(index, 0)]
-            yield Request("register", self.key, "write", (last,), [(command, self.key, *words)], _nothing)
+            yield Request("register", self.key, "write", (last,), [(command, self.key, *words)], _parse_ok)
 
     def _element(self, index: int, version: int) -> Words:
         padded = f"{index}:{version}".ljust(self._ELEMENT_BYTES, ".")
@@ -369,7 +373,9 @@ class LargeKey:
     def read(self) -> Request:
         """Return a request for the size, which is None for a missing key."""
         command = {"list": "LLEN", "hash": "HLEN", "zset": "ZCARD", "set": "SCARD"}[self._kind]
-        return Request("register", self.key, READ, (), [(command, self.key)], lambda reply: _integer(reply) or None)
+        return Request(
+            "register", self.key, READ, (), [(command, self.key)], lambda reply: _parse_integer(reply) or None
+        )
 
     def observe(self, operation: Operation) -> None:
         pass

@@ -28,9 +28,9 @@ class FixOutcome:
 
 
 def fix_slots(
-    topology: Topology, repairs: Sequence[SlotRepair], replace: bool, done: Callable[[SlotRepair], None]
+    topology: Topology, repairs: Sequence[SlotRepair], replace: bool, on_repaired: Callable[[SlotRepair], None]
 ) -> FixOutcome:
-    """Apply repairs, calling `done` after each one.
+    """Apply repairs, calling `on_repaired` after each one.
 
     The first failure raises OperatorError. Finished repairs are kept, so running `fix` again resumes.
     """
@@ -43,7 +43,7 @@ def fix_slots(
     for repair in repairs:
         _fix_slot(topology, repair, replace, outcome)
         outcome.slots_fixed += 1
-        done(repair)
+        on_repaired(repair)
     return outcome
 
 

@@ -23,15 +23,15 @@ KeysMovedCallback = Callable[[int], None]
 
 
 def move_slot(
-    slot: int, source: Member, target: Member, others: Iterable[Member], replace: bool, moved: KeysMovedCallback
+    slot: int, source: Member, target: Member, others: Iterable[Member], replace: bool, on_keys_moved: KeysMovedCallback
 ) -> None:
     """Migrate a slot while it serves clients.
 
     `others` are the primaries to notify directly instead of by gossip. With `replace`, the source's value wins if both
-    nodes have a key. `moved` is called with the number of keys in each batch.
+    nodes have a key. `on_keys_moved` is called with the number of keys in each batch.
     """
     open_slot(slot, source, target)
-    finish_slot(slot, source, target, others, replace, moved)
+    finish_slot(slot, source, target, others, replace, on_keys_moved)
 
 
 def open_slot(slot: int, source: Member, target: Member) -> None:
@@ -41,10 +41,10 @@ def open_slot(slot: int, source: Member, target: Member) -> None:
 
 
 def finish_slot(
-    slot: int, source: Member, target: Member, others: Iterable[Member], replace: bool, moved: KeysMovedCallback
+    slot: int, source: Member, target: Member, others: Iterable[Member], replace: bool, on_keys_moved: KeysMovedCallback
 ) -> None:
     """Migrate the remaining keys of an open slot and transfer its ownership."""
-    move_keys(slot, source, target, replace, moved)
+    move_keys(slot, source, target, replace, on_keys_moved)
     # The target goes first. If it died after the others had been updated, the slot would have no owner.
     target.link.call("CLUSTER", "SETSLOT", slot, "NODE", target.node_id)
     announce_owner([slot], target.node_id, [source, *others])
@@ -64,7 +64,7 @@ def announce_owner(slots: Sequence[int], owner_id: str, primaries: Iterable[Memb
                 raise NodeRefused(primary.address, f"CLUSTER SETSLOT {slot} NODE", reply.message)
 
 
-def collect_keys(slot: int, source: Member, owner: Member, replace: bool, moved: KeysMovedCallback) -> None:
+def collect_keys(slot: int, source: Member, owner: Member, replace: bool, on_keys_moved: KeysMovedCallback) -> None:
     """Move a slot's stray keys from `source` to the slot's owner."""
     if slot in source.myself.slots:
         # A node refuses to reassign its own slot while it has keys in it.
@@ -72,16 +72,16 @@ def collect_keys(slot: int, source: Member, owner: Member, replace: bool, moved:
     announce_owner([slot], owner.node_id, [source])
     # With the slot open, the node runs MIGRATE instead of redirecting it.
     source.link.call("CLUSTER", "SETSLOT", slot, "IMPORTING", owner.node_id)
-    move_keys(slot, source, owner, replace, moved)
+    move_keys(slot, source, owner, replace, on_keys_moved)
     source.link.call("CLUSTER", "SETSLOT", slot, "STABLE")
 
 
-def move_keys(slot: int, source: Member, target: Member, replace: bool, moved: KeysMovedCallback) -> None:
+def move_keys(slot: int, source: Member, target: Member, replace: bool, on_keys_moved: KeysMovedCallback) -> None:
     """MIGRATE keys until the source has none left in the slot."""
     for database in each_database(source.link, target.link):
         while keys := source.link.call("CLUSTER", "GETKEYSINSLOT", slot, KEYS_PER_MIGRATE):
             migrate(slot, keys, database, source, target, replace)
-            moved(len(keys))
+            on_keys_moved(len(keys))
 
 
 def migrate(slot: int, keys: Sequence[bytes], database: int, source: Member, target: Member, replace: bool) -> None:

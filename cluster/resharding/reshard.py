@@ -86,19 +86,19 @@ class Batch:
 
 
 class Resharder:
-    """Migrates slots until all goals are met, calling `tick` with each progress update."""
+    """Migrates slots until all goals are met, calling `on_progress` with each progress update."""
 
     def __init__(
         self,
         seeds: Sequence[Address],
         access: Access,
         goals: Sequence[Goal],
-        tick: Callable[[Progress], None],
+        on_progress: Callable[[Progress], None],
     ) -> None:
         self._seeds = list(seeds)
         self._access = access
         self._goals = goals
-        self._tick = tick
+        self._on_progress = on_progress
         self.progress = Progress(slots_total=sum(len(goal.slots) for goal in goals))
         self._started = self._last_progress = time.monotonic()
         self._failed_batches = 0
@@ -164,7 +164,7 @@ class Resharder:
             self._failed_batches = 0
         progress.slots_moved = moved
         progress.elapsed_s = now - self._started
-        self._tick(progress)
+        self._on_progress(progress)
 
     def _move_next_batch(self, topology: Topology, remaining: dict[int, Goal]) -> None:
         """Migrate one batch, or wait briefly if no source and target are both reachable."""
@@ -186,7 +186,7 @@ class Resharder:
                 self._reject_stray_keys(source, range(SLOT_COUNT))  # It is about to become a replica and lose them.
             self._move(topology, batch)
         except (NodeUnreachable, NodeRefused) as error:
-            self._batch_failed(str(error))
+            self._on_batch_failed(str(error))
 
     def _check_target(self, topology: Topology, target: Member, goal: Goal) -> None:
         """Raise MigrationFailed if the target holds keys of a slot that it is about to receive.
@@ -257,7 +257,7 @@ class Resharder:
                     raise NodeRefused(batch.source.address, "CLUSTER MIGRATESLOTS", text)
                 self._last_progress = time.monotonic()
                 self.progress.elapsed_s = self._last_progress - self._started
-                self._tick(self.progress)
+                self._on_progress(self.progress)
                 time.sleep(_POLL_S)
         except KeyboardInterrupt:
             if name is None:  # Otherwise the job may be another operator's.
@@ -289,9 +289,9 @@ class Resharder:
             self._last_progress, self._failed_batches = time.monotonic(), 0
             self.progress.slots_moved += 1
             self.progress.elapsed_s = self._last_progress - self._started
-            self._tick(self.progress)
+            self._on_progress(self.progress)
 
-    def _batch_failed(self, text: str) -> None:
+    def _on_batch_failed(self, text: str) -> None:
         self.progress.retries += 1
         self._failed_batches += 1
         if self._failed_batches >= FAILED_BATCHES_MAX:
@@ -312,4 +312,4 @@ class Resharder:
     def _report_event(self, text: str) -> None:
         if not self.progress.events or self.progress.events[-1] != text:
             self.progress.events.append(text)
-            self._tick(self.progress)
+            self._on_progress(self.progress)

@@ -22,14 +22,14 @@ def each_database(source: NodeLink, *others: NodeLink) -> Iterator[int]:
     Database 0 is selected again once the iterator is exhausted.
     """
     found = re.findall(rb"^db(\d+):", source.call("INFO", "keyspace"), re.MULTILINE)
-    filled = [index for index in map(int, found) if index]
+    non_empty = [index for index in map(int, found) if index]
     links = (source, *others)
     yield 0
-    for index in filled:
+    for index in non_empty:
         for link in links:
             link.call("SELECT", index)
         yield index
-    if filled:
+    if non_empty:
         for link in links:
             link.call("SELECT", 0)
 
@@ -61,7 +61,7 @@ def describe_stray_keys(primary: Member, slots: Iterable[int]) -> str | None:
     """Describe the keys that a primary holds in those of `slots` that it does not own, or return None.
 
     Slots in a running atomic migration are ignored, because their owner still has every key. A node deletes the
-    leftovers of such a migration in the background, so keys are stranded only if the description stops changing.
+    leftovers of such a migration in the background, so the keys need a repair only if the description stops changing.
     """
     if not primary.key_count:
         return None

@@ -23,7 +23,7 @@ LOST_MAX_PERCENT = 2.0
 def inflict(experiment: Experiment, name: str) -> FaultReport:
     report = run_fault(experiment, FAULTS[name])
     assert report.writes > 0
-    assert report.doubled_slots == 0, report
+    assert report.split_slots == 0, report
     assert report.failed_requests == 0, report.errors
     return report
 
@@ -110,5 +110,5 @@ def test_a_chaos_run_reports_its_faults_and_removes_its_keys(experiment: Experim
     assert list(report.faults) == reported
     assert report.writes > 0
     assert report.guarantees_held
-    assert (report.lost, report.doubled_slots, report.failed_requests) == (0, 0, 0)
+    assert (report.lost, report.split_slots, report.failed_requests) == (0, 0, 0)
     assert chaos_keys(arena) == before

@@ -91,13 +91,13 @@ def upgrade_and_return(cluster: LaunchedCluster, released: NodeCommand) -> None:
             cluster.command = command
             begun_s = time.monotonic()
             rolling_restart(cluster, Access(), lambda _: None)
-            assert load.acknowledged(begun_s), "nothing was written meanwhile"
+            assert load.acknowledged_writes(begun_s), "nothing was written meanwhile"
             assert (versions(cluster) == before) is (command is released)
     assert load.errors == []
     assert load.missing_reads == []
     with read_topology(cluster.addresses, Access()) as topology:
         owners = {slot: topology.members[node_id].link for slot, node_id in topology.owners.items()}
-        assert lost_writes(load.acknowledged(), owners) == []
+        assert lost_writes(load.acknowledged_writes(), owners) == []
 
 
 @pytest.mark.long

@@ -15,7 +15,7 @@ from rich.text import Text
 from ...admin.connections import Access
 from ...chaos.arena import Arena
 from ...chaos.faults import Fault
-from ...chaos.outage import SHARES, Outages, measure_outages, quantiles, run_without_faults
+from ...chaos.outage import QUANTILES, Outages, measure_outages, quantiles, run_without_faults
 from ...chaos.outage_load import DEFAULT_RATE_PER_S
 from ...chaos.runner import CHAOS_FAULTS, SEED_MAX, ChaosReport, Experiment, FaultReport, choose_faults, run_chaos
 from ...local.launcher import LaunchedCluster
@@ -108,7 +108,7 @@ def _schedule(operator: Operator, experiment: Experiment, faults: Sequence[Fault
     operator.console.print(
         f"{report.writes} writes acknowledged and {report.reads} reads in {report.duration_s:.0f} s, "
         f"{report.failed_requests} requests failed, {report.lost} acknowledged writes lost, "
-        f"{report.doubled_slots} slots with keys on two primaries"
+        f"{report.split_slots} slots with keys on two primaries"
     )
     for error in report.first_errors[:5]:
         operator.console.print(f"  {error}", style="yellow")
@@ -162,7 +162,7 @@ def render_outages(measured: Sequence[Outages]) -> Table:
     """Render one row per fault, with outage quantiles, losses and failovers."""
     table = Table(box=None, pad_edge=False, header_style="dim")
     table.add_column("fault")
-    for name in ("runs", *SHARES, "client p50", "client max", "writes", "lost"):
+    for name in ("runs", *QUANTILES, "client p50", "client max", "writes", "lost"):
         table.add_column(name, justify="right")
     for name in ("failed", "failovers", "false"):
         table.add_column(name, justify="right")

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from pyredis_cluster.admin.connections import Access, NodeLink
 from pyredis_cluster.admin.plan import Address
-from pyredis_cluster.chaos.outage_load import Acknowledged, UniqueWrites, longest_gap_s, lost_writes
+from pyredis_cluster.chaos.outage_load import AcknowledgedWrite, UniqueWrites, longest_gap_s, lost_writes
 from pyredis_cluster.chaos.workloads import find_tags
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
@@ -37,7 +37,7 @@ def test_unique_writes_never_repeat_a_key() -> None:
 def test_the_longest_gap_counts_the_time_before_the_first_and_after_the_last_success(
     times_s: list[float], gap_s: float
 ) -> None:
-    writes = [Acknowledged("k", b"v", 1, at_s) for at_s in times_s] + [Acknowledged("other", b"v", 2, 5.0)]
+    writes = [AcknowledgedWrite("k", b"v", 1, at_s) for at_s in times_s] + [AcknowledgedWrite("other", b"v", 2, 5.0)]
     assert longest_gap_s(writes, frozenset({1}), 0.0, 10.0) == gap_s
 
 
@@ -56,10 +56,10 @@ class HoldingLink(NodeLink):
 
 def test_write_is_lost_if_its_key_is_missing_or_different() -> None:
     writes = [
-        Acknowledged("a", b"v", 1, 0.0),
-        Acknowledged("b", b"v", 2, 0.0),
-        Acknowledged("c", b"v", 2, 0.0),
-        Acknowledged("d", b"v", 2, 0.0),
+        AcknowledgedWrite("a", b"v", 1, 0.0),
+        AcknowledgedWrite("b", b"v", 2, 0.0),
+        AcknowledgedWrite("c", b"v", 2, 0.0),
+        AcknowledgedWrite("d", b"v", 2, 0.0),
     ]
     owners: dict[int, NodeLink] = {
         1: HoldingLink(7000, {"a": b"v", "c": b"v"}),
