@@ -1,1 +1,4 @@
-"""A deterministic simulator of entire clusters, with virtual time, injected faults and invariant checks."""
+"""A deterministic simulator of entire clusters, with virtual time, injected faults and invariant checks.
+
+Each simulated host runs a real `ClusterCore`, the state machine of the cluster bus, which is called its core here.
+"""

@@ -1,7 +1,7 @@
 """Check the safety of FAIL marks and elections with a global view of the simulation.
 
-The checks count delivered votes and sent reports themselves, so a core that miscounts cannot pass. CLUSTER FAILOVER
-TAKEOVER is exempt, because it needs no votes. `ledger` checks acknowledged writes.
+The checks count delivered votes and sent failure reports themselves, so a core that miscounts cannot pass. CLUSTER
+FAILOVER TAKEOVER is exempt, because it needs no votes. `ledger` checks acknowledged writes.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ if TYPE_CHECKING:
     from .cluster import Simulation
     from .hosts import SimNode
 
-LATE_MAX_MS = 1000.0
+REPORT_DELAY_MAX_MS = 1000.0
 """The allowed delay of a report, in addition to its receiver's pauses, unless the "delay" fault is on."""
 ACKS_MAX = 64
 """For how many epochs a candidate's votes are kept."""
 SUBJECTS_MAX = 4096
-"""For how many member versions reports are kept."""
+"""For how many pairs of a suspected node and its record version the failure reports are kept."""
 
 
 class Audits:
@@ -65,10 +65,10 @@ class Audits:
         core, now_ms = host.core, self._simulation.now_ms
         assert core is not None
         window_ms = core.config.report_window_ms
-        late_ms = DELAY_FAULT_MAX_MS if self._simulation.faults.delay else LATE_MAX_MS
-        since_ms = now_ms - window_ms - late_ms
+        delay_ms = DELAY_FAULT_MAX_MS if self._simulation.faults.delay else REPORT_DELAY_MAX_MS
+        since_ms = now_ms - window_ms - delay_ms
         if now_ms - host.resumed_at_ms <= window_ms:
-            since_ms = host.stopped_at_ms - window_ms - late_ms
+            since_ms = host.stopped_at_ms - window_ms - delay_ms
         reports = self._reports.get((subject.id, subject.record.version), {})
         voters = core.voter_ids()
         observers = {reporter for reporter, at_ms in reports.items() if reporter in voters and at_ms >= since_ms}

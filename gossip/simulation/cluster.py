@@ -41,7 +41,7 @@ LINK_LOST_MS = 0.5
 TICK_MIN_MS = 0.01
 IMMEDIATE_TICKS_MAX = 100
 """This many immediate ticks in a row count as a busy loop."""
-TRACED_PER_MS = 1 << 20
+TRACE_TICKS_PER_MS = 1 << 20
 """The resolution of the timestamps that go into the trace hash."""
 
 
@@ -62,7 +62,7 @@ class Report:
     replies: int = 0
     """How many replies were checked for linearizability."""
     destroyed_keys: int = 0
-    """How often faults took a key's last acknowledged write from all in-sync nodes."""
+    """How often faults erased a key's last acknowledged write on all in-sync nodes."""
     injected: Counter[str] = field(default_factory=Counter)
     datagrams: dict[str, int] = field(default_factory=dict)
     """The number of datagrams hit by each fault."""
@@ -110,7 +110,7 @@ class Simulation:
         self.operator = Operator(self)
         self.moves: list[SlotMove] = []
         self._lost_at_ms: dict[str, float] = {}
-        self._born = 0
+        self._hosts_created = 0
         self.nodes: list[SimNode] = []
         self.by_ip: dict[str, SimNode] = {}
         for _ in range(nodes):
@@ -118,10 +118,14 @@ class Simulation:
 
     def add_node(self) -> SimNode:
         """Add a host without starting its process."""
-        node = SyncNode(self, self._born) if self.config.sync_durability else SimNode(self, self._born)
-        self._born += 1
+        node = (
+            SyncNode(self, self._hosts_created) if self.config.sync_durability else SimNode(self, self._hosts_created)
+        )
+        self._hosts_created += 1
         if self.faults.drift:
-            node.clock_rate += Prng(self.seed ^ self._born << 32).uniform(-self.faults.drift, self.faults.drift)
+            node.clock_rate += Prng(self.seed ^ self._hosts_created << 32).uniform(
+                -self.faults.drift, self.faults.drift
+            )
         self.nodes.append(node)
         self.by_ip[node.ip] = node
         self.network.connect(node)
@@ -189,7 +193,7 @@ class Simulation:
         if isinstance(node, SyncNode):
             node.lose_data()
 
-    def note(self, node: SimNode | None, what: str, detail: str = "") -> None:
+    def trace_event(self, node: SimNode | None, what: str, detail: str = "") -> None:
         """Add a line to the trace."""
         line = f"{self.now_ms:.3f} {'-' if node is None else node.index} {what} {detail}"
         self._hash = mixed(self._hash, crc32(line.encode()))
@@ -209,7 +213,7 @@ class Simulation:
         """Add a delivered datagram to the trace."""
         seen = mixed(self._hash, message.digest)
         seen = mixed(seen, message.epoch << 20 | target.index << 5 | message.kind)
-        self._hash = mixed(seen, int(self.now_ms * TRACED_PER_MS))
+        self._hash = mixed(seen, int(self.now_ms * TRACE_TICKS_PER_MS))
         if self._trace is not None:
             kind = KIND_NAMES[Kind(message.kind)]
             self._trace(f"{self.now_ms:.3f} {target.index} receives {kind} {message.sender[:6]}")
@@ -244,7 +248,7 @@ class Simulation:
         """Kill a node's process, after which datagrams to it are refused."""
         if node.core is None:
             return
-        self.note(node, "crashes")
+        self.trace_event(node, "crashes")
         self._start_outage(node)
         for other in self.nodes:
             if other.upstream is node:
@@ -259,7 +263,7 @@ class Simulation:
 
     def restart(self, node: SimNode) -> None:
         if node.core is None and node in self.nodes:
-            self.note(node, "restarts")
+            self.trace_event(node, "restarts")
             self._lost_at_ms.pop(node.id, None)
             node.start()
             self.relink()
@@ -268,7 +272,7 @@ class Simulation:
         """Stop a node's process for `duration_ms`, as SIGSTOP does."""
         if not node.running:
             return
-        self.note(node, "pauses", f"{duration_ms:.0f}")
+        self.trace_event(node, "pauses", f"{duration_ms:.0f}")
         self._start_outage(node)
         node.stopped = True
         node.stopped_at_ms = self.now_ms
@@ -284,7 +288,7 @@ class Simulation:
     def _resume(self, node: SimNode, until_ms: float) -> None:
         if not node.stopped or node.core is None or node.paused_until_ms != until_ms:
             return
-        self.note(node, "resumes")
+        self.trace_event(node, "resumes")
         self._lost_at_ms.pop(node.id, None)
         node.stopped = False
         node.resumed_at_ms = self.now_ms
@@ -338,7 +342,7 @@ class Simulation:
         """Check and count the promotion of `node`."""
         core = node.core
         assert core is not None
-        self.note(node, "promoted", str(core.myself.config_epoch))
+        self.trace_event(node, "promoted", str(core.myself.config_epoch))
         self._report.promotions += 1
         self.audits.on_promotion(node, replaces, takeover=node.id in self.takeovers)
         self._report.worse_winners += self.audits.count_better_siblings(node, replaces) > 0
@@ -408,7 +412,7 @@ class Simulation:
         return is_idle and self.is_healthy() and self.is_in_sync()
 
     def is_in_sync(self) -> bool:
-        """Return whether every shard has a leader and all replicas are in sync, if the cluster is synchronous."""
+        """Return whether every primary can commit and all replicas are in sync, if the cluster is synchronous."""
         return all(node.is_in_sync() for node in self.nodes if isinstance(node, SyncNode))
 
     def read_all_keys(self) -> None:
@@ -432,7 +436,7 @@ class Simulation:
         self.operator.begin()
         self._schedule_next_fault(iter(schedule), self.now_ms)
         self.run(duration_ms)
-        self.note(None, "faults end")
+        self.trace_event(None, "faults end")
         self.is_recovering = True
         self.network.set_faults(Faults())
         self.heal()

@@ -35,7 +35,7 @@ class Value:
     def contains(self, other: Value) -> bool:
         return self.ancestor(other.depth) is other
 
-    def shared_with(self, other: Value) -> Value:
+    def common_ancestor(self, other: Value) -> Value:
         """Return the latest value that both contain."""
         mine, theirs = self.ancestor(other.depth), other.ancestor(self.depth)
         while mine is not theirs and mine.parent is not None and theirs.parent is not None:
@@ -56,7 +56,7 @@ class History:
 
     Attributes:
         latest: The latest value of each key that a client has seen. The list is replaced, never modified.
-        period: Counts the suspensions. Replies are checked only if their commands ran in the current period.
+        period: How often checking has been resumed. Only replies to commands of the current period are checked.
         read_at_ms: When the last answered command on each key ran.
     """
 
@@ -68,7 +68,7 @@ class History:
         self.read_at_ms = [-1.0] * KEYS
         self.replies = self.destroyed_keys = 0
         self._sets: dict[str, list[SyncSet]] = {}
-        """For each shard, the last set that a leader has reported, followed by the later proposals."""
+        """For each shard, the last in-sync set that its primary has reported as chosen, then the later proposals."""
         self._lost: dict[str, list[list[Value]]] = {}
         """The datasets that each node has lost."""
         self._forgotten: set[str] = set()
@@ -120,7 +120,7 @@ class History:
             self._sets[sync_set.shard_id] = [sync_set, *(each for each in sets if each.supersedes(sync_set))]
 
     def on_dropped(self, node_id: str, values: list[Value]) -> None:
-        """Record that a node has given up its data on purpose, which excuses nothing by itself."""
+        """Record that a node has discarded its data on purpose. That alone does not permit the loss of a write."""
         self._lost.setdefault(node_id, []).append(values)
 
     def on_forgotten(self, node: SyncNode) -> None:
@@ -129,18 +129,18 @@ class History:
             self.on_dropped(node.id, node.head.values)
 
     def on_destroyed(self, node_id: str, shard_id: str, values: list[Value]) -> None:
-        """Record that a fault took `values` from a node, and excuse the writes that all in-sync nodes have lost."""
+        """Record that a fault erased `values` on a node, and stop requiring writes that all in-sync nodes have lost."""
         self.on_dropped(node_id, values)
         for sync_set in self._sets.get(shard_id, []):
             if node_id in dict(sync_set.members):
                 for key in range(KEYS):
-                    self._excuse_if_lost(sync_set, key)
+                    self._permit_loss_if_destroyed(sync_set, key)
 
-    def _excuse_if_lost(self, sync_set: SyncSet, key: int) -> None:
+    def _permit_loss_if_destroyed(self, sync_set: SyncSet, key: int) -> None:
         latest, remaining = self.latest[key], MISSING
         for node_id, incarnation in sync_set.members:
             node = None if node_id in self._forgotten else self._simulation.sync_node(node_id)
-            kept = node.head.values[key].shared_with(latest) if node is not None else MISSING
+            kept = node.head.values[key].common_ancestor(latest) if node is not None else MISSING
             if kept is latest:
                 return
             if incarnation == FORMER:

@@ -68,10 +68,13 @@ class SimNode(LocalReplication):
         self.acks: dict[int, set[str]] = {}
         """The voters whose votes it has received, by epoch."""
         self.took_over_epoch = -1
+        """The config epoch that it gained by CLUSTER FAILOVER TAKEOVER, or -1."""
         self.epoch_floor = 0
-        self._marks = 0
+        """The value below which its current epoch must not fall."""
+        self._fail_marks_seen = 0
         self.persisted_vote = 0
         self.backlog: list[tuple[Address, Message]] = []
+        """The datagrams that have arrived while the process is paused."""
         self.data = DataSet(index)
         self.used_databases = 0
         self.served = self.held = 0
@@ -145,7 +148,7 @@ class SimNode(LocalReplication):
         self.core = ClusterCore(self.simulation.config, record, self.rng, self.clock(), self, saved)
         if self._saved_history is not None:
             self.core.roles.restore_history(*self._saved_history)
-        self._marks = self.core.stats.failures
+        self._fail_marks_seen = self.core.stats.failures
         self.simulation.audits.on_start(self)
         self.following = None
         self._deadline_ms = inf
@@ -252,20 +255,20 @@ class SimNode(LocalReplication):
         core = self.core
         assert core is not None
         simulation = self.simulation
-        wanted = core.take_effects()
+        pending = core.take_effects()
         if simulation.tap is not None:
-            wanted = simulation.tap(self, wanted)
-        self._before_effects(core, wanted)
-        for effect in wanted:
+            pending = simulation.tap(self, pending)
+        self._before_effects(core, pending)
+        for effect in pending:
             if isinstance(effect, Send):
                 simulation.transmit(self, effect)
             else:
                 self._handlers[effect.__class__](effect)
-        if core.stats.failures != self._marks:
-            self._marks = core.stats.failures
+        if core.stats.failures != self._fail_marks_seen:
+            self._fail_marks_seen = core.stats.failures
             self.simulation.audits.on_fail_mark(self)
         if core.current_epoch != self.epoch_floor:
-            assert core.current_epoch > self.epoch_floor, f"{self.id}: the epoch fell"
+            assert core.current_epoch > self.epoch_floor, f"{self.id}: the current epoch decreased"
             self.epoch_floor = core.current_epoch
         deadline_ms = core.next_deadline_ms()
         if deadline_ms != self._deadline_ms:
@@ -274,7 +277,7 @@ class SimNode(LocalReplication):
             if self.due_ms < self.tick_at_ms:
                 self.simulation.schedule_tick(self)
 
-    def _before_effects(self, core: ClusterCore, wanted: list[Effect]) -> None:
+    def _before_effects(self, core: ClusterCore, pending: list[Effect]) -> None:
         """Let a subclass react to the core's new state before any effect is applied."""
 
     def _effect_handlers(self) -> dict[type[Effect], Callable[[Any], None]]:
@@ -322,7 +325,7 @@ class SimNode(LocalReplication):
 
     def _state_changed(self, effect: effects.StateChanged) -> None:
         assert self.core is not None
-        self.simulation.note(self, "state", "ok" if effect.ok else self.core.health.reason)
+        self.simulation.trace_event(self, "state", "ok" if effect.ok else self.core.health.reason)
         self.refresh()
 
     # Data plane
@@ -344,7 +347,7 @@ class SimNode(LocalReplication):
         )
 
     def refresh(self) -> None:
-        """Recompute which slots accept writes, and tell the ledger."""
+        """Recompute which slots accept writes, and notify the ledger."""
         served = 0
         if self.core is not None and self.serves_writes():
             served = self.core.myself.owned & ~self.core.slot_map.unreleased & ~self.held

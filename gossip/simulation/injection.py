@@ -29,7 +29,7 @@ def inject(simulation: Simulation, fault: ScheduledFault) -> None:
     detail = _INJECTORS[fault.kind](simulation, rng)
     if detail is not None:
         simulation.report.injected[fault.kind] += 1
-        simulation.note(None, fault.kind, f"#{fault.number} {detail}")
+        simulation.trace_event(None, fault.kind, f"#{fault.number} {detail}")
 
 
 def _random_node(simulation: Simulation, rng: Prng) -> SimNode:
@@ -172,8 +172,8 @@ def _random_slots(owned: int, rng: Prng) -> int:
     if rng.random() < 0.1:
         return owned
     first = rng.randrange(owned.bit_length())
-    stretch = owned >> first << first & (1 << first + 1 + rng.randrange(SLOTS_MAX)) - 1
-    return stretch or owned & -owned
+    span = owned >> first << first & (1 << first + 1 + rng.randrange(SLOTS_MAX)) - 1
+    return span or owned & -owned
 
 
 def _reject(simulation: Simulation, rng: Prng) -> str:
@@ -206,7 +206,7 @@ def _crash_shard(simulation: Simulation, rng: Prng) -> str:
     shard = _random_node(simulation, rng).shard()
     victims = [node for node in simulation.nodes if node.shard() == shard and rng.random() < 0.9]
     for node in victims:
-        change = (_nothing, _lose_tail, _lose_data)[rng.randrange(3)]
+        change = (_keep_disk, _lose_tail, _lose_data)[rng.randrange(3)]
         simulation.at(simulation.now_ms + _duration_ms(rng, -1, 2.5), crash, node, change, _duration_ms(rng, 1, 3.7))
     return str([node.index for node in victims])
 
@@ -216,7 +216,7 @@ def _switch(simulation: Simulation, rng: Prng) -> str | None:
     return f"{node.index} for {duration_ms:.0f} ms" if simulation.operator.switch_mode(node, duration_ms) else None
 
 
-def _nothing(node: SimNode, rng: Prng) -> None:
+def _keep_disk(node: SimNode, rng: Prng) -> None:
     pass
 
 
@@ -225,7 +225,7 @@ _INJECTORS: dict[str, Callable[[Simulation, Prng], str | None]] = {
     "one_way": _one_way,
     "isolations": _isolation,
     "pauses": _pause,
-    "crashes": _crash_then(_nothing),
+    "crashes": _crash_then(_keep_disk),
     "old_disks": _crash_then(lambda node, rng: node.lose_unsynced()),
     "forgotten_writes": _crash_then(lambda node, rng: node.forget_last_write()),
     "torn_disks": _torn_disk,

@@ -1,6 +1,7 @@
 """A model of atomic slot migration: stream, pause writes, claim, release.
 
-It mirrors `node.migration`, and its messages depend on the simulated network's reachability.
+It mirrors `node.migration`, and its messages depend on the simulated network's reachability. In the handoff, the source
+sends FINISH, the target claims the slots under a new epoch, and the source releases them.
 """
 
 from __future__ import annotations
@@ -20,8 +21,8 @@ if TYPE_CHECKING:
     from .hosts import SimNode
 
 POLL_MS = 100.0
-VOTES_MS = 2.0
-"""How often the source polls for its epoch."""
+EPOCH_POLL_MS = 2.0
+"""How often the source checks whether a majority has granted the epoch for the target's claim."""
 HANDOFF_TIMEOUT_MS = 3000.0
 """How long writes stay paused for a silent target."""
 COMMIT_TIMEOUT_MS = 1000.0
@@ -66,9 +67,9 @@ class SlotMove:
     def _is_connected(self) -> bool:
         network = self._simulation.network
         target = self.target
-        there = target.running and target.core is self._target_core
-        both = network.reachable(self.source, target) and network.reachable(target, self.source)
-        return there and both and not network.refused(self.source, target)
+        is_target_alive = target.running and target.core is self._target_core
+        is_reachable = network.reachable(self.source, target) and network.reachable(target, self.source)
+        return is_target_alive and is_reachable and not network.refused(self.source, target)
 
     def _owns_all(self) -> bool:
         core = self._source_core
@@ -91,7 +92,7 @@ class SlotMove:
         elif not self._owns_all() or not self._is_connected() or now_ms > self._deadline_ms:
             self._end()
         elif not (epoch := self._reserve(core)):
-            self._simulation.at(now_ms + (VOTES_MS if core.health.ok else POLL_MS), self._start_handoff)
+            self._simulation.at(now_ms + (EPOCH_POLL_MS if core.health.ok else POLL_MS), self._start_handoff)
         else:
             self.is_handing_off = True
             self._deadline_ms = now_ms + HANDOFF_TIMEOUT_MS
@@ -133,14 +134,16 @@ class SlotMove:
                 if not self._is_committed(target, offset):
                     if now_ms >= until_ms:
                         raise ClusterError("I can't take over slots now")
-                    self._simulation.at(now_ms + VOTES_MS, self._claim, epoch, offset, until_ms)
+                    self._simulation.at(now_ms + EPOCH_POLL_MS, self._claim, epoch, offset, until_ms)
                     return
             admin.claim_slots(core, self.slots, epoch, target.clock())
             answer = core.myself.record
-            self._simulation.note(target, "claims", f"{self.slots.bit_count()} slots of {self.source.index} in {epoch}")
+            self._simulation.trace_event(
+                target, "claims", f"{self.slots.bit_count()} slots of {self.source.index} in {epoch}"
+            )
             self._simulation.ledger.on_claim(self.source, target, self.slots)
-        except ClusterError as refusal:
-            answer = refusal
+        except ClusterError as rejection:
+            answer = rejection
             if offset and isinstance(target, SyncNode) and target.role_changes == self._target_role_changes:
                 target.delete_unowned(self.slots)
         target.apply()
@@ -172,13 +175,13 @@ class SlotMove:
         if self.source.stopped:
             self._simulation.at(self.source.paused_until_ms + POLL_MS / 100, self._on_reply, answer)
         elif isinstance(answer, StaleEpoch):
-            self._ask_again()
+            self._retry_claim()
         elif isinstance(answer, ClusterError):
             self._end()
         else:
             self._release(answer)
 
-    def _ask_again(self) -> None:
+    def _retry_claim(self) -> None:
         """Retry with a later epoch while writes stay paused."""
         core = self._source_core
         if not self.is_handing_off or core is None or self.source.core is not core or self._is_taking_back:
@@ -187,7 +190,7 @@ class SlotMove:
         if epoch:
             self._send(self._claim, epoch)
         else:
-            self._simulation.at(self._simulation.now_ms + VOTES_MS, self._ask_again)
+            self._simulation.at(self._simulation.now_ms + EPOCH_POLL_MS, self._retry_claim)
 
     def _watch(self) -> None:
         """Run the source's periodic checks."""

@@ -1,5 +1,8 @@
 """The simulated network, which loses, duplicates, delays and refuses datagrams, and carries syncs.
 
+A sync is an anti-entropy exchange of two nodes' cluster state over TCP. A refused datagram is one that the sender sees
+fail, as with an ICMP port-unreachable error.
+
 Messages are passed as objects. One in SAMPLE_EVERY, and any that might be too large, is also encoded and decoded.
 """
 
@@ -32,8 +35,8 @@ TAIL_EXPONENT = -1 / 1.1
 SOCKET_BUFFER_MAX = 256
 """How many datagrams are queued for a paused process."""
 SAMPLE_EVERY: Final = 256
-RUMORS_SURE_MAX: Final = 4
-"""This many rumors always fit into a datagram, unless one is a record."""
+RUMORS_UNMEASURED_MAX: Final = 4
+"""This many rumors always fit into a datagram, unless one is a full member record."""
 _AUTH_ACK: Final = int(Kind.AUTH_ACK)
 _AUTH_REQUEST: Final = int(Kind.AUTH_REQUEST)
 _EPOCH_REQUEST: Final = int(Kind.EPOCH_REQUEST)
@@ -58,7 +61,7 @@ class Network:
         """A heap of (arrival time, sequence number, source, target, message)."""
         self.delays_ms = DELAYS_MS
         self.messages = 0
-        self._fitting: tuple[Rumor, ...] = ()
+        self._last_fitting_rumors: tuple[Rumor, ...] = ()
         """The last rumors that were found to fit into a datagram."""
         self.fault_counts: dict[str, int] = {}
         """The number of datagrams hit by each fault."""
@@ -68,11 +71,11 @@ class Network:
 
     def set_faults(self, faults: Faults) -> None:
         share = 0.0
-        fates = []
+        thresholds = []
         for name in DATAGRAM_FAULTS:
             share += getattr(faults, name)
-            fates.append(int(share * (1 << WORD_BITS)))
-        lost, repeated, reordered, delayed = fates
+            thresholds.append(int(share * (1 << WORD_BITS)))
+        lost, repeated, reordered, delayed = thresholds
         self._thresholds = (lost, repeated, reordered, delayed)
 
     # Partitions
@@ -168,17 +171,17 @@ class Network:
         self._simulation.trace_fault(source, fault, target)
 
     def _check_encoding(self, message: Message, count: int) -> None:
-        if not count % SAMPLE_EVERY or not self._surely_fit(message.rumors):
+        if not count % SAMPLE_EVERY or not self._can_fit_datagram(message.rumors):
             decoded = decode(encode(message, self._keyring), self._keyring)
             assert decoded == message, f"{message} became {decoded}"
 
-    def _surely_fit(self, rumors: tuple[Rumor, ...]) -> bool:
-        if rumors is self._fitting:
+    def _can_fit_datagram(self, rumors: tuple[Rumor, ...]) -> bool:
+        if rumors is self._last_fitting_rumors:
             return True  # The same rumors are sent to several members in a row.
-        doubtful = len(rumors) > RUMORS_SURE_MAX or any(len(rumor) == 2 for rumor in rumors)
-        if doubtful and sum(rumor_size(rumor) for rumor in rumors) > RUMORS_MAX_BYTES:
+        may_be_too_large = len(rumors) > RUMORS_UNMEASURED_MAX or any(len(rumor) == 2 for rumor in rumors)
+        if may_be_too_large and sum(rumor_size(rumor) for rumor in rumors) > RUMORS_MAX_BYTES:
             return False
-        self._fitting = rumors
+        self._last_fitting_rumors = rumors
         return True
 
     def arrive(self, source: SimNode, target: SimNode, message: Message) -> None:
@@ -239,7 +242,7 @@ class Network:
             answer = theirs.feed(data, target.clock())
         except Dropped:
             return
-        self._simulation.note(target, "syncs", str(source.index))
+        self._simulation.trace_event(target, "syncs", str(source.index))
         target.apply()
         due_ms = self._simulation.now_ms + self._delay_ms()
         self._simulation.at(due_ms, self._deliver_frame, target, source, theirs, mine, answer)

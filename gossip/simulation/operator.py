@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from .cluster import Simulation
     from .hosts import SimNode
 
-ROUND_MS = 250.0
+POLL_MS = 250.0
 TAKEOVER_AFTER_MS = 8000.0
 """How long after the permanent loss of a primary the operator resorts to TAKEOVER."""
 LOSSES_MAX = 1
@@ -25,7 +25,7 @@ LOSSES_MAX = 1
 
 
 class Operator:
-    """Works on its pending tasks every ROUND_MS."""
+    """Works on its pending tasks every POLL_MS."""
 
     def __init__(self, simulation: Simulation) -> None:
         self._simulation = simulation
@@ -37,7 +37,7 @@ class Operator:
         self._async_until_ms = 0.0
 
     def begin(self) -> None:
-        self._simulation.at(self._simulation.now_ms + ROUND_MS, self._round)
+        self._simulation.at(self._simulation.now_ms + POLL_MS, self._work_on_tasks)
 
     def done(self) -> bool:
         """Return whether no task is pending."""
@@ -111,7 +111,7 @@ class Operator:
 
     # Periodic work
 
-    def _round(self) -> None:
+    def _work_on_tasks(self) -> None:
         self._forget_gone()
         if self._simulation.history.is_suspended and self._simulation.now_ms >= self._async_until_ms:
             self._restore_sync_mode()
@@ -120,15 +120,15 @@ class Operator:
         self._joining = [node for node in self._joining if node in self._simulation.nodes]
         for node in list(self._joining):
             self._advance_join(node)
-        self._simulation.at(self._simulation.now_ms + ROUND_MS, self._round)
+        self._simulation.at(self._simulation.now_ms + POLL_MS, self._work_on_tasks)
 
     def _restore_sync_mode(self) -> None:
         """Switch back to sync mode. The guarantee holds again once all nodes report it."""
-        answering = self._responsive()
-        modes = {(core.durability.epoch, core.durability.is_sync) for _, core in answering}
-        if len(answering) == len(self._simulation.nodes) and len(modes) == 1 and min(modes)[1]:
+        responsive = self._responsive()
+        modes = {(core.durability.epoch, core.durability.is_sync) for _, core in responsive}
+        if len(responsive) == len(self._simulation.nodes) and len(modes) == 1 and min(modes)[1]:
             self._simulation.history.resume()
-        for node, core in answering:
+        for node, core in responsive:
             if core.durability.epoch and not core.durability.is_sync:
                 with suppress(ClusterError):
                     admin.set_durability(core, is_sync=True, now_ms=node.clock())
@@ -151,16 +151,18 @@ class Operator:
     def _forget_gone(self) -> None:
         now_ms, config = self._simulation.now_ms, self._simulation.config
         complete = self._introduce_all()
-        answering = self._responsive()
+        responsive = self._responsive()
         for node_id, since_ms in self._gone.items():
-            knowing = [(node, core) for node, core in answering if node_id in core.nodes]
+            still_listing = [(node, core) for node, core in responsive if node_id in core.nodes]
             is_overdue = now_ms - since_ms >= TAKEOVER_AFTER_MS
-            config.allow_data_loss = bool(knowing) and is_overdue and complete and self._may_override(node_id)
-            if any(core.nodes[node_id].owned or core.myself.primary_id == node_id for _, core in knowing):
+            config.allow_data_loss = (
+                bool(still_listing) and is_overdue and complete and self._may_allow_data_loss(node_id)
+            )
+            if any(core.nodes[node_id].owned or core.myself.primary_id == node_id for _, core in still_listing):
                 if is_overdue and (config.allow_data_loss or not config.sync_durability):
-                    self._take_over(node_id, knowing)
+                    self._take_over(node_id, still_listing)
             elif complete:  # A node that forgets members before it knows the others could become a majority alone.
-                for node, core in knowing:
+                for node, core in still_listing:
                     if node.id != node_id:
                         self._forget(node, core, node_id)
             config.allow_data_loss = False
@@ -176,8 +178,8 @@ class Operator:
                 self._simulation.history.on_forgotten(forgotten)
         node.apply()
 
-    def _may_override(self, node_id: str) -> bool:
-        """Return whether to set `cluster-allow-data-loss`: the node's data is gone, and all others are in touch."""
+    def _may_allow_data_loss(self, node_id: str) -> bool:
+        """Return whether to set `cluster-allow-data-loss`: the node's data is gone, and all others are connected."""
         simulation = self._simulation
         if not simulation.config.sync_durability or simulation.sync_node(node_id) is not None:
             return False
@@ -186,7 +188,7 @@ class Operator:
         return len(digests) == 1 and all(simulation.reachable(near, far) for near in nodes for far in nodes)
 
     def _introduce_all(self) -> bool:
-        """Return whether all members run and know each other. Those that do not are told to MEET."""
+        """Return whether all members run and know each other. Run MEET on those that miss a member."""
         members = [node for node in self._simulation.nodes if node.id not in self._gone and node not in self._joining]
         ids = {node.id for node in members}
         complete_digests = set()
@@ -207,19 +209,19 @@ class Operator:
                     node.apply()
         return complete
 
-    def _take_over(self, node_id: str, knowing: list[tuple[SimNode, ClusterCore]]) -> None:
+    def _take_over(self, node_id: str, still_listing: list[tuple[SimNode, ClusterCore]]) -> None:
         """Promote a replica with TAKEOVER, because no election has succeeded.
 
         If the successor had missed some of the old primary's slots, assign those too, as `--cluster fix` does.
         """
-        replicas = [node for node, core in knowing if core.myself.primary_id == node_id]
+        replicas = [node for node, core in still_listing if core.myself.primary_id == node_id]
         if replicas:
-            shard_id = knowing[0][1].nodes[node_id].record.shard_id
+            shard_id = still_listing[0][1].nodes[node_id].record.shard_id
             best = max(replicas, key=lambda node: (node.position(shard_id), node.offset(), -node.index))
             self.fail_over(best, "takeover")
             self._gone[node_id] = self._simulation.now_ms
             return
-        for node, core in knowing:
+        for node, core in still_listing:
             gone = core.nodes[node_id]
             if core.myself.serves_slots and core.myself.record.shard_id == gone.record.shard_id:
                 for slot in slot_set.slots_of(gone.owned):

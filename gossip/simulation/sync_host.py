@@ -42,7 +42,7 @@ class Entry:
         self.shard_id: str = parent.shard_id if parent is not None else ""
         self.term: int = parent.term if parent is not None else 0
         self.term_end: int = parent.term_end if parent is not None else -1
-        """The offset at which the data stopped following the term's leader, or -1."""
+        """The offset at which the data stopped following the primary that started `term`, or -1."""
         self.records: list[NodeRecord] | None = None
 
     def ancestor(self, offset: int) -> Entry:
@@ -68,6 +68,8 @@ class Link:
 
 @dataclass(slots=True)
 class _Batch:
+    """A reply that is held until `offset` is committed. See `History` for `required` and `period`."""
+
     offset: int
     created_ms: float
     ran_at_ms: float
@@ -88,7 +90,7 @@ class SyncNode(SimNode):
         self._uplink: Link | None = None
         self._links: dict[str, Link] = {}
         self._batches: list[_Batch] = []
-        self._is_gated = self._rejects_writes = self._could_commit = False
+        self._holds_replies = self._rejects_writes = self._could_commit = False
         self._committed_offset = 0
         self._promotion_check: ConvergenceCheck | None = None
         self._keys: tuple[int, list[int]] = (0, [])
@@ -120,7 +122,7 @@ class SyncNode(SimNode):
         self._promotion_check = None
         self._links.clear()
         self._batches.clear()
-        self._is_gated = self._rejects_writes = self._could_commit = False
+        self._holds_replies = self._rejects_writes = self._could_commit = False
         self._committed_offset = 0
         self._unlink()
 
@@ -159,8 +161,8 @@ class SyncNode(SimNode):
         handlers[effects.DropData] = lambda effect: self._roll_back(Entry(None))
         return handlers
 
-    def _before_effects(self, core: ClusterCore, wanted: list[Effect]) -> None:
-        for effect in wanted:
+    def _before_effects(self, core: ClusterCore, pending: list[Effect]) -> None:
+        for effect in pending:
             if isinstance(effect, effects.DurabilityChanged):
                 self._apply_durability(core)
             elif isinstance(effect, effects.Persist) and (known := core.durability.set_of(core.myself)) is not None:
@@ -180,14 +182,14 @@ class SyncNode(SimNode):
             self._acknowledge(link)
         if leadership.chosen is not None:
             self.simulation.history.on_chosen(leadership.chosen)
-        self._is_gated = core.durability.is_sync and core.myself.is_primary and not leadership.halt_reason
-        if self._is_gated:
+        self._holds_replies = core.durability.is_sync and core.myself.is_primary and not leadership.halt_reason
+        if self._holds_replies:
             sync_set = leadership.chosen or core.durability.set_of(core.myself)
             replicas = len(sync_set.in_sync_ids()) - 1 if sync_set is not None else 0
-            is_short = replicas < core.config.min_sync_replicas
-            if is_short and not self._rejects_writes and self._committed_offset < self.head.offset:
+            has_too_few_replicas = replicas < core.config.min_sync_replicas
+            if has_too_few_replicas and not self._rejects_writes and self._committed_offset < self.head.offset:
                 self._batches.clear()
-            self._rejects_writes = is_short
+            self._rejects_writes = has_too_few_replicas
         else:
             self._batches.clear()  # Async mode would send them, but it promises nothing.
             self._rejects_writes, self._committed_offset = False, 0
@@ -309,7 +311,7 @@ class SyncNode(SimNode):
             self.append(entry)
         head, period = self.head, -1 if history.is_suspended else history.period
         batch = _Batch(head.offset, self.clock(), self.simulation.now_ms, keys, head.values, history.latest, period)
-        if self._is_gated:
+        if self._holds_replies:
             self._batches.append(batch)
             self._release(has_new_output=True)
         else:
@@ -354,9 +356,9 @@ class SyncNode(SimNode):
         if isinstance(source, SyncNode) and self._uplink is None and not source.stopped:
             self._link_attempt += 1
             due_ms = self.simulation.now_ms + self._data_rng.uniform(*CONNECT_MS)
-            self.simulation.at(due_ms, self._shake_hands, source, self._link_attempt)
+            self.simulation.at(due_ms, self._handshake, source, self._link_attempt)
 
-    def _shake_hands(self, source: SyncNode, attempt: int) -> None:
+    def _handshake(self, source: SyncNode, attempt: int) -> None:
         if attempt != self._link_attempt or self._source() is not source or source.stopped:
             return
         core, theirs, simulation = self.core, source.core, self.simulation
@@ -364,7 +366,7 @@ class SyncNode(SimNode):
         is_partial = self.head.offset > 0 and source.head.ancestor(self.head.offset) is self.head
         is_admitted = theirs.leadership.may_serve_replica(core.durability.highest_term())
         if not is_admitted or not (is_partial or theirs.health.has_served):
-            simulation.at(simulation.now_ms + HANDSHAKE_RETRY_MS, self._shake_hands, source, attempt)
+            simulation.at(simulation.now_ms + HANDSHAKE_RETRY_MS, self._handshake, source, attempt)
             return
         if (stale := source._links.get(self.id)) is not None:
             source._close(stale)
@@ -384,7 +386,9 @@ class SyncNode(SimNode):
         if link is not self._uplink or self.core is None:
             return
         simulation, last = self.simulation, link.primary.head
-        simulation.note(self, "replicates", f"{link.primary.index} from {base.offset}, was at {self.head.offset}")
+        simulation.trace_event(
+            self, "replicates", f"{link.primary.index} from {base.offset}, was at {self.head.offset}"
+        )
         if base.shard_id != self.head.shard_id:
             simulation.history.on_dropped(self.id, self.head.values)
         self.head, self.upstream, link.is_streaming = base, link.primary, True
@@ -456,7 +460,7 @@ class SyncNode(SimNode):
         self.apply()
 
     def is_in_sync(self) -> bool:
-        """Return whether this host can commit as a primary, or is in its shard's set as a replica."""
+        """Return whether this host can commit as a primary, or is in its shard's in-sync set as a replica."""
         core = self.core
         if core is None or not core.durability.is_sync:
             return False

@@ -13,7 +13,7 @@ from pyredis_cluster.gossip.simulation.measure.experiments import (
     dissemination,
     failures,
     false_positives,
-    half_deaf,
+    inbound_loss,
     mass_failure,
 )
 
@@ -91,13 +91,13 @@ def test_dead_node_causes_little_traffic_in_a_large_cluster() -> None:
 
 @pytest.mark.parametrize("nodes", [6, 30])
 def test_node_with_almost_total_inbound_loss_sends_no_reports(nodes: int) -> None:
-    found = half_deaf(nodes, 0.2, 1.0)
+    found = inbound_loss(nodes, 0.2, 1.0)
     assert found["reports_per_hour"] == 0
     assert found["healthy_failed"] == 0
 
 
 def test_node_with_heavy_inbound_loss_causes_no_false_fail() -> None:
-    found = half_deaf(6, 0.2, 0.7)
+    found = inbound_loss(6, 0.2, 0.7)
     assert found["healthy_failed"] == 0
 
 

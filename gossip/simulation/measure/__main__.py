@@ -1,7 +1,8 @@
 """Run the experiments on clusters of up to 1,000 nodes: `python -m pyredis_cluster.gossip.simulation.measure`.
 
 The results go into failure-detection.json, from which the tables of failure-detection.md and the plot are generated.
-They are the same on every machine.
+They are the same on every machine. In that file, "storms" are the results of `mass_failure`, "anomalies" those of
+`simultaneous_pauses`, and "deaf" those of `inbound_loss`.
 """
 
 from __future__ import annotations
@@ -23,9 +24,9 @@ from .experiments import (
     dissemination,
     failures,
     false_positives,
-    half_deaf,
+    inbound_loss,
     mass_failure,
-    stopped_together,
+    simultaneous_pauses,
 )
 from .figures import plot, tables
 
@@ -57,10 +58,10 @@ FULL = (
 )
 SMALL = (Plan(6, 4, 3, 0.2, 2.0, 2, 0), Plan(30, 2, 1, 0.05, 1.0, 2, 7))
 ANOMALIES = ((32, 8192.0), (8, 8192.0), (4, 8192.0), (4, 1536.0), (4, 16384.0))
-"""The paper's experiments: one in how many members stops, and for how long."""
+"""The Lifeguard paper's experiments, as (n, milliseconds): one in n members is paused for that long."""
 ANOMALY_RUN_MS = 256.0
-DEAF_NODES = (6, 30)
-DEAF_SHARES = (0.5, 0.7, 0.9, 1.0)
+INBOUND_LOSS_NODES = (6, 30)
+INBOUND_LOSS_SHARES = (0.5, 0.7, 0.9, 1.0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +71,7 @@ class LifeguardPlan:
     nodes: int
     freezes: int
     anomaly_seconds: float
-    deaf_minutes: float
+    inbound_loss_minutes: float
 
 
 FULL_LIFEGUARD = LifeguardPlan(reference.LIFEGUARD_NODES, 1000, 60.0, 10.0)
@@ -120,13 +121,13 @@ def measure_lifeguard(plan: LifeguardPlan) -> Results:
         "nodes": nodes,
         "samples": plan.freezes,
         "anomalies": [
-            stopped_together(nodes, nodes // one_in, stop_ms, ANOMALY_RUN_MS, plan.anomaly_seconds)
+            simultaneous_pauses(nodes, nodes // one_in, stop_ms, ANOMALY_RUN_MS, plan.anomaly_seconds)
             for one_in, stop_ms in ANOMALIES
         ],
         "deaf": [
-            {"nodes": size, "share": share, **half_deaf(size, plan.deaf_minutes, share)}
-            for size in DEAF_NODES
-            for share in DEAF_SHARES
+            {"nodes": size, "share": share, **inbound_loss(size, plan.inbound_loss_minutes, share)}
+            for size in INBOUND_LOSS_NODES
+            for share in INBOUND_LOSS_SHARES
         ],
     }
 

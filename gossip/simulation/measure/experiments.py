@@ -18,7 +18,7 @@ from ...model.messages import Keyring, Kind, encode
 from ..cluster import Simulation
 from ..faults import Faults
 from ..hosts import SimNode
-from ..moves import VOTES_MS
+from ..moves import EPOCH_POLL_MS
 
 RESOLUTION_MS = 1.0
 WARM_UP_MS = 2000.0
@@ -132,7 +132,7 @@ def _fail_one(simulation: Simulation, found: Failures, kind: str) -> None:
     promoted = len(outages_ms) + (kind != KILL_REPLICA)
     first_ms = all_ms = 0.0
 
-    def over() -> bool:
+    def is_over() -> bool:
         nonlocal unaware, first_ms, all_ms
         unaware = [core for core in unaware if victim.id not in core.failed]
         if not first_ms and len(unaware) < living:
@@ -141,7 +141,7 @@ def _fail_one(simulation: Simulation, found: Failures, kind: str) -> None:
             all_ms = simulation.now_ms
         return bool(all_ms) and len(outages_ms) == promoted
 
-    wait(simulation, over, "failed over")
+    wait(simulation, is_over, "failed over")
     found.first.values.append(first_ms - start_ms)
     found.all.values.append(all_ms - start_ms)
     found.outage.values.extend(outages_ms[promoted - 1 : promoted] if kind != KILL_REPLICA else ())
@@ -184,7 +184,7 @@ def _slow_down(simulation: Simulation, node: SimNode) -> None:
     simulation.at(simulation.now_ms + simulation.rng.uniform(*SLOW_GAP_MS), stop)
 
 
-def stopped_together(
+def simultaneous_pauses(
     nodes: int, stopped: int, stop_ms: float, run_ms: float, seconds: float, *, seed: int = 1
 ) -> dict[str, float]:
     """Run the Lifeguard paper's experiment, in which some members repeatedly stop and resume together.
@@ -215,24 +215,24 @@ def stopped_together(
     }
 
 
-def half_deaf(nodes: int, minutes: float, share: float, *, seed: int = 1) -> dict[str, float]:
+def inbound_loss(nodes: int, minutes: float, share: float, *, seed: int = 1) -> dict[str, float]:
     """Measure the false suspicions and reports of a node that loses `share` of its incoming datagrams."""
     simulation = cluster(seed, nodes)
-    deaf = simulation.nodes[-1]
-    assert deaf.core is not None
+    lossy_node = simulation.nodes[-1]
+    assert lossy_node.core is not None
     rng = simulation.rng
 
     def lose(source: SimNode, effects: list[Effect]) -> list[Effect]:
         return [
             effect
             for effect in effects
-            if not (isinstance(effect, Send) and effect.address == deaf.address and rng.random() < share)
+            if not (isinstance(effect, Send) and effect.address == lossy_node.address and rng.random() < share)
         ]
 
     simulation.tap = lose
-    before, reports = deaf.core.stats.suspicions, deaf.core.stats.sent[Kind.REPORT]
+    before, reports = lossy_node.core.stats.suspicions, lossy_node.core.stats.sent[Kind.REPORT]
     hours = minutes / 60
-    healthy = [node.core for node in simulation.nodes if node is not deaf and node.core is not None]
+    healthy = [node.core for node in simulation.nodes if node is not lossy_node and node.core is not None]
     marked: set[str] = set()
     end_ms = simulation.now_ms + minutes * 60_000
     while simulation.now_ms < end_ms:
@@ -240,9 +240,9 @@ def half_deaf(nodes: int, minutes: float, share: float, *, seed: int = 1) -> dic
         marked.update(*(core.failed for core in healthy))
     return {
         "hours": hours,
-        "suspected_per_hour": round((deaf.core.stats.suspicions - before) / hours, 1),
-        "reports_per_hour": round((deaf.core.stats.sent[Kind.REPORT] - reports) / hours, 1),
-        "healthy_failed": len(marked - {deaf.id}),
+        "suspected_per_hour": round((lossy_node.core.stats.suspicions - before) / hours, 1),
+        "reports_per_hour": round((lossy_node.core.stats.sent[Kind.REPORT] - reports) / hours, 1),
+        "healthy_failed": len(marked - {lossy_node.id}),
     }
 
 
@@ -293,7 +293,7 @@ def _move_slot(simulation: Simulation, step: int) -> SimNode:
     slot, _ = next(slot_set.ranges(source.core.myself.owned))
     while not (epoch := admin.reserve_epoch(source.core, target.id, source.clock())):
         source.apply()
-        simulation.run(VOTES_MS)
+        simulation.run(EPOCH_POLL_MS)
     source.apply()
     simulation.ledger.on_claim(source, target, 1 << slot)
     admin.claim_slots(target.core, 1 << slot, epoch, target.clock())
@@ -315,7 +315,9 @@ def dissemination(nodes: int, samples: int, change: str, *, seed: int = 1) -> Sa
         version = subject.core.myself.record.version
         unaware = [node.core for node in simulation.nodes if node.core is not None]
 
-        def known(subject: SimNode = subject, version: int = version, unaware: list[ClusterCore] = unaware) -> bool:
+        def is_known_to_all(
+            subject: SimNode = subject, version: int = version, unaware: list[ClusterCore] = unaware
+        ) -> bool:
             unaware[:] = [
                 core
                 for core in unaware
@@ -323,7 +325,7 @@ def dissemination(nodes: int, samples: int, change: str, *, seed: int = 1) -> Sa
             ]
             return not unaware
 
-        times.values.append(wait(simulation, known, "known to all") - start_ms)
+        times.values.append(wait(simulation, is_known_to_all, "known to all") - start_ms)
     return times
 
 

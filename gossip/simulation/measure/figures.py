@@ -13,7 +13,7 @@ Sizes = list[Results]
 WIDTH, HEIGHT = 940, 480
 PANEL_WIDTH, PANEL_HEIGHT = 370, 350
 LEFT, TOP, GAP = 62, 58, 98
-STEEP = 80
+STEEP_RISE_PIXELS = 80
 """A line that rises by more pixels than this is labeled at its side."""
 STYLE = """
   svg { font: 12px system-ui, -apple-system, "Segoe UI", Helvetica, Arial, sans-serif; }
@@ -43,7 +43,7 @@ def tables(results: Results) -> str:
         "### Detection and outage\n\np50 / p99 in milliseconds after the fault.\n\n" + _detection(sizes),
         "[Models of other systems](#other-systems), as p50 / p99 or as a range:\n\n" + _comparison(sizes),
         "### The Lifeguard paper's experiments\n\n" + _lifeguard(lifeguard) if lifeguard else "",
-        "### Half of the primaries killed at once\n\n" + _storms(storms) if storms else "",
+        "### Half of the primaries killed at once\n\n" + _mass_failures(storms) if storms else "",
         "### False positives\n\n" + _false_positives(sizes),
         "### Traffic\n\nWhat each node sends, without UDP and IP headers.\n\n" + _costs(sizes),
         "### Dissemination\n\np50 / p99 in milliseconds until all members know. A failure counts from its first FAIL."
@@ -101,7 +101,7 @@ def _lifeguard(found: Results) -> str:
             for row in found["anomalies"]
         ],
     )  # fmt: skip
-    deaf = _table(
+    inbound_loss = _table(
         ["nodes", "inbound loss at one node", "its suspicions/h", "its reports/h", "healthy nodes marked FAIL"],
         [
             [row["nodes"], f"{row['share']:.0%}", f"{row['suspected_per_hour']:,.0f}",
@@ -109,10 +109,10 @@ def _lifeguard(found: Results) -> str:
             for row in found["deaf"]
         ],
     )  # fmt: skip
-    return "\n\n".join((detection, anomalies, deaf))
+    return "\n\n".join((detection, anomalies, inbound_loss))
 
 
-def _storms(storms: list[Results]) -> str:
+def _mass_failures(storms: list[Results]) -> str:
     return _table(
         ["nodes", "primaries killed", "outage p50", "p99", "longest", "all ok after", "elections",
          "datagrams per node"],
@@ -266,7 +266,7 @@ def _panel(
         out.extend(f'<circle class="dot {line.css_class}" cx="{dot_x}" cy="{dot_y}" r="2.5"/>' for dot_x, dot_y in dots)
         dot_x, dot_y = dots[(len(dots) - 1) * 4 // 5]
         anchor = "middle"
-        if abs(dots[-1][1] - dots[0][1]) > STEEP:
+        if abs(dots[-1][1] - dots[0][1]) > STEEP_RISE_PIXELS:
             anchor, dot_x, dot_y = "end", dot_x - 8, dot_y - 2
         else:
             dot_y += -7 if line.thin or line.css_class == "redis" else 16

@@ -29,7 +29,7 @@ STEP_MS = 10.0
 """How often `expect` checks its condition."""
 FOREVER_MS = 1e9
 REFUSAL_MS = 1.0
-RESERVED_MS = 10.0
+EPOCH_WAIT_MS = 10.0
 """How long `reshard` waits for its epoch."""
 _RECORDS = (RumorKind.RECORD, RumorKind.NOTICE, RumorKind.DELTA)
 
@@ -59,12 +59,12 @@ def cluster(stage: Stage, rest: str) -> None:
     """`cluster primaries=3 replicas=1 [setting=value ...]` creates a cluster and runs it for a second."""
     given = dict(word.split("=", 1) for word in rest.split())
     primaries, replicas = int(given.pop("primaries")), int(given.pop("replicas", "0"))
-    config = _changed(ClusterConfig(), given)
+    config = _with_settings(ClusterConfig(), given)
     stage.create_cluster(config, primaries * (1 + replicas), replicas)
     stage.simulation.run(1000)
 
 
-def _changed(config: ClusterConfig, given: dict[str, str]) -> ClusterConfig:
+def _with_settings(config: ClusterConfig, given: dict[str, str]) -> ClusterConfig:
     fields: dict[str, object] = {}
     for name, value in given.items():
         field_name = name.replace("-", "_")
@@ -82,7 +82,7 @@ def config(stage: Stage, rest: str) -> None:
     priority = given.pop("replica-priority", None)
     for node in stage.nodes(names):
         core = _core(node)
-        core.config = _changed(core.config, given)
+        core.config = _with_settings(core.config, given)
         record = core.myself.record
         flags = record.flags & ~NOFAILOVER | (NOFAILOVER if core.config.replica_no_failover else 0)
         fields = {"flags": flags, "priority": record.priority if priority is None else int(priority)}
@@ -109,7 +109,7 @@ def kill(stage: Stage, rest: str) -> None:
     """`kill a,b` kills processes, whose ports then refuse datagrams."""
     for node in stage.nodes(rest):
         stage.simulation.crash(node)
-        stage.observer.lost(node)
+        stage.observer.on_process_died(node)
 
 
 def stop(stage: Stage, rest: str) -> None:
@@ -146,7 +146,7 @@ def restart(stage: Stage, rest: str) -> None:
         elif data:
             stage.sync_nodes(stage.name(node))[0].lose_entries(int(data[0]))
         if node.refuses_to_start():
-            stage.observer.note(node, "does not start: its nodes.conf is torn")
+            stage.observer.add_event(node, "does not start: its nodes.conf is torn")
         else:
             stage.simulation.restart(node)
 
@@ -288,12 +288,12 @@ def refuse(stage: Stage, rest: str) -> None:
     subject, observers = _match(r"(\S+) to (\S+)", rest, "refuse a to b,c")
 
     def reject_datagram(source: SimNode, send: Send) -> list[Send]:
-        def refused() -> None:
+        def report_refusal() -> None:
             if source.running and source.core is not None:
                 source.core.on_refused(send.address, source.clock())
                 source.apply()
 
-        stage.simulation.at(stage.simulation.now_ms + REFUSAL_MS, refused)
+        stage.simulation.at(stage.simulation.now_ms + REFUSAL_MS, report_refusal)
         return []
 
     _add_rule(stage, f"any from {observers} to {subject}", reject_datagram)
@@ -384,9 +384,9 @@ def reshard(stage: Stage, rest: str) -> None:
     move = SlotMove(simulation, stage.node(source), stage.node(target), slots_of(slots))
     if not move.start(stream_ms=0.0):
         raise ValueError("the migration cannot start")
-    end_ms = simulation.now_ms + RESERVED_MS
+    end_ms = simulation.now_ms + EPOCH_WAIT_MS
     while not move.is_handing_off and simulation.now_ms < end_ms:
-        simulation.run(RESERVED_MS / 100)
+        simulation.run(EPOCH_WAIT_MS / 100)
 
 
 # Output and expectations

@@ -79,7 +79,7 @@ def _knows(stage: Stage, names: str, other: str) -> bool:
     return all(stage.node(other).id in core.nodes for core in _cores(stage, names))
 
 
-def _knows_not(stage: Stage, names: str, other: str) -> bool:
+def _does_not_know(stage: Stage, names: str, other: str) -> bool:
     return not any(stage.node(other).id in core.nodes for core in _cores(stage, names))
 
 
@@ -153,7 +153,7 @@ CONDITIONS: list[tuple[str, Callable[..., bool]]] = [
     (r"(\S+) takes? writes", _takes_writes),
     (r"(\S+) refuses? writes", _refuses_writes),
     (r"(\S+) knows? (\S+)", _knows),
-    (r"(\S+) (?:does|do) not know (\S+)", _knows_not),
+    (r"(\S+) (?:does|do) not know (\S+)", _does_not_know),
     (r"(\S+) has the writes of (\S+)", _has_writes),
     (r"(\S+) lacks writes of (\S+)", _lacks_writes),
     (r"(\S+) (?:has|have) unsharded databases (\S+)", _has_unsharded),

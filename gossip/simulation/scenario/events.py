@@ -49,7 +49,7 @@ class Event:
 
     at_ms: float
     number: int
-    who: str
+    node_name: str
     what: str
 
 
@@ -68,7 +68,9 @@ class _View:
 
 
 @dataclass(slots=True)
-class _Pending:
+class _PendingState:
+    """A change of `cluster_state` that is not shown until it has lasted for STATE_HOLD_MS."""
+
     at_ms: float
     text: str
     ok: bool
@@ -88,7 +90,7 @@ class Observer:
     _suspicions: dict[str, Event] = field(default_factory=dict)
     """The first suspicion of each node, which is shown only if it leads to FAIL."""
     _failing: dict[str, set[str]] = field(default_factory=dict)
-    _states: dict[str, _Pending] = field(default_factory=dict)
+    _states: dict[str, _PendingState] = field(default_factory=dict)
 
     def begin(self, nodes: Iterable[SimNode]) -> None:
         """Take the current state as the baseline."""
@@ -97,14 +99,14 @@ class Observer:
                 self._views[node.id] = _view_of(node.core, _View())
         self.events.clear()
 
-    def lost(self, node: SimNode) -> None:
+    def on_process_died(self, node: SimNode) -> None:
         """Forget the state of a node whose process has died."""
         self._views.pop(node.id, None)
         self._states.pop(node.id, None)
         for observers in (*self._suspecting.values(), *self._failing.values()):
             observers.discard(node.id)
 
-    def note(self, node: SimNode, what: str) -> None:
+    def add_event(self, node: SimNode, what: str) -> None:
         """Add an event that the node's effects do not show."""
         self._add(node.id, what)
 
@@ -117,13 +119,13 @@ class Observer:
             old = _view_of(core, _View())
             old.failed = old.suspected = frozenset()
         new = self._views[node.id] = _view_of(core, old)
-        self._opinions(core, old, new)
-        self._members(core, old, new)
-        self._role(core, old, new, effects)
-        self._state(core, old, new)
+        self._observe_failures(core, old, new)
+        self._observe_members(core, old, new)
+        self._observe_role(core, old, new, effects)
+        self._observe_state(core, old, new)
         for effect in effects:
             if isinstance(effect, Send):
-                self._message(core, new, effect)
+                self._observe_message(core, new, effect)
             elif isinstance(effect, PauseWrites):
                 self._add(node.id, "pauses writes for a manual failover")
             elif isinstance(effect, ResumeWrites):
@@ -139,10 +141,10 @@ class Observer:
         """Return the events since the last call, in order. A failed state is withheld until it has lasted."""
         now_ms = self.clock()
         for node_id, pending in list(self._states.items()):
-            held = now_ms - pending.at_ms >= STATE_HOLD_MS
-            if held:
+            has_lasted = now_ms - pending.at_ms >= STATE_HOLD_MS
+            if has_lasted:
                 self.events.append(self._event(pending.at_ms, node_id, pending.text))
-            if held or pending.ok:
+            if has_lasted or pending.ok:
                 del self._states[node_id]
         taken, self.events = sorted(self.events, key=lambda event: (event.at_ms, event.number)), []
         return taken
@@ -154,7 +156,7 @@ class Observer:
     def _add(self, node_id: str, what: str) -> None:
         self.events.append(self._event(self.clock(), node_id, what))
 
-    def _opinions(self, core: ClusterCore, old: _View, new: _View) -> None:
+    def _observe_failures(self, core: ClusterCore, old: _View, new: _View) -> None:
         """Report the first suspicion and FAIL mark of a node, and when the last observer clears them."""
         me = core.myself.id
         for subject in sorted(new.suspected - old.suspected):
@@ -182,12 +184,12 @@ class Observer:
             if SUSPICIONS in self.details and subject in new.members:
                 self._add(subject, "no longer suspected")
 
-    def _members(self, core: ClusterCore, old: _View, new: _View) -> None:
+    def _observe_members(self, core: ClusterCore, old: _View, new: _View) -> None:
         for what, others in (("discovers", new.members - old.members), ("forgets", old.members - new.members)):
             if others:
                 self._add(core.myself.id, f"{what} {','.join(sorted(map(self.name, others)))}")
 
-    def _role(self, core: ClusterCore, old: _View, new: _View, effects: Sequence[Effect]) -> None:
+    def _observe_role(self, core: ClusterCore, old: _View, new: _View, effects: Sequence[Effect]) -> None:
         me = core.myself.id
         promoted = next((effect for effect in effects if isinstance(effect, BecomePrimary)), None)
         epoch = f"configEpoch {new.config_epoch}"
@@ -207,20 +209,20 @@ class Observer:
         elif any(isinstance(effect, BecomeReplica) for effect in effects):
             self._add(me, f"replicates from {self.name(new.primary_id)}")
 
-    def _state(self, core: ClusterCore, old: _View, new: _View) -> None:
+    def _observe_state(self, core: ClusterCore, old: _View, new: _View) -> None:
         if new.ok == old.ok:
             return
         pending = self._states.get(core.myself.id)
         if pending is not None and pending.ok != new.ok:
-            held = self.clock() - pending.at_ms >= STATE_HOLD_MS
+            has_lasted = self.clock() - pending.at_ms >= STATE_HOLD_MS
             del self._states[core.myself.id]
-            if not held:
+            if not has_lasted:
                 return
             self.events.append(self._event(pending.at_ms, core.myself.id, pending.text))
         text = "cluster_state ok" if new.ok else f"cluster_state fail: {core.health.reason}"
-        self._states[core.myself.id] = _Pending(self.clock(), text, new.ok)
+        self._states[core.myself.id] = _PendingState(self.clock(), text, new.ok)
 
-    def _message(self, core: ClusterCore, view: _View, send: Send) -> None:
+    def _observe_message(self, core: ClusterCore, view: _View, send: Send) -> None:
         me, message = core.myself.id, send.message
         to = self.name(_node_at(core, send.address))
         kind, body = message.kind, message.body
@@ -236,9 +238,9 @@ class Observer:
         elif VOTES in self.details and kind == Kind.AUTH_NACK:
             self._add(me, f"refuses {to} its vote in epoch {body[0]}")
         elif REPORTS in self.details and kind == Kind.REPORT:
-            self._report(me, body)
+            self._observe_report(me, body)
 
-    def _report(self, me: str, body: tuple[Any, ...]) -> None:
+    def _observe_report(self, me: str, body: tuple[Any, ...]) -> None:
         evidence = {Evidence.CLEAR: "back", Evidence.SILENT: "silent", Evidence.REFUSED: "refusing"}
         self._add(me, f"reports {self.name(body[0].hex())} as {evidence[Evidence(body[2])]}")
 
@@ -276,7 +278,7 @@ def render(events: Iterable[Event], start_ms: float, order: Sequence[str], *, ex
     """
     joined: dict[str, dict[str, float]] = {}
     for event in events:
-        joined.setdefault(event.what, {}).setdefault(event.who, event.at_ms)
+        joined.setdefault(event.what, {}).setdefault(event.node_name, event.at_ms)
     rows: list[tuple[float, int, str]] = []
     for what, first_at_ms in joined.items():
         names = sorted(first_at_ms, key=order.index)

@@ -38,7 +38,7 @@ class Rule:
     targets: set[str]
     left: int | None
 
-    def fits(self, source: str, target: str, kind: int) -> bool:
+    def matches(self, source: str, target: str, kind: int) -> bool:
         return (
             self.left != 0
             and source in self.sources
@@ -141,7 +141,7 @@ class Stage:
         if target is None:
             return [send]
         for rule in self.rules:
-            if rule.fits(source.id, target.id, send.message.kind):
+            if rule.matches(source.id, target.id, send.message.kind):
                 if rule.left is not None:
                     rule.left -= 1
                 return rule.action(source, send)
