@@ -28,6 +28,7 @@ Condition = Callable[[], bytes | None]
 """Returns the reply once the wait is over, and None until then."""
 
 _PAUSE_RANK = 90
+"""The position of the pause among the admission checks. See `Dispatcher.add_admission_check`."""
 _NEVER_PAUSED = frozenset({"client|unpause", "cluster|gateway"})
 
 SERVED_KEYS_MAX = 1000
@@ -138,7 +139,7 @@ class Blocking:
     def check_conditions(self) -> None:
         """Complete the waits whose condition now holds."""
         for client in [*self._conditions]:
-            # Taken out meanwhile, because a condition with side effects may cause a nested call.
+            # Removed while it runs, because a condition with side effects may cause a nested call.
             if (condition := self._conditions.pop(client, None)) is None:
                 continue
             try:
@@ -273,7 +274,7 @@ class Blocking:
         if self.pauses.active and self._is_paused(client, blocked.command):
             self._postponed_keys.update({(blocked.database.index, key): None for key in blocked.keys})
             return
-        client.running = True  # so that pushes are queued behind the reply
+        client.running = True  # so that pushes are queued after the reply
         try:
             reply = self._dispatcher.run_again(client, blocked.command, blocked.args)
         finally:
@@ -287,8 +288,8 @@ class Blocking:
 
     def next_deadline_ms(self) -> int | None:
         """Return the time at which `expire` must next be called, or None."""
-        times = [self.pauses.next_end_ms(), self._timers[0][0] if self._timers else None]
-        return min((each for each in times if each is not None), default=None)
+        deadlines_ms = [self.pauses.next_end_ms(), self._timers[0][0] if self._timers else None]
+        return min((each for each in deadlines_ms if each is not None), default=None)
 
     def expire(self, now_ms: int) -> None:
         """Time out the blocked clients and end the pauses whose deadlines have passed."""

@@ -179,6 +179,7 @@ class Dispatcher:
         out = client.out
         slow_ns, reply_max_bytes = self.slow_ns, self.reply_max_bytes
         before = keyspace.dirty
+        # The calls from index `counted` on are all of the command `timed`, and are not in its statistics yet.
         timed: Command | None = None
         done = counted = 0
         started_ns = began_ns = perf_counter_ns()

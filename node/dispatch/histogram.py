@@ -44,7 +44,7 @@ UNTRACKED = new_histogram()
 """The histogram that absorbs all calls while latency-tracking is off. It is never read."""
 
 
-def _filled(counts: memoryview) -> list[tuple[int, int]]:
+def _non_empty_buckets(counts: memoryview) -> list[tuple[int, int]]:
     """Return the non-empty buckets with their counts, in ascending order."""
     data = counts.tobytes()
     first = (len(data) - len(data.lstrip(b"\0"))) // counts.itemsize
@@ -54,12 +54,12 @@ def _filled(counts: memoryview) -> list[tuple[int, int]]:
 
 def percentiles_us(counts: memoryview, percentiles: Sequence[float]) -> list[float]:
     """Return the given percentiles of a non-empty histogram, in microseconds."""
-    filled = _filled(counts)
-    total = sum(count for _, count in filled)
+    buckets = _non_empty_buckets(counts)
+    total = sum(count for _, count in buckets)
     found = []
     for percentile in percentiles:
         left = max(1, int(percentile / 100 * total + 0.5))
-        for bucket, count in filled:
+        for bucket, count in buckets:
             left -= count
             if left <= 0:
                 found.append(longest_ns(bucket) / 1000)
@@ -71,7 +71,7 @@ def cumulative_us(counts: memoryview) -> list[tuple[int, int]]:
     """Return (microseconds, cumulative calls) at the powers of two where the count rises (Redis: fillCommandCDF)."""
     found: dict[int, int] = {}
     seen = 0
-    for bucket, count in _filled(counts):
+    for bucket, count in _non_empty_buckets(counts):
         seen += count
         found[max(_SMALLEST_SHOWN_NS, 1 << longest_ns(bucket).bit_length())] = seen
     return [(limit_ns // 1000, calls) for limit_ns, calls in found.items()]

@@ -28,9 +28,9 @@ class Pauses:
 
     def set(self, purpose: PausePurpose, until_ms: int, writes_only: bool) -> None:
         """Start or extend a pause. The later end and the stricter mode win."""
-        held = self._by_purpose.get(purpose)
-        if held is not None:
-            until_ms, writes_only = max(until_ms, held[0]), writes_only and held[1]
+        pause = self._by_purpose.get(purpose)
+        if pause is not None:
+            until_ms, writes_only = max(until_ms, pause[0]), writes_only and pause[1]
         self._by_purpose[purpose] = until_ms, writes_only
         self._combine()
 
@@ -45,7 +45,7 @@ class Pauses:
 
     def drop_ended(self, now_ms: int) -> None:
         """Remove the pauses that have ended."""
-        self._by_purpose = {purpose: held for purpose, held in self._by_purpose.items() if held[0] > now_ms}
+        self._by_purpose = {purpose: pause for purpose, pause in self._by_purpose.items() if pause[0] > now_ms}
         self._combine()
 
     def next_end_ms(self) -> int | None:
@@ -53,8 +53,10 @@ class Pauses:
         return min((until_ms for until_ms, _ in self._by_purpose.values()), default=None)
 
     def _combine(self) -> None:
-        held = self._by_purpose.values()
-        self.active = bool(held)
-        self.writes_only = bool(held) and all(writes_only for _, writes_only in held)
-        self.until_ms = max((until_ms for until_ms, _ in held), default=0)
-        self.reason = max(self._by_purpose, key=lambda purpose: self._by_purpose[purpose][0]).value if held else "none"
+        pauses = self._by_purpose.values()
+        self.active = bool(pauses)
+        self.writes_only = bool(pauses) and all(writes_only for _, writes_only in pauses)
+        self.until_ms = max((until_ms for until_ms, _ in pauses), default=0)
+        self.reason = (
+            max(self._by_purpose, key=lambda purpose: self._by_purpose[purpose][0]).value if pauses else "none"
+        )

@@ -32,11 +32,11 @@ TRANSACTION_MAX_BYTES = 1 << 32
 """The size limit of a transaction, which is buffered until its EXEC arrives."""
 
 RECORD = b"RECORD"
-"""`REPLCONF GETACK * RECORD value` carries a member's packed bus record."""
+"""`REPLCONF GETACK * RECORD value` carries a cluster member's record (address, role, slots), encoded as on the bus."""
 
 UNKNOWN = "<unknown>"
 _SPECIAL = (b"MULTI", b"PING", b"REPLCONF", b"EVAL")
-"""Commands that control the stream itself, and EVAL, which may wrap an optional command."""
+"""Commands that control the stream itself, and EVAL, which may wrap a command that older replicas skip."""
 
 _PANICS = ("panic", "panic-on-replicas")
 
@@ -75,7 +75,7 @@ class Replayer:
         """The size of the open transaction, including its MULTI."""
         self.ack_wanted = False
         self.records: list[bytes] = []
-        """The bus records that have arrived, for the caller to take."""
+        """The member records that have arrived, for the caller to take."""
         table = server.dispatcher.table
         self._special = frozenset((*map(table.get, _SPECIAL), *table.renamed))
 
@@ -168,7 +168,7 @@ class Replayer:
         self._run(command, args)
 
     def _on_getack(self, args: list[bytes]) -> None:
-        """Handle REPLCONF GETACK, whose arguments carry what a primary tells its replicas about the cluster."""
+        """Handle REPLCONF GETACK, whose extra arguments carry a primary's term, a member record or a config epoch."""
         server = self._server
         self.ack_wanted = True
         match args:

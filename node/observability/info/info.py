@@ -47,7 +47,7 @@ class Info:
     def __init__(self, server: Server) -> None:
         self._server = server
         self._received_bytes = self._commands = 0
-        """The input and the number of commands when the latter was last sampled."""
+        """The bytes received and the commands processed, as of the last time that the commands were counted."""
         self.commands_rate = Rate()
         self.input_rate = Rate()
         self.output_rate = Rate()
@@ -154,8 +154,8 @@ class Info:
         for command in self._server.dispatcher.table.each():
             if command.latency_histogram is None:
                 continue
-            times = percentiles_us(command.latency_histogram, config.latency_tracking_info_percentiles)
-            texts = [f"{name}={time_us:.3f}" for name, time_us in zip(labels, times, strict=True)]
+            latencies_us = percentiles_us(command.latency_histogram, config.latency_tracking_info_percentiles)
+            texts = [f"{name}={time_us:.3f}" for name, time_us in zip(labels, latencies_us, strict=True)]
             fields[f"latency_percentiles_usec_{command.full_name.translate(_UNSAFE)}"] = ",".join(texts)
         return fields
 

@@ -91,8 +91,8 @@ def replication_memory(server: Server) -> Fields:
     backlog = server.replication.primary.backlog
     size = len(backlog) if backlog is not None else 0
     links = server.replication.primary.links.values()
-    copied = sum(len(link.client.out) for link in links if link.in_sync)
-    return {"mem_replication_backlog": size, "mem_total_replication_buffers": size + copied}
+    output_bytes = sum(len(link.client.out) for link in links if link.in_sync)
+    return {"mem_replication_backlog": size, "mem_total_replication_buffers": size + output_bytes}
 
 
 def replication_loading(server: Server) -> Fields:

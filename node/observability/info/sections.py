@@ -106,11 +106,11 @@ def memory_overhead(server: Server) -> dict[str, int]:
     clients = [*server.clients.values()]
     primary = server.replication.primary
     backlog_bytes = 0 if primary.backlog is None else primary.backlog.allocated_bytes
-    behind_bytes = 0 if primary.backlog is None or not primary.links else primary.backlog.behind_bytes
-    aof_bytes = min(server.append_only.unwritten_bytes, backlog_bytes - behind_bytes)
+    excess_bytes = 0 if primary.backlog is None or not primary.links else primary.backlog.behind_bytes
+    aof_bytes = min(server.append_only.unwritten_bytes, backlog_bytes - excess_bytes)
     sizes = {
-        "replication.backlog": backlog_bytes - behind_bytes - aof_bytes,
-        "clients.slaves": sum(memory_bytes(each) for each in clients if client_type(each) == "replica") + behind_bytes,
+        "replication.backlog": backlog_bytes - excess_bytes - aof_bytes,
+        "clients.slaves": sum(memory_bytes(each) for each in clients if client_type(each) == "replica") + excess_bytes,
         "clients.normal": sum(memory_bytes(each) for each in clients if client_type(each) in ("normal", "pubsub")),
         "aof.buffer": aof_bytes,
         "lua.caches": server.scripting.scripts.memory_bytes,
@@ -122,19 +122,19 @@ def memory_overhead(server: Server) -> dict[str, int]:
 def _script_fields(server: Server) -> Fields:
     """Return the script and function fields of INFO memory."""
     scripting = server.scripting
-    evals, calls = scripting.evals.memory_bytes, scripting.calls.memory_bytes
+    eval_vm, function_vm = scripting.evals.memory_bytes, scripting.calls.memory_bytes
     scripts, functions = scripting.scripts.memory_bytes, sum(map(len, scripting.functions.codes))
     return {
-        "used_memory_lua": evals,
-        "used_memory_vm_eval": evals,
-        "used_memory_lua_human": human_bytes(evals),
+        "used_memory_lua": eval_vm,
+        "used_memory_vm_eval": eval_vm,
+        "used_memory_lua_human": human_bytes(eval_vm),
         "used_memory_scripts_eval": scripts,
         "number_of_cached_scripts": len(scripting.scripts),
         "number_of_functions": len(scripting.functions),
         "number_of_libraries": len(scripting.functions.libraries),
-        "used_memory_vm_functions": calls,
-        "used_memory_vm_total": evals + calls,
-        "used_memory_vm_total_human": human_bytes(evals + calls),
+        "used_memory_vm_functions": function_vm,
+        "used_memory_vm_total": eval_vm + function_vm,
+        "used_memory_vm_total_human": human_bytes(eval_vm + function_vm),
         "used_memory_functions": functions,
         "used_memory_scripts": scripts + functions,
         "used_memory_scripts_human": human_bytes(scripts + functions),
@@ -152,7 +152,7 @@ def memory_fields(server: Server) -> Fields:
     dataset = max(0, used - overhead["overhead.total"])
     stats = allocator_stats()
     active = used + stats.fragmented_bytes
-    held = active + stats.dirty_bytes
+    allocator_resident = active + stats.dirty_bytes
     return {
         "used_memory": used,
         "used_memory_human": human_bytes(used),
@@ -167,7 +167,7 @@ def memory_fields(server: Server) -> Fields:
         "used_memory_dataset_perc": f"{dataset * 100 / used:.2f}%",
         "allocator_allocated": used,
         "allocator_active": active,
-        "allocator_resident": held,
+        "allocator_resident": allocator_resident,
         "total_system_memory": system_memory_bytes(),
         "total_system_memory_human": human_bytes(system_memory_bytes()),
         "container_memory_limit": container_limit_bytes(),
@@ -177,10 +177,10 @@ def memory_fields(server: Server) -> Fields:
         "maxmemory_policy": config.maxmemory_policy,
         "allocator_frag_ratio": f"{active / used:.2f}",
         "allocator_frag_bytes": active - used,
-        "allocator_rss_ratio": f"{held / active:.2f}",
-        "allocator_rss_bytes": held - active,
-        "rss_overhead_ratio": f"{resident / held:.2f}",
-        "rss_overhead_bytes": resident - held,
+        "allocator_rss_ratio": f"{allocator_resident / active:.2f}",
+        "allocator_rss_bytes": allocator_resident - active,
+        "rss_overhead_ratio": f"{resident / allocator_resident:.2f}",
+        "rss_overhead_bytes": resident - allocator_resident,
         "mem_fragmentation_ratio": f"{resident / used:.2f}",
         "mem_fragmentation_bytes": resident - used,
         "mem_not_counted_for_evict": server.eviction.not_counted_bytes(),
@@ -196,8 +196,9 @@ def memory_fields(server: Server) -> Fields:
     }
 
 
-_ZERO_STATS_BEFORE = ("sync_full", "sync_partial_ok", "sync_partial_err")
-_ZERO_STATS_AFTER = ("slave_expires_tracked_keys", "unexpected_error_replies")
+_SYNC_PLACEHOLDERS = ("sync_full", "sync_partial_ok", "sync_partial_err")
+"""Listed to keep Redis's field order. `replication_stats` supplies the values."""
+_ALWAYS_ZERO_STATS = ("slave_expires_tracked_keys", "unexpected_error_replies")
 
 
 def stats_fields(server: Server) -> Fields:
@@ -215,7 +216,7 @@ def stats_fields(server: Server) -> Fields:
         "instantaneous_output_kbps": f"{info.output_rate.per_second() / 1024:.2f}",
         "rejected_connections": stats.connections_rejected,
     }
-    fields |= dict.fromkeys(_ZERO_STATS_BEFORE, 0)
+    fields |= dict.fromkeys(_SYNC_PLACEHOLDERS, 0)
     fields |= {
         "expired_subkeys": keyspace.expired_subkeys,
         "expired_keys": keyspace.expired_keys,
@@ -224,7 +225,7 @@ def stats_fields(server: Server) -> Fields:
         "keyspace_misses": keyspace.misses,
     }
     fields |= {"latest_fork_usec": server.persistence.last_fork_us, "total_forks": server.persistence.forks}
-    fields |= dict.fromkeys(_ZERO_STATS_AFTER, 0)
+    fields |= dict.fromkeys(_ALWAYS_ZERO_STATS, 0)
     fields["migrate_cached_sockets"] = len(server.migrate_links)
     return fields | {
         "total_error_replies": sum(server.dispatcher.errors.values()),
