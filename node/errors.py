@@ -73,7 +73,7 @@ class RedirectError(CommandError):
 
 
 SLOT_UNRELEASED = RedirectError("Hash slot not served", "CLUSTERDOWN")
-"""This node has claimed the slot, but its previous owner has not released it. Writes wait for that while paused."""
+"""This node has claimed the slot, but its previous owner has not released it. During a pause, writes block instead."""
 
 READONLY = CommandError("You can't write against a read only replica.", "READONLY")
 OOM = CommandError("command not allowed when used memory > 'maxmemory'.", "OOM")

@@ -83,7 +83,7 @@ class AsyncioWire(Wire):
 
     def _expire(self, waiter: asyncio.Future[None], timeout_ms: float) -> None:
         if not waiter.done():
-            _fail(waiter, self.timed_out(timeout_ms))
+            _fail(waiter, self.close_as_timed_out(timeout_ms))
 
     def close(self) -> None:
         """Unregister and close the socket. Idempotent."""

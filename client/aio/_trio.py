@@ -80,7 +80,7 @@ class TrioBackend:
             else:
                 await _receive(wire)
             return wire.replies
-        raise wire.timed_out(timeout_ms)
+        raise wire.close_as_timed_out(timeout_ms)
 
     async def finish_all(self, exchanges: Iterable[tuple[Wire, Batch]]) -> None:
 

@@ -209,7 +209,7 @@ def exchange_together(pairs: list[tuple[Wire, Batch]]) -> None:
                     poll.unregister(descriptor)
                     del active[descriptor]
                     batch.replies = wire.replies
-                    batch.error = wire.timed_out(batch.timeout_ms)
+                    batch.error = wire.close_as_timed_out(batch.timeout_ms)
 
 
 def _advance(wire: Wire, batch: Batch, poll: Poller, descriptor: int) -> bool:

@@ -135,7 +135,7 @@ class Connection:
             else:
                 ready = wire.wait_readable(left_ms)
             if not ready:
-                raise self.wire.timed_out(limit_ms)
+                raise self.wire.close_as_timed_out(limit_ms)
             if wire.on_readable():
                 return wire.replies
 
@@ -146,7 +146,7 @@ class Connection:
         deadline = time.monotonic() + self.timeout_ms / 1000
         while self.wire.wants_write:
             if not self.wire.wait_any((deadline - time.monotonic()) * 1000):
-                raise self.wire.timed_out(self.timeout_ms)
+                raise self.wire.close_as_timed_out(self.timeout_ms)
             self.wire.on_writable()
 
     def receive(self, timeout_ms: float | None = None) -> Any:
@@ -156,7 +156,7 @@ class Connection:
         deadline = time.monotonic() + limit_ms / 1000
         while (message := self.wire.next_message()) is INCOMPLETE:
             if not self.wire.wait_readable((deadline - time.monotonic()) * 1000):
-                raise self.wire.timed_out(limit_ms)
+                raise self.wire.close_as_timed_out(limit_ms)
             self.wire.receive()
         return message
 

@@ -75,7 +75,7 @@ class Wire:
         except BlockingIOError:
             sent = 0
         except OSError as error:
-            raise self.lost(error) from error
+            raise self.close_as_lost(error) from error
         self.sent_any |= sent > 0
         self._unsent = memoryview(payload)[sent:] if sent < len(payload) else None
 
@@ -93,7 +93,7 @@ class Wire:
         except BlockingIOError:
             return
         except OSError as error:
-            raise self.lost(error) from error
+            raise self.close_as_lost(error) from error
         self.sent_any = True
         self._unsent = unsent[sent:] if sent < len(unsent) else None
 
@@ -128,9 +128,9 @@ class Wire:
         except BlockingIOError:
             return False
         except OSError as error:
-            raise self.lost(error) from error
+            raise self.close_as_lost(error) from error
         if not data:
-            raise self.lost(None)
+            raise self.close_as_lost(None)
         self._decoder.feed(data)
         return True
 
@@ -160,14 +160,14 @@ class Wire:
         poll.register(self.sock.fileno(), READABLE | WRITABLE)
         return bool(poll.poll(poll_timeout(timeout_ms)))
 
-    def lost(self, cause: OSError | None) -> TransportError:
+    def close_as_lost(self, cause: OSError | None) -> TransportError:
         """Close the wire and return a ConnectionLostError."""
         host, port = self.address
         what = cause.strerror or str(cause) if cause is not None else "closed by the peer"
         self.close()
         return ConnectionLostError(f"connection to {host}:{port} lost: {what}", maybe_applied=self.sent_any)
 
-    def timed_out(self, limit_ms: float) -> RequestTimeoutError:
+    def close_as_timed_out(self, limit_ms: float) -> RequestTimeoutError:
         """Close the wire and return a RequestTimeoutError."""
         host, port = self.address
         self.close()

@@ -27,13 +27,14 @@ Clients wait for whatever lag remains at the pause. The rest of MANUAL_TIMEOUT_M
 """
 CATCH_UP_LAG_BYTES = 128 * 1024
 """The lag at which writes are paused. A replica applies this much in a few milliseconds."""
-INTERRUPTION_MS = 40
-BETWEEN_INTERRUPTIONS_MS = 10
+THROTTLE_PAUSE_MS = 40
+"""Writes are throttled by pausing them repeatedly for this long, with THROTTLE_GAP_MS in between."""
+THROTTLE_GAP_MS = 10
 """Long enough to run the waiting writes, but too short for the replica to fall far behind again."""
 
 
 @dataclass(slots=True)
-class _Paused:
+class _Pause:
     """The phase in which writes are paused."""
 
     replica_id: str
@@ -49,7 +50,7 @@ class _CatchUp:
     nonce: int
     until_ms: float
     phase_ends_ms: float
-    interrupted: bool = False
+    is_pausing: bool = False
 
 
 class FailoverPause:
@@ -57,7 +58,7 @@ class FailoverPause:
 
     def __init__(self, core: ClusterCore) -> None:
         self._core = core
-        self._paused: _Paused | None = None
+        self._paused: _Pause | None = None
         self._catch_up: _CatchUp | None = None
 
     @property
@@ -81,14 +82,14 @@ class FailoverPause:
             return
         if core.handoff.is_in_progress():
             return  # The replica's new epoch would decide who owns the slots. It will retry.
-        if self._is_serving_other(sender):
+        if self._is_busy_with_other_replica(sender):
             return  # The other replica's pause must last until it has taken over or given up.
         nonce = message.body[0]
         if self._paused is None or self._paused.nonce != nonce:
             lag_bytes = core.roles.offset() - message.offset
             if self._paused is None and self._continue_catch_up(sender.id, nonce, lag_bytes):
                 return  # The replica will retry.
-            self._paused = _Paused(sender.id, nonce, core.now_ms + MANUAL_PAUSE_MS)
+            self._paused = _Pause(sender.id, nonce, core.now_ms + MANUAL_PAUSE_MS)
             core.log("notice", f"Manual failover requested by replica {sender.label}.")
             core.emit(PauseWrites(self._paused.until_ms))
         offset = core.roles.offset()
@@ -96,7 +97,7 @@ class FailoverPause:
         if core.leadership.followers.acknowledged_offset(offset) == offset:
             core.send_to(sender, Kind.MF_OFFSET, (nonce, offset, core.myself.config_epoch))
 
-    def _is_serving_other(self, replica: Node) -> bool:
+    def _is_busy_with_other_replica(self, replica: Node) -> bool:
         if self._paused is not None:
             return self._paused.replica_id != replica.id
         catch_up = self._catch_up
@@ -111,10 +112,10 @@ class FailoverPause:
         if lag_bytes <= CATCH_UP_LAG_BYTES or now_ms >= catch_up.until_ms:
             return False
         if now_ms >= catch_up.phase_ends_ms:
-            catch_up.interrupted = not catch_up.interrupted
-            phase_ms = INTERRUPTION_MS if catch_up.interrupted else BETWEEN_INTERRUPTIONS_MS
+            catch_up.is_pausing = not catch_up.is_pausing
+            phase_ms = THROTTLE_PAUSE_MS if catch_up.is_pausing else THROTTLE_GAP_MS
             catch_up.phase_ends_ms = now_ms + phase_ms  # Counted from now, because a starved node ends a phase late.
-            if catch_up.interrupted:
+            if catch_up.is_pausing:
                 self._core.emit(PauseWrites(catch_up.phase_ends_ms))
         return True
 

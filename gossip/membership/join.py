@@ -164,7 +164,7 @@ class Membership:
         core.current_epoch = max(core.current_epoch, message.epoch)
         core.merge(record)
         node = core.nodes[record.id]
-        core.replay_protection.prove(node, message, source)
+        core.replay_protection.mark_verified(node, message, source)
         if challenge:
             core.replay_protection.answer(challenge, source)
         self._next_sync_at_ms = core.now_ms

@@ -1,8 +1,8 @@
 """Reject replayed datagrams without clocks or persistent counters.
 
 Each process numbers its datagrams under a random boot ID, which is part of its record. A datagram with any other boot
-ID only triggers a challenge, which a recording cannot answer. A reply to an unverified address is never larger than
-the request.
+ID only triggers a challenge, which replayed datagrams cannot answer. A reply to an unverified address is never larger
+than the request.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ class ReplayProtection:
             raise Dropped("replayed")
         sender.busy_sequence = sender.boot, sequence
 
-    def prove(self, node: Node, message: Message, source: Address) -> None:
+    def mark_verified(self, node: Node, message: Message, source: Address) -> None:
         """Accept the sender of `message`, which answers a probe or a challenge, as the current process of `node`."""
         node.boot = message.boot
         node.sequence = message.sequence
@@ -103,7 +103,7 @@ class ReplayProtection:
         self._joined_at_ms = self._core.now_ms
 
     def admit(self, sender: Node | None, message: Message, source: Address) -> bool:
-        """Challenge an unverified process, and return whether to handle its message, which is so for a probe's reply.
+        """Challenge an unverified process, and return whether to handle its message (true only for a probe's reply).
 
         Raises:
             Dropped: If the sender is not a member and may not introduce itself.
@@ -111,7 +111,7 @@ class ReplayProtection:
         core = self._core
         core.mark_dirty()
         if message.kind == Kind.CHALLENGE:
-            self._on_unproved_challenge(sender, message, source)
+            self._on_unverified_challenge(sender, message, source)
             return False
         if message.kind == Kind.PROOF:
             self._on_proof(sender, message, source)
@@ -128,7 +128,7 @@ class ReplayProtection:
             if pending is not None and not may_prove_itself:
                 core.stats.dropped["unknown_sender"] += 1
         elif message.kind == Kind.PONG and core.detector.is_awaiting(sender, message.body[0]):
-            self.prove(sender, message, source)
+            self.mark_verified(sender, message, source)
             return True
         else:
             core.stats.dropped["unproved"] += 1
@@ -154,9 +154,9 @@ class ReplayProtection:
         found.met_at = met_at or found.met_at
         return found
 
-    def _on_unproved_challenge(self, sender: Node | None, message: Message, source: Address) -> None:
-        nonce, stranger = message.body
-        if not stranger:
+    def _on_unverified_challenge(self, sender: Node | None, message: Message, source: Address) -> None:
+        nonce, is_unknown_to_sender = message.body
+        if not is_unknown_to_sender:
             self._core.send_bare(source, Kind.PROOF, (nonce,))
         elif sender is not None and sender.address is not None and self._is_newcomer():
             challenge = self.challenge(sender.id)
@@ -169,8 +169,8 @@ class ReplayProtection:
 
     def on_challenge(self, sender: Node, message: Message) -> None:
         """Answer a verified member that does not know this process or this node yet."""
-        nonce, stranger = message.body
-        if not stranger or self._is_newcomer():
+        nonce, is_unknown_to_sender = message.body
+        if not is_unknown_to_sender or self._is_newcomer():
             self.answer(nonce, sender.source)
 
     def answer(self, nonce: int, address: Address) -> None:
@@ -194,7 +194,7 @@ class ReplayProtection:
         node = core.nodes.get(message.sender)
         if node is None:
             return
-        self.prove(node, message, source)
+        self.mark_verified(node, message, source)
         if challenge.peer_nonce:
             self.answer(challenge.peer_nonce, source)
         if message.epoch > core.current_epoch:

@@ -16,7 +16,7 @@ from ..arguments.scan_options import ScanOptions, scan_reply
 from ..dispatch.command import command, key, keys, numkeys
 from ..errors import CommandError, SyntaxError_, WrongTypeError
 from ..gateway.scope import export_cursor, import_cursor
-from ..keyspace.database import COPIED_MAX_BYTES
+from ..keyspace.database import TEMPORARY_COPY_MAX_BYTES
 from ..networking.client import Client
 from ..resp.reply import EMPTY_ARRAY, ONE, ZERO, array, bulk, bulk_array, integer
 from ..values.packed import Packed, common_members, encoding_of, find_in, is_scannable, kind_of, length_of, unpacked
@@ -348,7 +348,7 @@ def _read_operand(client: Client, name: bytes) -> Set | Packed | None:
     value = client.db.lookup_read(name)
     if value is None or type(value) is Set:
         return value
-    if is_scannable(value, Set) and len(value) <= COPIED_MAX_BYTES:
+    if is_scannable(value, Set) and len(value) <= TEMPORARY_COPY_MAX_BYTES:
         return cast(Packed, value)
     return client.db.unpack_for_read(name, value, Set)
 

@@ -43,7 +43,7 @@ Collection = TypeVar("Collection")
 SLOT_DICT_MAX_ENTRIES = 2048
 """A slot with more keys becomes a `Table`, so that SCAN and RANDOMKEY do bounded work."""
 
-COPIED_MAX_BYTES = 512
+TEMPORARY_COPY_MAX_BYTES = 512
 """Up to this size, unpacking a temporary copy for each read is cheaper than keeping it and packing it again."""
 
 SLOTS_PER_STEP = 1024
@@ -274,7 +274,7 @@ class Database(PackedValues):
         return True
 
     def drop(self, key: bytes, counted: int = 0, event: Event = b"del") -> None:
-        """Remove a key, even an expired one. A large value is freed lazily, and adds `counted` to INFO's count."""
+        """Remove a key, even an expired one. A large value is freed lazily, adding `counted` to `lazyfreed_objects`."""
         value = self.remove(key, event)
         if type(value) is not bytes and self.keyspace.free_later is not None:
             self.keyspace.free_later(value, counted)
@@ -312,7 +312,7 @@ class Database(PackedValues):
     def reclaim(self, key: bytes, counted: int, event: bytes, shrunk: Any = None) -> None:
         """Drop an expired or evicted key or, given its `shrunk` hash, record the expiry of fields.
 
-        A stale copy emits no event, because the key may live on in another shard.
+        A key that is left over in a slot of another shard emits no event, because it may still exist there.
         """
         keyspace = self.keyspace
         is_silent = keyspace.observers and keyspace.is_leftover(self.slot_of(key))
@@ -412,7 +412,7 @@ class Database(PackedValues):
         """Like `unpack_for_write`, but return a temporary copy of a very small value."""
         if (
             type(value) is Packed
-            and len(value) <= COPIED_MAX_BYTES
+            and len(value) <= TEMPORARY_COPY_MAX_BYTES
             and kind_of(value) is kind
             and not has_field_ttls(value)
         ):

@@ -18,7 +18,7 @@ from ..process.allocated import Allocated, allocator_stats
 
 log = logging.getLogger("pyredis")
 
-IMPOSSIBLE = "Active defragmentation cannot be enabled: it requires the C extension and its allocator"
+UNSUPPORTED_MESSAGE = "Active defragmentation cannot be enabled: it requires the C extension and its allocator"
 
 ELEMENTS_PER_CHECK = 64
 """The number of elements moved between clock checks: at most 4 MB."""
@@ -31,7 +31,7 @@ _OWN_REFERENCES = 2
 
 
 class Defragmenter:
-    """Runs passes in steps, driven by the reclaimer. `cpu_percent` is the pass's CPU budget, or 0 if idle."""
+    """Runs passes in steps, driven by `reclaiming.Reclaimer`. `cpu_percent` is the CPU budget, or 0 if idle."""
 
     def __init__(self, config: Config, keyspace: Keyspace, allocated: Allocated, must_wait: Callable[[], bool]) -> None:
         self._config = config
@@ -56,11 +56,11 @@ class Defragmenter:
 
     def _configure(self) -> None:
         if self._config.activedefrag and not self.is_possible:
-            raise ConfigError(IMPOSSIBLE)
+            raise ConfigError(UNSUPPORTED_MESSAGE)
 
     def warn_if_unsupported(self) -> None:
         if self._config.activedefrag and not self.is_possible:
-            log.warning(IMPOSSIBLE)
+            log.warning(UNSUPPORTED_MESSAGE)
 
     def step(self, duration_ns: int) -> bool:
         """Defragment for `duration_ns`, starting a pass if one is due. Return whether more work is ready."""

@@ -28,7 +28,7 @@ Address = tuple[str, int]
 
 PORT_MAX: Final = 65535
 READ_BYTES: Final = 64 * 1024
-ANSWER_MAX_BYTES: Final = 4096
+AUTH_REPLY_MAX_BYTES: Final = 4096
 """The size limit of the reply to AUTH."""
 
 OUTPUT_MAX_BYTES: Final = 1 << 20
@@ -105,7 +105,7 @@ class Outgoing:
     """
 
     __slots__ = (
-        "_answer",
+        "_auth_reply",
         "_authenticate",
         "_candidates",
         "_connector",
@@ -149,7 +149,7 @@ class Outgoing:
         self._authenticate = authenticate
         self._output_max_bytes = output_max_bytes
         self.output = bytearray()
-        self._answer: bytearray | None = None
+        self._auth_reply: bytearray | None = None
         """The partial reply to AUTH, or None if none is expected."""
         self._lookup: _Lookup | None = None
         self._candidates: list[Any] = []
@@ -183,7 +183,7 @@ class Outgoing:
             self._lose(Lost.UNREACHABLE, "too many concurrent name lookups")
             return
         self._lookup = _Lookup(self.address)
-        self._watch_first(self._lookup.sock, READABLE)
+        self._register_socket(self._lookup.sock, READABLE)
 
     def _on_lookup_done(self, lookup: _Lookup) -> None:
         self._lookup = None
@@ -203,7 +203,7 @@ class Outgoing:
             sock.setblocking(False)
             code = self._configure_socket(sock).connect_ex(address)
             if code in (0, errno.EINPROGRESS):
-                self._watch_first(sock, READABLE | WRITABLE)
+                self._register_socket(sock, READABLE | WRITABLE)
                 return
             sock.close()
             failure = os.strerror(code)
@@ -219,7 +219,7 @@ class Outgoing:
                 sock.bind((config.bind_source_addr, 0))
         return sock
 
-    def _watch_first(self, sock: socket.socket, events: int) -> None:
+    def _register_socket(self, sock: socket.socket, events: int) -> None:
         self._sock = sock
         self._watching = events
         self._reactor.add(sock.fileno(), self, events)
@@ -245,7 +245,7 @@ class Outgoing:
         config = self._connector.config
         if self._authenticate and config.masterauth:
             words = [config.masteruser, config.masterauth] if config.masteruser else [config.masterauth]
-            self._answer = bytearray()
+            self._auth_reply = bytearray()
             self.send(encode_command([b"AUTH", *(word.encode("utf-8", "surrogateescape") for word in words)]))
         self._owner.on_connected()
 
@@ -269,8 +269,8 @@ class Outgoing:
             self._lose(Lost.CLOSED, "")
             return
         self.last_heard_ms = self._reactor.clock.now_ms
-        if self._answer is not None:
-            data = self._consume_auth_reply(self._answer, data)
+        if self._auth_reply is not None:
+            data = self._consume_auth_reply(self._auth_reply, data)
         if data:
             self._owner.on_data(data)
 
@@ -278,12 +278,12 @@ class Outgoing:
         """Consume the reply to AUTH and return the data after it."""
         answer += data
         line, newline, rest = bytes(answer).partition(b"\r\n")
-        if not newline and len(line) <= ANSWER_MAX_BYTES:
+        if not newline and len(line) <= AUTH_REPLY_MAX_BYTES:
             return b""
         if not line.startswith(b"+"):
-            self._lose(Lost.REFUSED, line[:ANSWER_MAX_BYTES].decode(errors="replace"))
+            self._lose(Lost.REFUSED, line[:AUTH_REPLY_MAX_BYTES].decode(errors="replace"))
             return b""
-        self._answer = None
+        self._auth_reply = None
         return rest
 
     def expire(self, timeout_ms: int) -> None:

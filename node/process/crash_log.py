@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from ..config.config import Config
 
 WATCHDOG_MIN_MS = 200
-"""Twice the interval between calls to `alive`, to avoid false alarms."""
+"""Twice the interval between calls to `reset_watchdog`, to avoid false alarms."""
 
 
 class CrashLog:

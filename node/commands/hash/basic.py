@@ -88,26 +88,26 @@ def _read_all(client: Client, name: bytes) -> list[bytes]:
     return [*chain.from_iterable(value.fields.items())]
 
 
-def _set_one(client: Client, name: bytes, field: bytes, text: bytes, *, keep_ttl: bool = False) -> bool:
+def _set_one(client: Client, name: bytes, field: bytes, string: bytes, *, keep_ttl: bool = False) -> bool:
     """Set one field and return whether it is new."""
     db = client.db
     value = db.lookup_write(name)
     config = client.server.config
     if type(value) is Hash:
-        created = value.set(field, text, config.hash_max_listpack_entries, config.hash_max_listpack_value)
+        created = value.set(field, string, config.hash_max_listpack_entries, config.hash_max_listpack_value)
         db.mark_modified(name)
         return created
     entries_max, value_max_bytes = config.hash_max_listpack_entries, config.hash_max_listpack_value
-    if (added := db.put_fields(name, [field, text], entries_max, value_max_bytes)) is not None:
+    if (added := db.put_fields(name, [field, string], entries_max, value_max_bytes)) is not None:
         return bool(added)
     if value is not None:
         value = db.unpack_for_write(name, value, Hash)
         put = value.update if keep_ttl and type(value) is ExpiringHash else value.set
-        created = put(field, text, entries_max, value_max_bytes)
+        created = put(field, string, entries_max, value_max_bytes)
         db.mark_modified(name)
         return created
     value = Hash()
-    value.set(field, text, entries_max, value_max_bytes)
+    value.set(field, string, entries_max, value_max_bytes)
     db.put(name, value)
     return True
 
@@ -233,18 +233,18 @@ def hincrbyfloat(client: Client, args: list[bytes]) -> bytes:
         raise CommandError("value is NaN or Infinity")
     before = _get_field(client, name, client.db.lookup_write(name), field)
     try:
-        text = add_decimals(b"0" if before is None else before, args[3])
+        string = add_decimals(b"0" if before is None else before, args[3])
     except NotFloatError:
         raise NotFloatError("hash value is not a float") from None
-    if text is None:
+    if string is None:
         raise CommandError("increment would produce NaN or Infinity")
-    _set_one(client, name, field, text, keep_ttl=True)
+    _set_one(client, name, field, string, keep_ttl=True)
     value = client.db.get_raw(name) if client.db.subexpires else None
     if type(value) is ExpiringHash and field in value.fields.expiries:
-        client.propagate_as([b"HSETEX", name, b"KEEPTTL", b"FIELDS", b"1", field, text])
+        client.propagate_as([b"HSETEX", name, b"KEEPTTL", b"FIELDS", b"1", field, string])
     else:
-        client.propagate_as([b"HSET", name, field, text])
-    return bulk(text)
+        client.propagate_as([b"HSET", name, field, string])
+    return bulk(string)
 
 
 @command("hget", arity=3, flags="readonly fast", keys=key("RO access"), since="2.0.0", group="hash")
@@ -254,10 +254,10 @@ def hget(client: Client, args: list[bytes]) -> bytes:
     Returns the value of a field in a hash.
     Complexity: O(1)
     """
-    text = _read_field(client, args[1], args[2])
-    if text is None:
+    string = _read_field(client, args[1], args[2])
+    if string is None:
         return client.resp.null
-    return bulk(text)
+    return bulk(string)
 
 
 @command("hmget", arity=-3, flags="readonly fast", keys=key("RO access"), since="2.0.0", group="hash")
@@ -498,5 +498,5 @@ def hrandfield(client: Client, args: list[bytes]) -> bytes:
         return bulk_array(names)
     fields = value.fields
     if client.resp.version == 2:
-        return bulk_array([text for name in names for text in (name, fields[name])])
+        return bulk_array([string for name in names for string in (name, fields[name])])
     return array([bulk_array([name, fields[name]]) for name in names])

@@ -91,8 +91,8 @@ def _parse_aggregate(word: bytes) -> Combine:
     return combine
 
 
-def _parse_weights(*texts: bytes) -> list[float]:
-    return [parse_float(text, "weight value is not a float") for text in texts]
+def _parse_weights(*args: bytes) -> list[float]:
+    return [parse_float(arg, "weight value is not a float") for arg in args]
 
 
 class _StoreOptions(Options):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pyredis_cluster.gossip import admin
-from pyredis_cluster.gossip.failover.manual import CATCH_UP_LAG_BYTES, CATCH_UP_MS, INTERRUPTION_MS, MANUAL_PAUSE_MS
+from pyredis_cluster.gossip.failover.manual import CATCH_UP_LAG_BYTES, CATCH_UP_MS, MANUAL_PAUSE_MS, THROTTLE_PAUSE_MS
 from pyredis_cluster.gossip.failover.voting import EPOCH_STEP, slots_digest
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.config import ClusterConfig
@@ -347,8 +347,8 @@ def test_manual_failover_throttles_writes_while_the_replica_lags() -> None:
         effects = primary.effects()
         ends_ms += [pause.until_ms - primary.now_ms for pause in of_type(effects, PauseWrites)]
         assert not of_type(effects, Send, Kind.MF_OFFSET)
-        primary.now_ms += INTERRUPTION_MS
-    assert ends_ms == [INTERRUPTION_MS] * 3, "every other time"
+        primary.now_ms += THROTTLE_PAUSE_MS
+    assert ends_ms == [THROTTLE_PAUSE_MS] * 3, "every other time"
     primary.receive(2, Kind.MF_START, 77, offset=10_000_000 - CATCH_UP_LAG_BYTES)
     effects = primary.effects()
     assert [pause.until_ms - primary.now_ms for pause in of_type(effects, PauseWrites)] == [MANUAL_PAUSE_MS]

@@ -7,7 +7,7 @@ from math import inf
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from pyredis_cluster.node.keyspace.database import COPIED_MAX_BYTES
+from pyredis_cluster.node.keyspace.database import TEMPORARY_COPY_MAX_BYTES
 from pyredis_cluster.node.values.expiring_hash import ExpiringHash
 from pyredis_cluster.node.values.hash import Hash
 from pyredis_cluster.node.values.list.list import List
@@ -87,7 +87,7 @@ def test_common_members_match(first: list[bytes], second: list[bytes]) -> None:
 def test_every_set_that_sinter_leaves_packed_can_be_indexed() -> None:
     shortest = [b"", *(bytes([byte]) for byte in range(INDEXED_MAX_MEMBERS - 1))]
     value = packed(Set(shortest, LISTPACK))
-    assert len(value) >= COPIED_MAX_BYTES
+    assert len(value) >= TEMPORARY_COPY_MAX_BYTES
     assert common_members(value, value) == shortest
 
 
