@@ -33,7 +33,7 @@ class FaultReport:
         served_s: When all affected slots had accepted a write again.
         hit_gap_s: The longest time without a successful write to the affected slots of a shard.
         other_gap_s: The same for the other slots.
-        split_slots: How many slots had keys on two primaries afterwards.
+        split_slots: How many slots needed a repair afterwards, such as for having keys on two primaries.
     """
 
     fault: str
