@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import logging
 import os
+from contextlib import suppress
 from pathlib import Path
 
 from pyredis_cluster.gossip.model.errors import CorruptedConfig
@@ -14,6 +16,8 @@ from ..files import write_atomically
 
 log = logging.getLogger("pyredis")
 
+RESERVE_MIN_BYTES = 64 << 10
+
 
 class NodesFileError(Exception):
     """nodes.conf cannot be used. The message is Redis's."""
@@ -22,7 +26,8 @@ class NodesFileError(Exception):
 class NodesFile:
     """An exclusively locked nodes.conf. The constructor raises NodesFileError if another process holds the lock.
 
-    The lock is on a separate file, because nodes.conf is replaced by renaming.
+    The lock is on a separate file, because nodes.conf is replaced by renaming. That file also reserves the disk space
+    for the next save: a node must exit if it cannot save, and on a full disk it would lose its unsaved writes.
     """
 
     def __init__(self, path: str) -> None:
@@ -58,7 +63,22 @@ class NodesFile:
 
     def save(self, text: str, *, durable: bool = True) -> None:
         """Replace the file atomically, with fsync if `durable`. Raises OSError."""
-        write_atomically(self._path, [text.encode()], durable=durable)
+        data = text.encode()
+        try:
+            write_atomically(self._path, [data], durable=durable)
+        except OSError as error:
+            if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                raise
+            os.ftruncate(self._lock, 0)
+            write_atomically(self._path, [data], durable=durable)
+        self._reserve(max(RESERVE_MIN_BYTES, 2 * len(data)))
+
+    def _reserve(self, size_bytes: int) -> None:
+        with suppress(OSError):
+            reserved_bytes = os.fstat(self._lock).st_size
+            if reserved_bytes < size_bytes:
+                # Zeros would take no space on a compressing file system.
+                os.pwrite(self._lock, os.urandom(size_bytes - reserved_bytes), reserved_bytes)
 
     def close(self) -> None:
         """Release the lock."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import select
 import socket
 from collections.abc import Iterator
@@ -65,6 +67,27 @@ def test_nodes_conf_is_replaced_atomically(tmp_path: Path) -> None:
         assert state is not None
         assert state.my_id == "a" * 40
     assert sorted(path.name for path in tmp_path.iterdir()) == ["nodes.conf", "nodes.conf.lock"]
+    file.close()
+
+
+def test_nodes_conf_is_saved_on_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    file = NodesFile(str(tmp_path / "nodes.conf"))
+    file.save(NODES + VARS)
+    write = os.write
+
+    def used_bytes() -> int:
+        return sum(path.stat().st_size for path in tmp_path.iterdir())
+
+    def write_within_capacity(fd: int, data: bytes) -> int:
+        if used_bytes() + len(data) > capacity_bytes:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        return write(fd, data)
+
+    capacity_bytes = used_bytes()
+    monkeypatch.setattr(os, "write", write_within_capacity)
+    for epoch in (2, 3):
+        file.save(f"{NODES}vars currentEpoch {epoch} lastVoteEpoch 0\n")
+        assert file.load().current_epoch == epoch
     file.close()
 
 
