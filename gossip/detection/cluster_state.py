@@ -80,7 +80,9 @@ class Health:
         self.may_be_replaced = bool(reason and core.myself.is_primary and core.member_index.replicas_of(core.myself.id))
         self.reason = reason = reason or self._coverage_failure()
         ok = not reason
-        self.has_served |= ok and core.myself.is_primary
+        if ok and core.myself.is_primary and not self.has_served:
+            self.has_served = True
+            self._outdate_absent_replicas()
         if ok != self.ok:
             self.ok = ok
             core.log("notice" if ok else "warning", f"Cluster state changed: {'ok' if ok else 'fail'}")
@@ -122,7 +124,7 @@ class Health:
             return "loading"
         replicas = core.member_index.replicas_of(core.myself.id)
         flags, offset = core.myself.record.flags, core.roles.offset()
-        if any(node.offset > offset and not node.failed for node in replicas):
+        if any(node.offset_under(core.myself) > offset and not node.failed for node in replicas):
             # A replica's election can still succeed for a while after this.
             self._compare_until_ms = core.now_ms + core.config.rejoin_delay_ms
             if not flags & BEHIND:
@@ -136,6 +138,16 @@ class Health:
                 return "waiting for a replica that had more data"
             core.change_self(flags=flags & ~BEHIND)
         return ""
+
+    def _outdate_absent_replicas(self) -> None:
+        """Start a new generation if a replica may have more data, or its higher offset could later undo new writes."""
+        core = self._core
+        myself, offset = core.myself, core.roles.offset()
+        replicas = core.member_index.replicas_of(myself.id)
+        absent = [node for node in replicas if node.offset_at_ms == NEVER or node.offset > offset]
+        lead = max([node.generations_ahead_of(myself) for node in absent], default=-1)
+        if lead >= 0:
+            core.roles.set_generation(myself.generation + lead + 1)
 
     def _wait_for_offsets(self, replicas: list[Node]) -> bool:
         """Return whether to keep waiting for an offset. Replicas that are up but still loading extend the deadline."""

@@ -151,7 +151,9 @@ class Election:
             return False
         if (sync_set := core.durability.set_of(core.myself)) is not None:
             return core.leadership.may_stand(primary, sync_set)
-        return primary.is_behind or (self._is_data_fresh() and not primary.has_saved_beyond(core.roles.offset()))
+        if primary.is_behind:
+            return not core.myself.is_outdated_by(primary)
+        return self._is_data_fresh() and not primary.has_saved_beyond(core.roles.offset())
 
     def _fenced_at_ms(self) -> float:
         """Return when the failed primary is sure to have stopped acknowledging writes.
@@ -187,9 +189,10 @@ class Election:
 
     def _rank(self) -> int:
         """Return how many siblings rank higher: by offset, then priority, then ID."""
-        core = self._core
+        core, primary = self._core, self._core.my_primary()
+        assert primary is not None
         mine = (-core.roles.offset(), core.myself.record.priority, core.myself.id)
-        return sum((-node.offset, node.record.priority, node.id) < mine for node in self._siblings())
+        return sum((-node.offset_under(primary), node.record.priority, node.id) < mine for node in self._siblings())
 
     def _is_known_best(self) -> bool:
         """Return whether every sibling has reported its offset since the failure, and none ranks higher."""

@@ -15,9 +15,11 @@ from typing import TYPE_CHECKING
 from ..membership.broadcast import EAGER_ALL_MAX
 from ..model import slot_set
 from ..model.deltas import record_rumor
-from ..model.effects import BecomePrimary, BecomeReplica, EpochTaken, SlotMapChanged, SlotsLost
+from ..model.effects import BecomePrimary, BecomeReplica, EpochTaken, Reconnect, SlotMapChanged, SlotsLost
 from ..model.member import (
     BEHIND,
+    GENERATION_MASK,
+    GENERATION_SHIFT,
     NEVER,
     PROMOTION_MASK,
     PROMOTION_MODULUS,
@@ -275,6 +277,15 @@ class Roles:
         if primary is not None:
             self._history = (primary.id, primary.config_epoch)
             self.synced_at_ms = self._core.now_ms
+            self.set_generation(primary.generation)
+
+    def set_generation(self, generation: int) -> None:
+        """Save and announce the generation of the local data, if it has changed."""
+        core = self._core
+        flags = core.myself.record.flags & ~GENERATION_MASK | generation << GENERATION_SHIFT & GENERATION_MASK
+        if flags != core.myself.record.flags:
+            core.change_self(flags=flags)
+            core.persist()
 
     def announce_offset(self) -> None:
         """Send this replica's offset to its peers, which list it to clients only once that is not 0."""
@@ -303,12 +314,12 @@ class Roles:
         return self._history if self._has_history() else None
 
     def _has_history(self) -> bool:
-        """Return whether the local data comes from the current primary, since its last promotion."""
+        """Return whether the local data comes from the current primary, since its last promotion and generation."""
         core = self._core
         if core.myself.is_primary and (core.health.has_served or self._history is None):
             return True
         primary = core.myself if core.myself.is_primary else core.my_primary()
-        if self._history is None or primary is None or not primary.is_primary:
+        if self._history is None or primary is None or not primary.is_primary or core.myself.is_outdated_by(primary):
             return False
         return self._history[0] == primary.id and self._history[1] >= primary.promotion_epoch
 
@@ -363,6 +374,8 @@ class Roles:
             return
         if primary.is_primary and primary.record.shard_id != core.myself.record.shard_id:
             core.change_self(shard_id=primary.record.shard_id)
+        if core.myself.is_outdated_by(primary) and core.replication.in_sync():
+            core.emit(Reconnect())
         is_continuous = core.replication.in_sync() or primary.config_epoch == self._stream_epoch
         if is_continuous and self._history is not None and primary.id == self._history[0]:
             self._history = (primary.id, max(self._history[1], primary.config_epoch))

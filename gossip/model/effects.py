@@ -71,6 +71,11 @@ class BecomeReplica:
 
 
 @dataclass(frozen=True, slots=True)
+class Reconnect:
+    """Close the replication link and open it again, because it may lead to an earlier process of the primary."""
+
+
+@dataclass(frozen=True, slots=True)
 class PauseWrites:
     """Pause client writes for a manual failover, until `until_ms`, a role change or `ResumeWrites`."""
 
@@ -182,6 +187,7 @@ Effect = (
     | Resolve
     | BecomePrimary
     | BecomeReplica
+    | Reconnect
     | PauseWrites
     | ResumeWrites
     | SlotsLost

@@ -41,7 +41,10 @@ STOPPED: Final = 16
 CAN_SYNC: Final = 32
 """The node's version supports synchronous replication."""
 
-# Three fields live in a record's flags: older nodes relay unknown flags, but reject a record with extra fields.
+# Four fields live in a record's flags: older nodes relay unknown flags, but reject a record with extra fields.
+GENERATION_SHIFT: Final = 8
+GENERATION_MODULUS: Final = 1 << 8
+GENERATION_MASK: Final = GENERATION_MODULUS - 1 << GENERATION_SHIFT
 SENTINEL_PORT_SHIFT: Final = 16
 SENTINEL_PORT_MASK: Final = 0xFFFF << SENTINEL_PORT_SHIFT
 SHARD_NUMBER_SHIFT: Final = 32
@@ -338,6 +341,27 @@ class Node:
         """
         low_bits = (self.record.flags & PROMOTION_MASK) >> PROMOTION_SHIFT
         return self.config_epoch - (self.config_epoch - low_bits) % PROMOTION_MODULUS
+
+    @property
+    def generation(self) -> int:
+        """The generation of its data, modulo GENERATION_MODULUS. A replica adopts its primary's when it syncs.
+
+        A restarted primary starts a new one if it serves although a replica may have writes that it has lost.
+        """
+        return (self.record.flags & GENERATION_MASK) >> GENERATION_SHIFT
+
+    def generations_ahead_of(self, other: Node) -> int:
+        """Return by how many generations this node's data is newer than `other`'s. The result can be negative."""
+        half = GENERATION_MODULUS // 2
+        return (self.generation - other.generation + half) % GENERATION_MODULUS - half
+
+    def is_outdated_by(self, primary: Node) -> bool:
+        """Return whether this replica's data is from an earlier generation. Version 0.1.0 does not report its own."""
+        return self.generations_ahead_of(primary) < 0 and bool(self.record.flags & CAN_SYNC)
+
+    def offset_under(self, primary: Node) -> int:
+        """Return this replica's last reported offset, or 0 if that is not comparable with the offsets of `primary`."""
+        return 0 if self.is_outdated_by(primary) else self.offset
 
     @property
     def electable(self) -> bool:

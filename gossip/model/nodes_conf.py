@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from . import slot_set
 from .errors import CorruptedConfig, Dropped
 from .member import (
+    GENERATION_MASK,
     LEARNER,
     NEVER,
     NOFAILOVER,
@@ -36,7 +37,11 @@ if TYPE_CHECKING:
 
 BUS_PORT_OFFSET = 10_000
 _FLAGS_IN_VARS = {"witnesses": WITNESS, "learners": LEARNER}
-_FIELDS_IN_VARS = {"sentinelFlags": SENTINEL_PORT_MASK | SHARD_NUMBER_MASK, "promotionFlags": PROMOTION_MASK}
+_FIELDS_IN_VARS = {
+    "sentinelFlags": SENTINEL_PORT_MASK | SHARD_NUMBER_MASK,
+    "promotionFlags": PROMOTION_MASK,
+    "generationFlags": GENERATION_MASK,
+}
 _FIELD_MASKS = {name.lower(): mask for name, mask in _FIELDS_IN_VARS.items()}
 RANGES_CACHED_MAX = 64
 """How many rendered slot sets are cached. They change far less often than the rest of a line."""

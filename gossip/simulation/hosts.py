@@ -287,6 +287,7 @@ class SimNode(LocalReplication):
             effects.Sync: lambda sync: self.simulation.network.synchronise(self, sync),
             effects.BecomePrimary: self._become_primary,
             effects.BecomeReplica: self._become_replica,
+            effects.Reconnect: self._reconnect,
             effects.PauseWrites: self._pause_writes,
             effects.ResumeWrites: self._resume_writes,
             effects.StateChanged: self._state_changed,
@@ -385,6 +386,10 @@ class SimNode(LocalReplication):
         self._link_down_ms = self.simulation.now_ms
         self.following = (effect.host, effect.node_id)
         self.simulation.relink()
+
+    def _reconnect(self, effect: effects.Reconnect) -> None:
+        self._unlink()
+        self.relink()
 
     def _epoch_taken(self, effect: effects.EpochTaken) -> None:
         for node in self.simulation.nodes:

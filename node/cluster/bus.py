@@ -389,6 +389,7 @@ class Bus(LocalReplication):
             effects.Resolve: self._start_lookup,
             effects.BecomePrimary: lambda effect: self._become_primary(),
             effects.BecomeReplica: self._become_replica,
+            effects.Reconnect: lambda effect: self._reconnect(),
             effects.PauseWrites: self._pause_writes,
             effects.ResumeWrites: lambda effect: self._resume_writes(),
             effects.SlotsLost: self._delete_slots,
@@ -490,6 +491,12 @@ class Bus(LocalReplication):
         self.router.refresh()
         self._first_write.cancel()
         self._resume_writes()
+
+    def _reconnect(self) -> None:
+        link = self.server.replication.link
+        if link is not None and self.server.replication.link_up:
+            link.lost("the primary has restarted")
+            link.connect()
 
     def _pause_writes(self, effect: effects.PauseWrites) -> None:
         self.server.migrations.abort_for_role_change("a manual failover has started")

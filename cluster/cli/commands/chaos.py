@@ -108,7 +108,7 @@ def _schedule(operator: Operator, experiment: Experiment, faults: Sequence[Fault
     operator.console.print(
         f"{report.writes} writes acknowledged and {report.reads} reads in {report.duration_s:.0f} s, "
         f"{report.failed_requests} requests failed, {report.lost} acknowledged writes lost, "
-        f"{report.split_slots} slots with keys on two primaries"
+        f"{report.split_slots} slots in need of repair"
     )
     for error in report.first_errors[:5]:
         operator.console.print(f"  {error}", style="yellow")

@@ -256,6 +256,23 @@ def test_demoted_primary_with_an_aof_replaces_its_emptied_successor(processes: P
     assert shard.counter() == 1000
 
 
+def test_replica_that_missed_a_crash_does_not_undo_later_writes(processes: Processes) -> None:
+    shard = Shard(processes)
+    increment(shard.primary, 1)
+    shard.primary.call("SAVE")
+    with Connection("127.0.0.1", shard.primary.port) as link:
+        assert link.pipeline([("SET", "padding", "x" * 100_000), ("WAIT", 1, 0)])[1] == 1
+    shard.replica.kill(signal.SIGTERM)
+    shard.primary.kill()
+    shard.primary.start()
+    wait_until(lambda: info(shard.primary)["cluster_state"] == "ok", "the primary serves its snapshot")
+    increment(shard.primary, 10)
+    shard.primary.kill(signal.SIGTERM)
+    shard.replica.start()
+    shard.primary.start()
+    assert shard.counter() == 11
+
+
 def test_lagging_replica_is_not_elected_while_a_complete_one_is_busy(processes: Processes) -> None:
     shard = Shard(processes, save="")
     lagging = shard.voter
