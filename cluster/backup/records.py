@@ -121,3 +121,8 @@ class Snapshot:
                     self.unowned += is_last
                 is_first = is_last
             yield Chunk(len(data), reader.functions[functions_seen:], records)
+        if reader.leftover or self.file.read(1):
+            raise OperatorError(
+                f"{self.name} has more data after the end of its snapshot, at offset {reader.offset}. "
+                "If it is an append-only file, start a server on it and import that server."
+            )

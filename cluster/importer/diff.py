@@ -185,9 +185,9 @@ def _contents(value: Any, now_ms: int) -> object:
     digest = type_of(value).digest(value, 0)
     if not isinstance(value, Stream):
         return digest
-    # Redis does not replicate all changes to delivery counts, idle times and consumers without entries.
+    # Redis does not replicate all changes to delivery counts, idle times, read counters and idle consumers.
     groups = {
         name: (group.last_id, {entry_id: delivery[0].name for entry_id, delivery in group.pending.items()})
         for name, group in value.groups.items()
     }
-    return digest, value.last_id, groups
+    return digest, value.last_id, value.entries_added, value.max_deleted_id, groups

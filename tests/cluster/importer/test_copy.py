@@ -176,3 +176,12 @@ def test_data_of_an_unfinished_import_is_not_copied_elsewhere(target: LocalClust
 def test_source_key_with_the_name_of_a_checkpoint_is_rejected(source: ServerProcess, target: LocalCluster) -> None:
     source.call("SET", "pyredis-import:{3560}", "mine")
     assert "reserves that prefix" in command("import", target, url(source), exit_code=1)
+
+
+def test_file_with_data_after_its_snapshot_is_rejected(source: ServerProcess, target: LocalCluster) -> None:
+    write(source, "SET a 1", "SAVE")
+    path = source.directory / "dump.rdb"
+    path.write_bytes(path.read_bytes() + b"*2\r\n$3\r\nDEL\r\n$1\r\na\r\n")
+    for name in ("import", "diff"):
+        assert "more data after the end of its snapshot" in command(name, target, path, exit_code=1)
+    assert not contents(*ports_of(target))
