@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import TypeVar
 
@@ -28,8 +29,10 @@ POLL_S = 1.0
 CATCH_UP_S = 0.5
 """The source is paused only once the importer is less than this far behind."""
 DRAIN_S = 3.0
-TRIAL_PAUSE_S = 10
-"""The pause is extended only once the target has everything, so a crash before then blocks writes for this long."""
+TRIAL_PAUSE_S = 5
+"""The pause is extended only once the target has everything. After a failure it is left to expire, because CLIENT
+UNPAUSE would also end the pause of another importer or an operator."""
+CUTOVER_RETRY_S = 2 * TRIAL_PAUSE_S
 BACKLOG_ADVISED_BYTES = 64 << 20
 _DRAIN_POLL_S = 0.005
 
@@ -85,7 +88,7 @@ class LiveImport:
         self._on_status = on_status
         self._marker = Marker(1, str(databases))
         self._shards: dict[frozenset[int], ShardImport] = {}
-        self._paused_at = 0.0
+        self._paused_at = -math.inf
 
     def run(self) -> Cutover | None:
         """Import until finished, waiting out failovers and outages.
@@ -184,8 +187,9 @@ class LiveImport:
                 if self.is_unfinished:
                     copy_libraries(merge_libraries(source), target)
                 if self._are_all(Phase.DONE):
+                    _require_linked_replicas(target)
                     return self._confirm(source)
-                if self._pause_s is not None and self._are_all(Phase.FOLLOWING) and self._drain(source, CATCH_UP_S):
+                if self._pause_s is not None and self._can_cut_over(source, target):
                     return self._cut_over(source, self._pause_s)
             job.changed.wait(POLL_S)
 
@@ -252,19 +256,25 @@ class LiveImport:
                 time.sleep(_DRAIN_POLL_S)
         return True
 
+    def _can_cut_over(self, source: Layout, target: Layout) -> bool:
+        if not self._are_all(Phase.FOLLOWING) or time.monotonic() - self._paused_at < CUTOVER_RETRY_S:
+            return False
+        _require_linked_replicas(target)
+        return self._drain(source, CATCH_UP_S)
+
     def _cut_over(self, source: Layout, pause_s: int) -> list[tuple[int, bytes]]:
         self._paused_at = time.monotonic()
-        with _undoing_pause(source):
-            _pause(source, TRIAL_PAUSE_S)
-            with self._job.source.read() as paused:
-                if _identify(paused) != _identify(source) or paused.has_open_slots:
-                    raise ClusterUnready("the source changed during the cutover, so its writes were resumed")
-                if not self._drain(paused, DRAIN_S):
-                    raise ClusterUnready("the target did not catch up during the pause, so writes were resumed")
-                checkpoints = self._confirm(paused)
+        _pause(source, TRIAL_PAUSE_S)
+        with self._job.source.read() as paused:
+            if _identify(paused) != _identify(source) or paused.has_open_slots:
+                raise ClusterUnready("the source changed during the cutover, which will be repeated")
+            if not self._drain(paused, DRAIN_S):
+                raise ClusterUnready("the target did not catch up during the cutover, which will be repeated")
+            checkpoints = self._confirm(paused)
+        if time.monotonic() - self._paused_at < TRIAL_PAUSE_S:
             _pause(source, pause_s)
-            if time.monotonic() - self._paused_at >= TRIAL_PAUSE_S:
-                raise ClusterUnready("the cutover took too long, so the source's writes were resumed")
+        if time.monotonic() - self._paused_at >= TRIAL_PAUSE_S:
+            raise ClusterUnready("the cutover took too long, and will be repeated")
         return checkpoints
 
     def _confirm(self, source: Layout) -> list[tuple[int, bytes]]:
@@ -274,6 +284,7 @@ class LiveImport:
         checkpoints = []
         with self._job.target.read() as target, ExitStack() as stack:
             self._keep_marked(target)
+            _require_linked_replicas(target)
             for slots, position in reached.items():
                 destination, info = Destination(slots, target, stack), find_shard(source, slots).info
                 is_complete = position is not None and all(
@@ -284,6 +295,9 @@ class LiveImport:
                 checkpoints += [(lane.database, lane.key) for lane in destination.lanes]
             copy_libraries(merge_libraries(source), target)
             mark(target, self._marker)
+            for node in target.topology.unreachable.values():
+                if node.view.primary_id:
+                    self._job.report(f"the replica {node.view.address} is down, and may lack imported writes")
         return checkpoints
 
     def _release(self, checkpoints: list[tuple[int, bytes]]) -> None:
@@ -302,16 +316,13 @@ def _pause(source: Layout, seconds: int) -> None:
     in_parallel(lambda primary: primary.link.call("CLIENT", "PAUSE", seconds * 1000, "WRITE"), source.shards)
 
 
-@contextmanager
-def _undoing_pause(source: Layout) -> Iterator[None]:
-    """Resume the source's writes if the block fails."""
-    try:
-        yield
-    except BaseException:
-        for primary in source.shards:
-            with suppress(OperatorError):
-                primary.link.call("CLIENT", "UNPAUSE")
-        raise
+def _require_linked_replicas(target: Layout) -> None:
+    """Raise ClusterUnready if a replica that could be elected is not receiving its primary's writes."""
+    topology = target.topology
+    views = [member.myself for member in topology.members.values() if member.myself.primary_id and not member.link_up]
+    views += [node.view for node in topology.unreachable.values() if node.view.primary_id and not node.view.failed]
+    if views:
+        raise ClusterUnready(f"the replica {views[0].address} is not in sync with its primary")
 
 
 def abandon(target: Servers) -> None:

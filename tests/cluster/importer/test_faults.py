@@ -197,9 +197,7 @@ def test_flushall_on_one_source_shard_deletes_only_its_keys(
     assert "copying again" not in finish(importer, nodes[0], target)
 
 
-def test_cutover_lifts_the_pause_and_tries_again_if_the_target_fails(
-    source: ServerProcess, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_cutover_is_repeated_if_the_target_fails(source: ServerProcess, monkeypatch: pytest.MonkeyPatch) -> None:
     pause = live._pause
     with LocalCluster(3, 1) as target, writing(source.port):
         victim = target.primary_for("counter:0")
@@ -215,7 +213,24 @@ def test_cutover_lifts_the_pause_and_tries_again_if_the_target_fails(
 
         monkeypatch.setattr(live, "_pause", pause_and_kill)
         output = command("import", target, url(source), "--cutover")
-        assert "so writes were resumed" in output and "Switch your clients now" in output
-        assert "cmdstat_client|unpause" in source.info("commandstats")
+        assert "will be repeated" in output and "Switch your clients now" in output
+        # It would also end the pause of another importer.
+        assert "cmdstat_client|unpause" not in source.info("commandstats")
         assert contents(*ports_of(target)) == contents(source.port)
+        source.call("CLIENT", "UNPAUSE")
+
+
+def test_cutover_waits_for_a_replica_whose_link_is_down(source: ServerProcess, start_import: StartImport) -> None:
+    with LocalCluster(1, 1) as target:
+        primary = target.primary_for("a")
+        (replica,) = target.replicas_of(primary)
+        replica.call("CONFIG", "SET", "masteruser", "nobody", "masterauth", "wrong")
+        replica.call("CLIENT", "KILL", "TYPE", "master")
+        source.call("SET", "a", 1)
+        importer = start_import(url(source), target, "--cutover")
+        importer.wait_for("is not in sync with its primary")
+        source.call("SET", "a", 2)
+        replica.call("CONFIG", "SET", "masteruser", "", "masterauth", "")
+        assert "Switch your clients now" in importer.wait_for_exit()
+        assert replica.call("DBSIZE") == 1
         source.call("CLIENT", "UNPAUSE")
