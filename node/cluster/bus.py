@@ -495,7 +495,7 @@ class Bus(LocalReplication):
     def _reconnect(self) -> None:
         link = self.server.replication.link
         if link is not None and self.server.replication.link_up:
-            link.lost("the primary has restarted")
+            link.disconnect("the primary has restarted")
             link.connect()
 
     def _pause_writes(self, effect: effects.PauseWrites) -> None:
@@ -524,7 +524,7 @@ class Bus(LocalReplication):
         self.server.keyspace.flush()
         self.server.journal.term.start("", 0)
         self.server.journal.append(0, [b"FLUSHALL"])  # Otherwise a restart would bring the keys back.
-        self.server.persistence.flushed_all()
+        self.server.persistence.on_flushall()
 
     # Server callbacks
 

@@ -200,7 +200,7 @@ class Durability:
 
     # Replicas
 
-    def introduction(self) -> bytes:
+    def replica_identity(self) -> bytes:
         """Return the value of REPLCONF cluster-replica: this node's ID, its incarnation and its highest term."""
         registry = self._core.durability
         return b"%b %d %d" % (self._core.myself.id.encode(), registry.incarnation, registry.highest_term())

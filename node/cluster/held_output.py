@@ -89,7 +89,7 @@ class HeldOutput:
         self._set_awaiting_lease(is_awaiting=False)
         while self._batches:
             for connection, _ in self._batches.popleft().sizes:
-                connection.hold_nothing()
+                connection.stop_holding()
 
     def discard(self, reason: str) -> None:
         """Close the connections with held output, which tells their clients that the outcome is unknown."""
@@ -158,7 +158,7 @@ class HeldOutput:
             client = handler.client
             if (client.flags or client.frontend or is_busy) and _is_exempt(handler, is_busy=is_busy):
                 if handler.held_bytes:
-                    handler.hold_nothing()
+                    handler.stop_holding()
                 others.append(handler)
             else:
                 clients.append(handler)

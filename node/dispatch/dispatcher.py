@@ -404,7 +404,7 @@ class Dispatcher:
     def filter_reply(self, client: Client, args: list[bytes], reply: bytes) -> bytes:
         """Return what to send of a reply, given CLIENT REPLY. Replicas get no replies."""
         if client.flags & CLIENT_REPLICA and reply:
-            self.server.replication.primary.replied(client, args, reply)
+            self.server.replication.primary.on_unexpected_reply(client, args, reply)
             return NO_REPLY
         if client.flags & CLIENT_REPLY and client.blocked is None and client.reply_mode != b"on":
             is_message = client.command is not None and client.command.name in SUBSCRIPTION_COMMANDS

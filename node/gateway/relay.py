@@ -20,7 +20,7 @@ from pyredis_cluster.client.transport.tls_socket import TlsSocket
 from ..config.config import ConfigFileError
 from ..networking.client import CLIENT_FORWARDING, Client
 from ..networking.connection import Connection
-from ..networking.outgoing import READ_BYTES, Address, Connector, Lost, Outgoing, Owner
+from ..networking.outgoing import READ_BYTES, Address, Connector, DisconnectReason, Outgoing, Owner
 from ..networking.reactor import READABLE, WRITABLE
 from ..platform import NO_EVENTS
 from ..security.certificate_login import certificate_names
@@ -141,7 +141,7 @@ class _Probe:
     def on_drained(self) -> None:
         return None
 
-    def on_lost(self, why: Lost, detail: str) -> None:
+    def on_lost(self, why: DisconnectReason, detail: str) -> None:
         self._done.set()
 
     def on_fault(self) -> None:
@@ -203,7 +203,7 @@ class _Tunnel:
         if node is not None and self._handshake is None:
             if not node.output and not self._has_client_eof:
                 events |= READABLE
-            node.reading, node.eager = not self._to_client, bool(node.output)
+            node.reading, node.wants_drain = not self._to_client, bool(node.output)
             node.watch()
         if (events or NO_EVENTS) != self._events and not self._connection.closed:
             self._events = events or NO_EVENTS
@@ -264,9 +264,9 @@ class _Tunnel:
     def on_drained(self) -> None:
         self._watch()
 
-    def on_lost(self, why: Lost, detail: str) -> None:
+    def on_lost(self, why: DisconnectReason, detail: str) -> None:
         assert self._node is not None
-        if why is Lost.UNREACHABLE:
+        if why is DisconnectReason.UNREACHABLE:
             address = self._node.address
             log.debug("Gateway: cannot connect to %s:%d: %s", *address, detail)
             self._relay.abandon_node(address)

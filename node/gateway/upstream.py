@@ -8,7 +8,7 @@ import msgpack
 from pyredis_cluster.gossip.model import slot_set
 
 from ..errors import as_text
-from ..networking.outgoing import Address, Connector, Lost
+from ..networking.outgoing import Address, Connector, DisconnectReason
 from ..resp.reply import bulk_array
 from .effects import Batch, Outcome
 from .protocol import Args, Frame, FrameParser, Handshake, Rejection, control
@@ -152,7 +152,7 @@ class Upstream:
     def on_drained(self) -> None:
         return None
 
-    def on_lost(self, why: Lost, detail: str) -> None:
+    def on_lost(self, why: DisconnectReason, detail: str) -> None:
         self.abort()
 
     def on_fault(self) -> None:

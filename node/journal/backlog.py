@@ -62,7 +62,7 @@ class Backlog:
         return sum(map(buffer_bytes, self._blocks)) + BLOCK_OVERHEAD_BYTES * len(self._blocks)
 
     @property
-    def behind_bytes(self) -> int:
+    def excess_bytes(self) -> int:
         """The memory beyond the configured size, which is kept for slow readers. O(blocks)."""
         return max(0, self.allocated_bytes - self._size_bytes)
 

@@ -184,7 +184,9 @@ class Shutdown:
         save = False if options.no_save else options.save or None
         is_replicated = server.replication.primary.count_acknowledged(server.journal.offset) > 0
         if server.replication.link is not None:
-            server.replication.link.lost("")  # The primary may be shutting down too, and must not wait for this node.
+            server.replication.link.disconnect(
+                ""
+            )  # The primary may be shutting down too, and must not wait for this node.
         elif is_replicated or server.persistence.saves_on_shutdown(save) or server.append_only.is_on:
             self._announce_stop(is_stopped=True)
         return server.persistence.prepare_shutdown(save)

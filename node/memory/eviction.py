@@ -146,7 +146,7 @@ class Eviction:
         primary = server.replication.primary
         replicas_bytes = sum(buffer_bytes(each.out) for each in primary.links)
         if primary.backlog is not None:
-            replicas_bytes += primary.backlog.behind_bytes
+            replicas_bytes += primary.backlog.excess_bytes
         return replicas_bytes + server.migrations.buffered_bytes
 
     def _transient_bytes(self) -> int:

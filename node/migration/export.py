@@ -18,7 +18,7 @@ from pyredis_cluster.gossip.model.slots import slot_ranges
 
 from ..cluster.cluster import STALE_EPOCH
 from ..errors import CommandError
-from ..networking.outgoing import Address, Lost
+from ..networking.outgoing import Address, DisconnectReason
 from ..process.allocated import buffer_bytes
 from ..process.logging import user_data
 from .job import Job, JobState
@@ -119,7 +119,7 @@ class SlotExport:
     def _send(self, batch: Batch) -> None:
         self._last_sent_ms = self._server.clock.now_ms
         if not self._unanswered:
-            self.connection.last_heard_ms = self._last_sent_ms  # The target had no reason to speak until now.
+            self.connection.last_received_ms = self._last_sent_ms  # The target had no reason to speak until now.
         self._unanswered.append((batch.commands, len(batch.data)))
         self._unanswered_bytes += len(batch.data)
         self.job.keys_moved += batch.keys
@@ -136,7 +136,7 @@ class SlotExport:
                 self._handle_reply(reply)
         except hiredis.ProtocolError:
             connection.close()
-            self.on_lost(Lost.CLOSED, "its reply is not valid RESP")
+            self.on_lost(DisconnectReason.CLOSED, "its reply is not valid RESP")
         if connection.connected:
             self.proceed()
 
@@ -305,7 +305,7 @@ class SlotExport:
 
     # Ending the job
 
-    def on_lost(self, why: Lost, detail: str) -> None:
+    def on_lost(self, why: DisconnectReason, detail: str) -> None:
         reason = f"the target: {why.value}" + f": {detail}" * bool(detail)
         if self.job.state is JobState.HANDOFF:
             # Take the slots back at once. If the target has crashed, its failover is waiting for that.

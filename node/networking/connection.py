@@ -398,7 +398,7 @@ class Connection:
             if self.close_after_reply:
                 self.close(self.client.close_reason or "closed after reply")
             elif self.client.replica is not None:
-                self.server.replication.drained(self.client)
+                self.server.replication.on_drained(self.client)
             return
         del out[:sent]
         if not self.writing:
@@ -471,10 +471,10 @@ class Connection:
         if self.held_bytes:
             self._send_released()
         elif self.is_throttled:
-            self.hold_nothing()
+            self.stop_holding()
         return not self.held_bytes
 
-    def hold_nothing(self) -> None:
+    def stop_holding(self) -> None:
         """Stop holding output and throttling the client."""
         self.held_bytes, self.is_throttled = 0, False
         self.resume()

@@ -144,7 +144,7 @@ class Listeners:
                 listener.is_suspended = False
                 self.reactor.modify(listener.sock.fileno(), READABLE)
 
-    def open(self, *, may_be_none: bool = False) -> None:
+    def open(self, *, allow_no_listeners: bool = False) -> None:
         """Start listening. Raise `ListenError` if a port is in use or there is nothing to listen on."""
         config = self._server.config
         for port, is_tls in ((config.port, False), (config.tls_port, True)):
@@ -160,7 +160,7 @@ class Listeners:
                 self._open_tcp(address, port, is_tls=config.tls_cluster, service=service)
         if config.unixsocket:
             self._open_unix(config.unixsocket, config.unixsocketperm)
-        if not self._listeners and not may_be_none:
+        if not self._listeners and not allow_no_listeners:
             raise ListenError("Configured to not listen anywhere, exiting.")
         for listener in self._listeners:
             self.reactor.add(listener.sock.fileno(), listener)
@@ -245,7 +245,7 @@ class Listeners:
         After a `ListenError`, nothing is listening until this is called again with a working configuration.
         """
         self.close()
-        self.open(may_be_none=True)
+        self.open(allow_no_listeners=True)
 
     def _close_sockets(self) -> None:
         for listener in self._listeners:

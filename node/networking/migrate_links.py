@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import hiredis
 
-from .outgoing import Address, Connector, Lost
+from .outgoing import Address, Connector, DisconnectReason
 
 LINKS_MAX: Final = 64
 LINK_IDLE_MAX_MS: Final = 10_000
@@ -19,7 +19,7 @@ LINK_IDLE_MAX_MS: Final = 10_000
 class LinkError(Exception):
     """An exchange failed. The link's `replies` holds those that arrived before."""
 
-    def __init__(self, why: Lost) -> None:
+    def __init__(self, why: DisconnectReason) -> None:
         super().__init__(why.value)
         self.why = why
 
@@ -31,7 +31,7 @@ class Link:
         self.connection = connector.create(self, target, tls=connector.config.tls_cluster, authenticate=False)
         self.database = -1
         self.last_used_ms = 0
-        self.lost: Lost | None = None
+        self.disconnect_reason: DisconnectReason | None = None
         self.replies: list[Any] = []
         """The replies of the last exchange. Errors are `hiredis.ReplyError` values."""
         self._reader = hiredis.Reader()
@@ -49,17 +49,17 @@ class Link:
         return self.replies
 
     def _wait(self, done: Callable[[], bool], timeout_ms: int) -> None:
-        if not self.connection.wait_for(lambda: self.lost is not None or done(), timeout_ms):
-            self.lost = Lost.SILENT
-        if self.lost is not None:
-            raise LinkError(self.lost)
+        if not self.connection.wait_for(lambda: self.disconnect_reason is not None or done(), timeout_ms):
+            self.disconnect_reason = DisconnectReason.TIMED_OUT
+        if self.disconnect_reason is not None:
+            raise LinkError(self.disconnect_reason)
 
     @property
     def is_usable(self) -> bool:
         """Whether the connection is still open and has received no unexpected data."""
         self.replies = []
-        self.connection.wait_for(lambda: self.lost is not None, 0)
-        return self.lost is None and not self.replies
+        self.connection.wait_for(lambda: self.disconnect_reason is not None, 0)
+        return self.disconnect_reason is None and not self.replies
 
     # The `Owner` interface
 
@@ -72,16 +72,16 @@ class Link:
             while (reply := self._reader.gets()) is not False:
                 self.replies.append(reply)
         except hiredis.ProtocolError:
-            self.lost = Lost.CLOSED
+            self.disconnect_reason = DisconnectReason.CLOSED
 
     def on_drained(self) -> None:
         return None
 
-    def on_lost(self, why: Lost, detail: str) -> None:
-        self.lost = why
+    def on_lost(self, why: DisconnectReason, detail: str) -> None:
+        self.disconnect_reason = why
 
     def on_fault(self) -> None:
-        self.lost = Lost.CLOSED
+        self.disconnect_reason = DisconnectReason.CLOSED
 
 
 class MigrateLinks:
@@ -122,7 +122,7 @@ class MigrateLinks:
         """Close the links that are idle or were closed by the peer."""
         oldest_ms = self._connector.clock.now_ms - LINK_IDLE_MAX_MS
         for target, link in [*self._links.items()]:
-            if link.last_used_ms < oldest_ms or link.lost is not None:
+            if link.last_used_ms < oldest_ms or link.disconnect_reason is not None:
                 self.drop(target)
 
     def close(self) -> None:

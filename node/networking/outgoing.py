@@ -51,13 +51,13 @@ def _poll(sock: socket.socket | TlsSocket, events: int, timeout_ms: int) -> int:
     return sum(found for _, found in poll.poll(min(timeout_ms, POLL_MAX_MS)))
 
 
-class Lost(enum.Enum):
+class DisconnectReason(enum.Enum):
     """Why a connection ended or failed. The values appear in logs and error messages."""
 
     UNREACHABLE = "can't connect"
-    REFUSED = "the password was refused"
+    AUTH_FAILED = "the password was refused"
     CLOSED = "the connection was closed"
-    SILENT = "no answer in time"
+    TIMED_OUT = "no answer in time"
     CONGESTED = "the peer is not reading"
 
 
@@ -71,9 +71,9 @@ class Owner(Faultable, Protocol):
         """Handle received bytes."""
 
     def on_drained(self) -> None:
-        """Send more data. This is called while the socket is writable and `eager` is set."""
+        """Send more data. This is called while the socket is writable and `wants_drain` is set."""
 
-    def on_lost(self, why: Lost, detail: str) -> None:
+    def on_lost(self, why: DisconnectReason, detail: str) -> None:
         """Handle the loss of the connection. `detail` is the system's or the peer's message, if any."""
 
 
@@ -118,11 +118,11 @@ class Outgoing:
         "address",
         "carries_data",
         "connected",
-        "eager",
         "fd",
-        "last_heard_ms",
+        "last_received_ms",
         "output",
         "reading",
+        "wants_drain",
     )
 
     def __init__(
@@ -137,11 +137,11 @@ class Outgoing:
     ) -> None:
         self.address = address
         self.connected = False
-        self.eager = False
+        self.wants_drain = False
         """Whether the owner wants `on_drained` calls. Call `watch` after changing it."""
         self.reading = True
         """Whether incoming data is read. Call `watch` after changing it."""
-        self.last_heard_ms = connector.clock.now_ms
+        self.last_received_ms = connector.clock.now_ms
         self._connector = connector
         self._reactor = connector.reactor
         self._owner = owner
@@ -167,27 +167,27 @@ class Outgoing:
         if self._connector.silence_if_unreachable(self):
             return
         if not 0 < self.address[1] <= PORT_MAX:  # getaddrinfo accepts invalid ports
-            self._lose(Lost.UNREACHABLE, "invalid port")
+            self._close_and_notify(DisconnectReason.UNREACHABLE, "invalid port")
             return
         try:
             self._candidates = socket.getaddrinfo(*self.address, type=socket.SOCK_STREAM, flags=_NUMERIC)
         except socket.gaierror:
             self._look_up()
         except ValueError as error:
-            self._lose(Lost.UNREACHABLE, str(error))
+            self._close_and_notify(DisconnectReason.UNREACHABLE, str(error))
         else:
             self._try_next("")
 
     def _look_up(self) -> None:
         if not _lookups.acquire(blocking=False):
-            self._lose(Lost.UNREACHABLE, "too many concurrent name lookups")
+            self._close_and_notify(DisconnectReason.UNREACHABLE, "too many concurrent name lookups")
             return
         self._lookup = _Lookup(self.address)
         self._register_socket(self._lookup.sock, READABLE)
 
     def _on_lookup_done(self, lookup: _Lookup) -> None:
         self._lookup = None
-        self._release()
+        self._close_socket()
         self._candidates = lookup.found
         self._try_next(lookup.failure)
 
@@ -207,7 +207,7 @@ class Outgoing:
                 return
             sock.close()
             failure = os.strerror(code)
-        self._lose(Lost.UNREACHABLE, failure)
+        self._close_and_notify(DisconnectReason.UNREACHABLE, failure)
 
     def _configure_socket(self, sock: socket.socket) -> socket.socket:
         config = self._connector.config
@@ -224,7 +224,7 @@ class Outgoing:
         self._watching = events
         self._reactor.add(sock.fileno(), self, events)
 
-    def _begin(self, sock: socket.socket | TlsSocket) -> bool:
+    def _finish_connecting(self, sock: socket.socket | TlsSocket) -> bool:
         """Return whether the connection is ready for data. Raise `OSError` if connecting has failed."""
         code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         if code:
@@ -233,15 +233,15 @@ class Outgoing:
 
     def _continue_connecting(self, sock: socket.socket | TlsSocket) -> None:
         try:
-            if not self._begin(sock):
+            if not self._finish_connecting(sock):
                 return
         except OSError as error:
-            self._release()
+            self._close_socket()
             self._try_next(error.strerror or str(error))
             return
         self.connected = True
         self.fd = sock.fileno()
-        self.last_heard_ms = self._reactor.clock.now_ms
+        self.last_received_ms = self._reactor.clock.now_ms
         config = self._connector.config
         if self._authenticate and config.masterauth:
             words = [config.masteruser, config.masterauth] if config.masteruser else [config.masterauth]
@@ -263,25 +263,25 @@ class Outgoing:
         except (BlockingIOError, InterruptedError):
             return
         except OSError as error:
-            self._lose(Lost.CLOSED, error.strerror or str(error))
+            self._close_and_notify(DisconnectReason.CLOSED, error.strerror or str(error))
             return
         if not data:
-            self._lose(Lost.CLOSED, "")
+            self._close_and_notify(DisconnectReason.CLOSED, "")
             return
-        self.last_heard_ms = self._reactor.clock.now_ms
+        self.last_received_ms = self._reactor.clock.now_ms
         if self._auth_reply is not None:
             data = self._consume_auth_reply(self._auth_reply, data)
         if data:
             self._owner.on_data(data)
 
-    def _consume_auth_reply(self, answer: bytearray, data: bytes) -> bytes:
+    def _consume_auth_reply(self, received: bytearray, data: bytes) -> bytes:
         """Consume the reply to AUTH and return the data after it."""
-        answer += data
-        line, newline, rest = bytes(answer).partition(b"\r\n")
+        received += data
+        line, newline, rest = bytes(received).partition(b"\r\n")
         if not newline and len(line) <= AUTH_REPLY_MAX_BYTES:
             return b""
         if not line.startswith(b"+"):
-            self._lose(Lost.REFUSED, line[:AUTH_REPLY_MAX_BYTES].decode(errors="replace"))
+            self._close_and_notify(DisconnectReason.AUTH_FAILED, line[:AUTH_REPLY_MAX_BYTES].decode(errors="replace"))
             return b""
         self._auth_reply = None
         return rest
@@ -289,11 +289,11 @@ class Outgoing:
     def expire(self, timeout_ms: int) -> None:
         """Drop the connection if nothing has arrived for `timeout_ms`. Call this periodically while awaiting data."""
         sock = self._sock
-        if sock is None or self._reactor.clock.now_ms - self.last_heard_ms <= timeout_ms:
+        if sock is None or self._reactor.clock.now_ms - self.last_received_ms <= timeout_ms:
             return
         # If it was this node that stalled, the data is waiting in the socket.
         if not self.reading or not _poll(sock, READABLE, 0):
-            self._lose(Lost.SILENT, "")
+            self._close_and_notify(DisconnectReason.TIMED_OUT, "")
 
     # Writing
 
@@ -318,7 +318,7 @@ class Outgoing:
         if sock is None or not self.connected:
             return
         if self._output_max_bytes < 0:
-            self._lose(Lost.CONGESTED, "")
+            self._close_and_notify(DisconnectReason.CONGESTED, "")
             return
         out = self.output
         try:
@@ -327,7 +327,7 @@ class Outgoing:
         except (BlockingIOError, InterruptedError):
             pass
         except OSError as error:
-            self._lose(Lost.CLOSED, error.strerror or str(error))
+            self._close_and_notify(DisconnectReason.CLOSED, error.strerror or str(error))
             return
         self.watch()
 
@@ -343,14 +343,14 @@ class Outgoing:
             return
         if not self.connected:
             self._continue_connecting(sock)
-        elif self.eager:
+        elif self.wants_drain:
             self._owner.on_drained()
         self.flush()
 
     def watch(self) -> None:
         """Update the events that the reactor watches for."""
         if self._sock is not None and self.connected:
-            events = (READABLE if self.reading else 0) | (WRITABLE if self.output or self.eager else 0)
+            events = (READABLE if self.reading else 0) | (WRITABLE if self.output or self.wants_drain else 0)
             if events != self._watching:
                 self._watching = events
                 self._reactor.modify(self._sock.fileno(), events)
@@ -389,9 +389,9 @@ class Outgoing:
 
     def disconnect(self) -> None:
         """Close the connection and report it to the owner as lost."""
-        self._lose(Lost.CLOSED, "")
+        self._close_and_notify(DisconnectReason.CLOSED, "")
 
-    def _lose(self, why: Lost, detail: str) -> None:
+    def _close_and_notify(self, why: DisconnectReason, detail: str) -> None:
         self.close()
         self._owner.on_lost(why, detail)
 
@@ -399,11 +399,11 @@ class Outgoing:
         """Close the connection without notifying the owner. This may be called repeatedly."""
         self._reactor.unschedule(self)
         self._connector.silenced.pop(self, None)
-        self._release()
+        self._close_socket()
         self._lookup = None
         self.connected = False
 
-    def _release(self) -> None:
+    def _close_socket(self) -> None:
         sock, self._sock = self._sock, None
         self.fd = -1
         if sock is not None:
@@ -416,9 +416,9 @@ class TlsOutgoing(Outgoing):
 
     __slots__ = ()
 
-    def _begin(self, sock: socket.socket | TlsSocket) -> bool:
+    def _finish_connecting(self, sock: socket.socket | TlsSocket) -> bool:
         if not isinstance(sock, TlsSocket):
-            super()._begin(sock)
+            super()._finish_connecting(sock)
             context = self._connector.tls_context()
             assert context is not None, "tls-replication or tls-cluster is on"
             self._sock = sock = TlsSocket(sock, context, server_side=False)

@@ -327,7 +327,7 @@ class Reactor:
             self._flush()
         self._working = False
 
-    def _round(self) -> int:
+    def _iterate(self) -> int:
         """Wait up to `linger_ms` for sockets and handle them. Return the nanoseconds of work, or 0 if idle."""
         events = self._poller.poll(self.linger_ms / 1000, self._events_max)
         if not events:
@@ -346,7 +346,7 @@ class Reactor:
     @overridden_in_c("reactor__iterate_until")
     def _iterate_until(self, until_ns: int) -> bool:
         """Iterate until `until_ns` and return True, or return False after `linger_ms` without events."""
-        while self._round():
+        while self._iterate():
             if perf_counter_ns() > until_ns:
                 return True
         return False

@@ -320,13 +320,13 @@ class Persistence:
         self._saved_dirty = self.server.keyspace.dirty
         self.server.append_only.data_replaced()
 
-    def reloaded(self, changes: int) -> None:
+    def reset_changes(self, changes: int) -> None:
         """Set the change counter to `changes` after a load, which does not itself count as a change."""
         self._saved_dirty = self.server.keyspace.dirty - changes
 
     # -- Commands and cron
 
-    def flushed_all(self) -> None:
+    def on_flushall(self) -> None:
         """Handle FLUSHALL: cancel the running child and, if save points are configured, save the empty dataset."""
         self.kill_child()
         if self.server.config.save:

@@ -84,7 +84,7 @@ class Loader:
             self._finish_rdb_load(load)
         self.loading = None
         self._server.dispatcher.remove_admission_check("loading")
-        self._persistence.reloaded(0)
+        self._persistence.reset_changes(0)
         source = "append only file" if isinstance(load, AofLoad) else "disk"
         log.info("DB loaded from %s: %.3f seconds", source, (time.monotonic_ns() - started_ns) / 1e9)
         self._restore_history(load)
@@ -157,7 +157,7 @@ class Loader:
             log.warning("DEBUG RELOAD failed: %s", error)
             return False
         self._journal_expired(load)
-        self._persistence.reloaded(changes)
+        self._persistence.reset_changes(changes)
         log.info("DB reloaded by DEBUG RELOAD")
         return True
 
@@ -185,7 +185,7 @@ class Loader:
             server.dispatcher.remove_admission_check("loading")
             for subscriber in subscribers:
                 journal.subscribe(subscriber)
-            self._persistence.reloaded(0)
+            self._persistence.reset_changes(0)
         return True
 
     def info(self) -> dict[str, str | int]:

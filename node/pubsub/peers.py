@@ -22,7 +22,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 from ..dispatch.blocking import Blocking
 from ..errors import CommandError
 from ..networking.client import Client
-from ..networking.outgoing import Connector, Lost
+from ..networking.outgoing import Connector, DisconnectReason
 from ..resp.reply import RESP2, bulk
 from .channels import PubSub, Topic
 
@@ -119,13 +119,13 @@ class Feed:
     def on_fault(self) -> None:
         self._peers.drop_feed(self)
 
-    def on_lost(self, why: Lost, detail: str) -> None:
+    def on_lost(self, why: DisconnectReason, detail: str) -> None:
         log.debug("Lost the pub/sub link to node %s: %s %s", self.node_id, why.value, detail)
         self._peers.drop_feed(self)
 
     def _drop(self, reason: str) -> None:
         self.close()
-        self.on_lost(Lost.CLOSED, reason)
+        self.on_lost(DisconnectReason.CLOSED, reason)
 
     def close(self) -> None:
         self._connection.close()

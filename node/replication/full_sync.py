@@ -96,7 +96,7 @@ class FullSync:
         for link in self.links:
             link.state = SyncState.SENDING
             link.send_snapshot(b"$%d\r\n" % size)
-        self.drained()
+        self.on_drained()
 
     # Reading the snapshot
 
@@ -109,20 +109,20 @@ class FullSync:
     def on_fault(self) -> None:
         self._finish(False)
 
-    def drained(self) -> None:
+    def on_drained(self) -> None:
         """Continue after a replica's output was sent, unless another one is congested."""
         if self._fd < 0 or self._at_end or self._pumping:
             return
         if self.marker is None:
             # Read once. Sending that data calls this method again in a later iteration.
             self._pumping = True
-            if not self._congested():
+            if not self._is_congested():
                 self._pump()
             self._pumping = False
-        elif not self._watched and not self._congested():
+        elif not self._watched and not self._is_congested():
             self._watch(True)
 
-    def _congested(self) -> bool:
+    def _is_congested(self) -> bool:
         return any(link.congested for link in self.links)
 
     def _pump(self) -> None:
@@ -139,7 +139,7 @@ class FullSync:
             return
         for link in [*self.links]:
             link.send_snapshot(data)
-        if self.marker is not None and self._congested():
+        if self.marker is not None and self._is_congested():
             self._watch(False)
 
     def _end_of_data(self) -> None:
@@ -182,7 +182,7 @@ class FullSync:
         if link in self.links:
             self.links.remove(link)
         if self.links:
-            self.drained()
+            self.on_drained()
         elif self.marker is not None:
             log.warning("Diskless rdb transfer, last replica dropped, killing fork child.")
             self._persistence.kill_child()

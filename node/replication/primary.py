@@ -47,8 +47,8 @@ class PrimarySide:
         "full_syncs",
         "identity",
         "links",
-        "partial_refused",
         "partial_syncs",
+        "partial_syncs_rejected",
         "server",
     )
 
@@ -61,7 +61,7 @@ class PrimarySide:
         self.full_sync: FullSync | None = None
         self.full_syncs = dict.fromkeys(FULL_SYNC_REASONS, 0)
         self.partial_syncs = 0
-        self.partial_refused = 0
+        self.partial_syncs_rejected = 0
         self._backlog_needed_at_ms = 0
         self._last_ping_ms = server.clock.now_ms
         self._waiting_since_ms = 0
@@ -97,12 +97,12 @@ class PrimarySide:
             self.backlog.quiet = True
         self.disconnect_all("internal error")
 
-    def drained(self, link: ReplicaLink) -> None:
+    def on_drained(self, link: ReplicaLink) -> None:
         """Send more of the stream or the snapshot after a replica's output has drained."""
         if self.backlog is not None:
             link.push(self.backlog)
         if self.full_sync is not None:
-            self.full_sync.drained()
+            self.full_sync.on_drained()
 
     def unsent_bytes(self, client: Client) -> int:
         """Return how much of the stream has not been sent to a replica yet."""
@@ -153,8 +153,8 @@ class PrimarySide:
         backlog = self.backlog
         if backlog is not None and self.identity.shares_history(replid, offset) and backlog.holds(offset):
             self._enter(link)
-            answer = f"+CONTINUE {self.identity.replid}" if link.accepts_psync2 else "+CONTINUE"
-            client.out += answer.encode() + b"\r\n"
+            reply = f"+CONTINUE {self.identity.replid}" if link.accepts_psync2 else "+CONTINUE"
+            client.out += reply.encode() + b"\r\n"
             link.resume(offset, self.server.clock.now_ms)
             link.push(backlog)
             self.partial_syncs += 1
@@ -165,7 +165,7 @@ class PrimarySide:
         reason = "new"
         if len(replid) == ID_LENGTH:
             reason = "backlog" if self.identity.shares_history(replid, offset) else "history"
-            self.partial_refused += 1
+            self.partial_syncs_rejected += 1
             log.info("Partial resynchronization not accepted from %s: it asked for '%s' at offset %d, we are '%s' "
                      "and '%s' up to %d", link.name, replid, offset, self.identity.replid, self.identity.replid2,
                      self.identity.second_offset)  # fmt: skip
@@ -191,7 +191,7 @@ class PrimarySide:
                 self.server.journal.append_control([b"PING"])  # A replica at offset 0 is not listed to clients.
             log.info("Replication backlog created, my new replication IDs are '%s' and '%s'",
                      self.identity.replid, self.identity.replid2)  # fmt: skip
-        if not self.waiting():
+        if not self.waiting_replicas():
             self._waiting_since_ms = self.server.clock.now_ms
         link.state = SyncState.WAIT_SNAPSHOT
         self._enter(link)
@@ -233,7 +233,7 @@ class PrimarySide:
         for link in [*self.links.values()]:
             link.close(reason)
 
-    def replied(self, client: Client, args: list[bytes], reply: bytes) -> None:
+    def on_unexpected_reply(self, client: Client, args: list[bytes], reply: bytes) -> None:
         """Disconnect a replica whose command produced a reply, which would corrupt the stream."""
         command = self.server.dispatcher.table.find(args)
         name = command.full_name if command is not None else "<unknown>"
@@ -247,14 +247,14 @@ class PrimarySide:
 
     # Full sync
 
-    def waiting(self) -> list[ReplicaLink]:
+    def waiting_replicas(self) -> list[ReplicaLink]:
         """Return the replicas whose snapshot has not begun."""
         return [link for link in self.links.values() if link.state is SyncState.WAIT_SNAPSHOT]
 
     def start_full_sync(self) -> None:
         """Start a snapshot for the waiting replicas, unless a child is running or the sync delay has not passed."""
         self._send_keyless_snapshots()
-        waiting = self.waiting()
+        waiting = self.waiting_replicas()
         if not waiting or self.full_sync is not None or self.server.persistence.child_active:
             return
         config = self.server.config
@@ -276,7 +276,7 @@ class PrimarySide:
 
     def _send_keyless_snapshots(self) -> None:
         """Serve clients that want a snapshot without keys, which needs no fork."""
-        for link in self.waiting():
+        for link in self.waiting_replicas():
             if link.snapshot_parts is not None:
                 snapshot = self.server.persistence.snapshot_without_keys(
                     with_functions=b"functions" in link.snapshot_parts

@@ -17,7 +17,7 @@ from pyredis_cluster.client.protocol.resp import encode_command
 from ..dispatch.pausing import PausePurpose
 from ..dispatch.replay import Replayer, ReplayError
 from ..networking.client import CLIENT_PRIMARY, Client
-from ..networking.outgoing import Lost, Outgoing
+from ..networking.outgoing import DisconnectReason, Outgoing
 from ..resp.parser import RequestParser
 from .identity import ID_LENGTH
 from .transfer import Transfer, TransferError
@@ -63,13 +63,13 @@ class LinkState(enum.Enum):
 
 
 _NOT_ALLOWED = (b"-NOAUTH", b"-NOPERM", b"-ERR operation not permitted")
-_LOSS_MESSAGES = {
-    Lost.UNREACHABLE: "Unable to connect to MASTER",
-    Lost.REFUSED: "Unable to AUTH to MASTER",
-    Lost.CLOSED: "Connection with master lost",
-    Lost.CONGESTED: "MASTER does not read our acknowledgements",
+_DISCONNECT_MESSAGES = {
+    DisconnectReason.UNREACHABLE: "Unable to connect to MASTER",
+    DisconnectReason.AUTH_FAILED: "Unable to AUTH to MASTER",
+    DisconnectReason.CLOSED: "Connection with master lost",
+    DisconnectReason.CONGESTED: "MASTER does not read our acknowledgements",
 }
-_TIMEOUTS = {
+_TIMEOUT_MESSAGES = {
     LinkState.TRANSFER: "Timeout receiving bulk data from MASTER... If the problem persists try to set the "
     "'repl-timeout' parameter in redis.conf to a larger value.",
     LinkState.CONNECTED: "MASTER timeout: no data nor PING received...",
@@ -95,8 +95,8 @@ class PrimaryLink:
         self._stream = Replayer(server, self.client)
         self._parser = RequestParser(STREAM_BULK_MAX_BYTES)
         self._connection: Outgoing | None = None
-        self._in = bytearray()
-        self._expected: list[Callable[[bytes], bool]] = []
+        self._line_buffer = bytearray()
+        self._reply_handlers: list[Callable[[bytes], bool]] = []
         self._next_try_ms = 0
         self._last_ack_ms = 0
         self._unapplied = bytearray()
@@ -125,20 +125,20 @@ class PrimaryLink:
     def on_data(self, data: bytes) -> None:
         self.client.last_interaction_ms = self.server.clock.now_ms
         self.server.stats.net_repl_input_bytes += len(data)
-        self._received(data)
+        self._on_received(data)
 
     def on_drained(self) -> None:
         return None
 
-    def on_lost(self, why: Lost, detail: str) -> None:
-        if why is Lost.CLOSED and self._expected == [self._on_psync_reply]:
+    def on_lost(self, why: DisconnectReason, detail: str) -> None:
+        if why is DisconnectReason.CLOSED and self._reply_handlers == [self._on_psync_reply]:
             log.warning("Master did not reply to PSYNC, will try later")
             if not self.server.replication.failover.on_psync_reply(accepted=False):
                 return
-        if why is Lost.SILENT:
-            self.lost(_TIMEOUTS.get(self.state, "Timeout connecting to the MASTER..."))
+        if why is DisconnectReason.TIMED_OUT:
+            self.disconnect(_TIMEOUT_MESSAGES.get(self.state, "Timeout connecting to the MASTER..."))
         else:
-            self.lost(f"{_LOSS_MESSAGES[why]}: {detail}" if detail else _LOSS_MESSAGES[why])
+            self.disconnect(f"{_DISCONNECT_MESSAGES[why]}: {detail}" if detail else _DISCONNECT_MESSAGES[why])
 
     @property
     def last_io_ms(self) -> int:
@@ -155,31 +155,31 @@ class PrimaryLink:
         """Whether the sync is complete and the command stream is being received."""
         return self.state is LinkState.CONNECTED
 
-    def _received(self, data: bytes) -> None:
+    def _on_received(self, data: bytes) -> None:
         if self.streaming:
             self._on_stream_data(data)
         elif self.transfer is not None:
             self._on_snapshot_data(data)
         else:
-            self._in += data
+            self._line_buffer += data
             self._read_lines()
 
     def _read_lines(self) -> None:
         """Handle handshake replies, and pass on the snapshot or stream data that follows them."""
         while not self.streaming and self.transfer is None:
-            line, newline, rest = bytes(self._in).partition(b"\n")
+            line, newline, rest = bytes(self._line_buffer).partition(b"\n")
             if not newline:
                 if len(line) > LINE_MAX_BYTES:
-                    self.lost("the primary's reply is too long")
+                    self.disconnect("the primary's reply is too long")
                 return
-            self._in = bytearray(rest)
-            if line.strip() and not self._line(line.rstrip(b"\r")):
+            self._line_buffer = bytearray(rest)
+            if line.strip() and not self._on_reply_line(line.rstrip(b"\r")):
                 return
-        rest, self._in = bytes(self._in), bytearray()
+        rest, self._line_buffer = bytes(self._line_buffer), bytearray()
         if rest:
-            self._received(rest)
+            self._on_received(rest)
 
-    # Handshake. `_expected` holds a handler for each outstanding reply.
+    # Handshake. `_reply_handlers` holds a handler for each outstanding reply.
 
     def _handshake(self) -> None:
         config = self.server.config
@@ -188,8 +188,8 @@ class PrimaryLink:
         if self.node_id:
             self._request([b"REPLCONF", b"cluster-node-id", self.node_id.encode()], self._on_node_id_reply)
         if self.node_id and config.cluster_enabled:
-            introduction = self.server.cluster.durability.introduction()
-            self._request([b"REPLCONF", b"cluster-replica", introduction], self._on_introduction_reply)
+            identity = self.server.cluster.durability.replica_identity()
+            self._request([b"REPLCONF", b"cluster-replica", identity], self._on_cluster_replica_reply)
         own_port = config.tls_port if config.tls_replication and config.tls_port else config.port
         port = config.replica_announce_port or own_port
         self._request([b"REPLCONF", b"listening-port", b"%d" % port], self._on_optional_reply)
@@ -198,8 +198,8 @@ class PrimaryLink:
         self._request([b"REPLCONF", b"version", VALKEY_VERSION], lambda line: True)  # Redis rejects this.
         self._request([b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"], self._on_capa_reply)
 
-    def _request(self, args: list[bytes], answer: Callable[[bytes], bool]) -> None:
-        self._expected.append(answer)
+    def _request(self, args: list[bytes], on_reply: Callable[[bytes], bool]) -> None:
+        self._reply_handlers.append(on_reply)
         self._send(args)
 
     def _send(self, args: list[bytes]) -> None:
@@ -208,29 +208,29 @@ class PrimaryLink:
             self.server.stats.net_repl_output_bytes += len(data)
             self._connection.send(data)
 
-    def _line(self, line: bytes) -> bool:
-        if not self._expected:
+    def _on_reply_line(self, line: bytes) -> bool:
+        if not self._reply_handlers:
             return self._on_psync_reply(line)
-        return self._expected.pop(0)(line)
+        return self._reply_handlers.pop(0)(line)
 
     def _on_pong(self, line: bytes) -> bool:
         # A user who may not PING may still be allowed to PSYNC.
-        refused = line.startswith(b"-") and not line.startswith(_NOT_ALLOWED)
-        if refused:
-            self.lost(f"Error reply to PING from master: '{line.decode(errors='replace')}'")
-        return not refused
+        is_rejected = line.startswith(b"-") and not line.startswith(_NOT_ALLOWED)
+        if is_rejected:
+            self.disconnect(f"Error reply to PING from master: '{line.decode(errors='replace')}'")
+        return not is_rejected
 
     def _on_node_id_reply(self, line: bytes) -> bool:
         # Another node, possibly an empty one, may have taken this address. It must not overwrite the data.
         if line.startswith(b"-"):
-            self.lost(f"The node at {self.host}:{self.port} is not our master: {line.decode(errors='replace')}")
+            self.disconnect(f"The node at {self.host}:{self.port} is not our master: {line.decode(errors='replace')}")
             return False
         return True
 
-    def _on_introduction_reply(self, line: bytes) -> bool:
+    def _on_cluster_replica_reply(self, line: bytes) -> bool:
         # An older primary does not know the option, which matters only under synchronous replication.
         if line.startswith(b"-NOMASTERLINK") or (line.startswith(b"-") and self.server.replication.is_synchronous):
-            self.lost(f"MASTER cannot be replicated now: {line.decode(errors='replace')}")
+            self.disconnect(f"MASTER cannot be replicated now: {line.decode(errors='replace')}")
             return False
         return True
 
@@ -265,15 +265,15 @@ class PrimaryLink:
             return True
         if line.startswith((b"-NOMASTERLINK", b"-LOADING")):
             log.info("MASTER is unable to PSYNC now: %s", line.decode("utf-8", "replace"))
-            self.lost("")
+            self.disconnect("")
             if self.server.clock.now_ms - self.down_since_ms < FAST_RETRY_MS:
                 self._next_try_ms = 0
             return False
-        if line.startswith(b"-") and not self._expected:
+        if line.startswith(b"-") and not self._reply_handlers:
             log.info("PSYNC was refused: %s", line.decode("utf-8", "replace"))
-            self.lost("PSYNC was refused")
+            self.disconnect("PSYNC was refused")
             return False
-        self.lost(f"Unexpected reply to PSYNC from master: {line.decode(errors='replace')}")
+        self.disconnect(f"Unexpected reply to PSYNC from master: {line.decode(errors='replace')}")
         return False
 
     # Snapshot
@@ -290,10 +290,10 @@ class PrimaryLink:
             rest = transfer.feed(data)
         except TransferError as error:
             log.warning("Failed trying to load the MASTER synchronization DB: %s", error)
-            self.lost("the snapshot is broken")
+            self.disconnect("the snapshot is broken")
             return
         if transfer.started != started:
-            self.server.replication.transfer_changed()
+            self.server.replication.on_transfer_started()
         if rest is None:
             self._slow_down(transfer.keys_loaded - keys)
             return
@@ -328,15 +328,15 @@ class PrimaryLink:
 
     # Stream
 
-    def _paused(self) -> bool:
+    def _is_paused(self) -> bool:
         return self.server.blocking.pauses.has(PausePurpose.CLIENT)
 
     def _on_stream_data(self, data: bytes) -> None:
         """Apply stream data, or buffer it during CLIENT PAUSE."""
-        if self._postponed or self._paused():
+        if self._postponed or self._is_paused():
             self._postponed += data
             if len(self._postponed) > self.server.config.client_query_buffer_limit:
-                self.lost("too much replication data arrived during CLIENT PAUSE")
+                self.disconnect("too much replication data arrived during CLIENT PAUSE")
         else:
             self._apply(data)
 
@@ -348,7 +348,7 @@ class PrimaryLink:
         commands = parser.feed(data)
         if parser.error is not None:
             log.warning("Protocol error (Master using the inline protocol?) in the stream: %s", parser.error)
-            self.lost("protocol error in the stream")
+            self.disconnect("protocol error in the stream")
             return
         # Complete commands go into the journal byte for byte.
         read = unapplied if held else data
@@ -361,11 +361,11 @@ class PrimaryLink:
                 # Some commands were applied without advancing the offset, so a partial resync would repeat them.
                 self.server.replication.primary.disconnect_all("the replication stream failed")
                 self.server.replication.primary.close_backlog()
-                self.lost(str(error))
+                self.disconnect(str(error))
                 return
             applied = complete - stream.held_bytes
             if stream.held_bytes and not read.startswith(_MULTI_HEADER, max(applied, 0)):
-                self.lost("the stream is not made of RESP commands")
+                self.disconnect("the stream is not made of RESP commands")
                 return
             if applied:
                 self.server.journal.append_raw(bytes(read[:applied]))
@@ -395,9 +395,9 @@ class PrimaryLink:
     def on_fault(self) -> None:
         # A command may have been applied in part, so force a full sync.
         self.server.replication.identity.renew()
-        self.lost("internal error")
+        self.disconnect("internal error")
 
-    def lost(self, reason: str) -> None:
+    def disconnect(self, reason: str) -> None:
         """Close the connection and keep the data. `cron` reconnects."""
         was_up = self.state is LinkState.CONNECTED
         self._reset()
@@ -418,8 +418,8 @@ class PrimaryLink:
         self._resume_ms = 0
         self.server.clients.pop(self.client.id, None)
         self.state = LinkState.DOWN
-        self._in.clear()
-        self._expected.clear()
+        self._line_buffer.clear()
+        self._reply_handlers.clear()
         self._unapplied.clear()
         self._postponed.clear()
         self._parser = RequestParser(STREAM_BULK_MAX_BYTES)
@@ -432,7 +432,7 @@ class PrimaryLink:
     def cron(self) -> None:
         """Connect, time out, acknowledge, and resume after CLIENT PAUSE."""
         now_ms = self.server.clock.now_ms
-        if self._postponed and not self._paused():
+        if self._postponed and not self._is_paused():
             data = bytes(self._postponed)
             self._postponed.clear()
             self._apply(data)
@@ -441,7 +441,7 @@ class PrimaryLink:
             if now_ms >= self._next_try_ms:
                 self.connect()
         elif self._resume_ms:
-            connection.last_heard_ms = now_ms
+            connection.last_received_ms = now_ms
             if now_ms >= self._resume_ms:
                 self._resume_ms = 0
                 self._set_reading(True)

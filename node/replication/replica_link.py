@@ -37,7 +37,7 @@ class SyncState(enum.Enum):
     ONLINE = "online"
 
     @property
-    def shown(self) -> str:
+    def info_name(self) -> str:
         """The replica's `state` in INFO."""
         return "wait_bgsave" if self is SyncState.WAIT_SNAPSHOT else self.value
 

@@ -117,7 +117,7 @@ class Replication:
         before, self._incarnation = self._incarnation, incarnation
         if self.link is not None and self.link_up:
             if before != incarnation:
-                self.link.lost("this node has changed shards")
+                self.link.disconnect("this node has changed shards")
             elif is_synchronous and not was_synchronous:
                 self.link.acknowledge()
 
@@ -233,7 +233,7 @@ class Replication:
             self.link.client.select(transfer.stream_database)
         self.server.persistence.data_replaced()
 
-    def transfer_changed(self) -> None:
+    def on_transfer_started(self) -> None:
         """Update the admission checks when a snapshot starts loading."""
         self._update_admission_checks()
 
@@ -276,11 +276,11 @@ class Replication:
 
     # Other callbacks
 
-    def drained(self, client: Client) -> None:
+    def on_drained(self, client: Client) -> None:
         """Continue the stream or the full sync after a replica's output has drained."""
         link = self.primary.links.get(client)
         if link is not None:
-            self.primary.drained(link)
+            self.primary.on_drained(link)
 
     def forget(self, client: Client) -> None:
         """Clean up after a client has disconnected, if it was a replica."""

@@ -57,7 +57,7 @@ def _kill(caller: Client, chosen: list[Client]) -> int:
     link = caller.server.replication.link
     for other in chosen:
         if link is not None and other is link.client:
-            link.lost("CLIENT KILL")
+            link.disconnect("CLIENT KILL")
         elif other.connection is None:
             continue
         elif other is caller:

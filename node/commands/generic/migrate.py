@@ -16,7 +16,7 @@ from ...errors import CommandError
 from ...keyspace.database import Value
 from ...networking.client import Client
 from ...networking.migrate_links import Link, LinkError
-from ...networking.outgoing import Address, Lost
+from ...networking.outgoing import Address, DisconnectReason
 from ...resp.reply import OK, simple
 
 _KEY = 3
@@ -177,7 +177,7 @@ def _transfer(
         except LinkError as error:
             server.migrate_links.drop(request.target)
             accepted, rejection = _check_replies(link.replies, len(handshake), names)
-            if may_retry and not link.replies and error.why is not Lost.SILENT:
+            if may_retry and not link.replies and error.why is not DisconnectReason.TIMED_OUT:
                 may_retry = False
                 continue
             if rejection is not None:

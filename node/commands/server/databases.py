@@ -157,7 +157,7 @@ def flushall(client: Client, args: list[bytes]) -> bytes:
     check_script_scope(client, None)
     if not client.db.keyspace.flush(lazily=True, counted=_counts_as_lazy(client, args)):
         client.db.keyspace.dirty += 1  # propagate anyway: a replica may still have keys
-    client.server.persistence.flushed_all()
+    client.server.persistence.on_flushall()
     return OK
 
 

@@ -490,7 +490,7 @@ def _empty(client: Client, args: list[bytes]) -> bytes:
     keyspace.flush(lazily=True)
     if server.config.dbfilename:
         server.persistence.rdb_path.unlink(missing_ok=True)
-    server.persistence.flushed_all()
+    server.persistence.on_flushall()
     if scripting.functions.libraries:
         scripting.functions.flush()
         propagated.append([b"FUNCTION", b"FLUSH"])

@@ -110,7 +110,7 @@ class Info:
         server.reactor.cycles = server.reactor.busy_ns = 0
         primary = server.replication.primary
         primary.full_syncs = dict.fromkeys(primary.full_syncs, 0)
-        primary.partial_syncs = primary.partial_refused = 0
+        primary.partial_syncs = primary.partial_syncs_rejected = 0
         server.persistence.saves = server.persistence.forks = server.persistence.last_fork_us = 0
         for hook in self.on_reset:
             hook()

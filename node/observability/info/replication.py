@@ -28,7 +28,9 @@ def replication_fields(server: Server) -> Fields:
             continue
         host, port = link.address
         lag = max(0, server.clock.now_ms - link.ack_time_ms) // 1000 if link.in_sync else 0
-        fields[f"slave{shown}"] = f"ip={host},port={port},state={link.state.shown},offset={link.ack_offset},lag={lag}"
+        fields[f"slave{shown}"] = (
+            f"ip={host},port={port},state={link.state.info_name},offset={link.ack_offset},lag={lag}"
+        )
         shown += 1
     backlog = primary.backlog
     return fields | {
@@ -82,7 +84,7 @@ def replication_stats(server: Server) -> Fields:
         "sync_full": sum(primary.full_syncs.values()),
         "sync_full_reasons": ",".join(f"{reason}={count}" for reason, count in primary.full_syncs.items()),
         "sync_partial_ok": primary.partial_syncs,
-        "sync_partial_err": primary.partial_refused,
+        "sync_partial_err": primary.partial_syncs_rejected,
     }
 
 

@@ -106,7 +106,7 @@ def memory_overhead(server: Server) -> dict[str, int]:
     clients = [*server.clients.values()]
     primary = server.replication.primary
     backlog_bytes = 0 if primary.backlog is None else primary.backlog.allocated_bytes
-    excess_bytes = 0 if primary.backlog is None or not primary.links else primary.backlog.behind_bytes
+    excess_bytes = 0 if primary.backlog is None or not primary.links else primary.backlog.excess_bytes
     aof_bytes = min(server.append_only.unwritten_bytes, backlog_bytes - excess_bytes)
     sizes = {
         "replication.backlog": backlog_bytes - excess_bytes - aof_bytes,

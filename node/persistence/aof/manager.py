@@ -154,7 +154,7 @@ class AppendOnlyFile:
         """Whether `appendfsync always` is set, but a restart would not load the latest writes."""
         return (self.error is not None or self.is_waiting) and self._server.config.appendfsync == "always"
 
-    def rewritten(self) -> None:
+    def on_rewrite_finished(self) -> None:
         """Record that a rewrite has finished, so the files now contain the dataset."""
         if self.is_waiting:
             self.state = State.ON
@@ -261,7 +261,7 @@ class AppendOnlyFile:
             close_unanswered(self._server.clients, "AOF write failed")
             replication = self._server.replication
             if replication.is_synchronous and replication.link is not None:
-                replication.link.lost("AOF write failed")  # This drops the pending acknowledgement.
+                replication.link.disconnect("AOF write failed")  # This drops the pending acknowledgement.
 
     def _update_admission_check(self) -> None:
         """Reject writes on a primary while there is a write error; otherwise accept them."""

@@ -186,7 +186,7 @@ class AofRewriter:
             temporary.rename(files.path(manifest.increments[-1]))
             log.info("Successfully renamed the temporary AOF incr file %s into %s", temporary.name, name)
         files.put(manifest)
-        file.rewritten()
+        file.on_rewrite_finished()
         self.measure()
         self.clean()
 

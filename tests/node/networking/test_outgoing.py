@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.node.networking import outgoing
-from pyredis_cluster.node.networking.outgoing import LOOKUPS_MAX, Address, Lost, Outgoing
+from pyredis_cluster.node.networking.outgoing import LOOKUPS_MAX, Address, DisconnectReason, Outgoing
 
 Node = Any
 
@@ -42,7 +42,7 @@ class Recorder:
     def on_drained(self) -> None:
         self.events.append("room")
 
-    def on_lost(self, why: Lost, detail: str) -> None:
+    def on_lost(self, why: DisconnectReason, detail: str) -> None:
         self.events.append((why, detail))
 
     def on_fault(self) -> None:
@@ -115,7 +115,7 @@ def fake_resolver(monkeypatch: pytest.MonkeyPatch, find: Callable[[], list[Addre
 
 def test_connection_failure_is_reported_once_with_system_error(attempt: Any, closed_port: int) -> None:
     made = attempt((LOCAL, closed_port))
-    assert made.wait_for_events(1) == [(Lost.UNREACHABLE, "Connection refused")]
+    assert made.wait_for_events(1) == [(DisconnectReason.UNREACHABLE, "Connection refused")]
     made.connection.send(b"PING\r\n")
     made.connection.flush()
     made.connection.expire(0)
@@ -124,7 +124,7 @@ def test_connection_failure_is_reported_once_with_system_error(attempt: Any, clo
 
 @pytest.mark.parametrize("port", [0, -1, 65536, 1 << 40])
 def test_invalid_port_is_never_tried(attempt: Any, port: int) -> None:
-    assert attempt((LOCAL, port)).events == [(Lost.UNREACHABLE, "invalid port")]
+    assert attempt((LOCAL, port)).events == [(DisconnectReason.UNREACHABLE, "invalid port")]
 
 
 def test_rejected_password_ends_the_connection(node: Node, attempt: Any, listener: socket.socket) -> None:
@@ -137,7 +137,7 @@ def test_rejected_password_ends_the_connection(node: Node, attempt: Any, listene
         made.connection.on_readable()
         assert made.events == ["connected"], "the line isn't whole yet"
         peer.sendall(b" username-password pair\r\n")
-        assert made.wait_for_events(2)[1] == (Lost.REFUSED, "-WRONGPASS invalid username-password pair")
+        assert made.wait_for_events(2)[1] == (DisconnectReason.AUTH_FAILED, "-WRONGPASS invalid username-password pair")
 
 
 def test_owner_receives_only_data_after_auth_reply(node: Node, attempt: Any, listener: socket.socket) -> None:
@@ -169,7 +169,7 @@ def test_unanswered_connect_times_out(node: Node, attempt: Any) -> None:
         assert made.events == []
         node.advance(1)
         made.connection.expire(TIMEOUT_MS)
-        assert made.events == [(Lost.SILENT, "")]
+        assert made.events == [(DisconnectReason.TIMED_OUT, "")]
 
 
 # Half-open connections
@@ -189,7 +189,7 @@ def test_silent_peer_times_out(node: Node, attempt: Any, listener: socket.socket
         assert made.events == ["connected", b"+PONG\r\n"], "what came last counts"
         node.advance(1)
         made.connection.expire(TIMEOUT_MS)
-        assert made.events[2:] == [(Lost.SILENT, "")]
+        assert made.events[2:] == [(DisconnectReason.TIMED_OUT, "")]
 
 
 def test_reply_buffered_while_node_was_stopped_prevents_timeout(
@@ -219,7 +219,7 @@ def test_waiting_works_with_descriptors_above_select_limit(node: Node, attempt: 
     assert not connection.wait_for(lambda: False, 0)
     node.advance(TIMEOUT_MS + 1)
     connection.expire(TIMEOUT_MS)
-    assert made.events == ["connected", (Lost.SILENT, "")]
+    assert made.events == ["connected", (DisconnectReason.TIMED_OUT, "")]
 
 
 def test_close_and_reset_are_distinguished_from_silence(attempt: Any, listener: socket.socket) -> None:
@@ -230,7 +230,7 @@ def test_close_and_reset_are_distinguished_from_silence(attempt: Any, listener: 
         if option is not None:
             peer.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, option)
         peer.close()
-        assert made.wait_for_events(2) == ["connected", (Lost.CLOSED, detail)]
+        assert made.wait_for_events(2) == ["connected", (DisconnectReason.CLOSED, detail)]
 
 
 def test_unsent_output_is_bounded(attempt: Any, listener: socket.socket) -> None:
@@ -240,7 +240,7 @@ def test_unsent_output_is_bounded(attempt: Any, listener: socket.socket) -> None
     for _ in range(64):
         made.connection.send(chunk)
         assert made.connection.unsent_bytes <= 2 << 20
-    assert made.events == ["connected", (Lost.CONGESTED, "")]
+    assert made.events == ["connected", (DisconnectReason.CONGESTED, "")]
 
 
 def test_input_stays_in_socket_while_reading_is_paused(attempt: Any, listener: socket.socket) -> None:
@@ -281,7 +281,7 @@ def test_unknown_host_is_reported_as_unreachable(monkeypatch: pytest.MonkeyPatch
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
     fake_resolver(monkeypatch, find)
-    assert attempt(("other", 1)).wait_for_events(1) == [(Lost.UNREACHABLE, "Name or service not known")]
+    assert attempt(("other", 1)).wait_for_events(1) == [(DisconnectReason.UNREACHABLE, "Name or service not known")]
 
 
 def test_concurrent_lookups_are_limited_including_abandoned_ones(
@@ -296,8 +296,8 @@ def test_concurrent_lookups_are_limited_including_abandoned_ones(
     fake_resolver(monkeypatch, find)
     waiting = [attempt(("other", 1)) for _ in range(LOOKUPS_MAX)]
     waiting[0].connection.close()
-    assert attempt(("other", 1)).events == [(Lost.UNREACHABLE, "too many concurrent name lookups")]
+    assert attempt(("other", 1)).events == [(DisconnectReason.UNREACHABLE, "too many concurrent name lookups")]
     answered.set()
     for each in waiting[1:]:
-        assert each.wait_for_events(1) == [(Lost.UNREACHABLE, "Connection refused")]
+        assert each.wait_for_events(1) == [(DisconnectReason.UNREACHABLE, "Connection refused")]
     assert waiting[0].events == []

@@ -58,7 +58,7 @@ class Wire:
         while self.client.out:
             taken += self.client.out
             self.client.out.clear()
-            self.server.replication.drained(self.client)
+            self.server.replication.on_drained(self.client)
         return bytes(taken)
 
 
@@ -99,7 +99,7 @@ def test_offset_outside_the_backlog_causes_a_full_sync(primary: Any, distance: i
     wire, link = follow(primary, offset)
     assert link.state is SyncState.WAIT_SNAPSHOT
     assert primary.server.replication.primary.full_syncs == {"new": 0, "history": 0, "backlog": 1}
-    assert primary.server.replication.primary.partial_refused == 1
+    assert primary.server.replication.primary.partial_syncs_rejected == 1
     assert not wire.client.out
 
 

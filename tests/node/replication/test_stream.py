@@ -80,7 +80,7 @@ def test_link_lost_anywhere_resumes_from_its_offset(make_node: Any, expected: st
         node, link = replica(make_node)
         link._received(DATA[:cut])
         assert len(set(counters(node))) == 1
-        link.lost("cut")
+        link.disconnect("cut")
         offset = node.server.journal.offset
         assert offset <= cut
         link.state = LinkState.CONNECTED
@@ -98,7 +98,7 @@ def test_sub_replicas_get_the_same_stream(make_node: Any, cuts: list[int], lose:
         if cut > position:
             link._received(DATA[position:cut])
         if lose:
-            link.lost("cut")
+            link.disconnect("cut")
             link.state = LinkState.CONNECTED
     link._received(DATA[link.read_offset :])
     backlog = node.server.replication.primary.backlog
