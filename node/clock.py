@@ -22,6 +22,6 @@ class Clock:
         return now_ms
 
     @staticmethod
-    def present_us() -> int:
+    def uncached_us() -> int:
         """Return the current Unix time in microseconds, bypassing the cache."""
         return time_ns() // 1000

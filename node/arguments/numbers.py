@@ -124,8 +124,8 @@ def parse_float(text: bytes | bytearray, message: str | None = None) -> float:
 
 def parse_floats(texts: list[bytes]) -> list[float]:
     """Parse a list of doubles, or raise NotFloatError."""
-    plain = [*map(parse_short_float, texts)]
-    return [*map(parse_float, texts)] if None in plain else plain  # type: ignore[return-value]
+    parsed = [*map(parse_short_float, texts)]
+    return [*map(parse_float, texts)] if None in parsed else parsed  # type: ignore[return-value]
 
 
 def parse_cursor(text: bytes) -> int:

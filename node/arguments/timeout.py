@@ -6,7 +6,7 @@ from ..errors import CommandError
 from .long_double import from_ratio, parse_long_double
 from .numbers import INT64_MAX
 
-_PLAIN_MAX_CHARS = 9
+_FAST_PATH_MAX_CHARS = 9
 
 
 def parse_timeout_ms(text: bytes, now_ms: int) -> int:
@@ -14,7 +14,7 @@ def parse_timeout_ms(text: bytes, now_ms: int) -> int:
 
     Redis: getTimeoutFromObjectOrReply with UNIT_SECONDS, which computes in long double.
     """
-    if len(text) <= _PLAIN_MAX_CHARS and text.isdigit():
+    if len(text) <= _FAST_PATH_MAX_CHARS and text.isdigit():
         return int(text) * 1000
     seconds = parse_long_double(text, "timeout is not a float or out of range")
     if seconds is None:

@@ -45,7 +45,7 @@ from .resolver import Resolver
 from .routing import ClusterRouter
 from .secret_file import read_secrets
 from .streams import BusStreams
-from .unsharded_databases import UnshardedDatabases, set_of
+from .unsharded_databases import UnshardedDatabases, database_bitmap
 
 if TYPE_CHECKING:
     import socket
@@ -62,7 +62,7 @@ _PRIMARY_AUX = b"cluster-primary"
 FLOOD_PAUSE_SECONDS = 0.002
 """How long the socket is left unread after a dropped datagram, so that a flood causes few wakeups."""
 _LEVELS = {"verbose": VERBOSE, "notice": logging.INFO, "warning": logging.WARNING}
-_WATCHED = (
+_WATCHED_DIRECTIVES = (
     "cluster-node-timeout",
     "cluster-busy-timeout",
     "cluster-allow-data-loss",
@@ -125,7 +125,7 @@ class Bus(LocalReplication):
             voters_primaries_only=config.cluster_voters == "primaries",
             tags_prove_membership=self.keyring.has_secret,
             sync_durability=config.cluster_durability == "sync",
-            unsharded_databases=set_of(config.cluster_unsharded_databases),
+            unsharded_databases=database_bitmap(config.cluster_unsharded_databases),
         )
         self._read_config()
         if saved is None:
@@ -153,7 +153,7 @@ class Bus(LocalReplication):
         server.reactor.update_clock = self._update_clock
         server.reactor.urgent = self._poll_urgent
         self._announce()
-        for name in _WATCHED:
+        for name in _WATCHED_DIRECTIVES:
             config.on_change(name, self._config_changed)
         config.on_change("cluster-secret-file", self._secrets_changed)
         server.replication.on_link_change.append(self._link_changed)
@@ -198,7 +198,7 @@ class Bus(LocalReplication):
         return sum(map(len, keyspace.databases)) if slot is None else keyspace.count_in_slot(slot)
 
     def databases_in_use(self) -> int:
-        return set_of(database.index for database in self.server.keyspace.databases if database.size)
+        return database_bitmap(database.index for database in self.server.keyspace.databases if database.size)
 
     # Time
 
@@ -262,14 +262,14 @@ class Bus(LocalReplication):
         for data, source in self._sockets.receive(sock):
             taken += 1
             try:
-                self._received(data, source)
+                self._on_datagram(data, source)
             except Exception as error:
                 report("handling a cluster bus datagram", error)
         return taken
 
     def _read_refusals(self, sock: socket.socket) -> None:
         for address in self._sockets.read_refusals(sock):
-            run_logging_errors("bus", partial(self._refused, address))
+            run_logging_errors("bus", partial(self._on_port_unreachable, address))
 
     def _poll_urgent(self) -> None:
         """Handle waiting datagrams and a due tick while the reactor is busy with clients."""
@@ -289,7 +289,7 @@ class Bus(LocalReplication):
         self._poll_urgent()
         return True
 
-    def _received(self, data: bytes, source: Address) -> None:
+    def _on_datagram(self, data: bytes, source: Address) -> None:
         try:
             message = decode(data, self.keyring)
             if message.kind in self.filtered:
@@ -304,7 +304,7 @@ class Bus(LocalReplication):
             self.core.stats.received_bytes[message.kind] += len(data)
             self.apply_effects()
 
-    def _refused(self, address: Address) -> None:
+    def _on_port_unreachable(self, address: Address) -> None:
         self.core.on_refused(address, self.now_ms())
         self.apply_effects()
 
@@ -460,9 +460,9 @@ class Bus(LocalReplication):
 
     async def _look_up(self, effect: effects.Resolve) -> None:
         if ips := await self._resolver.resolve(effect.hostname):
-            run_logging_errors("bus", partial(self._resolved, effect.node_id, ips))
+            run_logging_errors("bus", partial(self._on_resolved, effect.node_id, ips))
 
-    def _resolved(self, node_id: str, ips: list[str]) -> None:
+    def _on_resolved(self, node_id: str, ips: list[str]) -> None:
         self.core.on_resolved(node_id, ips, self.now_ms())
         self.apply_effects()
 

@@ -121,10 +121,10 @@ def failover_text(failover: Failover, wall_ms: Callable[[float], int]) -> str:
     """Render a timeline. `at` is the Unix time of the first stage, and the stages are milliseconds after it."""
     stages = sorted(failover.stages.items(), key=lambda stage: stage[1])
     first_ms = stages[0][1]
-    times = "".join(f",{name}={at_ms - first_ms:.1f}" for name, at_ms in stages)
+    stage_offsets = "".join(f",{name}={at_ms - first_ms:.1f}" for name, at_ms in stages)
     return (
         f"kind={failover.kind},primary={failover.primary_id},epoch={failover.epoch},votes={failover.votes},"
-        f"at={wall_ms(first_ms)}{times}"
+        f"at={wall_ms(first_ms)}{stage_offsets}"
     )
 
 

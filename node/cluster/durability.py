@@ -35,7 +35,7 @@ _UNFLAGGED_READS: Final = frozenset({"cluster|getkeysinslot", "fcall", "function
 """The commands that can reveal keys or functions without having the flag `readonly`."""
 _MIN_REPLICAS_RANK: Final = 41
 _HALTED_RANK: Final = 71
-_NOT_ENOUGH: Final = CommandError("Not enough in-sync replicas to write.", "NOREPLICAS")
+_NOT_ENOUGH_REPLICAS: Final = CommandError("Not enough in-sync replicas to write.", "NOREPLICAS")
 _UNREPLICATED: Final = CommandError("The latest writes are not on enough replicas to be read.", "NOREPLICAS")
 _NOT_LEADER: Final = CommandError("This node is not known to have all committed writes", "NOMASTERLINK")
 
@@ -84,8 +84,8 @@ class Durability:
         was_synchronous = server.replication.is_synchronous
         server.replication.set_synchronous(self.is_sync, core.durability.incarnation)
         halt_reason = core.leadership.halt_reason
-        is_gated = self.is_sync and core.myself.is_primary and not core.myself.is_witness and not halt_reason
-        if is_gated:
+        holds_output = self.is_sync and core.myself.is_primary and not core.myself.is_witness and not halt_reason
+        if holds_output:
             if not was_synchronous:
                 self.output.committed_changes = server.keyspace.dirty
             self._review_replica_count()
@@ -134,7 +134,7 @@ class Durability:
 
     def _reject_for_shortage(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         if command.is_write:
-            return _NOT_ENOUGH
+            return _NOT_ENOUGH_REPLICAS
         return _UNREPLICATED if self._has_unreplicated_writes and _reads_data(command) else None
 
     def _renew_lease(self) -> None:
@@ -238,14 +238,16 @@ class Durability:
         if not self.is_sync:
             return fields
         members = self._in_sync_ids()
-        is_gated = self._server.reactor.gate is not None
+        holds_output = self._server.reactor.gate is not None
         return fields | {
             "cluster_sync_state": self._state(),
             "cluster_sync_members": ",".join(members),
             "cluster_sync_replicas": len(members[1:]),
             "cluster_min_sync_replicas": self._server.config.min_sync_replicas,
             "cluster_allow_data_loss": int(core.config.allow_data_loss),
-            "cluster_commit_lag_bytes": self._server.journal.offset - self.output.update_commit() if is_gated else 0,
+            "cluster_commit_lag_bytes": self._server.journal.offset - self.output.update_commit()
+            if holds_output
+            else 0,
             "cluster_commit_lag_ms": round(self.output.lag_ms),
             "cluster_held_output_bytes": self.output.held_bytes,
         }

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("pyredis")
 
-_RANK = 72
+_ADMISSION_RANK = 72
 
 
 class Fence:
@@ -55,7 +55,7 @@ class Fence:
         if self._rejects_writes != self._core.health.may_be_replaced:
             self._rejects_writes = not self._rejects_writes
             if self._rejects_writes:
-                self._dispatcher.add_admission_check("fence", CHECK_WRITE, _RANK, self._reject_write)
+                self._dispatcher.add_admission_check("fence", CHECK_WRITE, _ADMISSION_RANK, self._reject_write)
             else:
                 self._dispatcher.remove_admission_check("fence")
         was_confirmed, self._was_confirmed = self._was_confirmed, self._core.health.confirmed

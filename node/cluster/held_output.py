@@ -77,8 +77,8 @@ class HeldOutput:
         """The keyspace's count of changes when all of them were last committed."""
 
     def enable(self) -> None:
-        self._reactor.gate = self._pass
-        self._dispatcher.add_admission_check("status", CHECK_STATUS, _STATUS_RANK, self._note_status_command)
+        self._reactor.gate = self._flush_or_hold
+        self._dispatcher.add_admission_check("status", CHECK_STATUS, _STATUS_RANK, self._track_status_command)
 
     def disable(self) -> None:
         """Stop holding output, and send what is held."""
@@ -122,12 +122,12 @@ class HeldOutput:
             self._reactor.schedule(self)
 
     def flush(self) -> None:
-        return None  # Being scheduled is enough to make the reactor call `_pass`.
+        return None  # Being scheduled is enough to make the reactor call `_flush_or_hold`.
 
     def on_fault(self) -> None:
         return None
 
-    def _note_status_command(self, client: Client, command: Command, args: list[bytes]) -> None:
+    def _track_status_command(self, client: Client, command: Command, args: list[bytes]) -> None:
         """Let INFO, PING and the like be answered while a commit is stuck, unless they follow other commands."""
         has_written = client.waiting_offset > self.committed_offset  # Its reply may have been suppressed.
         if client.out or client.flags or has_written or client.connection is None or client.backend is not None:
@@ -144,7 +144,7 @@ class HeldOutput:
             if client.command is not None and client.command.check_mask & CHECK_STATUS
         }
 
-    def _pass(self, pending: Iterable[Flushable]) -> None:
+    def _flush_or_hold(self, pending: Iterable[Flushable]) -> None:
         """Flush the handlers that reveal no data, hold the output of the others, and release what is committed."""
         script = self._running_script()
         is_busy = script is not None and script.is_busy

@@ -31,15 +31,15 @@ DOWN = RedirectError("The cluster is down", "CLUSTERDOWN")
 DOWN_READS_ONLY = RedirectError("The cluster is down and only accepts read commands", "CLUSTERDOWN")
 DOWN_UNBOUND = RedirectError("Hash slot not served", "CLUSTERDOWN")
 
-Located = tuple[Database, bytes]
+DatabaseKey = tuple[Database, bytes]
 """A key and its database, which together determine its slot."""
 
 
-def _slots_of(keys: list[Located]) -> set[int]:
+def _slots_of(keys: list[DatabaseKey]) -> set[int]:
     return {database.slot_of(key) for database, key in keys}
 
 
-def _count_missing(keys: list[Located]) -> int:
+def _count_missing(keys: list[DatabaseKey]) -> int:
     return sum(database.get_raw(key) is None or database.is_expired(key) for database, key in keys)
 
 
@@ -150,7 +150,7 @@ class ClusterRouter:
         return error or self._check_implicit_keys(client.db, command, args)
 
     def _redirect_transaction(self, client: Client, transaction: Transaction, asking: bool) -> RedirectError | None:
-        keys: list[Located] = []
+        keys: list[DatabaseKey] = []
         channel_slots: set[int] = set()
         implicit_keys_error = None
         has_open_slots = self._core.slot_map.migrating or self._core.slot_map.importing
@@ -190,7 +190,7 @@ class ClusterRouter:
     def _route(
         self,
         client: Client,
-        keys: list[Located],
+        keys: list[DatabaseKey],
         is_write: bool,
         may_write: bool,
         asking: bool,
@@ -213,7 +213,7 @@ class ClusterRouter:
         return error or (SLOT_UNRELEASED if is_unreleased else None)
 
     def _route_slot(
-        self, client: Client, slot: int, keys: list[Located], is_write: bool, asking: bool, *, moves_keys: bool
+        self, client: Client, slot: int, keys: list[DatabaseKey], is_write: bool, asking: bool, *, moves_keys: bool
     ) -> RedirectError | None:
         core = self._core
         slot_map = core.slot_map
@@ -246,7 +246,9 @@ class ClusterRouter:
             return self._route_replica_read(client, slot, keys, owner)
         return None if owner is core.myself else self.moved(client, slot, owner)
 
-    def _route_replica_read(self, client: Client, slot: int, keys: list[Located], owner: Node) -> RedirectError | None:
+    def _route_replica_read(
+        self, client: Client, slot: int, keys: list[DatabaseKey], owner: Node
+    ) -> RedirectError | None:
         """Redirect a read of keys that this replica's primary may have moved to another node with MIGRATE."""
         move = self._server.journal.open_slots.by_slot.get(slot)
         if move is None or move.state != MIGRATING or not (missing := _count_missing(keys)):
@@ -256,7 +258,7 @@ class ClusterRouter:
             return self.moved(client, slot, owner)
         return TRYAGAIN if missing < len(keys) else self.ask(client, slot, self._core.roles.current_primary(target))
 
-    def _undeclared(self, keys: list[Located]) -> list[Located]:
+    def _undeclared(self, keys: list[DatabaseKey]) -> list[DatabaseKey]:
         """Drop the running script's declared keys, which were found to belong here when it started."""
         running = self._server.scripting.running
         assert running is not None and running.caller is not None

@@ -27,10 +27,10 @@ if TYPE_CHECKING:
 log = logging.getLogger("pyredis")
 
 EXCHANGE_SECONDS_MAX = 5.0
-PROOF_SECONDS_MAX = 1.0
+AUTH_SECONDS_MAX = 1.0
 """How long an inbound connection has to send a frame with a valid tag."""
 INBOUND_MAX = 16
-UNPROVED_PER_HOST_MAX = 4
+UNAUTHENTICATED_PER_HOST_MAX = 4
 OUTBOUND_MAX = 4
 READ_BYTES = 64 * 1024
 BACKLOG = 64
@@ -39,11 +39,11 @@ LISTEN_RETRY_SECONDS = 0.5
 
 @dataclass(eq=False, slots=True)
 class _Inbound:
-    """An inbound exchange. It is `proved` once its first frame has been authenticated."""
+    """An inbound exchange. It counts as authenticated once its first frame has had a valid tag."""
 
     host: str
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
-    proved: bool = False
+    is_authenticated: bool = False
 
 
 class BusStreams:
@@ -109,20 +109,20 @@ class BusStreams:
             inbound = _Inbound(source[0])
             if self._admit(inbound):
                 stream = trio.SocketStream(trio.socket.from_stdlib_socket(sock))
-                nursery.start_soon(self._answer, stream, inbound)
+                nursery.start_soon(self._serve_inbound, stream, inbound)
             else:
                 sock.close()
 
     def _admit(self, inbound: _Inbound) -> bool:
         """Register a connection if there is capacity, evicting an unauthenticated one if necessary."""
-        unproved = [other for other in self._inbound if not other.proved]
-        same_host = [other for other in unproved if other.host == inbound.host]
-        if len(same_host) >= UNPROVED_PER_HOST_MAX:
+        unauthenticated = [other for other in self._inbound if not other.is_authenticated]
+        same_host = [other for other in unauthenticated if other.host == inbound.host]
+        if len(same_host) >= UNAUTHENTICATED_PER_HOST_MAX:
             self._evict(same_host[0])
         elif len(self._inbound) >= INBOUND_MAX:
-            if not unproved:
+            if not unauthenticated:
                 return False
-            self._evict(unproved[0])
+            self._evict(unauthenticated[0])
         self._inbound[inbound] = None
         return True
 
@@ -131,7 +131,7 @@ class BusStreams:
         inbound.scope.cancel()
         self._bus.core.stats.dropped["sync_evicted"] += 1
 
-    async def _answer(self, stream: trio.SocketStream, inbound: _Inbound) -> None:
+    async def _serve_inbound(self, stream: trio.SocketStream, inbound: _Inbound) -> None:
         try:
             with inbound.scope:
                 await self._exchange(stream, inbound)
@@ -176,7 +176,7 @@ class BusStreams:
         stream = self._wrap_tls(raw, server_side=inbound is not None)
         stats = bus.core.stats
         exchange = SyncExchange(bus.core, bus.keyring, initiator=inbound is None)
-        with trio.move_on_after(EXCHANGE_SECONDS_MAX if inbound is None else PROOF_SECONDS_MAX) as limit:
+        with trio.move_on_after(EXCHANGE_SECONDS_MAX if inbound is None else AUTH_SECONDS_MAX) as limit:
             async with stream:
                 try:
                     if inbound is None:
@@ -188,8 +188,8 @@ class BusStreams:
                         stats.sync_received_bytes += len(data)
                         answer = exchange.feed(data, bus.now_ms())
                         bus.apply_effects()
-                        if inbound is not None and exchange.proved and not inbound.proved:
-                            inbound.proved = True
+                        if inbound is not None and exchange.proved and not inbound.is_authenticated:
+                            inbound.is_authenticated = True
                             limit.deadline += EXCHANGE_SECONDS_MAX
                         if answer:
                             await self._send(stream, answer)
@@ -199,7 +199,7 @@ class BusStreams:
                     return
                 except Dropped as dropped:
                     stats.dropped[dropped.reason] += 1
-        if inbound is not None and limit.cancelled_caught and not inbound.proved:
+        if inbound is not None and limit.cancelled_caught and not inbound.is_authenticated:
             stats.dropped["sync_unproved"] += 1
 
     async def _send(self, stream: trio.abc.Stream, data: bytes) -> None:

@@ -24,12 +24,12 @@ if TYPE_CHECKING:
 log = logging.getLogger("pyredis")
 
 DIRECTIVE: Final = "cluster-unsharded-databases"
-DECIDED_WITHIN_MS: Final = 5000
+DECISION_TIMEOUT_MS: Final = 5000
 _CHECK_NAME = "unsharded-databases"
-_RANK = 45
+_ADMISSION_RANK = 45
 
 
-def set_of(databases: Iterable[int]) -> int:
+def database_bitmap(databases: Iterable[int]) -> int:
     """Return the bitmap of the given database numbers."""
     return sum(1 << number for number in databases)
 
@@ -59,7 +59,7 @@ class UnshardedDatabases:
         self.expire_write_block()
         if changed:
             self._bus.router.refresh()
-            self._invalidate_observers(set_of(database.index for database in changed))
+            self._invalidate_observers(database_bitmap(database.index for database in changed))
 
     def _invalidate_observers(self, databases: int) -> None:
         """Fail watches and invalidate caches: the keys of these databases may now be written on another node."""
@@ -72,7 +72,7 @@ class UnshardedDatabases:
         """Reject writes to the databases that this node has promised to keep empty."""
         self._kept_empty = effect
         if effect.databases:
-            self._server.dispatcher.add_admission_check(_CHECK_NAME, CHECK_WRITE, _RANK, self._reject_write)
+            self._server.dispatcher.add_admission_check(_CHECK_NAME, CHECK_WRITE, _ADMISSION_RANK, self._reject_write)
         self.expire_write_block()
 
     def expire_write_block(self) -> None:
@@ -103,12 +103,12 @@ class UnshardedDatabases:
         if not client.may_block:
             raise _error("not possible in a transaction or a script")
         core, self._failure = self._bus.core, None
-        server.cluster.run(lambda: core.unsharded_databases.change(set_of(wanted), self._bus.now_ms()))
+        server.cluster.run(lambda: core.unsharded_databases.change(database_bitmap(wanted), self._bus.now_ms()))
         reply = self._reply()
         if reply is not None:
             return reply
-        late = _error("the other nodes do not answer").encode()
-        return server.blocking.block_until(client, args, DECIDED_WITHIN_MS, self._reply, lambda client: late)
+        timeout_reply = _error("the other nodes do not answer").encode()
+        return server.blocking.block_until(client, args, DECISION_TIMEOUT_MS, self._reply, lambda client: timeout_reply)
 
     def _reply(self) -> bytes | None:
         if self._failure is None:

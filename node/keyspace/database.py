@@ -449,7 +449,7 @@ class Database(PackedValues):
         """Set the expiry time of an existing key. The caller must also call `mark_modified`."""
         self.expires.set(key, when_ms)
         if self.keyspace.expiry_policy is ExpiryPolicy.LOCAL:
-            self.keyspace.expiring_here[self.index, key] = None
+            self.keyspace.locally_expiring[self.index, key] = None
 
     def clear_expiry(self, key: bytes) -> bool:
         """Remove the key's TTL and return whether it had one. The caller must also call `mark_modified`."""

@@ -23,13 +23,13 @@ class Keyspace:
         "dirty",
         "expired_keys",
         "expired_subkeys",
-        "expiring_here",
         "expiry_policy",
         "free_later",
         "hits",
         "importing_slots",
         "is_leftover",
         "is_reclaiming",
+        "locally_expiring",
         "misses",
         "observers",
         "on_expired",
@@ -57,7 +57,7 @@ class Keyspace:
         """Whether the current change is an expiry or an eviction, and so not the running command's own."""
         self.ready: dict[tuple[int, bytes], None] = {}
         """The changed keys that clients are blocked on, as (database index, key), in order."""
-        self.expiring_here: dict[tuple[int, bytes], None] = {}
+        self.locally_expiring: dict[tuple[int, bytes], None] = {}
         """The keys whose TTL was set on this writable replica, as (database index, key)."""
         self.on_expired: Callable[[Database, bytes, list[bytes]], None] = lambda database, key, fields: None
         """Called to propagate the deletion of an expired key, or of some fields of its hash."""

@@ -24,7 +24,7 @@ _SLOT_BITS = 14
 LARGE_SLOTS_MAX = 64
 """With more large slots than this, they are typical and need no special weight."""
 
-FEW_FACTOR = 4
+SMALL_DATABASE_FACTOR = 4
 """A database with at most this many times the requested keys is sampled from a list of all its keys."""
 
 DRAWS_MAX = 4096
@@ -110,7 +110,7 @@ def sample_slots(
     A key's slot is unrelated to its other properties, so all keys of a random slot make a fair sample. The `large`
     slots would be underrepresented that way, and are chosen in proportion to their size.
     """
-    if size <= FEW_FACTOR * count:
+    if size <= SMALL_DATABASE_FACTOR * count:
         return sample_keys(_all_keys(slots), count, rng)
     weights = [len(slots[slot]) for slot in large] if len(large) <= LARGE_SLOTS_MAX else []
     if rng.random() * size < sum(weights):

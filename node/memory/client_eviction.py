@@ -27,7 +27,7 @@ NEAR_SHARE = 4
 Memory that is freed elsewhere could otherwise hide their growth.
 """
 
-REST_FACTOR = 4
+INTERVAL_FACTOR = 4
 """The interval of that timer, as a multiple of a measurement's duration."""
 
 
@@ -127,7 +127,7 @@ class ClientEviction:
         self._next_bytes = self._allocated.latest() + left_bytes
         now_ns = perf_counter_ns()
         is_near = left_bytes < limit_bytes // NEAR_SHARE
-        self._next_ns = now_ns + REST_FACTOR * (now_ns - began_ns) if is_near else NEVER_NS
+        self._next_ns = now_ns + INTERVAL_FACTOR * (now_ns - began_ns) if is_near else NEVER_NS
 
     def _evict(self, client: Client) -> None:
         log.info("Evicting client: %s", user_data(info_line(client).decode("ascii", "replace")))

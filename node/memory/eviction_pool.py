@@ -36,7 +36,7 @@ class Policy(NamedTuple):
     """The access metadata that the policy needs."""
     is_volatile: bool = False
     """Whether only keys with a TTL may be evicted."""
-    by_time: bool = False
+    by_ttl: bool = False
     """Whether the keys that expire soonest are evicted first."""
     evicts: bool = True
 
@@ -51,13 +51,13 @@ POLICIES = {
     "volatile-lrm": Policy(AccessMetric.MODIFIED, is_volatile=True),
     "volatile-lfu": Policy(AccessMetric.FREQUENCY, is_volatile=True),
     "volatile-random": Policy(is_volatile=True),
-    "volatile-ttl": Policy(is_volatile=True, by_time=True),
+    "volatile-ttl": Policy(is_volatile=True, by_ttl=True),
 }
 
 
 def _ranking(policy: Policy, accesses: Accesses | None, database: Database) -> Callable[[bytes], Any] | None:
     """Return the function that ranks keys, lowest first, or None if eviction is random."""
-    if policy.by_time:
+    if policy.by_ttl:
         return database.expiry_ms
     return partial(accesses.rank, database) if accesses is not None and policy.metric is not None else None
 

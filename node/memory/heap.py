@@ -25,26 +25,26 @@ if TYPE_CHECKING:
     from ..dispatch.dispatcher import Dispatcher
     from ..keyspace.keyspace import Keyspace
 
-BLOCKS_BYTES = (1 << 20, 1 << 16, 1 << 14)
+PROBE_SIZES_BYTES = (1 << 20, 1 << 16, 1 << 14)
 """The block sizes to probe: large ones first, then smaller ones that fit between live data."""
 
 FREE_MIN_BYTES = 16 << 20
 """Less free memory than this is kept for reuse."""
 
-PURGED_BYTES = 1 << 18
+PURGE_STEP_BYTES = 1 << 18
 """The amount of the allocator's dirty pages released in one step."""
 
 INTERVAL_MS = 1000
 """The interval between scans. Memory is released only if two scans in a row find it free, as much is reused."""
 
-REST_FACTOR = 100
+INTERVAL_FACTOR = 100
 """After a scan, wait at least this multiple of its duration: the free memory may already have been released."""
 
 _POLLS = (b"replconf", b"ping", b"info", b"cluster|nodes", b"cluster|info", b"cluster|events")
 """What replicas and monitors send even to an idle node. These free no memory, so they do not start a scan."""
 
 M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3
-NEVER = -1
+TRIM_DISABLED = -1
 MMAP_THRESHOLD_BYTES = 32 << 20
 """Smaller blocks come from the heap. This is the cap of glibc's dynamic threshold, which `mallopt` disables."""
 
@@ -88,7 +88,7 @@ class Heap:
             library.sbrk.argtypes, library.sbrk.restype = [ctypes.c_ssize_t], ctypes.c_size_t
             library.free.argtypes = [ctypes.c_size_t]
             library.madvise.argtypes = [ctypes.c_size_t, ctypes.c_size_t, ctypes.c_int]
-            library.mallopt(M_TRIM_THRESHOLD, NEVER)
+            library.mallopt(M_TRIM_THRESHOLD, TRIM_DISABLED)
             self._library = library
             self._set_threshold()
             self._config.on_change("maxmemory", self._set_threshold)
@@ -110,9 +110,9 @@ class Heap:
         self._idle_bytes = min(self._idle_bytes, dirty_bytes)
         if now_ms >= self._next_purge_ms:
             self._due_bytes, self._idle_bytes, self._next_purge_ms = self._idle_bytes, dirty_bytes, now_ms + INTERVAL_MS
-        while native is not None and self._due_bytes >= PURGED_BYTES:
-            native.purge(PURGED_BYTES)
-            self._due_bytes -= PURGED_BYTES
+        while native is not None and self._due_bytes >= PURGE_STEP_BYTES:
+            native.purge(PURGE_STEP_BYTES)
+            self._due_bytes -= PURGE_STEP_BYTES
             if not has_time():
                 return True
         return False
@@ -128,7 +128,7 @@ class Heap:
                 self._took_ns += self._counter_ns() - started_ns
                 return True
         self._took_ns += self._counter_ns() - started_ns
-        self._next_scan_ms = self._clock.now_ms + max(INTERVAL_MS, self._took_ns * REST_FACTOR // 1_000_000)
+        self._next_scan_ms = self._clock.now_ms + max(INTERVAL_MS, self._took_ns * INTERVAL_FACTOR // 1_000_000)
         self._scan, self._took_ns = None, 0
         return False
 
@@ -179,7 +179,7 @@ def _free_blocks(library: ctypes.PyDLL, *, drop_pages: bool = False) -> Iterator
     """
     blocks: list[int] = []
     try:
-        for size in BLOCKS_BYTES:
+        for size in PROBE_SIZES_BYTES:
             while True:
                 end = library.sbrk(0)
                 address = library.malloc(size)

@@ -17,7 +17,7 @@ FREED_AT_ONCE_MAX_ELEMENTS = 64
 POPPED_PER_CHECK = 256
 """The number of elements freed between two clock readings."""
 
-_FLAT = frozenset((bytes, bytearray, str, int, float, type(None)))
+_SCALAR_TYPES = frozenset((bytes, bytearray, str, int, float, type(None)))
 
 
 class LazyFree:
@@ -43,7 +43,7 @@ class LazyFree:
         parts = self._parts
         while parts:
             taken = _dismantle(parts.pop(), parts)
-            if not _FLAT.issuperset(map(type, taken)):
+            if not _SCALAR_TYPES.issuperset(map(type, taken)):
                 parts.extend(filter(_is_large, taken))
             del taken  # free it before reading the clock
             if not has_time():
@@ -57,7 +57,7 @@ class LazyFree:
 def _is_large(value: Any) -> bool:
     """Return whether to free lazily. Built-in containers always qualify, because they may hold large values."""
     kind = type(value)
-    if kind in _FLAT:
+    if kind in _SCALAR_TYPES:
         return False
     if kind is dict or kind is CompactDict or kind is list or kind is deque or kind is set:
         return bool(value)

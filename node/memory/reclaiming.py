@@ -14,7 +14,7 @@ import trio
 
 from ..keyspace.expiry_rule import ExpiryPolicy
 from ..keyspace.field_expiry import expire_due
-from ..values.stream.idempotency import expire_some
+from ..values.stream.idempotency import expire_idempotent_ids
 from .defrag import Defragmenter
 from .lazy_free import LazyFree
 
@@ -22,9 +22,9 @@ if TYPE_CHECKING:
     from ..server import Server
 
 SLICE_NS = 1_000_000
-FREEING_NS = 250_000
+LAZY_FREE_NS = 250_000
 """The time for lazy freeing in each slice while clients are active."""
-FREEING_NOW_NS = 4_000_000
+LAZY_FREE_NOW_NS = 4_000_000
 KEYS_PER_CHECK = 32
 """The number of keys or hash fields deleted between two clock readings."""
 
@@ -80,15 +80,15 @@ class Reclaimer:
         self._is_idle, self._reads = reads == self._reads, reads
         expiring = self._expires_keys() and self._server.reactor.batch(lambda: self._expire(has_time))
         evicting = self._server.reactor.batch(lambda: self._server.eviction.step(SLICE_NS))
-        freeing = self.lazy_free.step(has_time if self._is_idle else self._budget(FREEING_NS))
-        expire_some(self._server.clock.now_ms, STREAMS_PER_SLICE)
-        returning = not freeing and self._server.heap.step(self._budget(FREEING_NS))
+        freeing = self.lazy_free.step(has_time if self._is_idle else self._budget(LAZY_FREE_NS))
+        expire_idempotent_ids(self._server.clock.now_ms, STREAMS_PER_SLICE)
+        returning = not freeing and self._server.heap.step(self._budget(LAZY_FREE_NS))
         return self._pack(has_time) or evicting or freeing or expiring or returning
 
     def free_now(self) -> None:
         """Do a few milliseconds of pending lazy freeing, before memory use is reported."""
         if self.lazy_free.is_busy:
-            self.lazy_free.step(self._budget(FREEING_NOW_NS))
+            self.lazy_free.step(self._budget(LAZY_FREE_NOW_NS))
 
     def _budget(self, duration_ns: int) -> Callable[[], bool]:
         """Return a function that is true until `duration_ns` has passed."""

@@ -43,7 +43,7 @@ TAIL_MAX_BYTES = 256 << 20
 SNAPSHOT_TIMEOUT_MS = 60_000
 """The job fails if the snapshot's child produces nothing for this long."""
 
-KNOWN_LIBRARY = "already exists"
+LIBRARY_EXISTS_SUFFIX = "already exists"
 """The end of the FUNCTION LOAD error for a library or function that the target already has. It keeps its own."""
 
 SILENCE_TIMEOUT_MS = 10_000
@@ -147,7 +147,7 @@ class SlotExport:
             if self._replies == self._unanswered[0][0]:
                 self._unanswered_bytes -= self._unanswered.popleft()[1]
                 self._replies = 0
-        if isinstance(reply, hiredis.ReplyError) and not str(reply).endswith(KNOWN_LIBRARY):
+        if isinstance(reply, hiredis.ReplyError) and not str(reply).endswith(LIBRARY_EXISTS_SUFFIX):
             if self.job.state is JobState.HANDOFF and not self._take_back_reason and str(reply).startswith(STALE_EPOCH):
                 self._epoch = 0
             else:

@@ -32,7 +32,7 @@ EXPORTS_ACTIVE_MAX = 4
 """How many outgoing jobs run at a time. The others are queued."""
 
 EXPORTS_WAITING_MAX = 1024
-CLEANING_TIMEOUT_MS = 5_000
+PURGE_TIMEOUT_MS = 5_000
 """How long an import waits for the keys of an earlier migration to be purged from its slots."""
 
 _NO_MEMORY = CommandError("the slots do not fit within the target's maxmemory: raise it or move fewer slots", "OOM")
@@ -220,7 +220,7 @@ class Migrations:
         if reply is None:
             self.purge.add(job.slots)
             self._server.blocking.block_until(
-                client, args, CLEANING_TIMEOUT_MS, start_when_empty, lambda _: _NOT_PURGED.encode()
+                client, args, PURGE_TIMEOUT_MS, start_when_empty, lambda _: _NOT_PURGED.encode()
             )
             return NO_REPLY
         return reply

@@ -32,7 +32,7 @@ CLIENT_TYPES = {
     b"pubsub": "pubsub",
     b"master": "master",
 }
-WATCHED_BYTES = 250
+WATCHED_KEY_OVERHEAD_BYTES = 250
 """The overhead of a watched key, apart from its name."""
 
 INVALID_NAME = "Client names cannot contain spaces, newlines or special characters."
@@ -116,7 +116,7 @@ def memory_bytes(client: Client) -> int:
     if client.tracking is not None:
         objects += [client.tracking.prefixes, *client.tracking.prefixes]
     watched = client.watch.keys if client.watch is not None else []
-    watched_bytes = sum(len(key) + WATCHED_BYTES for _, key in watched)
+    watched_bytes = sum(len(key) + WATCHED_KEY_OVERHEAD_BYTES for _, key in watched)
     return sum(map(sys.getsizeof, objects)) + buffered_bytes + queued_bytes(client) + watched_bytes
 
 

@@ -32,7 +32,7 @@ HANDSHAKE_MAX_MS = 10_000
 TIME_SLICE_NS = 1_000_000
 """The time for handshakes in one event-loop iteration."""
 
-OTHERS_SHARE = 3
+CLIENT_TIME_FACTOR = 3
 """While clients are waiting, they get this many times as long before handshakes continue."""
 
 LINES_PER_SECOND_MAX = 5
@@ -123,7 +123,7 @@ class Handshakes:
             while self._waiting and now_ns - began_ns < TIME_SLICE_NS:
                 self._advance(self._waiting.popleft())
                 now_ns = perf_counter_ns()
-            self._resume_ns = now_ns + OTHERS_SHARE * (now_ns - began_ns)
+            self._resume_ns = now_ns + CLIENT_TIME_FACTOR * (now_ns - began_ns)
         if self._waiting:
             self._reactor.continue_later(self)
 

@@ -85,14 +85,14 @@ def _column(height: int) -> str:
 
 def graph(name: str, event: Event, now_s: int) -> str:
     """Draw an event's samples as columns, labeled with their age."""
-    times = [took_ms for _, took_ms in event.samples]
-    low, high = min(times), max(times)
+    latencies_ms = [took_ms for _, took_ms in event.samples]
+    low, high = min(latencies_ms), max(latencies_ms)
     title = f"{name} - high {high} ms, low {low} ms (all time high {event.worst_ms} ms)\n"
     steps = GRAPH_ROWS * len(_MARKS) - 1
-    columns = [_column((took_ms - low) * steps // max(1, high - low))[::-1] for took_ms in times]
+    columns = [_column((took_ms - low) * steps // max(1, high - low))[::-1] for took_ms in latencies_ms]
     labels = [_format_age(max(0, now_s - when_s)) for when_s, _ in event.samples]
     parts = [title + "-" * GRAPH_COLUMNS]
-    for first in range(0, len(times), GRAPH_COLUMNS):
+    for first in range(0, len(latencies_ms), GRAPH_COLUMNS):
         chosen = slice(first, first + GRAPH_COLUMNS)
         parts += map("".join, zip(*columns[chosen], strict=True))
         parts += ["", *map("".join, zip_longest(*labels[chosen], fillvalue=" ")), ""]

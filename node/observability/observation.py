@@ -133,7 +133,7 @@ class Observation:
     def _log(self, log: CommandLog, client: Client, command: Command, args: list[bytes], value: int) -> None:
         if "skip_slowlog" not in command.flags:
             caller = client.origin
-            now_s = self._clock.present_us() // 1_000_000
+            now_s = self._clock.uncached_us() // 1_000_000
             log.add(now_s, value, redacted(command, args), caller.peer, caller.name)
 
     def cluster_fields(self) -> dict[str, object]:

@@ -44,4 +44,4 @@ class Recorder:
         if client.flags & (CLIENT_SCRIPT | CLIENT_TRUSTED | CLIENT_REPLICA) or client.blocked is not None:
             return  # Skip script calls, traffic between nodes and blocked commands that run again.
         if command.is_data_command:
-            self.entries.append((client.server.clock.present_us(), truncate_args(redacted(command, args))))
+            self.entries.append((client.server.clock.uncached_us(), truncate_args(redacted(command, args))))

@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("pyredis")
 
-RESERVED = 32
-RESERVED_CLUSTER = 128
+RESERVED_FDS = 32
+RESERVED_FDS_CLUSTER = 128
 """Cluster mode also needs descriptors for the bus, slot migrations and MIGRATE."""
 OPEN_MAX = 10240
 """What macOS always grants. It reports no hard limit, but rejects values above a setting of the kernel."""
@@ -48,7 +48,7 @@ def watch_open_files(config: Config) -> None:
 
 
 def _adjust_limit(config: Config) -> None:
-    reserved = RESERVED_CLUSTER if config.cluster_enabled else RESERVED
+    reserved = RESERVED_FDS_CLUSTER if config.cluster_enabled else RESERVED_FDS
     wanted = config.maxclients + reserved
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft >= wanted or soft == resource.RLIM_INFINITY:

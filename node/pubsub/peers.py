@@ -43,7 +43,7 @@ FEED_IDLE_MS = 10_000
 REVIEW_DELAY_MS = 2 * SUBSCRIBE_WAIT_MS
 """The delay before other nodes are notified of slots that are no longer needed."""
 
-ASK_INTERVAL_MS = 1000
+HEARTBEAT_INTERVAL_MS = 1000
 SILENCE_TIMEOUT_MS = 5000
 
 
@@ -73,14 +73,14 @@ class Feed:
         self._connection.connect()
 
     def on_connected(self) -> None:
-        self.ask()
+        self.send_request()
 
-    def ask(self) -> None:
+    def send_request(self) -> None:
         """Send the wanted slots and the received count, if the slots changed or a heartbeat is due."""
         peers = self._peers
         now_ms = peers.clock.now_ms
         is_current = peers.version == (self._unacked_versions[-1] if self._unacked_versions else self.acked_version)
-        if not self._connection.connected or (is_current and now_ms - self._last_request_ms < ASK_INTERVAL_MS):
+        if not self._connection.connected or (is_current and now_ms - self._last_request_ms < HEARTBEAT_INTERVAL_MS):
             return
         self._unacked_versions.append(peers.version)
         self._last_request_ms = now_ms
@@ -109,7 +109,7 @@ class Feed:
 
     def cron(self) -> None:
         """Send a heartbeat and time out a silent connection."""
-        self.ask()
+        self.send_request()
         if self._unacked_versions:
             self._connection.expire(SILENCE_TIMEOUT_MS)
 
@@ -207,7 +207,7 @@ class Peers:
             self._review_at_ms = self.clock.now_ms + REVIEW_DELAY_MS  # The subscription may never complete.
         self._connect(only_shard=topic is self._pubsub.shard_channels)
         for feed in [*self._feeds.values()]:
-            feed.ask()
+            feed.send_request()
         version = self.version
 
         def subscribe_if_acknowledged() -> bytes | None:

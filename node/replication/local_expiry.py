@@ -14,7 +14,7 @@ CHECKED_MAX_KEYS = 1000
 
 def expire_local_keys(keyspace: Keyspace) -> None:
     """Check the next batch of keys with a local TTL, and delete those that have expired."""
-    remembered = keyspace.expiring_here
+    remembered = keyspace.locally_expiring
     if not remembered:
         return
     if keyspace.expiry_policy is not ExpiryPolicy.LOCAL:

@@ -29,7 +29,7 @@ log = logging.getLogger("pyredis")
 _MIN_REPLICAS_RANK = 40
 FULL_SYNC_REASONS: Final = ("new", "history", "backlog")
 """The replica had no data, had another history, or needed more than the backlog holds."""
-_NOT_ENOUGH = CommandError("Not enough good replicas to write.", "NOREPLICAS")
+_NOT_ENOUGH_REPLICAS = CommandError("Not enough good replicas to write.", "NOREPLICAS")
 _QUIET_PAUSES = frozenset({PausePurpose.FAILOVER.value, PausePurpose.SHUTDOWN.value})
 """No PING is sent during these pauses, so that the replicas can reach the final offset."""
 
@@ -364,7 +364,7 @@ class PrimarySide:
 
     @staticmethod
     def _reject_write(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
-        return _NOT_ENOUGH if command.is_write else None
+        return _NOT_ENOUGH_REPLICAS if command.is_write else None
 
     # Timers
 

@@ -215,7 +215,7 @@ class Replication:
         keyspace = self.server.keyspace
         for ours, theirs in zip(keyspace.databases, transfer.staging.databases, strict=True):
             ours.swap_contents(theirs)
-        keyspace.expiring_here.clear()
+        keyspace.locally_expiring.clear()
         transfer.drop()
         functions = self.server.scripting.functions
         functions.flush()

@@ -26,7 +26,7 @@ from ..resp.reply import bulk, format_double, integer
 from . import bits, packing
 
 LUA_DIRECTORY = Path(__file__).parent / "lua"
-INTERNAL = b"=redis"
+INTERNAL_CHUNK_NAME = b"=redis"
 RESERVE_BYTES = 64 << 20
 """Headroom above the memory limit, for values that Python passes in and for growth between two memory checks."""
 
@@ -34,7 +34,7 @@ UNCHECKED_STRING_BYTES = 1 << 20
 CODE_SHARE = 2
 """Compiled scripts may use 1 / CODE_SHARE of the memory limit. The rest is for running them."""
 
-COLLECTIONS = 3
+GC_CYCLES = 3
 """Garbage collections per attempt to free memory. One cycle misses objects that it had already marked as live."""
 
 NO_MEMORY = b"ERR not enough memory"
@@ -205,7 +205,7 @@ class Engine:
         self._load_library = exports[b"load"]
 
     def _load(self, path: Path) -> Any:
-        return self._lua.compile(path.read_bytes(), name=INTERNAL)
+        return self._lua.compile(path.read_bytes(), name=INTERNAL_CHUNK_NAME)
 
     def _wrap_host_function(self, name: str, function: Callable[..., object]) -> Callable[..., object]:
         """Wrap a host function so that it never raises and never returns more than fits in Lua's memory."""
@@ -317,7 +317,7 @@ class Engine:
         lua, threshold = self._lua, self._memory_max_bytes - size
         if lua.get_memory_used() > threshold:
             lua.set_max_memory(0)
-            for _ in range(COLLECTIONS):
+            for _ in range(GC_CYCLES):
                 lua.gccollect()
             # Functions can retain more than the limit. The reserve must come on top of that.
             lua.set_max_memory(max(self._memory_max_bytes, lua.get_memory_used()) + RESERVE_BYTES)

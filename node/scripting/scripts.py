@@ -57,7 +57,7 @@ class Scripts:
     def __contains__(self, sha1: bytes) -> bool:
         return sha1.lower() in self._by_sha1
 
-    def by_text(self, body: bytes) -> Script:
+    def by_source(self, body: bytes) -> Script:
         """Return the script with this source, compiling it if needed. Raises CommandError if it is invalid."""
         script = self._by_body.get(body)
         if script is None:

@@ -13,10 +13,10 @@ from ..networking.client import CLIENT_SCRIPT, Client
 from ..networking.client_info import info_line
 from .rules import Reason
 
-GROUPED_MS = 60_000
+GROUPING_WINDOW_MS = 60_000
 """Identical denials share an entry if they are at most this far apart."""
 
-GROUPED_ENTRIES = 10
+GROUPING_SEARCH_ENTRIES = 10
 """The number of recent entries that are searched for an identical denial."""
 
 _COUNTERS = {
@@ -60,8 +60,8 @@ class AclLog:
         caller = client.server.dispatcher.caller if in_script else None
         what = reason, context, about, user
         now_ms, info = self._clock.now_ms, _client_info(caller or client, command)
-        for entry in islice(self._entries, GROUPED_ENTRIES):
-            if entry.what == what and abs(now_ms - entry.updated_ms) <= GROUPED_MS:
+        for entry in islice(self._entries, GROUPING_SEARCH_ENTRIES):
+            if entry.what == what and abs(now_ms - entry.updated_ms) <= GROUPING_WINDOW_MS:
                 self._entries.remove(entry)
                 entry.count, entry.updated_ms, entry.client_info = entry.count + 1, now_ms, info
                 self._entries.appendleft(entry)

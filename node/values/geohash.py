@@ -38,16 +38,14 @@ def _edge(cell: int, limit: float, steps: int) -> float:
     return -limit + cell * 1.0 / (1 << steps) * (limit - -limit)
 
 
-def _interleaved(x: int, y: int) -> int:
+def _interleave(x: int, y: int) -> int:
     """Put the bits of x in the odd positions and those of y in the even ones, by reading binary digits in base 4."""
     return int(f"{x:b}", 4) << 1 | int(f"{y:b}", 4)
 
 
 def encode(longitude: float, latitude: float, latitude_max: float = LATITUDE_MAX) -> int:
     """Return the score of a position."""
-    return _interleaved(
-        _cell_index(longitude, LONGITUDE_MAX, STEPS_MAX), _cell_index(latitude, latitude_max, STEPS_MAX)
-    )
+    return _interleave(_cell_index(longitude, LONGITUDE_MAX, STEPS_MAX), _cell_index(latitude, latitude_max, STEPS_MAX))
 
 
 def decode(score: float) -> tuple[float, float]:
@@ -174,14 +172,14 @@ def score_ranges(shape: Circle | Box) -> Iterator[tuple[float, float]]:
         if _edge(x + 1, LONGITUDE_MAX, steps) > east:
             excluded.add((0, 1))
     shift = 2 * (STEPS_MAX - steps)
-    cell = _interleaved(x, y)
+    cell = _interleave(x, y)
     yield float(cell << shift), float(cell + 1 << shift)
     before = -1
     for direction in _DIRECTIONS:
         if excluded.intersection(enumerate(direction)):
             continue
         dx, dy = direction
-        cell = _interleaved(x + dx & last if dx else x, y + dy & last if dy else y)
+        cell = _interleave(x + dx & last if dx else x, y + dy & last if dy else y)
         if cell != before:  # at low resolutions, the neighbors wrap around and can be the same cell
             yield float(cell << shift), float(cell + 1 << shift)
             before = cell

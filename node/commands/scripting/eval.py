@@ -22,7 +22,7 @@ def _effective_flags(client: Client, command: Command, args: list[bytes]) -> Com
 
 def _eval(client: Client, args: list[bytes], *, read_only: bool = False) -> bytes:
     scripting = client.server.scripting
-    script = scripting.scripts.by_text(args[1])
+    script = scripting.scripts.by_source(args[1])
     return scripting.evals.run(client, args, script.function, script.sha1, script.flags, read_only, True)
 
 

@@ -45,17 +45,17 @@ class _SingleFamilyRegistry:
         return [self._family]
 
 
-def encoded(family: Metric, *, is_continuation: bool = False) -> bytes:
+def encode_family(family: Metric, *, is_continuation: bool = False) -> bytes:
     """Encode a family without the END marker, and without its header if it continues the previous part."""
     text = _generate(_SingleFamilyRegistry(family)).removesuffix(END)
     return text.split(b"\n", _HEADER_LINES)[_HEADER_LINES] if is_continuation else text
 
 
-def _family(name: str, text: str, samples: Samples) -> Metric:
+def _family(name: str, description: str, samples: Samples) -> Metric:
     """Build a counter if the name ends in `_total`, and a gauge otherwise."""
     full_name = f"redis_{name}"
     is_counter = name.endswith("_total")
-    family = Metric(full_name.removesuffix("_total"), text, "counter" if is_counter else "gauge")
+    family = Metric(full_name.removesuffix("_total"), description, "counter" if is_counter else "gauge")
     for labels, value in samples:
         family.add_sample(full_name, dict(labels), value)
     return family
@@ -139,7 +139,7 @@ def _commands(server: Server) -> Iterator[Metric]:
         yield _percentiles(part, server.config.latency_tracking_info_percentiles)
 
 
-def _timed(commands: Iterable[Command]) -> Iterator[tuple[Command, memoryview]]:
+def _with_histograms(commands: Iterable[Command]) -> Iterator[tuple[Command, memoryview]]:
     for each in commands:
         if each.latency_histogram is not None:
             yield each, each.latency_histogram
@@ -147,7 +147,7 @@ def _timed(commands: Iterable[Command]) -> Iterator[tuple[Command, memoryview]]:
 
 def _histograms(commands: Iterable[Command]) -> Metric:
     family = Metric("redis_commands_latencies_usec", "Command latency histogram in microseconds", "histogram")
-    for each, latencies in _timed(commands):
+    for each, latencies in _with_histograms(commands):
         labels, calls = {"cmd": each.full_name}, 0
         for limit_us, calls in cumulative_us(latencies):
             family.add_sample(f"{family.name}_bucket", labels | {"le": f"{limit_us}.0"}, calls)
@@ -160,7 +160,7 @@ def _histograms(commands: Iterable[Command]) -> Metric:
 def _percentiles(commands: Iterable[Command], percentiles: Sequence[float]) -> Metric:
     samples = [
         ({"cmd": each.full_name, "quantile": f"{percentile:g}"}, time_us)
-        for each, latencies in _timed(commands)
+        for each, latencies in _with_histograms(commands)
         for percentile, time_us in zip(percentiles, percentiles_us(latencies, percentiles), strict=False)
     ]
     return _family("latency_percentiles_usec", "Command latency percentiles in microseconds", samples)
@@ -237,6 +237,6 @@ def text(server: Server) -> Iterator[bytes]:
     """Yield all metrics in the OpenMetrics format, in small chunks."""
     previous_name = ""
     for family in families(server):
-        yield encoded(family, is_continuation=family.name == previous_name)
+        yield encode_family(family, is_continuation=family.name == previous_name)
         previous_name = family.name
     yield END

@@ -70,7 +70,7 @@ def _pop_many(entries: Entries, count: int, *, left: bool) -> list[Entry]:
     return [*map(deque.popleft if left else deque.pop, repeat(entries, count))]
 
 
-def pack_behind_end(entries: Entries, *, left: bool) -> tuple[int, int]:
+def pack_near_end(entries: Entries, *, left: bool) -> tuple[int, int]:
     """Pack the elements between one unpacked end and the next block, if there are at least `RUN_ELEMENTS`.
 
     Returns:

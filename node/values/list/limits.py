@@ -15,7 +15,7 @@ SAFETY_BYTES = 8192
 _SIZES_BYTES = (4096, 8192, 16384, 32768, 65536)
 ANY_FITS_BYTES = _SIZES_BYTES[0]
 """A listpack of this size fits every size class."""
-NONE_SHRINKS_BYTES = _SIZES_BYTES[-1] // 2
+SHRINK_MAX_BYTES = _SIZES_BYTES[-1] // 2
 """A quicklist larger than this exceeds half of every size class."""
 
 

@@ -25,9 +25,9 @@ from .blocks import (
     elements_of,
     find,
     locate,
-    pack_behind_end,
     pack_blocks,
     pack_from,
+    pack_near_end,
     reversed_elements_of,
     runs,
     without,
@@ -35,8 +35,8 @@ from .blocks import (
 from .limits import (
     ANY_FITS_BYTES,
     HEADER_BYTES,
-    NONE_SHRINKS_BYTES,
     SAFETY_BYTES,
+    SHRINK_MAX_BYTES,
     entries_bytes,
     entry_bytes,
     exceeds,
@@ -166,7 +166,7 @@ class List:
                 element = self._unpack_end(element, left=False)
                 length = len(element)
             self.size_bytes -= length + 2 if length < 64 else length + 4
-        if self.encoding is QUICKLIST and (fill >= 0 or self.size_bytes <= NONE_SHRINKS_BYTES):
+        if self.encoding is QUICKLIST and (fill >= 0 or self.size_bytes <= SHRINK_MAX_BYTES):
             self._convert_if_small(fill)
         return element
 
@@ -181,7 +181,7 @@ class List:
                 element = self._unpack_end(element, left=True)
                 length = len(element)
             self.size_bytes -= length + 2 if length < 64 else length + 4
-        if self.encoding is QUICKLIST and (fill >= 0 or self.size_bytes <= NONE_SHRINKS_BYTES):
+        if self.encoding is QUICKLIST and (fill >= 0 or self.size_bytes <= SHRINK_MAX_BYTES):
             self._convert_if_small(fill)
         return element
 
@@ -203,7 +203,7 @@ class List:
         """Convert to a quicklist if an insertion would exceed the limit (Redis: listTypeTryConvertListpack)."""
         if self.encoding is QUICKLIST:
             if self.size_bytes + more_bytes > self._check_at_bytes:
-                self._pack_behind_ends()
+                self._pack_near_ends()
         elif exceeds(fill, self.size_bytes + more_bytes, len(self) + more_entries):
             self.encoding = QUICKLIST
             self._check_at_bytes = self.size_bytes + self._pack_interval_bytes()
@@ -211,7 +211,7 @@ class List:
     def _account_for_run(self, run: list[bytes]) -> None:
         self.size_bytes += entries_bytes(run)
         if self.encoding is QUICKLIST and self.size_bytes > self._check_at_bytes:
-            self._pack_behind_ends()
+            self._pack_near_ends()
 
     def _convert_if_small(self, fill: int) -> None:
         """Convert to a listpack at half the limit (Redis: listTypeTryConvertQuicklist).
@@ -235,8 +235,8 @@ class List:
         """Pack a bounded part of an idle list's interior into blocks. Return whether there is more to pack."""
         if not self._can_pack():
             return False
-        result, self._pack_from = pack_from(self.items, self._pack_from)
-        self.hidden += result * (BLOCK_ELEMENTS - 1)
+        block_count, self._pack_from = pack_from(self.items, self._pack_from)
+        self.hidden += block_count * (BLOCK_ELEMENTS - 1)
         self._find_first_block(END_ELEMENTS + RUN_ELEMENTS)
         return self._pack_from > 0
 
@@ -249,19 +249,19 @@ class List:
         """Return how much the list may grow before it is packed again."""
         return min(_PACK_INTERVAL_BYTES, _PACK_INTERVAL_ELEMENTS * self.size_bytes // max(1, len(self)))
 
-    def _pack_behind_ends(self) -> None:
-        """Pack the elements behind both ends, where there are enough for a run. The work is bounded."""
+    def _pack_near_ends(self) -> None:
+        """Pack the interior elements next to both unpacked ends, where there are enough for a run. The work is bounded."""
         self._check_at_bytes = self.size_bytes + self._pack_interval_bytes()
         if self._can_pack():
-            self._pack_behind_end(left=False)
-            self._pack_behind_end(left=True)
+            self._pack_near_end(left=False)
+            self._pack_near_end(left=True)
 
-    def _pack_behind_end(self, *, left: bool) -> None:
+    def _pack_near_end(self, *, left: bool) -> None:
         items, first = self.items, self._cached_first_block()
-        result, between = pack_behind_end(items, left=left)
-        if result:
-            self.hidden += result * (BLOCK_ELEMENTS - 1)
-            made_at = END_ELEMENTS + between if left else len(items) - END_ELEMENTS - between - result
+        block_count, between = pack_near_end(items, left=left)
+        if block_count:
+            self.hidden += block_count * (BLOCK_ELEMENTS - 1)
+            made_at = END_ELEMENTS + between if left else len(items) - END_ELEMENTS - between - block_count
             if first is None:
                 self._find_first_block(END_ELEMENTS + BLOCK_ELEMENTS)
             else:
@@ -282,7 +282,7 @@ class List:
             self._check_at_bytes -= len(block) + BLOCK_ELEMENTS
             until_bytes = self._pack_interval_bytes()
             if self.size_bytes + until_bytes - self._check_at_bytes > until_bytes // 4:
-                self._pack_behind_end(left=not left)
+                self._pack_near_end(left=not left)
                 self._check_at_bytes = self.size_bytes + until_bytes
         if left:
             self._find_first_block(BLOCK_ELEMENTS)

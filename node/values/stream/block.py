@@ -209,20 +209,20 @@ class OpenBlock:
     def copy(self) -> OpenBlock:
         return OpenBlock(self.id, [*self.ids], [*self.entries])
 
-    def has_room(self, data_bytes: int, entries_max: int, bytes_max: int) -> bool:
+    def has_capacity(self, data_bytes: int, entries_max: int, bytes_max: int) -> bool:
         """Return whether another entry fits, judging by the upper bound of the size. O(1)."""
         fits = self.bytes_max + data_bytes < (bytes_max or DATA_MAX_BYTES)
         return fits and (not entries_max or len(self.ids) + self.deleted < entries_max)
 
     def can_append(self, data_bytes: int, entries_max: int, bytes_max: int) -> bool:
         """Return whether another entry fits, computing the exact size if necessary. Amortized O(1)."""
-        if self.has_room(data_bytes, entries_max, bytes_max):
+        if self.has_capacity(data_bytes, entries_max, bytes_max):
             return True
         if entries_max and len(self.ids) + self.deleted >= entries_max:
             return False
         self._encode()
         self.bytes_max = len(self._head()) + len(self._body)
-        return self.has_room(data_bytes, entries_max, bytes_max)
+        return self.has_capacity(data_bytes, entries_max, bytes_max)
 
     def append(self, entry_id: int, entry: Entry, data_bytes: int) -> None:
         """Append an entry. `data_bytes` is the total length of its fields and values."""

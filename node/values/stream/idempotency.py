@@ -96,7 +96,7 @@ class Producers:
         return result
 
 
-def expire_some(now_ms: int, count: int) -> None:
+def expire_idempotent_ids(now_ms: int, count: int) -> None:
     """Expire old IDs in the next `count` streams, in round-robin order."""
     for _ in range(min(count, len(_instances))):
         reference = _instances.popleft()

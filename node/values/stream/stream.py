@@ -89,7 +89,7 @@ class Stream:
         entry = (*args[first:],)
         data_bytes = sum(map(len, entry))
         entry_id = max(now_ms << SEQUENCE_BITS, self.last_id + 1)
-        if not isinstance(last, OpenBlock) or not last.has_room(data_bytes, entries_max, bytes_max):
+        if not isinstance(last, OpenBlock) or not last.has_capacity(data_bytes, entries_max, bytes_max):
             return 0
         if entry_id > ID_MAX:
             return 0

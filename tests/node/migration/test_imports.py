@@ -11,7 +11,7 @@ import pytest
 from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.node.errors import CommandError
 from pyredis_cluster.node.migration.imports import CLAIM_TIMEOUT_MS, RELEASE_WAIT_MS, REPLICA_SILENCE_MS
-from pyredis_cluster.node.migration.migrations import CLEANING_TIMEOUT_MS
+from pyredis_cluster.node.migration.migrations import PURGE_TIMEOUT_MS
 
 from .fakes import ME, OTHER, THIRD, FakeCluster, ScriptedSource, with_cluster
 
@@ -269,7 +269,7 @@ def test_wait_for_empty_slots_times_out(
     source = connect()
     source.establish([SLOT])
     purge(node)
-    node.advance(CLEANING_TIMEOUT_MS)
+    node.advance(PURGE_TIMEOUT_MS)
     node.server.blocking.expire(node.server.clock.now_ms)
     source.connection.flush()
     assert "Keys of the slots are still being removed" in str(source.replies()[0])

@@ -275,7 +275,14 @@ def test_access_to_keys_with_ttl_matches(policy: ExpiryPolicy) -> None:
         ]
         database.set(b"3", b"again")
         database._check()
-        return [*seen, sorted(database.expires), keyspace.hits, keyspace.misses, keyspace.dirty, keyspace.expiring_here]
+        return [
+            *seen,
+            sorted(database.expires),
+            keyspace.hits,
+            keyspace.misses,
+            keyspace.dirty,
+            keyspace.locally_expiring,
+        ]
 
     assert_same_in_both_modes(work)
 

@@ -233,7 +233,7 @@ def test_handshakes_do_not_starve_blocked_clients(
     server.stats.reads_processed += 10
     server.handshakes.on_time_slice()  # all clients with pending input have been served
     assert len(begun) == 2
-    for _ in range(handshakes.OTHERS_SHARE):
+    for _ in range(handshakes.CLIENT_TIME_FACTOR):
         server.stats.reads_processed += EVENTS_PER_POLL
         server.handshakes.on_time_slice()
         assert len(begun) == 2
