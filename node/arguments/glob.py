@@ -1,6 +1,6 @@
 """Glob matching for KEYS, SCAN, CONFIG GET and others (Redis: stringmatchlen in util.c).
 
-Matching is O(pattern * text) in the worst case. Every atom between two stars consumes exactly one byte, so the
+Matching is O(pattern * string) in the worst case. Every atom between two stars consumes exactly one byte, so the
 leftmost match of such a segment is always correct, and an atomic group can prevent backtracking into it.
 """
 
@@ -39,9 +39,9 @@ def matcher(pattern: bytes, nocase: bool = False) -> Matcher:
     return _compile(pattern, nocase)
 
 
-def matches(pattern: bytes, text: bytes, nocase: bool = False) -> bool:
-    """Return whether `text` matches a glob pattern."""
-    return bool(matcher(pattern, nocase)(text))
+def matches(pattern: bytes, string: bytes, nocase: bool = False) -> bool:
+    """Return whether `string` matches a glob pattern."""
+    return bool(matcher(pattern, nocase)(string))
 
 
 def literal_prefix(pattern: bytes) -> bytes:
@@ -52,10 +52,10 @@ def literal_prefix(pattern: bytes) -> bytes:
 
 def _compile(pattern: bytes, nocase: bool) -> Matcher:
     if not nocase and _SPECIAL.search(pattern) is None:
-        return lambda text: text == pattern
+        return lambda string: string == pattern
     if not nocase and pattern[-1:] == b"*" and len(pattern) > 1 and _SPECIAL.search(pattern[:-1]) is None:
         prefix = pattern[:-1]
-        return lambda text: text.startswith(prefix)
+        return lambda string: string.startswith(prefix)
     return re.compile(_translate(pattern, nocase), re.DOTALL).fullmatch
 
 

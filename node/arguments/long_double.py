@@ -32,29 +32,29 @@ LongDouble = tuple[int, int]
 """(mantissa, exponent): the number is mantissa * 2**exponent."""
 
 
-def parse_long_double(text: bytes | bytearray, message: str | None = None) -> LongDouble | None:
+def parse_long_double(string: bytes | bytearray, message: str | None = None) -> LongDouble | None:
     """Parse a long double. Return None for an infinity.
 
     Raises:
-        NotFloatError: If Redis's string2ld would reject the text. `message` overrides the error text.
+        NotFloatError: If Redis's string2ld would reject the string. `message` overrides the error text.
     """
-    found = _DECIMAL.fullmatch(text)
-    if found is None or len(text) >= DOUBLE_MAX_CHARS:
-        value = float_or_none(text)
+    found = _DECIMAL.fullmatch(string)
+    if found is None or len(string) >= DOUBLE_MAX_CHARS:
+        value = float_or_none(string)
         if value is None:
             raise NotFloatError(message)
         return None if isinf(value) else _from_float(value)
-    sign, whole, fraction, exponent_text = found.groups()
+    sign, whole, fraction, exponent_digits = found.groups()
     digits = (whole + fraction).lstrip(b"0")
     if not digits:
         if not whole and not fraction:
             raise NotFloatError(message)
         return 0, 0
-    exponent_text = exponent_text or b"0"
-    if len(exponent_text) > EXPONENT_MAX_CHARS:
+    exponent_digits = exponent_digits or b"0"
+    if len(exponent_digits) > EXPONENT_MAX_CHARS:
         raise NotFloatError(message)
     number = int(Decimal(digits.decode()))  # Python's own conversions stop at 4,300 digits.
-    exponent = int(exponent_text) - len(fraction)
+    exponent = int(exponent_digits) - len(fraction)
     if not DECIMAL_EXPONENT_MIN <= exponent + len(digits) - 1 <= DECIMAL_EXPONENT_MAX:
         raise NotFloatError(message)
     if sign == b"-":
@@ -85,9 +85,9 @@ def add_decimals(first: bytes | bytearray, second: bytes) -> bytes | None:
     Raises:
         NotFloatError: If either is not a number.
     """
-    text = _add_short_decimals(first, second)
-    if text is not None:
-        return text
+    formatted = _add_short_decimals(first, second)
+    if formatted is not None:
+        return formatted
     one, other = parse_long_double(first), parse_long_double(second)
     if one is None or other is None or overflows(total := add(one, other)):
         return None

@@ -22,9 +22,9 @@ class CardinalityOptions(Options):
     limit: int = option("LIMIT", partial(parse_non_negative, message="LIMIT can't be negative"), 0)
 
 
-def parse_side(text: bytes, sides: tuple[bytes, bytes] = LEFT_RIGHT) -> bool:
+def parse_side(arg: bytes, sides: tuple[bytes, bytes] = LEFT_RIGHT) -> bool:
     """Return True for the first of `sides` and False for the second, or raise a syntax error."""
-    side = text.lower()
+    side = arg.lower()
     if side not in sides:
         raise SyntaxError_
     return side == sides[0]

@@ -33,109 +33,109 @@ _CURSOR = re.compile(rb"(?:[+-]?\d+)?")
 
 
 @overridden_in_c("int64")
-def integer_or_none(text: bytes | bytearray) -> int | None:
+def integer_or_none(string: bytes | bytearray) -> int | None:
     """Parse a canonical 64-bit integer, or return None (Redis: string2ll).
 
     Canonical means no `+`, no leading zeros, no spaces and no `-0`.
     """
-    if text.isdigit() and len(text) <= INT64_SAFE_DIGITS and (text[0] != 48 or len(text) == 1):
-        return int(text)
-    if len(text) <= INT64_MAX_CHARS:
+    if string.isdigit() and len(string) <= INT64_SAFE_DIGITS and (string[0] != 48 or len(string) == 1):
+        return int(string)
+    if len(string) <= INT64_MAX_CHARS:
         try:
-            value = int(text)
+            value = int(string)
         except ValueError:
             return None
-        if b"%d" % value == text and INT64_MIN <= value <= INT64_MAX:
+        if b"%d" % value == string and INT64_MIN <= value <= INT64_MAX:
             return value
     return None
 
 
 @overridden_in_c("parse_short_float")
-def parse_short_float(text: bytes) -> float | None:
+def parse_short_float(string: bytes) -> float | None:
     """Parse a short unsigned decimal. This is a fast path: if it returns None, use `float_or_none`."""
-    return float(text) if len(text) <= EXACT_DIGITS_MAX and text.replace(b".", b"", 1).isdigit() else None
+    return float(string) if len(string) <= EXACT_DIGITS_MAX and string.replace(b".", b"", 1).isdigit() else None
 
 
-def parse_integer(text: bytes | bytearray, message: str | None = None) -> int:
+def parse_integer(string: bytes | bytearray, message: str | None = None) -> int:
     """Parse a canonical 64-bit integer, or raise NotIntegerError with an optional custom message."""
-    value = integer_or_none(text)
+    value = integer_or_none(string)
     if value is None:
         raise NotIntegerError(message)
     return value
 
 
-def parse_integer_between(text: bytes, low: int, high: int, message: str | None = None) -> int:
+def parse_integer_between(string: bytes, low: int, high: int, message: str | None = None) -> int:
     """Parse an integer in an inclusive range (Redis: getRangeLongFromObjectOrReply)."""
-    value = parse_integer(text, message)
+    value = parse_integer(string, message)
     if not low <= value <= high:
         raise CommandError(message or f"value is out of range, value must between {low} and {high}")
     return value
 
 
-def parse_non_negative(text: bytes, message: str | None = None) -> int:
+def parse_non_negative(string: bytes, message: str | None = None) -> int:
     """Parse an integer that is zero or more (Redis: getPositiveLongFromObjectOrReply)."""
-    return parse_integer_between(text, 0, INT64_MAX, message or "value is out of range, must be positive")
+    return parse_integer_between(string, 0, INT64_MAX, message or "value is out of range, must be positive")
 
 
-def float_or_none(text: bytes | bytearray) -> float | None:
+def float_or_none(string: bytes | bytearray) -> float | None:
     """Parse a double, or return None (Redis: string2d).
 
     Decimals, hexadecimal floats, `inf` and `infinity` are valid. Spaces, NaN, overflow and underflow to zero are not.
     """
-    short = parse_short_float(text) if type(text) is bytes else None
+    short = parse_short_float(string) if type(string) is bytes else None
     if short is not None:
         return short
-    whole_number = integer_or_none(text)
+    whole_number = integer_or_none(string)
     if whole_number is not None and whole_number:
         return float(whole_number)
-    if len(text) <= SIMPLE_DECIMAL_MAX_CHARS and text.replace(b".", b"", 1).isdigit():
-        return float(text)
-    if not text or len(text) >= DOUBLE_MAX_CHARS:
+    if len(string) <= SIMPLE_DECIMAL_MAX_CHARS and string.replace(b".", b"", 1).isdigit():
+        return float(string)
+    if not string or len(string) >= DOUBLE_MAX_CHARS:
         return None
-    matched = _DECIMAL.fullmatch(text)
+    matched = _DECIMAL.fullmatch(string)
     if matched is not None:
         whole, fraction = matched.group(2), matched.group(3)
         if not whole and not fraction:
             return None
-        value = float(text)
+        value = float(string)
         if isinf(value) or (value == 0 and (whole.strip(b"0") or fraction.strip(b"0"))):
             return None
         return value
-    infinite = _INFINITY.fullmatch(text)
+    infinite = _INFINITY.fullmatch(string)
     if infinite is not None:
         return -inf if infinite.group(1) == b"-" else inf
-    if _HEXADECIMAL.fullmatch(text) is None:
+    if _HEXADECIMAL.fullmatch(string) is None:
         return None
     try:
-        value = float.fromhex(text.decode("ascii"))
+        value = float.fromhex(string.decode("ascii"))
     except OverflowError:
         return None
-    digits = re.split(rb"[pP]", text[2:])[0]
+    digits = re.split(rb"[pP]", string[2:])[0]
     return None if value == 0 and digits.strip(b"xX0.") else value
 
 
-def parse_float(text: bytes | bytearray, message: str | None = None) -> float:
+def parse_float(string: bytes | bytearray, message: str | None = None) -> float:
     """Parse a double, or raise NotFloatError with an optional custom message."""
-    value = float_or_none(text)
+    value = float_or_none(string)
     if value is None:
         raise NotFloatError(message)
     return value
 
 
-def parse_floats(texts: list[bytes]) -> list[float]:
+def parse_floats(strings: list[bytes]) -> list[float]:
     """Parse a list of doubles, or raise NotFloatError."""
-    parsed = [*map(parse_short_float, texts)]
-    return [*map(parse_float, texts)] if None in parsed else parsed  # type: ignore[return-value]
+    parsed = [*map(parse_short_float, strings)]
+    return [*map(parse_float, strings)] if None in parsed else parsed  # type: ignore[return-value]
 
 
-def parse_cursor(text: bytes) -> int:
+def parse_cursor(string: bytes) -> int:
     """Parse an unsigned 64-bit SCAN cursor, or raise CommandError."""
-    value = integer_or_none(text)
+    value = integer_or_none(string)
     if value is not None and value >= 0:
         return value
-    if not text or _CURSOR.fullmatch(text) is None or len(text) > DOUBLE_MAX_CHARS:
+    if not string or _CURSOR.fullmatch(string) is None or len(string) > DOUBLE_MAX_CHARS:
         raise CommandError("invalid cursor")
-    value = int(text) if len(text) < 4000 else UINT64_MAX + 1
+    value = int(string) if len(string) < 4000 else UINT64_MAX + 1
     if not 0 <= value <= UINT64_MAX:
         raise CommandError("invalid cursor")
     return value

@@ -16,8 +16,8 @@ SCAN_COUNT_DEFAULT = 10
 V = TypeVar("V")
 
 
-def _parse_count(text: bytes) -> int:
-    count = parse_integer(text)
+def _parse_count(arg: bytes) -> int:
+    count = parse_integer(arg)
     if count < 1:
         raise SyntaxError_
     return count

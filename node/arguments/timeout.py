@@ -9,16 +9,16 @@ from .numbers import INT64_MAX
 _FAST_PATH_MAX_CHARS = 9
 
 
-def parse_timeout_ms(text: bytes, now_ms: int) -> int:
+def parse_timeout_ms(arg: bytes, now_ms: int) -> int:
     """Convert a timeout from seconds to milliseconds, rounding up. Zero means no timeout.
 
     Redis: getTimeoutFromObjectOrReply with UNIT_SECONDS, which computes in long double.
     """
-    if len(text) <= _FAST_PATH_MAX_CHARS and text.isdigit():
-        return int(text) * 1000
-    seconds = parse_long_double(text, "timeout is not a float or out of range")
+    if len(arg) <= _FAST_PATH_MAX_CHARS and arg.isdigit():
+        return int(arg) * 1000
+    seconds = parse_long_double(arg, "timeout is not a float or out of range")
     if seconds is None:
-        timeout_ms = -1 if text.startswith(b"-") else INT64_MAX + 1
+        timeout_ms = -1 if arg.startswith(b"-") else INT64_MAX + 1
     else:
         mantissa, shift = from_ratio(seconds[0] * 1000, 1)
         exponent = seconds[1] + shift

@@ -13,6 +13,6 @@ def sources_digest(directory: Path) -> str | None:
     files = sorted(directory.rglob("*.[ch]"))
     digest = blake2b(digest_size=DIGEST_BYTES)
     for path in files:
-        text = path.read_bytes()
-        digest.update(b"%b %d\n%b" % (path.name.encode(), len(text), text))
+        content = path.read_bytes()
+        digest.update(b"%b %d\n%b" % (path.name.encode(), len(content), content))
     return digest.hexdigest() if files else None

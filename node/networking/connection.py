@@ -264,8 +264,8 @@ class Connection:
             if (commands := self.parser.retry_after_login()) is not None:
                 self.resume(commands)
                 return
-            text = str(self.parser.error).encode("utf-8", "surrogateescape")
-            client.out += self.server.dispatcher.filter_reply(client, [], b"-ERR Protocol error: %b\r\n" % text)
+            message = str(self.parser.error).encode("utf-8", "surrogateescape")
+            client.out += self.server.dispatcher.filter_reply(client, [], b"-ERR Protocol error: %b\r\n" % message)
             self._close_after_reply()
         self._watch()
 

@@ -227,10 +227,10 @@ class Listeners:
         else:
             server.create_client(sock, peer, listener.service)
 
-    def _reject(self, sock: socket.socket, text: bytes) -> None:
+    def _reject(self, sock: socket.socket, reply: bytes) -> None:
         self._server.stats.connections_rejected += 1
         with contextlib.suppress(OSError):
-            sock.send(text)
+            sock.send(reply)
         sock.close()
 
     def _rebind(self, message: str) -> None:

@@ -37,8 +37,8 @@ def _equals(
 ) -> Callable[[bytes], Predicate]:
     """Return an option parser whose filter compares a client attribute with the option's argument."""
 
-    def predicate(text: bytes) -> Predicate:
-        wanted = parse(text)
+    def predicate(arg: bytes) -> Predicate:
+        wanted = parse(arg)
         return lambda _, other: (read(other) == wanted) is not negate
 
     return predicate
@@ -52,14 +52,14 @@ def _count_id_args(args: list[bytes], first: int) -> int:
     return stop - first
 
 
-def _one_of(*texts: bytes, negate: bool = False, message: str = "client-id should be greater than 0") -> Predicate:
-    wanted = frozenset(parse_integer_between(text, 1, INT64_MAX, message) for text in texts)
+def _one_of(*ids: bytes, negate: bool = False, message: str = "client-id should be greater than 0") -> Predicate:
+    wanted = frozenset(parse_integer_between(arg, 1, INT64_MAX, message) for arg in ids)
     return lambda _, other: (other.id in wanted) is not negate
 
 
 def _at_least(read: Callable[[Client], int], name: str) -> Callable[[bytes], Predicate]:
-    def predicate(text: bytes) -> Predicate:
-        seconds = parse_integer(text, f"{name} is not an integer or out of range")
+    def predicate(arg: bytes) -> Predicate:
+        seconds = parse_integer(arg, f"{name} is not an integer or out of range")
         if seconds < 1:
             raise CommandError(f"{name} should be greater than 0")
         return lambda _, other: read(other) >= seconds
@@ -90,8 +90,8 @@ class _UserFilter:
             raise CommandError(f"No such user '{as_text(self.name)}'")
 
 
-def _database(text: bytes) -> int:
-    return parse_integer(text, "DB is not an integer or out of range")
+def _database(arg: bytes) -> int:
+    return parse_integer(arg, "DB is not an integer or out of range")
 
 
 def _match_all(caller: Client, other: Client) -> bool:

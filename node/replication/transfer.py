@@ -62,8 +62,8 @@ class Transfer:
     @property
     def stream_database(self) -> int:
         """The database that the primary's stream has selected at the snapshot's offset (AUX repl-stream-db)."""
-        text = self._reader.aux.get(b"repl-stream-db", b"0")
-        index = int(text) if text.isdigit() and len(text) <= DATABASE_DIGITS_MAX else 0
+        digits = self._reader.aux.get(b"repl-stream-db", b"0")
+        index = int(digits) if digits.isdigit() and len(digits) <= DATABASE_DIGITS_MAX else 0
         return index if index < self._database_count else 0
 
     def feed(self, data: bytes) -> bytes | None:

@@ -305,9 +305,9 @@ def _keep_complete(commands: list[list[bytes]], size: int) -> int:
     return end
 
 
-def _parse_length(text: bytes) -> int | None:
+def _parse_length(digits: bytes) -> int | None:
     """Parse a canonical 64-bit integer, or return None (Redis: string2ll)."""
-    if not re.fullmatch(rb"0|-?[1-9]\d{0,18}", text):
+    if not re.fullmatch(rb"0|-?[1-9]\d{0,18}", digits):
         return None
-    value = int(text)
+    value = int(digits)
     return value if -(1 << 63) <= value < 1 << 63 else None

@@ -44,9 +44,9 @@ def bulk(value: bytes | bytearray) -> bytes:
     return b"$%d\r\n%b\r\n" % (len(value), value)
 
 
-def simple(text: bytes) -> bytes:
+def simple(string: bytes) -> bytes:
     """Encode a simple string, which must not contain a line break."""
-    return b"+%b\r\n" % text
+    return b"+%b\r\n" % string
 
 
 def array(items: Sequence[bytes]) -> bytes:
@@ -82,8 +82,8 @@ def format_simple(value: float) -> bytes | None:
 @overridden_in_c("scored_simple")
 def scored_simple(members: list[bytes], scores: list[float], nested: bool, is_resp3: bool) -> bytes | None:
     """Like `Resp2.scored_array`, but return None if `format_simple` does for any score."""
-    texts = [*filter(None, map(format_simple, scores))]
-    return _scored_array(members, texts, nested, is_resp3) if len(texts) == len(scores) else None
+    formatted = [*filter(None, map(format_simple, scores))]
+    return _scored_array(members, formatted, nested, is_resp3) if len(formatted) == len(scores) else None
 
 
 def _scored_array(members: list[bytes], scores: list[bytes], nested: bool, is_resp3: bool) -> bytes:
@@ -99,8 +99,8 @@ def _scored_array(members: list[bytes], scores: list[bytes], nested: bool, is_re
 
 def format_double(value: float) -> bytes:
     """Format a double as the shortest string that round-trips, in Redis's notation (d2string)."""
-    text = format_simple(value)
-    return format_shortest(value) if text is None else text
+    formatted = format_simple(value)
+    return format_shortest(value) if formatted is None else formatted
 
 
 def format_shortest(value: float) -> bytes:

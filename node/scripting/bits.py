@@ -37,9 +37,9 @@ def _shift(shift: Callable[[int, int], int]) -> Callable[..., int]:
 
 def _to_hex(value: Number, digits: Number = HEX_DIGITS, *_: Number) -> bytes:
     count = _signed(_unsigned(digits))
-    text = b"%08x" % _unsigned(value)
-    text = text[max(0, HEX_DIGITS - abs(count)) :]
-    return text.upper() if count < 0 else text
+    hex_digits = b"%08x" % _unsigned(value)
+    hex_digits = hex_digits[max(0, HEX_DIGITS - abs(count)) :]
+    return hex_digits.upper() if count < 0 else hex_digits
 
 
 FUNCTIONS: dict[str, Callable[..., int | bytes]] = {

@@ -75,7 +75,7 @@ class Host(Protocol):
     def acl_check_cmd(self, request: bytes) -> bool | None:
         """Return whether the user may run a command, or None if the command does not exist."""
 
-    def log(self, level: int, text: bytes) -> None:
+    def log(self, level: int, message: bytes) -> None:
         """Log a message. Levels range from 0 (debug) to 3 (warning)."""
 
     def version(self) -> bytes:

@@ -59,10 +59,10 @@ def unpack_float(data: bytes) -> float:
 class _Format:
     """A parser of `struct` format strings that tracks byte order and alignment."""
 
-    def __init__(self, text: bytes) -> None:
-        if len(text) > FORMAT_MAX_BYTES:
+    def __init__(self, format_string: bytes) -> None:
+        if len(format_string) > FORMAT_MAX_BYTES:
             raise _Malformed("format too long")
-        self._text = text.partition(b"\0")[0].decode("latin-1")
+        self._text = format_string.partition(b"\0")[0].decode("latin-1")
         self._at = 0
         self._alignment = 1
         self.order = "<"
@@ -132,12 +132,12 @@ def _to_int(value: Value) -> int:
         return -1
 
 
-def _as_text(value: Value) -> bytes:
+def _as_bytes(value: Value) -> bytes:
     return value if isinstance(value, bytes) else b"%.14g" % value
 
 
-def _pack(text: bytes, *arguments: Value) -> bytes:
-    data, values, form = bytearray(), [*arguments], _Format(text)
+def _pack(format_string: bytes, *arguments: Value) -> bytes:
+    data, values, form = bytearray(), [*arguments], _Format(format_string)
     for option, size, alignment in form.options():
         data += bytes(_padding(len(data), alignment))
         position = len(arguments) - len(values) + 2
@@ -152,7 +152,7 @@ def _pack(text: bytes, *arguments: Value) -> bytes:
         elif option in "cs":
             if not values:
                 raise _Malformed(f"bad argument #{position} to 'pack' (string expected, got no value)")
-            value = _as_text(values.pop(0))
+            value = _as_bytes(values.pop(0))
             if len(value) < size:
                 raise _Malformed(f"bad argument #{position + 1} to 'pack' (string too short)")
             data += value[: size or len(value)]
@@ -171,13 +171,13 @@ def _integer(data: bytes, order: str, signed: bool) -> float:
     return value - (1 << bits) if signed and bits and value >> (bits - 1) else value
 
 
-def _unpack(text: bytes, data: Value = b"", start: Value = 1, *_: Value) -> tuple[Value, ...]:
-    data = _as_text(data)
+def _unpack(format_string: bytes, data: Value = b"", start: Value = 1, *_: Value) -> tuple[Value, ...]:
+    data = _as_bytes(data)
     at = _to_int(start) - 1
     if at < 0:
         raise _Malformed("bad argument #3 to 'unpack' (offset must be 1 or greater)")
     found: list[Value] = []
-    form = _Format(text)
+    form = _Format(format_string)
     for option, size, alignment in form.options():
         if len(found) > RESULTS_MAX:
             raise _Malformed("too many results")
@@ -205,9 +205,9 @@ def _unpack(text: bytes, data: Value = b"", start: Value = 1, *_: Value) -> tupl
     return (*found, at + 1)
 
 
-def _size(text: bytes, *_: Value) -> int:
+def _size(format_string: bytes, *_: Value) -> int:
     total = 0
-    for option, size, alignment in _Format(text).options():
+    for option, size, alignment in _Format(format_string).options():
         if option == "s" or (option == "c" and size == 0):
             name = "s" if option == "s" else "c0"
             raise _Malformed(f"bad argument #1 to 'size' (option '{name}' has no fixed size)")
@@ -223,7 +223,7 @@ def _return_errors(function: Callable[..., object]) -> Callable[..., object]:
         if not arguments:
             return None, b"bad argument #1 to '%b' (string expected, got no value)" % name.encode()
         try:
-            return function(_as_text(arguments[0]), *arguments[1:])
+            return function(_as_bytes(arguments[0]), *arguments[1:])
         except _Malformed as error:
             return None, str(error).replace("{name}", name).encode("latin-1")
 

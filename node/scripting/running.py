@@ -204,17 +204,17 @@ class ScriptRunner:
         if read_only and ScriptFlags.NO_WRITES not in flags:
             raise CommandError("Can not execute a script with write flag using *_ro command.")
 
-    def _error_reply(self, caller: Client, text: bytes, counted: bool, source: bytes, line: int) -> bytes:
+    def _error_reply(self, caller: Client, message: bytes, counted: bool, source: bytes, line: int) -> bytes:
         """Build and count the error reply for a ScriptError."""
         if source:
-            text += b" script: %b, on %b:%d." % (self.name, source, line)
-        text = text.replace(b"\r", b" ").replace(b"\n", b" ")
+            message += b" script: %b, on %b:%d." % (self.name, source, line)
+        message = message.replace(b"\r", b" ").replace(b"\n", b" ")
         # Returned rather than raised: the script may have written, and a raised error implies no effect.
         assert caller.command is not None
         caller.command.failed += 1
         if not counted:
-            self._dispatcher.count_error(text.partition(b" ")[0].decode("utf-8", "surrogateescape"))
-        return b"-%b\r\n" % text
+            self._dispatcher.count_error(message.partition(b" ")[0].decode("utf-8", "surrogateescape"))
+        return b"-%b\r\n" % message
 
     # -- The `Host` protocol
 
@@ -362,8 +362,8 @@ class ScriptRunner:
             return None
         return self._client.user.denial(command, args, self._client.db.index) is None
 
-    def log(self, level: int, text: bytes) -> None:
-        log.log(LOG_LEVELS[int(level)], "%s", text.decode("utf-8", "backslashreplace"))
+    def log(self, level: int, message: bytes) -> None:
+        log.log(LOG_LEVELS[int(level)], "%s", message.decode("utf-8", "backslashreplace"))
 
     def version(self) -> bytes:
         return REDIS_VERSION.encode()

@@ -78,13 +78,17 @@ class Scripts:
             self._evictable.move_to_end(script.sha1)
         return script
 
-    def flags_of(self, text: bytes) -> ScriptFlags | None:
+    def flags_of(self, source_or_sha1: bytes) -> ScriptFlags | None:
         """Return the flags declared by a script, given as source or SHA1, without compiling it."""
-        script = self._by_sha1.get(text.lower()) if len(text) == SHA1_HEX_DIGITS else self._by_body.get(text)
-        if script is not None or not text.startswith(SHEBANG):
+        script = (
+            self._by_sha1.get(source_or_sha1.lower())
+            if len(source_or_sha1) == SHA1_HEX_DIGITS
+            else self._by_body.get(source_or_sha1)
+        )
+        if script is not None or not source_or_sha1.startswith(SHEBANG):
             return script.flags if script is not None else None
         try:
-            return _parse_shebang(text)[0]
+            return _parse_shebang(source_or_sha1)[0]
         except CommandError:
             return None  # The command itself will report the error.
 

@@ -303,9 +303,9 @@ class Selector:
         return None
 
 
-def parse_selector(text: bytes, commands: CommandTable, *, all_channels: bool) -> Selector:
+def parse_selector(string: bytes, commands: CommandTable, *, all_channels: bool) -> Selector:
     """Parse a parenthesized selector, such as `(+get ~a*)`. Raises RuleError."""
-    rules = split_args(text[1:-1])
+    rules = split_args(string[1:-1])
     if rules is None:
         raise RuleError(SYNTAX_ERROR)
     selector = Selector(commands, all_channels=all_channels)
@@ -336,11 +336,11 @@ def merge_selector_args(words: Sequence[bytes]) -> list[bytes]:
     return rules
 
 
-def _check_blanks(text: bytes) -> None:
-    if has_blanks(text):
+def _check_blanks(string: bytes) -> None:
+    if has_blanks(string):
         raise RuleError(SYNTAX_ERROR)
 
 
-def has_blanks(text: bytes) -> bool:
-    """Return whether `text` contains whitespace or NUL, which user names and patterns must not."""
-    return any(byte in BLANKS for byte in text)
+def has_blanks(string: bytes) -> bool:
+    """Return whether `string` contains whitespace or NUL, which user names and patterns must not."""
+    return any(byte in BLANKS for byte in string)

@@ -163,13 +163,13 @@ def locate(entries: Entries, length: int, index: int) -> tuple[int, int]:
 
 def find(entries: Entries, element: bytes) -> tuple[int, int]:
     """Return the entry position and offset of the first occurrence of `element`. Raise `ValueError`. O(n)."""
-    text = element.decode("latin-1")
+    substring = element.decode("latin-1")
     for position, entry in enumerate(entries):
         if not isinstance(entry, Block):
             if entry == element:
                 return position, 0
         # A block contains its elements verbatim, so a substring search avoids unpacking most blocks.
-        elif text in entry and element in (elements := elements_in(entry)):
+        elif substring in entry and element in (elements := elements_in(entry)):
             return position, elements.index(element)
     raise ValueError(element)
 
@@ -189,7 +189,7 @@ def without(entries: Entries, element: bytes, count: int) -> Entries:
     """Return the entries without the first `count` occurrences (the last if negative, all if 0). O(n)."""
     left = abs(count) or len(entries) * BLOCK_ELEMENTS
     backward = count < 0
-    text = element.decode("latin-1")
+    substring = element.decode("latin-1")
     kept: list[Entry] = []
     for entry in reversed(entries) if backward else entries:
         if not isinstance(entry, Block):
@@ -198,7 +198,7 @@ def without(entries: Entries, element: bytes, count: int) -> Entries:
             else:
                 kept.append(entry)
             continue
-        equal = min(left, elements_in(entry).count(element)) if left and text in entry else 0
+        equal = min(left, elements_in(entry).count(element)) if left and substring in entry else 0
         if not equal:
             kept.append(entry)
             continue

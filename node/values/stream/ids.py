@@ -21,18 +21,18 @@ INVALID: Final = CommandError("Invalid stream ID specified as stream command arg
 
 
 @overridden_in_c("stream_id")
-def _parse_fast(text: bytes, missing_sequence: int) -> int | None:
+def _parse_fast(arg: bytes, missing_sequence: int) -> int | None:
     """Parse the common form of an ID in C. Return None to fall back to the full parser."""
     return None
 
 
-def id_or_none(text: bytes, missing_sequence: int = 0) -> int | None:
+def id_or_none(arg: bytes, missing_sequence: int = 0) -> int | None:
     """Parse an ID, or return None if it is invalid. `missing_sequence` applies if it has no sequence number."""
-    fast = _parse_fast(text, missing_sequence)
+    fast = _parse_fast(arg, missing_sequence)
     if fast is not None:
         return fast
-    matched = _ID.fullmatch(text)
-    if matched is None or len(text) > _ID_MAX_CHARS:
+    matched = _ID.fullmatch(arg)
+    if matched is None or len(arg) > _ID_MAX_CHARS:
         return None
     ms, sequence = matched.groups()
     parsed_ms, parsed_sequence = int(ms), missing_sequence if sequence is None else int(sequence)
@@ -41,38 +41,38 @@ def id_or_none(text: bytes, missing_sequence: int = 0) -> int | None:
     return parsed_ms << SEQUENCE_BITS | parsed_sequence
 
 
-def parse_id(text: bytes, missing_sequence: int = 0) -> int:
+def parse_id(arg: bytes, missing_sequence: int = 0) -> int:
     """Parse an explicit ID. Raise `CommandError` for anything else, including `-` and `+`."""
-    found = _parse_fast(text, missing_sequence)
+    found = _parse_fast(arg, missing_sequence)
     if found is None:
-        found = id_or_none(text, missing_sequence)
+        found = id_or_none(arg, missing_sequence)
         if found is None:
             raise INVALID
     return found
 
 
-def parse_any_id(text: bytes, missing_sequence: int = 0) -> int:
+def parse_any_id(arg: bytes, missing_sequence: int = 0) -> int:
     """Parse an ID, `-` (the lowest possible) or `+` (the highest)."""
-    if text == b"-":
+    if arg == b"-":
         return 0
-    return ID_MAX if text == b"+" else parse_id(text, missing_sequence)
+    return ID_MAX if arg == b"+" else parse_id(arg, missing_sequence)
 
 
-def parse_start(text: bytes) -> int:
+def parse_start(arg: bytes) -> int:
     """Parse the start of a range, which may be exclusive, and return its first ID."""
-    if len(text) < 2 or text[:1] != b"(":
-        return parse_any_id(text)
-    found = parse_id(text[1:])
+    if len(arg) < 2 or arg[:1] != b"(":
+        return parse_any_id(arg)
+    found = parse_id(arg[1:])
     if found == ID_MAX:
         raise CommandError("invalid start ID for the interval")
     return found + 1
 
 
-def parse_end(text: bytes) -> int:
+def parse_end(arg: bytes) -> int:
     """Parse the end of a range and return its last ID. A bare timestamp includes all its sequence numbers."""
-    if len(text) < 2 or text[:1] != b"(":
-        return parse_any_id(text, UINT64_MAX)
-    found = parse_id(text[1:], UINT64_MAX)
+    if len(arg) < 2 or arg[:1] != b"(":
+        return parse_any_id(arg, UINT64_MAX)
+    found = parse_id(arg[1:], UINT64_MAX)
     if found == 0:
         raise CommandError("invalid end ID for the interval")
     return found - 1
@@ -88,8 +88,8 @@ def format_entries(ids: list[int], entries: list[Entry]) -> bytes:
     """Encode entries as consecutive RESP arrays of the form [ID, [field, value, ...]]. O(n)."""
     return b"".join(
         [
-            b"*2\r\n$%d\r\n%b\r\n%b" % (len(text), text, bulk_array(entry))
-            for text, entry in zip(map(format_id, ids), entries, strict=True)
+            b"*2\r\n$%d\r\n%b\r\n%b" % (len(arg), arg, bulk_array(entry))
+            for arg, entry in zip(map(format_id, ids), entries, strict=True)
         ]
     )
 
