@@ -80,6 +80,7 @@ log = logging.getLogger("pyredis")
 
 CRON_INTERVAL_SECONDS = 0.1
 CRON_LATE_MS = 500
+"""A longer gap between two cron runs counts as a stall, after which idle timeouts are skipped once."""
 RUN_ID_BYTES = 20
 _NEVER_IDLE = CLIENT_BLOCKED | CLIENT_FORWARDING | CLIENT_REPLICA | CLIENT_PUBSUB | CLIENT_MONITOR
 
@@ -324,6 +325,7 @@ class Server:
     # Journal
 
     def _review_import(self) -> None:
+        """Suspend expiry and eviction while the marker library of `pyredis-cluster import` is loaded."""
         is_marked = IMPORT_LIBRARY in self.scripting.functions.libraries
         self.expiry_rule.is_importing = is_marked and self.config.cluster_enabled
         self.expiry_rule.review()

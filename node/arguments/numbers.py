@@ -1,4 +1,4 @@
-"""Parsers for integers, floats, cursors and timeouts. Each accepts exactly what Redis does and raises its errors."""
+"""Parsers for integers, floats and cursors. Each accepts exactly what Redis does and raises its errors."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def integer_or_none(string: bytes | bytearray) -> int | None:
 
     Canonical means no `+`, no leading zeros, no spaces and no `-0`.
     """
-    if string.isdigit() and len(string) <= INT64_SAFE_DIGITS and (string[0] != 48 or len(string) == 1):
+    if string.isdigit() and len(string) <= INT64_SAFE_DIGITS and (string[0] != 48 or len(string) == 1):  # 48 is `0`.
         return int(string)
     if len(string) <= INT64_MAX_CHARS:
         try:
@@ -135,6 +135,7 @@ def parse_cursor(string: bytes) -> int:
         return value
     if not string or _CURSOR.fullmatch(string) is None or len(string) > DOUBLE_MAX_CHARS:
         raise CommandError("invalid cursor")
+    # `int` rejects more than 4,300 digits.
     value = int(string) if len(string) < 4000 else UINT64_MAX + 1
     if not 0 <= value <= UINT64_MAX:
         raise CommandError("invalid cursor")

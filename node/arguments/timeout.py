@@ -7,6 +7,7 @@ from .long_double import from_ratio, parse_long_double
 from .numbers import INT64_MAX
 
 _FAST_PATH_MAX_CHARS = 9
+"""A whole number of seconds with up to this many digits cannot overflow, and needs no long double arithmetic."""
 
 
 def parse_timeout_ms(arg: bytes, now_ms: int) -> int:

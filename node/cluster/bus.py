@@ -59,6 +59,7 @@ ID_BYTES = 20
 PORT_MAX = 65535
 _DURABILITY_CHANGED = effects.DurabilityChanged()
 _PRIMARY_AUX = b"cluster-primary"
+"""The RDB AUX field that names the primary and the epoch that the data came from."""
 FLOOD_PAUSE_SECONDS = 0.002
 """How long the socket is left unread after a dropped datagram, so that a flood causes few wakeups."""
 _LEVELS = {"verbose": VERBOSE, "notice": logging.INFO, "warning": logging.WARNING}
@@ -116,6 +117,7 @@ class Bus(LocalReplication):
         self.filtered: frozenset[int] = frozenset()  # The message kinds to drop, set by DEBUG.
         self._is_applying = self._has_more_effects = False
         self._late_at_ms = float("inf")
+        """After this time, the core's tick is so overdue that the process must have stalled."""
         self._timer = trio.CancelScope()
         self._pending_syncs: list[effects.Sync] = []
         self._resolver = Resolver()
@@ -268,6 +270,7 @@ class Bus(LocalReplication):
         return taken
 
     def _read_refusals(self, sock: socket.socket) -> None:
+        """Report the addresses that answered a datagram with ICMP "port unreachable" to the core."""
         for address in self._sockets.read_refusals(sock):
             run_logging_errors("bus", partial(self._on_port_unreachable, address))
 
@@ -373,7 +376,7 @@ class Bus(LocalReplication):
         peers = [] if core.myself.is_stopped else [node for node in core.nodes.values() if node is not core.myself]
         addresses = [node.address for node in peers if node.address is not None]
         targets = tuple((sock, address) for address in addresses if (sock := self._sockets.socket_for(address)))
-        # The others allow one more node timeout after the last heartbeat.
+        # The other nodes allow one more node timeout after the last heartbeat.
         limit_ms = self.server.config.cluster_busy_timeout - core.config.node_timeout_ms
         signer, self._heartbeat_signer = self._heartbeat_signer, (core.myself.id, self.keyring)
         schedule = Schedule(targets, int(core.config.probe_period_ms), limit_ms)

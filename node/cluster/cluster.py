@@ -27,7 +27,7 @@ T = TypeVar("T")
 ANSWER_WAIT_MS = 2000
 """How long CLUSTER FORGET and SETSLOT wait for answers from other nodes."""
 STALE_EPOCH = "STALEEPOCH"
-"""The error code for a claim under an epoch that has been overtaken. The source can retry with a later one."""
+"""The error code for a claim under an epoch that is no longer the highest. The source can retry with a later one."""
 
 
 class Cluster:

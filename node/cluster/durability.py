@@ -35,13 +35,14 @@ _UNFLAGGED_READS: Final = frozenset({"cluster|getkeysinslot", "fcall", "function
 """The commands that can reveal keys or functions without having the flag `readonly`."""
 _MIN_REPLICAS_RANK: Final = 41
 _HALTED_RANK: Final = 71
+"""The positions of these admission checks among the others. Lower ranks run first."""
 _NOT_ENOUGH_REPLICAS: Final = CommandError("Not enough in-sync replicas to write.", "NOREPLICAS")
 _UNREPLICATED: Final = CommandError("The latest writes are not on enough replicas to be read.", "NOREPLICAS")
 _NOT_LEADER: Final = CommandError("This node is not known to have all committed writes", "NOMASTERLINK")
 
 
 class Durability:
-    """The data plane's side of `cluster-durability sync`. In async mode it does nothing."""
+    """Enforces `cluster-durability sync` on this node's commands and replies. In async mode it does nothing."""
 
     def __init__(self, server: Server, bus: Bus) -> None:
         self._server = server
@@ -59,7 +60,7 @@ class Durability:
         )
         self._rejects_writes = False
         self._has_unreplicated_writes = False
-        """Whether writes were in flight when too few replicas remained. Reads could see them undone later."""
+        """Whether writes were in flight when too few replicas remained. They may be undone, so reads are rejected."""
         server.config.on_change("cluster-durability", self._on_config_set)
 
     @property
@@ -116,6 +117,7 @@ class Durability:
         return sync_set.in_sync_ids() if sync_set is not None else []
 
     def _review_replica_count(self) -> None:
+        """Reject or allow writes according to `min-sync-replicas`."""
         is_short = len(self._in_sync_ids()[1:]) < self._server.config.min_sync_replicas
         if is_short and not self._rejects_writes and self.output.committed_offset < self._server.journal.offset:
             self.discard("too few replicas are in sync")
@@ -161,7 +163,7 @@ class Durability:
         self._core.leadership.followers.term_offset = self._server.journal.offset
 
     def end_term(self) -> None:
-        """Note that this primary's entries stop counting, until it is the leader."""
+        """End the journal's term. Later entries do not count in elections until this primary becomes the leader."""
         journal = self._server.journal
         journal.term.end(journal.offset)
         self.output.committed_changes, self._has_unreplicated_writes = self._server.keyspace.dirty, False
@@ -173,7 +175,7 @@ class Durability:
             self._server.journal.append_control(entry)
 
     def announce_new_owners(self, slots: int) -> None:
-        """Tell the replicas who owns `slots` now, before the keys are deleted. A successor must not claim them."""
+        """Send the new owners of `slots` to the replicas before the keys are deleted. A successor must not claim them."""
         if self.is_sync:
             for owner in self._core.slot_map.owners_of(slots):
                 self._server.journal.append_control([b"REPLCONF", b"GETACK", b"*", RECORD, owner.record.packed])
@@ -206,7 +208,7 @@ class Durability:
         return b"%b %d %d" % (self._core.myself.id.encode(), registry.incarnation, registry.highest_term())
 
     def admit_replica(self, client: Client, args: list[bytes], term: int) -> bytes:
-        """Reply to REPLCONF cluster-replica, once copying this node cannot cost the replica a committed write."""
+        """Reply to REPLCONF cluster-replica, once syncing from this node cannot lose a committed write."""
 
         def reply() -> bytes | None:
             return OK if self._core.leadership.may_serve_replica(term) else None

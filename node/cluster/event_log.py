@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 EVENTS_MAX = 1024
 TEXT_MAX = 512
+"""An event's text is cut to this many characters."""
 
 
 class Event(NamedTuple):

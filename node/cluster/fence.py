@@ -21,10 +21,11 @@ if TYPE_CHECKING:
 log = logging.getLogger("pyredis")
 
 _ADMISSION_RANK = 72
+"""The position of this admission check among the others. Lower ranks run first."""
 
 
 class Fence:
-    """Holds back pending replies from the moment at which a primary begins to doubt its role.
+    """Holds back pending replies as soon as a primary is no longer sure that it still is one.
 
     They are sent once a majority has confirmed the role. Otherwise their connections are closed, which tells the
     clients that the outcome is unknown. New commands with keys are rejected by the router, and other writes here.

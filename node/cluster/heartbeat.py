@@ -24,6 +24,7 @@ BEATS_MAX: Final = 4096
 """The most datagrams that are signed in advance. At the default period they last for 13 minutes."""
 _DUE_MS: Final = 0
 _SENT: Final = 1
+"""Indexes into the array shared with the thread: the event loop's deadline, and the number of heartbeats sent."""
 
 Targets = tuple[tuple[socket.socket, Address], ...]
 

@@ -30,6 +30,7 @@ UNCOMMITTED_MAX_BYTES: Final = 4 << 20
 """The commands of every client with held output wait while more of the journal than this is uncommitted."""
 
 _STATUS_RANK: Final = 0
+"""The position of this admission check among the others. Lower ranks run first."""
 _OBSERVES_WRITES: Final = CLIENT_RECEIVES_PUSHES | CLIENT_MONITOR
 
 
@@ -128,7 +129,7 @@ class HeldOutput:
         return None
 
     def _track_status_command(self, client: Client, command: Command, args: list[bytes]) -> None:
-        """Let INFO, PING and the like be answered while a commit is stuck, unless they follow other commands."""
+        """Let INFO, PING and related commands be answered while a commit is stuck, unless they follow other commands."""
         has_written = client.waiting_offset > self.committed_offset  # Its reply may have been suppressed.
         if client.out or client.flags or has_written or client.connection is None or client.backend is not None:
             self._status_only.discard(client)

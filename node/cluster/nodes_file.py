@@ -17,6 +17,7 @@ from ..files import write_atomically
 log = logging.getLogger("pyredis")
 
 RESERVE_MIN_BYTES = 64 << 10
+"""The least disk space that the lock file reserves for the next save."""
 
 
 class NodesFileError(Exception):

@@ -87,6 +87,7 @@ class ClusterRouter:
         self._server.pubsub.close_shard_channels(lambda channel: self.is_in_shard(key_slot(channel)))
 
     def _report_lost_slots(self) -> None:
+        """Invalidate caches and watches in the slots that another node may now write to, and run `on_slots_lost`."""
         myself, slot_map = self._core.myself, self._core.slot_map
         exclusive = held = 0
         if myself.is_primary:
@@ -103,7 +104,7 @@ class ClusterRouter:
                 callback(lost)
 
     def review_replicated_slots(self) -> None:
-        """On a replica, notify the observers of slots that have left its primary or have begun to migrate."""
+        """On a replica, invalidate caches and watches in slots that have left its primary or begun to migrate."""
         primary, open_slots = self._core.my_primary(), self._server.journal.open_slots.by_slot
         replicated = 0 if primary is None else primary.owned & ~slot_set.mask_of(open_slots)
         lost, self._replicated = self._replicated & ~(replicated | self._exclusive), replicated

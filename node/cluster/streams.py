@@ -30,8 +30,10 @@ EXCHANGE_SECONDS_MAX = 5.0
 AUTH_SECONDS_MAX = 1.0
 """How long an inbound connection has to send a frame with a valid tag."""
 INBOUND_MAX = 16
+"""The most concurrent inbound exchanges."""
 UNAUTHENTICATED_PER_HOST_MAX = 4
 OUTBOUND_MAX = 4
+"""The most concurrent exchanges that this node initiates."""
 READ_BYTES = 64 * 1024
 BACKLOG = 64
 LISTEN_RETRY_SECONDS = 0.5

@@ -27,6 +27,7 @@ DIRECTIVE: Final = "cluster-unsharded-databases"
 DECISION_TIMEOUT_MS: Final = 5000
 _CHECK_NAME = "unsharded-databases"
 _ADMISSION_RANK = 45
+"""The position of this admission check among the others. Lower ranks run first."""
 
 
 def database_bitmap(databases: Iterable[int]) -> int:

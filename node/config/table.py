@@ -43,6 +43,7 @@ HOST_NAME_MAX = 256
 
 CLUSTER_NODE_TIMEOUT_DEFAULT_MS = 2000
 PROTECTED_ACTION = ("no", "yes", "local")
+"""The values of the `enable-*` directives: allowed for no client, for all, or for local ones."""
 SIGNAL_ACTIONS = ("default", "save", "nosave", "now", "force", "failover")
 LOG_LEVELS = ("debug", "verbose", "notice", "warning", "nothing")
 EVICTION_POLICIES = (
@@ -311,6 +312,7 @@ EXTENSIONS: tuple[Directive, ...] = (
     Bool("cluster-witness", False, IMMUTABLE | HIDDEN),
     Enum("cluster-voters", "members", ("members", "primaries"), IMMUTABLE | HIDDEN),
 )
+"""The directives that are specific to this server."""
 ENCODINGS: tuple[Directive, ...] = (
     Int("hash-max-listpack-entries", 512, 0, LONG_MAX, alias="hash-max-ziplist-entries"),
     Memory("hash-max-listpack-value", 64, 0, LONG_MAX, alias="hash-max-ziplist-value"),
@@ -348,7 +350,7 @@ OBSERVABILITY: tuple[Directive, ...] = (
 )
 NEWER: tuple[Directive, ...] = (
     # The remaining directives of the stock files of Redis 8.8 and Valkey 9.1, with their defaults there. Hidden for the
-    # same reason as EXTENSIONS. These only tune what this server does in another way:
+    # same reason as EXTENSIONS. These tune mechanisms that this server implements differently:
     Int("active-defrag-cycle-us", 500, 0, INT_MAX, HIDDEN | IGNORED),
     Int("cluster-compatibility-sample-ratio", 0, 0, 100, HIDDEN | IGNORED),
     Int("cluster-slot-migration-log-max-len", 1000, 0, LONG_MAX, HIDDEN | IGNORED),

@@ -36,6 +36,7 @@ from .readers import CHUNK_ELEMENTS, PartsReader
 
 ID_BYTES: Final = 16
 _PENDING = struct.Struct("<16sq")
+"""The start of a pending entry in an RDB file: its ID and its delivery time."""
 
 
 @register

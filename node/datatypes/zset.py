@@ -20,8 +20,10 @@ from .sizes import mapping_bytes
 
 INDEX_BYTES: Final = 650
 INDEX_BYTES_PER_MEMBER: Final = 18
+"""The estimated memory of a `ScoreIndex`: a fixed part, and a part for each member."""
 
 _SPECIAL_SCORES: Final = {253: nan, 254: inf, 255: -inf}
+"""In the old RDB type with decimal scores, these length bytes stand for a score by themselves."""
 
 
 @register

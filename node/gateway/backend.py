@@ -189,7 +189,7 @@ class Backend:
                 command = self._resolve(args)
                 if command.full_name not in STATE_COMMANDS:
                     raise SyntaxError_
-                # State outlives the permission to set it, so a gateway's word counts if it applies the same rules.
+                # The permission may have been revoked since. Skip the check for a trusted gateway with the same rules.
                 if not self._is_trusted or rules != identity.rules_digest(client.user):
                     self._authorize(command, args)
                 command.function(client, args)

@@ -60,7 +60,7 @@ Operation = Generator[list[Batch] | Wait, Any, T]
 
 
 class Disconnect(Exception):
-    """Raised when the only truthful answer is to close the client's connection."""
+    """The client's connection must be closed, because a command's outcome is unknown or messages may be lost."""
 
 
 class Topology(Protocol):

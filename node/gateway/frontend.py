@@ -23,6 +23,7 @@ log = logging.getLogger("pyredis")
 
 CONNECT_TIMEOUT_MS: Final = 5000
 HELD_PUSHES_MAX_BYTES: Final = 32 << 20
+"""A client is disconnected if more pushes than this are waiting for a reply that must precede them."""
 
 _WAITING: Final = CLIENT_FORWARDING | CLIENT_BLOCKED
 
@@ -48,7 +49,7 @@ class Frontend:
         self._unblocked_reply: bytes | None = None
         self._upstreams: dict[str, Upstream] = {}
         self._denied_by: set[str] = set()
-        """Nodes without slots that have refused this client. A listener does not keep trying them."""
+        """Nodes without slots that have denied this client access. `check_upstreams` does not retry them."""
         self._password = b""
         self._held_pushes: list[bytes] | None = None
         self._held_bytes = 0
@@ -203,7 +204,7 @@ class Frontend:
         return {each.node: each.remote_id for each in upstreams if each.batch and each.is_ready}
 
     def check_upstreams(self) -> None:
-        """Give up on unreachable nodes, and keep a listener connected to all others."""
+        """Give up on unreachable nodes, and keep a client that relies on pushes connected to all others."""
         topology, oldest_ms = self._topology, self._server.clock.now_ms - CONNECT_TIMEOUT_MS
         for node, upstream in [*self._upstreams.items()]:
             is_dead = not topology.is_reachable(node) or (not upstream.is_ready and upstream.created_ms < oldest_ms)

@@ -58,7 +58,7 @@ def log_in(client: Client, name: bytes, password: bytes, digest: bytes, *, is_tr
     """Switch a gateway's connection to the user `name`.
 
     Raises:
-        CommandError: WRONGPASS, if neither the password nor the gateway's word is accepted.
+        CommandError: WRONGPASS, if the password is wrong and the gateway cannot vouch for the client.
     """
     user = client.server.users.get(name)
     if user is None or needs_password(client, name, digest, is_trusted=is_trusted):
@@ -69,9 +69,9 @@ def log_in(client: Client, name: bytes, password: bytes, digest: bytes, *, is_tr
 
 
 def proxied_address(client: Client, claimed: bytes, *, is_trusted: bool) -> bytes:
-    """Return the address to record for a connection that speaks for the client at `claimed`.
+    """Return the address to record for a connection that acts for the client at `claimed`.
 
-    Without trust, the result is no IP address, so the client never passes for local (`enable-debug-command local`).
+    For an untrusted gateway it is not an IP address, so it never counts as local (`enable-debug-command local`).
 
     Raises:
         CommandError: If the address contains spaces or control characters.

@@ -46,7 +46,7 @@ class Frame:
 
 
 class Rejection(NamedTuple):
-    """Proof that the last commands of a batch did not run."""
+    """A node's report that the last commands of a batch did not run."""
 
     skipped: int
     """The number of commands: the rejected one and all after it."""

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from ..server import Server
 
 FIRST_NAME: Final = "mymaster"
+"""The master name of shard 1. The others are `mymaster-2`, `mymaster-3` and so on."""
 REQUEST_WINDOW_MS: Final = 2000
 """How long a failover request is repeated. Shorter than the replica's attempt, so that it makes only one."""
 COOLDOWN_MS: Final = 1000

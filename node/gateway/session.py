@@ -43,6 +43,7 @@ from .scope import database_slots
 BATCH_COMMANDS_MAX: Final = 512
 
 _ONE_AT_A_TIME: Final = CLIENT_AUTH | CLIENT_MULTI | CLIENT_REPLY | CLIENT_CACHING | CLIENT_PUBSUB | CLIENT_MONITOR
+"""A client with any of these flags has its commands forwarded one by one instead of in batches."""
 _ENDS_PUSHES: Final = frozenset({"unsubscribe", "punsubscribe", "sunsubscribe", "reset"})
 
 
@@ -333,7 +334,7 @@ class Session:
         return reply
 
     def _confirm_state(self, name: str) -> Operation[None]:
-        """Delay a listener's reply until every node has its new state.
+        """Delay the reply to a client that relies on pushes until every node has its new state.
 
         A subscriber then gets every message published after the confirmation, and none after unsubscribing.
         """

@@ -14,7 +14,7 @@ from .effects import Batch, Outcome
 from .protocol import Args, Frame, FrameParser, Handshake, Rejection, control
 
 UNSENT_MAX_BYTES: Final = 64 << 20
-"""Backlog at which a node that does not read is given up. A single batch may be larger."""
+"""The connection is dropped if the node leaves this much unread. A single batch may be larger."""
 
 _END: Final = bulk_array(control(b"END"))
 
@@ -32,7 +32,7 @@ class UpstreamOwner(Protocol):
         """Handle a frame that does not end a batch."""
 
     def on_batch_ended(self) -> None:
-        """Note that a batch has its final outcome."""
+        """Handle the end of a batch, whose `outcome` is now final."""
 
     def on_upstream_lost(self, upstream: Upstream) -> None:
         """Handle the loss of the connection. If a batch was outstanding, `on_batch_ended` follows."""

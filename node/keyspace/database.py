@@ -47,6 +47,7 @@ TEMPORARY_COPY_MAX_BYTES = 512
 """Up to this size, unpacking a temporary copy for each read is cheaper than keeping it and packing it again."""
 
 SLOTS_PER_STEP = 1024
+"""The number of slots that `drop_empty_slots` visits between two yields."""
 _NO_KEYS: Mapping[Value] = CompactDict()
 """The shared, read-only placeholder for empty slots."""
 

@@ -35,7 +35,7 @@ class ExpiryRule:
         self._applying = 0
         self.is_paused = False
         self.is_halted = False
-        """Whether this primary must not change its data unasked, by expiry, eviction or a purge."""
+        """Whether this primary cannot commit writes or may lack some. Expiry, eviction and purges then stop."""
         self.is_importing = False
         """Whether `pyredis-cluster import` is filling this node, so that only its source expires and evicts keys."""
 

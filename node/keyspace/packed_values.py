@@ -18,7 +18,7 @@ class PackedValues:
     def put_fields(
         self, key: bytes, pairs: list[bytes], entries_max: int, value_max_bytes: int, is_stamped: bool = False
     ) -> int | None:
-        """Set hash fields and return how many were new. With `is_stamped`, the hash is one with field TTLs."""
+        """Set hash fields and return how many were new. With `is_stamped`, each value starts with its expiry time."""
         return None
 
     @overridden_in_c("packed_values_add_members")

@@ -1,4 +1,4 @@
-"""The queue of unpacked collections, which lets the reclaimer pack them without scanning all keys.
+"""The queue of unpacked collections, which lets a background task (`Reclaimer`) pack them without a full scan.
 
 A key is queued when a collection is stored or unpacked under it. It comes due after an idle time, or sooner if the
 queue is long. By then the key may hold another value, or none.

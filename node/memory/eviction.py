@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from ..server import Server
 
 _OOM_RANK = 20
+"""The position of this admission check among the others. Lower ranks run first."""
 
 STEP_NS_PER_TENACITY = 50_000
 TENACITY_GROWTH = 1.15
@@ -37,6 +38,7 @@ At 100 it is unlimited (Redis: evictionTimeLimitUs).
 """
 LINEAR_TENACITY, UNLIMITED_TENACITY = 10, 100
 STEP_MAX_NS = 4_000_000
+"""The longest step at any tenacity below 100."""
 
 URGENT_BYTES = 4 << 20
 URGENT_FACTOR = 3
@@ -59,7 +61,7 @@ SAMPLES = 5
 
 
 class Eviction:
-    """Evicts keys. The reactor calls `evict_if_needed` after each iteration, and the reclaimer `step` in between."""
+    """Evicts keys. `evict_if_needed` runs after each event-loop iteration, and `step` in a background task."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
@@ -316,7 +318,7 @@ class Eviction:
                 self._server.dispatcher.remove_admission_check("maxmemory")
 
     def _check_admission(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
-        """Try to make room for a command that may allocate memory, and return OOM if that is impossible."""
+        """Try to free memory for a command that may allocate memory, and return OOM if that is impossible."""
         if client.flags & CLIENT_TRUSTED or not self._applies():
             return None
         if client.flags & CLIENT_SCRIPT and (script := self._server.scripting.running) and script.allows_oom:

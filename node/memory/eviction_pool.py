@@ -24,7 +24,7 @@ SAMPLES_MAX = 64
 """The highest effective maxmemory-samples, as in Redis 8."""
 
 DRAWS_MAX = 16
-"""After this many samples that contain only keys of importing slots, there is taken to be nothing to evict."""
+"""After this many samples that contain only keys of importing slots, the search for a key to evict gives up."""
 
 _RANK = itemgetter(0)
 

@@ -44,6 +44,7 @@ _POLLS = (b"replconf", b"ping", b"info", b"cluster|nodes", b"cluster|info", b"cl
 """What replicas and monitors send even to an idle node. These free no memory, so they do not start a scan."""
 
 M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3
+"""Parameters of glibc's `mallopt` (malloc.h)."""
 TRIM_DISABLED = -1
 MMAP_THRESHOLD_BYTES = 32 << 20
 """Smaller blocks come from the heap. This is the cap of glibc's dynamic threshold, which `mallopt` disables."""
@@ -78,7 +79,7 @@ class Heap:
         """The activity counters at the last scan that left nothing to release."""
         self._next_purge_ms = 0
         self._idle_bytes = self._due_bytes = 0
-        """The minimum of dirty bytes in this interval, and what remains to release of the previous minimum."""
+        """The fewest dirty bytes seen in this interval, and how much of the last interval's is yet to be released."""
 
     def enable(self) -> None:
         """Take over heap trimming if the C library is glibc. Only for a dedicated server process."""

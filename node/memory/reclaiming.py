@@ -25,6 +25,7 @@ SLICE_NS = 1_000_000
 LAZY_FREE_NS = 250_000
 """The time for lazy freeing in each slice while clients are active."""
 LAZY_FREE_NOW_NS = 4_000_000
+"""The time for lazy freeing just before memory use is reported."""
 KEYS_PER_CHECK = 32
 """The number of keys or hash fields deleted between two clock readings."""
 
@@ -51,7 +52,7 @@ def seconds_to_tick(interval_seconds: float) -> float:
 
 
 async def _throttle(took_ns: int, percent: int) -> None:
-    """Sleep for so long that work of `took_ns` amounts to `percent` of the time."""
+    """Sleep long enough for work of `took_ns` to take up only `percent` of the time."""
     await trio.sleep(took_ns / 1e9 * (100 - percent) / percent)
 
 

@@ -47,6 +47,7 @@ LIBRARY_EXISTS_SUFFIX = "already exists"
 """The end of the FUNCTION LOAD error for a library or function that the target already has. It keeps its own."""
 
 SILENCE_TIMEOUT_MS = 10_000
+"""The job fails if the target takes this long to accept the connection or to send an expected reply."""
 HANDOFF_TIMEOUT_MS = 3_000
 """How long writes stay paused for a silent target before the source takes the slots back."""
 
@@ -85,7 +86,7 @@ class SlotExport:
         self._tail = JournalTail(server.keyspace.databases, job.slots, server.dispatcher.table)
         self._paused_since_ms = 0
         self._epoch = 0
-        """The epoch reserved for the target's claim, or 0 if there is none or it has been overtaken."""
+        """The epoch reserved for the target's claim, or 0 if there is none or the target has rejected it as stale."""
         self._ready_since_ms = 0
         """Since when the job has been waiting only for the epoch, or 0."""
         self._take_back_reason = ""
@@ -119,7 +120,7 @@ class SlotExport:
     def _send(self, batch: Batch) -> None:
         self._last_sent_ms = self._server.clock.now_ms
         if not self._unanswered:
-            self.connection.last_received_ms = self._last_sent_ms  # The target had no reason to speak until now.
+            self.connection.last_received_ms = self._last_sent_ms  # No reply was due until now.
         self._unanswered.append((batch.commands, len(batch.data)))
         self._unanswered_bytes += len(batch.data)
         self.job.keys_moved += batch.keys

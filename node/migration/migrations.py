@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from ..server import Server
 
 JOBS_KEPT_MAX = 128
+"""How many ended jobs CLUSTER GETSLOTMIGRATIONS still reports."""
 EXPORTS_ACTIVE_MAX = 4
 """How many outgoing jobs run at a time. The others are queued."""
 
@@ -109,7 +110,7 @@ class Migrations:
     def hidden_slots(self) -> int:
         """Return the bitmap of slots that KEYS, SCAN and related commands skip, because another shard has their keys.
 
-        Local keys of those slots are half imported or about to be purged. A replica is not told when that is the case.
+        Local keys of those slots are half imported or about to be purged. A replica cannot know when that is the case.
         """
         server = self._server
         is_cluster_replica = server.is_replica and server.config.cluster_enabled

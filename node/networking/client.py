@@ -48,6 +48,9 @@ CLIENT_RECEIVES_PUSHES = CLIENT_PUBSUB | CLIENT_TRACKING
 CLIENT_TRUSTED = CLIENT_PRIMARY | CLIENT_IMPORT
 """The bits of `Client.flags`. Any of them sends the client's commands through the slow path.
 
+CLIENT_AUTH: Has not authenticated yet.
+CLIENT_REPLY: CLIENT REPLY OFF or SKIP is in effect.
+CLIENT_IMPORT: Carries the commands of an incoming slot migration.
 CLIENT_TRUSTED: A stream from our primary or a migration source. It is never redirected or paused.
 CLIENT_SCRIPT: Makes the calls of a running script, which must not block.
 CLIENT_REPLICA: Receives the replication stream, and therefore no replies.

@@ -62,6 +62,7 @@ MESSAGE_COPIED_MAX_BYTES = 4096
 """Longer messages, and all messages to slow clients, are shared between clients instead of being copied."""
 
 _SUSPENDED = CLIENT_BLOCKED | CLIENT_FORWARDING | CLIENT_CLOSING
+"""While a client has any of these flags, its queued commands do not run."""
 
 
 class CommandRunner(Protocol):

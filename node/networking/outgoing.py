@@ -445,7 +445,7 @@ class Connector:
         self.tls_context = tls_context
         self._unreachable_ports: frozenset[int] = frozenset()
         self.silenced: dict[Outgoing, None] = {}
-        """The connections to unreachable ports."""
+        """The connections whose traffic is dropped because their port is cut off (DEBUG CUT-OFF)."""
 
     def create(self, owner: Owner, address: Address, *, tls: bool, **options: Any) -> Outgoing:
         """Return an unconnected `Outgoing`, with or without TLS."""

@@ -1,4 +1,4 @@
-"""The reactor: a single Trio task that polls all data sockets and calls their handlers as plain functions.
+"""The reactor: a single Trio task that polls all data sockets and calls their handlers as synchronous functions.
 
 Each handler does bounded work per event. Replies are sent after all ready sockets have been handled, with one send per
 client. Other Trio tasks run every `YIELD_INTERVAL_NS` if they are due, and every `YIELD_INTERVAL_MAX_NS` in any case.
@@ -179,7 +179,7 @@ class Reactor:
         `flush`.
         """
         self.gate: Callable[[Iterable[Flushable]], None] | None = None
-        """If set, the last stage of the barrier. It gets the handlers with output, and flushes them now or later."""
+        """If set, the barrier's last stage (`HeldOutput`). It flushes the handlers with output, now or later."""
         self.on_barrier_fault: Callable[[], None] = _nothing
         """Called if a condition has raised an exception. It must close the connections that have pending output."""
 
@@ -275,6 +275,7 @@ class Reactor:
                     self.fault(handler, error)
 
     def _flush_through_gate(self) -> None:
+        """Like `_flush`, but let `gate` decide when each handler is flushed."""
         was_working, self._working = self._working, True
         self._before_send()
         while self._pending:

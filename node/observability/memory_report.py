@@ -15,10 +15,12 @@ MIN_REPORTED_BYTES = 5 << 20
 
 PEAK_FACTOR = 1.5
 FRAGMENTATION_FACTOR = 1.4
+"""Peak memory and resident memory are reported if they exceed the used memory by these factors."""
 PROGRAM_BYTES = 64 << 20
 """The allowance for the interpreter and the program itself."""
 
 CLIENT_BYTES = 200 << 10
+"""Client memory is reported if it averages more than this per client."""
 NEAR_LIMIT_SHARE = 0.9
 CACHED_SCRIPTS_MANY = 1000
 

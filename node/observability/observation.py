@@ -23,6 +23,7 @@ from .secrets import redacted
 from .slot_stats import SlotStats
 
 _OBSERVERS_RANK = 0
+"""The position of this admission check among the others. Lower ranks run first."""
 HOT_SLOTS_SHOWN = 3
 MULTI_READ_REQUEST_BYTES = 1 << 15
 """Requests of this size take several reads, so the connection reports them. Smaller ones need an observer."""

@@ -39,6 +39,7 @@ BGSAVE_RETRY_DELAY_MS: Final = 5000
 """Delay before the next automatic save after a failed one (Redis: CONFIG_BGSAVE_RETRY_DELAY)."""
 REPORT_INTERVAL_NS: Final = 1_000_000_000
 _DISK_ERROR_RANK: Final = 30
+"""The position of this admission check among the others. Lower ranks run first."""
 _MISCONF = CommandError(
     "Redis is configured to save RDB snapshots, but it's currently unable to persist to disk. Commands that may "
     "modify the data set are disabled, because this instance is configured to report errors during writes if RDB "

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("pyredis")
 
 _LOADING_RANK: Final = 70
+"""The position of this admission check among the others. Lower ranks run first."""
 _LOADING = CommandError("Redis is loading the dataset in memory", "LOADING")
 
 

@@ -26,6 +26,7 @@ USED_MIN_BYTES = 1 << 10
 """The minimum reported usage, so that nothing fits under a tiny maxmemory, as in Redis."""
 
 _SMALL_BYTES = re.compile(rb"bytes in allocated blocks +=([\s\d,]+)")
+"""Finds the bytes in use in pymalloc's statistics report."""
 
 
 @cache

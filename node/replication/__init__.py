@@ -1,1 +1,1 @@
-"""Asynchronous replication over Redis's PSYNC protocol."""
+"""Replication over Redis's PSYNC protocol."""

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("pyredis")
 
 _MIN_REPLICAS_RANK = 40
+"""The position of this admission check among the others. Lower ranks run first."""
 FULL_SYNC_REASONS: Final = ("new", "history", "backlog")
 """The replica had no data, had another history, or needed more than the backlog holds."""
 _NOT_ENOUGH_REPLICAS = CommandError("Not enough good replicas to write.", "NOREPLICAS")

@@ -63,6 +63,7 @@ class LinkState(enum.Enum):
 
 
 _NOT_ALLOWED = (b"-NOAUTH", b"-NOPERM", b"-ERR operation not permitted")
+"""Authentication and permission errors, which do not end the handshake if PING gets them."""
 _DISCONNECT_MESSAGES = {
     DisconnectReason.UNREACHABLE: "Unable to connect to MASTER",
     DisconnectReason.AUTH_FAILED: "Unable to AUTH to MASTER",

@@ -74,6 +74,7 @@ class ReplicaLink:
         self.node_id = ""
         """The replica's ID if it is a member of this cluster."""
         self.incarnation = 0
+        """The incarnation that a cluster replica has announced. It identifies the copy of the data that it holds."""
         self.listening_port = 0
         self.announced_ip = b""
         self.accepts_eof = False

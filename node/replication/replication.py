@@ -30,6 +30,7 @@ log = logging.getLogger("pyredis")
 _READONLY_RANK = 50
 _STALE_RANK = 60
 _LOADING_RANK = 70
+"""The positions of these admission checks among the others. Lower ranks run first."""
 _STALE = CommandError("Link with MASTER is down and replica-serve-stale-data is set to 'no'.", "MASTERDOWN")
 _LOADING = CommandError("Redis is loading the dataset in memory", "LOADING")
 _DEMOTED = CommandError(

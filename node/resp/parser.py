@@ -23,14 +23,16 @@ from .quoting import split_args
 INLINE_MAX_BYTES = 64 * 1024
 MULTIBULK_MAX_ARGUMENTS = (1 << 31) - 1
 SINGLE_COMMAND_MAX_BYTES = 512
+"""A chunk up to this size is first tried as a single command, without hiredis."""
 ARGUMENT_OVERHEAD_BYTES = 56
+"""The estimated memory of a parsed argument, apart from its contents."""
 UNAUTHENTICATED_MAX_ARGUMENTS = 10
 UNAUTHENTICATED_MAX_BULK_BYTES = 16384
 
 # hiredis allocates 8 bytes for each declared element, so counts of five or more digits go to the strict parser.
 _LARGE_COUNT = re.compile(rb"\*\d{5}")
-_ARRAY_MARK = 42
-_ANNOTATION_MARK = 35
+_ARRAY_MARK = 42  # `*`
+_ANNOTATION_MARK = 35  # `#`
 
 # An unguessable sentinel that is fed after each chunk. If hiredis returns it at the top level, the chunk ended at a
 # command boundary.
@@ -271,7 +273,7 @@ class RequestParser:
                 return -1
             if end + 1 >= len(view):
                 return -1
-            if view[position] != 36:
+            if view[position] != 36:  # `$`
                 raise ProtocolError(f"expected '$', got '{chr(view[position])}'")
             size = _parse_length(view[position + 1 : end])
             if size is None or size < 0 or size > self.bulk_max_bytes:

@@ -27,10 +27,12 @@ from . import bits, packing
 
 LUA_DIRECTORY = Path(__file__).parent / "lua"
 INTERNAL_CHUNK_NAME = b"=redis"
+"""The Lua chunk name of the sandbox's own code, as opposed to a user's script."""
 RESERVE_BYTES = 64 << 20
 """Headroom above the memory limit, for values that Python passes in and for growth between two memory checks."""
 
 UNCHECKED_STRING_BYTES = 1 << 20
+"""Shorter strings are passed to Lua without a memory check, because they fit into the reserve."""
 CODE_SHARE = 2
 """Compiled scripts may use 1 / CODE_SHARE of the memory limit. The rest is for running them."""
 

@@ -28,7 +28,7 @@ log = logging.getLogger("pyredis")
 
 ENGINE = b"LUA"
 IMPORT_LIBRARY = b"pyredis_import"
-"""Marks an unfinished `pyredis-cluster import`. A library reaches disks, replicas and new shards with the data."""
+"""This library marks an unfinished `pyredis-cluster import`, since libraries are saved and replicated with the data."""
 DELETED_NAMES_MAX = 1024
 _NAME = re.compile(rb"[A-Za-z0-9_]+")
 _BAD_NAME = "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long"

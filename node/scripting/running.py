@@ -63,6 +63,7 @@ LONG_CALL_NS = 5_000_000
 _INHERITED_FLAGS = CLIENT_READONLY | CLIENT_ASKING | CLIENT_TRUSTED | CLIENT_TRACKING
 LOAD_TIMEOUT_NS = 500_000_000
 _BUSY_RANK = 80
+"""The position of this admission check among the others. Lower ranks run first."""
 _KILLED = b"ERR Error running script: Script killed by user with %b."
 _SENT_BY_PRIMARY = CommandError(
     "The busy script was sent by a master instance in the context of replication and cannot be killed.", "UNKILLABLE"
@@ -291,7 +292,7 @@ class ScriptRunner:
         if kind == b":":
             return int(reply[1:-2])
         if kind == b"$":
-            return reply[reply.index(b"\n") + 1 : -2] if reply[1] != 45 else False
+            return reply[reply.index(b"\n") + 1 : -2] if reply[1] != 45 else False  # 45 is the `-` of a null.
         if kind == b"-":
             return reply[1:-2], FAILED
         return (reply, ENCODED) if reply else False

@@ -7,6 +7,7 @@ address, and the number of records is capped.
 from __future__ import annotations
 
 FREE_FAILURES = 10
+"""The number of failures after which further attempts are delayed."""
 DELAY_MS = 100
 DELAY_MAX_MS = 2_000
 """The delay starts at DELAY_MS and doubles with each failure, up to this limit."""

@@ -26,11 +26,13 @@ EMPTY = MAGIC + bytes([SPARSE]) + bytes(11) + b"\x7f\xff"
 _ENCODING_AT = 4
 _STALE_AT = 15
 _STALE = 128
+"""The bit of the byte at `_STALE_AT` that marks the cached cardinality as stale."""
 _INDEX_BITS = 14
 _HASH_BITS = 64 - _INDEX_BITS
 _UINT64 = (1 << 64) - 1
 _SEED = 0xADC83B19
 _FACTOR = 0xC6A4A7935BD1E995
+"""Redis's seed for MurmurHash64A, and that algorithm's multiplier."""
 _SPARSE_VALUE_MAX = 32
 _ZERO_RUN_MAX = 64
 _VALUE_RUN_MAX = 4
@@ -177,6 +179,7 @@ def sparse(all_registers: bytes) -> bytearray | None:
 
 
 def _raise_dense(value: bytearray, register: int, number: int) -> bool:
+    """Increase a register of a dense value to `number`, and return whether it was lower."""
     bit = register * 6
     at, shift = HEADER_BYTES + (bit >> 3), bit & 7
     if shift <= 2:
@@ -215,6 +218,7 @@ def _values(number: int, count: int) -> bytes:
 
 
 def _raise_sparse(value: bytearray, register: int, number: int, max_bytes: int) -> bool | None:
+    """Like `_raise_dense`, but return None if the value is invalid or has to become dense."""
     try:
         run = _find_run(value, register)
     except CorruptedError:

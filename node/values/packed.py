@@ -46,7 +46,7 @@ SCANNED_MAX_BYTES: Final = 8192
 """Larger values are unpacked even for a read, so that repeated reads do not scan them each time."""
 
 INDEXED_MAX_MEMBERS: Final = 256
-"""The largest set for which `common_members` builds a temporary index. A packed value of 512 bytes has no more."""
+"""The largest set for which `common_members` builds a temporary index. A packed set of 512 bytes always qualifies."""
 
 STAMP_BYTES: Final = 6
 NEVER_MS: Final = (1 << 8 * STAMP_BYTES) - 1

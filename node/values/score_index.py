@@ -23,6 +23,7 @@ BLOCK_MIN_ENTRIES = 48
 
 JOINED_MAX_ENTRIES = 256
 BUILT_BLOCK_ENTRIES = 256
+"""The length of the blocks of a newly built index."""
 
 _MEMBER, _SCORE = itemgetter(0), itemgetter(1)
 
@@ -206,6 +207,7 @@ class ScoreIndex:
         self._tree = None
 
     def _repair_block(self, at: int, count: int) -> None:
+        """Update a block's maximum and the ranks after `count` removals, or merge it if it has become short."""
         scores, members = self._scores[at], self._members[at]
         if len(scores) < BLOCK_MIN_ENTRIES and self._join(at):
             return

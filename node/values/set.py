@@ -27,6 +27,7 @@ _INT64_MIN = -(1 << 63)
 
 def is_integer(member: bytes) -> bool:
     """Return whether `member` is the canonical form of a signed 64-bit integer (Redis: string2ll)."""
+    # 48 is `0` and 45 is `-`.
     if member.isdigit():
         return (member[0] != 48 or len(member) == 1) and (len(member) < 19 or int(member[:20]) <= _INT64_MAX)
     return (

@@ -36,6 +36,7 @@ MERGED_MAX_ENTRIES = 64
 """A partition below `MERGE_BELOW_ENTRIES` is merged with its buddy if together they have at most this many."""
 
 SAMPLE_BOUND_FACTOR = 4
+"""`Table.random_key` assumes that no partition is more than this many times as large as the mean."""
 
 SCAN_EMPTY_FACTOR = 10
 """A scan step visits at most `count` times this many partitions, as in Redis."""

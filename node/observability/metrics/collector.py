@@ -33,6 +33,7 @@ _INSTANCE = (
     *("role", "redis_version", "redis_build_id", "redis_mode", "os", "maxmemory_policy", "tcp_port", "run_id"),
     *("process_id", "master_replid"),
 )
+"""The INFO fields that become the labels of `redis_instance_info`."""
 
 
 class _SingleFamilyRegistry:

@@ -41,6 +41,7 @@ LOG_INTERVAL_MS: Final = 30_000
 """The interval between log messages about a persistent error."""
 
 _DISK_ERROR_RANK: Final = 31
+"""The position of this admission check among the others. Lower ranks run first."""
 _REBUILDING = CommandError("The append-only file is being rebuilt after a full sync", "TRYAGAIN")
 
 

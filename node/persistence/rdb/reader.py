@@ -25,6 +25,7 @@ CHECKSUM_BYTES: Final = 8
 FUNCTION_LIBRARIES_MAX: Final = 1024
 AUX_FIELDS_MAX: Final = 1024
 EMPTY_KEYS_MAX: Final = 10
+"""How many of the skipped empty keys are named in the log."""
 
 Entry = tuple[int, bytes, Value, int | None]
 """A database index, a key, its value, and its expiry time in Unix milliseconds or None."""

@@ -81,8 +81,11 @@ class List:
         self.size_bytes = HEADER_BYTES
         self.encoding = LISTPACK
         self._check_at_bytes = ANY_FITS_BYTES
+        """The size beyond which a push checks whether to convert the encoding or to pack blocks."""
         self._first_block = _NO_BLOCK
+        """A cache: the first block's position, the length of `items` at that time, and the block."""
         self._pack_from = 0
+        """The position at which `pack_more` continues."""
 
     @classmethod
     def of(cls, elements: Iterable[bytes], fill: int) -> List:

@@ -83,7 +83,7 @@ class Stream:
     def add(self, args: list[bytes], first: int, now_ms: int, entries_max: int, bytes_max: int) -> int:
         """Append `args[first:]` with an automatic ID, and return the ID. This is the fast path of XADD.
 
-        Return 0 without any change unless the last block is open and certain to have room. Then use `append`.
+        Return 0 without any change unless the last block is open and certain to have capacity. Then use `append`.
         """
         last = self._blocks[-1] if self._blocks else None
         entry = (*args[first:],)
