@@ -163,7 +163,7 @@ class Durability:
         self._core.leadership.followers.term_offset = self._server.journal.offset
 
     def end_term(self) -> None:
-        """End the journal's term. Later entries do not count in elections until this primary becomes the leader."""
+        """End the journal's term. Later entries do not count in elections until this primary is the leader."""
         journal = self._server.journal
         journal.term.end(journal.offset)
         self.output.committed_changes, self._has_unreplicated_writes = self._server.keyspace.dirty, False
@@ -175,7 +175,7 @@ class Durability:
             self._server.journal.append_control(entry)
 
     def announce_new_owners(self, slots: int) -> None:
-        """Send the new owners of `slots` to the replicas before the keys are deleted. A successor must not claim them."""
+        """Send the new owners of `slots` to the replicas before their keys are deleted, so no successor claims them."""
         if self.is_sync:
             for owner in self._core.slot_map.owners_of(slots):
                 self._server.journal.append_control([b"REPLCONF", b"GETACK", b"*", RECORD, owner.record.packed])

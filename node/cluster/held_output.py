@@ -129,7 +129,7 @@ class HeldOutput:
         return None
 
     def _track_status_command(self, client: Client, command: Command, args: list[bytes]) -> None:
-        """Let INFO, PING and related commands be answered while a commit is stuck, unless they follow other commands."""
+        """Let status commands such as INFO be answered while a commit is stuck, unless they follow other commands."""
         has_written = client.waiting_offset > self.committed_offset  # Its reply may have been suppressed.
         if client.out or client.flags or has_written or client.connection is None or client.backend is not None:
             self._status_only.discard(client)

@@ -253,7 +253,7 @@ class List:
         return min(_PACK_INTERVAL_BYTES, _PACK_INTERVAL_ELEMENTS * self.size_bytes // max(1, len(self)))
 
     def _pack_near_ends(self) -> None:
-        """Pack the interior elements next to both unpacked ends, where there are enough for a run. The work is bounded."""
+        """Pack the interior next to both unpacked ends, where it has enough elements for a run. The work is bounded."""
         self._check_at_bytes = self.size_bytes + self._pack_interval_bytes()
         if self._can_pack():
             self._pack_near_end(left=False)
