@@ -24,7 +24,7 @@ class Feed:
         self._link = link
 
     def journal_entry(self, data: bytes, offset: int, database: int, args: list[bytes]) -> None:
-        self._link._received(data)
+        self._link._on_received(data)
 
 
 def with_replica(make_node: Any) -> tuple[Node, Node]:

@@ -13,7 +13,7 @@ from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.errors import CommandError
 from pyredis_cluster.node.process import open_files
-from pyredis_cluster.node.process.open_files import RESERVED, OpenFilesError, watch_open_files
+from pyredis_cluster.node.process.open_files import RESERVED_FDS, OpenFilesError, watch_open_files
 
 from tests.support.processes import wait_until
 
@@ -134,7 +134,7 @@ def configured(maxclients: int) -> Config:
 def test_limit_is_raised_for_maxclients(limit: dict[str, int]) -> None:
     config = configured(500)
     watch_open_files(config)
-    assert limit["soft"] == 500 + RESERVED
+    assert limit["soft"] == 500 + RESERVED_FDS
     assert config.maxclients == 500
 
 
@@ -142,18 +142,18 @@ def test_maxclients_is_reduced_to_what_the_limit_allows(limit: dict[str, int]) -
     config = configured(5000)
     watch_open_files(config)
     assert limit["soft"] == 1000
-    assert config.maxclients == 1000 - RESERVED
+    assert config.maxclients == 1000 - RESERVED_FDS
 
 
 def test_config_set_rejects_more_clients_than_the_limit_allows(limit: dict[str, int]) -> None:
     config = configured(500)
     watch_open_files(config)
-    with pytest.raises(CommandError, match=f"specified number of clients, try with {1000 - RESERVED}"):
+    with pytest.raises(CommandError, match=f"specified number of clients, try with {1000 - RESERVED_FDS}"):
         config.set({"maxclients": "5000"})
     assert config.maxclients == 500
 
 
 def test_insufficient_open_files_limit_prevents_startup(limit: dict[str, int]) -> None:
-    limit["soft"] = limit["hard"] = RESERVED
+    limit["soft"] = limit["hard"] = RESERVED_FDS
     with pytest.raises(OpenFilesError, match="is not enough for the server to start"):
         watch_open_files(configured(500))

@@ -58,7 +58,7 @@ def counters(node: Any) -> tuple[Any, Any]:
 @pytest.fixture(scope="module")
 def expected(make_node: Any) -> str:
     node, link = replica(make_node)
-    link._received(DATA)
+    link._on_received(DATA)
     assert node.server.journal.offset == len(DATA)
     assert counters(node) == (b"2", b"2")
     assert node.server.keyspace.databases[3].get_raw(b"last") == b"1"
@@ -68,7 +68,7 @@ def expected(make_node: Any) -> str:
 def test_stream_can_arrive_byte_by_byte(make_node: Any, expected: str) -> None:
     node, link = replica(make_node)
     for index in range(len(DATA)):
-        link._received(DATA[index : index + 1])
+        link._on_received(DATA[index : index + 1])
         assert len(set(counters(node))) == 1
         assert link.read_offset == index + 1
     assert str(dataset_digest(node.server.keyspace)) == expected
@@ -78,13 +78,13 @@ def test_stream_can_arrive_byte_by_byte(make_node: Any, expected: str) -> None:
 def test_link_lost_anywhere_resumes_from_its_offset(make_node: Any, expected: str) -> None:
     for cut in range(1, len(DATA)):
         node, link = replica(make_node)
-        link._received(DATA[:cut])
+        link._on_received(DATA[:cut])
         assert len(set(counters(node))) == 1
         link.disconnect("cut")
         offset = node.server.journal.offset
         assert offset <= cut
         link.state = LinkState.CONNECTED
-        link._received(DATA[offset:])
+        link._on_received(DATA[offset:])
         assert str(dataset_digest(node.server.keyspace)) == expected
         assert node.server.journal.offset == len(DATA)
 
@@ -96,11 +96,11 @@ def test_sub_replicas_get_the_same_stream(make_node: Any, cuts: list[int], lose:
     for cut in sorted(cuts):
         position = link.read_offset
         if cut > position:
-            link._received(DATA[position:cut])
+            link._on_received(DATA[position:cut])
         if lose:
             link.disconnect("cut")
             link.state = LinkState.CONNECTED
-    link._received(DATA[link.read_offset :])
+    link._on_received(DATA[link.read_offset :])
     backlog = node.server.replication.primary.backlog
     assert backlog.read(1, len(DATA) + 1) == DATA
 
@@ -108,7 +108,7 @@ def test_sub_replicas_get_the_same_stream(make_node: Any, cuts: list[int], lose:
 def test_an_open_transaction_is_neither_applied_nor_counted(make_node: Any) -> None:
     node, link = replica(make_node)
     first, transaction = encode_commands(COMMANDS[:2]), encode_commands(COMMANDS[2:7])
-    link._received(first + transaction)
+    link._on_received(first + transaction)
     assert node.server.journal.offset == len(first)
     assert counters(node) == (None, None)
 
@@ -116,7 +116,7 @@ def test_an_open_transaction_is_neither_applied_nor_counted(make_node: Any) -> N
 def test_failing_command_is_logged_and_the_stream_continues(make_node: Any, caplog: Any) -> None:
     node, link = replica(make_node)
     with caplog.at_level("CRITICAL", "pyredis"):
-        link._received(
+        link._on_received(
             encode_commands([[b"NOSUCH", b"x"], [b"LPUSH", b"l", b"1"], [b"INCR", b"l"], [b"SET", b"k", b"v"]])
         )
     assert node.server.keyspace.databases[0].get_raw(b"k") == b"v"
@@ -132,26 +132,26 @@ def test_getack_is_answered_with_the_offset_that_was_applied(make_node: Any, arg
     sent: list[list[bytes]] = []
     link._send = sent.append
     data = encode_commands([[b"SET", b"k", b"v"], [b"REPLCONF", b"GETACK", argument]])
-    link._received(data)
+    link._on_received(data)
     assert sent == [[b"REPLCONF", b"ACK", b"%d" % len(data)]]
 
 
 def test_replicated_keys_expire_only_by_the_primarys_del(make_node: Any) -> None:
     node, link = replica(make_node)
     when_ms = b"%d" % (node.server.clock.now_ms + 10)
-    link._received(encode_commands([[b"SET", b"k", b"5"], [b"PEXPIREAT", b"k", when_ms]]))
+    link._on_received(encode_commands([[b"SET", b"k", b"5"], [b"PEXPIREAT", b"k", when_ms]]))
     node.advance(20)
     assert node.ask("GET", "k") is None
-    link._received(encode_commands([[b"INCR", b"k"]]))
+    link._on_received(encode_commands([[b"INCR", b"k"]]))
     assert node.server.keyspace.databases[0].get_raw(b"k") == b"6"
     assert node.ask("EXISTS", "k") == 0
-    link._received(encode_commands([[b"DEL", b"k"]]))
+    link._on_received(encode_commands([[b"DEL", b"k"]]))
     assert node.server.keyspace.databases[0].get_raw(b"k") is None
 
 
 def test_protocol_error_closes_the_link(make_node: Any) -> None:
     node, link = replica(make_node)
-    link._received(b"*1\r\n$4\r\nPING\r\n*1\r\n:5\r\n")
+    link._on_received(b"*1\r\n$4\r\nPING\r\n*1\r\n:5\r\n")
     assert link.state is LinkState.DOWN
     assert node.server.journal.offset in (0, 14)
 
@@ -161,12 +161,12 @@ def test_ordinary_commands_need_few_python_calls(make_node: Any) -> None:
     node, link = replica(make_node)
     node.ask("CONFIG", "SET", "slowlog-log-slower-than", "-1")  # On a busy machine any command can be slow.
     data = encode_commands([b"SET", b"k%d" % number, b"v"] for number in range(30))
-    link._received(data)
+    link._on_received(data)
     called: Counter[str] = Counter()
     gc.disable()  # A collection would run the finalizers of other tests.
     sys.setprofile(lambda frame, event, argument: called.update([frame.f_code.co_qualname] * (event == "call")))
     try:
-        link._received(data)
+        link._on_received(data)
     finally:
         sys.setprofile(None)
         gc.enable()
@@ -178,8 +178,8 @@ def test_ordinary_commands_need_few_python_calls(make_node: Any) -> None:
 def test_client_pause_postpones_the_stream(make_node: Any, expected: str) -> None:
     node, link = replica(make_node)
     node.ask("CLIENT", "PAUSE", 1000, "WRITE")
-    link._received(DATA[:50])
-    link._received(DATA[50:])
+    link._on_received(DATA[:50])
+    link._on_received(DATA[50:])
     link.cron()
     assert (node.server.journal.offset, link.read_offset) == (0, len(DATA))
     node.ask("CLIENT", "UNPAUSE")
@@ -192,15 +192,15 @@ def test_stream_over_the_query_buffer_limit_during_a_pause_closes_the_link(make_
     node, link = replica(make_node)
     node.server.config.set({"client-query-buffer-limit": "1mb"})
     node.ask("CLIENT", "PAUSE", 1000)
-    link._received(bytes(1 << 20))
+    link._on_received(bytes(1 << 20))
     assert link.streaming
-    link._received(b"x")
+    link._on_received(b"x")
     assert not link.streaming
 
 
 def test_select_of_a_missing_database_ends_the_link(make_node: Any) -> None:
     node, link = replica(make_node)
-    link._received(encode_commands([[b"SET", b"k", b"right"], [b"SELECT", b"99"], [b"SET", b"k", b"wrong"]]))
+    link._on_received(encode_commands([[b"SET", b"k", b"right"], [b"SELECT", b"99"], [b"SET", b"k", b"wrong"]]))
     assert node.server.keyspace.databases[0].get_raw(b"k") == b"right"
     assert link.state is LinkState.DOWN
     assert node.server.replication.primary.backlog is None
