@@ -35,13 +35,14 @@ _UNFLAGGED_READS: Final = frozenset({"cluster|getkeysinslot", "fcall", "function
 """The commands that can reveal keys or functions without having the flag `readonly`."""
 _MIN_REPLICAS_RANK: Final = 41
 _HALTED_RANK: Final = 71
-_NOT_ENOUGH: Final = CommandError("Not enough in-sync replicas to write.", "NOREPLICAS")
+"""The positions of these admission checks among the others. Lower ranks run first."""
+_NOT_ENOUGH_REPLICAS: Final = CommandError("Not enough in-sync replicas to write.", "NOREPLICAS")
 _UNREPLICATED: Final = CommandError("The latest writes are not on enough replicas to be read.", "NOREPLICAS")
 _NOT_LEADER: Final = CommandError("This node is not known to have all committed writes", "NOMASTERLINK")
 
 
 class Durability:
-    """The data plane's side of `cluster-durability sync`. In async mode it does nothing."""
+    """Enforces `cluster-durability sync` on this node's commands and replies. In async mode it does nothing."""
 
     def __init__(self, server: Server, bus: Bus) -> None:
         self._server = server
@@ -59,7 +60,7 @@ class Durability:
         )
         self._rejects_writes = False
         self._has_unreplicated_writes = False
-        """Whether writes were in flight when too few replicas remained. Reads could see them undone later."""
+        """Whether writes were in flight when too few replicas remained. They may be undone, so reads are rejected."""
         server.config.on_change("cluster-durability", self._on_config_set)
 
     @property
@@ -84,8 +85,8 @@ class Durability:
         was_synchronous = server.replication.is_synchronous
         server.replication.set_synchronous(self.is_sync, core.durability.incarnation)
         halt_reason = core.leadership.halt_reason
-        is_gated = self.is_sync and core.myself.is_primary and not core.myself.is_witness and not halt_reason
-        if is_gated:
+        holds_output = self.is_sync and core.myself.is_primary and not core.myself.is_witness and not halt_reason
+        if holds_output:
             if not was_synchronous:
                 self.output.committed_changes = server.keyspace.dirty
             self._review_replica_count()
@@ -116,6 +117,7 @@ class Durability:
         return sync_set.in_sync_ids() if sync_set is not None else []
 
     def _review_replica_count(self) -> None:
+        """Reject or allow writes according to `min-sync-replicas`."""
         is_short = len(self._in_sync_ids()[1:]) < self._server.config.min_sync_replicas
         if is_short and not self._rejects_writes and self.output.committed_offset < self._server.journal.offset:
             self.discard("too few replicas are in sync")
@@ -134,7 +136,7 @@ class Durability:
 
     def _reject_for_shortage(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         if command.is_write:
-            return _NOT_ENOUGH
+            return _NOT_ENOUGH_REPLICAS
         return _UNREPLICATED if self._has_unreplicated_writes and _reads_data(command) else None
 
     def _renew_lease(self) -> None:
@@ -161,7 +163,7 @@ class Durability:
         self._core.leadership.followers.term_offset = self._server.journal.offset
 
     def end_term(self) -> None:
-        """Note that this primary's entries stop counting, until it is the leader."""
+        """End the journal's term. Later entries do not count in elections until this primary is the leader."""
         journal = self._server.journal
         journal.term.end(journal.offset)
         self.output.committed_changes, self._has_unreplicated_writes = self._server.keyspace.dirty, False
@@ -173,7 +175,7 @@ class Durability:
             self._server.journal.append_control(entry)
 
     def announce_new_owners(self, slots: int) -> None:
-        """Tell the replicas who owns `slots` now, before the keys are deleted. A successor must not claim them."""
+        """Send the new owners of `slots` to the replicas before their keys are deleted, so no successor claims them."""
         if self.is_sync:
             for owner in self._core.slot_map.owners_of(slots):
                 self._server.journal.append_control([b"REPLCONF", b"GETACK", b"*", RECORD, owner.record.packed])
@@ -200,13 +202,13 @@ class Durability:
 
     # Replicas
 
-    def introduction(self) -> bytes:
+    def replica_identity(self) -> bytes:
         """Return the value of REPLCONF cluster-replica: this node's ID, its incarnation and its highest term."""
         registry = self._core.durability
         return b"%b %d %d" % (self._core.myself.id.encode(), registry.incarnation, registry.highest_term())
 
     def admit_replica(self, client: Client, args: list[bytes], term: int) -> bytes:
-        """Reply to REPLCONF cluster-replica, once copying this node cannot cost the replica a committed write."""
+        """Reply to REPLCONF cluster-replica, once syncing from this node cannot lose a committed write."""
 
         def reply() -> bytes | None:
             return OK if self._core.leadership.may_serve_replica(term) else None
@@ -238,14 +240,16 @@ class Durability:
         if not self.is_sync:
             return fields
         members = self._in_sync_ids()
-        is_gated = self._server.reactor.gate is not None
+        holds_output = self._server.reactor.gate is not None
         return fields | {
             "cluster_sync_state": self._state(),
             "cluster_sync_members": ",".join(members),
             "cluster_sync_replicas": len(members[1:]),
             "cluster_min_sync_replicas": self._server.config.min_sync_replicas,
             "cluster_allow_data_loss": int(core.config.allow_data_loss),
-            "cluster_commit_lag_bytes": self._server.journal.offset - self.output.update_commit() if is_gated else 0,
+            "cluster_commit_lag_bytes": self._server.journal.offset - self.output.update_commit()
+            if holds_output
+            else 0,
             "cluster_commit_lag_ms": round(self.output.lag_ms),
             "cluster_held_output_bytes": self.output.held_bytes,
         }

@@ -20,11 +20,12 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("pyredis")
 
-_RANK = 72
+_ADMISSION_RANK = 72
+"""The position of this admission check among the others. Lower ranks run first."""
 
 
 class Fence:
-    """Holds back pending replies from the moment at which a primary begins to doubt its role.
+    """Holds back pending replies as soon as a primary is no longer sure that it still is one.
 
     They are sent once a majority has confirmed the role. Otherwise their connections are closed, which tells the
     clients that the outcome is unknown. New commands with keys are rejected by the router, and other writes here.
@@ -55,7 +56,7 @@ class Fence:
         if self._rejects_writes != self._core.health.may_be_replaced:
             self._rejects_writes = not self._rejects_writes
             if self._rejects_writes:
-                self._dispatcher.add_admission_check("fence", CHECK_WRITE, _RANK, self._reject_write)
+                self._dispatcher.add_admission_check("fence", CHECK_WRITE, _ADMISSION_RANK, self._reject_write)
             else:
                 self._dispatcher.remove_admission_check("fence")
         was_confirmed, self._was_confirmed = self._was_confirmed, self._core.health.confirmed

@@ -30,6 +30,7 @@ UNCOMMITTED_MAX_BYTES: Final = 4 << 20
 """The commands of every client with held output wait while more of the journal than this is uncommitted."""
 
 _STATUS_RANK: Final = 0
+"""The position of this admission check among the others. Lower ranks run first."""
 _OBSERVES_WRITES: Final = CLIENT_RECEIVES_PUSHES | CLIENT_MONITOR
 
 
@@ -77,8 +78,8 @@ class HeldOutput:
         """The keyspace's count of changes when all of them were last committed."""
 
     def enable(self) -> None:
-        self._reactor.gate = self._pass
-        self._dispatcher.add_admission_check("status", CHECK_STATUS, _STATUS_RANK, self._note_status_command)
+        self._reactor.gate = self._flush_or_hold
+        self._dispatcher.add_admission_check("status", CHECK_STATUS, _STATUS_RANK, self._track_status_command)
 
     def disable(self) -> None:
         """Stop holding output, and send what is held."""
@@ -89,7 +90,7 @@ class HeldOutput:
         self._set_awaiting_lease(is_awaiting=False)
         while self._batches:
             for connection, _ in self._batches.popleft().sizes:
-                connection.hold_nothing()
+                connection.stop_holding()
 
     def discard(self, reason: str) -> None:
         """Close the connections with held output, which tells their clients that the outcome is unknown."""
@@ -122,13 +123,13 @@ class HeldOutput:
             self._reactor.schedule(self)
 
     def flush(self) -> None:
-        return None  # Being scheduled is enough to make the reactor call `_pass`.
+        return None  # Being scheduled is enough to make the reactor call `_flush_or_hold`.
 
     def on_fault(self) -> None:
         return None
 
-    def _note_status_command(self, client: Client, command: Command, args: list[bytes]) -> None:
-        """Let INFO, PING and the like be answered while a commit is stuck, unless they follow other commands."""
+    def _track_status_command(self, client: Client, command: Command, args: list[bytes]) -> None:
+        """Let status commands such as INFO be answered while a commit is stuck, unless they follow other commands."""
         has_written = client.waiting_offset > self.committed_offset  # Its reply may have been suppressed.
         if client.out or client.flags or has_written or client.connection is None or client.backend is not None:
             self._status_only.discard(client)
@@ -144,7 +145,7 @@ class HeldOutput:
             if client.command is not None and client.command.check_mask & CHECK_STATUS
         }
 
-    def _pass(self, pending: Iterable[Flushable]) -> None:
+    def _flush_or_hold(self, pending: Iterable[Flushable]) -> None:
         """Flush the handlers that reveal no data, hold the output of the others, and release what is committed."""
         script = self._running_script()
         is_busy = script is not None and script.is_busy
@@ -158,7 +159,7 @@ class HeldOutput:
             client = handler.client
             if (client.flags or client.frontend or is_busy) and _is_exempt(handler, is_busy=is_busy):
                 if handler.held_bytes:
-                    handler.hold_nothing()
+                    handler.stop_holding()
                 others.append(handler)
             else:
                 clients.append(handler)

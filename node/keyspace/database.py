@@ -47,6 +47,7 @@ TEMPORARY_COPY_MAX_BYTES = 512
 """Up to this size, unpacking a temporary copy for each read is cheaper than keeping it and packing it again."""
 
 SLOTS_PER_STEP = 1024
+"""The number of slots that `drop_empty_slots` visits between two yields."""
 _NO_KEYS: Mapping[Value] = CompactDict()
 """The shared, read-only placeholder for empty slots."""
 
@@ -449,7 +450,7 @@ class Database(PackedValues):
         """Set the expiry time of an existing key. The caller must also call `mark_modified`."""
         self.expires.set(key, when_ms)
         if self.keyspace.expiry_policy is ExpiryPolicy.LOCAL:
-            self.keyspace.expiring_here[self.index, key] = None
+            self.keyspace.locally_expiring[self.index, key] = None
 
     def clear_expiry(self, key: bytes) -> bool:
         """Remove the key's TTL and return whether it had one. The caller must also call `mark_modified`."""

@@ -24,7 +24,7 @@ SAMPLES_MAX = 64
 """The highest effective maxmemory-samples, as in Redis 8."""
 
 DRAWS_MAX = 16
-"""After this many samples that contain only keys of importing slots, there is taken to be nothing to evict."""
+"""After this many samples that contain only keys of importing slots, the search for a key to evict gives up."""
 
 _RANK = itemgetter(0)
 
@@ -36,7 +36,7 @@ class Policy(NamedTuple):
     """The access metadata that the policy needs."""
     is_volatile: bool = False
     """Whether only keys with a TTL may be evicted."""
-    by_time: bool = False
+    by_ttl: bool = False
     """Whether the keys that expire soonest are evicted first."""
     evicts: bool = True
 
@@ -51,13 +51,13 @@ POLICIES = {
     "volatile-lrm": Policy(AccessMetric.MODIFIED, is_volatile=True),
     "volatile-lfu": Policy(AccessMetric.FREQUENCY, is_volatile=True),
     "volatile-random": Policy(is_volatile=True),
-    "volatile-ttl": Policy(is_volatile=True, by_time=True),
+    "volatile-ttl": Policy(is_volatile=True, by_ttl=True),
 }
 
 
 def _ranking(policy: Policy, accesses: Accesses | None, database: Database) -> Callable[[bytes], Any] | None:
     """Return the function that ranks keys, lowest first, or None if eviction is random."""
-    if policy.by_time:
+    if policy.by_ttl:
         return database.expiry_ms
     return partial(accesses.rank, database) if accesses is not None and policy.metric is not None else None
 

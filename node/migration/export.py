@@ -18,7 +18,7 @@ from pyredis_cluster.gossip.model.slots import slot_ranges
 
 from ..cluster.cluster import STALE_EPOCH
 from ..errors import CommandError
-from ..networking.outgoing import Address, Lost
+from ..networking.outgoing import Address, DisconnectReason
 from ..process.allocated import buffer_bytes
 from ..process.logging import user_data
 from .job import Job, JobState
@@ -43,10 +43,11 @@ TAIL_MAX_BYTES = 256 << 20
 SNAPSHOT_TIMEOUT_MS = 60_000
 """The job fails if the snapshot's child produces nothing for this long."""
 
-KNOWN_LIBRARY = "already exists"
+LIBRARY_EXISTS_SUFFIX = "already exists"
 """The end of the FUNCTION LOAD error for a library or function that the target already has. It keeps its own."""
 
 SILENCE_TIMEOUT_MS = 10_000
+"""The job fails if the target takes this long to accept the connection or to send an expected reply."""
 HANDOFF_TIMEOUT_MS = 3_000
 """How long writes stay paused for a silent target before the source takes the slots back."""
 
@@ -85,7 +86,7 @@ class SlotExport:
         self._tail = JournalTail(server.keyspace.databases, job.slots, server.dispatcher.table)
         self._paused_since_ms = 0
         self._epoch = 0
-        """The epoch reserved for the target's claim, or 0 if there is none or it has been overtaken."""
+        """The epoch reserved for the target's claim, or 0 if there is none or the target has rejected it as stale."""
         self._ready_since_ms = 0
         """Since when the job has been waiting only for the epoch, or 0."""
         self._take_back_reason = ""
@@ -119,7 +120,7 @@ class SlotExport:
     def _send(self, batch: Batch) -> None:
         self._last_sent_ms = self._server.clock.now_ms
         if not self._unanswered:
-            self.connection.last_heard_ms = self._last_sent_ms  # The target had no reason to speak until now.
+            self.connection.last_received_ms = self._last_sent_ms  # No reply was due until now.
         self._unanswered.append((batch.commands, len(batch.data)))
         self._unanswered_bytes += len(batch.data)
         self.job.keys_moved += batch.keys
@@ -136,7 +137,7 @@ class SlotExport:
                 self._handle_reply(reply)
         except hiredis.ProtocolError:
             connection.close()
-            self.on_lost(Lost.CLOSED, "its reply is not valid RESP")
+            self.on_lost(DisconnectReason.CLOSED, "its reply is not valid RESP")
         if connection.connected:
             self.proceed()
 
@@ -147,7 +148,7 @@ class SlotExport:
             if self._replies == self._unanswered[0][0]:
                 self._unanswered_bytes -= self._unanswered.popleft()[1]
                 self._replies = 0
-        if isinstance(reply, hiredis.ReplyError) and not str(reply).endswith(KNOWN_LIBRARY):
+        if isinstance(reply, hiredis.ReplyError) and not str(reply).endswith(LIBRARY_EXISTS_SUFFIX):
             if self.job.state is JobState.HANDOFF and not self._take_back_reason and str(reply).startswith(STALE_EPOCH):
                 self._epoch = 0
             else:
@@ -305,7 +306,7 @@ class SlotExport:
 
     # Ending the job
 
-    def on_lost(self, why: Lost, detail: str) -> None:
+    def on_lost(self, why: DisconnectReason, detail: str) -> None:
         reason = f"the target: {why.value}" + f": {detail}" * bool(detail)
         if self.job.state is JobState.HANDOFF:
             # Take the slots back at once. If the target has crashed, its failover is waiting for that.

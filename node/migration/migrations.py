@@ -28,11 +28,12 @@ if TYPE_CHECKING:
     from ..server import Server
 
 JOBS_KEPT_MAX = 128
+"""How many ended jobs CLUSTER GETSLOTMIGRATIONS still reports."""
 EXPORTS_ACTIVE_MAX = 4
 """How many outgoing jobs run at a time. The others are queued."""
 
 EXPORTS_WAITING_MAX = 1024
-CLEANING_TIMEOUT_MS = 5_000
+PURGE_TIMEOUT_MS = 5_000
 """How long an import waits for the keys of an earlier migration to be purged from its slots."""
 
 _NO_MEMORY = CommandError("the slots do not fit within the target's maxmemory: raise it or move fewer slots", "OOM")
@@ -109,7 +110,7 @@ class Migrations:
     def hidden_slots(self) -> int:
         """Return the bitmap of slots that KEYS, SCAN and related commands skip, because another shard has their keys.
 
-        Local keys of those slots are half imported or about to be purged. A replica is not told when that is the case.
+        Local keys of those slots are half imported or about to be purged. A replica cannot know when that is the case.
         """
         server = self._server
         is_cluster_replica = server.is_replica and server.config.cluster_enabled
@@ -220,7 +221,7 @@ class Migrations:
         if reply is None:
             self.purge.add(job.slots)
             self._server.blocking.block_until(
-                client, args, CLEANING_TIMEOUT_MS, start_when_empty, lambda _: _NOT_PURGED.encode()
+                client, args, PURGE_TIMEOUT_MS, start_when_empty, lambda _: _NOT_PURGED.encode()
             )
             return NO_REPLY
         return reply

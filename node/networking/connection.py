@@ -62,6 +62,7 @@ MESSAGE_COPIED_MAX_BYTES = 4096
 """Longer messages, and all messages to slow clients, are shared between clients instead of being copied."""
 
 _SUSPENDED = CLIENT_BLOCKED | CLIENT_FORWARDING | CLIENT_CLOSING
+"""While a client has any of these flags, its queued commands do not run."""
 
 
 class CommandRunner(Protocol):
@@ -264,8 +265,8 @@ class Connection:
             if (commands := self.parser.retry_after_login()) is not None:
                 self.resume(commands)
                 return
-            text = str(self.parser.error).encode("utf-8", "surrogateescape")
-            client.out += self.server.dispatcher.filter_reply(client, [], b"-ERR Protocol error: %b\r\n" % text)
+            message = str(self.parser.error).encode("utf-8", "surrogateescape")
+            client.out += self.server.dispatcher.filter_reply(client, [], b"-ERR Protocol error: %b\r\n" % message)
             self._close_after_reply()
         self._watch()
 
@@ -398,7 +399,7 @@ class Connection:
             if self.close_after_reply:
                 self.close(self.client.close_reason or "closed after reply")
             elif self.client.replica is not None:
-                self.server.replication.drained(self.client)
+                self.server.replication.on_drained(self.client)
             return
         del out[:sent]
         if not self.writing:
@@ -471,10 +472,10 @@ class Connection:
         if self.held_bytes:
             self._send_released()
         elif self.is_throttled:
-            self.hold_nothing()
+            self.stop_holding()
         return not self.held_bytes
 
-    def hold_nothing(self) -> None:
+    def stop_holding(self) -> None:
         """Stop holding output and throttling the client."""
         self.held_bytes, self.is_throttled = 0, False
         self.resume()

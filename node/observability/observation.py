@@ -23,6 +23,7 @@ from .secrets import redacted
 from .slot_stats import SlotStats
 
 _OBSERVERS_RANK = 0
+"""The position of this admission check among the others. Lower ranks run first."""
 HOT_SLOTS_SHOWN = 3
 MULTI_READ_REQUEST_BYTES = 1 << 15
 """Requests of this size take several reads, so the connection reports them. Smaller ones need an observer."""
@@ -133,7 +134,7 @@ class Observation:
     def _log(self, log: CommandLog, client: Client, command: Command, args: list[bytes], value: int) -> None:
         if "skip_slowlog" not in command.flags:
             caller = client.origin
-            now_s = self._clock.present_us() // 1_000_000
+            now_s = self._clock.uncached_us() // 1_000_000
             log.add(now_s, value, redacted(command, args), caller.peer, caller.name)
 
     def cluster_fields(self) -> dict[str, object]:

@@ -39,6 +39,7 @@ BGSAVE_RETRY_DELAY_MS: Final = 5000
 """Delay before the next automatic save after a failed one (Redis: CONFIG_BGSAVE_RETRY_DELAY)."""
 REPORT_INTERVAL_NS: Final = 1_000_000_000
 _DISK_ERROR_RANK: Final = 30
+"""The position of this admission check among the others. Lower ranks run first."""
 _MISCONF = CommandError(
     "Redis is configured to save RDB snapshots, but it's currently unable to persist to disk. Commands that may "
     "modify the data set are disabled, because this instance is configured to report errors during writes if RDB "
@@ -320,13 +321,13 @@ class Persistence:
         self._saved_dirty = self.server.keyspace.dirty
         self.server.append_only.data_replaced()
 
-    def reloaded(self, changes: int) -> None:
+    def reset_changes(self, changes: int) -> None:
         """Set the change counter to `changes` after a load, which does not itself count as a change."""
         self._saved_dirty = self.server.keyspace.dirty - changes
 
     # -- Commands and cron
 
-    def flushed_all(self) -> None:
+    def on_flushall(self) -> None:
         """Handle FLUSHALL: cancel the running child and, if save points are configured, save the empty dataset."""
         self.kill_child()
         if self.server.config.save:

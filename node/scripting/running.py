@@ -63,6 +63,7 @@ LONG_CALL_NS = 5_000_000
 _INHERITED_FLAGS = CLIENT_READONLY | CLIENT_ASKING | CLIENT_TRUSTED | CLIENT_TRACKING
 LOAD_TIMEOUT_NS = 500_000_000
 _BUSY_RANK = 80
+"""The position of this admission check among the others. Lower ranks run first."""
 _KILLED = b"ERR Error running script: Script killed by user with %b."
 _SENT_BY_PRIMARY = CommandError(
     "The busy script was sent by a master instance in the context of replication and cannot be killed.", "UNKILLABLE"
@@ -204,17 +205,17 @@ class ScriptRunner:
         if read_only and ScriptFlags.NO_WRITES not in flags:
             raise CommandError("Can not execute a script with write flag using *_ro command.")
 
-    def _error_reply(self, caller: Client, text: bytes, counted: bool, source: bytes, line: int) -> bytes:
+    def _error_reply(self, caller: Client, message: bytes, counted: bool, source: bytes, line: int) -> bytes:
         """Build and count the error reply for a ScriptError."""
         if source:
-            text += b" script: %b, on %b:%d." % (self.name, source, line)
-        text = text.replace(b"\r", b" ").replace(b"\n", b" ")
+            message += b" script: %b, on %b:%d." % (self.name, source, line)
+        message = message.replace(b"\r", b" ").replace(b"\n", b" ")
         # Returned rather than raised: the script may have written, and a raised error implies no effect.
         assert caller.command is not None
         caller.command.failed += 1
         if not counted:
-            self._dispatcher.count_error(text.partition(b" ")[0].decode("utf-8", "surrogateescape"))
-        return b"-%b\r\n" % text
+            self._dispatcher.count_error(message.partition(b" ")[0].decode("utf-8", "surrogateescape"))
+        return b"-%b\r\n" % message
 
     # -- The `Host` protocol
 
@@ -291,7 +292,7 @@ class ScriptRunner:
         if kind == b":":
             return int(reply[1:-2])
         if kind == b"$":
-            return reply[reply.index(b"\n") + 1 : -2] if reply[1] != 45 else False
+            return reply[reply.index(b"\n") + 1 : -2] if reply[1] != 45 else False  # 45 is the `-` of a null.
         if kind == b"-":
             return reply[1:-2], FAILED
         return (reply, ENCODED) if reply else False
@@ -362,8 +363,8 @@ class ScriptRunner:
             return None
         return self._client.user.denial(command, args, self._client.db.index) is None
 
-    def log(self, level: int, text: bytes) -> None:
-        log.log(LOG_LEVELS[int(level)], "%s", text.decode("utf-8", "backslashreplace"))
+    def log(self, level: int, message: bytes) -> None:
+        log.log(LOG_LEVELS[int(level)], "%s", message.decode("utf-8", "backslashreplace"))
 
     def version(self) -> bytes:
         return REDIS_VERSION.encode()
@@ -377,7 +378,7 @@ class ScriptRunner:
     def started_us(self) -> int:
         """The Unix time in microseconds at which the script started. TIME returns this inside the script."""
         if not self._started_us:
-            self._started_us = self._server.clock.present_us() - (perf_counter_ns() - self._started_ns) // 1000
+            self._started_us = self._server.clock.uncached_us() - (perf_counter_ns() - self._started_ns) // 1000
         return self._started_us
 
     @property

@@ -41,6 +41,7 @@ LOG_INTERVAL_MS: Final = 30_000
 """The interval between log messages about a persistent error."""
 
 _DISK_ERROR_RANK: Final = 31
+"""The position of this admission check among the others. Lower ranks run first."""
 _REBUILDING = CommandError("The append-only file is being rebuilt after a full sync", "TRYAGAIN")
 
 
@@ -154,7 +155,7 @@ class AppendOnlyFile:
         """Whether `appendfsync always` is set, but a restart would not load the latest writes."""
         return (self.error is not None or self.is_waiting) and self._server.config.appendfsync == "always"
 
-    def rewritten(self) -> None:
+    def on_rewrite_finished(self) -> None:
         """Record that a rewrite has finished, so the files now contain the dataset."""
         if self.is_waiting:
             self.state = State.ON
@@ -261,7 +262,7 @@ class AppendOnlyFile:
             close_unanswered(self._server.clients, "AOF write failed")
             replication = self._server.replication
             if replication.is_synchronous and replication.link is not None:
-                replication.link.lost("AOF write failed")  # This drops the pending acknowledgement.
+                replication.link.disconnect("AOF write failed")  # This drops the pending acknowledgement.
 
     def _update_admission_check(self) -> None:
         """Reject writes on a primary while there is a write error; otherwise accept them."""

@@ -83,13 +83,13 @@ class Stream:
     def add(self, args: list[bytes], first: int, now_ms: int, entries_max: int, bytes_max: int) -> int:
         """Append `args[first:]` with an automatic ID, and return the ID. This is the fast path of XADD.
 
-        Return 0 without any change unless the last block is open and certain to have room. Then use `append`.
+        Return 0 without any change unless the last block is open and certain to have capacity. Then use `append`.
         """
         last = self._blocks[-1] if self._blocks else None
         entry = (*args[first:],)
         data_bytes = sum(map(len, entry))
         entry_id = max(now_ms << SEQUENCE_BITS, self.last_id + 1)
-        if not isinstance(last, OpenBlock) or not last.has_room(data_bytes, entries_max, bytes_max):
+        if not isinstance(last, OpenBlock) or not last.has_capacity(data_bytes, entries_max, bytes_max):
             return 0
         if entry_id > ID_MAX:
             return 0
