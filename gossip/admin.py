@@ -18,7 +18,7 @@ from .model.errors import AnswerPending, ClusterError, StaleEpoch
 from .model.member import BEHIND, CAN_SYNC, LEARNER, NEVER, PROMOTION_MASK, Node, NodeRecord, random_id
 from .model.nodes_conf import BUS_PORT_OFFSET
 
-_KEY_MIGRATION = "MIGRATE is not atomic across a failover, unlike CLUSTER MIGRATESLOTS"
+_KEY_MIGRATION_RISK = "MIGRATE is not atomic across a failover, unlike CLUSTER MIGRATESLOTS"
 
 
 def require_node(core: ClusterCore, node_id: str) -> Node:
@@ -107,26 +107,27 @@ def _require_other_copy(core: ClusterCore, node: Node) -> None:
             is_intact = leader is not None and core.durability.is_current_incarnation(leader, sync_set.members[0][1])
             is_needed |= leader is node or not has_leader or not is_intact
     if is_needed:
-        raise _unsafe(f"Node {node.id} may have the only copy of acknowledged writes")
+        raise _data_loss_error(f"Node {node.id} may have the only copy of acknowledged writes")
 
 
 def _require_dispensable(core: ClusterCore, node: Node) -> None:
-    """Check that neither committed writes nor the knowledge of who has them would leave with `node`."""
+    """Check that neither committed writes nor the record of which nodes have them would leave with `node`."""
     _require_other_copy(core, node)
     since_ms = core.now_ms - core.config.node_timeout_ms
     agreeing = [each for each in core.voters() if each.answered_digest == core.digest and each.contact_at_ms > since_ms]
     if len(agreeing) + (core.myself.id in core.voter_ids()) < core.majority():
         core.detector.probe_voters()
-        raise AnswerPending(str(_unsafe("A majority has not confirmed the latest in-sync sets")))
+        raise AnswerPending(str(_data_loss_error("A majority has not confirmed the latest in-sync sets")))
 
 
-def _unsafe(reason: str) -> ClusterError:
+def _data_loss_error(reason: str) -> ClusterError:
     return ClusterError(f"{reason}. With cluster-durability sync, this needs CONFIG SET cluster-allow-data-loss yes")
 
 
 def _require_async(core: ClusterCore, reason: str) -> None:
+    """Reject a command that could lose committed writes in sync mode, unless `cluster-allow-data-loss` is set."""
     if core.durability.is_sync and not core.config.allow_data_loss:
-        raise _unsafe(reason)
+        raise _data_loss_error(reason)
 
 
 def set_durability(core: ClusterCore, *, is_sync: bool, now_ms: float) -> None:
@@ -317,7 +318,7 @@ def set_slot_migrating(core: ClusterCore, slot: int, node_id: str) -> None:
     require_primary(core)
     if core.slot_map.owners[slot] is not core.myself:
         raise ClusterError(f"I'm not the owner of hash slot {slot}")
-    _require_async(core, _KEY_MIGRATION)
+    _require_async(core, _KEY_MIGRATION_RISK)
     _require_current_role(core)
     core.slot_map.migrating[slot] = _move_partner(core, node_id)
     _on_move_changed(core, slot)
@@ -328,7 +329,7 @@ def set_slot_importing(core: ClusterCore, slot: int, node_id: str) -> None:
     require_primary(core)
     if core.slot_map.owners[slot] is core.myself:
         raise ClusterError(f"I'm already the owner of hash slot {slot}")
-    _require_async(core, _KEY_MIGRATION)
+    _require_async(core, _KEY_MIGRATION_RISK)
     _require_current_role(core)
     core.slot_map.importing[slot] = _move_partner(core, node_id)
     _on_move_changed(core, slot)
@@ -412,9 +413,9 @@ def reserve_epoch(core: ClusterCore, node_id: str, now_ms: float) -> int:
     """
     core.advance(now_ms)
     node = require_node(core, node_id)
-    is_doubtful = core.durability.is_sync and not core.leadership.can_commit()
+    may_lack_writes = core.durability.is_sync and not core.leadership.can_commit()
     is_awaiting_release = core.slot_map.unreleased or node in core.key_migration.imported.values()
-    return 0 if is_awaiting_release or is_doubtful else core.reservation.request_epoch(node)
+    return 0 if is_awaiting_release or may_lack_writes else core.reservation.request_epoch(node)
 
 
 def claim_slots(core: ClusterCore, slots: int, epoch: int, now_ms: float) -> None:

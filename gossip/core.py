@@ -54,6 +54,7 @@ _DETECTOR_KINDS: Final = (int(Kind.PING_REQ), int(Kind.REPORT))
 """Message kinds for which the detector marks the core dirty itself, if needed."""
 _BUSY: Final = int(Kind.BUSY)
 _MAY_BE_BARE: Final = (int(Kind.CHALLENGE), int(Kind.PROOF), _BUSY)
+"""Message kinds whose header may have 0 in place of the sender's offset. See `send_bare`."""
 _MEET: Final = int(Kind.MEET)
 _MEET_PONG: Final = int(Kind.MEET_PONG)
 
@@ -177,10 +178,10 @@ class ClusterCore:
                 self._is_dirty = True
                 self.detector.on_ping(sender)
         elif kind == _PONG:
-            as_usual = self.detector.on_pong(sender, message)
+            is_routine = self.detector.on_pong(sender, message)
             if message.body[1]:
                 self.replay_protection.answer(message.body[1], source)
-            if self.membership.compare_digest(sender, message.digest) and as_usual and self._is_quiescent:
+            if self.membership.compare_digest(sender, message.digest) and is_routine and self._is_quiescent:
                 self._plan_tick()
             else:
                 self._is_dirty = True

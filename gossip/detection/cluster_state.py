@@ -28,12 +28,13 @@ class Health:
         self.is_isolated = False
         """Whether the unreachable voters could form a majority."""
         self.may_be_replaced = False
-        """Whether this is a primary that cannot rule out that one of its replicas has taken over, or must."""
+        """Whether this is a primary that one of its replicas may have replaced, or may have to replace."""
         self._convergence = None if confirmed else ConvergenceCheck(core)
         """The pending confirmation, if any."""
         self.has_served = confirmed
         """Whether this process has served as a primary, in which case no replica has more data."""
         self._compare_until_ms = core.now_ms + core.config.rejoin_delay_ms
+        """Until when a restarted primary waits for its replicas to report their offsets or take over."""
 
     @property
     def confirmed(self) -> bool:

@@ -8,7 +8,7 @@ The extensions of Lifeguard (arXiv 1707.00788) appear as follows:
 
 - Local health: a node whose probes fail, or that is itself suspected, waits longer for replies (`health_penalty`).
   With a high penalty it reports no silence, and without a quorum nothing. Its own stalls are subtracted exactly. The
-  probe period does not grow, because probes are what tells an isolated primary to stop.
+  probe period does not grow, because an isolated primary relies on failed probes to stop.
 - Suspicion: a rumor only makes others probe the suspect. FAIL needs a majority of independent reports.
 - Buddy system: each probe of a suspect carries the suspicion, so that it can refute it.
 
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from ..core import ClusterCore
 
 INDIRECT_PROBES = 3
+"""How many members are asked to repeat a late probe."""
 SUSPECT_PROBES_MAX = 8
 """How many suspects are probed in each period, in addition to the regular probe."""
 SUSPECT_SHARE_MIN = 0.5
@@ -50,6 +51,7 @@ CATCH_UP_PROBES_MAX = 32
 """How many voters an unconfirmed node probes in each period."""
 REPORT_REPEAT_MS = 250
 PENDING_MAX: Final = 4096
+"""The most outstanding probes. The oldest are forgotten first."""
 _PING: Final = int(Kind.PING)
 
 
@@ -78,10 +80,12 @@ class Detector:
         self._escalations: list[tuple[float, int, bool]] = []
         """A heap of (due time, probe sequence number, whether indirect probes have been tried)."""
         self._round: list[str] = []
-        self._is_primarys_turn = False
+        self._should_probe_primary = False
         self._next_stray_probe_ms = now_ms
+        """When a PING from an address other than its sender's recorded one may next trigger a probe."""
         self._relays: dict[str, list[int]] = {}
         self._rumored: set[str] = set()
+        """The IDs of the members that are being probed because a peer suspects them."""
         self.health_penalty = 0
         """Lifeguard's local health multiplier: raised by a failed probe, lowered by a timely reply."""
         self.unanswered: dict[str, Node] = {}
@@ -175,7 +179,7 @@ class Detector:
         return self._core.config.probe_timeout_ms * (1 + self.health_penalty)
 
     def raise_health_penalty(self) -> None:
-        """Note a sign that this node itself is slow or losing datagrams."""
+        """Record a sign that this node itself is slow or losing datagrams."""
         self.health_penalty = min(HEALTH_PENALTY_MAX, self.health_penalty + 1)
 
     def forget(self, node: Node) -> None:
@@ -240,8 +244,8 @@ class Detector:
         if share >= 1:
             again = sample(core.rng, suspects + list(core.failed.values()), SUSPECT_PROBES_MAX)
         else:
-            often = max(share, SUSPECT_SHARE_MIN)
-            again = [node for node in sample(core.rng, suspects, SUSPECT_PROBES_MAX) if core.rng.random() < often]
+            probability = max(share, SUSPECT_SHARE_MIN)
+            again = [node for node in sample(core.rng, suspects, SUSPECT_PROBES_MAX) if core.rng.random() < probability]
             if core.failed and core.rng.random() < share * len(core.failed):
                 again += sample(core.rng, list(core.failed.values()), 1)
         for node in again:
@@ -259,8 +263,8 @@ class Detector:
         """
         core = self._core
         primary = core.my_primary()
-        self._is_primarys_turn = not self._is_primarys_turn
-        if self._is_primarys_turn and primary is not None and not primary.failed:
+        self._should_probe_primary = not self._should_probe_primary
+        if self._should_probe_primary and primary is not None and not primary.failed:
             return primary
         for _ in range(2):
             while self._round:

@@ -28,7 +28,7 @@ RENEW_POLL_MS: Final = 20.0
 
 
 class ClaimConfirmation:
-    """Both sides of the confirmation."""
+    """Requests confirmations as a primary, and gives them as a voter."""
 
     def __init__(self, core: ClusterCore) -> None:
         self._core = core
@@ -86,7 +86,7 @@ class ClaimConfirmation:
     # The voter
 
     def on_granted(self, epoch: int, slots: int) -> None:
-        """Note that this node has voted for an epoch under which `slots` may be claimed."""
+        """Record that this node has voted for an epoch under which `slots` may be claimed."""
         self._grants.append((epoch, slots))
         if len(self._grants) > GRANTS_MAX:
             self._forgotten_epoch = max(self._forgotten_epoch, self._grants.popleft()[0])

@@ -1,7 +1,7 @@
 """The replicas that a leader waits for: their acknowledgements, their read leases, and when they join or leave.
 
 A write is committed once every follower has acknowledged it. A replica is a follower from before it is proposed for
-the in-sync set until a set without it has been chosen, so whoever can be elected has every committed write.
+the in-sync set until a set without it has been chosen, so any electable node has every committed write.
 
 A read needs a *lease* from every follower, which is its promise not to commit anything as a leader for LEASE_MS. That
 assumes only that monotonic clocks run, at rates within LEASE_MARGIN of each other.
@@ -29,6 +29,7 @@ LEASE_REPEAT_MS: Final = 10.0
 JOIN_LAG_BYTES: Final = 1 << 20
 """A replica becomes a follower once it is less than this far behind. Replies then wait for it to catch up."""
 REVIEW_MS: Final = 100.0
+"""How often the leader checks that its followers keep up."""
 
 
 @dataclass(slots=True)
@@ -49,7 +50,7 @@ class _Follower:
 
 
 class Followers:
-    """Both sides of acknowledgements and leases.
+    """Tracks acknowledgements and leases as a leader, and grants leases as a replica.
 
     Attributes:
         revision: Changes whenever the followers do.
@@ -84,7 +85,7 @@ class Followers:
     # Acknowledgements
 
     def on_ack(self, node_id: str, incarnation: int, offset: int) -> bool:
-        """Note that a replica has applied the stream up to `offset`. Return whether the core needs an update."""
+        """Record that a replica has applied the stream up to `offset`. Return whether the core needs an update."""
         before = self._acks.get(node_id)
         self._acks[node_id] = incarnation, offset
         follower = self._followers.get(node_id)
@@ -100,7 +101,7 @@ class Followers:
         self._copying.pop(node_id, None)
 
     def on_full_sync(self, node_id: str) -> None:
-        """Note that a replica has to copy the whole dataset, which is too long to wait for."""
+        """Record that a replica has to copy the whole dataset, which is too long to wait for."""
         self._copying[node_id] = None
 
     def acknowledged_offset(self, offset: int) -> int:
@@ -234,10 +235,10 @@ class Followers:
                     members[node_id] = FORMER
             elif ack is not None and ack[1] >= follower.join_offset:
                 members[node_id] = ack[0]
-        return tuple(self.without_needless_formers([*members.items()])[:MEMBERS_MAX])
+        return tuple(self.prune_former_members([*members.items()])[:MEMBERS_MAX])
 
-    def without_needless_formers(self, members: list[tuple[str, int]]) -> list[tuple[str, int]]:
-        """Drop the former members, unless no write is acknowledged without them, so that they still have them all."""
+    def prune_former_members(self, members: list[tuple[str, int]]) -> list[tuple[str, int]]:
+        """Drop the former members, unless too few are in sync to commit, so that they still miss no write."""
         in_sync = [member for member in members if member[1] != FORMER]
         if len(in_sync) - 1 >= self._core.config.min_sync_replicas:
             return in_sync

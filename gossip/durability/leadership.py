@@ -260,13 +260,13 @@ class Leadership:
     def _has_all_reports(self, known: SyncSet, quorum: Quorum) -> bool:
         """Return whether every member has reported, and every other replica that is up, and none of them leads."""
         core, listed = self._core, dict(known.members)
-        is_patient = core.now_ms - quorum.started_at_ms < core.config.rejoin_delay_ms
+        is_in_grace_period = core.now_ms - quorum.started_at_ms < core.config.rejoin_delay_ms
         for node in self._holders(known):
             report = self._reports.get(node.id)
             if report is not None and report.is_leading:
                 return False
             is_up = core.now_ms - node.heard_at_ms < core.config.node_timeout_ms
-            if report is None and (node.id in listed or is_up or (is_patient and not node.failed)):
+            if report is None and (node.id in listed or is_up or (is_in_grace_period and not node.failed)):
                 return False
         return True
 
@@ -285,12 +285,12 @@ class Leadership:
         """Ask a replica that has every committed write to take over. It makes the same checks after its election."""
         core = self._core
         if self._has_all_reports(known, quorum):
-            able = self._better_copies(known)
+            candidates = self._better_copies(known)
         else:
             reported = [node for node in self._holders(known) if node.id in self._reports and not node.failed]
             intact = [node for node in reported if (node.id, self._reports[node.id].incarnation) in known.members]
-            able = [node for node in intact if node.electable]
-        nominee = next((node for node in able if node.primary_id == core.myself.id), None)
+            candidates = [node for node in intact if node.electable]
+        nominee = next((node for node in candidates if node.primary_id == core.myself.id), None)
         self._set_behind(is_behind=nominee is not None)
         if nominee is not None and core.now_ms >= self._nominate_at_ms:
             self._nominate_at_ms = core.now_ms + NOMINATION_REPEAT_MS
@@ -338,7 +338,7 @@ class Leadership:
                 members.append((node_id, FORMER if node.failed else incarnation))
         self._set_behind(is_behind=False)
         self._commit_from_ms = max(self._commit_from_ms, self.followers.granted_until_ms)
-        members = self.followers.without_needless_formers(members)[:MEMBERS_MAX]
+        members = self.followers.prune_former_members(members)[:MEMBERS_MAX]
         self._propose(SyncSet(core.myself.record.shard_id, self._term, 1, tuple(members)))
 
     def _propose(self, sync_set: SyncSet) -> None:

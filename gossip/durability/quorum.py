@@ -46,9 +46,9 @@ class Quorum:
         self._repeat_ms = min(2 * self._repeat_ms, REPEAT_MAX_MS)
         return True
 
-    def ask(self, kind: int, body: tuple[Any, ...], rumors: tuple[Rumor, ...], again: list[Node]) -> None:
-        """Send the request to the members that have not agreed, and to those in `again`."""
+    def ask(self, kind: int, body: tuple[Any, ...], rumors: tuple[Rumor, ...], always_ask: list[Node]) -> None:
+        """Send the request to the members that have not agreed, and to those in `always_ask`."""
         core = self._core
         for node in core.nodes.values():
-            if node is not core.myself and (node.id not in self.agreed or node in again):
+            if node is not core.myself and (node.id not in self.agreed or node in always_ask):
                 core.send_to(node, kind, body, rumors)

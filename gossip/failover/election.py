@@ -25,6 +25,7 @@ REQUEST_REPEAT_MS = 100
 RANK_WAIT_MS = 60
 """How long a replica waits for its siblings' current offsets before it uses the last known ones."""
 RANK_DELAY_MS = 100
+"""The delay of an election for each sibling that ranks higher."""
 JITTER_MS = 30
 RETRY_BASE_MS = 40
 RETRY_MAX_MS = 2000
@@ -34,7 +35,14 @@ FAILURE_BURST_MS = 10_000
 
 @dataclass(slots=True)
 class _Candidacy:
-    """One election attempt. `epoch` is 0 until votes have been requested."""
+    """One election attempt.
+
+    Attributes:
+        epoch: 0 until votes have been requested.
+        claim: The digest of the slots that the votes are for.
+        floor: The highest epoch that a rejecting voter has closed. The next attempt starts above it.
+        updated: The voters that have been sent this node's slot records and asked again.
+    """
 
     start_at_ms: float
     rank: int = 0

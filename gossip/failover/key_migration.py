@@ -36,7 +36,7 @@ class _Query:
 
 
 class KeyMigration:
-    """Watches over `SlotMap.migrating` and `SlotMap.importing`.
+    """Maintains `SlotMap.migrating` and `SlotMap.importing`.
 
     Attributes:
         imported: The source of each slot that this node has claimed, until the source releases it.

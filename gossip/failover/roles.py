@@ -4,7 +4,7 @@ A primary that loses some slots deletes their keys, and one that loses its last 
 owner. Its replicas follow it there. Config epoch collisions are resolved by Redis's rule.
 
 As in Valkey, a primary without slots fails over too, because it may hold the keys of a slot that it is importing. Slot
-claims cannot show who leads such a shard, so its primary is the member that was promoted last.
+claims cannot show which node leads such a shard, so its primary is the member that was promoted last.
 """
 
 from __future__ import annotations
@@ -140,7 +140,7 @@ class Roles:
         return primary if primary is not None and primary.is_primary else node
 
     def check_epoch_collision(self, node: Node) -> None:
-        """Note whether the new record of `node` collides with this node's config epoch."""
+        """Record whether the new record of `node` collides with this node's config epoch."""
         mine = self._core.myself
         if node.config_epoch == mine.config_epoch and node.is_primary and mine.is_primary:
             self._may_collide = True
@@ -238,7 +238,7 @@ class Roles:
         core.log("notice", f"configEpoch set to {epoch} after successful failover")
 
     def resume(self, record: NodeRecord) -> bool:
-        """Adopt a promotion or a claim on slots that is in `record` but missing from nodes.conf. Return if so.
+        """Adopt a promotion or a slot claim that `record` has and nodes.conf lacks. Return whether there was one.
 
         Otherwise this node and its replicas would replicate each other in a circle, or slots would have no owner.
         """
@@ -265,14 +265,14 @@ class Roles:
         return True
 
     def become_primary(self, replaces: str) -> None:
-        """Tell the data plane to stop replicating. The caller must update the record."""
+        """Make the data plane stop replicating. The caller must update the record."""
         self._core.health.has_served = True
         self._replicating = None
         self._history = None
         self._core.emit(BecomePrimary(replaces))
 
     def on_synced(self) -> None:
-        """Note that the replication link to the current primary has come up."""
+        """Record that the replication link to the current primary has come up."""
         primary = self._core.my_primary()
         if primary is not None:
             self._history = (primary.id, primary.config_epoch)
@@ -296,7 +296,7 @@ class Roles:
             core.send_to(node, Kind.GOSSIP, ())
 
     def on_stream_epoch(self, config_epoch: int) -> None:
-        """Note an epoch that the primary announced in the replication stream, after all data that it covers.
+        """Record an epoch that the primary announced in the replication stream, after all data that it covers.
 
         The record with that epoch may arrive after the link has gone down.
         """

@@ -72,7 +72,7 @@ class Voter:
         if core.config.voters_primaries_only:
             self._close_known_epochs()
         else:
-            self._floor = max(self._floor, core.current_epoch)  # A majority has told the learner all used epochs.
+            self._floor = max(self._floor, core.current_epoch)  # A majority has reported all used epochs.
 
     def _close_known_epochs(self) -> None:
         """Close all known epochs, and a margin for elections that this node may have missed."""
@@ -247,7 +247,7 @@ def slots_digest(slots: int) -> int:
 def slot_rumors(core: ClusterCore, primary: Node) -> tuple[Rumor, ...]:
     """Return the records that determine which slots `primary` owns, including those of its rivals."""
     contested = primary.record.slots & ~primary.owned
-    takers = [node for node in core.nodes.values() if node.owned & contested] if contested else []
+    rivals = [node for node in core.nodes.values() if node.owned & contested] if contested else []
     if not primary.owned and (successor := core.roles.successor(primary)) is not None:
-        takers.append(successor)
-    return fit_in_datagram(record_rumor(node) for node in (core.myself, primary, *takers))
+        rivals.append(successor)
+    return fit_in_datagram(record_rumor(node) for node in (core.myself, primary, *rivals))

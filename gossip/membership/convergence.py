@@ -21,7 +21,7 @@ class ConvergenceCheck:
     other side of a partition may have used their votes.
 
     A learner needs the same digest as one voter, so that it knows all members, and replies from a majority, which
-    show that those know it. In sync mode it needs the same digest as a majority, so that it knows every in-sync set.
+    show that they know it. In sync mode it needs the same digest as a majority, so that it knows every in-sync set.
     """
 
     def __init__(self, core: ClusterCore) -> None:
@@ -41,14 +41,14 @@ class ConvergenceCheck:
     def is_reached(self) -> bool:
         """Return whether the check has succeeded. Call it after each input. O(voters)."""
         core = self._core
-        agreeing = in_reach = itself = 1 if core.myself.id in core.voter_ids() else 0
+        agreeing = in_reach = own_vote = 1 if core.myself.id in core.voter_ids() else 0
         for node in core.voters():
             if node is core.myself:
                 continue
             agreeing += self._agrees(node)
             in_reach += node.answered > self._last_probe_before
         if core.myself.is_learner:
-            needed = core.majority() if core.durability.is_sync else itself + 1
+            needed = core.majority() if core.durability.is_sync else own_vote + 1
             return in_reach >= core.majority() and agreeing >= needed
         if agreeing >= core.majority() and (agreeing > 1 or self._another_agrees()):
             return True

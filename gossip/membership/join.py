@@ -27,7 +27,7 @@ BLACKLIST_MS = 60_000
 """How long a forgotten node is banned (Redis: CLUSTER_BLACKLIST_TTL)."""
 BLACKLIST_MAX = 4096
 REPEAT_FORGET_MIN_MS = 5_000
-"""FORGET is repeated to peers that missed it only while this much of the ban remains. Later it may be invited again."""
+"""FORGET is repeated only while this much of the ban remains, because the node may then be invited again."""
 SYNC_INTERVAL_MS = 400
 MISMATCHES_BEFORE_SYNC = 2
 """Digests differ briefly after every change, so a single mismatch starts no sync."""

@@ -75,7 +75,7 @@ class Rediscovery:
             core.send(address, Kind.GOSSIP, (), ())  # lets the member see our source address
 
     def _report_moves(self, unreachable: list[Node]) -> None:
-        """Tell members whose recorded address has stayed dead for a node timeout although they kept sending."""
+        """Notify members whose recorded address has stayed dead for a node timeout although they kept sending."""
         core = self._core
         # Entries outlive `unreachable`: a member that refutes its FAIL mark leaves that list without having answered.
         self._moved_since_ms = {

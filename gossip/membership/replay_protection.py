@@ -118,14 +118,14 @@ class ReplayProtection:
             return False
         pending = self._challenges.get(message.sender)
         if sender is None:
-            may_prove_itself = pending is not None and core.now_ms < pending.expires_at_ms
+            has_open_challenge = pending is not None and core.now_ms < pending.expires_at_ms
             # A node without peers accepts new members only through MEET.
             only_by_meet = len(core.nodes) == 1 or not core.config.tags_prove_membership
-            if core.membership.is_blacklisted(message.sender) or (only_by_meet and not may_prove_itself):
+            if core.membership.is_blacklisted(message.sender) or (only_by_meet and not has_open_challenge):
                 raise Dropped("unknown_sender")
             if only_by_meet:
                 return False
-            if pending is not None and not may_prove_itself:
+            if pending is not None and not has_open_challenge:
                 core.stats.dropped["unknown_sender"] += 1
         elif message.kind == Kind.PONG and core.detector.is_awaiting(sender, message.body[0]):
             self.mark_verified(sender, message, source)

@@ -79,16 +79,17 @@ class UnshardedDatabases:
     def merge(self, epoch: int, databases: int, sender: Node) -> None:
         """Merge the value that `sender` has."""
         is_later = epoch > 0 and (epoch, databases) > (self.epoch, self.databases)
-        is_owners = not epoch and not self.epoch and bool(sender.owned) and not self._core.myself.owned
-        if is_later or (is_owners and databases != self.databases):
+        is_from_slot_owner = not epoch and not self.epoch and bool(sender.owned) and not self._core.myself.owned
+        if is_later or (is_from_slot_owner and databases != self.databases):
             self._adopt(epoch, databases, origin=False)
 
     def _set(self, epoch: int, databases: int) -> None:
         core = self._core
         core.digest ^= self.digest
         self.epoch, self.databases = epoch, databases
-        text = b"%d %x" % (epoch, databases)
-        hashed = int.from_bytes(blake2b(text, digest_size=8, person=b"whole").digest(), "big")
+        encoded = b"%d %x" % (epoch, databases)
+        # The personalization string is part of the bus protocol: every version must compute the same digest.
+        hashed = int.from_bytes(blake2b(encoded, digest_size=8, person=b"whole").digest(), "big")
         self.digest = hashed >> 64 - DIGEST_BITS if epoch else 0
         core.digest ^= self.digest
 

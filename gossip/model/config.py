@@ -71,6 +71,7 @@ class ClusterConfig:
 
     @property
     def rejoin_delay_ms(self) -> float:
+        """How long a node waits for gossip to converge after a start, a stall or an isolation."""
         return max(REJOIN_DELAY_MIN_MS, min(REJOIN_DELAY_MAX_MS, self.node_timeout_ms))
 
 

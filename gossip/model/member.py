@@ -54,7 +54,7 @@ PROMOTION_MODULUS: Final = 1 << 14
 PROMOTION_MASK: Final = PROMOTION_MODULUS - 1 << PROMOTION_SHIFT
 
 ZONE_SEPARATOR: Final = "@"
-"""For the same reason the zone travels in the node name field, as `name@zone`. A name cannot contain this character."""
+"""Older nodes reject extra fields, so the zone is sent in the node name, as `name@zone`. Names cannot contain "@"."""
 
 UNPACK_ERRORS = (ValueError, TypeError, OverflowError, msgpack.UnpackException)
 """The exceptions that msgpack raises for invalid input."""

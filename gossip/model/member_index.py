@@ -11,7 +11,7 @@ from .member import Address, Node, NodeRecord
 if TYPE_CHECKING:
     from .interfaces import Rng
 
-_NONE: list[Node] = []
+_NO_NODES: list[Node] = []
 PICKS_FACTOR = 4
 """Random draws per wanted member before `pick` falls back to a full scan."""
 
@@ -123,7 +123,7 @@ class MemberIndex:
 
     def replicas_of(self, node_id: str) -> list[Node]:
         """Return the replicas of a member."""
-        return self._replicas.get(node_id, _NONE)
+        return self._replicas.get(node_id, _NO_NODES)
 
     def without_replicas(self) -> list[Node]:
         """Return the primaries that have no replica."""
@@ -135,7 +135,7 @@ class MemberIndex:
 
     def shard(self, shard_id: str) -> list[Node]:
         """Return the members with this shard ID."""
-        return self._shards.get(shard_id, _NONE)
+        return self._shards.get(shard_id, _NO_NODES)
 
     def at(self, address: Address) -> Node | None:
         """Return the member with this bus address, or None."""

@@ -19,7 +19,7 @@ WORD_BITS: Final = 30
 _MASK: Final = (1 << WORD_BITS) - 1
 _FACTOR: Final = 663608250
 """Chosen so that `(_FACTOR << 30) - 1` is a safe prime, which gives two cycles of maximal length."""
-_WORD: Final = 1.0 / (1 << WORD_BITS)
+_UNIT_SCALE: Final = 1.0 / (1 << WORD_BITS)
 
 
 def mixed(state: int, value: int) -> int:
@@ -44,7 +44,7 @@ class Prng:
 
     def random(self) -> float:
         """Return a float in [0, 1) with WORD_BITS of precision."""
-        return self.draw() * _WORD
+        return self.draw() * _UNIT_SCALE
 
     def getrandbits(self, k: int) -> int:
         """Return an integer in [0, 2**k)."""

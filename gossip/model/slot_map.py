@@ -15,6 +15,7 @@ from .slots import SLOT_COUNT
 
 HINT_MAX_MS = 5000
 UNBOUND_HINT_MAX_MS = 1000
+"""The lifetime of a hint that a slot has no owner (CLUSTER DELSLOTS)."""
 
 
 class SlotMap:

@@ -40,7 +40,7 @@ def crc16(data: bytes) -> int:
 def hash_tag(key: bytes) -> bytes:
     """Return the part of `key` that is hashed.
 
-    That is the text between the first `{` and the next `}` if it is not empty, and otherwise the whole key.
+    That is the part between the first `{` and the next `}` if it is not empty, and otherwise the whole key.
     """
     tag, closed, _ = key.partition(b"{")[2].partition(b"}")
     return tag if closed and tag else key
@@ -68,8 +68,8 @@ class SlotTags:
 
     def __getitem__(self, slot: int) -> bytes:
         while slot not in self._found:
-            text = b"%d" % next(self._numbers)
-            self._found.setdefault(key_slot(text), text)
+            tag = b"%d" % next(self._numbers)
+            self._found.setdefault(key_slot(tag), tag)
         return self._found[slot]
 
 

@@ -22,7 +22,7 @@ _HEADER: Final = Struct(">20sQQ")
 _MEMBER: Final = Struct(">20sQ")
 
 Position = tuple[int, int]
-"""The term and the replication offset of a dataset. One with a higher position has all committed writes of another."""
+"""The term and the replication offset of a dataset. A dataset has all committed writes of one at a lower position."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -315,7 +315,7 @@ RULES = {
         "source of a handoff misses the claim",
     ),
     "only a leader exports slots": (
-        Edit(admin, "reserve_epoch", " or is_doubtful", ""),
+        Edit(admin, "reserve_epoch", " or may_lack_writes", ""),
         "stale replica is elected and exports slots",
     ),
     "FORCE waits for an unseen claim": (
