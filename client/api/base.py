@@ -22,7 +22,7 @@ from ..transport.socket_stream import Address
 from .codec import Codec
 from .commands import CommandFactory, MultiSlotCommands, address_of, nodes_of
 from .retry import RedisPyRetry
-from .scripts import RunsScript
+from .scripts import RegisteredScript
 
 if TYPE_CHECKING:
     from .tracing import OperationTracer
@@ -106,10 +106,10 @@ class ClientCore(MultiSlotCommands, ABC):
     def execute_command(self, *args: Any, **options: Any) -> Any:
         """Run a command. Subclasses return its result or an awaitable of it."""
 
-    def run_script(self, script: RunsScript, arguments: list[Argument]) -> Any:
+    def run_script(self, script: RegisteredScript, arguments: list[Argument]) -> Any:
         """Run a registered script, sending its source only to nodes that lack it. For internal use."""
-        text, *args = self.codec.encode_all([script.script, *arguments])
-        operation = self.operations.run_script(script.sha.encode(), text, args, self.codec.decode_before(None))
+        source, *args = self.codec.encode_all([script.script, *arguments])
+        operation = self.operations.run_script(script.sha.encode(), source, args, self.codec.decode_before(None))
         return self.run(self.trace(operation, b"EVALSHA"))
 
     def trace(self, operation: Operation[T], command: bytes, queue: Sequence[Command] = ()) -> Operation[T]:

@@ -15,12 +15,12 @@ from ..exceptions import to_public_error
 from ..protocol.errors import ClientError
 from ..protocol.resp import Argument
 from .commands import MultiSlotCommands
-from .scripts import RunsScript
+from .scripts import RegisteredScript
 
 if TYPE_CHECKING:
     from .base import ClientCore
 
-SHOWN_MAX: Final = 100
+COMMAND_PREVIEW_CHARS: Final = 100
 
 
 class CommandQueue(MultiSlotCommands):
@@ -72,7 +72,7 @@ class CommandQueue(MultiSlotCommands):
                 raise to_public_error(error) from None
         self._queue.append(command)
 
-    def run_script(self, script: RunsScript, arguments: list[Argument]) -> Any:
+    def run_script(self, script: RegisteredScript, arguments: list[Argument]) -> Any:
         """Queue a registered script as EVAL, because the node may not have it cached. For internal use."""
         return self.execute_command("EVAL", script.script, *arguments)
 
@@ -163,6 +163,8 @@ class CommandQueue(MultiSlotCommands):
 
 
 def _format_command(command: Command) -> str:
-    """Format a command for an error message, truncated to SHOWN_MAX characters."""
-    text = " ".join([arg[:SHOWN_MAX].decode("utf-8", "replace") for arg in command.args[:SHOWN_MAX]])
-    return shorten(text, SHOWN_MAX, placeholder="...")
+    """Format a command for an error message, truncated to COMMAND_PREVIEW_CHARS characters."""
+    text = " ".join(
+        [arg[:COMMAND_PREVIEW_CHARS].decode("utf-8", "replace") for arg in command.args[:COMMAND_PREVIEW_CHARS]]
+    )
+    return shorten(text, COMMAND_PREVIEW_CHARS, placeholder="...")

@@ -13,7 +13,7 @@ from redis.commands import core
 from ..protocol.resp import Argument
 
 
-class RunsScript(Protocol):
+class RegisteredScript(Protocol):
     """The attributes of a blocking or async script."""
 
     script: Any

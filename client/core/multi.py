@@ -58,7 +58,7 @@ class ScriptRequest(TransactionRequest):
             return router.on_result(self, replies[0])
         if isinstance(replies[0], ResponseError):  # MULTI was denied, so the script was not queued but called
             return router.on_result(self, replies[-2])
-        uses_digest = self.count == 4
+        uses_digest = self.count == 4  # MULTI, SCRIPT EXISTS, EVALSHA and EXEC
         if isinstance(results := replies[-1], list):
             self.ran_in_multi = True
             if not uses_digest or results[0] != [0]:

@@ -308,10 +308,10 @@ class Operations:
         return plan.result()
 
     def run_script(
-        self, sha: bytes, text: bytes, arguments: Sequence[bytes], convert: Converter | None = None
+        self, sha: bytes, source: bytes, arguments: Sequence[bytes], convert: Converter | None = None
     ) -> Operation[Any]:
         """Run a script, by its digest where the node has it, and return its result. Raises ClientError."""
-        plan = yield from self.plan(Command([b"EVAL", text, *arguments], convert))
+        plan = yield from self.plan(Command([b"EVAL", source, *arguments], convert))
         (request,) = plan.requests
         assert isinstance(request, ScriptRequest)
         if self._can_use_multi:  # otherwise NOSCRIPT could not be verified

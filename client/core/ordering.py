@@ -32,6 +32,7 @@ def select_retries(requests: Sequence[Request], candidates: set[Request]) -> lis
 
 
 def _find_overtaken(requests: Sequence[Request], candidates: set[Request], slots: set[int | None]) -> set[Request]:
+    """Return the candidates that conflict with a later request that has, or may have, already run."""
     overtaken = set()
     accessed: set[bytes] = set()
     written: set[bytes] = set()

@@ -11,6 +11,7 @@ from .routing import Nodes, Request
 
 Converter = Callable[[Any], Any]
 RAISE: Final = object()
+"""The default `Command.error_result`: an error reply stays an error."""
 
 
 class Command:
@@ -88,7 +89,7 @@ class Plan:
 
 
 def is_barrier(command: Command) -> bool:
-    """Return whether a command for whole nodes runs alone. WAIT must share a connection with the writes before it."""
+    """Return whether a per-node command is a pipeline barrier. WAIT must share a connection with earlier writes."""
     return command.args[0].upper() not in (b"WAIT", b"WAITAOF")
 
 

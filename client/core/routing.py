@@ -76,7 +76,7 @@ class Request:
         executed: Whether `reply` is the command's result, rather than a routing or transport error.
         losses: How often it was sent without being answered.
         failures: How often it had to back off.
-        policy_failures: How many of those times count against the `RetryPolicy`.
+        policy_failures: How many of those failures count against the `RetryPolicy`.
         wire: The connection on which it was last sent; see `Batch.wire`.
     """
 
@@ -175,7 +175,7 @@ ERROR_RULES: Final[dict[type[ResponseError], tuple[Next, bool]]] = {
     ReadOnlyError: (Next.LATER, True),
 }
 
-_NODE_CANT_SERVE: Final = (LoadingError, MasterDownError)
+_NODE_UNAVAILABLE_ERRORS: Final = (LoadingError, MasterDownError)
 # These are a normal part of a slot migration, so a `RetryPolicy` does not apply to them.
 _MIGRATION_ERRORS: Final = (RedirectError, TryAgainError)
 
@@ -234,8 +234,8 @@ class Router:
         if not options.is_round_robin:
             return self._rng.choice(healthy)
         last = self._last_readers.get(shard.primary)
-        turn = healthy.index(last) + 1 if last in healthy else 0
-        reader = self._last_readers[shard.primary] = healthy[turn % len(healthy)]
+        index = healthy.index(last) + 1 if last in healthy else 0
+        reader = self._last_readers[shard.primary] = healthy[index % len(healthy)]
         return reader
 
     def _any_primary(self, tried: set[Address], now_ms: float) -> Address:
@@ -306,7 +306,7 @@ class Router:
             request.redirects += 1
             return when if request.redirects <= IMMEDIATE_REDIRECTS_MAX else self._later(request)
         request.asking = False
-        if isinstance(reply, _NODE_CANT_SERVE):
+        if isinstance(reply, _NODE_UNAVAILABLE_ERRORS):
             self._suspects[answered_by] = now_ms + SUSPECT_MS
             return self._try_elsewhere(request, answered_by, now_ms)
         self.choose(request, now_ms)
@@ -326,7 +326,7 @@ class Router:
     def on_failure(self, request: Request, error: ClientError, now_ms: float) -> Next:
         """Handle a request that got no reply.
 
-        Unless `retry_writes` is set, a write that may have run is never resent, and a read only after its first loss.
+        Unless `retry_writes` is set, a write that may have run is never resent, and a read is resent at most once.
         """
         request.reply = error
         if isinstance(error, ResponseError):  # the node rejected the connection handshake
@@ -372,9 +372,9 @@ class Router:
         """Return a capped exponential backoff, reduced by a random jitter of up to 50%."""
         return self._exponential_ms(failures, self.options.backoff_max_ms) * self._rng.uniform(0.5, 1.0)
 
-    def _exponential_ms(self, times: int, longest_ms: float) -> float:
+    def _exponential_ms(self, attempts: int, longest_ms: float) -> float:
         """Double the base delay for each attempt after the first. The exponent is capped to avoid overflow."""
-        return min(longest_ms, self.options.backoff_base_ms * 2.0 ** min(times - 1, 32))
+        return min(longest_ms, self.options.backoff_base_ms * 2.0 ** min(attempts - 1, 32))
 
     def expire_slot_map(self, now_ms: float, age_max_ms: float) -> None:
         """Mark the slot map as stale if it is older than `age_max_ms`."""

@@ -51,19 +51,19 @@ class TailReadRequest(Request):
     def receive(self, replies: list[Any], router: Router, now_ms: float) -> Next:
         """Follow a rejection only if the probe was rejected too."""
         probe, reply = replies[0], replies[-1]
-        following = router.on_reply(self, reply, now_ms)
+        next_step = router.on_reply(self, reply, now_ms)
         if type(reply) in ERROR_RULES and type(probe) not in ERROR_RULES:
             return self._abort(reply)
         self._encode()
-        return following
+        return next_step
 
     def fail(self, error: ClientError, router: Router, now_ms: float) -> Next:
         """Retry only if the command was not sent."""
-        following = super().fail(error, router, now_ms)
+        next_step = super().fail(error, router, now_ms)
         if isinstance(error, TransportError) and error.maybe_applied:
             return self._abort(error)
         self._encode()
-        return following
+        return next_step
 
     def _abort(self, cause: ClientError) -> Next:
         self.executed = True

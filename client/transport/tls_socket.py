@@ -1,4 +1,4 @@
-"""A non-blocking TLS socket with the `recv`, `send` and `close` methods of a plain socket.
+"""A non-blocking TLS socket with the `recv`, `send` and `close` methods of an ordinary socket.
 
 `recv` decrypts everything that it reads, so no data stays buffered where epoll cannot see it. `send` counts bytes only
 once the socket has accepted their ciphertext, and the caller must retry with the same remaining bytes. TLS errors are
