@@ -20,7 +20,7 @@ Login = Mapping[str, str]
 
 
 def read_login(link: NodeLink) -> Login | None:
-    """Return the current passwords that a new node needs, to log in to this node and to admit the same clients.
+    """Return the passwords that a new node needs in order to log in to this node and accept the same clients.
 
     Returns None if the link's user may not read them.
     """

@@ -18,7 +18,7 @@ ALLOW_DATA_LOSS = "cluster-allow-data-loss"
 
 
 def durability_settings(durability: Durability, replicas: int) -> dict[str, str]:
-    """Return the directives for a new cluster. Writes need one replica only if a shard can spare another."""
+    """Return the directives for a new cluster. Writes require a replica only if shards have two or more."""
     if durability not in DURABILITIES:
         raise ValueError(f"Invalid durability {durability!r}: expected 'async' or 'sync'")
     if durability == "async":

@@ -99,14 +99,14 @@ def forget_node(topology: Topology, node_id: str, *, allow_data_loss: bool = Fal
         for other in others:
             other.link.call("CLUSTER", "FORGET", node_id)
     if member is not None:
-        with allowing_data_loss([member]):  # The checks above count, because its own view is no longer updated.
+        with allowing_data_loss([member]):  # Its own safety check would use a stale view. Ours has passed.
             member.link.call("CLUSTER", "RESET", "SOFT")
 
-    def still_known(members: list[Member]) -> str | None:
+    def describe_still_known(members: list[Member]) -> str | None:
         knowing = [other for other in members if node_id in other.views]
         return f"{knowing[0].address} still knows the node" if knowing else None
 
-    wait_until_members([other.link for other in others], still_known, FORGET_TIMEOUT_S)
+    wait_until_members([other.link for other in others], describe_still_known, FORGET_TIMEOUT_S)
     return view.address
 
 
@@ -191,7 +191,7 @@ def _promote(replica: Member, mode: str | None) -> Member:
             raise
     asked_s = time.monotonic()
 
-    def not_promoted(members: list[Member]) -> str | None:
+    def describe_unpromoted(members: list[Member]) -> str | None:
         nonlocal asked_s
         if members[0].is_primary:
             # After a takeover without a majority it cannot become the leader, so do not wait for that.
@@ -203,4 +203,4 @@ def _promote(replica: Member, mode: str | None) -> Member:
             asked_s = time.monotonic()
         return f"{replica.address} is still a replica"
 
-    return wait_until_members([replica.link], not_promoted, FAILOVER_TIMEOUT_S)[0]
+    return wait_until_members([replica.link], describe_unpromoted, FAILOVER_TIMEOUT_S)[0]

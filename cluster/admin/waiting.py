@@ -19,9 +19,9 @@ def wait_for(check: Callable[[], str | None], timeout_s: float) -> None:
     """Poll until `check` returns None. On timeout, raise ClusterUnready with its last message."""
     deadline = time.monotonic() + timeout_s
     poll_s = _POLL_FIRST_S
-    while (text := check()) is not None:
+    while (problem := check()) is not None:
         if time.monotonic() >= deadline:
-            raise ClusterUnready(f"timed out after {timeout_s:.0f} s: {text}")
+            raise ClusterUnready(f"timed out after {timeout_s:.0f} s: {problem}")
         time.sleep(poll_s)
         poll_s = min(poll_s * _POLL_GROWTH, _POLL_MAX_S)
 

@@ -191,14 +191,14 @@ def _writes_paused(primaries: Sequence[Member]) -> Iterator[float]:
     """Pause writes on the primaries. Yield the monotonic time at which the first pause expires."""
     # CLIENT UNPAUSE would also end an operator's pause, whether that began before this one or during it.
     were_paused = in_parallel(_read_pause_ms, primaries)
-    ours = [primary for primary, was_paused in zip(primaries, were_paused, strict=True) if not was_paused]
+    not_paused = [primary for primary, was_paused in zip(primaries, were_paused, strict=True) if not was_paused]
     deadline = time.monotonic() + PAUSE_MAX_MS / 1000
     try:
         in_parallel(lambda primary: primary.link.call("CLIENT", "PAUSE", PAUSE_MAX_MS, "WRITE"), primaries)
         yield deadline
     finally:
         with suppress(OperatorError):
-            in_parallel(_end_own_pause, ours)
+            in_parallel(_end_own_pause, not_paused)
 
 
 def _end_own_pause(primary: Member) -> None:

@@ -125,10 +125,10 @@ class SnapshotLink:
 
     def _line(self, deadline: float | None) -> bytes:
         """Return the next non-empty line. Empty lines are keepalives."""
-        text = b""
+        buffer = b""
         while True:
-            text = (text + self.read(deadline)).lstrip(b"\r\n")
-            line, end, rest = text.partition(b"\n")
+            buffer = (buffer + self.read(deadline)).lstrip(b"\r\n")
+            line, end, rest = buffer.partition(b"\n")
             if end:
                 self._received = rest
                 return line.rstrip(b"\r")

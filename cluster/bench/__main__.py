@@ -60,11 +60,11 @@ def bench(
         report.REDIS: [str(redis.absolute())],
         report.VALKEY: [str(valkey.absolute())],
     }
-    recordings = {path.stem: path.read_bytes() for path in sorted(traffic.glob("*.resp"))} if traffic else {}
+    captures = {path.stem: path.read_bytes() for path in sorted(traffic.glob("*.resp"))} if traffic else {}
     page = []
     tools, chart = redis.absolute().parent, output.with_suffix(".svg") if output else None
     try:
-        for text in _run_sections(programs, tools, sections or SECTIONS, only, recordings, rounds, chart):
+        for text in _run_sections(programs, tools, sections or SECTIONS, only, captures, rounds, chart):
             click.echo(text)
             page.append(text)
     except (OperatorError, subprocess.SubprocessError, re.error) as error:
@@ -74,7 +74,7 @@ def bench(
 
 
 def _run_sections(
-    programs: Programs, tools: Path, sections: tuple[str, ...], only: str, recordings: dict[str, bytes], rounds: int,
+    programs: Programs, tools: Path, sections: tuple[str, ...], only: str, captures: dict[str, bytes], rounds: int,
     chart: Path | None,
 ) -> Iterator[str]:  # fmt: skip
     def select(names: Iterable[str]) -> list[str]:
@@ -87,9 +87,9 @@ def _run_sections(
             timeouts_ms[name] = server.link.call("CONFIG", "GET", "cluster-node-timeout")[1].decode()
     yield report.render_introduction(info, rounds)
 
-    if "workloads" in sections and select([*WORKLOADS, *recordings]):
+    if "workloads" in sections and select([*WORKLOADS, *captures]):
         results = {name: measure_workload(programs, WORKLOADS[name], rounds) for name in select(WORKLOADS)}
-        results |= {name: measure_traffic(programs, recordings[name], rounds) for name in select(recordings)}
+        results |= {name: measure_traffic(programs, captures[name], rounds) for name in select(captures)}
         yield report.render_workloads(results)
         if chart is not None:
             chart.write_text(report.render_workload_chart(results), encoding="utf-8")

@@ -67,7 +67,9 @@ def measure_pauses(ours: Sequence[str], rounds: int) -> dict[str, Samples]:
         for _ in range(rounds):
             for mode, samples in results[label].items():
                 with _run_shard(ours, mode) as (primary, replica):
-                    primary.link.call("SET", "k", "before")  # In sync mode, this takes a lease that has to run out.
+                    primary.link.call(
+                        "SET", "k", "before"
+                    )  # In sync mode, this takes a read lease, which a successor must wait out.
                     failing, remaining = (primary, replica) if victim == "primary" else (replica, primary)
                     samples.append(time_until_write(failing, number, remaining))
     return results

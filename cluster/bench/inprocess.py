@@ -27,7 +27,8 @@ STORED_ELEMENTS = 300
 
 FILL_BATCH = 20
 VALUE = b"xxx"
-LIKELY_LENGTH = 345
+SAMPLE_INTEGER = 345
+"""An arbitrary value for timing the encoding of an integer reply."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +54,7 @@ def _element(number: int) -> bytes:
     return b"element:%012d" % number
 
 
-def _new(number: int) -> bytes:
+def _new_element(number: int) -> bytes:
     return b"element:new:%08d" % number
 
 
@@ -62,7 +63,7 @@ def _key(number: int) -> bytes:
 
 
 def _integer() -> bytes:
-    return integer(LIKELY_LENGTH)
+    return integer(SAMPLE_INTEGER)
 
 
 def _bulk() -> bytes:
@@ -80,13 +81,17 @@ REQUESTS: dict[str, Request] = {
     "RPUSH": Request(lambda n: [b"RPUSH", b"mylist", VALUE], lambda n: [b"RPUSH", b"mylist", VALUE], _integer),
     "LPOP": Request(lambda n: [b"LPOP", b"mylist"], lambda n: [b"RPUSH", b"mylist", VALUE], _bulk),
     "RPOP": Request(lambda n: [b"RPOP", b"mylist"], lambda n: [b"RPUSH", b"mylist", VALUE], _bulk),
-    "SADD": Request(lambda n: [b"SADD", b"myset", _new(n)], lambda n: [b"SADD", b"myset", _element(n)], _integer),
+    "SADD": Request(
+        lambda n: [b"SADD", b"myset", _new_element(n)], lambda n: [b"SADD", b"myset", _element(n)], _integer
+    ),
     "SPOP": Request(lambda n: [b"SPOP", b"myset"], lambda n: [b"SADD", b"myset", _element(n)], _bulk),
     "HSET": Request(
-        lambda n: [b"HSET", b"myhash", _new(n), VALUE], lambda n: [b"HSET", b"myhash", _element(n), VALUE], _integer
+        lambda n: [b"HSET", b"myhash", _new_element(n), VALUE],
+        lambda n: [b"HSET", b"myhash", _element(n), VALUE],
+        _integer,
     ),
     "ZADD": Request(
-        lambda n: [b"ZADD", b"myzset", b"%d" % n, _new(n)],
+        lambda n: [b"ZADD", b"myzset", b"%d" % n, _new_element(n)],
         lambda n: [b"ZADD", b"myzset", b"%d" % n, _element(n)],
         _integer,
     ),
@@ -98,24 +103,24 @@ REQUESTS: dict[str, Request] = {
 
 
 class InProcessNode:
-    """A node with one connection. Its event loop runs only when `round` is called."""
+    """A node with one connection. Its event loop runs only when `run_once` is called."""
 
     def __init__(self, server: Server) -> None:
         self.server = server
-        self._near, self.socket = socket.socketpair()
-        self._near.setblocking(False)
-        self.connection = Connection(server, self._near, next(server.client_ids))
+        self._server_socket, self.socket = socket.socketpair()
+        self._server_socket.setblocking(False)
+        self.connection = Connection(server, self._server_socket, next(server.client_ids))
         server.accept(self.connection, b"in-process:0")
 
     def exchange(self, data: bytes) -> bytes:
         """Send requests and return the replies. `data` must fit in one read."""
         self.socket.sendall(data)
-        self.round()
+        self.run_once()
         while self.connection.queued and self.connection.client.blocked is None:
-            self.round()  # on a busy machine, the time slice can end before the last request
+            self.run_once()  # on a busy machine, the time slice can end before the last request
         return self.socket.recv(RECEIVE_BYTES)
 
-    def round(self) -> None:
+    def run_once(self) -> None:
         """Run one event-loop iteration without blocking."""
         reactor = self.server.reactor
         reactor._drain(reactor._poller.poll(0))
@@ -136,9 +141,9 @@ class InProcessNode:
 @contextmanager
 def in_process_node(**directives: str) -> Iterator[InProcessNode]:
     """Yield a cluster-mode node that owns all slots and uses a temporary directory."""
-    with tempfile.TemporaryDirectory(prefix="pyredis-profile-") as home, PortClaims("127.0.0.1") as ports:
+    with tempfile.TemporaryDirectory(prefix="pyredis-profile-") as directory, PortClaims("127.0.0.1") as ports:
         values = {"cluster_enabled": "yes", "port": str(ports.choose(1)[0]), "save": "", "cluster_secret": "in-process"}
-        values["cluster_config_file"] = os.path.join(home, "nodes.conf")
+        values["cluster_config_file"] = os.path.join(directory, "nodes.conf")
         server = Server(Config(**values | directives))
         node = InProcessNode(server)
         try:

@@ -73,19 +73,19 @@ class Profiler:
 
     def _median_us(self, work: Callable[[bytes, list[list[bytes]]], int]) -> float:
         """Return the median microseconds per operation. `work` runs one pipeline and returns its nanoseconds."""
-        times = []
+        durations_ns = []
         refill_every = max(1, STORED_ELEMENTS // self._depth)
         for number, (data, commands) in enumerate(self._chunks()):
             if number % refill_every == 0:
                 self._node.fill(self._request)
-            times.append(work(data, commands))
-        return median(times) / self._depth / 1000
+            durations_ns.append(work(data, commands))
+        return median(durations_ns) / self._depth / 1000
 
-    def _whole(self, data: bytes, commands: list[list[bytes]]) -> int:
+    def _time_iteration(self, data: bytes, commands: list[list[bytes]]) -> int:
         node = self._node
         node.socket.sendall(data)
         began = perf_counter_ns()
-        node.round()
+        node.run_once()
         took = perf_counter_ns() - began
         node.socket.recv(RECEIVE_BYTES)
         return took
@@ -126,26 +126,26 @@ class Profiler:
         """Time the poll, recv and send of one iteration, on a separate socket pair."""
         self._node.fill(self._request)
         reply = self._node.exchange(self._chunks()[0][0])
-        near, far = socket.socketpair()
-        with near, far, closing(Poller()) as poll:
-            near.setblocking(False)
-            poll.register(near.fileno(), READABLE)
+        server_side, client_side = socket.socketpair()
+        with server_side, client_side, closing(Poller()) as poll:
+            server_side.setblocking(False)
+            poll.register(server_side.fileno(), READABLE)
 
             def work(data: bytes, commands: list[list[bytes]]) -> int:
-                far.sendall(data)
+                client_side.sendall(data)
                 began = perf_counter_ns()
                 poll.poll(0)
-                near.recv(READ_BYTES)
-                near.send(reply)
+                server_side.recv(READ_BYTES)
+                server_side.send(reply)
                 took = perf_counter_ns() - began
-                far.recv(RECEIVE_BYTES)
+                client_side.recv(RECEIVE_BYTES)
                 return took
 
             return self._median_us(work)
 
     def stages(self) -> Stages:
-        self._median_us(self._whole)  # warm up the caches and branch predictors
-        whole = self._median_us(self._whole)
+        self._median_us(self._time_iteration)  # warm up the caches and branch predictors
+        whole = self._median_us(self._time_iteration)
         syscalls = self._syscalls_us()
         run, function, encode = map(self._median_us, (self._run, self._functions, self._encode))
         return Stages(whole, syscalls, self._median_us(self._parse), run - function, function - encode, encode)
@@ -157,7 +157,7 @@ class Profiler:
         def work(data: bytes, commands: list[list[bytes]]) -> int:
             self._node.socket.sendall(data)
             profile.enable()
-            self._node.round()
+            self._node.run_once()
             profile.disable()
             self._node.socket.recv(RECEIVE_BYTES)
             return 0
@@ -168,14 +168,14 @@ class Profiler:
         return text.getvalue()
 
 
-def _chosen(_context: click.Context, _parameter: click.Parameter, value: str | None) -> list[str]:
+def _parse_names(_context: click.Context, _parameter: click.Parameter, value: str | None) -> list[str]:
     names = value.upper().split(",") if value else [*REQUESTS]
     if unknown := [name for name in names if name not in REQUESTS]:
         raise click.BadParameter(f"unknown command {', '.join(unknown)}. Choose from {', '.join(REQUESTS)}")
     return names
 
 
-def _depths(_context: click.Context, _parameter: click.Parameter, value: str) -> list[int]:
+def _parse_depths(_context: click.Context, _parameter: click.Parameter, value: str) -> list[int]:
     depths = [int(word) if word.isdecimal() else 0 for word in value.split(",")]
     if not all(0 < depth <= PIPELINE_MAX for depth in depths):
         raise click.BadParameter(f"expected comma-separated depths from 1 to {PIPELINE_MAX}")
@@ -195,8 +195,8 @@ def table_of(results: Sequence[tuple[str, int, Stages]]) -> Table:
 
 
 @click.command()
-@click.option("--tests", "names", callback=_chosen, help="Profile only these commands, such as get,set.")
-@click.option("--pipeline", "depths", callback=_depths, default="1,16", show_default=True)
+@click.option("--tests", "names", callback=_parse_names, help="Profile only these commands, such as get,set.")
+@click.option("--pipeline", "depths", callback=_parse_depths, default="1,16", show_default=True)
 @click.option("--rounds", type=click.IntRange(1), default=DEFAULT_ROUNDS, show_default=True)
 @click.option("--cprofile", is_flag=True, help="Profile by function with cProfile, which inflates call costs.")
 def profile(names: list[str], depths: list[int], rounds: int, cprofile: bool) -> None:

@@ -26,7 +26,7 @@ from .workloads import CLIENTS, WORKLOADS
 
 OURS, REDIS, VALKEY = SERVERS = ("pyredis-cluster", "Redis", "Valkey")
 _TIMES = "\N{MULTIPLICATION SIGN}"
-_RECORDED = "the recorded traffic of that library, replayed on each connection in a database of its own"
+_CAPTURE_DESCRIPTION = "the recorded traffic of that library, replayed on each connection in a database of its own"
 
 
 def render_introduction(info: Mapping[str, Mapping[str, str]], rounds: int) -> str:
@@ -47,9 +47,10 @@ the median, with the lowest and highest round in parentheses.
 
 
 def render_workloads(results: Mapping[str, CpuSamples]) -> str:
-    """Render the results of workloads, and of recordings, whose names are not in WORKLOADS."""
+    """Render the results of workloads, and of replayed traffic captures, whose names are not in WORKLOADS."""
     descriptions = "\n".join(
-        f"- **{name}**: {WORKLOADS[name].description if name in WORKLOADS else _RECORDED}." for name in results
+        f"- **{name}**: {WORKLOADS[name].description if name in WORKLOADS else _CAPTURE_DESCRIPTION}."
+        for name in results
     )
     return f"""## CPU on application workloads
 

@@ -49,6 +49,7 @@ LATENCY_COMMANDS = 15_000
 """Commands per round, which take about half a second."""
 
 MIXED_OPERATIONS = 20_000
+"""Operations of each workload in `measure_mixed_memory`."""
 
 SWEEP_KEYS = 1_000
 SWEEP_DEPTH = 50
@@ -125,11 +126,11 @@ def measure_latency(programs: Programs, baseline: str, workload: Workload, round
     return per_s, p99_ms
 
 
-def measure_traffic(programs: Programs, recording: bytes, rounds: int) -> CpuSamples:
-    """Replay RESP commands on each connection, in a database of its own."""
+def measure_traffic(programs: Programs, capture: bytes, rounds: int) -> CpuSamples:
+    """Replay the commands captured by scripts/record_traffic.py on each connection, each in its own database."""
     results: CpuSamples = defaultdict(lambda: defaultdict(list))
     reader = hiredis.Reader()
-    reader.feed(recording)
+    reader.feed(capture)
     commands = list(iter(reader.gets, False))
     queues: Queues = [[("SELECT", database), *commands] for database in range(CLIENTS)]
     with _run_pinned(programs, {}) as servers:

@@ -15,7 +15,7 @@ from .hot_keys import KEY_SHOWN_MAX_BYTES
 SHOWN = 10
 KEYS_PER_SCAN = 250
 SCANS_MAX = 20
-"""Per database and node."""
+"""The most SCAN calls per database and node."""
 
 
 @dataclass(frozen=True, slots=True)

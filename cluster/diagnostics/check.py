@@ -48,8 +48,8 @@ def check_cluster(topology: Topology, *, with_repairs: bool = True) -> Findings:
         failing = sum(1 for view in member.views.values() if view.failed or "pfail" in view.flags)
         if failing:
             findings.problems.append(f"{member.address} sees {failing} failing node{'s' * (failing != 1)}")
-    if text := describe_disagreement(members):
-        findings.problems.append(text)
+    if disagreement := describe_disagreement(members):
+        findings.problems.append(disagreement)
     for primary in topology.primaries:
         if primary.myself.slot_count and not topology.replicas_of(primary.node_id):
             findings.warnings.append(f"{primary.address} has no replica: its slots become unavailable if it fails")

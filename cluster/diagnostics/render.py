@@ -93,7 +93,7 @@ def _bus_text(bus: BusStatus) -> Text:
         f"bus   round trip p99 {trip}   {bus.suspicions} suspicions, {bus.suspicions_refuted} refuted   "
         f"{bus.failures} times marked as failed   {bus.promotions} failovers"
     )
-    # Every node's first messages are dropped as unproved while it answers the challenge, so that count is no symptom.
+    # "unproved" drops are normal: replay protection drops a node's messages until it has answered a challenge.
     if reasons := ", ".join(f"{count} {reason}" for reason, count in bus.dropped.items() if reason != "unproved"):
         text.append(f"\ndropped   {reasons}")
     failover = bus.last_failover

@@ -12,7 +12,7 @@ from ..admin.topology import Member
 from ..errors import OperatorError
 
 _HOUSEKEEPING = frozenset(b"PSYNC REPLCONF CLUSTER INFO HOTKEYS SLOWLOG PING AUTH HELLO".split())
-"""What nodes and `status` send. These are logged whenever a node forks for a replica, or starts on a busy machine."""
+"""Commands from other nodes and from `status`. They are slow whenever a node forks or starts on a busy machine."""
 
 
 @dataclass(frozen=True, slots=True)

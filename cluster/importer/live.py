@@ -29,9 +29,12 @@ POLL_S = 1.0
 CATCH_UP_S = 0.5
 """The source is paused only once the importer is less than this far behind."""
 DRAIN_S = 3.0
+"""How long the importer has to apply the remaining writes once the source is paused."""
 TRIAL_PAUSE_S = 5
-"""The pause is extended only once the target has everything. After a failure it is left to expire, because CLIENT
-UNPAUSE would also end the pause of another importer or an operator."""
+"""The initial write pause of a cutover, which is extended once the target has everything.
+
+After a failure it is left to expire, because CLIENT UNPAUSE would also end any other client's pause.
+"""
 CUTOVER_RETRY_S = 2 * TRIAL_PAUSE_S
 BACKLOG_ADVISED_BYTES = 64 << 20
 _DRAIN_POLL_S = 0.005
@@ -68,7 +71,7 @@ class LiveImport:
         report: Shows a message. It is called from several threads.
 
     Attributes:
-        is_unfinished: Whether the target is marked, and so needs another run or `abandon`.
+        is_unfinished: Whether the target has the marker library, and so needs another run or `abandon`.
     """
 
     def __init__(

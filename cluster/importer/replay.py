@@ -20,7 +20,7 @@ from .destination import BATCH_MAX_BYTES, Destination, Position, reject_reserved
 from .errors import CopyNeeded
 from .stream import StreamEntry
 
-_NOT_KEYS = frozenset({b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH", b"SCRIPT", b"FUNCTION"})
+_KEYLESS_COMMANDS = frozenset({b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH", b"SCRIPT", b"FUNCTION"})
 """Commands that change no key. Function libraries are copied separately, because every shard repeats them."""
 
 _NEED_COPY = frozenset({b"SWAPDB", b"CLUSTER", b"TRIMSLOTS", b"SFLUSH"})
@@ -91,7 +91,7 @@ class Replayer:
         elif name in _NEED_COPY:
             if not is_setslot(args):
                 raise CopyNeeded(f"the source ran {command_text(args[:2])}")
-        elif name not in _NOT_KEYS and name != b"EXEC":
+        elif name not in _KEYLESS_COMMANDS and name != b"EXEC":
             self._write(args, encoded, offset)
         self._offset = offset
 

@@ -282,6 +282,7 @@ def _find_obstacle(destination: Destination, info: Mapping[str, str]) -> str | N
 
 def _psync(link: SnapshotLink, start: Position | None) -> tuple[str, int | None]:
     try:
+        # `psync` adds 1 to the offset, so -2 sends the usual `PSYNC ? -1`.
         return link.psync("?", -2) if start is None else link.psync(start.replid, start.offset)
     except NodeRefused as error:
         if is_transient(error):

@@ -18,13 +18,13 @@ if TYPE_CHECKING:
     from cryptography import x509
     from cryptography.hazmat.primitives.asymmetric import ec
 
-VALID = timedelta(days=3650)
+VALIDITY = timedelta(days=3650)
 CLOCK_SKEW = timedelta(hours=1)
 """Certificates are backdated by this much, to tolerate clock differences between machines."""
 
 
 @dataclass(frozen=True, slots=True)
-class Issued:
+class IssuedCertificate:
     """The paths of a certificate and its private key."""
 
     certificate: Path
@@ -45,12 +45,12 @@ class Authority:
             ) from None
         self._key = _new_key()
         self._name = _common_name("pyredis-cluster local authority")
-        builder = _new_builder(self._name, self._name, self._key, VALID)
+        builder = _new_builder(self._name, self._name, self._key, VALIDITY)
         builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         builder = builder.add_extension(_key_usage(is_authority=True), critical=True)
         self._write("ca", builder, self._key)
 
-    def issue(self, name: str, hosts: Iterable[str] = (), *, valid: timedelta = VALID) -> Issued:
+    def issue(self, name: str, hosts: Iterable[str] = (), *, valid: timedelta = VALIDITY) -> IssuedCertificate:
         """Write `NAME.crt` and `NAME.key`, valid for both servers and clients.
 
         `name` is the common name, and `hosts` are the subject alternative names.
@@ -68,7 +68,7 @@ class Authority:
             builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
         return self._write(name, builder, key)
 
-    def _write(self, name: str, builder: x509.CertificateBuilder, key: ec.EllipticCurvePrivateKey) -> Issued:
+    def _write(self, name: str, builder: x509.CertificateBuilder, key: ec.EllipticCurvePrivateKey) -> IssuedCertificate:
         from cryptography import x509
         from cryptography.hazmat.primitives import hashes, serialization
 
@@ -76,7 +76,7 @@ class Authority:
         builder = builder.add_extension(issuer, critical=False)
         subject = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
         signed = builder.add_extension(subject, critical=False).sign(self._key, hashes.SHA256())
-        issued = Issued(self._directory / f"{name}.crt", self._directory / f"{name}.key")
+        issued = IssuedCertificate(self._directory / f"{name}.crt", self._directory / f"{name}.key")
         issued.certificate.write_bytes(signed.public_bytes(serialization.Encoding.PEM))
         issued.key.touch(mode=0o600)
         issued.key.write_bytes(

@@ -12,7 +12,7 @@ from ..errors import LaunchError
 from . import registry
 from .launcher import DEFAULT_DIRECTORY, DESCRIPTION_NAME, LaunchedCluster, NodeCommand
 
-_NAMED_MAX = 3
+_SUGGESTED_CLUSTERS_MAX = 3
 _PORT_DIGITS_MAX = 5
 
 
@@ -88,5 +88,7 @@ def _has_ports(cluster: LaunchedCluster, ports: Sequence[int]) -> bool:
 def _suggest_others(clusters: Sequence[LaunchedCluster]) -> str:
     if not clusters:
         return ", or pass the HOST:PORT of a running node"
-    shown = " or ".join(f"--dir {shlex.quote(str(cluster.directory))}" for cluster in clusters[:_NAMED_MAX])
-    return f", or select an existing one with {shown}" + (" ..." if len(clusters) > _NAMED_MAX else "")
+    shown = " or ".join(
+        f"--dir {shlex.quote(str(cluster.directory))}" for cluster in clusters[:_SUGGESTED_CLUSTERS_MAX]
+    )
+    return f", or select an existing one with {shown}" + (" ..." if len(clusters) > _SUGGESTED_CLUSTERS_MAX else "")

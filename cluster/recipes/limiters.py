@@ -1,7 +1,7 @@
 """Rate limiters. Each decision is one script on one key.
 
 The scripts measure time by how far their key's TTL has run down. That is the server's clock, and a test can advance it
-with `elapse`. A denied hit writes nothing.
+with `LocalCluster.elapse`. A denied hit writes nothing.
 """
 
 from __future__ import annotations

@@ -20,6 +20,7 @@ from .group import Lifecycle, NodeGroup, Settings, Users
 from .node import Node
 
 GATEWAY_DATABASE = 1
+"""The first unsharded database, which `gateway_url` selects."""
 _MISSING_KEY_DIGEST = b"0" * 40
 
 
@@ -286,7 +287,7 @@ def _find_database(members: Iterable[Member], key: str | bytes, preferred: int) 
         database
         for member in members  # including replicas, because the key's primary may be dead
         for database in each_database(member.link)
-        # Unlike EXISTS, this is not redirected, recorded or affected by injected faults.
+        # Unlike EXISTS, this is not redirected, listed in `commands_seen` or affected by injected faults.
         if f"db{database}" in member.info and member.link.call("DEBUG", "DIGEST-VALUE", key) != [_MISSING_KEY_DIGEST]
     }
     return preferred if preferred in holding else min(holding, default=preferred)

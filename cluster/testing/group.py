@@ -47,17 +47,17 @@ Users = Mapping[str, str]
 """ACL user names and their rules, such as `{"reader": "~* +@read +@connection"}`."""
 SETTINGS: Settings = {"enable-debug-command": "yes", "save": "''", "shutdown-on-sigterm": "save"}
 RECORDED_MAX = 10_000
-"""The number of recent commands that each node records."""
+"""The number of recent commands that each node keeps for `commands_seen`."""
 _PASSWORD_BYTES = 16
 
-_LASTING_COMMANDS = frozenset(
+_IRREVERSIBLE_COMMANDS = frozenset(
     name.encode()
     for name in (
         *("config|set", "acl|setuser", "acl|deluser", "acl|load", "client|pause", "shutdown", "replicaof", "slaveof"),
         *("failover", "cluster|addslots", "cluster|addslotsrange", "cluster|delslots", "cluster|delslotsrange"),
         *("cluster|failover", "cluster|flushslots", "cluster|forget", "cluster|meet", "cluster|migrateslots"),
         *("cluster|replicate", "cluster|reset", "cluster|set-config-epoch", "cluster|setslot"),
-        "config|resetstat",  # It hides the others.
+        "config|resetstat",  # It erases the statistics that reveal the others.
     )
 )
 """Commands whose effects survive emptying the data. After one of them, `reset` replaces the nodes."""
@@ -283,10 +283,10 @@ class NodeGroup:
         return all(_is_clean(*each) for each in replies)
 
 
-def _is_clean(ran: object, state: object) -> bool:
+def _is_clean(commands_run: object, state: object) -> bool:
     """Return whether an emptied node is healthy and has run no command with lasting effects."""
     is_healthy = isinstance(state, bytes) and (state == b"PONG" or b"cluster_state:ok" in state)
-    return is_healthy and isinstance(ran, list) and _LASTING_COMMANDS.isdisjoint(ran)
+    return is_healthy and isinstance(commands_run, list) and _IRREVERSIBLE_COMMANDS.isdisjoint(commands_run)
 
 
 class Lifecycle(ABC):

@@ -17,7 +17,7 @@ import psutil
 import pytest
 from pyredis_cluster.client.protocol.errors import ClientError
 from pyredis_cluster.client.transport.connection import Connection
-from pyredis_cluster.local.certificates import Authority, Issued
+from pyredis_cluster.local.certificates import Authority, IssuedCertificate
 from pyredis_cluster.local.fork_server import ForkServer
 from pyredis_cluster.local.ports import PortClaims, PortTaken
 
@@ -177,7 +177,7 @@ class Certificates:
         files["tls_ca_cert_file"] = self.authority.certificate_path
         return {"tls_port": str(free_port()), **{name: str(path) for name, path in files.items()}, **others}
 
-    def options(self, shown: Issued | None = None) -> dict[str, Any]:
+    def options(self, shown: IssuedCertificate | None = None) -> dict[str, Any]:
         """Return TLS options for redis-py and our clients. They present the `client` certificate by default."""
         issued = shown or self.client
         return {

@@ -16,7 +16,7 @@ from ...errors import NodeRefused, OperatorError
 from ..fan_out import on_each, show_failures
 from ..options import Operator, Target, with_target
 
-_TRIAL = "pyredis-cluster-trial"
+_TRIAL_USER = "pyredis-cluster-trial"
 """A temporary user for validating rules."""
 
 
@@ -34,11 +34,11 @@ def _check(member: Member, wanted: Mapping[str, Sequence[bytes]]) -> None:
     try:
         for name, rules in wanted.items():
             try:
-                member.link.call("ACL", "SETUSER", _TRIAL, "reset", *rules, "off")
+                member.link.call("ACL", "SETUSER", _TRIAL_USER, "reset", *rules, "off")
             except NodeRefused as error:
                 raise OperatorError(f"user {name}: {error.message}") from None
     finally:
-        member.link.call("ACL", "DELUSER", _TRIAL)
+        member.link.call("ACL", "DELUSER", _TRIAL_USER)
 
 
 def _persist(member: Member) -> None:

@@ -172,11 +172,11 @@ def _claim_ports(claims: PortClaims, first: int, count: int, gateway_port: int |
         claims.claim(ports, gateway_port)
     except PortTaken as error:
         owners = [cluster for cluster in local_clusters() if _is_listening(cluster, error.number)]
-        whose = f", by the cluster in {owners[0].directory}" if owners else ""
+        owner_hint = f", by the cluster in {owners[0].directory}" if owners else ""
         remedy = (
             "Choose another --gateway-port" if error.number == gateway_port else "Use `--port 0` to find free ports"
         )
-        raise LaunchError(f"{error}{whose}. {remedy}.") from error
+        raise LaunchError(f"{error}{owner_hint}. {remedy}.") from error
     return ports
 
 

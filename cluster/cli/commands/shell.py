@@ -9,7 +9,7 @@ from rich.text import Text
 
 from ...admin.connections import in_parallel
 from ..options import Operator, Target, with_named_target, with_target
-from ..shell.loop import Shell, both_are_terminals, redirected, show, show_push
+from ..shell.loop import Shell, both_are_terminals, show, show_push, show_redirect
 from ..shell.replies import format_reply, is_text_command
 from ..shell.session import Session
 
@@ -83,7 +83,7 @@ def open_command(operator: Operator, target: Target, resp3: bool, database: int 
         target.access,
         database=target.database if database is None else database,
         resp=3 if resp3 else 2,
-        on_redirect=redirected if interactive else lambda _slot, _address: None,
+        on_redirect=show_redirect if interactive else lambda _slot, _address: None,
         on_push=show_push,
     ) as session:
         shell = Shell(session, formatted=sys.stdout.isatty())

@@ -37,7 +37,7 @@ BODY_MAX_BYTES = 65_536
 BODY_TIMEOUT_S = 10.0
 THREADS_MAX = 16
 LOGIN_ATTEMPTS_MAX = 4
-"""At a time. Each failure occupies its place for LOGIN_FAILURE_DELAY_S."""
+"""The most concurrent login attempts. A failed one counts for another LOGIN_FAILURE_DELAY_S."""
 LOGIN_FAILURE_DELAY_S = 1.0
 VERIFY_PERIOD_S = 5.0
 VERIFY_WAIT_S = 0.5
@@ -72,11 +72,11 @@ class Dashboard:
             "cluster": self._cluster,
             "history": self._history,
             "events": self._events,
-            "check": partial(self._survey, partial(views.check_all_slots, target=target)),
-            "slots": partial(self._survey, views.measure_slots),
-            "slow-commands": partial(self._survey, views.list_slow_commands),
-            "hot-keys": partial(self._survey, views.list_hot_keys),
-            "big-keys": partial(self._survey, views.list_big_keys),
+            "check": partial(self._read_nodes, partial(views.check_all_slots, target=target)),
+            "slots": partial(self._read_nodes, views.measure_slots),
+            "slow-commands": partial(self._read_nodes, views.list_slow_commands),
+            "hot-keys": partial(self._read_nodes, views.list_hot_keys),
+            "big-keys": partial(self._read_nodes, views.list_big_keys),
             "scan": self._scan,
             "key": self._key,
             "command": self._command,
@@ -192,7 +192,7 @@ class Dashboard:
 
     # What is read from the nodes on request, as the user
 
-    async def _survey(self, read: Callable[[Topology], Json], login: Login, body: Json) -> Json:
+    async def _read_nodes(self, read: Callable[[Topology], Json], login: Login, body: Json) -> Json:
         with connect(self._monitor.topology(), login.access) as topology:
             return await self._in_thread(read, topology)
 

@@ -99,8 +99,8 @@ def scan_page(session: Session, topology: Topology, cursor: str, pattern: str) -
         if not node_ids or len(keys) >= PAGE_KEYS:
             break
         args = [word.encode(errors="replace") for word in ("SCAN", position, "MATCH", pattern, "COUNT", str(PAGE_KEYS))]
-        following, found = _require(session.ask(topology.members[node_ids[0]].address, args)).items
-        position = following.text
+        next_cursor, found = _require(session.ask(topology.members[node_ids[0]].address, args)).items
+        position = next_cursor.text
         keys += (key.data for key in found.items)
         if position == "0":
             del node_ids[0]

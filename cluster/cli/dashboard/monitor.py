@@ -43,7 +43,7 @@ class Reading:
 
 
 @dataclass(slots=True)
-class Watched:
+class WatchedNode:
     """An address that is being polled, with its last successful reading and the error of a later poll."""
 
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
@@ -63,7 +63,7 @@ class Monitor:
         self.history = History()
         self.events: deque[Event] = deque(maxlen=EVENTS_MAX)
         self._watched = {
-            member.address: Watched(reading=Reading(member, 0, 0, [])) for member in topology.members.values()
+            member.address: WatchedNode(reading=Reading(member, 0, 0, [])) for member in topology.members.values()
         }
         self._threads = trio.CapacityLimiter(NODES_MAX)
 
@@ -87,10 +87,10 @@ class Monitor:
         for address in self._watched.keys() - wanted:
             self._watched.pop(address).scope.cancel()
         for address in sorted(wanted - self._watched.keys())[: NODES_MAX - len(self._watched)]:
-            self._watched[address] = Watched()
+            self._watched[address] = WatchedNode()
             nursery.start_soon(self._watch, address, self._watched[address])
 
-    async def _watch(self, address: Address, watched: Watched) -> None:
+    async def _watch(self, address: Address, watched: WatchedNode) -> None:
         with watched.scope, closing(NodeLink(address, self.access)) as link:
             while True:
                 try:

@@ -1,6 +1,6 @@
-"""Who may use the dashboard, and the checks and headers that apply to every request.
+"""Authentication for the dashboard, and the checks and headers that apply to every request.
 
-The browser proves its session with an `Authorization: Bearer` header, never with a cookie. Another site cannot make it
+The browser sends its session in an `Authorization: Bearer` header, never in a cookie. Another site cannot make it
 send that header, which rules out CSRF, and other servers on the same host never receive it.
 """
 
@@ -28,6 +28,7 @@ TOKEN_BYTES = 32
 LOGINS_MAX = 256
 LOGIN_LIFETIME_S = 12 * 3600.0
 
+# For each action, the command that a user must be allowed to run.
 _REQUIRED_COMMANDS = {
     "failover": "CLUSTER FAILOVER",
     **dict.fromkeys(("kill", "restart"), "SHUTDOWN"),
@@ -138,7 +139,7 @@ def verify_user(address: Address, user: Access, own: Access) -> None:
 
 
 def authorize(address: Address, job: Job, own: Access) -> None:
-    """Raise NodeRefused unless a job's user can still log in, and has the permission that stands for its action.
+    """Raise NodeRefused unless a job's user can still log in, and has the ACL permission for its action.
 
     The nodes cannot check this themselves for signals, or for the files that a reshard writes.
     """

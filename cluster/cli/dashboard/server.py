@@ -21,7 +21,7 @@ from .app import Dashboard
 from .monitor import Monitor
 
 READ_TIMEOUT_S = 75
-"""For any silence of a browser. It exceeds the time that a response can take."""
+"""How long a browser's connection may be silent. It exceeds the time that a response can take."""
 
 
 @dataclass(frozen=True, slots=True)

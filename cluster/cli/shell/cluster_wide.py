@@ -87,5 +87,5 @@ def _scan(args: Sequence[bytes], primaries: Sequence[Address], ask: Ask) -> Repl
     if reply.is_error:
         return reply
     cursor, keys = int(reply.items[0].data), reply.items[1]
-    following = cursor * len(primaries) + index if cursor else (index + 1) % len(primaries)
-    return Reply("*", items=(Reply("$", b"%d" % following), keys))
+    next_cursor = cursor * len(primaries) + index if cursor else (index + 1) % len(primaries)
+    return Reply("*", items=(Reply("$", b"%d" % next_cursor), keys))

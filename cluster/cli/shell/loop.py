@@ -30,7 +30,7 @@ def show(reply: Reply, args: Sequence[bytes], *, formatted: bool) -> None:
         click.echo(raw_reply(reply))
 
 
-def redirected(slot: int, address: Address) -> None:
+def show_redirect(slot: int, address: Address) -> None:
     """Print redis-cli's notice of a redirect."""
     click.echo(f"-> Redirected to slot [{slot}] located at {address}")
 
@@ -40,7 +40,7 @@ class Shell:
 
     def __init__(self, session: Session, *, formatted: bool) -> None:
         self._session = session
-        self._for_people = formatted
+        self._is_formatted = formatted
         self._docs: dict[str, CommandDoc] = {}
         self.failures = 0
         self._has_lost_transaction = False
@@ -113,25 +113,25 @@ class Shell:
         try:
             reply = self._session.run(args)
             self.failures += reply.is_error
-            show(reply, args, formatted=self._for_people)
+            show(reply, args, formatted=self._is_formatted)
             if args[0].upper() in STREAMING and not reply.is_error:
                 self._stream(args)
         except (NodeUnreachable, NodeRefused) as error:
             self._fail(f"Error: {error}")
             self._has_lost_transaction = was_transactional and not self._session.is_transactional
         elapsed_s = time.monotonic() - started_s
-        if self._for_people and elapsed_s >= SLOW_COMMAND_S:
+        if self._is_formatted and elapsed_s >= SLOW_COMMAND_S:
             click.echo(f"({elapsed_s:.2f}s)")
 
     def _stream(self, args: Sequence[bytes]) -> None:
-        if self._for_people:
+        if self._is_formatted:
             click.echo("Reading messages... (press Ctrl-C to quit)")
         for message in self._session.messages():
-            show(message, args, formatted=self._for_people)
+            show(message, args, formatted=self._is_formatted)
 
     def _fail(self, text: str) -> None:
         self.failures += 1
-        click.echo(text, err=not self._for_people)
+        click.echo(text, err=not self._is_formatted)
 
     def _help(self, topic: str) -> None:
         """Print help for a command, for all subcommands of a container, or for an @group."""

@@ -86,7 +86,7 @@ class Session:
             return Reply("-", b"ERR CLIENT REPLY is not supported here, because the shell waits for each reply")
         is_transactional = self.is_transactional
         if self._socket is not None and self._is_closed() and is_transactional:
-            raise self._lost("the transaction was discarded, and this command was not sent")
+            raise self._close_as_lost("the transaction was discarded, and this command was not sent")
         self.connect()
         if self._follow and self.queued is None and is_cluster_wide(args):
             nodes = self._exchange([b"CLUSTER", b"NODES"])
@@ -204,7 +204,7 @@ class Session:
         try:
             self._socket.sendall(encode_command(args))
         except OSError as error:
-            raise self._lost(str(error.strerror)) from error
+            raise self._close_as_lost(str(error.strerror)) from error
         while (reply := self._read()).kind == ">" and args[0].upper() not in _ANSWERED_BY_PUSH:
             self._on_push(reply)
         return reply
@@ -214,13 +214,13 @@ class Session:
             limit = self._reply_max_bytes
             return read_reply(self._stream if limit is None else LimitedStream(self._stream, limit))
         except ReplyError as error:
-            raise self._lost(str(error)) from error
+            raise self._close_as_lost(str(error)) from error
         except TimeoutError as error:
-            raise self._lost(f"no reply within {CONNECT_TIMEOUT_MS:.0f} ms") from error
+            raise self._close_as_lost(f"no reply within {CONNECT_TIMEOUT_MS:.0f} ms") from error
         except OSError as error:
-            raise self._lost(str(error.strerror)) from error
+            raise self._close_as_lost(str(error.strerror)) from error
 
-    def _lost(self, reason: str) -> NodeUnreachable:
+    def _close_as_lost(self, reason: str) -> NodeUnreachable:
         self.close()
         return NodeUnreachable(f"connection to {self.address} lost: {reason}")
 

@@ -52,7 +52,7 @@ def count(node: InProcessNode) -> tuple[Counter[str], int]:
     sys.settrace(trace)
     sys.setprofile(profile)
     try:
-        node.round()
+        node.run_once()
     finally:
         sys.setprofile(None)
         sys.settrace(None)

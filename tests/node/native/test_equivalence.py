@@ -470,11 +470,11 @@ def play(node: InProcessNode) -> tuple[bytes, list[Any]]:
     server = node.server
     for data in SESSION:
         node.socket.sendall(data)
-        node.round()
+        node.run_once()
         if data is BLOCKS:
             assert server.blocking.unblock(node.connection.client, with_error=False)
         for _ in range(3):
-            node.round()
+            node.run_once()
     node.socket.setblocking(False)
     while True:
         try:
@@ -598,7 +598,7 @@ def read_all(node: InProcessNode) -> bytes:
     with suppress(BlockingIOError):
         while data := node.socket.recv(1 << 16):
             read += data
-    node.round()
+    node.run_once()
     return read
 
 
@@ -670,7 +670,7 @@ def test_non_bytes_reply_closes_the_connection(monkeypatch: pytest.MonkeyPatch) 
     with in_process_node() as node:
         monkeypatch.setattr(node.server.dispatcher.by_name[b"PING"], "function", lambda client, args: 5)
         node.socket.sendall(encode_command([b"PING"]))
-        node.round()
+        node.run_once()
         monkeypatch.undo()
         assert node.connection.closed
 

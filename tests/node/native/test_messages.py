@@ -46,7 +46,7 @@ def subscribers(node: InProcessNode) -> Iterator[list[socket.socket]]:
         connection = Connection(node.server, near, next(node.server.client_ids))
         node.server.accept(connection, b"in-process:0")
         far.sendall(encode_commands([[b"HELLO", b"%d" % version], [b"PSUBSCRIBE", b"__key*"], [b"SUBSCRIBE", b"news"]]))
-        node.round()
+        node.run_once()
         far.recv(1 << 20)
         created.append((connection, far))
     yield [far for _, far in created]
@@ -60,7 +60,7 @@ def play(with_c: bool) -> list[bytes]:
     mode = nullcontext() if with_c else python_methods()
     with mode, in_process_node(notify_keyspace_events="KEAnm") as node, subscribers(node) as far:
         replies = node.exchange(WRITES)
-        node.round()  # The long message was queued.
+        node.run_once()  # The long message was queued.
         return [replies, *(each.recv(1 << 20) for each in far)]
 
 
@@ -78,7 +78,7 @@ def test_messages_do_not_leak() -> None:
         def rounds(count: int) -> int:
             for _ in range(count):
                 node.exchange(WRITES)
-                node.round()
+                node.run_once()
                 for each in far:
                     each.recv(1 << 20)
             gc.collect()

@@ -42,7 +42,7 @@ def test_slow_or_closed_client_does_not_delay_other_replies() -> None:
         for connection, far in created:
             far.sendall(encode_command([b"GET", b"large"] if connection is slow[0] else [b"PING"]))
         gone[1].close()
-        node.round()
+        node.run_once()
         others = [far for connection, far in created if connection not in (slow[0], gone[0])]
         assert [far.recv(100) for far in others] == [b"+PONG\r\n"] * (CLIENTS - 2)
         assert gone[0].closed
@@ -51,7 +51,7 @@ def test_slow_or_closed_client_does_not_delay_other_replies() -> None:
         read = b""
         while len(read) < len(expected):
             read += slow[1].recv(1 << 20)
-            node.round()
+            node.run_once()
         assert read == expected
         assert not slow[0].writing
 
@@ -67,7 +67,7 @@ def test_killed_client_is_not_served_later_in_the_iteration(node: InProcessNode)
         killer.sendall(encode_command([b"CLIENT", b"KILL", b"ID", b"%d" % victim.client.id]))
         far.sendall(encode_command([b"SET", b"k", b"v"]))
         other.sendall(encode_command([b"GET", b"k"]))
-        node.round()
+        node.run_once()
         assert killer.recv(100) == b":1\r\n"
         assert victim.closed
         assert other.recv(100) == b"$-1\r\n"
@@ -78,13 +78,13 @@ def test_client_pause_applies_later_in_the_same_iteration(node: InProcessNode) -
         pauser.sendall(encode_command([b"CLIENT", b"PAUSE", b"100000", b"WRITE"]))
         far.sendall(encode_command([b"SET", b"k", b"v"]) + encode_command([b"PING"]))
         other.sendall(encode_command([b"GET", b"k"]))
-        node.round()
+        node.run_once()
         assert pauser.recv(100) == b"+OK\r\n"
         assert other.recv(100) == b"$-1\r\n"
         assert not paused.client.out
         other.sendall(encode_command([b"CLIENT", b"UNPAUSE"]))
         for _ in range(3):
-            node.round()
+            node.run_once()
         assert far.recv(100) == b"+OK\r\n+PONG\r\n"
 
 
@@ -96,7 +96,7 @@ def test_partial_and_pipelined_requests_are_read_together(node: InProcessNode) -
             for request, (_, far) in zip(requests, created, strict=True):
                 far.sendall(request[part])
             for _ in range(4):
-                node.round()
+                node.run_once()
             for number, (_, far) in enumerate(created):
                 far.setblocking(False)
                 with suppress(BlockingIOError):

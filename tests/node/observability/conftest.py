@@ -34,7 +34,7 @@ class Connected:
         data = memoryview(encode_command([arg if isinstance(arg, bytes) else str(arg).encode() for arg in args]))
         for at in range(0, len(data), PIECE_BYTES):
             self.inner.socket.sendall(data[at : at + PIECE_BYTES])
-            self.inner.round()
+            self.inner.run_once()
 
     def reply(self) -> Any:
         """Run the reactor until the next reply arrives, and return it."""
@@ -42,7 +42,7 @@ class Connected:
             found = self._reader.gets()
             if found is not False:
                 return found
-            self.inner.round()
+            self.inner.run_once()
             with suppress(BlockingIOError):
                 self._reader.feed(self.inner.socket.recv(1 << 20))
         pytest.fail("no reply")

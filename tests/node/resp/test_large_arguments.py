@@ -45,7 +45,7 @@ def settle(node: InProcessNode) -> bytes:
     replies = b""
     for _ in range(ROUNDS_MAX):
         before = node.server.stats.net_input_bytes
-        node.round()
+        node.run_once()
         with suppress(BlockingIOError):
             replies += node.socket.recv(1 << 20)
         if node.server.stats.net_input_bytes == before:
@@ -84,13 +84,13 @@ def test_partial_large_argument_counts_as_pending() -> None:
     with in_process_node() as node:
         node.socket.setblocking(False)
         node.socket.sendall(data[:20_000])
-        node.round()
-        node.round()
+        node.run_once()
+        node.run_once()
         assert node.connection.parser._large is not None
         held = node.connection.parser.pending_bytes
         assert 19_000 < held < 20_000
         node.socket.sendall(data[20_000:70_000])
-        node.round()
+        node.run_once()
         assert node.connection.parser.pending_bytes == held + 50_000
         node.socket.sendall(data[70_000:])
         settle(node)
