@@ -1,9 +1,9 @@
 """Render CLUSTER NODES, and render and parse nodes.conf, in Redis's format.
 
 State that Redis's format has no field for goes into the `vars` line, where Redis skips unknown variables: `versions`,
-`witnesses`, `learners`, `sentinelFlags`, `promotionFlags`, `zones`, `offers` (see `slot_handoff`), `durability`,
-`syncSets` and `syncPromises` (see `durability.registry`), `cededEpoch` (`Voter.granted_epoch`) and `wholeDatabases`
-(the epoch and bitmap of the unsharded databases). The last two keep the names of version 0.1.0.
+`witnesses`, `learners`, `sentinelFlags`, `promotionFlags`, `generationFlags`, `zones`, `offers` (see `slot_handoff`),
+`durability`, `syncSets` and `syncPromises` (see `durability.registry`), `cededEpoch` (`Voter.granted_epoch`) and
+`wholeDatabases` (the epoch and bitmap of the unsharded databases). The last two keep the names of version 0.1.0.
 """
 
 from __future__ import annotations
