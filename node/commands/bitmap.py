@@ -34,12 +34,12 @@ _WORD_COUNTS = {b"overflow": 2, b"get": 3, b"set": 4, b"incrby": 4}
 _MULTI_SOURCE_OPERATIONS = (b"diff", b"diff1", b"andor")
 
 
-def parse_offset(client: Client, text: bytes) -> int:
+def parse_offset(client: Client, arg: bytes) -> int:
     """Parse a bit offset (Redis: getBitOffsetFromArgument).
 
     The offset must fit in proto-max-bulk-len, unless the command is replicated or replayed.
     """
-    offset = integer_or_none(text)
+    offset = integer_or_none(arg)
     if (
         offset is None
         or offset < 0
@@ -102,8 +102,8 @@ def setbit(client: Client, args: list[bytes]) -> bytes:
 # BITCOUNT and BITPOS
 
 
-def _unit_is_bit(text: bytes) -> bool:
-    unit = text.lower()
+def _unit_is_bit(arg: bytes) -> bool:
+    unit = arg.lower()
     if unit not in (b"bit", b"byte"):
         raise SyntaxError_
     return unit == b"bit"
@@ -246,8 +246,8 @@ def _parse_words(args: Sequence[bytes], string_max_bytes: float) -> tuple[list[_
             field_type = _FIELD_TYPES.get(args[at + 1])
             if field_type is None:
                 raise CommandError(BAD_TYPE)
-            bits, text = field_type[0], args[at + 2]
-            digits, width = (text[1:], bits) if text[:1] == b"#" else (text, 1)
+            bits, arg = field_type[0], args[at + 2]
+            digits, width = (arg[1:], bits) if arg[:1] == b"#" else (arg, 1)
             index = integer_or_none(digits)
             if index is None or not 0 <= (offset := index * width) < string_max_bytes * 8:
                 raise CommandError(BAD_OFFSET)

@@ -28,6 +28,7 @@ _DISTANCE_SCALE = 10_000
 """Distances are reported with four decimals."""
 
 _ROUNDED_MAX = float(1 << 63)
+"""Scaled distances are capped here, where Redis's 64-bit rounding overflows."""
 
 
 def parse_coordinates(longitude: bytes, latitude: bytes) -> tuple[float, float]:
@@ -38,9 +39,9 @@ def parse_coordinates(longitude: bytes, latitude: bytes) -> tuple[float, float]:
     return x, y
 
 
-def parse_unit(text: bytes) -> float:
+def parse_unit(arg: bytes) -> float:
     """Return the length of a distance unit in meters."""
-    meters = _UNITS_M.get(text.lower())
+    meters = _UNITS_M.get(arg.lower())
     if meters is None:
         raise CommandError("unsupported unit provided. please use M, KM, FT, MI")
     return meters
@@ -152,8 +153,8 @@ def _standard_geohash(score: float) -> bytes:
 # Search options
 
 
-def _parse_size(text: bytes, name: str) -> float:
-    return parse_float(text, f"need numeric {name}")
+def _parse_size(arg: bytes, name: str) -> float:
+    return parse_float(arg, f"need numeric {name}")
 
 
 def _parse_radius(radius: bytes, unit: bytes) -> tuple[float, float]:
@@ -172,8 +173,8 @@ def _parse_box(width: bytes, height: bytes, unit: bytes) -> tuple[float, float, 
     return *found, parse_unit(unit)
 
 
-def _parse_count(text: bytes) -> int:
-    count = parse_integer(text)
+def _parse_count(arg: bytes) -> int:
+    count = parse_integer(arg)
     if count <= 0:
         raise CommandError("COUNT must be > 0")
     return count
@@ -372,7 +373,7 @@ def _georadius(client: Client, args: list[bytes], first: int, kind: type[_Option
     zset = read_sorted_set(client, args[1])
     center = (0.0, 0.0)
     radius, unit_m = 0.0, 1.0
-    if first == 6:
+    if first == 6:  # The center is a longitude and a latitude, not a member.
         center = parse_coordinates(args[2], args[3])
     elif zset is not None:
         center = _member_coordinates(zset, args[2])

@@ -55,7 +55,7 @@ def pfadd(client: Client, args: list[bytes]) -> bytes:
         changes = 1
     else:
         _require_hll(found)
-        # A sparse value may prove corrupt after the first element was added, so work on a copy.
+        # A sparse value may turn out to be corrupt after the first element was added, so work on a copy.
         in_place = type(found) is bytearray and (len(args) == 3 or hll.is_dense(found))
         value = found if in_place else bytearray(found)
     for register, number in map(hll.register_of, args[2:]):

@@ -324,8 +324,8 @@ def _bounds(start: int, stop: int, length: int) -> tuple[int, int]:
     return (start, stop) if start < stop else (0, 0)
 
 
-def _parse_rank(text: bytes) -> int:
-    rank = parse_integer_between(text, -INT64_MAX, INT64_MAX)
+def _parse_rank(arg: bytes) -> int:
+    rank = parse_integer_between(arg, -INT64_MAX, INT64_MAX)
     if rank == 0:
         raise CommandError(
             "RANK can't be zero: use 1 to start from the first match, 2 from the second ... "
@@ -535,12 +535,12 @@ def rpoplpush(client: Client, args: list[bytes]) -> bytes:
 # Blocking
 
 
-def _timed_out(client: Client) -> bytes:
+def _timeout_reply(client: Client) -> bytes:
     return client.resp.null_array
 
 
 def _block(client: Client, args: list[bytes], names: list[bytes], timeout_ms: int) -> bytes:
-    return client.server.blocking.block(client, args, names, timeout_ms, _timed_out, value_type=List)
+    return client.server.blocking.block(client, args, names, timeout_ms, _timeout_reply, value_type=List)
 
 
 def _blocking_pop(client: Client, args: list[bytes], *, left: bool) -> bytes:

@@ -276,7 +276,7 @@ def set_slot(client: Client, args: list[bytes]) -> bytes:
     node_id = as_text(args[4]) if len(args) == 5 else ""
     if action == b"stable" and len(args) == 4:
         if slot in core.slot_map.importing:
-            _require_no_overlooked_keys(client, slot)
+            _require_no_keys_in_other_databases(client, slot)
         cluster.run(lambda: admin.set_slot_stable(core, slot))
     elif action == b"migrating" and len(args) == 5:
         cluster.run(lambda: admin.set_slot_migrating(core, slot, node_id))
@@ -293,7 +293,7 @@ def set_slot(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-def _require_no_overlooked_keys(client: Client, slot: int) -> None:
+def _require_no_keys_in_other_databases(client: Client, slot: int) -> None:
     """Keep `redis-cli --cluster fix`, which moves only the keys of database 0, from stranding the others."""
     for database in client.server.keyspace.databases[1:]:
         if database.keys_in_slot(slot):

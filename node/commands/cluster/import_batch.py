@@ -40,13 +40,13 @@ def import_batch(client: Client, args: list[bytes]) -> bytes:
     """
     require_cluster(client)
     _, _, checkpoint, expected, new, encoded = args
-    dispatcher, home = client.server.dispatcher, client.db
+    dispatcher, original_db = client.server.dispatcher, client.db
     if not client.server.expiry_rule.is_importing:
         raise _NO_IMPORT
-    if (home.lookup_write(checkpoint) or b"") != expected:
+    if (original_db.lookup_write(checkpoint) or b"") != expected:
         raise _CONFLICT
     writes = _parse_batch(client, encoded)
-    writes.append((home, dispatcher.table.original[b"set"], [b"SET", checkpoint, new]))
+    writes.append((original_db, dispatcher.table.original[b"set"], [b"SET", checkpoint, new]))
     before = dispatcher.keyspace.dirty
     client.flags |= CLIENT_IMPORT
     dispatcher.journal.begin()
@@ -54,7 +54,7 @@ def import_batch(client: Client, args: list[bytes]) -> bytes:
         for client.db, write, write_args in writes:
             reply = dispatcher.call(client, write, write_args)
             if reply.startswith(b"-"):
-                client.db = home
+                client.db = original_db
                 dispatcher.call(client, dispatcher.table.original[b"del"], [b"DEL", checkpoint])
                 # Not raised, because the earlier writes stand.
                 return CommandError(f"{_describe(write_args)} failed: {as_text(reply[1:-2])}").encode()
@@ -62,14 +62,14 @@ def import_batch(client: Client, args: list[bytes]) -> bytes:
     finally:
         dispatcher.journal.commit()
         client.flags &= ~CLIENT_IMPORT
-        client.db = home
+        client.db = original_db
         if dispatcher.keyspace.dirty != before:
             client.propagate_as()
 
 
 def _parse_batch(client: Client, encoded: bytes) -> list[_Write]:
     """Return the writes of a batch, or raise CommandError unless the client may run all of them here."""
-    dispatcher, home = client.server.dispatcher, client.db
+    dispatcher, original_db = client.server.dispatcher, client.db
     databases = dispatcher.keyspace.databases
     parser = RequestParser(len(encoded))
     commands = parser.feed(encoded) if encoded else []
@@ -98,7 +98,7 @@ def _parse_batch(client: Client, encoded: bytes) -> list[_Write]:
                 raise _NOT_SERVED
             writes.append((database, found, args))
     finally:
-        client.db = home
+        client.db = original_db
     return writes
 
 

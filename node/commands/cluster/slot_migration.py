@@ -27,8 +27,8 @@ def _parse_ranges(words: Sequence[bytes]) -> list[int]:
     if not words or len(words) % 2:
         raise SyntaxError_
     slots: dict[int, None] = {}
-    for first_text, last_text in zip(words[::2], words[1::2], strict=True):
-        first, last = integer_or_none(first_text), integer_or_none(last_text)
+    for first_word, last_word in zip(words[::2], words[1::2], strict=True):
+        first, last = integer_or_none(first_word), integer_or_none(last_word)
         if first is None or last is None or not 0 <= first < SLOT_COUNT or not 0 <= last < SLOT_COUNT:
             raise CommandError("Invalid or out of range slot")
         if first > last:

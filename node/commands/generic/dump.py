@@ -47,15 +47,15 @@ def dump(client: Client, args: list[bytes]) -> bytes:
     return client.resp.null if value is None else bulk(dump_value(value))
 
 
-def _parse_idle_seconds(text: bytes) -> int:
-    seconds = parse_integer(text)
+def _parse_idle_seconds(arg: bytes) -> int:
+    seconds = parse_integer(arg)
     if seconds < 0:
         raise CommandError("Invalid IDLETIME value, must be >= 0")
     return seconds
 
 
-def _parse_frequency(text: bytes) -> int:
-    frequency = parse_integer(text)
+def _parse_frequency(arg: bytes) -> int:
+    frequency = parse_integer(arg)
     if not 0 <= frequency <= _FREQUENCY_MAX:
         raise CommandError("Invalid FREQ value, must be >= 0 and <= 255")
     return frequency

@@ -19,9 +19,9 @@ def _invalid_time(client: Client) -> CommandError:
     return CommandError(f"invalid expire time in '{client.command.full_name}' command")
 
 
-def expiry_ms(client: Client, text: bytes, unit_ms: int, relative: bool) -> int:
+def expiry_ms(client: Client, arg: bytes, unit_ms: int, relative: bool) -> int:
     """Parse the positive time of SET and related commands into Unix ms (Redis: getExpireMillisecondsOrReply)."""
-    when = integer_or_none(text)
+    when = integer_or_none(arg)
     if when is None:
         raise NotIntegerError
     when_ms = when * unit_ms

@@ -182,8 +182,8 @@ def _transfer(
                 continue
             if rejection is not None:
                 return accepted, rejection
-            text = "writing" if link.connection.unsent_bytes else "reading"
-            raise _TransferError(f"error or timeout {text} to target instance", accepted) from None
+            activity = "writing" if link.connection.unsent_bytes else "reading"
+            raise _TransferError(f"error or timeout {activity} to target instance", accepted) from None
         accepted, rejection = _check_replies(replies, len(handshake), names)
         link.database = request.database if rejection is None else -1
         return accepted, rejection

@@ -21,7 +21,7 @@ from ...values.packed import has_field_ttls, unpacked
 from ...values.set import Set
 from ...values.sorted_set import SortedSet
 
-_ITSELF = b"#"
+_ELEMENT_PATTERN = b"#"
 """The GET pattern for the element itself."""
 
 _WILDCARDS = b"*?[\\"
@@ -149,7 +149,7 @@ def _run_sort(
 
 def _check_permission(client: Client, args: list[bytes], options: _Options) -> None:
     """Require read access to all keys if BY or GET is used, because a pattern can name any key."""
-    reads = {"BY": _reads_by(options), "GET": {*options.get} - {_ITSELF}}
+    reads = {"BY": _reads_by(options), "GET": {*options.get} - {_ELEMENT_PATTERN}}
     words = [word for word, found in reads.items() if found]
     if not words or client.user.commands is client.server.dispatcher.by_name:
         return
@@ -191,7 +191,7 @@ def _check_slots(name: bytes, options: _Options) -> None:
     """Require each pattern to have a hash tag for the sorted key's slot, as Redis 7.4 does in a cluster."""
     slot = key_slot(name)
     patterns = [("BY", options.by)] if options.by is not None and _reads_by(options) else []
-    patterns += [("GET", pattern) for pattern in options.get if pattern != _ITSELF]
+    patterns += [("GET", pattern) for pattern in options.get if pattern != _ELEMENT_PATTERN]
     for word, pattern in patterns:
         if _pattern_slot(pattern) != slot:
             raise CommandError(
@@ -209,7 +209,7 @@ def _pattern_slot(pattern: bytes) -> int | None:
 
 def _lookup_pattern(db: Database, pattern: bytes, elements: list[bytes]) -> Sequence[bytes | bytearray | None]:
     """Look up the pattern with each element substituted for its `*` (Redis: lookupKeyByPattern)."""
-    if pattern == _ITSELF:
+    if pattern == _ELEMENT_PATTERN:
         return elements
     before, star, after = pattern.partition(b"*")
     if not star:
@@ -249,9 +249,9 @@ def _sort_elements(db: Database, elements: list[bytes], options: _Options, *, st
     return [elements[index] for index in order]
 
 
-def _collation_key(text: bytes | bytearray) -> str:
+def _collation_key(string: bytes | bytearray) -> str:
     """Return the locale's sort key. As with strcoll, the string ends at a zero byte."""
-    return locale.strxfrm(text.partition(b"\0")[0].decode("utf-8", "surrogateescape"))
+    return locale.strxfrm(string.partition(b"\0")[0].decode("utf-8", "surrogateescape"))
 
 
 def _sort_numerically(elements: list[bytes], keys: Sequence[bytes | bytearray | None], descending: bool) -> list[bytes]:
@@ -263,8 +263,8 @@ def _sort_numerically(elements: list[bytes], keys: Sequence[bytes | bytearray | 
     return [element for _, element in sorted(zip(weights, elements, strict=True), reverse=descending)]
 
 
-def _parse_weight(text: bytes) -> float:
-    number = float_or_none(text)
+def _parse_weight(string: bytes) -> float:
+    number = float_or_none(string)
     if number is None:
         raise CommandError("One or more scores can't be converted into double")
     return number

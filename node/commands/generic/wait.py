@@ -89,9 +89,9 @@ def wait_aof(client: Client, args: list[bytes]) -> bytes:
     return _wait(client, args, is_done, reply)
 
 
-def parse_wait_timeout_ms(text: bytes) -> int:
+def parse_wait_timeout_ms(arg: bytes) -> int:
     """Parse WAIT's timeout, an integer number of milliseconds."""
-    timeout_ms = integer_or_none(text)
+    timeout_ms = integer_or_none(arg)
     if timeout_ms is None:
         raise CommandError("timeout is not an integer or out of range")
     if timeout_ms < 0:

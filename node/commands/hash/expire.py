@@ -27,7 +27,7 @@ TIME_MAX_MS = (1 << 46) - 1
 
 NO_FIELD = -2
 NO_TTL = -1
-NOT_MET, EXPIRES, DELETED = 0, 1, 2
+CONDITION_NOT_MET, TTL_SET, DELETED = 0, 1, 2
 """The replies of the HEXPIRE family for an existing field."""
 
 _CONDITIONS = frozenset((b"FNX", b"FXX"))
@@ -90,9 +90,9 @@ class _ExpireOptions(Conditions):
             raise CommandError("missing FIELDS argument")
 
 
-def parse_time(text: bytes) -> int:
+def parse_time(arg: bytes) -> int:
     """Parse a non-negative time in any unit."""
-    when = parse_integer(text)
+    when = parse_integer(arg)
     if when < 0:
         raise CommandError("invalid expire time, must be >= 0")
     return when
@@ -156,9 +156,9 @@ def _expire(client: Client, args: list[bytes], unit_ms: int, *, relative: bool) 
             replies.append(NO_FIELD)
         elif options.allows(when_ms if field in chosen else field_expiry(value, field), when_ms):
             chosen[field] = None
-            replies.append(DELETED if passed else EXPIRES)
+            replies.append(DELETED if passed else TTL_SET)
         else:
-            replies.append(NOT_MET)
+            replies.append(CONDITION_NOT_MET)
     expire_fields_at(client, name, value, [*chosen], when_ms)
     return array([*map(integer, replies)])
 
@@ -302,7 +302,7 @@ def hpersist(client: Client, args: list[bytes]) -> bytes:
 
 
 def _time_parser(unit_ms: int, relative: bool) -> Callable[[bytes], _Time]:
-    return lambda text: (parse_time(text), unit_ms, relative)
+    return lambda arg: (parse_time(arg), unit_ms, relative)
 
 
 class _TimeOptions(Options):

@@ -40,7 +40,8 @@ subcommands: dict[bytes, tuple[int, int, str, Function]] = {}
 
 ARGUMENTS_MAX = 1 << 31
 QUICKLIST_PACKED_THRESHOLD_MAX = (1 << 32) - (1 << 20)
-FOOTER_AND_TYPE_BYTES = 11
+DUMP_OVERHEAD_BYTES = 11
+"""The type byte, RDB version and checksum of a DUMP payload."""
 NOT_ALLOWED = (
     '{} command not allowed. If the {} option is set to "local", you can run it from a local connection, '
     "otherwise you need to set this option in the configuration file, and then restart the server."
@@ -73,11 +74,11 @@ def subcommand(syntax: str, min_args: int, max_args: int | None = None) -> Calla
     return register
 
 
-def _parse_flag(text: bytes) -> bool:
+def _parse_flag(arg: bytes) -> bool:
     """Parse `0` or `1`."""
-    if text not in (b"0", b"1"):
+    if arg not in (b"0", b"1"):
         raise SyntaxError_
-    return text == b"1"
+    return arg == b"1"
 
 
 @command("debug", arity=-2, flags="admin noscript loading stale", since="1.0.0", group="server")
@@ -127,7 +128,7 @@ def _object(client: Client, args: list[bytes]) -> bytes:
     if value is None:
         raise NoSuchKeyError
     name = encoding(value).decode()
-    length = len(dump_value(value)) - FOOTER_AND_TYPE_BYTES
+    length = len(dump_value(value)) - DUMP_OVERHEAD_BYTES
     accesses = client.server.eviction.access_metadata()
     if accesses.metric is AccessMetric.FREQUENCY:
         used = f"lfu_freq:{accesses.frequency(client.db, args[2])}"
@@ -401,7 +402,7 @@ def _protocol(client: Client, args: list[bytes]) -> bytes:
     return examples[kind]()
 
 
-# Fault injection and recording
+# Fault injection and command capture
 
 
 @subcommand("FAIL-NEXT command error [count]", 4, 5)
@@ -484,7 +485,9 @@ def _empty(client: Client, args: list[bytes]) -> bytes:
     """Reset data, functions, scripts, faults and statistics. Return the names of the commands that had been run."""
     server = client.server
     keyspace, scripting = server.keyspace, server.scripting
-    ran = [command.full_name.encode() for command in server.dispatcher.table.original.values() if command.calls]
+    commands_run = [
+        command.full_name.encode() for command in server.dispatcher.table.original.values() if command.calls
+    ]
     before = keyspace.dirty
     propagated = [[b"FLUSHALL"]]
     keyspace.flush(lazily=True)
@@ -508,4 +511,4 @@ def _empty(client: Client, args: list[bytes]) -> bytes:
     server.faults.end()
     server.info.reset()
     server.observation.recorder.entries.clear()
-    return array([*map(bulk, ran)])
+    return array([*map(bulk, commands_run)])

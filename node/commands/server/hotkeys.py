@@ -26,7 +26,7 @@ _FIRST_METRIC = 4
 
 
 def _range_parser(low: int, high: int, error: str) -> Callable[[bytes], int]:
-    return lambda text: parse_integer_between(text, low, high, error)
+    return lambda arg: parse_integer_between(arg, low, high, error)
 
 
 def _slot_argument_count(args: list[bytes], first: int) -> int:

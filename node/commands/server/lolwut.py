@@ -12,8 +12,8 @@ HEIGHT_MAX = 256
 RULE = 30
 
 
-def _size(limit: int, default: int, texts: list[bytes]) -> int:
-    return parse_integer_between(texts[0], 1, limit) if texts else default
+def _size(limit: int, default: int, args: list[bytes]) -> int:
+    return parse_integer_between(args[0], 1, limit) if args else default
 
 
 def draw(width: int, height: int) -> str:

@@ -24,8 +24,8 @@ ALL_SHARDS = ("request_policy:all_shards", "response_policy:all_succeeded")
 FROM_EACH_SHARD = ("nondeterministic_output", "request_policy:all_shards", "response_policy:special")
 
 
-def _parse_samples(text: bytes) -> int:
-    samples = parse_integer(text)
+def _parse_samples(arg: bytes) -> int:
+    samples = parse_integer(arg)
     if samples < 0:
         raise SyntaxError_
     return samples

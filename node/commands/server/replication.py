@@ -25,6 +25,7 @@ _PORT_MAX = 65535
 _ADDRESS_BYTES_MAX = 255
 """Redis: NET_HOST_STR_LEN without the terminating zero."""
 ACK_DIGITS_MAX = 19
+"""The digits of a 64-bit offset. Longer offsets in REPLCONF ACK are truncated before parsing."""
 
 
 def _replicaof(client: Client, args: list[bytes]) -> bytes:
@@ -72,8 +73,8 @@ def slaveof(client: Client, args: list[bytes]) -> bytes:
     return _replicaof(client, args)
 
 
-def _parse_timeout_ms(text: bytes) -> int:
-    timeout_ms = parse_integer(text)
+def _parse_timeout_ms(arg: bytes) -> int:
+    timeout_ms = parse_integer(arg)
     if timeout_ms <= 0:
         raise CommandError("FAILOVER timeout must be greater than 0")
     return timeout_ms

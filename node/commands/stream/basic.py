@@ -137,8 +137,8 @@ def _add_extended(client: Client, args: list[bytes], options: _AddOptions) -> by
             stream.producers.duplicates += 1
             return bulk(format_id(known))
     entry_id = _add(client, stream, args, options)
-    text = format_id(entry_id)
-    effects = [[b"XADD", name, text, *entry]]
+    formatted_id = format_id(entry_id)
+    effects = [[b"XADD", name, formatted_id, *entry]]
     if idempotence is not None:
         effects += record(client, name, stream, (idempotence.producer, idempotent_id, entry_id))
     if is_new:
@@ -151,7 +151,7 @@ def _add_extended(client: Client, args: list[bytes], options: _AddOptions) -> by
         if trimmed:
             client.db.notify(name, b"xtrim")
     client.propagate_as(*effects)
-    return bulk(text)
+    return bulk(formatted_id)
 
 
 @command(
@@ -200,16 +200,16 @@ def xadd(client: Client, args: list[bytes]) -> bytes:
     trimming = options.trimming
     if trimming.threshold_at and trimming.trim(client, stream):
         db.notify(name, b"xtrim")
-    text = format_id(entry_id)
+    formatted_id = format_id(entry_id)
     if server.journal.active:
         propagated = [*trimming.propagated(args, stream)]
-        propagated[first - 1] = text
+        propagated[first - 1] = formatted_id
         client.propagated = [propagated]
-    return bulk(text)
+    return bulk(formatted_id)
 
 
-def _parse_entries_added(text: bytes) -> int:
-    value = parse_integer(text)
+def _parse_entries_added(arg: bytes) -> int:
+    value = parse_integer(arg)
     if value < 0:
         raise CommandError("entries_added must be positive")
     return value
@@ -253,7 +253,7 @@ def xsetid(client: Client, args: list[bytes]) -> bytes:
     stream.last_id = last_id
     if entries_added is not None:
         stream.entries_added = entries_added
-    # Redis always ignores 0-0. Accepting it after 0-1 lets a replica undo the XDEL that stands for a trim.
+    # Redis always ignores 0-0. Accepting it after 0-1 lets a replica reset it after a trim propagated as XDEL.
     if options.max_deleted_id is not None and (options.max_deleted_id or stream.max_deleted_id == 1):
         stream.max_deleted_id = options.max_deleted_id
     mark_metadata_modified(client, args[1], b"xsetid")

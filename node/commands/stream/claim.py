@@ -116,13 +116,13 @@ class _ClaimOptions(Options):
     force: bool = flag("FORCE")
     just_ids: bool = flag("JUSTID")
     idle_ms: int | None = option(
-        "IDLE", lambda text: parse_integer(text, "Invalid IDLE option argument for XCLAIM"), None
+        "IDLE", lambda arg: parse_integer(arg, "Invalid IDLE option argument for XCLAIM"), None
     )
     time_ms: int | None = option(
-        "TIME", lambda text: parse_integer(text, "Invalid TIME option argument for XCLAIM"), None
+        "TIME", lambda arg: parse_integer(arg, "Invalid TIME option argument for XCLAIM"), None
     )
     deliveries: int = option(
-        "RETRYCOUNT", lambda text: parse_integer(text, "Invalid RETRYCOUNT option argument for XCLAIM"), -1
+        "RETRYCOUNT", lambda arg: parse_integer(arg, "Invalid RETRYCOUNT option argument for XCLAIM"), -1
     )
     last_id: int = option("LASTID", parse_id, 0)
 
@@ -186,7 +186,7 @@ def xclaim(client: Client, args: list[bytes]) -> bytes:
 class _AutoClaimOptions(Options):
     count: int = option(
         "COUNT",
-        lambda text: parse_integer_between(text, 1, INT64_MAX // 16, "COUNT must be > 0"),
+        lambda arg: parse_integer_between(arg, 1, INT64_MAX // 16, "COUNT must be > 0"),
         AUTOCLAIM_DEFAULT_COUNT,
     )
     just_ids: bool = flag("JUSTID")
@@ -246,8 +246,8 @@ def _id_argument_count(args: list[bytes], first: int) -> int:
     return 1 + count
 
 
-def _parse_retry_count(text: bytes) -> int:
-    value = parse_integer(text)
+def _parse_retry_count(arg: bytes) -> int:
+    value = parse_integer(arg)
     if value < 0:
         raise CommandError("Invalid RETRYCOUNT value, must be >= 0")
     return value
@@ -312,8 +312,8 @@ def xnack(client: Client, args: list[bytes]) -> bytes:
             rest += [b"RETRYCOUNT", b"%d" % options.deliveries]
         client.propagate_as(
             *(
-                wrap_optional(args[1], *args[:4], b"IDS", b"%d" % len(texts), *texts, *rest)
-                for texts in batch_ids([], released)
+                wrap_optional(args[1], *args[:4], b"IDS", b"%d" % len(batch), *batch, *rest)
+                for batch in batch_ids([], released)
             )
         )
     return integer(len(released))

@@ -22,7 +22,9 @@ from ._lookup import find_stream, read_stream
 BLOCKS_TRIMMED_MAX: Final = 100
 """Without LIMIT, approximate trimming stops after this many blocks."""
 LIMIT_IF_UNBOUNDED: Final = 10_000
+"""The default LIMIT if `stream-node-max-entries` is 0."""
 LIMIT_MAX: Final = 1_000_000
+"""The cap on the default LIMIT."""
 
 PROPAGATED_MAX_IDS: Final = 1000
 """The most IDs in one propagated command."""
@@ -36,9 +38,9 @@ NOT_FOUND, DELETED, REFERENCED = -1, 1, 2
 
 def batch_ids(words: list[bytes], ids: Iterable[int]) -> Iterator[list[bytes]]:
     """Yield commands made of `words` and a batch of the IDs."""
-    texts = [*map(format_id, ids)]
-    for first in range(0, len(texts), PROPAGATED_MAX_IDS):
-        yield [*words, *texts[first : first + PROPAGATED_MAX_IDS]]
+    formatted_ids = [*map(format_id, ids)]
+    for first in range(0, len(formatted_ids), PROPAGATED_MAX_IDS):
+        yield [*words, *formatted_ids[first : first + PROPAGATED_MAX_IDS]]
 
 
 class Deletion:
@@ -305,10 +307,10 @@ def xdelex(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1) for each single item to delete in the stream, regardless of the stream size.
     """  # noqa: E501
     stream = find_stream(client, args[1])
-    references, texts = _parse_deletion_options(args, 2)
+    references, id_args = _parse_deletion_options(args, 2)
     if stream is None:
-        return array([integer(NOT_FOUND)] * len(texts))
-    ids = [*map(parse_id, texts)]
+        return array([integer(NOT_FOUND)] * len(id_args))
+    ids = [*map(parse_id, id_args)]
     deletion = Deletion(references, args[1], stream)
     chosen = {*deletion.choose(ids, len(ids))}
     deleted = deletion.delete([*chosen])
@@ -339,11 +341,11 @@ def xackdel(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1) for each message ID processed.
     """  # noqa: E501
     stream = read_stream(client, args[1])
-    references, texts = _parse_deletion_options(args, 3)
+    references, id_args = _parse_deletion_options(args, 3)
     group = None if stream is None else stream.groups.get(args[2])
     if stream is None or group is None:
-        return array([integer(NOT_FOUND)] * len(texts))
-    ids = [*map(parse_id, texts)]
+        return array([integer(NOT_FOUND)] * len(id_args))
+    ids = [*map(parse_id, id_args)]
     deletion = Deletion(references, args[1], stream)
     acknowledged = [group.acknowledge(entry_id) for entry_id in ids]
     own = [entry_id for entry_id, was_pending in zip(ids, acknowledged, strict=True) if was_pending]

@@ -43,8 +43,8 @@ def read_group(client: Client, args: list[bytes], lookup: StreamLookup = read_st
 # XGROUP
 
 
-def _parse_entries_read(text: bytes) -> int:
-    value = parse_integer(text)
+def _parse_entries_read(arg: bytes) -> int:
+    value = parse_integer(arg)
     if value < 0 and value != READ_UNKNOWN:
         raise CommandError("value for ENTRIESREAD must be positive or -1")
     return value

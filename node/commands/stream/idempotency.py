@@ -1,6 +1,6 @@
 """Idempotent producers: XADD's IDMP and IDMPAUTO options, XCFGSET and XIDMPRECORD (Redis 8.6: t_stream.c).
 
-An entry is propagated as a plain XADD, followed by an optional XIDMPRECORD for receivers that support it.
+An entry is propagated as an XADD without IDMP, followed by an optional XIDMPRECORD for receivers that support it.
 """
 
 from __future__ import annotations
@@ -85,8 +85,8 @@ def record(client: Client, name: bytes, stream: Stream, ids: tuple[bytes, bytes,
 
 
 def _range_parser(name: str, high: int, unit: str) -> Callable[[bytes], int]:
-    def parse(text: bytes) -> int:
-        value = parse_integer(text)
+    def parse(arg: bytes) -> int:
+        value = parse_integer(arg)
         if not 1 <= value <= high:
             raise CommandError(f"{name} must be between 1 and {high} {unit}")
         return value

@@ -130,24 +130,24 @@ def _reply(client: Client, found: list[tuple[bytes, bytes]]) -> bytes:
     return client.resp.map([part for name, entries in found for part in (bulk(name), entries)])
 
 
-def _timed_out(client: Client) -> bytes:
+def _timeout_reply(client: Client) -> bytes:
     return client.resp.null_array
 
 
 # XREAD
 
 
-def _start_after(text: bytes, stream: Stream | None) -> int:
+def _start_after(arg: bytes, stream: Stream | None) -> int:
     """Return the ID after which reading starts."""
-    if text == b"$" or (text == b"+" and (stream is None or not stream.length)):
+    if arg == b"$" or (arg == b"+" and (stream is None or not stream.length)):
         return 0 if stream is None else stream.last_id
-    if text == b"+" and stream is not None and stream.length:
+    if arg == b"+" and stream is not None and stream.length:
         return stream.last_entry_id() - 1
-    if text == b">":
+    if arg == b">":
         raise CommandError(
             "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."
         )
-    return parse_id(text)
+    return parse_id(arg)
 
 
 @command(
@@ -188,7 +188,7 @@ def xread(client: Client, args: list[bytes]) -> bytes:
         for (_, position), (_, _, after) in zip(request.streams, streams, strict=True)
     ]
     return client.server.blocking.block(
-        client, blocked, request.names, request.timeout_ms, _timed_out, value_type=Stream
+        client, blocked, request.names, request.timeout_ms, _timeout_reply, value_type=Stream
     )
 
 
@@ -400,7 +400,7 @@ def xreadgroup(client: Client, args: list[bytes]) -> bytes:
     if request.timeout_ms is None or not client.may_block:
         return client.resp.null_array
     client.server.blocking.block(
-        client, args, request.names, request.timeout_ms, _timed_out, value_type=Stream, wakes_on_delete=True
+        client, args, request.names, request.timeout_ms, _timeout_reply, value_type=Stream, wakes_on_delete=True
     )
     if request.min_idle_ms is not None:
         client.server.blocking.run_again_at(client, _next_claim_ms(client, groups, request.min_idle_ms))

@@ -25,8 +25,8 @@ def _increment(client: Client, name: bytes, delta: int) -> bytes:
         number = before + delta
         if not INT64_MIN <= number <= INT64_MAX:
             raise CommandError("increment or decrement would overflow")
-    text = SHARED_INTEGERS[number] if 0 <= number < SHARED_COUNT else b"%d" % number
-    db.put(name, text)
+    string = SHARED_INTEGERS[number] if 0 <= number < SHARED_COUNT else b"%d" % number
+    db.put(name, string)
     return integer(number)
 
 
@@ -115,9 +115,9 @@ def incrbyfloat(client: Client, args: list[bytes]) -> bytes:
     value = db.lookup_write(args[1])
     if value is not None and type(value) is not bytes and type(value) is not bytearray:
         raise WrongTypeError
-    text = add_decimals(b"0" if value is None else value, args[2])
-    if text is None:
+    string = add_decimals(b"0" if value is None else value, args[2])
+    if string is None:
         raise CommandError("increment would produce NaN or Infinity")
-    db.put(args[1], text)
-    client.propagate_as([b"SET", args[1], text, b"KEEPTTL"])
-    return bulk(text)
+    db.put(args[1], string)
+    client.propagate_as([b"SET", args[1], string, b"KEEPTTL"])
+    return bulk(string)

@@ -35,20 +35,20 @@ class _Arithmetic:
     invalid: str
     """The end of the error message for an invalid number."""
     rounded: Callable[[Number], Number]
-    text: Callable[[Number], bytes]
+    format: Callable[[Number], bytes]
     lowest: int
     highest: int
     overflow: str
     event: bytes
 
 
-def _read_float(text: bytes | bytearray, error: str) -> Number:
+def _read_float(string: bytes | bytearray, error: str) -> Number:
     try:
-        value = parse_long_double(text)
+        value = parse_long_double(string)
     except CommandError:
         raise CommandError(error) from None
     if value is None:
-        return -inf if text.startswith(b"-") else inf
+        return -inf if string.startswith(b"-") else inf
     return value[0] * Fraction(2) ** value[1]
 
 
@@ -154,13 +154,13 @@ def increx(client: Client, args: list[bytes]) -> bytes:
     if after is None:
         after = before
     else:
-        _store(client, name, arithmetic.text(after), arithmetic.event, options, when_ms)
-    texts = [arithmetic.text(after), arithmetic.text(after - before)]
-    return array([*map(b":%b\r\n".__mod__ if options.by_float is None else client.resp.decimal, texts)])
+        _store(client, name, arithmetic.format(after), arithmetic.event, options, when_ms)
+    strings = [arithmetic.format(after), arithmetic.format(after - before)]
+    return array([*map(b":%b\r\n".__mod__ if options.by_float is None else client.resp.decimal, strings)])
 
 
 def _store(
-    client: Client, name: bytes, text: bytes, event: bytes, options: _IncrexOptions, when_ms: int | None
+    client: Client, name: bytes, string: bytes, event: bytes, options: _IncrexOptions, when_ms: int | None
 ) -> None:
     """Store the result and update the TTL according to the options."""
     db = client.db
@@ -171,12 +171,12 @@ def _store(
         if db.exists(name):
             expire_at(client, name, when_ms)
         return
-    db.put(name, text, event)
-    client.propagate_as([b"SET", name, text, b"KEEPTTL"])
+    db.put(name, string, event)
+    client.propagate_as([b"SET", name, string, b"KEEPTTL"])
     if when_ms is not None:
         db.set_expiry(name, when_ms)
         db.notify(name, b"expire")
-        client.propagate_as([b"SET", name, text, b"PXAT", b"%d" % when_ms])
+        client.propagate_as([b"SET", name, string, b"PXAT", b"%d" % when_ms])
     elif options.persist and db.clear_expiry(name):
         db.notify(name, b"persist")
-        client.propagate_as([b"SET", name, text])
+        client.propagate_as([b"SET", name, string])

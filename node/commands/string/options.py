@@ -62,11 +62,11 @@ def set_(client: Client, args: list[bytes]) -> bytes:
     if len(args) == 3:
         client.db.set(args[1], args[2])
         return b"+OK\r\n"
-    if len(args) == 5 and (time := _TTL_KEYWORDS.get(args[3])) is not None:
-        when_ms = expiry_ms(client, args[4], *time)
-        if time[1]:
+    if len(args) == 5 and (ttl_format := _TTL_KEYWORDS.get(args[3])) is not None:
+        when_ms = expiry_ms(client, args[4], *ttl_format)
+        if ttl_format[1]:
             return set_expiring(client, args[1], args[2], when_ms)
-        return _set_until(client, args[1], args[2], when_ms, args[3] if time[0] == 1 else b"PXAT")
+        return _set_until(client, args[1], args[2], when_ms, args[3] if ttl_format[0] == 1 else b"PXAT")
     return _set_with_options(client, args, _SetOptions.parse(args, 3))
 
 
@@ -160,8 +160,8 @@ def getex(client: Client, args: list[bytes]) -> bytes:
     Returns the string value of a key after setting its expiration time.
     Complexity: O(1)
     """  # noqa: E501
-    time = _TTL_KEYWORDS.get(args[2]) if len(args) == 4 else None
-    options = _GetexOptions.parse(args, 2) if time is None and len(args) > 2 else None
+    ttl_format = _TTL_KEYWORDS.get(args[2]) if len(args) == 4 else None
+    options = _GetexOptions.parse(args, 2) if ttl_format is None and len(args) > 2 else None
     name = args[1]
     db = client.db
     value = db.lookup_read(name)
@@ -170,8 +170,8 @@ def getex(client: Client, args: list[bytes]) -> bytes:
     if type(value) is not bytes and type(value) is not bytearray:
         raise WrongTypeError
     reply = b"$%d\r\n%b\r\n" % (len(value), value)
-    if time is not None:
-        when_ms: int | None = expiry_ms(client, args[3], *time)
+    if ttl_format is not None:
+        when_ms: int | None = expiry_ms(client, args[3], *ttl_format)
     else:
         when_ms = None if options is None else options.when_ms(client)
     if when_ms is not None:

@@ -30,7 +30,7 @@ from ...values.sorted_set import LISTPACK, SKIPLIST, SortedSet
 NAN_RESULT = "resulting score is not a number (NaN)"
 
 SAMPLE_ALL_FACTOR = 3
-"""If ZRANDMEMBER asks for more than a third of the members, it samples a list of them (Redis: case 3)."""
+"""ZRANDMEMBER samples a list of all members if it needs over a third (Redis: zrandmemberWithCountCommand)."""
 
 
 def find_ranking(client: Client, name: bytes) -> Ranking | None:

@@ -154,14 +154,14 @@ def zmpop(client: Client, args: list[bytes]) -> bytes:
 # Blocking pops
 
 
-def _timed_out(client: Client) -> bytes:
+def _timeout_reply(client: Client) -> bytes:
     return client.resp.null_array
 
 
 def _block(client: Client, args: list[bytes], names: list[bytes], timeout_ms: int) -> bytes:
     if not client.may_block:
         return client.resp.null_array
-    return client.server.blocking.block(client, args, names, timeout_ms, _timed_out, value_type=SortedSet)
+    return client.server.blocking.block(client, args, names, timeout_ms, _timeout_reply, value_type=SortedSet)
 
 
 def _blocking_pop(client: Client, args: list[bytes], lowest: bool) -> bytes:

@@ -27,7 +27,7 @@ LIMIT_NEEDS_BY = "syntax error, LIMIT is only supported in combination with eith
 NO_SCORES_BY_LEX = "syntax error, WITHSCORES not supported in combination with BYLEX"
 
 CACHED_MAX_ARGS = 11
-"""The longest call that repeats no option."""
+"""Options are cached for calls of up to this length, which is the longest that repeats no option."""
 
 Range = slice | tuple[Bound, Bound]
 """A range of ranks, or the bounds of a range of scores or members."""
@@ -55,40 +55,40 @@ _INFINITIES = {b"-inf": -inf, b"+inf": inf}
 _LEX_EXTREMES: dict[bytes, Bound] = {b"-": (-inf, None, False), b"+": (inf, None, True)}
 
 
-def _lex_bound(text: bytes, is_high: bool) -> Bound:
-    mark = text[:1]
+def _lex_bound(arg: bytes, is_high: bool) -> Bound:
+    mark = arg[:1]
     if mark == b"[":
-        return None, text[1:], is_high
+        return None, arg[1:], is_high
     if mark == b"(":
-        return None, text[1:], not is_high
-    if text not in _LEX_EXTREMES:
+        return None, arg[1:], not is_high
+    if arg not in _LEX_EXTREMES:
         raise CommandError(NOT_A_LEX_ITEM)
-    return _LEX_EXTREMES[text]
+    return _LEX_EXTREMES[arg]
 
 
-def _score_bound(text: bytes, is_high: bool) -> Bound:
-    score = _INFINITIES[text] if text in _INFINITIES else parse_short_float(text)
+def _score_bound(arg: bytes, is_high: bool) -> Bound:
+    score = _INFINITIES[arg] if arg in _INFINITIES else parse_short_float(arg)
     if score is not None:
         return score, None, is_high
-    if text[:1] == b"(":
-        return _parse_bound(text[1:]), None, not is_high
-    return _parse_bound(text), None, is_high
+    if arg[:1] == b"(":
+        return _parse_bound(arg[1:]), None, not is_high
+    return _parse_bound(arg), None, is_high
 
 
-def _parse_bound(text: bytes) -> float:
+def _parse_bound(arg: bytes) -> float:
     """Parse a bound as strtod does. Unlike a score, it may be empty (zero) or overflow (infinite)."""
-    value = parse_short_float(text)
+    value = parse_short_float(arg)
     if value is None:
-        value = float_or_none(text.lstrip(b" \t\n\v\f\r"))
+        value = float_or_none(arg.lstrip(b" \t\n\v\f\r"))
     if value is not None:
         return value
-    if not text:
+    if not arg:
         return 0.0
     try:
-        value = float(text)
+        value = float(arg)
     except ValueError:
         raise CommandError(NOT_A_FLOAT) from None
-    if isnan(value) or b"_" in text or text[-1:].isspace():
+    if isnan(value) or b"_" in arg or arg[-1:].isspace():
         raise CommandError(NOT_A_FLOAT)
     return value
 
