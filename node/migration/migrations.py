@@ -286,7 +286,8 @@ class Migrations:
 
     def abort_for_role_change(self, reason: str) -> None:
         """End all jobs that can still be ended, because this node's role is changing."""
-        for export in [*self._waiting, *self._exports.values()]:
+        waiting, self._waiting = self._waiting, deque()
+        for export in [*waiting, *self._exports.values()]:
             if export.job.state is not JobState.HANDOFF or self._server.is_replica:
                 export.fail(reason)
         for found in [*self._imports.values()]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -11,6 +12,7 @@ import pytest
 from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.node.dispatch.pausing import PausePurpose
 from pyredis_cluster.node.migration import export as export_module
+from pyredis_cluster.node.migration import migrations as migrations_module
 from pyredis_cluster.node.migration.export import HANDOFF_TIMEOUT_MS, PAUSE_MS, SILENCE_TIMEOUT_MS, VOTES_TIMEOUT_MS
 from pyredis_cluster.node.migration.job import Job, JobState
 
@@ -388,3 +390,13 @@ def test_claim_is_possible_only_during_the_handoff(node: Node, begin: Any) -> No
     assert node.server.migrations.is_handing_off
     target.answer(CLAIM)
     assert not node.server.migrations.is_handing_off
+
+
+def test_role_change_ends_queued_jobs(node: Node, monkeypatch: pytest.MonkeyPatch, cluster: FakeCluster) -> None:
+    monkeypatch.setattr(migrations_module, "EXPORTS_ACTIVE_MAX", 1)
+    migrations = node.server.migrations
+    with socket.create_server(("127.0.0.1", 0)) as target:
+        monkeypatch.setattr(cluster, "primary_address", lambda node_id: target.getsockname())
+        jobs = [migrations.start([slot], OTHER) for slot in (SLOT, OTHER_SLOT)]
+        migrations.abort_for_role_change("a manual failover has started")
+    assert [job.state for job in jobs] == [JobState.FAILED] * 2
