@@ -76,8 +76,10 @@ def cluster_scan(client: Client, args: list[bytes]) -> bytes:
         raise CommandError("Cursor slot mismatch with SLOT argument")
     position = int(digits) if fingerprint == FINGERPRINT else 0
     names: list[bytes] = []
-    while len(names) < options.count:
-        position, scanned = client.db.scan_slot(slot, position, options.count - len(names))
+    remaining = options.count
+    while remaining > 0:
+        position, scanned = client.db.scan_slot(slot, position, remaining)
+        remaining -= len(scanned)
         names += options.select_keys(client.db, scanned)
         if position:
             continue

@@ -86,6 +86,16 @@ def test_clusterscan_finds_every_key_once(pair: list[ServerProcess]) -> None:
     assert sorted(found) == sorted(names)
 
 
+def test_clusterscan_count_limits_the_keys_examined(pair: list[ServerProcess]) -> None:
+    node, tags = owner(pair, 0), SlotTags()
+    for slot in range(30):
+        in_database(node, 2, "SET", tags[slot], 1)
+    cursor, _ = in_database(node, 2, "CLUSTERSCAN", 0)
+    cursor, names = in_database(node, 2, "CLUSTERSCAN", cursor, "MATCH", "nothing", "COUNT", 10)
+    assert (key_slot(cursor), names) == (10, [])
+    in_database(node, 2, "FLUSHDB")
+
+
 def test_clusterscan_of_one_slot(pair: list[ServerProcess]) -> None:
     node = owner(pair, 0)
     tag = SlotTags()[0].decode()
