@@ -183,7 +183,7 @@ class Persistence:
             self._last_try_ms = self.server.clock.now_ms
             self._dirty_at_fork = self.server.keyspace.dirty
         try:
-            self.fork("pyredis-rdb-bgsave", work, on_exit)
+            self._fork_snapshot("pyredis-rdb-bgsave", work, on_exit)
         except ChildActiveError:
             raise
         except OSError as error:
@@ -209,9 +209,23 @@ class Persistence:
                 log.warning("Background transfer error: %s", child.error)
             on_end(child.error is None)
 
-        self.fork("pyredis-rdb-to-slaves", work, on_exit, write_fd)
+        self._fork_snapshot("pyredis-rdb-to-slaves", work, on_exit, write_fd)
         assert self.child is not None
         log.info("Background RDB transfer started by pid %d", self.child.pid)
+
+    def _fork_snapshot(
+        self, title: str, work: Callable[[Report], None], on_exit: Callable[[Child], None], *keep: int
+    ) -> None:
+        """Like `fork`, for a child that counts in the RDB statistics."""
+
+        def on_end(child: Child) -> None:
+            self.last_cow_bytes = child.cow_bytes
+            self.last_duration_seconds = max(0, self.server.clock.now_ms - self._child_started_ms) // 1000
+            on_exit(child)
+
+        self.fork(title, work, on_end, *keep)
+        self.saves += 1
+        self._child_started_ms = self.server.clock.now_ms
 
     def fork(self, title: str, work: Callable[[Report], None], on_exit: Callable[[Child], None], *keep: int) -> Child:
         """Fork the exclusive persistence child.
@@ -225,14 +239,9 @@ class Persistence:
 
         def on_end(child: Child) -> None:
             self.child = None
-            self.last_cow_bytes = child.cow_bytes
-            seconds = (self.server.clock.now_ms - self._child_started_ms) // 1000
-            self.last_duration_seconds = max(0, seconds)
             on_exit(child)
 
         self.child = self.fork_concurrently(title, work, on_end, *keep)
-        self.saves += 1
-        self._child_started_ms = self.server.clock.now_ms
         self._child_keys = sum(map(len, self.server.keyspace.databases))
         return self.child
 

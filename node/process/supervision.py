@@ -31,6 +31,7 @@ class Supervision:
     def __init__(self, config: Config) -> None:
         self._config = config
         self._pid_file = ""
+        self._was_ready = False
         wanted: str = config.supervised
         self._by_upstart = wanted in ("upstart", "auto") and UPSTART_JOB in os.environ
         self._by_systemd = wanted in ("systemd", "auto") and SYSTEMD_SOCKET in os.environ and not self._by_upstart
@@ -66,8 +67,8 @@ class Supervision:
     def ready(self) -> None:
         """Report that the node accepts connections."""
         self._notify_systemd("READY=1\nSTATUS=Ready to accept connections")
-        if self._by_upstart:
-            self._by_upstart = False
+        if self._by_upstart and not self._was_ready:
+            self._was_ready = True
             os.kill(os.getpid(), signal.SIGSTOP)  # Upstart's "expect stop" protocol: it responds with SIGCONT.
 
     def stopping(self) -> None:

@@ -280,8 +280,10 @@ def _sleep(client: Client, args: list[bytes]) -> bytes:
         seconds = float(args[2])
     except ValueError:
         seconds = 0.0
-    # Blocking the event loop is intended.
-    time.sleep(max(0.0, seconds))
+    try:
+        time.sleep(max(0.0, seconds))  # Blocking the event loop is intended.
+    except OverflowError:
+        raise CommandError("timeout is out of range") from None
     if not client.flags & CLIENT_SCRIPT:  # the clock is frozen during a script
         client.server.clock.update()
     return OK

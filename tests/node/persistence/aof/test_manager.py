@@ -316,6 +316,13 @@ def test_rewrite_replaces_the_earlier_files(start: Start, preamble: str) -> None
     assert (again.ask("GET", "n"), again.ask("FCALL", "f", 0)) == (b"101", 7)
 
 
+def test_rewrite_does_not_count_as_a_snapshot(start: Start) -> None:
+    node = start()
+    rewrite(node)
+    fields = node.server.persistence.info()
+    assert (fields["rdb_saves"], fields["rdb_last_bgsave_time_sec"]) == (0, -1)
+
+
 def test_failed_rewrite_keeps_all_files_in_the_manifest(start: Start) -> None:
     node = start()
     write(node, "INCR", "n")
