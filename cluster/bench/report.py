@@ -173,8 +173,8 @@ def render_durability(
 
 One primary and one replica, without persistence. {durability.CLIENTS} connections of one Python process send
 {len(durability.VALUE)}-byte values. The client and both nodes share the machine's cores, so these figures depend on
-other load, and **higher throughput is better**. Redis gets one `WAIT 1 0` after each pipeline of writes. Its reads have
-no equivalent of the lease, and can be stale. Latencies are those of a whole pipeline.
+other load, and **higher throughput is better**. Redis gets one `WAIT 1 0` after each pipeline of writes. It does not
+check that it is still the primary, so its reads can be stale. Latencies are those of a whole pipeline.
 
 {_table(["", "", "Commands/s", "Of async", "p50, ms", "p99, ms"], rows)}
 

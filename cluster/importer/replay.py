@@ -121,7 +121,7 @@ class Replayer:
         else:
             parts = {slot: encode_command(part) for slot, part in _split(args).items()}
         for slot, part in parts.items():
-            # Other slots are being migrated here. Once the shard owns them, it is copied again.
+            # Skip slots that are still migrating into the source shard. Once it owns them, it is copied again.
             if slot in self._slots:
                 self._destination.add(database, slot, part, offset)
 

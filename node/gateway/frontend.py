@@ -222,7 +222,8 @@ class Frontend:
 
     def _on_missed_messages(self) -> None:
         if self.session.is_listening and self.session.is_broadcasting:
-            self._client.flags |= CLIENT_CLOSING  # Its own ACL change may be the cause, and that gets a reply.
+            # Close only after the reply: the running command may be the ACL change that closed the connection.
+            self._client.flags |= CLIENT_CLOSING
         elif self.session.is_listening:
             self.disconnect("messages from a primary may have been missed")
 

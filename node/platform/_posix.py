@@ -227,7 +227,7 @@ IS_FORK_SAFE = False
 
 
 def read_start_ticks(process: psutil.Process) -> int:
-    """Use the wall-clock time, which macOS records once. It is the boot time that moves with the clock there."""
+    """Use the wall-clock time. Do not subtract the boot time, which macOS shifts when the clock is set."""
     return round(process.create_time() * _TICKS_PER_S)
 
 
