@@ -83,7 +83,7 @@ class Health:
         ok = not reason
         if ok and core.myself.is_primary and not self.has_served:
             self.has_served = True
-            self._outdate_absent_replicas()
+            self._start_generation()
         if ok != self.ok:
             self.ok = ok
             core.log("notice" if ok else "warning", f"Cluster state changed: {'ok' if ok else 'fail'}")
@@ -124,8 +124,8 @@ class Health:
             self._compare_until_ms = core.now_ms + core.config.rejoin_delay_ms
             return "loading"
         replicas = core.member_index.replicas_of(core.myself.id)
-        flags, offset = core.myself.record.flags, core.roles.offset()
-        if any(node.offset_under(core.myself) > offset and not node.failed for node in replicas):
+        flags, mine = core.myself.record.flags, core.myself.data_rank(core.myself, core.roles.offset())
+        if any(node.data_rank(core.myself, node.offset) > mine and not node.failed for node in replicas):
             # A replica's election can still succeed for a while after this.
             self._compare_until_ms = core.now_ms + core.config.rejoin_delay_ms
             if not flags & BEHIND:
@@ -140,14 +140,11 @@ class Health:
             core.change_self(flags=flags & ~BEHIND)
         return ""
 
-    def _outdate_absent_replicas(self) -> None:
-        """Start a new generation if a replica may have more data, or its higher offset could later undo new writes."""
-        core = self._core
-        myself, offset = core.myself, core.roles.offset()
-        replicas = core.member_index.replicas_of(myself.id)
-        absent = [node for node in replicas if node.offset_at_ms == NEVER or node.offset > offset]
-        lead = max([node.generations_ahead_of(myself) for node in absent], default=-1)
-        if lead >= 0:
+    def _start_generation(self) -> None:
+        """Make the writes from now on outrank any that a replica has kept from before the restart."""
+        core, myself = self._core, self._core.myself
+        if replicas := core.member_index.replicas_of(myself.id):
+            lead = max(0, *[node.generations_ahead_of(myself) for node in replicas])
             core.roles.set_generation(myself.generation + lead + 1)
 
     def _wait_for_offsets(self, replicas: list[Node]) -> bool:

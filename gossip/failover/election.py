@@ -160,8 +160,8 @@ class Election:
         if (sync_set := core.durability.set_of(core.myself)) is not None:
             return core.leadership.may_stand(primary, sync_set)
         if primary.is_behind:
-            return not core.myself.is_outdated_by(primary)
-        return self._is_data_fresh() and not primary.has_saved_beyond(core.roles.offset())
+            return not primary.offset or core.myself.generations_ahead_of(primary) >= 0
+        return self._is_data_fresh() and not primary.has_saved_beyond(core.myself, core.roles.offset())
 
     def _fenced_at_ms(self) -> float:
         """Return when the failed primary is sure to have stopped acknowledging writes.
@@ -196,11 +196,16 @@ class Election:
         ]
 
     def _rank(self) -> int:
-        """Return how many siblings rank higher: by offset, then priority, then ID."""
+        """Return how many siblings rank higher: by their data, then priority, then ID."""
         core, primary = self._core, self._core.my_primary()
         assert primary is not None
-        mine = (-core.roles.offset(), core.myself.record.priority, core.myself.id)
-        return sum((-node.offset_under(primary), node.record.priority, node.id) < mine for node in self._siblings())
+
+        def sort_key(node: Node, offset: int) -> tuple[int, int, int, str]:
+            generation, offset = node.data_rank(primary, offset)
+            return -generation, -offset, node.record.priority, node.id
+
+        mine = sort_key(core.myself, core.roles.offset())
+        return sum(sort_key(node, node.offset) < mine for node in self._siblings())
 
     def _is_known_best(self) -> bool:
         """Return whether every sibling has reported its offset since the failure, and none ranks higher."""

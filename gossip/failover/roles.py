@@ -280,12 +280,11 @@ class Roles:
             self.set_generation(primary.generation)
 
     def set_generation(self, generation: int) -> None:
-        """Save and announce the generation of the local data, if it has changed."""
+        """Announce the generation of the local data, if it has changed."""
         core = self._core
         flags = core.myself.record.flags & ~GENERATION_MASK | generation << GENERATION_SHIFT & GENERATION_MASK
         if flags != core.myself.record.flags:
             core.change_self(flags=flags)
-            core.persist()
 
     def announce_offset(self) -> None:
         """Send this replica's offset to its peers, which list it to clients only once that is not 0."""
@@ -302,9 +301,10 @@ class Roles:
         """
         self._stream_epoch = config_epoch
 
-    def restore_history(self, primary_id: str, config_epoch: int) -> None:
-        """Restore the value of `history` that was saved with the loaded data."""
+    def restore_history(self, primary_id: str, config_epoch: int, generation: int = 0) -> None:
+        """Restore the value of `history` and the generation that were saved with the loaded data."""
         self._history = (primary_id, config_epoch)
+        self.set_generation(generation)
 
     def history(self) -> tuple[str, int] | None:
         """Return the ID of the primary that wrote the data, and the config epoch that the data covers, or None."""
@@ -314,12 +314,12 @@ class Roles:
         return self._history if self._has_history() else None
 
     def _has_history(self) -> bool:
-        """Return whether the local data comes from the current primary, since its last promotion and generation."""
+        """Return whether the local data comes from the current primary, since its last promotion."""
         core = self._core
         if core.myself.is_primary and (core.health.has_served or self._history is None):
             return True
         primary = core.myself if core.myself.is_primary else core.my_primary()
-        if self._history is None or primary is None or not primary.is_primary or core.myself.is_outdated_by(primary):
+        if self._history is None or primary is None or not primary.is_primary:
             return False
         return self._history[0] == primary.id and self._history[1] >= primary.promotion_epoch
 
@@ -374,7 +374,7 @@ class Roles:
             return
         if primary.is_primary and primary.record.shard_id != core.myself.record.shard_id:
             core.change_self(shard_id=primary.record.shard_id)
-        if core.myself.is_outdated_by(primary) and core.replication.in_sync():
+        if core.myself.generation != primary.generation and core.replication.in_sync():
             core.emit(Reconnect())
         is_continuous = core.replication.in_sync() or primary.config_epoch == self._stream_epoch
         if is_continuous and self._history is not None and primary.id == self._history[0]:

@@ -174,9 +174,7 @@ class Voter:
         if (sync_set := self._core.durability.set_of(primary)) is not None:
             lacks_data = sender.id not in dict(sync_set.members) and not primary.is_behind
         else:
-            lacks_data = primary.has_saved_beyond(sender.offset_under(primary)) or self._is_empty_candidate(
-                sender, primary
-            )
+            lacks_data = primary.has_saved_beyond(sender, sender.offset) or self._is_empty_candidate(sender, primary)
         if not manual and (not primary.replaceable or lacks_data or self._core.handoff.may_have_unseen_claim(primary)):
             return False
         if manual and self._core.handoff.blocks_manual_failover(primary):
@@ -186,8 +184,8 @@ class Voter:
 
     def _is_empty_candidate(self, candidate: Node, primary: Node) -> bool:
         """Return whether the candidate has no data while an electable sibling has some."""
-        return not candidate.offset_under(primary) and any(
-            node.primary_id == primary.id and node.offset_under(primary) and not node.failed and node.electable
+        return not candidate.offset and any(
+            node.offset and node.primary_id == primary.id and not node.failed and node.electable
             for node in self._core.nodes.values()
         )
 

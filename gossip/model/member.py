@@ -42,8 +42,8 @@ CAN_SYNC: Final = 32
 """The node's version supports synchronous replication."""
 
 # Four fields live in a record's flags: older nodes relay unknown flags, but reject a record with extra fields.
-GENERATION_SHIFT: Final = 8
-GENERATION_MODULUS: Final = 1 << 8
+GENERATION_SHIFT: Final = 6
+GENERATION_MODULUS: Final = 1 << 10
 GENERATION_MASK: Final = GENERATION_MODULUS - 1 << GENERATION_SHIFT
 SENTINEL_PORT_SHIFT: Final = 16
 SENTINEL_PORT_MASK: Final = 0xFFFF << SENTINEL_PORT_SHIFT
@@ -346,7 +346,7 @@ class Node:
     def generation(self) -> int:
         """The generation of its data, modulo GENERATION_MODULUS. A replica adopts its primary's when it syncs.
 
-        A restarted primary starts a new one if it serves although a replica may have writes that it has lost.
+        A restarted primary starts a new one, because it may have lost writes that a replica still has.
         """
         return (self.record.flags & GENERATION_MASK) >> GENERATION_SHIFT
 
@@ -355,13 +355,14 @@ class Node:
         half = GENERATION_MODULUS // 2
         return (self.generation - other.generation + half) % GENERATION_MODULUS - half
 
-    def is_outdated_by(self, primary: Node) -> bool:
-        """Return whether this replica's data is from an earlier generation. Version 0.1.0 does not report its own."""
-        return self.generations_ahead_of(primary) < 0 and bool(self.record.flags & CAN_SYNC)
+    def data_rank(self, primary: Node, offset: int) -> tuple[int, int]:
+        """Return a key that orders the datasets of `primary`'s shard by generation and offset. Empty ones are lowest.
 
-    def offset_under(self, primary: Node) -> int:
-        """Return this replica's last reported offset, or 0 if that is not comparable with the offsets of `primary`."""
-        return 0 if self.is_outdated_by(primary) else self.offset
+        Version 0.1.0 does not report its generation, so it is assumed to be the primary's.
+        """
+        if not offset:
+            return -GENERATION_MODULUS, 0
+        return self.generations_ahead_of(primary) if self.record.flags & CAN_SYNC else 0, offset
 
     @property
     def electable(self) -> bool:
@@ -376,9 +377,9 @@ class Node:
     def is_stopped(self) -> bool:
         return bool(self.record.flags & STOPPED)
 
-    def has_saved_beyond(self, offset: int) -> bool:
-        """Return whether this primary has shut down with writes that a replica at `offset` lacks."""
-        return self.has_stopped and self.last_offset > offset
+    def has_saved_beyond(self, replica: Node, offset: int) -> bool:
+        """Return whether this primary has shut down with writes that `replica` lacks at `offset`."""
+        return self.has_stopped and self.data_rank(self, self.last_offset) > replica.data_rank(self, offset)
 
     @property
     def replaceable(self) -> bool:

@@ -89,8 +89,8 @@ class SimNode(LocalReplication):
         self.upstream: SimNode | None = None
         """The primary that it is linked to."""
         self.stalled = False
-        self._saved_history: tuple[str, int] | None = None
-        """The value of `Roles.history` that was saved with the data."""
+        self._saved_history: tuple[str, int, int] | None = None
+        """The value of `Roles.history` and the generation that were saved with the data."""
         self._link_attempt = 0
         self._link_down_ms = 0.0
         self.writes_paused_until_ms = 0.0
@@ -192,7 +192,9 @@ class SimNode(LocalReplication):
 
     def crash(self) -> None:
         self.shard()
-        self._saved_history = self.core.roles.history() if self.core is not None else None
+        self._saved_history = None
+        if self.core is not None and (history := self.core.roles.history()) is not None:
+            self._saved_history = (history[0], history[1], self.core.myself.generation)
         self.core = None
         self.stopped = False
         self.due_ms = inf

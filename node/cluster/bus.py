@@ -609,6 +609,7 @@ class Bus(LocalReplication):
         self._has_loaded = True
         self._restore_history()
         if not self.core.myself.is_primary:
+            self.apply_effects()
             return
         if self.server.is_replica:
             self._become_primary()
@@ -625,14 +626,16 @@ class Bus(LocalReplication):
         return self._streams.listening
 
     def _history_aux(self) -> dict[bytes, bytes]:
-        """Return the RDB aux field that names the primary and the epoch that the data came from."""
+        """Return the RDB aux field that names the primary, the epoch and the generation that the data came from."""
         history = self.core.roles.history()
-        return {_PRIMARY_AUX: b"%b %d" % (history[0].encode(), history[1])} if history is not None else {}
+        if history is None:
+            return {}
+        return {_PRIMARY_AUX: b"%b %d %d" % (history[0].encode(), history[1], self.core.myself.generation)}
 
     def _restore_history(self) -> None:
-        primary_id, _, epoch = self.server.loader.loaded_aux.get(_PRIMARY_AUX, b"").partition(b" ")
-        if epoch.isdigit():
-            self.core.roles.restore_history(primary_id.decode("latin-1"), int(epoch))
+        primary_id, *numbers = self.server.loader.loaded_aux.get(_PRIMARY_AUX, b"").split(b" ", 2)
+        if numbers and all(number.isdigit() for number in numbers):  # Version 0.1.0 saved no generation.
+            self.core.roles.restore_history(primary_id.decode("latin-1"), *map(int, numbers))
 
     def close(self) -> None:
         """Save pending changes, and release the UDP port and nodes.conf."""
