@@ -38,6 +38,7 @@ After a failure it is left to expire, because CLIENT UNPAUSE would also end any 
 CUTOVER_RETRY_S = 2 * TRIAL_PAUSE_S
 BACKLOG_ADVISED_BYTES = 64 << 20
 _DRAIN_POLL_S = 0.005
+_PING_BYTES = len(b"*1\r\n$4\r\nPING\r\n")
 
 _Result = TypeVar("_Result")
 
@@ -274,10 +275,10 @@ class LiveImport:
             if not self._drain(paused, DRAIN_S):
                 raise ClusterUnready("the target did not catch up during the cutover, which will be repeated")
             checkpoints = self._confirm(paused)
-        if time.monotonic() - self._paused_at < TRIAL_PAUSE_S:
-            _pause(source, pause_s)
-        if time.monotonic() - self._paused_at >= TRIAL_PAUSE_S:
-            raise ClusterUnready("the cutover took too long, and will be repeated")
+        _pause(source, pause_s)
+        with self._job.source.read() as final:
+            if not _is_unchanged(paused, final):
+                raise ClusterUnready("the source's pause was interrupted, so the cutover will be repeated")
         return checkpoints
 
     def _confirm(self, source: Layout) -> list[tuple[int, bytes]]:
@@ -313,6 +314,14 @@ def _identify(source: Layout) -> list[tuple[object, ...]]:
         (primary.address, primary.info["role"], primary.info["master_replid"], source.slots_of(primary))
         for primary in source.shards
     ]
+
+
+def _is_unchanged(before: Layout, after: Layout) -> bool:
+    """Return whether the same primaries have replicated nothing in between, apart from a PING."""
+    return _identify(before) == _identify(after) and all(
+        new.replication_offset - old.replication_offset <= _PING_BYTES
+        for old, new in zip(before.shards, after.shards, strict=True)
+    )
 
 
 def _pause(source: Layout, seconds: int) -> None:

@@ -234,3 +234,20 @@ def test_cutover_waits_for_a_replica_whose_link_is_down(source: ServerProcess, s
         assert "Switch your clients now" in importer.wait_for_exit()
         assert replica.call("DBSIZE") == 1
         source.call("CLIENT", "UNPAUSE")
+
+
+def test_cutover_is_repeated_if_the_source_accepts_a_write_meanwhile(
+    source: ServerProcess, target: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pause = live._pause
+
+    def write_before_the_long_pause(layout: Layout, seconds: int) -> None:
+        if seconds > live.TRIAL_PAUSE_S and not source.call("EXISTS", "late"):
+            source.call("CLIENT", "UNPAUSE")
+            source.call("SET", "late", 1)
+        pause(layout, seconds)
+
+    monkeypatch.setattr(live, "_pause", write_before_the_long_pause)
+    assert "pause was interrupted" in command("import", target, url(source), "--cutover")
+    assert target.primary_for("late", 0).call("GET", "late") == b"1"
+    source.call("CLIENT", "UNPAUSE")

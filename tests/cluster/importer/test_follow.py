@@ -126,12 +126,14 @@ def test_keys_expire_only_when_the_source_says_so(
     source: ServerProcess, target: LocalCluster, start_import: StartImport
 ) -> None:
     importer = follow(start_import, source, target)
-    write(source, "SET kept 1 PX 1500", "SET longer 1 PX 1500", "SET gone 1 PX 1500")
-    write(source, "HSETEX hash PX 1500 FIELDS 1 f 1")
+    write(source, "SET kept 1 EX 500", "SET longer 1 EX 500", "SET gone 1 EX 500")
+    write(source, "HSETEX hash EX 500 FIELDS 1 f 1")
     importer.wait_until_applied([source])
     importer.kill()
     write(source, "INCR kept", "PERSIST kept", "EXPIRE longer 1000", "HPERSIST hash FIELDS 1 f")
-    wait_until(lambda: not source.call("EXISTS", "gone"), "the original TTLs elapse")
+    source.call("PEXPIRE", "gone", 0)
+    target.elapse(600)
+    assert target.primary_for("kept", 0).call("PTTL", "kept") == 0
     finish(importer, source, target)
     assert target.primary_for("kept", 0).call("GET", "kept") == b"2"
 
