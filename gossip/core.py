@@ -340,10 +340,18 @@ class ClusterCore:
     def send(self, address: Address, kind: int, body: tuple[Any, ...], rumors: tuple[Rumor, ...] | None = None) -> None:
         """Queue a datagram. Without explicit `rumors`, queued ones are piggybacked on it."""
         if rumors is None:
-            rumors = () if kind in (_MEET, _MEET_PONG) else self.rumors.piggyback()
+            rumors = () if kind in (_MEET, _MEET_PONG) else self._choose_rumors(address)
         if self.replication.loading() and not self.myself.is_primary and kind not in (_MEET, _MEET_PONG):
             rumors = (*rumors, (int(RumorKind.LOADING),))
         self._send(address, kind, self.current_epoch, self.digest, self.roles.offset(), body, rumors)
+
+    def _choose_rumors(self, address: Address) -> tuple[Rumor, ...]:
+        """Return the queued rumors, except to a primary that may have restarted without knowing this generation."""
+        if self.myself.generation and not self.replication.in_sync():
+            primary = self.my_primary()
+            if primary is not None and primary.address == address:
+                return (record_rumor(self.myself),)
+        return self.rumors.piggyback()
 
     def send_bare(self, address: Address, kind: int, body: tuple[Any, ...]) -> None:
         """Queue a minimal reply to an unverified address, so that the bus cannot amplify traffic."""

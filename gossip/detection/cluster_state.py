@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from ..membership.convergence import ConvergenceCheck
-from ..model.effects import StateChanged
+from ..model.effects import GenerationStarted, StateChanged
 from ..model.member import BEHIND, LEARNER, NEVER
 
 if TYPE_CHECKING:
@@ -146,6 +146,7 @@ class Health:
         if replicas := core.member_index.replicas_of(myself.id):
             lead = max(0, *[node.generations_ahead_of(myself) for node in replicas])
             core.roles.set_generation(myself.generation + lead + 1)
+            core.emit(GenerationStarted(myself.generation))
 
     def _wait_for_offsets(self, replicas: list[Node]) -> bool:
         """Return whether to keep waiting for an offset. Replicas that are up but still loading extend the deadline."""

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from ..membership.broadcast import EAGER_ALL_MAX
 from ..model import slot_set
 from ..model.deltas import record_rumor
-from ..model.effects import BecomePrimary, BecomeReplica, EpochTaken, Reconnect, SlotMapChanged, SlotsLost
+from ..model.effects import BecomePrimary, BecomeReplica, EpochTaken, SlotMapChanged, SlotsLost
 from ..model.member import (
     BEHIND,
     GENERATION_MASK,
@@ -277,10 +277,9 @@ class Roles:
         if primary is not None:
             self._history = (primary.id, primary.config_epoch)
             self.synced_at_ms = self._core.now_ms
-            self.set_generation(primary.generation)
 
     def set_generation(self, generation: int) -> None:
-        """Announce the generation of the local data, if it has changed."""
+        """Publish the generation of the local data. A replica learns it from the snapshot or the stream."""
         core = self._core
         flags = core.myself.record.flags & ~GENERATION_MASK | generation << GENERATION_SHIFT & GENERATION_MASK
         if flags != core.myself.record.flags:
@@ -374,8 +373,6 @@ class Roles:
             return
         if primary.is_primary and primary.record.shard_id != core.myself.record.shard_id:
             core.change_self(shard_id=primary.record.shard_id)
-        if core.myself.generation != primary.generation and core.replication.in_sync():
-            core.emit(Reconnect())
         is_continuous = core.replication.in_sync() or primary.config_epoch == self._stream_epoch
         if is_continuous and self._history is not None and primary.id == self._history[0]:
             self._history = (primary.id, max(self._history[1], primary.config_epoch))

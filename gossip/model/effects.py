@@ -71,8 +71,10 @@ class BecomeReplica:
 
 
 @dataclass(frozen=True, slots=True)
-class Reconnect:
-    """Close the replication link and open it again, because it may lead to an earlier process of the primary."""
+class GenerationStarted:
+    """Announce this primary's new generation in the replication stream, before any further write."""
+
+    generation: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,7 +189,7 @@ Effect = (
     | Resolve
     | BecomePrimary
     | BecomeReplica
-    | Reconnect
+    | GenerationStarted
     | PauseWrites
     | ResumeWrites
     | SlotsLost

@@ -344,7 +344,7 @@ class Node:
 
     @property
     def generation(self) -> int:
-        """The generation of its data, modulo GENERATION_MODULUS. A replica adopts its primary's when it syncs.
+        """The generation of its data, modulo GENERATION_MODULUS.
 
         A restarted primary starts a new one, because it may have lost writes that a replica still has.
         """

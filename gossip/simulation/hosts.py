@@ -289,7 +289,7 @@ class SimNode(LocalReplication):
             effects.Sync: lambda sync: self.simulation.network.synchronise(self, sync),
             effects.BecomePrimary: self._become_primary,
             effects.BecomeReplica: self._become_replica,
-            effects.Reconnect: self._reconnect,
+            effects.GenerationStarted: self._generation_started,
             effects.PauseWrites: self._pause_writes,
             effects.ResumeWrites: self._resume_writes,
             effects.StateChanged: self._state_changed,
@@ -389,9 +389,10 @@ class SimNode(LocalReplication):
         self.following = (effect.host, effect.node_id)
         self.simulation.relink()
 
-    def _reconnect(self, effect: effects.Reconnect) -> None:
-        self._unlink()
-        self.relink()
+    def _generation_started(self, effect: effects.GenerationStarted) -> None:
+        for node in self.simulation.nodes:
+            if node.upstream is self and node.core is not None:
+                node.core.roles.set_generation(effect.generation)
 
     def _epoch_taken(self, effect: effects.EpochTaken) -> None:
         for node in self.simulation.nodes:
@@ -443,6 +444,7 @@ class SimNode(LocalReplication):
             return
         self.upstream = source
         self.core.roles.on_synced()
+        self.core.roles.set_generation(source.core.myself.generation)
         self.simulation.ledger.on_follow(self, source)
         self.data.follow(source.data, self._data_rng.uniform(*self.simulation.lags_ms), now_ms)
 

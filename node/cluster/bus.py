@@ -9,9 +9,10 @@ from __future__ import annotations
 import ipaddress
 import logging
 import os
+import re
 import secrets
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -28,6 +29,7 @@ from pyredis_cluster.gossip.model.stats import Failover
 
 from ..config.kinds import ConfigError
 from ..dispatch.pausing import PausePurpose
+from ..dispatch.replay import GENERATION
 from ..journal.open_slots import IMPORTING
 from ..networking.listeners import ListenError
 from ..process.internal_errors import RESTART_DELAY_SECONDS, report, restart_on_error, run_logging_errors
@@ -392,7 +394,7 @@ class Bus(LocalReplication):
             effects.Resolve: self._start_lookup,
             effects.BecomePrimary: lambda effect: self._become_primary(),
             effects.BecomeReplica: self._become_replica,
-            effects.Reconnect: lambda effect: self._reconnect(),
+            effects.GenerationStarted: self._start_generation,
             effects.PauseWrites: self._pause_writes,
             effects.ResumeWrites: lambda effect: self._resume_writes(),
             effects.SlotsLost: self._delete_slots,
@@ -495,11 +497,17 @@ class Bus(LocalReplication):
         self._first_write.cancel()
         self._resume_writes()
 
-    def _reconnect(self) -> None:
-        link = self.server.replication.link
-        if link is not None and self.server.replication.link_up:
-            link.disconnect("the primary has restarted")
-            link.connect()
+    def _start_generation(self, effect: effects.GenerationStarted) -> None:
+        self.server.journal.append_control([b"REPLCONF", b"GETACK", b"*", GENERATION, b"%d" % effect.generation])
+
+    def adopt_generation(self, generation: int) -> None:
+        """Publish the generation that the replicated data has reached."""
+        self.core.roles.set_generation(generation)
+        self.apply_effects_soon()
+
+    def adopt_snapshot_generation(self, aux: Mapping[bytes, bytes]) -> None:
+        origin = _parse_origin(aux)
+        self.adopt_generation(origin[2] if origin else 0)
 
     def _pause_writes(self, effect: effects.PauseWrites) -> None:
         self.server.migrations.abort_for_role_change("a manual failover has started")
@@ -607,7 +615,8 @@ class Bus(LocalReplication):
 
     def on_data_loaded(self) -> None:
         self._has_loaded = True
-        self._restore_history()
+        if origin := _parse_origin(self.server.loader.loaded_aux):
+            self.core.roles.restore_history(*origin)
         if not self.core.myself.is_primary:
             self.apply_effects()
             return
@@ -632,11 +641,6 @@ class Bus(LocalReplication):
             return {}
         return {_PRIMARY_AUX: b"%b %d %d" % (history[0].encode(), history[1], self.core.myself.generation)}
 
-    def _restore_history(self) -> None:
-        primary_id, *numbers = self.server.loader.loaded_aux.get(_PRIMARY_AUX, b"").split(b" ", 2)
-        if numbers and all(number.isdigit() for number in numbers):  # Version 0.1.0 saved no generation.
-            self.core.roles.restore_history(primary_id.decode("latin-1"), *map(int, numbers))
-
     def close(self) -> None:
         """Save pending changes, and release the UDP port and nodes.conf."""
         self._nursery = None
@@ -647,6 +651,12 @@ class Bus(LocalReplication):
             log.warning("Can't update cluster config file: %s", error)
         self._sockets.close()
         self._file.close()
+
+
+def _parse_origin(aux: Mapping[bytes, bytes]) -> tuple[str, int, int] | None:
+    """Return the primary, the epoch and the generation from `Bus._history_aux`. Version 0.1.0 saved no generation."""
+    found = re.fullmatch(rb"(\w+) (\d+)(?: (\d+))?", aux.get(_PRIMARY_AUX, b""))
+    return None if found is None else (found[1].decode(), int(found[2]), int(found[3] or 0))
 
 
 def _only_address(bind: list[str]) -> str:

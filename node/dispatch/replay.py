@@ -31,6 +31,8 @@ log = logging.getLogger("pyredis")
 TRANSACTION_MAX_BYTES = 1 << 32
 """The size limit of a transaction, which is buffered until its EXEC arrives."""
 
+GENERATION = b"GENERATION"
+"""`REPLCONF GETACK * GENERATION number` marks where a restarted primary began to serve again."""
 RECORD = b"RECORD"
 """`REPLCONF GETACK * RECORD value` carries a cluster member's record (address, role, slots), encoded as on the bus."""
 
@@ -168,7 +170,7 @@ class Replayer:
         self._run(command, args)
 
     def _on_getack(self, args: list[bytes]) -> None:
-        """Handle REPLCONF GETACK, whose extra arguments carry a primary's term, a member record or a config epoch."""
+        """Handle REPLCONF GETACK, whose extra arguments carry a term, a generation, a member record or an epoch."""
         server = self._server
         self.ack_wanted = True
         match args:
@@ -176,6 +178,8 @@ class Replayer:
                 server.journal.term.apply(value)
             case [_, kind, value] if kind == RECORD and not server.loading:
                 self.records.append(value)
+            case [_, kind, value] if kind == GENERATION and server.config.cluster_enabled and not server.loading:
+                server.cluster.bus.adopt_generation(integer_or_none(value) or 0)
             case [value] if server.config.cluster_enabled and (epoch := integer_or_none(value)) is not None:
                 server.cluster.on_stream_epoch(epoch)
 

@@ -300,6 +300,8 @@ class PrimaryLink:
             return
         self.transfer = None
         self.server.replication.on_snapshot_loaded(transfer)
+        if self.node_id:
+            self.server.cluster.bus.adopt_snapshot_generation(transfer.aux)
         log.info("MASTER <-> REPLICA sync: Finished with success")
         self._go_online()
         self.acknowledge()

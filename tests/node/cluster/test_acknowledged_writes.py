@@ -273,6 +273,25 @@ def test_replica_that_missed_a_crash_does_not_undo_later_writes(processes: Proce
     assert shard.counter() == 11
 
 
+@pytest.mark.parametrize("padding_bytes", [1, 200_000], ids=["partial sync", "full sync"])
+def test_replica_learns_the_generation_from_its_link(processes: Processes, padding_bytes: int) -> None:
+    shard = Shard(processes, repl_backlog_size="16kb")
+    increment(shard.primary, 1)
+    shard.replica.kill(signal.SIGTERM)
+    shard.primary.kill(signal.SIGTERM)
+    shard.primary.start()
+    wait_until(lambda: info(shard.primary)["cluster_state"] == "ok", "the primary serves")
+    shard.primary.call("SET", "padding", "x" * padding_bytes)
+    shard.primary.call("SAVE")
+    shard.replica.start()
+    wait_until(lambda: in_sync(shard.replica), "the replica is in sync")
+    with Connection("127.0.0.1", shard.primary.port) as link:
+        assert link.pipeline([("INCR", KEY), ("WAIT", 1, 0)]) == [2, 1]
+    shard.primary.kill()
+    shard.primary.start()
+    assert shard.counter() == 2
+
+
 def test_lagging_replica_is_not_elected_while_a_complete_one_is_busy(processes: Processes) -> None:
     shard = Shard(processes, save="")
     lagging = shard.voter
