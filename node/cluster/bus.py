@@ -61,7 +61,7 @@ ID_BYTES = 20
 PORT_MAX = 65535
 _DURABILITY_CHANGED = effects.DurabilityChanged()
 _PRIMARY_AUX = b"cluster-primary"
-"""The RDB AUX field that names the primary and the epoch that the data came from."""
+"""The RDB AUX field that names the primary, the epoch and the generation that the data came from."""
 FLOOD_PAUSE_SECONDS = 0.002
 """How long the socket is left unread after a dropped datagram, so that a flood causes few wakeups."""
 _LEVELS = {"verbose": VERBOSE, "notice": logging.INFO, "warning": logging.WARNING}
