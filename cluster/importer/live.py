@@ -7,7 +7,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from typing import TypeVar
 
@@ -93,6 +93,8 @@ class LiveImport:
         self._marker = Marker(1, str(databases))
         self._shards: dict[frozenset[int], ShardImport] = {}
         self._paused_at = -math.inf
+        self._paused_source: Layout | None = None
+        """The source as the last cutover saw it, once it was paused."""
 
     def run(self) -> Cutover | None:
         """Import until finished, waiting out failovers and outages.
@@ -114,8 +116,11 @@ class LiveImport:
         if self._pause_s is None:
             return None
         took_s = time.monotonic() - self._paused_at
-        if took_s >= self._pause_s:
-            raise OperatorError("the source's pause ended before the target was ready. Run `diff` before you switch.")
+        if took_s >= self._pause_s or not self._is_source_unchanged():
+            raise OperatorError(
+                "the import has ended, but the source's pause was interrupted at the last moment, so the cluster "
+                "may lack writes. Stop the source's writers and run `diff` before you switch."
+            )
         return Cutover(took_s, self._pause_s - took_s)
 
     def _retry(self, attempt: Callable[[], _Result]) -> _Result:
@@ -275,11 +280,22 @@ class LiveImport:
             if not self._drain(paused, DRAIN_S):
                 raise ClusterUnready("the target did not catch up during the cutover, which will be repeated")
             checkpoints = self._confirm(paused)
+        self._paused_source = paused
         _pause(source, pause_s)
-        with self._job.source.read() as final:
-            if not _is_unchanged(paused, final):
-                raise ClusterUnready("the source's pause was interrupted, so the cutover will be repeated")
+        if not self._is_source_unchanged():
+            raise ClusterUnready("the source's pause was interrupted, so the cutover will be repeated")
         return checkpoints
+
+    def _is_source_unchanged(self) -> bool:
+        """Return whether the primaries that were paused are known to have replicated nothing since but a PING."""
+        before = self._paused_source
+        assert before is not None
+        with suppress(OperatorError), self._job.source.read() as after:
+            return _identify(before) == _identify(after) and all(
+                new.replication_offset - old.replication_offset <= _PING_BYTES
+                for old, new in zip(before.shards, after.shards, strict=True)
+            )
+        return False
 
     def _confirm(self, source: Layout) -> list[tuple[int, bytes]]:
         """Stop the shards, and check that the target's current primaries and their replicas have what they wrote."""
@@ -314,14 +330,6 @@ def _identify(source: Layout) -> list[tuple[object, ...]]:
         (primary.address, primary.info["role"], primary.info["master_replid"], source.slots_of(primary))
         for primary in source.shards
     ]
-
-
-def _is_unchanged(before: Layout, after: Layout) -> bool:
-    """Return whether the same primaries have replicated nothing in between, apart from a PING."""
-    return _identify(before) == _identify(after) and all(
-        new.replication_offset - old.replication_offset <= _PING_BYTES
-        for old, new in zip(before.shards, after.shards, strict=True)
-    )
 
 
 def _pause(source: Layout, seconds: int) -> None:

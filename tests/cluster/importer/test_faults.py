@@ -251,3 +251,17 @@ def test_cutover_is_repeated_if_the_source_accepts_a_write_meanwhile(
     assert "pause was interrupted" in command("import", target, url(source), "--cutover")
     assert target.primary_for("late", 0).call("GET", "late") == b"1"
     source.call("CLIENT", "UNPAUSE")
+
+
+def test_cutover_fails_if_the_source_accepts_a_write_while_the_import_ends(
+    source: ServerProcess, target: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    unmark = live.unmark
+
+    def write_and_unmark(layout: Layout, checkpoints: list[tuple[int, bytes]]) -> None:
+        source.call("CLIENT", "UNPAUSE")
+        source.call("SET", "late", 1)
+        unmark(layout, checkpoints)
+
+    monkeypatch.setattr(live, "unmark", write_and_unmark)
+    assert "may lack writes" in command("import", target, url(source), "--cutover", exit_code=1)
