@@ -192,6 +192,14 @@ class LaunchedCluster:
         ports = ", ".join(str(node.port) for node in self.nodes)
         raise LaunchError(f"the cluster in {self.directory} has no node on port {port}. Its ports are {ports}")
 
+    def read_node_id(self, node: LaunchedNode) -> str | None:
+        """Return the ID in a node's nodes.conf, or None if it cannot be read."""
+        try:
+            lines = (self.node_directory(node.port) / NODES_FILE_NAME).read_text(errors="replace").splitlines()
+        except OSError:
+            return None
+        return next((line.split()[0] for line in lines if " myself," in line), None)
+
     def next_port(self) -> int:
         """Return the first usable port above the cluster's highest one."""
         highest = max(node.port for node in self.nodes)

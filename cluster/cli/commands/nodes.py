@@ -117,11 +117,14 @@ def del_node_command(operator: Operator, target: Target, name: str, keep_process
     """
     with target.read() as topology:
         node_id = topology.find_id(name)
+        local_nodes = target.local.nodes if target.local is not None else []
+        # A member on another host can have the port of a local node, so only the ID is conclusive.
+        ours = [node for node in local_nodes if target.require_local().read_node_id(node) == node_id]
         address = forget_node(topology, node_id, allow_data_loss=allow_data_loss)
     operator.console.print(f"{address or node_id} was removed from the cluster")
-    if target.local is not None and address is not None and not keep_process:
+    if ours and not keep_process:
         with suppress(OperatorError):
-            _remove_local(target.local, target.local.node_at(address.port))
+            _remove_local(target.require_local(), ours[0])
 
 
 @click.command()

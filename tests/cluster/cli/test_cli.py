@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 from pyredis_cluster.admin.connections import Access
+from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.admin.topology import Topology, read_topology
 from pyredis_cluster.cli.main import cli
 from pyredis_cluster.cli.options import Operator
@@ -339,6 +340,16 @@ def test_a_node_is_added_filled_emptied_and_removed(directory: Path) -> None:
     assert not (directory / str(port)).exists()
     assert all_keys_are_there(directory)
     wait_until(lambda: is_healthy(directory), "the cluster is whole without the node")
+
+
+def test_removing_a_remote_node_keeps_the_local_node_with_its_port(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    port = LaunchedCluster.load(directory).nodes[0].port
+    monkeypatch.setattr("pyredis_cluster.admin.topology.Topology.find_id", lambda topology, name: "f" * 40)
+    monkeypatch.setattr("pyredis_cluster.cli.commands.nodes.forget_node", lambda *_, **__: Address("remote", port))
+    assert run("del-node", f"remote:{port}", "--dir", directory).exit_code == 0
+    assert LaunchedCluster.load(directory).node_at(port).alive
 
 
 def test_a_replica_is_added_to_the_primary_that_is_named(directory: Path) -> None:
