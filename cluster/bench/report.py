@@ -54,7 +54,7 @@ def render_workloads(results: Mapping[str, CpuSamples]) -> str:
     )
     return f"""## CPU on application workloads
 
-{CLIENTS} connections send the same commands to each server. A workload has 10,000 keys unless it says otherwise.
+{CLIENTS} connections send the same commands to each server. Most workloads have 10,000 keys.
 
 {_cpu_table(results)}
 

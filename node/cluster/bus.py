@@ -341,7 +341,7 @@ class Bus(LocalReplication):
     def _review_halt(self) -> None:
         """Freeze the data and the journal while this primary cannot commit writes, or may lack some.
 
-        Entries of its own would raise a restarted primary's offset above that of a replica with more data.
+        Writes of its own, such as expirations, could raise its offset above that of a replica with more data.
         """
         rule = self.server.expiry_rule
         is_halted = bool(self.core.leadership.halt_reason) or self.core.health.may_lack_writes
