@@ -185,3 +185,13 @@ def test_file_with_data_after_its_snapshot_is_rejected(source: ServerProcess, ta
     for name in ("import", "diff"):
         assert "more data after the end of its snapshot" in command(name, target, path, exit_code=1)
     assert not contents(*ports_of(target))
+
+
+def test_stream_that_is_written_entry_by_entry_replaces_an_existing_one(
+    source: ServerProcess, target: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("pyredis_cluster.backup.records._STREAM_DUMP_MAX_BYTES", 0)
+    write(source, *(f"XADD stream 5-{number} new 1" for number in range(3000)), "SAVE")
+    target.primary_for("stream", 0).call("XADD", "stream", "1-1", "old", 1)
+    command("import", target, source.directory / "dump.rdb", "--replace")
+    assert contents(*ports_of(target)) == contents(source.port)
