@@ -94,9 +94,13 @@ class Migrations:
 
     def cancel_all(self) -> None:
         """Cancel every outgoing job whose handoff has not begun (CLUSTER CANCELSLOTMIGRATIONS)."""
-        waiting, self._waiting = self._waiting, deque()
-        for export in [*waiting, *self._exports.values()]:
+        for export in self._exports_to_end():
             export.cancel()
+
+    def _exports_to_end(self) -> list[SlotExport]:
+        """Return all outgoing jobs, and empty the queue so that ending one does not start another."""
+        waiting, self._waiting = self._waiting, deque()
+        return [*waiting, *self._exports.values()]
 
     def _active_jobs(self) -> list[Job]:
         exports = [export.job for export in [*self._exports.values(), *self._waiting]]
@@ -286,8 +290,7 @@ class Migrations:
 
     def abort_for_role_change(self, reason: str) -> None:
         """End all jobs that can still be ended, because this node's role is changing."""
-        waiting, self._waiting = self._waiting, deque()
-        for export in [*waiting, *self._exports.values()]:
+        for export in self._exports_to_end():
             if export.job.state is not JobState.HANDOFF or self._server.is_replica:
                 export.fail(reason)
         for found in [*self._imports.values()]:
