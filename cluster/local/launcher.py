@@ -192,8 +192,11 @@ class LaunchedCluster:
         ports = ", ".join(str(node.port) for node in self.nodes)
         raise LaunchError(f"the cluster in {self.directory} has no node on port {port}. Its ports are {ports}")
 
-    def read_node_id(self, node: LaunchedNode) -> str | None:
-        """Return the ID in a node's nodes.conf, or None if it cannot be read."""
+    def find_node(self, node_id: str) -> LaunchedNode | None:
+        """Return the node whose nodes.conf has this ID. A port is not conclusive: another host may use it too."""
+        return next((node for node in self.nodes if self._read_node_id(node) == node_id), None)
+
+    def _read_node_id(self, node: LaunchedNode) -> str | None:
         try:
             lines = (self.node_directory(node.port) / NODES_FILE_NAME).read_text(errors="replace").splitlines()
         except OSError:

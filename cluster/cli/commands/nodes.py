@@ -117,14 +117,12 @@ def del_node_command(operator: Operator, target: Target, name: str, keep_process
     """
     with target.read() as topology:
         node_id = topology.find_id(name)
-        local_nodes = target.local.nodes if target.local is not None else []
-        # A member on another host can have the port of a local node, so only the ID is conclusive.
-        ours = [node for node in local_nodes if target.require_local().read_node_id(node) == node_id]
+        launched = target.local.find_node(node_id) if target.local is not None else None
         address = forget_node(topology, node_id, allow_data_loss=allow_data_loss)
     operator.console.print(f"{address or node_id} was removed from the cluster")
-    if ours and not keep_process:
+    if launched is not None and not keep_process:
         with suppress(OperatorError):
-            _remove_local(target.require_local(), ours[0])
+            _remove_local(target.require_local(), launched)
 
 
 @click.command()
